@@ -50,7 +50,7 @@ pub use behaviour::Behaviour;
 
 use crate::{
     cluster::Cluster,
-    model::content,
+    model::fingerprint,
     process::{Engine, Sent},
     rng::Rng,
 };
@@ -59,7 +59,7 @@ use quorate_crypto::{VoteSigner, rejoin_statement};
 use quorate_proof::{ReceivedResponse, cosignature_message, head_text};
 use quorate_protocol::{
     adversary::Equivocates,
-    wire::{Body, Header, Message as Order, Phase, PrePrepare, Status, Vote, digest_of},
+    wire::{Body, Header, Message as EngineMessage, Phase, PrePrepare, Status, Vote, digest_of},
 };
 use quorate_replica::{
     Message,
@@ -76,7 +76,7 @@ use std::{
 };
 
 /// How many messages and requests an adversary remembers, to send them again.
-const MEMORY: usize = 64;
+const HISTORY_MAX: usize = 64;
 
 /// How many requests of its own one adversary brings into a run, so that runs come to rest.
 const JUNK_MAX: u32 = 40;
@@ -92,7 +92,7 @@ const INFLATION_MAX: u64 = u64::MAX;
 
 /// A message on its way to one replica.
 #[derive(Debug)]
-pub struct Parcel {
+pub struct Outgoing {
     /// To whom.
     pub to: ReplicaId,
     /// What.
@@ -109,20 +109,20 @@ pub struct Adversary {
     behaviours: BTreeSet<Behaviour>,
     deceived: BTreeSet<ReplicaId>,
     rng: Rng,
-    heard: VecDeque<Arc<Sent>>,
+    received: VecDeque<Arc<Sent>>,
     requests: VecDeque<Arc<Request>>,
     /// Requests that its gateway answered, and how.
     answers: VecDeque<(Request, ReceivedResponse)>,
     /// Of its first snapshot.
     oldest: Option<Arc<StableCertificate>>,
     /// What it sends in place of its proposals, by instance, view and slot.
-    proposals: BTreeMap<(u32, View, Slot), Order<Batch>>,
+    proposals: BTreeMap<(u32, View, Slot), EngineMessage<Batch>>,
     /// What it says in place of its reports.
     reports: BTreeMap<Slot, Report>,
     /// The furthest place that anybody voted for, in each instance.
     newest: BTreeMap<u32, (View, Slot)>,
     /// Payloads of invented proposals that somebody asked for.
-    asked_for: Vec<Sent>,
+    pending_payloads: Vec<Sent>,
     rejoin: Option<Rejoin>,
     losses: u32,
     junk: u32,
@@ -147,14 +147,14 @@ impl Adversary {
             behaviours,
             deceived,
             rng,
-            heard: VecDeque::new(),
+            received: VecDeque::new(),
             requests: VecDeque::new(),
             answers: VecDeque::new(),
             oldest: None,
             proposals: BTreeMap::new(),
             reports: BTreeMap::new(),
             newest: BTreeMap::new(),
-            asked_for: Vec::new(),
+            pending_payloads: Vec::new(),
             rejoin: None,
             losses: 0,
             junk: 0,
@@ -176,13 +176,15 @@ impl Adversary {
     }
 
     /// Listens to what arrives, to use it later.
-    pub fn hear(&mut self, message: &Arc<Sent>) {
+    pub fn observe(&mut self, message: &Arc<Sent>) {
         self.learn(message);
-        self.asked_for
-            .extend(reports::invented_payload(message).filter(|_| self.asked_for.len() < MEMORY));
-        self.heard.push_back(message.clone());
-        if self.heard.len() > MEMORY {
-            self.heard.pop_front();
+        self.pending_payloads.extend(
+            reports::invented_payload(message)
+                .filter(|_| self.pending_payloads.len() < HISTORY_MAX),
+        );
+        self.received.push_back(message.clone());
+        if self.received.len() > HISTORY_MAX {
+            self.received.pop_front();
         }
     }
 
@@ -193,7 +195,7 @@ impl Adversary {
 
     /// Whether the answer that its gateway is about to give is replaced.
     pub fn forges_answer(&mut self) -> bool {
-        self.tempted(Behaviour::ForgeAnswers, 600)
+        self.decides_to(Behaviour::ForgeAnswers, 600)
     }
 
     /// An old answer in place of the one that its gateway is about to give: to the same request
@@ -208,54 +210,54 @@ impl Adversary {
         }
         let keyed = request.field("idempotency-key").is_some();
         let fits = |(asked, _): &&(Request, ReceivedResponse)| {
-            (content(asked) == content(request)) != keyed
+            (fingerprint(asked) == fingerprint(request)) != keyed
         };
         let old: Vec<_> = self.answers.iter().filter(fits).map(|(_, old)| old.clone()).collect();
         let old = self.rng.pick(&old).cloned();
         self.answers.push_back((request.clone(), answer.clone()));
-        if self.answers.len() > MEMORY {
+        if self.answers.len() > HISTORY_MAX {
             self.answers.pop_front();
         }
-        old.filter(|_| self.tempted(Behaviour::ReplayAnswers, 600))
+        old.filter(|_| self.decides_to(Behaviour::ReplayAnswers, 600))
     }
 
     /// What really leaves when the replica inside sends something.
-    pub fn send(&mut self, engine: &Engine, to: &[ReplicaId], message: Sent) -> Vec<Parcel> {
+    pub fn send(&mut self, engine: &Engine, to: &[ReplicaId], message: Sent) -> Vec<Outgoing> {
         self.learn(&message);
-        let mut parcels = Vec::new();
-        for message in self.asked_for.drain(..).map(Arc::new) {
-            let parcel = |&to| Parcel { to, message: message.clone(), after: Duration::ZERO };
-            parcels.extend(to.iter().map(parcel));
+        let mut outgoing = Vec::new();
+        for message in self.pending_payloads.drain(..).map(Arc::new) {
+            let copy = |&to| Outgoing { to, message: message.clone(), after: Duration::ZERO };
+            outgoing.extend(to.iter().map(copy));
         }
         if matches!(message, Message::Progress(_)) {
-            self.volunteer(to, &mut parcels);
+            self.send_unprompted(to, &mut outgoing);
         }
-        let silent = if self.behaviours.len() == 1 { 1_000 } else { 200 };
-        if self.tempted(Behaviour::Mute, silent) {
-            return parcels;
+        let mute_permille = if self.behaviours.len() == 1 { 1_000 } else { 200 };
+        if self.decides_to(Behaviour::Mute, mute_permille) {
+            return outgoing;
         }
-        let passed_on = matches!(message, Message::Forward(_) | Message::RejoinOffer(_));
-        let order =
+        let is_relayed = matches!(message, Message::Forward(_) | Message::RejoinOffer(_));
+        let is_ordering =
             matches!(message, Message::Engine(_) | Message::Cosign(_) | Message::ExecProof(_));
-        let message = Arc::new(self.altered(message));
+        let message = Arc::new(self.alter(message));
         for &to in to {
-            let withheld = order && self.deceived.contains(&to);
-            if (passed_on && self.tempted(Behaviour::PassOnToFew, 600))
-                || (withheld && self.tempted(Behaviour::Withhold, 1_000))
-                || self.keeps_batch(engine, to, &message)
+            let withheld = is_ordering && self.deceived.contains(&to);
+            if (is_relayed && self.decides_to(Behaviour::PassOnToFew, 600))
+                || (withheld && self.decides_to(Behaviour::Withhold, 1_000))
+                || self.withholds_batch(engine, to, &message)
             {
                 continue;
             }
-            let message = self.told(engine, to, &message);
-            let late = self.tempted(Behaviour::Delay, 800);
+            let message = self.message_for(engine, to, &message);
+            let late = self.decides_to(Behaviour::Delay, 800);
             let after = Duration::from_millis(if late { self.rng.range(1, 2_000) } else { 0 });
-            parcels.push(Parcel { to, message, after });
+            outgoing.push(Outgoing { to, message, after });
         }
-        parcels
+        outgoing
     }
 
     /// Whether it does this behaviour now; counts it if so.
-    fn tempted(&mut self, behaviour: Behaviour, permille: u64) -> bool {
+    fn decides_to(&mut self, behaviour: Behaviour, permille: u64) -> bool {
         let does = self.behaviours.contains(&behaviour) && self.rng.permille(permille);
         if does {
             *self.injected.entry(behaviour.name()).or_default() += 1;
@@ -265,13 +267,15 @@ impl Adversary {
 
     /// Keeps requests that pass by, and what others report to it.
     fn learn(&mut self, message: &Sent) {
-        self.follow(message);
+        self.track_progress(message);
         match message {
-            Message::Forward(asked) => asked.iter().for_each(|it| self.note(&it.request)),
-            Message::Engine(Order { body: Body::PrePrepare(proposal), .. }) => {
+            Message::Forward(asked) => {
+                asked.iter().for_each(|it| self.remember_request(&it.request))
+            }
+            Message::Engine(EngineMessage { body: Body::PrePrepare(proposal), .. }) => {
                 for item in proposal.command.iter().flat_map(|batch| &batch.items) {
                     if let Item::Request(asked) = item {
-                        self.note(&asked.request);
+                        self.remember_request(&asked.request);
                     }
                 }
             }
@@ -287,17 +291,17 @@ impl Adversary {
         }
     }
 
-    fn note(&mut self, request: &Arc<Request>) {
+    fn remember_request(&mut self, request: &Arc<Request>) {
         self.requests.push_back(request.clone());
-        if self.requests.len() > MEMORY {
+        if self.requests.len() > HISTORY_MAX {
             self.requests.pop_front();
         }
     }
 
     /// What one receiver is told: equivocators split the others in two.
-    fn told(&mut self, engine: &Engine, to: ReplicaId, message: &Arc<Sent>) -> Arc<Sent> {
+    fn message_for(&mut self, engine: &Engine, to: ReplicaId, message: &Arc<Sent>) -> Arc<Sent> {
         if let Message::RejoinReport { nonce, report } = &**message
-            && self.tempted(Behaviour::InflateReports, 700)
+            && self.decides_to(Behaviour::InflateReports, 700)
         {
             let mut report = report.clone();
             let further = self.rng.range(1, INFLATION_MAX);
@@ -309,51 +313,51 @@ impl Adversary {
         }
         if let Message::Report(report) = &**message
             && self.deceived.contains(&to)
-            && self.tempted(Behaviour::ReportTwice, 700)
+            && self.decides_to(Behaviour::ReportTwice, 700)
         {
             return Arc::new(Message::Report(self.other_report(report)));
         }
-        let Message::Engine(order) = &**message else { return message.clone() };
+        let Message::Engine(inner) = &**message else { return message.clone() };
         if !self.deceived.contains(&to) || !self.behaviours.contains(&Behaviour::Equivocate) {
             return message.clone();
         }
-        let Some(other) = engine.contradiction(order) else { return message.clone() };
+        let Some(other) = engine.contradiction(inner) else { return message.clone() };
         *self.injected.entry(Behaviour::Equivocate.name()).or_default() += 1;
         Arc::new(Message::Engine(other))
     }
 
-    fn altered(&mut self, message: Sent) -> Sent {
+    fn alter(&mut self, message: Sent) -> Sent {
         let altered = match message {
-            Message::Cosign(cosign) if self.tempted(Behaviour::CosignWrongly, 500) => {
+            Message::Cosign(cosign) if self.decides_to(Behaviour::CosignWrongly, 500) => {
                 Message::Cosign(self.cosign_wrongly(cosign))
             }
-            Message::Cosign(mut cosign) if self.tempted(Behaviour::CosignBadly, 500) => {
+            Message::Cosign(mut cosign) if self.decides_to(Behaviour::CosignBadly, 500) => {
                 let at = usize::try_from(self.rng.below(64)).unwrap_or(0);
                 cosign.signature.0[at] ^= 1 << self.rng.below(8);
                 Message::Cosign(cosign)
             }
-            Message::ExecProof(mut proof) if self.tempted(Behaviour::CosignWrongly, 500) => {
+            Message::ExecProof(mut proof) if self.decides_to(Behaviour::CosignWrongly, 500) => {
                 Arc::make_mut(&mut proof).head.root.0[0] ^= 1;
                 Message::ExecProof(proof)
             }
-            Message::Progress(progress) if self.tempted(Behaviour::Boast, 700) => {
+            Message::Progress(progress) if self.decides_to(Behaviour::Boast, 700) => {
                 let ahead = self.rng.range(1, 1 << 40);
                 let boast = |slot: Slot| Slot(slot.0.saturating_add(ahead));
                 let (executed, stable) = (boast(progress.executed), boast(progress.stable));
                 Message::Progress(Progress { executed, stable })
             }
-            Message::Sync(sync) => Message::Sync(self.lie(sync)),
-            Message::Report(report) => Message::Report(self.reported(report)),
+            Message::Sync(sync) => Message::Sync(self.alter_sync(sync)),
+            Message::Report(report) => Message::Report(self.falsify_report(report)),
             Message::Answer { slot, response } => {
-                Message::Answer { slot, response: self.answered(response) }
+                Message::Answer { slot, response: self.falsify_answer(response) }
             }
-            Message::Engine(order) => Message::Engine(self.misorder(order)),
+            Message::Engine(inner) => Message::Engine(self.alter_engine_message(inner)),
             other => other,
         };
         if !self.behaviours.contains(&Behaviour::Corrupt) || !self.rng.permille(125) {
             return altered;
         }
-        let corrupt = self.corrupted(&altered);
+        let corrupt = self.corrupt(&altered);
         if let Some(corrupt) = &corrupt {
             if let Message::Forward(requests) = corrupt {
                 self.invented.extend(requests.iter().map(|asked| Request::clone(&asked.request)));
@@ -364,7 +368,7 @@ impl Adversary {
     }
 
     /// The message with one bit changed, if that still decodes.
-    fn corrupted(&mut self, message: &Sent) -> Option<Sent> {
+    fn corrupt(&mut self, message: &Sent) -> Option<Sent> {
         let mut bytes = message.to_wire();
         let at = usize::try_from(self.rng.below(bytes.len() as u64)).ok()?;
         *bytes.get_mut(at)? ^= 1 << self.rng.below(8);
@@ -384,27 +388,27 @@ impl Adversary {
 
     // --- state transfer ------------------------------------------------------------------------
 
-    fn lie(&mut self, sync: Sync) -> Sync {
+    fn alter_sync(&mut self, sync: Sync) -> Sync {
         match sync {
             Sync::Page(page) => {
-                let page = match self.tempted(Behaviour::ForgePages, 600) {
-                    true => self.forged(page),
+                let page = match self.decides_to(Behaviour::ForgePages, 600) {
+                    true => self.forge_exchanges(page),
                     false => page,
                 };
-                let page = match self.tempted(Behaviour::ForgeSignatures, 600) {
-                    true => self.missigned(page),
+                let page = match self.decides_to(Behaviour::ForgeSignatures, 600) {
+                    true => self.forge_signatures(page),
                     false => page,
                 };
-                match self.tempted(Behaviour::MisplacePages, 600) {
-                    true => Sync::Page(self.misplaced(page)),
+                match self.decides_to(Behaviour::MisplacePages, 600) {
+                    true => Sync::Page(self.misplace(page)),
                     false => Sync::Page(page),
                 }
             }
             Sync::State { slot, map, from, mut page }
-                if self.tempted(Behaviour::ForgeState, 600) =>
+                if self.decides_to(Behaviour::ForgeState, 600) =>
             {
-                let place = self.rng.below(page.items.len() as u64);
-                let item = usize::try_from(place).ok().and_then(|at| page.items.get_mut(at));
+                let position = self.rng.below(page.items.len() as u64);
+                let item = usize::try_from(position).ok().and_then(|at| page.items.get_mut(at));
                 match (item, self.rng.below(3)) {
                     (Some((_, value)), 0) => *value = Bytes::from_static(b"forged"),
                     (Some((key, _)), 1) => *key = Bytes::from_static(b"forged"),
@@ -416,26 +420,26 @@ impl Adversary {
                 Sync::State { slot, map, from, page }
             }
             Sync::Manifest(newest) => {
-                let certificate = self.older(newest.certificate);
+                let certificate = self.maybe_oldest(newest.certificate);
                 Sync::Manifest(Manifest { certificate: self.forged_certificate(certificate) })
             }
             Sync::Certificate(newest) => {
-                let certificate = self.older(newest);
+                let certificate = self.maybe_oldest(newest);
                 Sync::Certificate(self.forged_certificate(certificate))
             }
             other => other,
         }
     }
 
-    fn older(&mut self, newest: Arc<StableCertificate>) -> Arc<StableCertificate> {
+    fn maybe_oldest(&mut self, newest: Arc<StableCertificate>) -> Arc<StableCertificate> {
         match self.oldest.clone() {
-            Some(old) if old != newest && self.tempted(Behaviour::OfferOldSnapshots, 700) => old,
+            Some(old) if old != newest && self.decides_to(Behaviour::OfferOldSnapshots, 700) => old,
             _ => newest,
         }
     }
 
     /// The entries are right, what stands behind them is not.
-    fn forged(&mut self, mut page: Page) -> Page {
+    fn forge_exchanges(&mut self, mut page: Page) -> Page {
         let choice = self.rng.below(FORGERIES);
         for item in &mut page.items {
             let Some(exchange) = &mut item.exchange else { continue };
@@ -460,7 +464,7 @@ impl Adversary {
     }
 
     /// The entries and what they stand for are right; who signed is not among that.
-    fn missigned(&mut self, mut page: Page) -> Page {
+    fn forge_signatures(&mut self, mut page: Page) -> Page {
         let choice = self.rng.below(5);
         for item in &mut page.items {
             match (choice, &mut item.exchange, &mut item.opening) {
@@ -481,7 +485,7 @@ impl Adversary {
     }
 
     /// Other entries than those asked for.
-    fn misplaced(&mut self, mut page: Page) -> Page {
+    fn misplace(&mut self, mut page: Page) -> Page {
         match self.rng.below(6) {
             0 => page.from = page.from.next(),
             1 => page.size = page.size.saturating_add(1),
@@ -514,41 +518,45 @@ impl Adversary {
         status.stages.clear();
     }
 
-    fn misorder(&mut self, order: Order<Batch>) -> Order<Batch> {
-        let instance = order.instance;
-        match order.body {
-            Body::PrePrepare(_) => self.propose_oddly(order),
-            Body::Status(mut status) if self.tempted(Behaviour::Boast, 500) => {
+    fn alter_engine_message(&mut self, message: EngineMessage<Batch>) -> EngineMessage<Batch> {
+        let instance = message.instance;
+        match message.body {
+            Body::PrePrepare(_) => self.propose_oddly(message),
+            Body::Status(mut status) if self.decides_to(Behaviour::Boast, 500) => {
                 self.boast(&mut status);
-                Order { instance, body: Body::Status(status) }
+                EngineMessage { instance, body: Body::Status(status) }
             }
-            Body::Statuses(mut all) if self.tempted(Behaviour::Boast, 500) => {
+            Body::Statuses(mut all) if self.decides_to(Behaviour::Boast, 500) => {
                 Arc::make_mut(&mut all).iter_mut().for_each(|(_, status)| self.boast(status));
-                Order { instance, body: Body::Statuses(all) }
+                EngineMessage { instance, body: Body::Statuses(all) }
             }
-            Body::ViewChange(mut report)
-                if report.signer == self.me
-                    && !report.prepared.is_empty()
-                    && self.tempted(Behaviour::Forget, 800) =>
+            Body::ViewChange(mut view_change)
+                if view_change.signer == self.me
+                    && !view_change.prepared.is_empty()
+                    && self.decides_to(Behaviour::Forget, 800) =>
             {
-                report.prepared.clear();
-                let statement = report.statement(&self.cluster.domain, instance);
-                report.signature = self.key().sign(&statement);
-                Order { instance, body: Body::ViewChange(report) }
+                view_change.prepared.clear();
+                let statement = view_change.statement(&self.cluster.domain, instance);
+                view_change.signature = self.key().sign(&statement);
+                EngineMessage { instance, body: Body::ViewChange(view_change) }
             }
-            Body::ViewChange(mut report)
-                if report.signer == self.me && self.tempted(Behaviour::InventPrepared, 800) =>
+            Body::ViewChange(mut view_change)
+                if view_change.signer == self.me
+                    && self.decides_to(Behaviour::InventPrepared, 800) =>
             {
-                self.invent_prepared(instance, &mut report);
-                Order { instance, body: Body::ViewChange(report) }
+                self.invent_prepared(instance, &mut view_change);
+                EngineMessage { instance, body: Body::ViewChange(view_change) }
             }
-            Body::HybsterViewChange(leave) if leave.signer == self.me => {
-                Order { instance, body: Body::HybsterViewChange(self.misreported(instance, leave)) }
+            Body::HybsterViewChange(view_change) if view_change.signer == self.me => {
+                EngineMessage {
+                    instance,
+                    body: Body::HybsterViewChange(self.falsify_view_change(instance, view_change)),
+                }
             }
             Body::Stable(certificate) => {
-                Order { instance, body: Body::Stable(self.forged_certificate(certificate)) }
+                EngineMessage { instance, body: Body::Stable(self.forged_certificate(certificate)) }
             }
-            body => Order { instance, body: self.swapped(body) },
+            body => EngineMessage { instance, body: self.swap_command(body) },
         }
     }
 
@@ -557,32 +565,33 @@ impl Adversary {
     }
 
     /// A primary's own proposal, replaced; the same one each time it is sent.
-    fn propose_oddly(&mut self, order: Order<Batch>) -> Order<Batch> {
-        let Body::PrePrepare(PrePrepare { vote, command: Some(batch) }) = &order.body else {
-            return order;
+    fn propose_oddly(&mut self, message: EngineMessage<Batch>) -> EngineMessage<Batch> {
+        let Body::PrePrepare(PrePrepare { vote, command: Some(batch) }) = &message.body else {
+            return message;
         };
         let odd = [Behaviour::ProposeOddly, Behaviour::WithholdOutcome, Behaviour::ForgeOutcome];
         if vote.signer != self.me
             || odd.iter().all(|behaviour| !self.behaviours.contains(behaviour))
         {
-            return order;
+            return message;
         }
-        let place = (order.instance, vote.header.view, vote.header.slot);
-        if let Some(known) = self.proposals.get(&place) {
-            return known.clone();
+        let position = (message.instance, vote.header.view, vote.header.slot);
+        if let Some(cached) = self.proposals.get(&position) {
+            return cached.clone();
         }
-        let mut odd = order.clone();
-        let mut command = self.without_outcome(batch);
-        if self.tempted(Behaviour::ProposeOddly, 500) {
+        let mut odd = message.clone();
+        let mut command = self.tamper_with_outcome(batch);
+        if self.decides_to(Behaviour::ProposeOddly, 500) {
             command = Some(Arc::new(self.odd_batch(Batch::clone(batch))));
         }
         if command.as_ref() != Some(batch) {
             let header = Header { digest: digest_of(command.as_deref()), ..vote.header };
             let (key, domain) = (self.key(), &self.cluster.domain);
-            let vote = Vote::sign(header, Phase::PrePrepare, self.me, &key, domain, order.instance);
+            let vote =
+                Vote::sign(header, Phase::PrePrepare, self.me, &key, domain, message.instance);
             odd.body = Body::PrePrepare(PrePrepare { vote, command });
         }
-        self.proposals.insert(place, odd.clone());
+        self.proposals.insert(position, odd.clone());
         odd
     }
 
@@ -609,26 +618,26 @@ impl Adversary {
     // --- unasked for ---------------------------------------------------------------------------
 
     /// What it sends of its own accord, now and then.
-    fn volunteer(&mut self, to: &[ReplicaId], parcels: &mut Vec<Parcel>) {
+    fn send_unprompted(&mut self, to: &[ReplicaId], outgoing: &mut Vec<Outgoing>) {
         let mut messages = Vec::new();
         if self.behaviours.contains(&Behaviour::Replay) {
             for _ in 0..self.rng.below(4) {
-                let old = self.rng.pick(self.heard.make_contiguous()).cloned();
-                if old.is_some() && self.tempted(Behaviour::Replay, 1_000) {
+                let old = self.rng.pick(self.received.make_contiguous()).cloned();
+                if old.is_some() && self.decides_to(Behaviour::Replay, 1_000) {
                     messages.extend(old);
                 }
             }
         }
-        if self.junk < JUNK_MAX && self.tempted(Behaviour::SendJunk, 700) {
+        if self.junk < JUNK_MAX && self.decides_to(Behaviour::SendJunk, 700) {
             let junk = (0..self.rng.range(1, 4)).filter_map(|_| self.junk());
             messages.push(Arc::new(Message::Forward(junk.collect())));
         }
         messages.extend(self.claim_loss().map(Arc::new));
-        messages.extend(self.wish_for_ever().map(Arc::new));
-        messages.extend(self.pretended().into_iter().map(Arc::new));
+        messages.extend(self.vote_to_reinstate_all().map(Arc::new));
+        messages.extend(self.forged_messages().into_iter().map(Arc::new));
         for message in messages {
             for &to in to.iter().filter(|_| self.rng.permille(700)) {
-                parcels.push(Parcel { to, message: message.clone(), after: Duration::ZERO });
+                outgoing.push(Outgoing { to, message: message.clone(), after: Duration::ZERO });
             }
         }
     }
@@ -636,7 +645,7 @@ impl Adversary {
     /// The next step of a rejoin that nothing calls for: it asks, and once enough have answered it
     /// offers what they said.
     fn claim_loss(&mut self) -> Option<Sent> {
-        if self.losses >= LOSSES_MAX || !self.tempted(Behaviour::ClaimLoss, 500) {
+        if self.losses >= LOSSES_MAX || !self.decides_to(Behaviour::ClaimLoss, 500) {
             return None;
         }
         match &self.rejoin {
@@ -647,7 +656,7 @@ impl Adversary {
             Some(rejoin) => Some(Message::RejoinAsk { nonce: rejoin.nonce }),
             None => {
                 let mut nonce = Digest([0; 32]);
-                nonce.0[..16].copy_from_slice(&self.rng.sixteen());
+                nonce.0[..16].copy_from_slice(&self.rng.draw_bytes());
                 self.rejoin = Some(Rejoin { replica: self.me, nonce, reports: Vec::new() });
                 Some(Message::RejoinAsk { nonce })
             }
@@ -660,15 +669,17 @@ impl Adversary {
         let known = self.rng.pick(self.requests.make_contiguous()).cloned();
         let mut request = match (self.rng.below(6), known) {
             // A client's request: once more, changed, or under a salt that another one has.
-            (0, Some(known)) => Request { salt: Salt(self.rng.sixteen()), ..(*known).clone() },
+            (0, Some(known)) => Request { salt: Salt(self.rng.draw_bytes()), ..(*known).clone() },
             (1, Some(known)) => Request { body: Bytes::from("other"), ..(*known).clone() },
             (2, Some(known)) => {
-                let (salt, path) = (Salt(self.rng.sixteen()), "/kv/k0".to_owned());
+                let (salt, path) = (Salt(self.rng.draw_bytes()), "/kv/k0".to_owned());
                 Request { salt, path, method: "DELETE".to_owned(), ..(*known).clone() }
             }
-            (3, Some(known)) => Request { salt: known.salt, ..self.invention() },
-            (4, _) => Request { fields: vec![("host".into(), "x".into())], ..self.invention() },
-            _ => self.invention(),
+            (3, Some(known)) => Request { salt: known.salt, ..self.invent_request() },
+            (4, _) => {
+                Request { fields: vec![("host".into(), "x".into())], ..self.invent_request() }
+            }
+            _ => self.invent_request(),
         };
         if request.signature.is_none() {
             self.invented.push(request.clone());
@@ -681,7 +692,7 @@ impl Adversary {
         Some(Asked { request: Arc::new(request), since })
     }
 
-    fn invention(&mut self) -> Request {
+    fn invent_request(&mut self) -> Request {
         let key = format!("\"junk-{}-{:032x}\"", self.me, self.rng.draw());
         Request {
             method: if self.rng.permille(800) { "PUT".to_owned() } else { "NO PE".to_owned() },
@@ -689,7 +700,7 @@ impl Adversary {
             query: "?".to_owned(),
             fields: vec![("idempotency-key".to_owned(), key)],
             body: Bytes::from_static(b"junk"),
-            salt: Salt(self.rng.sixteen()),
+            salt: Salt(self.rng.draw_bytes()),
             signature: None,
         }
     }

@@ -16,14 +16,14 @@ use quorate_types::{
 
 /// A new answer, as the gateway of a replica writes it.
 #[must_use]
-pub fn certified(cluster: &Cluster, at: ReplicaId, certified: &Certified) -> ReceivedResponse {
+pub fn certified(cluster: &Cluster, replica: ReplicaId, certified: &Certified) -> ReceivedResponse {
     let proof = Proof {
         facts: *certified.facts(),
         path: certified.path(),
         certificate: certified.certificate(),
         log_signature: *certified.log_signature(),
     };
-    proof.write(cluster, at, certified.exchange())
+    proof.write(cluster, replica, certified.exchange())
 }
 
 /// An answer that was given before, read from the gateway's own log.
@@ -32,7 +32,7 @@ pub fn certified(cluster: &Cluster, at: ReplicaId, certified: &Certified) -> Rec
 /// What the log lacks, which is a defect: the pipeline said that it is there, and certified.
 pub fn earlier(
     cluster: &Cluster,
-    at: ReplicaId,
+    replica: ReplicaId,
     process: &Process,
     index: Index,
 ) -> Result<ReceivedResponse, String> {
@@ -45,11 +45,11 @@ pub fn earlier(
     let certificate = covering.ok_or("no certificate covers the entry")?;
     let path = log.path_to(index, &certificate.head).map_err(|e| text(&e))?.ok_or("no path")?;
     let head = head_text(cluster.policy.origin_text(), &certificate.head);
-    let log_signature = cluster.keys.cosigner(at).log_sign(head.as_bytes());
+    let log_signature = cluster.keys.cosigner(replica).log_sign(head.as_bytes());
     let Entry { epoch, time, state, .. } = entry;
     let facts = EntryFacts { index, epoch, time, state, salt: exchange.request.salt };
     let proof = Proof { facts, path: &path, certificate: &certificate, log_signature };
-    Ok(proof.write(cluster, at, &exchange))
+    Ok(proof.write(cluster, replica, &exchange))
 }
 
 /// Checks an answer as a client does, who knows its request and the policy.
@@ -73,8 +73,8 @@ pub fn check(
 }
 
 /// What a lying gateway makes of an answer: another content, or another status, all else fitting.
-pub fn forge(received: &mut ReceivedResponse, content: bool) {
-    if content {
+pub fn forge(received: &mut ReceivedResponse, forge_body: bool) {
+    if forge_body {
         received.body = Bytes::from_static(b"forged");
         received.fields.retain(|(name, _)| name != "content-digest");
         received.fields.push(("content-digest".to_owned(), content_digest(&received.body)));
@@ -91,21 +91,26 @@ struct Proof<'a> {
 }
 
 impl Proof<'_> {
-    fn write(&self, cluster: &Cluster, at: ReplicaId, exchange: &Exchange) -> ReceivedResponse {
+    fn write(
+        &self,
+        cluster: &Cluster,
+        replica: ReplicaId,
+        exchange: &Exchange,
+    ) -> ReceivedResponse {
         let Self { facts, path, certificate, log_signature } = self;
         let checkpoint = checkpoint_text(
             &cluster.policy,
             &certificate.head,
             certificate.record.time,
-            Some((at, *log_signature)),
+            Some((replica, *log_signature)),
             &certificate.cosignatures,
         );
         let proof = STANDARD.encode(proof_text(facts.index, path, &checkpoint));
         let (request, response) = (&exchange.request, &exchange.response);
-        let content = response_content(&request.method, response);
-        let mut fields = response.fields.clone();
+        let body = response_content(&request.method, response);
+        let mut headers = response.fields.clone();
         for (name, value) in [
-            ("content-digest", content_digest(content)),
+            ("content-digest", content_digest(body)),
             ("quorate-index", facts.index.to_string()),
             ("quorate-epoch", facts.epoch.to_string()),
             ("quorate-time", facts.time.to_string()),
@@ -113,9 +118,9 @@ impl Proof<'_> {
             ("quorate-salt", salt_value(&facts.salt)),
             ("quorate-proof", format!(":{proof}:")),
         ] {
-            fields.push((name.to_owned(), value));
+            headers.push((name.to_owned(), value));
         }
-        let body = Bytes::copy_from_slice(content);
-        ReceivedResponse { status: response.status, fields, body }
+        let body = Bytes::copy_from_slice(body);
+        ReceivedResponse { status: response.status, fields: headers, body }
     }
 }

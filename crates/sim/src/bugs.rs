@@ -9,7 +9,7 @@ use crate::{
     crash_points,
     outcome::Outcome,
     plan::Plan,
-    swarm::{Mix, Options, caught},
+    swarm::{Mix, Options, catch_panic},
     violation::{Check, Failure},
     world::run,
 };
@@ -87,28 +87,29 @@ impl Deal {
     /// The one of that name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|deal| deal.name() == name)
+        Self::ALL.into_iter().find(|source| source.name() == name)
     }
 
     /// Runs a seed, and gives how many replicas it had, too. Bugs are looked for with MACs: what
     /// signatures do is production's, whatever the bug.
     fn run(self, seed: u64) -> (u16, Outcome) {
-        let of = |mix| Options { mix, real_one_in: 0, ..Options::new(seed, 1) }.plan(seed);
+        let plan_of = |mix| Options { mix, real_one_in: 0, ..Options::new(seed, 1) }.plan(seed);
         let plan = match self {
-            Self::Swarm => of(Mix::Swarm),
+            Self::Swarm => plan_of(Mix::Swarm),
             Self::Laggards => {
-                Plan::draw_with(seed, of(Mix::Swarm).n, &Behaviour::TO_LAGGARDS, true)
+                Plan::draw_with(seed, plan_of(Mix::Swarm).n, &Behaviour::AGAINST_LAGGARDS, true)
             }
-            Self::Twins => of(Mix::Twins),
-            Self::Disks => of(Mix::Disks),
-            Self::Instances => of(Mix::Instances),
-            Self::Lanes => of(Mix::Swarm).under(EngineKind::DqPbft),
-            Self::Leaders => of(Mix::Leaders).under(EngineKind::DqPbft),
+            Self::Twins => plan_of(Mix::Twins),
+            Self::Disks => plan_of(Mix::Disks),
+            Self::Instances => plan_of(Mix::Instances),
+            Self::Lanes => plan_of(Mix::Swarm).with_engine(EngineKind::DqPbft),
+            Self::Leaders => plan_of(Mix::Leaders).with_engine(EngineKind::DqPbft),
             Self::Reports => {
-                let lies = [Behaviour::Forget, Behaviour::InventPrepared, Behaviour::Withhold];
-                Plan::draw_with(seed, 3, &lies, true).under(EngineKind::Hybster)
+                let behaviours =
+                    [Behaviour::Forget, Behaviour::InventPrepared, Behaviour::Withhold];
+                Plan::draw_with(seed, 3, &behaviours, true).with_engine(EngineKind::Hybster)
             }
-            Self::CrashPoints => return crash_points::drawn(seed),
+            Self::CrashPoints => return crash_points::run_random_crash(seed),
         };
         (plan.n, run(plan))
     }
@@ -135,7 +136,7 @@ pub struct Find {
 
 /// What a hunt came to.
 #[derive(Clone, Debug, Default)]
-pub struct Hunt {
+pub struct SearchResult {
     /// The first seed that fails with the bug, and passes without.
     pub found: Option<Find>,
     /// Seeds before it that fail without the bug, too, as they do then.
@@ -145,48 +146,48 @@ pub struct Hunt {
 /// Runs seeds with a bug until one fails that passes without. What it gives depends on the code
 /// alone, whatever the number of threads.
 #[must_use]
-pub fn hunt(bug: Bug, deal: Deal, seeds: Range<u64>, threads: NonZero<usize>) -> Hunt {
+pub fn hunt(bug: Bug, source: Deal, seeds: Range<u64>, threads: NonZero<usize>) -> SearchResult {
     let (next, end) = (AtomicU64::new(seeds.start), AtomicU64::new(seeds.end));
-    let hunt = Mutex::new(Hunt::default());
-    let look_on = || {
+    let result = Mutex::new(SearchResult::default());
+    let worker = || {
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= end.load(Ordering::Relaxed) {
                 return;
             }
-            let Some(find) = look(Some(bug), deal, seed) else { continue };
-            let without = look(None, deal, seed);
-            let mut hunt = hunt.lock().unwrap_or_else(PoisonError::into_inner);
+            let Some(finding) = try_seed(Some(bug), source, seed) else { continue };
+            let without = try_seed(None, source, seed);
+            let mut result = result.lock().unwrap_or_else(PoisonError::into_inner);
             if let Some(without) = without {
-                hunt.unsound.push(without);
-            } else if hunt.found.as_ref().is_none_or(|known| seed < known.seed) {
+                result.unsound.push(without);
+            } else if result.found.as_ref().is_none_or(|known| seed < known.seed) {
                 // A lower seed may still run on another core, and counts then.
                 end.fetch_min(seed, Ordering::Relaxed);
-                hunt.found = Some(find);
+                result.found = Some(finding);
             }
         }
     };
     std::thread::scope(|scope| {
         for _ in 0..threads.get() {
-            scope.spawn(look_on);
+            scope.spawn(worker);
         }
     });
-    let mut hunt = hunt.into_inner().unwrap_or_else(PoisonError::into_inner);
-    let before = hunt.found.as_ref().map_or(seeds.end, |find| find.seed);
-    hunt.unsound.retain(|find| find.seed < before);
-    hunt.unsound.sort_by_key(|find| find.seed);
-    hunt
+    let mut result = result.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let before = result.found.as_ref().map_or(seeds.end, |finding| finding.seed);
+    result.unsound.retain(|finding| finding.seed < before);
+    result.unsound.sort_by_key(|finding| finding.seed);
+    result
 }
 
 /// Runs one seed as [`hunt`] does, with a bug or with none.
 #[must_use]
-pub fn look(bug: Option<Bug>, deal: Deal, number: u64) -> Option<Find> {
-    let _made = seed(bug);
-    let (n, failure) = match caught(|| deal.run(number)) {
+pub fn try_seed(bug: Option<Bug>, source: Deal, number: u64) -> Option<Find> {
+    let _guard = seed(bug);
+    let (n, failure) = match catch_panic(|| source.run(number)) {
         Ok((n, outcome)) => (n, outcome.failures.into_iter().next()?),
         Err(panic) => (0, Failure { at: Time::default(), violation: Check::Panic.broken(panic) }),
     };
-    Some(Find { deal, seed: number, n, failure })
+    Some(Find { deal: source, seed: number, n, failure })
 }
 
 #[cfg(test)]
@@ -195,18 +196,18 @@ mod tests {
 
     #[test]
     fn a_bug_is_found_at_the_same_seed_on_one_thread_and_on_three() {
-        let hunt = |threads| {
+        let search_with = |threads| {
             let threads = NonZero::new(threads).unwrap();
             hunt(Bug::StaleRead, Deal::Swarm, 0..20, threads).found.unwrap()
         };
-        assert_eq!(hunt(1), hunt(3));
+        assert_eq!(search_with(1), search_with(3));
     }
 
     #[test]
-    fn what_is_dealt_passes_without_any_bug() {
-        for deal in Deal::ALL {
-            assert_eq!(Deal::named(deal.name()), Some(deal));
-            assert_eq!(look(None, deal, 1), None, "{deal}");
+    fn every_plan_source_passes_without_a_seeded_bug() {
+        for source in Deal::ALL {
+            assert_eq!(Deal::named(source.name()), Some(source));
+            assert_eq!(try_seed(None, source, 1), None, "{source}");
         }
     }
 }

@@ -37,31 +37,31 @@ const REQUESTS: usize = 200;
 /// no matter what. Takes a few seconds.
 #[must_use]
 pub fn calibrate(clock: impl Fn() -> Duration) -> Vec<Row> {
-    let watch = Watch(&clock);
-    let signatures = Signatures::new();
+    let stopwatch = Stopwatch(&clock);
+    let signatures = SignatureBench::new();
     let batch = Batch { time: UnixMillis(1), items: (0..REQUESTS).map(item).collect() };
     let bytes = batch.to_wire();
     let long = vec![7; 1 << 16];
     let hash = |bytes: &[u8], times: u64| {
         let hash = || (0..times).fold(0, |sum, _| sum ^ sha256(black_box(bytes)).0[0]);
-        watch.fastest(|| assert!(black_box(u64::from(hash())) < 256)) / times
+        stopwatch.fastest(|| assert!(black_box(u64::from(hash())) < 256)) / times
     };
     let call = hash(&[0; 32], 1_000);
     let read = || black_box(Batch::from_wire(&bytes, bytes.len()).is_ok());
     let row = |operation| {
         let picos = match operation {
-            Operation::Sign => signatures.sign(&watch),
-            Operation::Verify => signatures.verify(&watch, 1),
-            Operation::VerifyBatched => signatures.verify(&watch, BATCH),
-            Operation::VerifyStrict => signatures.verify_strict(&watch),
+            Operation::Sign => signatures.sign(&stopwatch),
+            Operation::Verify => signatures.verify(&stopwatch, 1),
+            Operation::VerifyBatched => signatures.verify(&stopwatch, BATCH),
+            Operation::VerifyStrict => signatures.verify_strict(&stopwatch),
             Operation::HashCall => call,
             Operation::HashByte => hash(&long, 10).saturating_sub(call) / long.len() as u64,
             Operation::EncodeByte => {
-                watch.fastest(|| drop(black_box(batch.to_wire()))) / bytes.len() as u64
+                stopwatch.fastest(|| drop(black_box(batch.to_wire()))) / bytes.len() as u64
             }
-            Operation::DecodeByte => watch.fastest(|| assert!(read())) / bytes.len() as u64,
-            Operation::Step => step(&watch),
-            Operation::Execute => execute(&watch, &batch),
+            Operation::DecodeByte => stopwatch.fastest(|| assert!(read())) / bytes.len() as u64,
+            Operation::Step => step(&stopwatch),
+            Operation::Execute => execute(&stopwatch, &batch),
         };
         Row { operation, picos }
     };
@@ -69,15 +69,15 @@ pub fn calibrate(clock: impl Fn() -> Duration) -> Vec<Row> {
 }
 
 /// The caller's clock.
-struct Watch<'a>(&'a dyn Fn() -> Duration);
+struct Stopwatch<'a>(&'a dyn Fn() -> Duration);
 
-impl Watch<'_> {
+impl Stopwatch<'_> {
     /// How long something takes, in thousandths of a nanosecond.
-    fn time(&self, something: impl FnOnce()) -> u64 {
+    fn time(&self, work: impl FnOnce()) -> u64 {
         let begin = (self.0)();
-        something();
-        let took = (self.0)().saturating_sub(begin);
-        u64::try_from(took.as_nanos() * 1_000).unwrap_or(u64::MAX)
+        work();
+        let elapsed = (self.0)().saturating_sub(begin);
+        u64::try_from(elapsed.as_nanos() * 1_000).unwrap_or(u64::MAX)
     }
 
     /// The fastest of several rounds.
@@ -87,14 +87,14 @@ impl Watch<'_> {
 }
 
 /// Votes of four replicas, each another one.
-struct Signatures {
+struct SignatureBench {
     committee: Committee,
     keys: Vec<PublicKey>,
     signers: Vec<VoteSigner>,
     signed: Vec<(ReplicaId, Vec<u8>, Signature)>,
 }
 
-impl Signatures {
+impl SignatureBench {
     fn new() -> Self {
         let committee = Committee::new(4, FaultModel::Bft).expect("four replicas are a committee");
         let secret = |replica: ReplicaId| {
@@ -115,18 +115,18 @@ impl Signatures {
         Self { committee, keys, signers, signed }
     }
 
-    fn sign(&self, watch: &Watch<'_>) -> u64 {
+    fn sign(&self, stopwatch: &Stopwatch<'_>) -> u64 {
         let sign = || {
             for (signer, bytes, _) in &self.signed {
                 black_box(self.signers[signer.position()].sign(bytes));
             }
         };
-        watch.fastest(sign) / SIGNATURES as u64
+        stopwatch.fastest(sign) / SIGNATURES as u64
     }
 
     /// By ZIP-215, so many at once. The verifier remembers what it has seen, so each round has its
     /// own.
-    fn verify(&self, watch: &Watch<'_>, together: usize) -> u64 {
+    fn verify(&self, stopwatch: &Stopwatch<'_>, batch_size: usize) -> u64 {
         let claim = |(signer, bytes, signature): &(ReplicaId, Vec<u8>, Signature)| Claim::Vote {
             signer: *signer,
             bytes: bytes.clone(),
@@ -136,18 +136,18 @@ impl Signatures {
         let mut verifiers: Vec<Verifier> = (0..ROUNDS).map(|_| self.verifier()).collect();
         let verify = || {
             let verifier = verifiers.pop().expect("one verifier for each round");
-            assert!(claims.chunks(together).all(|claims| verifier.check(claims)));
+            assert!(claims.chunks(batch_size).all(|claims| verifier.check(claims)));
         };
-        watch.fastest(verify) / SIGNATURES as u64
+        stopwatch.fastest(verify) / SIGNATURES as u64
     }
 
-    fn verify_strict(&self, watch: &Watch<'_>) -> u64 {
+    fn verify_strict(&self, stopwatch: &Stopwatch<'_>) -> u64 {
         let verify = || {
             for (signer, bytes, signature) in &self.signed {
                 assert!(Strict.check(&self.keys[signer.position()], bytes, signature));
             }
         };
-        watch.fastest(verify) / SIGNATURES as u64
+        stopwatch.fastest(verify) / SIGNATURES as u64
     }
 
     fn verifier(&self) -> Verifier {
@@ -161,14 +161,14 @@ impl Signatures {
 
 /// A write of 512 bytes.
 fn item(number: usize) -> Item {
-    let field = |name: &str, value: String| (name.to_owned(), value);
+    let header = |name: &str, value: String| (name.to_owned(), value);
     let request = Arc::new(Request {
         method: "PUT".to_owned(),
         path: format!("/kv/key-{number:016}"),
         query: "?".to_owned(),
         fields: vec![
-            field("content-type", "application/octet-stream".to_owned()),
-            field("idempotency-key", format!("\"calibrate-{number:016}\"")),
+            header("content-type", "application/octet-stream".to_owned()),
+            header("idempotency-key", format!("\"calibrate-{number:016}\"")),
         ],
         body: vec![7; 512].into(),
         salt: Salt([7; 16]),
@@ -178,7 +178,7 @@ fn item(number: usize) -> Item {
 }
 
 /// A write to a state that holds something, its exchange, and its share of the slot's root.
-fn execute(watch: &Watch<'_>, batch: &Batch) -> u64 {
+fn execute(stopwatch: &Stopwatch<'_>, batch: &Batch) -> u64 {
     let (mut state, coverage, authority) = (State::new(), Coverage::default(), "calibrate");
     for number in 0..KEYS {
         state.put(format!("other-{number}"), vec![7; 512]);
@@ -197,19 +197,19 @@ fn execute(watch: &Watch<'_>, batch: &Batch) -> u64 {
         }
         black_box(state.root());
     };
-    watch.fastest(write) / batch.items.len() as u64
+    stopwatch.fastest(write) / batch.items.len() as u64
 }
 
 /// One event of a calm run: a little more than an input, since clients and checks are in it.
-fn step(watch: &Watch<'_>) -> u64 {
-    let mut least = u64::MAX;
+fn step(stopwatch: &Stopwatch<'_>) -> u64 {
+    let mut min = u64::MAX;
     for seed in 0..ROUNDS {
         let plan = Plan::calm(seed.into(), 4);
         let mut events = 0;
-        let took = watch.time(|| events = run(plan).events);
-        least = least.min(took / events.max(1));
+        let elapsed = stopwatch.time(|| events = run(plan).events);
+        min = min.min(elapsed / events.max(1));
     }
-    least
+    min
 }
 
 #[cfg(test)]
@@ -219,10 +219,10 @@ mod tests {
     /// By a clock that goes on by a millisecond whenever somebody looks.
     #[test]
     fn every_operation_takes_some_time() {
-        let looks = std::cell::Cell::new(0);
+        let reads = std::cell::Cell::new(0);
         let rows = calibrate(|| {
-            looks.set(looks.get() + 1);
-            Duration::from_millis(looks.get())
+            reads.set(reads.get() + 1);
+            Duration::from_millis(reads.get())
         });
         assert!(rows.iter().map(|row| row.operation).eq(Operation::ALL));
         rows.iter().for_each(|row| assert!(row.picos > 0, "{row}"));

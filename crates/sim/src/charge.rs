@@ -18,7 +18,8 @@ pub fn read(
     cpu: &mut Cpu,
     process: &Process,
     domain: &Domain,
-    (from, message): (ReplicaId, &Sent),
+    from: ReplicaId,
+    message: &Sent,
 ) -> Work {
     let (mut work, mut claims) = (Work::default(), Vec::new());
     work.add(Operation::DecodeByte, length(message));
@@ -60,11 +61,11 @@ fn verify(cpu: &mut Cpu, claims: &[Claim], work: &mut Work) {
             Claim::Vote { signature, .. }
             | Claim::Counter { signature, .. }
             | Claim::Client { signature, .. } => {
-                signatures += u64::from(cpu.meets(signature));
+                signatures += u64::from(cpu.is_new_signature(signature));
             }
             Claim::Stable(certificate) => {
                 let all = certificate.cosignatures.iter();
-                let new = all.filter(|it| cpu.meets(&it.signature)).count();
+                let new = all.filter(|it| cpu.is_new_signature(&it.signature)).count();
                 work.add(Operation::VerifyStrict, new as u64);
             }
             Claim::Broken(_) => {}
@@ -88,8 +89,8 @@ pub fn step(message: Option<&Sent>) -> Work {
 }
 
 /// What the thread did for something that a process asks for, or has done.
-pub fn act(me: ReplicaId, act: &Act, work: &mut Work) {
-    let message = match act {
+pub fn act(me: ReplicaId, add_action: &Act, work: &mut Work) {
+    let message = match add_action {
         Act::Appended { items, .. } => {
             return work.add(Operation::Execute, items.len() as u64);
         }

@@ -7,7 +7,7 @@
 use crate::{
     client::{Operation, Returned},
     cluster::Tuning,
-    model::{Expected, Leeway, Model, Name, Void, content},
+    model::{Expected, Model, NoAgreement, ReplayKey, Tolerance, fingerprint},
     violation::{Check, Violation},
 };
 use quorate_replica::Snapshot;
@@ -20,7 +20,7 @@ use std::{
 
 /// What a run left behind: everything that the checks read.
 #[derive(Clone, Debug)]
-pub struct Trace {
+pub struct RunRecord {
     /// The logs of the replicas that never lied.
     pub logs: Vec<Vec<LogItem>>,
     /// What clients asked, and were told.
@@ -30,18 +30,18 @@ pub struct Trace {
     /// The bounds of the replay table.
     pub tuning: Tuning,
     /// What the service's instances may have answered.
-    pub leeway: Leeway,
+    pub tolerance: Tolerance,
 }
 
-impl Trace {
+impl RunRecord {
     /// Checks everything.
     ///
     /// # Errors
     /// The first thing that does not hold.
     pub fn check(&self) -> Result<(), Violation> {
-        let log = one_log(&self.logs)?;
-        valid(log, &self.history, &self.invented)?;
-        let expected = executed(log, self.tuning, self.leeway)?;
+        let log = common_log(&self.logs)?;
+        validity(log, &self.history, &self.invented)?;
+        let expected = execution(log, self.tuning, self.tolerance)?;
         if self.tuning.replay_window >= log.len() as u64 {
             at_most_once(log, &expected)?;
         }
@@ -53,7 +53,7 @@ impl Trace {
 ///
 /// # Errors
 /// The first place at which two differ.
-pub fn one_log(logs: &[Vec<LogItem>]) -> Result<&[LogItem], Violation> {
+pub fn common_log(logs: &[Vec<LogItem>]) -> Result<&[LogItem], Violation> {
     let longest = logs.iter().max_by_key(|log| log.len()).map_or(&[][..], |log| log);
     logs.iter().try_for_each(|log| agree(log.iter(), longest))?;
     Ok(longest)
@@ -78,7 +78,7 @@ pub fn agree<'a>(
 ///
 /// # Errors
 /// The first slot after which two differ.
-pub fn one_state(states: &[Snapshot]) -> Result<u64, Violation> {
+pub fn compare_states(states: &[Snapshot]) -> Result<u64, Violation> {
     let mut known: BTreeMap<Slot, &Snapshot> = BTreeMap::new();
     let mut compared = 0;
     for state in states {
@@ -109,26 +109,26 @@ fn same_bytes(one: &Snapshot, other: &Snapshot) -> bool {
 ///
 /// # Errors
 /// The request.
-pub fn valid(
+pub fn validity(
     log: &[LogItem],
     history: &[Operation],
     invented: &[Request],
 ) -> Result<(), Violation> {
-    let mut asked = Asked::default();
-    history.iter().for_each(|operation| asked.add(operation));
+    let mut requests = ClientRequests::default();
+    history.iter().for_each(|operation| requests.add(operation));
     let mut exchanges = log.iter().filter_map(|item| item.exchange.as_ref());
-    exchanges.try_for_each(|exchange| asked.covers(&exchange.request, invented.iter()))
+    exchanges.try_for_each(|exchange| requests.covers(&exchange.request, invented.iter()))
 }
 
 /// What clients asked for.
 #[derive(Clone, Debug, Default)]
-pub struct Asked(BTreeSet<Vec<u8>>);
+pub struct ClientRequests(BTreeSet<Vec<u8>>);
 
-impl Asked {
+impl ClientRequests {
     /// A client asks for something.
     pub fn add(&mut self, operation: &Operation) {
-        if operation.sound {
-            self.0.insert(content(&operation.request));
+        if operation.is_valid {
+            self.0.insert(fingerprint(&operation.request));
         }
     }
 
@@ -141,9 +141,9 @@ impl Asked {
         request: &Request,
         mut invented: impl Iterator<Item = &'a Request>,
     ) -> Result<(), Violation> {
-        let asked = content(request);
-        let same = |other: &Request| other.signature.is_none() && content(other) == asked;
-        if self.0.contains(&asked) || invented.any(same) {
+        let wanted = fingerprint(request);
+        let same = |other: &Request| other.signature.is_none() && fingerprint(other) == wanted;
+        if self.0.contains(&wanted) || invented.any(same) {
             return Ok(());
         }
         let key = request.field("idempotency-key").unwrap_or_default();
@@ -155,18 +155,18 @@ impl Asked {
 ///
 /// # Errors
 /// The first entry that does not.
-pub fn executed(
+pub fn execution(
     log: &[LogItem],
     tuning: Tuning,
-    leeway: Leeway,
+    tolerance: Tolerance,
 ) -> Result<Vec<Option<Expected>>, Violation> {
     let mut model = Model::new(tuning);
-    model.bear(leeway);
+    model.set_tolerance(tolerance);
     let mut all = Vec::with_capacity(log.len());
     for (at, item) in log.iter().enumerate() {
-        let wrong = |it: Violation| it.check.broken(format!("entry {at}: {}", it.reason));
-        let expected = model.next(item).map_err(wrong)?;
-        answers(at, item, expected.as_ref())?;
+        let locate = |it: Violation| it.check.broken(format!("entry {at}: {}", it.reason));
+        let expected = model.next(item).map_err(locate)?;
+        check_response(at, item, expected.as_ref())?;
         all.push(expected);
     }
     Ok(all)
@@ -176,7 +176,11 @@ pub fn executed(
 ///
 /// # Errors
 /// It does not.
-pub fn answers(at: usize, item: &LogItem, expected: Option<&Expected>) -> Result<(), Violation> {
+pub fn check_response(
+    at: usize,
+    item: &LogItem,
+    expected: Option<&Expected>,
+) -> Result<(), Violation> {
     let (Some(expected), Some(exchange)) = (expected, &item.exchange) else { return Ok(()) };
     let (request, response) = (&exchange.request, &exchange.response);
     let same_body = expected.body.as_ref().is_none_or(|body| *body == response.body);
@@ -204,7 +208,7 @@ pub fn at_most_once(log: &[LogItem], expected: &[Option<Expected>]) -> Result<()
             continue;
         };
         let Some(key) = exchange.request.field("idempotency-key") else { continue };
-        if !effects.insert(Name::of(&exchange.request)) {
+        if !effects.insert(ReplayKey::of(&exchange.request)) {
             return Err(Check::AtMostOnce.broken(format!("{key} took effect twice")));
         }
     }
@@ -214,12 +218,12 @@ pub fn at_most_once(log: &[LogItem], expected: &[Option<Expected>]) -> Result<()
 /// How many requests took effect again because the replay table had forgotten them: what a small
 /// window permits, and no more than that.
 #[must_use]
-pub fn forgotten(log: &[LogItem]) -> u64 {
+pub fn count_reexecuted(log: &[LogItem]) -> u64 {
     let requests = log.iter().filter_map(|item| item.exchange.as_ref());
     let keyed = requests.filter(|it| it.request.field("idempotency-key").is_some());
     let executed = keyed.filter(|it| took_effect(&it.response));
     let mut seen = BTreeSet::new();
-    executed.filter(|exchange| !seen.insert(content(&exchange.request))).count() as u64
+    executed.filter(|exchange| !seen.insert(fingerprint(&exchange.request))).count() as u64
 }
 
 /// Whether a response is the service's. The others are refusals that change nothing: a signature
@@ -229,7 +233,7 @@ pub fn forgotten(log: &[LogItem]) -> u64 {
 pub fn took_effect(response: &Response) -> bool {
     !matches!(response.status, 401 | 422 | 503)
         && response.field("first-answer").is_none()
-        && Void::of(response) != Some(Void::Silent)
+        && NoAgreement::of(response) != Some(NoAgreement::Silent)
 }
 
 /// The answers are those of the log, in an order that respects real time.
@@ -244,20 +248,21 @@ pub fn linearizable(
     // One that was asked for again took effect, perhaps, when it was asked for first.
     let mut first_called: BTreeMap<Vec<u8>, Time> = BTreeMap::new();
     for operation in history {
-        let called = first_called.entry(content(&operation.request)).or_insert(operation.called);
+        let called =
+            first_called.entry(fingerprint(&operation.request)).or_insert(operation.called);
         *called = (*called).min(operation.called);
     }
     let mut finished: BTreeMap<Index, (Time, Time)> = BTreeMap::new();
     for operation in history {
         let Some(Returned { at, index, salt, response }) = &operation.returned else { continue };
-        let place = usize::try_from(index.0).unwrap_or(usize::MAX);
-        let (Some(item), Some(Some(_))) = (log.get(place), expected.get(place)) else {
+        let position = usize::try_from(index.0).unwrap_or(usize::MAX);
+        let (Some(item), Some(Some(_))) = (log.get(position), expected.get(position)) else {
             let reason = format!("the acknowledged entry {index} is not in the log");
             return Err(Check::Durability.broken(reason));
         };
         let Some(exchange) = &item.exchange else { continue };
-        let asked = content(&operation.request);
-        if content(&exchange.request) != asked {
+        let wanted = fingerprint(&operation.request);
+        if fingerprint(&exchange.request) != wanted {
             let reason = format!("entry {index} answers another request than it was told to");
             return Err(Check::Linearizability.broken(reason));
         }
@@ -265,7 +270,7 @@ pub fn linearizable(
             let reason = format!("entry {index} was told with another salt or response");
             return Err(Check::Linearizability.broken(reason));
         }
-        let called = first_called.get(&asked).copied().unwrap_or(operation.called);
+        let called = first_called.get(&wanted).copied().unwrap_or(operation.called);
         let times = finished.entry(*index).or_insert((called, *at));
         times.1 = times.1.min(*at);
     }

@@ -19,9 +19,9 @@ pub struct Operation {
     /// When a proven answer came, and which.
     pub returned: Option<Returned>,
     /// How the client behaves.
-    pub manner: Manner,
+    pub retry_mode: RetryMode,
     /// Whether its signature, if any, is right; else the request may never be ordered.
-    pub sound: bool,
+    pub is_valid: bool,
 }
 
 /// A proven answer.
@@ -39,11 +39,11 @@ pub struct Returned {
 
 /// How a client goes about one request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Manner {
+pub enum RetryMode {
     /// It retries under its key until it is answered.
-    Patient,
+    UntilAnswered,
     /// As before, but it tells each gateway after a while that it waits no longer.
-    Restless,
+    Abandoning,
     /// It asks once, and goes away if nothing comes.
     Once,
 }
@@ -62,7 +62,7 @@ pub struct Client {
     /// Its number.
     pub number: usize,
     /// Requests still to make.
-    pub left: usize,
+    pub remaining: usize,
     /// Which operation of the history is under way.
     pub current: Option<usize>,
     /// The gateway that it always asks, where there is one.
@@ -77,7 +77,7 @@ pub struct Client {
 
 /// What a client does with its next request that an honest one would not.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub enum Trick {
+pub enum Misbehaviour {
     /// Another content under the key of the request before.
     ReuseKey,
     /// The request before once more, though it was answered.
@@ -92,7 +92,7 @@ pub enum Trick {
     WrongSignature,
 }
 
-impl Trick {
+impl Misbehaviour {
     /// The name under which it is counted.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -117,8 +117,8 @@ impl Client {
             _ => Identity::Anonymous,
         };
         let (last, salt) = (None, Salt([0; 16]));
-        let (left, current, pinned) = (requests, None, None);
-        Self { number, left, current, pinned, identity, cluster, last, salt, rng }
+        let (remaining, current, pinned) = (requests, None, None);
+        Self { number, remaining, current, pinned, identity, cluster, last, salt, rng }
     }
 
     /// A client that asks one gateway for one write.
@@ -128,23 +128,23 @@ impl Client {
     }
 
     /// The next operation, if any is left, and what is wrong with it.
-    pub fn next(&mut self, now: Time) -> Option<(Operation, Option<Trick>)> {
-        self.left = self.left.checked_sub(1)?;
-        let mut trick = if self.pinned.is_some() { None } else { self.draw_trick() };
-        let mut request = match trick {
-            Some(Trick::Repeat) => self.last.clone()?,
+    pub fn next(&mut self, now: Time) -> Option<(Operation, Option<Misbehaviour>)> {
+        self.remaining = self.remaining.checked_sub(1)?;
+        let mut misbehaviour = if self.pinned.is_some() { None } else { self.draw_misbehaviour() };
+        let mut request = match misbehaviour {
+            Some(Misbehaviour::Repeat) => self.last.clone()?,
             _ => self.draw_request(),
         };
-        if trick == Some(Trick::Repeat)
-            && self.left.is_multiple_of(2)
+        if misbehaviour == Some(Misbehaviour::Repeat)
+            && self.remaining.is_multiple_of(2)
             && let Some(it) = request.fields.iter_mut().find(|(name, _)| name == "authorization")
         {
-            it.1 = format!("Bearer client-{}-{}", self.number, self.left);
-            trick = Some(Trick::Refresh);
+            it.1 = format!("Bearer client-{}-{}", self.number, self.remaining);
+            misbehaviour = Some(Misbehaviour::Refresh);
         }
-        match (trick, self.last.take()) {
-            (Some(Trick::ReuseKey), Some(last)) => request.fields = last.fields,
-            (Some(Trick::NoKey), _) => {
+        match (misbehaviour, self.last.take()) {
+            (Some(Misbehaviour::ReuseKey), Some(last)) => request.fields = last.fields,
+            (Some(Misbehaviour::NoKey), _) => {
                 request.fields.retain(|(name, _)| name == "authorization");
                 if self.rng.permille(600) {
                     // The same as others ask: an old answer fits.
@@ -155,25 +155,28 @@ impl Client {
             _ => {}
         }
         if let Identity::Key(signer) = &self.identity
-            && trick != Some(Trick::Repeat)
+            && misbehaviour != Some(Misbehaviour::Repeat)
         {
-            let age_s = if trick == Some(Trick::OldSignature) { 3_600 } else { 0 };
+            let age_s = if misbehaviour == Some(Misbehaviour::OldSignature) { 3_600 } else { 0 };
             self.sign(&mut request, signer, now, age_s);
-            if trick == Some(Trick::WrongSignature) {
+            if misbehaviour == Some(Misbehaviour::WrongSignature) {
                 request.body = Bytes::from_static(b"what was not signed");
             }
         }
-        if !matches!(trick, Some(Trick::NoKey | Trick::WrongSignature)) {
+        if !matches!(misbehaviour, Some(Misbehaviour::NoKey | Misbehaviour::WrongSignature)) {
             self.last = Some(request.clone());
         }
-        let manner = match (trick, self.rng.below(10)) {
-            (Some(Trick::NoKey | Trick::WrongSignature), _) => Manner::Once,
-            (_, 0) if self.pinned.is_none() => Manner::Once,
-            (_, 1 | 2) => Manner::Restless,
-            _ => Manner::Patient,
+        let retry_mode = match (misbehaviour, self.rng.below(10)) {
+            (Some(Misbehaviour::NoKey | Misbehaviour::WrongSignature), _) => RetryMode::Once,
+            (_, 0) if self.pinned.is_none() => RetryMode::Once,
+            (_, 1 | 2) => RetryMode::Abandoning,
+            _ => RetryMode::UntilAnswered,
         };
-        let (client, sound) = (self.number, trick != Some(Trick::WrongSignature));
-        Some((Operation { client, request, called: now, returned: None, manner, sound }, trick))
+        let (client, is_valid) = (self.number, misbehaviour != Some(Misbehaviour::WrongSignature));
+        Some((
+            Operation { client, request, called: now, returned: None, retry_mode, is_valid },
+            misbehaviour,
+        ))
     }
 
     /// The gateway for the next try.
@@ -185,28 +188,28 @@ impl Client {
     /// A salt, as the gateway that takes the request would draw it; `true` where it is that of the
     /// try before, which only a faulty gateway `may_repeat`.
     pub fn salt(&mut self, may_repeat: bool) -> (Salt, bool) {
-        let again = may_repeat && self.salt != Salt([0; 16]) && self.rng.permille(30);
-        if !again {
-            self.salt = Salt(self.rng.sixteen());
+        let is_reused = may_repeat && self.salt != Salt([0; 16]) && self.rng.permille(30);
+        if !is_reused {
+            self.salt = Salt(self.rng.draw_bytes());
         }
-        (self.salt, again)
+        (self.salt, is_reused)
     }
 
-    fn draw_trick(&mut self) -> Option<Trick> {
+    fn draw_misbehaviour(&mut self) -> Option<Misbehaviour> {
         let signs = matches!(self.identity, Identity::Key(_));
         match self.rng.below(100) {
-            0..=7 if self.last.is_some() => Some(Trick::ReuseKey),
-            8..=15 if self.last.is_some() => Some(Trick::Repeat),
-            16..=20 if !signs => Some(Trick::NoKey),
-            16..=20 if signs => Some(Trick::OldSignature),
-            21..=23 if signs => Some(Trick::WrongSignature),
+            0..=7 if self.last.is_some() => Some(Misbehaviour::ReuseKey),
+            8..=15 if self.last.is_some() => Some(Misbehaviour::Repeat),
+            16..=20 if !signs => Some(Misbehaviour::NoKey),
+            16..=20 if signs => Some(Misbehaviour::OldSignature),
+            21..=23 if signs => Some(Misbehaviour::WrongSignature),
             _ => None,
         }
     }
 
     fn draw_request(&mut self) -> Request {
         let path = format!("/kv/k{}", self.rng.below(3));
-        let value = format!("value-{}-{}", self.number, self.left);
+        let value = format!("value-{}-{}", self.number, self.remaining);
         match self.rng.below(10) {
             _ if self.pinned.is_some() => self.request("PUT", path, Bytes::from(value)),
             0..=4 => self.request("PUT", path, Bytes::from(value)),

@@ -3,7 +3,7 @@
 use crate::{
     keys::{Keys, Signatures},
     rng::Rng,
-    wrong::{Wrong, Wrongs},
+    wrong_service::{WrongService, Wrongs},
 };
 use quorate_crypto::{Counter, CounterKeys, Domain, Membership, Verifier};
 use quorate_ledger::Owner;
@@ -29,25 +29,25 @@ pub const GENESIS: UnixMillis = UnixMillis(1_700_000_000_000);
 
 /// How many replicas a plan has, and how many of them are faulty at most.
 #[derive(Clone, Copy, Debug)]
-pub struct Size {
+pub struct CommitteeSize {
     /// All replicas.
     pub n: u16,
     /// The faulty ones.
     pub f: usize,
 }
 
-impl Size {
+impl CommitteeSize {
     /// With as many faulty ones as an engine survives.
     #[must_use]
-    pub fn under(n: u16, engine: EngineKind) -> Self {
+    pub fn for_engine(n: u16, engine: EngineKind) -> Self {
         Self { n, f: Committee::new(n, engine.fault_model()).map_or(0, |it| it.f()) }
     }
 }
 
-impl From<u16> for Size {
+impl From<u16> for CommitteeSize {
     /// With as many faulty ones as every engine survives that runs on so many.
     fn from(n: u16) -> Self {
-        Self::under(n, if n < 4 { EngineKind::Hybster } else { EngineKind::Pbft })
+        Self::for_engine(n, if n < 4 { EngineKind::Hybster } else { EngineKind::Pbft })
     }
 }
 
@@ -79,7 +79,7 @@ pub struct Tuning {
 
 impl Tuning {
     /// Fit for anything from a room to a continent.
-    pub const VIEW_TIMEOUT_LEAST: Duration = Duration::from_millis(600);
+    pub const VIEW_TIMEOUT_MIN: Duration = Duration::from_millis(600);
 
     /// More entries than any run has.
     const REPLAY_WINDOW_LARGE: u64 = 10_000;
@@ -102,7 +102,7 @@ impl Tuning {
             snapshot_lag: pick(rng, [(20, 60), (3, 20)]),
             kept: None,
             batch_items_max: size(rng.range(1, 16)),
-            view_timeout: Self::VIEW_TIMEOUT_LEAST,
+            view_timeout: Self::VIEW_TIMEOUT_MIN,
         }
     }
 
@@ -137,9 +137,9 @@ pub struct Cluster {
     /// Whether the service runs outside, an instance beside each replica.
     pub instances: bool,
     /// Whose service gives wrong results.
-    pub wrong: BTreeSet<ReplicaId>,
+    pub executes_wrongly: BTreeSet<ReplicaId>,
     /// How often it did.
-    pub wrongs: Wrongs,
+    pub wrong_results: Wrongs,
     /// The engine's patience.
     pub view_timeout: Duration,
     /// Which engine it is.
@@ -175,7 +175,7 @@ impl Cluster {
         };
         let domain = Domain::new(policy.origin_text());
         let (window, view_timeout) = (tuning.window, tuning.view_timeout);
-        let (wrong, wrongs) = (BTreeSet::new(), Wrongs::default());
+        let (executes_wrongly, wrong_results) = (BTreeSet::new(), Wrongs::default());
         Some(Self {
             committee,
             keys,
@@ -188,8 +188,8 @@ impl Cluster {
             view_timeout,
             engine,
             instances: false,
-            wrong,
-            wrongs,
+            executes_wrongly,
+            wrong_results,
         })
     }
 
@@ -241,9 +241,9 @@ impl Cluster {
             counter: (self.engine.fault_model() == FaultModel::Hybrid).then_some(counter),
             endorsement: None,
         };
-        let service: Box<dyn Service> = match self.wrong.contains(&me) {
+        let service: Box<dyn Service> = match self.executes_wrongly.contains(&me) {
             _ if self.instances => Box::new(Elsewhere::default()),
-            true => Box::new(Wrong::new(Kv, self.wrongs.clone())),
+            true => Box::new(WrongService::new(Kv, self.wrong_results.clone())),
             false => Box::new(Kv),
         };
         let (signer, cosigner) = (self.keys.vote_signer(me), self.keys.cosigner(me).clone());
@@ -258,8 +258,8 @@ impl Cluster {
     /// What a wall clock says that is off by so much.
     #[must_use]
     pub fn clock(now: Time, skew_ms: i64) -> UnixMillis {
-        let truth = GENESIS.0.saturating_add(now.0 / 1_000_000);
-        UnixMillis(truth.saturating_add_signed(skew_ms))
+        let true_ms = GENESIS.0.saturating_add(now.0 / 1_000_000);
+        UnixMillis(true_ms.saturating_add_signed(skew_ms))
     }
 
     /// Checks what replicas sign.

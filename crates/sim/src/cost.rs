@@ -59,7 +59,7 @@ pub enum Operation {
 
 /// Costs of all operations, and how many workers verify.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(try_from = "Written", into = "Written")]
+#[serde(try_from = "CostsFile", into = "CostsFile")]
 pub struct Costs {
     /// In thousandths of a nanosecond.
     picos: [u64; Operation::ALL.len()],
@@ -70,7 +70,7 @@ pub struct Costs {
 /// Costs as a plan has them in its text: what is not in it costs nothing.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-struct Written {
+struct CostsFile {
     workers: usize,
     /// Thousandths of a nanosecond, by operation.
     #[serde(default)]
@@ -182,7 +182,7 @@ impl Costs {
     }
 }
 
-impl From<Costs> for Written {
+impl From<Costs> for CostsFile {
     fn from(costs: Costs) -> Self {
         let costly = costs.rows().filter(|row| row.picos > 0);
         let picos = costly.map(|row| (row.operation.name().to_owned(), row.picos)).collect();
@@ -190,12 +190,12 @@ impl From<Costs> for Written {
     }
 }
 
-impl TryFrom<Written> for Costs {
+impl TryFrom<CostsFile> for Costs {
     type Error = String;
 
-    fn try_from(written: Written) -> Result<Self, String> {
-        let mut costs = Self { workers: written.workers, ..Self::free() };
-        for (name, picos) in written.picos {
+    fn try_from(file: CostsFile) -> Result<Self, String> {
+        let mut costs = Self { workers: file.workers, ..Self::free() };
+        for (name, picos) in file.picos {
             let known = Operation::ALL.into_iter().find(|operation| operation.name() == name);
             let operation = known.ok_or_else(|| format!("{name:?} is no operation that costs"))?;
             costs.picos[operation as usize] = picos;
@@ -248,7 +248,7 @@ impl Cpu {
     }
 
     /// Whether a signature was not verified lately; it is from now on.
-    pub fn meets(&mut self, signature: &Signature) -> bool {
+    pub fn is_new_signature(&mut self, signature: &Signature) -> bool {
         let is_new = !self.recent.contains(signature);
         if is_new {
             self.recent.insert(*signature);
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_has_every_operation_in_its_own_print() {
+    fn the_stored_table_has_every_operation_in_printed_form() {
         let rows: Vec<String> = Costs::measured().rows().map(|row| row.to_string()).collect();
         let lines: Vec<&str> = TABLE.lines().filter(|line| !line.starts_with('#')).collect();
         assert_eq!(rows, lines);
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn work_costs_its_sum_and_a_slow_machine_takes_times_as_long() {
+    fn costs_add_up_and_scale_on_a_slower_machine() {
         let costs = Costs::free().with(Operation::Sign, MS).with(Operation::HashByte, MS / 1_000);
         let mut both = work(Operation::Sign, 2);
         both.add(Operation::HashByte, 500);
@@ -359,17 +359,17 @@ mod tests {
     }
 
     #[test]
-    fn the_thread_does_one_thing_after_the_other_and_workers_do_several_at_once() {
+    fn the_thread_works_sequentially_and_workers_in_parallel() {
         let costs = Costs::free().with(Operation::Step, MS).with(Operation::Verify, MS * 10);
         let mut cpu = Cpu::new(Costs { workers: 2, ..costs.clone() });
         let (step, verify) = (work(Operation::Step, 1), work(Operation::Verify, 1));
         assert_eq!([0, 0, 5].map(|now| cpu.handle(at(now), &step)), [at(1), at(2), at(6)]);
         assert_eq!([0, 1, 2, 30].map(|now| cpu.verify(at(now), &verify)), [10, 11, 20, 40].map(at));
         assert_eq!(cpu.free_at(), at(6), "the thread did not verify");
-        let seen = [1, 2, 1].map(|byte| cpu.meets(&Signature([byte; 64])));
+        let seen = [1, 2, 1].map(|byte| cpu.is_new_signature(&Signature([byte; 64])));
         assert_eq!(seen, [true, true, false]);
         cpu.reset();
-        assert!(cpu.meets(&Signature([1; 64])), "nothing outlives the process");
+        assert!(cpu.is_new_signature(&Signature([1; 64])), "nothing outlives the process");
         assert_eq!(cpu.handle(at(0), &step), at(1));
         let mut alone = Cpu::new(Costs { workers: 0, ..costs });
         assert_eq!(alone.verify(at(0), &verify), at(10));

@@ -1,7 +1,7 @@
 //! What befalls trusted counters.
 
 use crate::{
-    cluster::Size,
+    cluster::CommitteeSize,
     machine_id::MachineId,
     plan::{Fault, Plan},
     process::locked,
@@ -16,7 +16,7 @@ use std::time::Duration;
 /// One trouble of a counter.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum CounterTrouble {
+pub enum CounterFault {
     /// It ends, and so does its replica. The next one has another key.
     Restart,
     /// Its memory is saved, and put back a while later: over itself, or over its successor.
@@ -26,7 +26,7 @@ pub enum CounterTrouble {
     Copy,
 }
 
-impl CounterTrouble {
+impl CounterFault {
     /// How people call it.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -42,22 +42,22 @@ impl Plan {
     /// Draws a plan in which any counter restarts, and those of faulty replicas roll back. Nobody
     /// lies or loses a disk: new keys take the reports of all.
     #[must_use]
-    pub fn draw_counters(seed: u64, size: Size) -> Self {
+    pub fn draw_counters(seed: u64, size: CommitteeSize) -> Self {
         let mut plan = Self::draw_disks(seed, size);
         plan.faults.retain(|(_, fault)| fault.keeps_disks());
-        plan.cast.clocks_mended = true;
+        plan.roles.clocks_fixed = true;
         let mut rng = Rng::new(seed.rotate_left(37));
         let all: Vec<_> = (0..plan.n).map(MachineId).collect();
-        let faulty: Vec<_> = plan.cast.faulty.iter().copied().map(MachineId::first).collect();
+        let faulty: Vec<_> = plan.roles.faulty.iter().copied().map(MachineId::first).collect();
         for _ in 0..rng.range(2, 6) {
-            let (trouble, among) = match rng.permille(500) {
-                true => (CounterTrouble::Restart, &all),
-                false => (CounterTrouble::RollBack, &faulty),
+            let (kind, candidates) = match rng.permille(500) {
+                true => (CounterFault::Restart, &all),
+                false => (CounterFault::RollBack, &faulty),
             };
-            let at = rng.pick(among).copied().unwrap_or_default();
-            let lasting = Duration::from_millis(rng.range(50, 3_000));
+            let at = rng.pick(candidates).copied().unwrap_or_default();
+            let duration = Duration::from_millis(rng.range(50, 3_000));
             plan.faults
-                .push((Time(rng.below(plan.healed.0)), Fault::Counter { at, trouble, lasting }));
+                .push((Time(rng.below(plan.healed.0)), Fault::Counter { at, kind, duration }));
         }
         plan.faults.sort_by_key(|(at, _)| *at);
         plan
@@ -65,40 +65,43 @@ impl Plan {
 }
 
 impl World {
-    pub(crate) fn trouble_counter(
+    pub(crate) fn inject_counter_fault(
         &mut self,
-        at: MachineId,
-        trouble: CounterTrouble,
-        lasting: Duration,
+        id: MachineId,
+        kind: CounterFault,
+        duration: Duration,
     ) {
-        self.outcome.inject(trouble.name());
-        let then = self.now.plus(lasting).min(self.plan.healed.max(self.now));
-        let memory = Box::new(locked(&self.machines[at.position()].counter).copy_of_memory());
-        match trouble {
-            CounterTrouble::Restart => {
-                self.kill(at, false);
-                self.machines[at.position()].lose_counter(at, &self.cluster);
-                self.schedule(then, Event::Start { at });
+        self.outcome.count_injected(kind.name());
+        let until = self.now.plus(duration).min(self.plan.healed.max(self.now));
+        let memory = Box::new(locked(&self.machines[id.position()].counter).copy_of_memory());
+        match kind {
+            CounterFault::Restart => {
+                self.kill(id, false);
+                self.machines[id.position()].lose_counter(id, &self.cluster);
+                self.schedule(until, Event::Start { id });
             }
-            CounterTrouble::RollBack => self.schedule(then, Event::PutBack { at, memory }),
-            CounterTrouble::Copy => {
-                let Some(twin) = self.seating.of(self.who(at)).find(|it| *it != at) else { return };
+            CounterFault::RollBack => self.schedule(until, Event::RollBackCounter { id, memory }),
+            CounterFault::Copy => {
+                let Some(twin) = self.layout.machines_of(self.replica_of(id)).find(|it| *it != id)
+                else {
+                    return;
+                };
                 self.kill(twin, false);
-                self.machines[twin.position()].disk = self.machines[at.position()].disk.fork();
+                self.machines[twin.position()].disk = self.machines[id.position()].disk.fork();
                 *locked(&self.machines[twin.position()].counter) = *memory;
-                self.schedule(then, Event::Start { at: twin });
+                self.schedule(until, Event::Start { id: twin });
             }
         }
     }
 
     /// A replica notices nothing of it, unless it is another counter than it started with.
-    pub(crate) fn put_back(&mut self, at: MachineId, memory: Counter) {
+    pub(crate) fn roll_back_counter(&mut self, id: MachineId, memory: Counter) {
         let key = memory.key();
         let replaced =
-            std::mem::replace(&mut *locked(&self.machines[at.position()].counter), memory);
+            std::mem::replace(&mut *locked(&self.machines[id.position()].counter), memory);
         if replaced.key() != key {
-            self.kill(at, false);
-            self.schedule(self.now, Event::Start { at });
+            self.kill(id, false);
+            self.schedule(self.now, Event::Start { id });
         }
     }
 }

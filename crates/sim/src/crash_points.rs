@@ -6,13 +6,13 @@
 //! started again after a while, and everything that is checked of any run is checked of this one.
 
 use crate::{
-    machine_id::{MachineId, Seating},
+    machine_id::{MachineId, MachineLayout},
     outcome::Outcome,
     plan::{Fault, Plan},
     rng::Rng,
     violation::Failure,
     watch::Place,
-    world::{Watching, run_watched},
+    world::{CrashPlan, run_watched},
 };
 use quorate_protocol::EngineKind;
 use quorate_types::Time;
@@ -77,8 +77,8 @@ impl Course {
         plan.tuning.batch_items_max = 4;
         let crash = |machine_id, empty| {
             let down = Duration::from_millis(if machine_id == MachineId(3) { 100 } else { 600 });
-            let seats = vec![machine_id];
-            Fault::Crash { seats, power: empty, down, empty }
+            let machines = vec![machine_id];
+            Fault::Crash { machines, power: empty, down, empty }
         };
         let watched = match self {
             Self::Steady => MachineId(1),
@@ -87,12 +87,13 @@ impl Course {
                 MachineId(1)
             }
             Self::Transfer => {
-                let others =
-                    Seating::new(4, &plan.cast.twins).all().filter(|machine_id| machine_id.0 < 3);
+                let others = MachineLayout::new(4, &plan.roles.twins)
+                    .all()
+                    .filter(|machine_id| machine_id.0 < 3);
                 let links =
                     others.flat_map(|it| [(it, MachineId(3)), (MachineId(3), it)]).collect();
-                let lasting = Duration::from_millis(1_500);
-                plan.faults.push((milliseconds(300), Fault::Cut { links, lasting }));
+                let duration = Duration::from_millis(1_500);
+                plan.faults.push((milliseconds(300), Fault::Cut { links, duration }));
                 plan.tuning.window = 4;
                 plan.tuning.snapshot_bytes = 3_000;
                 plan.tuning.snapshot_lag = 3;
@@ -123,7 +124,7 @@ impl Course {
 }
 
 /// A drawn crash comes after so many places at most; where a course has fewer, nobody dies.
-const PLACES_DRAWN: u64 = 500;
+const DRAWN_POINT_MAX: u64 = 500;
 
 /// How much of a course is visited.
 #[derive(Clone, Copy, Debug)]
@@ -159,49 +160,49 @@ impl Report {
         self.points += other.points;
         self.passed += other.passed;
         self.failures.extend(other.failures);
-        for (place, count) in other.places {
-            *self.places.entry(place).or_default() += count;
+        for (site, count) in other.places {
+            *self.places.entry(site).or_default() += count;
         }
     }
 }
 
 /// One crash that a seed draws, and how many replicas there are.
 #[must_use]
-pub fn drawn(seed: u64) -> (u16, Outcome) {
+pub fn run_random_crash(seed: u64) -> (u16, Outcome) {
     let mut rng = Rng::new(seed);
     let (plan, at) = rng.pick(&Course::ALL).copied().unwrap_or(Course::Steady).plan();
-    let limit = Some(rng.range(1, PLACES_DRAWN));
-    let watching = Watching { at, limit, power: rng.permille(500), seed };
-    (plan.n, run_watched(plan, watching).0)
+    let limit = Some(rng.range(1, DRAWN_POINT_MAX));
+    let crash_plan = CrashPlan { id: at, limit, power: rng.permille(500), seed };
+    (plan.n, run_watched(plan, crash_plan).0)
 }
 
 /// Visits the crash points of a course.
 #[must_use]
-pub fn crash_points(course: Course, effort: Effort) -> Report {
-    let (plan, at) = course.plan();
-    let plan = plan.under(effort.engine);
-    let watching = |limit, power| Watching { at, limit, power, seed: 0 };
-    let (outcome, watch) = run_watched(plan.clone(), watching(None, false));
+pub fn crash_points(scenario: Course, options: Effort) -> Report {
+    let (plan, at) = scenario.plan();
+    let plan = plan.with_engine(options.engine);
+    let crash_plan = |limit, power| CrashPlan { id: at, limit, power, seed: 0 };
+    let (outcome, watch) = run_watched(plan.clone(), crash_plan(None, false));
     let mut report = Report { passed: watch.passed, ..Report::default() };
     report.failures.extend(outcome.failures.into_iter().map(|it| (u64::MAX, false, it)));
-    let one_in = usize::try_from(effort.one_in.max(1)).unwrap_or(1);
-    let limits: Vec<u64> = match effort.at {
+    let one_in = usize::try_from(options.one_in.max(1)).unwrap_or(1);
+    let limits: Vec<u64> = match options.at {
         Some(limit) => vec![limit],
         None => (1..=watch.passed).step_by(one_in).collect(),
     };
-    let parts = effort.threads.get();
+    let parts = options.threads.get();
     let part = |first: usize| {
         let mut sum = Report::default();
         for &limit in limits.iter().skip(first).step_by(parts) {
-            for seed in 0..=effort.losses {
+            for seed in 0..=options.losses {
                 let power = seed > 0;
                 let seed = seed ^ limit.rotate_left(32);
-                let watching = Watching { seed, ..watching(Some(limit), power) };
-                let (outcome, watch) = run_watched(plan.clone(), watching);
+                let crash_plan = CrashPlan { seed, ..crash_plan(Some(limit), power) };
+                let (outcome, watch) = run_watched(plan.clone(), crash_plan);
                 // A run is the same up to the crash, so there is always one.
-                let Some(place) = watch.died else { continue };
+                let Some(site) = watch.died else { continue };
                 sum.points += 1;
-                *sum.places.entry(place).or_default() += 1;
+                *sum.places.entry(site).or_default() += 1;
                 sum.failures.extend(outcome.failures.into_iter().map(|it| (limit, power, it)));
             }
         }

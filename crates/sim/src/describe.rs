@@ -8,7 +8,7 @@ use crate::{
 };
 use quorate_protocol::{
     dqbft, ordering,
-    wire::{Body, HybsterViewChange, Message as Order, Stage, Status, ViewChange, Vote},
+    wire::{Body, Header, HybsterViewChange, Message as EngineMessage, Stage, Status, ViewChange},
 };
 use quorate_replica::{
     Message, Timer,
@@ -24,30 +24,34 @@ use std::{
 
 /// A message in words.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub struct Described {
+pub struct Description {
     /// Its kind, by the name of its type.
     pub kind: &'static str,
     /// Where it belongs: view and slot, or what else places it; empty where nothing does.
-    pub place: String,
+    pub position: String,
     /// What else it says; empty where that is nothing.
-    pub rest: String,
+    pub details: String,
 }
 
-impl fmt::Display for Described {
+impl fmt::Display for Description {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.kind)?;
-        if !self.place.is_empty() {
-            write!(f, " {}", self.place)?;
+        if !self.position.is_empty() {
+            write!(f, " {}", self.position)?;
         }
-        if !self.rest.is_empty() {
-            write!(f, " ({})", self.rest)?;
+        if !self.details.is_empty() {
+            write!(f, " ({})", self.details)?;
         }
         Ok(())
     }
 }
 
-fn described(kind: &'static str, place: impl Into<String>, rest: impl Into<String>) -> Described {
-    Described { kind, place: place.into(), rest: rest.into() }
+fn description(
+    kind: &'static str,
+    position: impl Into<String>,
+    details: impl Into<String>,
+) -> Description {
+    Description { kind, position: position.into(), details: details.into() }
 }
 
 /// The first four bytes of a digest.
@@ -58,40 +62,40 @@ pub fn short(digest: &Digest) -> String {
 
 /// What a replica sends, in words.
 #[must_use]
-pub fn describe(message: &Sent) -> Described {
+pub fn describe(message: &Sent) -> Description {
     match message {
-        Message::Engine(order) => of_engine(order),
+        Message::Engine(message) => describe_engine(message),
         Message::Forward(requests) => {
-            let first = requests.first().map(|first| format!(": {}", asked(&first.request)));
-            let rest = counted(requests.len(), "request") + &first.unwrap_or_default();
-            described("Forward", "", rest)
+            let first = requests.first().map(|first| format!(": {}", request_line(&first.request)));
+            let details = pluralise(requests.len(), "request") + &first.unwrap_or_default();
+            description("Forward", "", details)
         }
         Message::Cosign(cosign) => {
             let root = short(&cosign.head.root);
-            let rest = format!("log of {}, root {root}", cosign.head.size);
-            described("Cosign", format!("s{}", cosign.slot), rest)
+            let details = format!("log of {}, root {root}", cosign.head.size);
+            description("Cosign", format!("s{}", cosign.slot), details)
         }
         Message::ExecProof(proof) => {
             let (size, signers) = (proof.head.size, names(proof.signatures.signers()));
-            described("ExecProof", "", format!("log of {size}, cosigned by {signers}"))
+            description("ExecProof", "", format!("log of {size}, cosigned by {signers}"))
         }
         Message::Progress(progress) => {
-            let rest = format!("stable s{}", progress.stable);
-            described("Progress", format!("s{}", progress.executed), rest)
+            let details = format!("stable s{}", progress.stable);
+            description("Progress", format!("s{}", progress.executed), details)
         }
-        Message::Sync(sync) => of_transfer(sync),
+        Message::Sync(sync) => describe_sync(sync),
         Message::RejoinAsk { nonce } => {
-            described("RejoinAsk", "", format!("nonce {}", short(nonce)))
+            description("RejoinAsk", "", format!("nonce {}", short(nonce)))
         }
         Message::RejoinReport { nonce, report } => {
             let (executed, stable) = (report.executed, report.stable_slot());
             let known = format!("executed s{executed}, stable s{stable}, nonce {}", short(nonce));
-            described("RejoinReport", format!("v{}", report.view), known)
+            description("RejoinReport", format!("v{}", report.view), known)
         }
         Message::RejoinOffer(rejoin) => {
             let reports = names(rejoin.reports.iter().map(|report| report.reporter));
-            let rest = format!("reports of {reports}, nonce {}", short(&rejoin.nonce));
-            described("RejoinOffer", rejoin.replica.to_string(), rest)
+            let details = format!("reports of {reports}, nonce {}", short(&rejoin.nonce));
+            description("RejoinOffer", rejoin.replica.to_string(), details)
         }
         Message::Report(report) => {
             let answers = report.answers.iter().map(|answer| match answer {
@@ -99,106 +103,104 @@ pub fn describe(message: &Sent) -> Described {
                 None => "no answer".to_owned(),
             });
             let answers: Vec<String> = answers.collect();
-            described("Report", format!("s{}", report.slot), answers.join(", "))
+            description("Report", format!("s{}", report.slot), answers.join(", "))
         }
         Message::OutcomeReports(reports) => {
             let slot = reports.first().map_or(Slot(0), |report| report.slot);
-            let rest = format!("reports of {}", names(reports.iter().map(|it| it.reporter)));
-            described("Told", format!("s{slot}"), rest)
+            let details = format!("reports of {}", names(reports.iter().map(|it| it.reporter)));
+            description("Told", format!("s{slot}"), details)
         }
         Message::AskAnswer { slot, digest } => {
-            described("AskAnswer", format!("s{slot}"), short(digest))
+            description("AskAnswer", format!("s{slot}"), short(digest))
         }
         Message::Greeting(greeting) => {
-            let rest = if greeting.votes { "votes" } else { "does not vote" };
-            described("Greeting", "", format!("disk {}, {rest}", short(&greeting.disk)))
+            let details = if greeting.votes { "votes" } else { "does not vote" };
+            description("Greeting", "", format!("disk {}, {details}", short(&greeting.disk)))
         }
         Message::Answer { slot, response } => {
-            described("Answer", format!("s{slot}"), format!("status {}", response.status))
+            description("Answer", format!("s{slot}"), format!("status {}", response.status))
         }
     }
 }
 
-fn of_engine(order: &Order<Batch>) -> Described {
-    let said = of_instance(order);
-    match owner_of(order.instance) {
-        Some(owner) => Described { place: format!("{} of {owner}", said.place), ..said },
-        None => said,
+fn describe_engine(message: &EngineMessage<Batch>) -> Description {
+    let inner = describe_body(&message.body);
+    match owner_of(message.instance) {
+        Some(owner) => Description { position: format!("{} of {owner}", inner.position), ..inner },
+        None => inner,
     }
 }
 
-fn of_instance(order: &Order<Batch>) -> Described {
-    match &order.body {
+fn describe_body(body: &Body<Batch>) -> Description {
+    let of_vote =
+        |kind, header: &Header| description(kind, position(header), short(&header.digest));
+    match body {
         Body::PrePrepare(proposal) => {
-            let (place, digest) = (voted(&proposal.vote), short(&proposal.vote.header.digest));
-            described("PrePrepare", place, format!("{digest}, {}", of(proposal.command.as_deref())))
+            let (header, batch) = (&proposal.vote.header, items(proposal.command.as_deref()));
+            let details = format!("{}, {batch}", short(&header.digest));
+            description("PrePrepare", position(header), details)
         }
-        Body::Prepare(vote) => described("Prepare", voted(vote), short(&vote.header.digest)),
-        Body::Commit(vote) => described("Commit", voted(vote), short(&vote.header.digest)),
+        Body::Prepare(vote) => of_vote("Prepare", &vote.header),
+        Body::Commit(vote) => of_vote("Commit", &vote.header),
         Body::Decided(decided) => {
-            let header = &decided.header;
             let commits = names(decided.commits.iter().map(|ballot| ballot.signer));
-            let (digest, command) = (short(&header.digest), of(decided.command.as_deref()));
-            let place = format!("v{} s{}", header.view, header.slot);
-            described("Decided", place, format!("{digest}, {command}, commits of {commits}"))
+            let (header, batch) = (&decided.header, items(decided.command.as_deref()));
+            let details = format!("{}, {batch}, commits of {commits}", short(&header.digest));
+            description("Decided", position(header), details)
         }
-        Body::ViewChange(report) => {
-            described("ViewChange", format!("v{}", report.view), reported(report))
+        Body::ViewChange(it) => description("ViewChange", format!("v{}", it.view), prepared(it)),
+        Body::NewView(new_view) => {
+            let each = new_view.view_changes.iter().map(|it| (it.signer, prepared(it)));
+            description("NewView", format!("v{}", new_view.view), by_signer(each))
         }
-        Body::NewView(opening) => {
-            let reports = opening
-                .view_changes
-                .iter()
-                .map(|report| format!("{} {}", report.signer, reported(report).replace(", ", " ")));
-            let reports: Vec<String> = reports.collect();
-            described("NewView", format!("v{}", opening.view), reports.join(", "))
-        }
-        Body::Status(status) => of_status(status),
+        Body::Status(status) => describe_status(status),
         Body::Statuses(all) => {
             let each = all.iter().map(|(instance, status)| {
-                let of = owner_of(*instance).map_or("order".to_owned(), |it| format!("lane {it}"));
-                let said = of_status(status);
-                format!("{of} {} {}", said.place, said.rest)
+                let name =
+                    owner_of(*instance).map_or("order".to_owned(), |it| format!("lane {it}"));
+                let inner = describe_status(status);
+                format!("{name} {} {}", inner.position, inner.details)
             });
-            described("Status", "", each.collect::<Vec<_>>().join("; "))
+            description("Status", "", each.collect::<Vec<_>>().join("; "))
         }
-        Body::ReinstateVotes(wishes) => {
-            let lane = wishes.first().and_then(|it| Some((it.view, owner_of(it.instance)?)));
-            let place = lane.map(|(view, owner)| format!("v{view} of {owner}")).unwrap_or_default();
-            described("Wishes", place, names(wishes.iter().map(|wish| wish.signer)))
+        Body::ReinstateVotes(votes) => {
+            let lane = votes.first().and_then(|it| Some((it.view, owner_of(it.instance)?)));
+            let lane = lane.map(|(view, owner)| format!("v{view} of {owner}")).unwrap_or_default();
+            description("Wishes", lane, names(votes.iter().map(|vote| vote.signer)))
         }
-        Body::Fetch(fetch) => described("Fetch", format!("s{}", fetch.slot), short(&fetch.digest)),
+        Body::Fetch(it) => description("Fetch", format!("s{}", it.slot), short(&it.digest)),
         Body::Payload(payload) => {
-            let rest = format!("{}, {}", short(&payload.digest), of(Some(&payload.command)));
-            described("Payload", format!("s{}", payload.slot), rest)
+            let details = format!("{}, {}", short(&payload.digest), items(Some(&payload.command)));
+            description("Payload", format!("s{}", payload.slot), details)
         }
-        Body::Stable(certificate) => of_certificate("Stable", certificate),
-        Body::HybsterViewChange(leave) => {
-            described("Leave", format!("v{}", leave.view), left(leave))
+        Body::Stable(certificate) => describe_certificate("Stable", certificate),
+        Body::HybsterViewChange(it) => {
+            description("Leave", format!("v{}", it.view), counter_history(it))
         }
-        Body::HybsterNewView(opening) => {
-            let reports = opening.view_changes.iter();
-            let reports =
-                reports.map(|it| format!("{} {}", it.signer, left(it).replace(", ", " ")));
-            let reports: Vec<String> = reports.collect();
-            described("Opening", format!("v{}", opening.view), reports.join(", "))
+        Body::HybsterNewView(new_view) => {
+            let each = new_view.view_changes.iter().map(|it| (it.signer, counter_history(it)));
+            description("Opening", format!("v{}", new_view.view), by_signer(each))
         }
         Body::Collected(it) => {
-            let (header, votes) = (&it.header, names(it.votes.signers()));
-            let place = format!("v{} s{}", header.view, header.slot);
-            described("Collected", place, format!("{}, votes of {votes}", short(&header.digest)))
+            let (digest, votes) = (short(&it.header.digest), names(it.votes.signers()));
+            description("Collected", position(&it.header), format!("{digest}, votes of {votes}"))
         }
-        Body::Ack(ack) => described("Ack", format!("v{}", ack.view), short(&ack.digest)),
+        Body::Ack(ack) => description("Ack", format!("v{}", ack.view), short(&ack.digest)),
         Body::Established(it) => {
             let (summary, acks) = (&it.summary, names(it.acks.iter().map(|ack| ack.signer)));
-            let rest = format!("from s{}, acknowledged by {acks}", summary.stable);
-            described("Established", format!("v{}", summary.view), rest)
+            let details = format!("from s{}, acknowledged by {acks}", summary.stable);
+            description("Established", format!("v{}", summary.view), details)
         }
     }
 }
 
-fn of_status(status: &Status) -> Described {
-    let mut rest = vec![format!("committed s{}, stable s{}", status.committed, status.stable)];
+fn by_signer(view_changes: impl Iterator<Item = (ReplicaId, String)>) -> String {
+    let each = view_changes.map(|(signer, text)| format!("{signer} {}", text.replace(", ", " ")));
+    each.collect::<Vec<_>>().join(", ")
+}
+
+fn describe_status(status: &Status) -> Description {
+    let mut details = vec![format!("committed s{}, stable s{}", status.committed, status.stable)];
     let stages = status.stages.iter().map(|stage| match stage {
         Stage::Nothing => '.',
         Stage::Proposed => 'o',
@@ -207,82 +209,82 @@ fn of_status(status: &Status) -> Described {
     });
     let stages: String = stages.collect();
     if !stages.is_empty() {
-        rest.push(format!("then {stages}"));
+        details.push(format!("then {stages}"));
     }
-    for (says, word) in [
+    for (is_set, text) in [
         (!status.active, "not in it"),
         (status.suspects, "suspects the primary"),
         (status.pull, "asks for decisions"),
     ] {
-        rest.extend(says.then(|| word.to_owned()));
+        details.extend(is_set.then(|| text.to_owned()));
     }
-    described("Status", format!("v{}", status.view), rest.join(", "))
+    description("Status", format!("v{}", status.view), details.join(", "))
 }
 
-fn of_transfer(sync: &Sync) -> Described {
+fn describe_sync(sync: &Sync) -> Description {
     let map = |map: &StateMap| match map {
         StateMap::Service => "service",
         StateMap::Replay => "replay table",
     };
     match sync {
-        Sync::AskCertificate => described("AskCertificate", "", ""),
-        Sync::Certificate(certificate) => of_certificate("Certificate", certificate),
+        Sync::AskCertificate => description("AskCertificate", "", ""),
+        Sync::Certificate(certificate) => describe_certificate("Certificate", certificate),
         Sync::AskPage { from, size } => {
-            described("AskPage", format!("from {from}"), format!("of {size}"))
+            description("AskPage", format!("from {from}"), format!("of {size}"))
         }
         Sync::Page(page) => {
             let end = page.from.0.saturating_add(page.items.len() as u64);
-            let place = format!("{}..{end}", page.from);
-            described("Page", place, format!("of {}", page.size))
+            let position = format!("{}..{end}", page.from);
+            description("Page", position, format!("of {}", page.size))
         }
         Sync::AskEntries { from, size } => {
-            described("AskEntries", format!("from {from}"), format!("of {size}"))
+            description("AskEntries", format!("from {from}"), format!("of {size}"))
         }
         Sync::Entries(entries) => {
             let end = entries.page.from.0.saturating_add(entries.page.items.len() as u64);
-            let place = format!("{}..{end}", entries.page.from);
-            described("Entries", place, format!("of {}", entries.page.size))
+            let position = format!("{}..{end}", entries.page.from);
+            description("Entries", position, format!("of {}", entries.page.size))
         }
-        Sync::AskManifest => described("AskManifest", "", ""),
-        Sync::NoSnapshot => described("NoSnapshot", "", ""),
-        Sync::Manifest(manifest) => of_certificate("Manifest", &manifest.certificate),
-        Sync::AskState { slot, map: of, from } => {
-            let rest = format!("{} from bucket {}", map(of), from.bucket);
-            described("AskState", format!("s{slot}"), rest)
+        Sync::AskManifest => description("AskManifest", "", ""),
+        Sync::NoSnapshot => description("NoSnapshot", "", ""),
+        Sync::Manifest(manifest) => describe_certificate("Manifest", &manifest.certificate),
+        Sync::AskState { slot, map: state_map, from } => {
+            let details = format!("{} from bucket {}", map(state_map), from.bucket);
+            description("AskState", format!("s{slot}"), details)
         }
-        Sync::State { slot, map: of, from, page } => {
-            let items = counted(page.items.len(), "item");
-            let rest = format!("{} from bucket {}, {items}", map(of), from.bucket);
-            described("State", format!("s{slot}"), rest)
+        Sync::State { slot, map: state_map, from, page } => {
+            let items = pluralise(page.items.len(), "item");
+            let details = format!("{} from bucket {}, {items}", map(state_map), from.bucket);
+            description("State", format!("s{slot}"), details)
         }
     }
 }
 
-fn of_certificate(kind: &'static str, certificate: &StableCertificate) -> Described {
+fn describe_certificate(kind: &'static str, certificate: &StableCertificate) -> Description {
     let signers = names(certificate.cosignatures.iter().map(|it| it.replica));
     let head = &certificate.head;
-    let rest = format!("log of {}, root {}, {signers}", head.size, short(&head.root));
-    described(kind, format!("s{}", certificate.slot()), rest)
+    let details = format!("log of {}, root {}, {signers}", head.size, short(&head.root));
+    description(kind, format!("s{}", certificate.slot()), details)
 }
 
-fn voted(vote: &Vote) -> String {
-    format!("v{} s{}", vote.header.view, vote.header.slot)
+fn position(header: &Header) -> String {
+    format!("v{} s{}", header.view, header.slot)
 }
 
 /// What a report says of where its counter was.
-fn left(leave: &HybsterViewChange) -> String {
-    let base = leave.base.as_ref().map(|base| format!("from v{}", base.summary.view));
+fn counter_history(view_change: &HybsterViewChange) -> String {
+    let base = view_change.base.as_ref().map(|base| format!("from v{}", base.summary.view));
     let mut text = base.unwrap_or_else(|| "from nowhere".to_owned());
-    text += &format!(", stable s{}", leave.stable);
-    for entry in &leave.entries {
+    text += &format!(", stable s{}", view_change.stable);
+    for entry in &view_change.entries {
         text += &format!(", s{} in v{}", entry.header.slot, entry.header.view);
     }
     text
 }
 
-fn reported(report: &ViewChange) -> String {
-    let mut text = format!("stable s{}", report.stable);
-    for prepared in &report.prepared {
+fn prepared(view_change: &ViewChange) -> String {
+    let mut text = format!("stable s{}", view_change.stable);
+    for prepared in &view_change.prepared {
         let header = &prepared.header;
         text += &format!(", s{} in v{}", header.slot, header.view);
     }
@@ -290,7 +292,7 @@ fn reported(report: &ViewChange) -> String {
 }
 
 /// What fills a slot.
-fn of(command: Option<&Batch>) -> String {
+fn items(command: Option<&Batch>) -> String {
     let Some(batch) = command else { return "no-op".to_owned() };
     let others = batch.items.iter().filter_map(|item| match item {
         Item::Rejoin(rejoin) => Some(format!("rejoin of {}", rejoin.replica)),
@@ -305,14 +307,14 @@ fn of(command: Option<&Batch>) -> String {
     let requests = batch.items.len() - others.len();
     let requests = match requests {
         0 if !others.is_empty() => Vec::new(),
-        _ => vec![counted(requests, "request")],
+        _ => vec![pluralise(requests, "request")],
     };
     [requests, others].concat().join(", ")
 }
 
 /// What a client asks, in one word of HTTP.
 #[must_use]
-pub fn asked(request: &Request) -> String {
+pub fn request_line(request: &Request) -> String {
     format!("{} {}", request.method, request.path)
 }
 
@@ -346,25 +348,25 @@ fn names(replicas: impl IntoIterator<Item = ReplicaId>) -> String {
 #[must_use]
 pub fn fault(fault: &Fault, name: impl Fn(MachineId) -> String) -> String {
     match fault {
-        Fault::Crash { seats, power, down, empty } => {
-            let what = match (empty, power) {
+        Fault::Crash { machines: names, power, down, empty } => {
+            let kind = match (empty, power) {
                 (true, _) => "lost disk",
                 (false, true) => "loss of power",
                 (false, false) => "crash",
             };
-            let seats: Vec<String> = seats.iter().map(|&at| name(at)).collect();
-            format!("{what}: {}, down for {}", seats.join(" "), down.plain())
+            let names: Vec<String> = names.iter().map(|&at| name(at)).collect();
+            format!("{kind}: {}, down for {}", names.join(" "), down.to_plain())
         }
-        Fault::Cut { links: cut, lasting } => {
-            format!("cut: {}, for {}", links(cut, name), lasting.plain())
+        Fault::Cut { links: cut, duration } => {
+            format!("cut: {}, for {}", links(cut, name), duration.to_plain())
         }
-        Fault::Counter { at, trouble, lasting } => {
-            format!("{}: {}, after {}", trouble.name(), name(*at), lasting.plain())
+        Fault::Counter { at, kind, duration } => {
+            format!("{}: {}, after {}", kind.name(), name(*at), duration.to_plain())
         }
-        Fault::Disk { at, trouble, lasting } if trouble.lasts() => {
-            format!("disk of {}: {trouble}, for {}", name(*at), lasting.plain())
+        Fault::Disk { at, kind, duration } if kind.lasts() => {
+            format!("disk of {}: {kind}, for {}", name(*at), duration.to_plain())
         }
-        Fault::Disk { at, trouble, .. } => format!("disk of {}: {trouble}", name(*at)),
+        Fault::Disk { at, kind, .. } => format!("disk of {}: {kind}", name(*at)),
     }
 }
 
@@ -382,6 +384,6 @@ pub fn links(
     from.collect::<Vec<_>>().join(", ")
 }
 
-fn counted(number: usize, of: &str) -> String {
-    if number == 1 { format!("1 {of}") } else { format!("{number} {of}s") }
+fn pluralise(number: usize, noun: &str) -> String {
+    if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
 }

@@ -5,8 +5,8 @@
 //! says how long it was.
 
 use crate::{
-    describe::Described,
-    journal::{Belief, Journal, Note, What},
+    describe::Description,
+    journal::{Journal, Note, ReplicaState, What},
     machine_id::MachineId,
 };
 use quorate_types::{ReplicaId, Time};
@@ -46,13 +46,13 @@ const MARGIN: f64 = 150.0;
 /// Above the first event.
 const TOP: f64 = 118.0;
 /// How high a message of usual speed falls.
-const FALL: f64 = 74.0;
+const ARROW_DROP: f64 = 74.0;
 /// How long the axis is where nothing happens, at most.
 const GAP_MAX: f64 = 58.0;
 /// How high a line of text is.
-const LINE: f64 = 15.0;
+const LINE_HEIGHT: f64 = 15.0;
 /// How wide a letter is, about.
-const LETTER: f64 = 5.9;
+const LETTER_WIDTH: f64 = 5.9;
 
 /// What belongs together, and its colour.
 const GROUPS: [(&str, &str, &[&str]); 9] = [
@@ -89,33 +89,35 @@ fn group_of(kind: &str) -> usize {
 
 /// Whose line it is.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-enum Line {
+enum Lifeline {
     Client(usize),
     Machine(MachineId),
 }
 
 /// Draws a part of a run, as SVG.
 #[must_use]
-pub fn draw(journal: &Journal, view: &View) -> String {
-    let (notes, cut_off) = chosen(journal, view);
+pub fn draw(journal: &Journal, options: &View) -> String {
+    let (notes, cut_off) = select_notes(journal, options);
     let mut drawing = Drawing::new(journal, &notes);
     for note in &notes {
         drawing.note(note);
     }
-    drawing.finish(view, cut_off)
+    drawing.finish(options, cut_off)
 }
 
 /// The notes to draw, and whether there were more.
-fn chosen<'a>(journal: &'a Journal, view: &View) -> (Vec<&'a Note>, bool) {
+fn select_notes<'a>(journal: &'a Journal, options: &View) -> (Vec<&'a Note>, bool) {
     let (mut notes, mut messages) = (Vec::new(), 0);
-    for note in journal.notes.iter().filter(|note| (view.from..=view.until).contains(&note.at)) {
+    for note in
+        journal.notes.iter().filter(|note| (options.from..=options.until).contains(&note.at))
+    {
         match &note.what {
             What::Counted { .. } | What::Withheld { .. } => continue,
-            What::Sent { message, .. } if !view.chatter && is_chatter(message) => continue,
+            What::Sent { message, .. } if !options.chatter && is_chatter(message) => continue,
             What::Sent { .. } => messages += 1,
             _ => {}
         }
-        if messages > view.messages_max {
+        if messages > options.messages_max {
             return (notes, true);
         }
         notes.push(note);
@@ -123,13 +125,13 @@ fn chosen<'a>(journal: &'a Journal, view: &View) -> (Vec<&'a Note>, bool) {
     (notes, false)
 }
 
-fn is_chatter(message: &Described) -> bool {
-    CHATTER.contains(&message.kind) && !message.rest.contains("suspects")
+fn is_chatter(message: &Description) -> bool {
+    CHATTER.contains(&message.kind) && !message.details.contains("suspects")
 }
 
 /// Where moments are on the page.
 struct Axis {
-    places: BTreeMap<Time, f64>,
+    positions: BTreeMap<Time, f64>,
     breaks: Vec<(f64, Time, Time)>,
     scale: f64,
 }
@@ -137,20 +139,20 @@ struct Axis {
 impl Axis {
     fn new(notes: &[&Note]) -> Self {
         let mut moments = BTreeSet::new();
-        let mut flights = Vec::new();
+        let mut latencies = Vec::new();
         for note in notes {
             moments.insert(note.at);
             if let What::Sent { to, .. } = &note.what {
                 for arrival in to.iter().flat_map(|(_, arrivals)| arrivals) {
                     moments.insert(*arrival);
-                    flights.push(arrival.since(note.at).as_secs_f64() * 1e3);
+                    latencies.push(arrival.since(note.at).as_secs_f64() * 1e3);
                 }
             }
         }
-        flights.sort_by(f64::total_cmp);
-        let usual = flights.get(flights.len() / 2).copied().unwrap_or(1.0).max(0.05);
-        let scale = FALL / usual;
-        let (mut places, mut breaks, mut y) = (BTreeMap::new(), Vec::new(), TOP);
+        latencies.sort_by(f64::total_cmp);
+        let median = latencies.get(latencies.len() / 2).copied().unwrap_or(1.0).max(0.05);
+        let scale = ARROW_DROP / median;
+        let (mut positions, mut breaks, mut y) = (BTreeMap::new(), Vec::new(), TOP);
         let mut last: Option<Time> = None;
         for moment in moments {
             if let Some(last) = last {
@@ -160,32 +162,32 @@ impl Axis {
                 }
                 y += if step > 2.0 * GAP_MAX { GAP_MAX } else { step };
             }
-            places.insert(moment, y);
+            positions.insert(moment, y);
             last = Some(moment);
         }
-        Self { places, breaks, scale }
+        Self { positions, breaks, scale }
     }
 
     fn y(&self, at: Time) -> f64 {
-        self.places.get(&at).copied().unwrap_or(TOP)
+        self.positions.get(&at).copied().unwrap_or(TOP)
     }
 
     fn end(&self) -> f64 {
-        self.places.last_key_value().map_or(TOP, |(_, y)| *y)
+        self.positions.last_key_value().map_or(TOP, |(_, y)| *y)
     }
 }
 
 struct Drawing<'a> {
     journal: &'a Journal,
     axis: Axis,
-    lines: Vec<Line>,
+    lines: Vec<Lifeline>,
     /// From the back to the front.
-    ground: String,
+    background: String,
     arrows: String,
     marks: String,
     labels: String,
     /// Down to where the text on both sides of a line goes.
-    taken: BTreeMap<(Line, bool), f64>,
+    text_bottom: BTreeMap<(Lifeline, bool), f64>,
     /// Since when each machine leads, or is down.
     leads: BTreeMap<MachineId, f64>,
     down: BTreeMap<MachineId, f64>,
@@ -202,41 +204,44 @@ impl<'a> Drawing<'a> {
                 _ => None,
             })
             .collect();
-        let seats = (0..u16::try_from(journal.names.len()).unwrap_or(u16::MAX)).map(MachineId);
-        let lines: Vec<Line> =
-            clients.into_iter().map(Line::Client).chain(seats.map(Line::Machine)).collect();
+        let machines = (0..u16::try_from(journal.names.len()).unwrap_or(u16::MAX)).map(MachineId);
+        let lines: Vec<Lifeline> = clients
+            .into_iter()
+            .map(Lifeline::Client)
+            .chain(machines.map(Lifeline::Machine))
+            .collect();
         let axis = Axis::new(notes);
         let last = axis.end();
         let mut drawing = Self {
             journal,
             axis,
             lines,
-            ground: String::new(),
+            background: String::new(),
             arrows: String::new(),
             marks: String::new(),
             labels: String::new(),
-            taken: BTreeMap::new(),
+            text_bottom: BTreeMap::new(),
             leads: BTreeMap::new(),
             down: BTreeMap::new(),
             groups: BTreeSet::new(),
             last,
         };
-        drawing.before(notes.first().map_or(Time::default(), |note| note.at));
+        drawing.restore_initial_state(notes.first().map_or(Time::default(), |note| note.at));
         drawing
     }
 
     /// Who led, and who was down, when the drawing begins.
-    fn before(&mut self, first: Time) {
-        let mut known: BTreeMap<MachineId, Option<Belief>> = BTreeMap::new();
+    fn restore_initial_state(&mut self, first: Time) {
+        let mut known: BTreeMap<MachineId, Option<ReplicaState>> = BTreeMap::new();
         for note in self.journal.notes.iter().take_while(|note| note.at < first) {
-            if let What::Believes { at, is, .. } = &note.what {
-                known.insert(*at, *is);
+            if let What::StateChanged { at, after, .. } = &note.what {
+                known.insert(*at, *after);
             }
         }
-        for (at, belief) in known {
-            match belief {
+        for (at, state) in known {
+            match state {
                 None => drop(self.down.insert(at, TOP - 20.0)),
-                Some(belief) if self.is_primary(at, &belief) => {
+                Some(state) if self.is_primary(at, &state) => {
                     self.leads.insert(at, TOP - 20.0);
                 }
                 Some(_) => {}
@@ -244,33 +249,37 @@ impl<'a> Drawing<'a> {
         }
     }
 
-    fn is_primary(&self, at: MachineId, belief: &Belief) -> bool {
+    fn is_primary(&self, at: MachineId, state: &ReplicaState) -> bool {
         let name = self.journal.name(at).trim_end_matches('\'').to_owned();
-        belief.primary.as_ref().map(ReplicaId::to_string) == Some(name)
+        state.primary.as_ref().map(ReplicaId::to_string) == Some(name)
     }
 
-    fn x(&self, line: Line) -> f64 {
-        let place = self.lines.iter().position(|it| *it == line).unwrap_or(0);
-        MARGIN + place as f64 * COLUMN
+    fn x(&self, line: Lifeline) -> f64 {
+        let position = self.lines.iter().position(|it| *it == line).unwrap_or(0);
+        MARGIN + position as f64 * COLUMN
     }
 
     fn note(&mut self, note: &Note) {
         let y = self.axis.y(note.at);
         match &note.what {
-            What::Sent { from, message, lie, to } => self.sent(y, *from, message, *lie, to),
-            What::Believes { at, was, is, .. } => self.believes(y, *at, was.as_ref(), is.as_ref()),
-            What::Asked { client, at, request, taken } => {
-                let (from, to) = (Line::Client(*client), Line::Machine(*at));
-                let words = if *taken { request.clone() } else { format!("{request} (refused)") };
-                self.between(y, from, to, &words, "asks");
+            What::Sent { from, message, tampered, to } => {
+                self.sent(y, *from, message, *tampered, to)
             }
-            What::Answered { client, at, answer, believed } => {
-                let (from, to) = (Line::Machine(*at), Line::Client(*client));
-                let words = if *believed { answer } else { "not believed" };
-                self.between(y, from, to, words, "answers");
+            What::StateChanged { at, before, after, .. } => {
+                self.state_changed(y, *at, before.as_ref(), after.as_ref())
             }
-            What::Fault(words) => self.across(y, words, "#b91c1c"),
-            What::Failed(failure) => self.across(y, &failure.violation.to_string(), ALARM),
+            What::Asked { client, at, request, accepted: taken } => {
+                let (from, to) = (Lifeline::Client(*client), Lifeline::Machine(*at));
+                let text = if *taken { request.clone() } else { format!("{request} (refused)") };
+                self.client_arrow(y, from, to, &text, "asks");
+            }
+            What::Answered { client, at, answer, accepted } => {
+                let (from, to) = (Lifeline::Machine(*at), Lifeline::Client(*client));
+                let text = if *accepted { answer } else { "not believed" };
+                self.client_arrow(y, from, to, text, "answers");
+            }
+            What::Fault(text) => self.banner(y, text, "#b91c1c"),
+            What::Failed(failure) => self.banner(y, &failure.violation.to_string(), ALARM),
             What::Withheld { .. } | What::Counted { .. } => {}
         }
     }
@@ -279,29 +288,29 @@ impl<'a> Drawing<'a> {
         &mut self,
         y: f64,
         from: MachineId,
-        message: &Described,
-        lie: bool,
+        message: &Description,
+        tampered: bool,
         to: &[(MachineId, Vec<Time>)],
     ) {
         let group = group_of(message.kind);
         self.groups.insert(group);
-        let (colour, x) = (GROUPS[group].1, self.x(Line::Machine(from)));
+        let (colour, x) = (GROUPS[group].1, self.x(Lifeline::Machine(from)));
         for (to, arrivals) in to {
-            let there = self.x(Line::Machine(*to));
+            let target_x = self.x(Lifeline::Machine(*to));
             for arrival in arrivals {
-                self.arrow((x, y), (there, self.axis.y(*arrival)), group);
+                self.arrow((x, y), (target_x, self.axis.y(*arrival)), group);
             }
             if arrivals.is_empty() {
-                self.lost((x, y), there, colour);
+                self.lost(x, y, target_x, colour);
             }
         }
-        let words = match message.place.is_empty() {
+        let text = match message.position.is_empty() {
             true => message.kind.to_owned(),
-            false => format!("{} {}", message.kind, message.place),
+            false => format!("{} {}", message.kind, message.position),
         };
-        let (words, colour) =
-            if lie { (format!("{words}, a lie"), ALARM) } else { (words, colour) };
-        self.label(Line::Machine(from), y, &words, colour);
+        let (text, colour) =
+            if tampered { (format!("{text}, a lie"), ALARM) } else { (text, colour) };
+        self.label(Lifeline::Machine(from), y, &text, colour);
     }
 
     fn arrow(&mut self, from: (f64, f64), to: (f64, f64), group: usize) {
@@ -316,8 +325,8 @@ impl<'a> Drawing<'a> {
     }
 
     /// An arrow that ends on the way, in a cross.
-    fn lost(&mut self, (x, y): (f64, f64), there: f64, colour: &str) {
-        let (to, down) = (x + (there - x).clamp(-COLUMN, COLUMN) * 0.42, y + FALL * 0.3);
+    fn lost(&mut self, x: f64, y: f64, target_x: f64, colour: &str) {
+        let (to, down) = (x + (target_x - x).clamp(-COLUMN, COLUMN) * 0.42, y + ARROW_DROP * 0.3);
         let _ = writeln!(
             self.arrows,
             "<path d='M{x:.1} {y:.1}L{to:.1} {down:.1}' stroke='{colour}' class='lost'/>\
@@ -329,118 +338,131 @@ impl<'a> Drawing<'a> {
     }
 
     /// A call or its answer, which take no time.
-    fn between(&mut self, y: f64, from: Line, to: Line, words: &str, kind: &'static str) {
+    fn client_arrow(
+        &mut self,
+        y: f64,
+        from: Lifeline,
+        to: Lifeline,
+        text: &str,
+        kind: &'static str,
+    ) {
         let group = group_of(kind);
         self.groups.insert(group);
         let (a, b) = (self.x(from), self.x(to));
         self.arrow((a, y), (b, y), group);
-        let client = if matches!(from, Line::Client(_)) { from } else { to };
-        self.label(client, y, words, GROUPS[group].1);
+        let client = if matches!(from, Lifeline::Client(_)) { from } else { to };
+        self.label(client, y, text, GROUPS[group].1);
     }
 
     /// What is sent, right of the sender's line, below what stands there already.
-    fn label(&mut self, line: Line, y: f64, words: &str, colour: &str) {
-        let (x, place) = (self.x(line), self.free(line, true, y));
-        let width = words.chars().count() as f64 * LETTER + 10.0;
+    fn label(&mut self, line: Lifeline, y: f64, text: &str, colour: &str) {
+        let (x, position) = (self.x(line), self.next_free_y(line, true, y));
+        let width = text.chars().count() as f64 * LETTER_WIDTH + 10.0;
         let _ = writeln!(
             self.labels,
-            "<path d='M{x:.1} {y:.1}L{:.1} {place:.1}' stroke='{colour}' class='lead'/>\
+            "<path d='M{x:.1} {y:.1}L{:.1} {position:.1}' stroke='{colour}' class='lead'/>\
              <rect x='{:.1}' y='{:.1}' width='{width:.1}' height='13' rx='6.5' fill='{colour}'/>\
              <text x='{:.1}' y='{:.1}' class='pill'>{}</text>",
             x + 7.0,
             x + 7.0,
-            place - 6.5,
+            position - 6.5,
             x + 12.0,
-            place + 3.3,
-            escaped(words)
+            position + 3.3,
+            escaped(text)
         );
     }
 
     /// The next free place beside a line.
-    fn free(&mut self, line: Line, right: bool, y: f64) -> f64 {
-        let taken = self.taken.entry((line, right)).or_insert(0.0);
-        let place = y.max(*taken);
-        *taken = place + LINE;
-        self.last = self.last.max(place);
-        place
+    fn next_free_y(&mut self, line: Lifeline, right: bool, y: f64) -> f64 {
+        let bottom = self.text_bottom.entry((line, right)).or_insert(0.0);
+        let position = y.max(*bottom);
+        *bottom = position + LINE_HEIGHT;
+        self.last = self.last.max(position);
+        position
     }
 
-    fn believes(&mut self, y: f64, at: MachineId, was: Option<&Belief>, is: Option<&Belief>) {
-        let Some(is) = is else {
-            self.ends_to_lead(at, y);
+    fn state_changed(
+        &mut self,
+        y: f64,
+        at: MachineId,
+        before: Option<&ReplicaState>,
+        after: Option<&ReplicaState>,
+    ) {
+        let Some(after) = after else {
+            self.end_leading(at, y);
             self.down.insert(at, y);
             return self.mark(y, at, &["down".to_owned()], ALARM);
         };
-        match (self.leads.contains_key(&at), self.is_primary(at, is)) {
+        match (self.leads.contains_key(&at), self.is_primary(at, after)) {
             (false, true) => drop(self.leads.insert(at, y)),
-            (true, false) => self.ends_to_lead(at, y),
+            (true, false) => self.end_leading(at, y),
             _ => {}
         }
-        let Some(was) = was else {
-            self.comes_up(at, y);
-            return self.mark(y, at, &[format!("up, in view {}", is.view)], "#15803d");
+        let Some(before) = before else {
+            self.end_downtime(at, y);
+            return self.mark(y, at, &[format!("up, in view {}", after.view)], "#15803d");
         };
-        let mut words = Vec::new();
+        let mut text = Vec::new();
         let mut colour = "#334155";
-        if (was.view, was.primary) != (is.view, is.primary) {
-            let left = is.primary.is_none();
-            words.push(format!("{} view {}", if left { "leaves for" } else { "in" }, is.view));
+        if (before.view, before.primary) != (after.view, after.primary) {
+            let left = after.primary.is_none();
+            text.push(format!("{} view {}", if left { "leaves for" } else { "in" }, after.view));
             colour = "#9333ea";
         }
-        if was.executed != is.executed {
-            words.push(format!("executed s{}", is.executed));
-        } else if was.committed != is.committed {
-            words.push(format!("committed s{}", is.committed));
+        if before.executed != after.executed {
+            text.push(format!("executed s{}", after.executed));
+        } else if before.committed != after.committed {
+            text.push(format!("committed s{}", after.committed));
         }
-        if was.stable != is.stable {
-            words.push(format!("stable s{}", is.stable));
-            colour = if words.len() == 1 { "#b45309" } else { colour };
+        if before.stable != after.stable {
+            text.push(format!("stable s{}", after.stable));
+            colour = if text.len() == 1 { "#b45309" } else { colour };
         }
-        for (was, is, yes, no) in [
-            (was.syncing, is.syncing, "fetches state", "has fetched"),
-            (was.votes, is.votes, "may vote", "may not vote"),
+        for (before, after, yes, no) in [
+            (before.syncing, after.syncing, "fetches state", "has fetched"),
+            (before.votes, after.votes, "may vote", "may not vote"),
         ] {
-            if was != is {
-                words.push((if is { yes } else { no }).to_owned());
+            if before != after {
+                text.push((if after { yes } else { no }).to_owned());
             }
         }
-        if !words.is_empty() {
-            self.mark(y, at, &words, colour);
+        if !text.is_empty() {
+            self.mark(y, at, &text, colour);
         }
     }
 
     /// A dot on the line, and words left of it.
-    fn mark(&mut self, y: f64, at: MachineId, words: &[String], colour: &str) {
-        let line = Line::Machine(at);
+    fn mark(&mut self, y: f64, at: MachineId, text: &[String], colour: &str) {
+        let line = Lifeline::Machine(at);
         let x = self.x(line);
         let _ = writeln!(self.marks, "<circle cx='{x:.1}' cy='{y:.1}' r='3.4' fill='{colour}'/>");
-        for words in words {
-            let place = self.free(line, false, y);
+        for text in text {
+            let position = self.next_free_y(line, false, y);
             let _ = writeln!(
                 self.labels,
                 "<text x='{:.1}' y='{:.1}' class='mark' fill='{colour}'>{}</text>",
                 x - 8.0,
-                place + 3.3,
-                escaped(words)
+                position + 3.3,
+                escaped(text)
             );
         }
     }
 
-    fn ends_to_lead(&mut self, at: MachineId, y: f64) {
+    fn end_leading(&mut self, at: MachineId, y: f64) {
         if let Some(since) = self.leads.remove(&at) {
-            let (x, height) = (self.x(Line::Machine(at)) - 3.0, y - since);
+            let (x, height) = (self.x(Lifeline::Machine(at)) - 3.0, y - since);
             let _ = writeln!(
-                self.ground,
+                self.background,
                 "<rect x='{x:.1}' y='{since:.1}' width='6' height='{height:.1}' class='leads'/>"
             );
         }
     }
 
-    fn comes_up(&mut self, at: MachineId, y: f64) {
+    fn end_downtime(&mut self, at: MachineId, y: f64) {
         if let Some(since) = self.down.remove(&at) {
-            let x = self.x(Line::Machine(at));
+            let x = self.x(Lifeline::Machine(at));
             let _ = writeln!(
-                self.ground,
+                self.background,
                 "<path d='M{x:.1} {since:.1}V{y:.1}' class='over'/>\
                  <path d='M{x:.1} {since:.1}V{y:.1}' class='down'/>"
             );
@@ -448,12 +470,12 @@ impl<'a> Drawing<'a> {
     }
 
     /// Something that happens to all: a line over the whole width.
-    fn across(&mut self, y: f64, words: &str, colour: &str) {
+    fn banner(&mut self, y: f64, text: &str, colour: &str) {
         let width = self.width();
-        let short: String = words.chars().take(120).collect();
-        let place = self.free(Line::Client(usize::MAX), false, y);
+        let short: String = text.chars().take(120).collect();
+        let position = self.next_free_y(Lifeline::Client(usize::MAX), false, y);
         let _ = writeln!(
-            self.ground,
+            self.background,
             "<path d='M{:.1} {y:.1}H{width:.1}' stroke='{colour}' class='across'/>",
             MARGIN - 60.0
         );
@@ -461,7 +483,7 @@ impl<'a> Drawing<'a> {
             self.labels,
             "<text x='{:.1}' y='{:.1}' class='fault' fill='{colour}'>{}</text>",
             width - 14.0,
-            place - 4.0,
+            position - 4.0,
             escaped(&short)
         );
     }
@@ -470,26 +492,26 @@ impl<'a> Drawing<'a> {
         MARGIN + (self.lines.len().max(2) as f64 - 1.0) * COLUMN + 150.0
     }
 
-    fn finish(mut self, view: &View, cut_off: bool) -> String {
+    fn finish(mut self, options: &View, cut_off: bool) -> String {
         let bottom = self.last + 26.0;
-        let seats: Vec<MachineId> = self.leads.keys().copied().collect();
-        seats.into_iter().for_each(|at| self.ends_to_lead(at, bottom));
-        let seats: Vec<MachineId> = self.down.keys().copied().collect();
-        seats.into_iter().for_each(|at| self.comes_up(at, bottom));
+        let machines: Vec<MachineId> = self.leads.keys().copied().collect();
+        machines.into_iter().for_each(|at| self.end_leading(at, bottom));
+        let machines: Vec<MachineId> = self.down.keys().copied().collect();
+        machines.into_iter().for_each(|at| self.end_downtime(at, bottom));
         let (width, height) = (self.width(), bottom + 64.0);
         let mut out = format!(
             "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 {width:.0} {height:.0}' \
              width='{width:.0}' height='{height:.0}' role='img' aria-label='{}'>\n<style>{STYLE}",
-            escaped(&view.title)
+            escaped(&options.title)
         );
-        for (place, (_, colour, _)) in GROUPS.iter().enumerate() {
-            let _ = write!(out, ".k{place}{{stroke:{colour}}}");
+        for (position, (_, colour, _)) in GROUPS.iter().enumerate() {
+            let _ = write!(out, ".k{position}{{stroke:{colour}}}");
         }
         out.push_str("</style>\n<defs>\n");
-        for (place, (_, colour, _)) in GROUPS.iter().enumerate() {
+        for (position, (_, colour, _)) in GROUPS.iter().enumerate() {
             let _ = writeln!(
                 out,
-                "<marker id='a{place}' viewBox='0 0 8 8' refX='7' refY='4' markerWidth='7' \
+                "<marker id='a{position}' viewBox='0 0 8 8' refX='7' refY='4' markerWidth='7' \
                  markerHeight='7' orient='auto'><path d='M0 0.8L8 4L0 7.2Z' fill='{colour}'/>\
                  </marker>"
             );
@@ -498,14 +520,14 @@ impl<'a> Drawing<'a> {
             out,
             "</defs>\n<rect width='100%' height='100%' rx='8' fill='#fff'/>\n\
              <text x='24' y='34' class='title'>{}</text>",
-            escaped(&view.title)
+            escaped(&options.title)
         );
         self.write_axis(&mut out, bottom);
         self.write_lifelines(&mut out, bottom);
-        for layer in [&self.ground, &self.arrows, &self.marks, &self.labels] {
+        for layer in [&self.background, &self.arrows, &self.marks, &self.labels] {
             out.push_str(layer);
         }
-        self.write_legend(&mut out, bottom + 34.0, view, cut_off);
+        self.write_legend(&mut out, bottom + 34.0, options, cut_off);
         out.push_str("</svg>\n");
         out
     }
@@ -514,13 +536,13 @@ impl<'a> Drawing<'a> {
     fn write_axis(&self, out: &mut String, bottom: f64) {
         let step = [0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1e3];
         let step = step.iter().copied().find(|step| step * self.axis.scale >= 44.0).unwrap_or(5e3);
-        let places: Vec<(f64, f64)> = self
+        let positions: Vec<(f64, f64)> = self
             .axis
-            .places
+            .positions
             .iter()
             .map(|(at, y)| (at.since(Time::default()).as_secs_f64() * 1e3, *y))
             .collect();
-        for pair in places.windows(2) {
+        for pair in positions.windows(2) {
             let [(a, from), (b, to)] = *pair else { continue };
             let is_break = (b - a) * self.axis.scale > 2.0 * GAP_MAX;
             let mut tick = (a / step).ceil() * step;
@@ -554,8 +576,8 @@ impl<'a> Drawing<'a> {
         for &line in &self.lines {
             let x = self.x(line);
             let (name, class) = match line {
-                Line::Client(number) => (format!("client {number}"), "client"),
-                Line::Machine(at) => (self.journal.name(at).to_owned(), "machine"),
+                Lifeline::Client(number) => (format!("client {number}"), "client"),
+                Lifeline::Machine(at) => (self.journal.name(at).to_owned(), "machine"),
             };
             let _ = writeln!(
                 out,
@@ -569,7 +591,7 @@ impl<'a> Drawing<'a> {
         }
     }
 
-    fn write_legend(&self, out: &mut String, y: f64, view: &View, cut_off: bool) {
+    fn write_legend(&self, out: &mut String, y: f64, options: &View, cut_off: bool) {
         let mut x = 24.0;
         for &group in &self.groups {
             let (name, colour, _) = GROUPS[group];
@@ -580,7 +602,7 @@ impl<'a> Drawing<'a> {
                 x + 28.0,
                 y + 3.6
             );
-            x += 28.0 + name.len() as f64 * LETTER + 22.0;
+            x += 28.0 + name.len() as f64 * LETTER_WIDTH + 22.0;
         }
         let _ = writeln!(
             out,
@@ -595,7 +617,7 @@ impl<'a> Drawing<'a> {
                 out,
                 "<text x='24' y='{:.1}' class='legend'>cut off after {} messages</text>",
                 y + 20.0,
-                view.messages_max
+                options.messages_max
             );
         }
     }
@@ -656,7 +678,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drawing_shows_what_happened_and_no_more_than_asked_for() {
+    fn a_diagram_shows_the_events_within_its_limits() {
         let journal = journal("view-change");
         let all = draw(&journal, &View::new("all"));
         for part in ["PrePrepare v0 s1", "Commit v0 s1", "NewView v1", "in view 1", "crash: r0"] {

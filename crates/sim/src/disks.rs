@@ -5,13 +5,13 @@
 //! to lie: sooner or later its operator notices, empties the folder, and has it rejoin.
 
 use crate::{
+    halt::Halt,
     machine_id::MachineId,
     process::{Process, Work},
     rng::Rng,
-    trouble::Halt,
     violation::Check,
-    watch::Watch,
-    world::{Event, Watching, World},
+    watch::CrashWatch,
+    world::{CrashPlan, Event, World},
 };
 use quorate_ledger::{MemoryDisk, memory_disk};
 use quorate_types::ReplicaId;
@@ -19,19 +19,19 @@ use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, time::Duration};
 
 /// How long a process waits for room until it tries again, as in production.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The longest time a slow disk takes to read, in nanoseconds.
 const READ_NS_MAX: u64 = 100_000_000;
 /// The longest time a slow disk takes to write, in nanoseconds.
 const WRITE_NS_MAX: u64 = 1_000_000_000;
 /// What only a faulty replica's disk does.
-const LIES: [&str; 5] =
+const SILENT_FAULTS: [&str; 5] =
     ["disk-lost-write", "disk-forgotten-write", "disk-misdirected", "disk-rot", "fsync-ignored"];
 
 /// What is wrong with a disk.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum DiskTrouble {
+pub enum DiskFault {
     /// There is room for so many more bytes.
     Full {
         /// Bytes.
@@ -58,24 +58,24 @@ pub enum DiskTrouble {
     },
 }
 
-impl DiskTrouble {
+impl DiskFault {
     /// Draws what any disk may do.
     #[must_use]
     pub fn draw(rng: &mut Rng) -> Self {
-        let strikes = |fault, after| Self::Strikes { fault, after };
+        let fails = |fault, after| Self::Strikes { fault, after };
         match rng.below(8) {
             0 | 1 => Self::Full { room: rng.below(6_000) },
             2 => Self::ReadOnly,
-            3 => strikes(memory_disk::Fault::SyncError, rng.below(20)),
-            4 => strikes(memory_disk::Fault::WriteError, rng.below(60)),
-            5 => strikes(memory_disk::Fault::ReadError, rng.below(30)),
+            3 => fails(memory_disk::Fault::SyncError, rng.below(20)),
+            4 => fails(memory_disk::Fault::WriteError, rng.below(60)),
+            5 => fails(memory_disk::Fault::ReadError, rng.below(30)),
             _ => Self::Slow,
         }
     }
 
     /// Draws what only a faulty replica's disk does.
     #[must_use]
-    pub fn draw_lie(rng: &mut Rng) -> Self {
+    pub fn draw_silent(rng: &mut Rng) -> Self {
         let after = rng.below(40);
         match rng.below(6) {
             0 => Self::Strikes { fault: memory_disk::Fault::LostWrite, after },
@@ -88,16 +88,16 @@ impl DiskTrouble {
 
     /// Whether the disk does something else than it says.
     #[must_use]
-    pub fn is_lie(self) -> bool {
+    pub fn is_silent(self) -> bool {
         match self {
-            Self::Strikes { fault, .. } => LIES.contains(&fault.name()),
+            Self::Strikes { fault, .. } => SILENT_FAULTS.contains(&fault.name()),
             Self::Rots { .. } | Self::IgnoresSyncs => true,
             Self::Full { .. } | Self::ReadOnly | Self::Slow => false,
         }
     }
 }
 
-impl DiskTrouble {
+impl DiskFault {
     /// Whether it goes on for a while.
     #[must_use]
     pub fn lasts(self) -> bool {
@@ -105,7 +105,7 @@ impl DiskTrouble {
     }
 }
 
-impl std::fmt::Display for DiskTrouble {
+impl std::fmt::Display for DiskFault {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Full { room } => write!(f, "room for {room} bytes"),
@@ -120,20 +120,20 @@ impl std::fmt::Display for DiskTrouble {
 
 /// What is known of one machine's disk.
 #[derive(Debug, Default)]
-pub(crate) struct Drive {
+pub(crate) struct DiskState {
     /// What lasts: no room, little speed, syncs that do nothing.
-    ailment: Option<DiskTrouble>,
+    lasting_fault: Option<DiskFault>,
     /// Whether an operation failed or was refused since the process began.
-    struck: bool,
+    failed: bool,
     /// Whether something was done that is not what was said.
-    lied: bool,
+    corrupted: bool,
     /// Whether what is there was read, for which a slow disk takes its time.
     read: bool,
 }
 
-impl Drive {
-    pub(crate) fn crawls(&self) -> bool {
-        self.ailment == Some(DiskTrouble::Slow)
+impl DiskState {
+    pub(crate) fn is_slow(&self) -> bool {
+        self.lasting_fault == Some(DiskFault::Slow)
     }
 }
 
@@ -142,28 +142,28 @@ impl Drive {
 pub(crate) struct Disks {
     rng: Rng,
     /// Those that may do something else than they say, from when it may happen.
-    lying: BTreeSet<MachineId>,
+    untrusted: BTreeSet<MachineId>,
     /// Those of them whose operator is on the way.
-    noticed: BTreeSet<MachineId>,
+    wipe_scheduled: BTreeSet<MachineId>,
     /// Whose ever did.
-    lied: BTreeSet<ReplicaId>,
-    watching: Option<Watching>,
+    ever_untrusted: BTreeSet<ReplicaId>,
+    crash_plan: Option<CrashPlan>,
 }
 
 impl Disks {
     pub(crate) fn new(rng: Rng) -> Self {
-        let (lying, noticed) = (BTreeSet::new(), BTreeSet::new());
-        Self { rng, lying, noticed, lied: BTreeSet::new(), watching: None }
+        let (untrusted, wipe_scheduled) = (BTreeSet::new(), BTreeSet::new());
+        Self { rng, untrusted, wipe_scheduled, ever_untrusted: BTreeSet::new(), crash_plan: None }
     }
 
     /// Whether nothing may be expected of the replica because its disk lies.
-    pub(crate) fn lies(&self, at: MachineId) -> bool {
-        self.lying.contains(&at)
+    pub(crate) fn is_untrusted(&self, id: MachineId) -> bool {
+        self.untrusted.contains(&id)
     }
 
     /// Whether a replica may have contradicted itself, because its disk lied at some time.
-    pub(crate) fn ever_lied(&self, who: ReplicaId) -> bool {
-        self.lied.contains(&who)
+    pub(crate) fn was_ever_untrusted(&self, replica: ReplicaId) -> bool {
+        self.ever_untrusted.contains(&replica)
     }
 
     fn milliseconds(&mut self, low: u64, high: u64) -> Duration {
@@ -174,44 +174,44 @@ impl Disks {
 impl World {
     // --- what a disk does ----------------------------------------------------------------------
 
-    pub(crate) fn trouble(&mut self, at: MachineId, trouble: DiskTrouble, lasting: Duration) {
-        let who = self.who(at);
-        if trouble.is_lie() {
-            self.disks.lying.insert(at);
-            self.disks.lied.insert(who);
+    pub(crate) fn inject_disk_fault(&mut self, id: MachineId, kind: DiskFault, duration: Duration) {
+        let replica = self.replica_of(id);
+        if kind.is_silent() {
+            self.disks.untrusted.insert(id);
+            self.disks.ever_untrusted.insert(replica);
         }
         let seed = self.disks.rng.draw();
-        let machine = &mut self.machines[at.position()];
-        match trouble {
-            DiskTrouble::Strikes { fault, after } => machine.disk.strike_after(after, fault),
-            DiskTrouble::Rots { bits } => (0..bits).for_each(|bit| {
+        let machine = &mut self.machines[id.position()];
+        match kind {
+            DiskFault::Strikes { fault, after } => machine.disk.strike_after(after, fault),
+            DiskFault::Rots { bits } => (0..bits).for_each(|bit| {
                 machine.disk.rot(seed.wrapping_add(bit));
             }),
-            DiskTrouble::Full { .. }
-            | DiskTrouble::ReadOnly
-            | DiskTrouble::Slow
-            | DiskTrouble::IgnoresSyncs => {
-                self.relieve(at);
-                let machine = &mut self.machines[at.position()];
-                machine.drive.ailment = Some(trouble);
-                let until = self.now.plus(lasting).min(self.plan.healed.max(self.now));
-                self.schedule(until, Event::Relieve { at });
-                self.ail(at);
+            DiskFault::Full { .. }
+            | DiskFault::ReadOnly
+            | DiskFault::Slow
+            | DiskFault::IgnoresSyncs => {
+                self.end_disk_fault(id);
+                let machine = &mut self.machines[id.position()];
+                machine.disk_state.lasting_fault = Some(kind);
+                let until = self.now.plus(duration).min(self.plan.healed.max(self.now));
+                self.schedule(until, Event::EndDiskFault { id });
+                self.apply_lasting_fault(id);
             }
         }
     }
 
     /// Makes a disk, perhaps a new one, what it is to be for a while.
-    fn ail(&mut self, at: MachineId) {
-        let machine = &mut self.machines[at.position()];
-        match machine.drive.ailment {
-            Some(DiskTrouble::Full { room }) => machine.disk.limit_room(Some(room)),
-            Some(DiskTrouble::ReadOnly) => machine.disk.set_read_only(true),
-            Some(DiskTrouble::IgnoresSyncs) => machine.disk.ignore_syncs(true),
-            Some(DiskTrouble::Slow) => {
-                self.outcome.inject("disk-slow");
+    fn apply_lasting_fault(&mut self, id: MachineId) {
+        let machine = &mut self.machines[id.position()];
+        match machine.disk_state.lasting_fault {
+            Some(DiskFault::Full { room }) => machine.disk.limit_room(Some(room)),
+            Some(DiskFault::ReadOnly) => machine.disk.set_read_only(true),
+            Some(DiskFault::IgnoresSyncs) => machine.disk.ignore_syncs(true),
+            Some(DiskFault::Slow) => {
+                self.outcome.count_injected("disk-slow");
                 if let Some(process) = &mut machine.process {
-                    process.set_crawling(true);
+                    process.set_slow_disk(true);
                 }
             }
             _ => {}
@@ -219,39 +219,39 @@ impl World {
     }
 
     /// What lasted is over.
-    pub(crate) fn relieve(&mut self, at: MachineId) {
-        let machine = &mut self.machines[at.position()];
-        machine.drive.ailment = None;
+    pub(crate) fn end_disk_fault(&mut self, id: MachineId) {
+        let machine = &mut self.machines[id.position()];
+        machine.disk_state.lasting_fault = None;
         machine.disk.limit_room(None);
         machine.disk.set_read_only(false);
         machine.disk.ignore_syncs(false);
         if let Some(process) = &mut machine.process {
-            process.set_crawling(false);
+            process.set_slow_disk(false);
         }
     }
 
     /// Ends all troubles, and empties what cannot be trusted any more.
     pub(crate) fn heal_disks(&mut self) {
-        for at in self.seating.all() {
-            self.tell_struck(at);
-            self.relieve(at);
-            let machine = &mut self.machines[at.position()];
+        for id in self.layout.all() {
+            self.collect_disk_faults(id);
+            self.end_disk_fault(id);
+            let machine = &mut self.machines[id.position()];
             machine.disk.heal();
-            if machine.drive.lied {
-                self.empty(at);
+            if machine.disk_state.corrupted {
+                self.wipe_disk(id);
             }
         }
-        self.disks.lying.clear();
+        self.disks.untrusted.clear();
         // What they appended until now, and cosign from now on, nobody saw.
-        self.seating.all().for_each(|at| self.show_log(at));
+        self.layout.all().for_each(|id| self.check_unseen_entries(id));
     }
 
     /// How long the disk is busy.
-    pub(crate) fn working(&mut self, at: MachineId, work: Work) -> Duration {
-        let slow = self.machines[at.position()].drive.crawls();
+    pub(crate) fn disk_time(&mut self, id: MachineId, work: Work) -> Duration {
+        let slow = self.machines[id.position()].disk_state.is_slow();
         let rng = &mut self.disks.rng;
-        let most = u64::try_from(self.plan.fsync_max.as_nanos()).unwrap_or(1);
-        let sync = rng.below(most) + 1;
+        let max = u64::try_from(self.plan.fsync_max.as_nanos()).unwrap_or(1);
+        let sync = rng.below(max) + 1;
         let writing = match slow {
             true => rng.range(0, WRITE_NS_MAX),
             false => 0,
@@ -259,188 +259,188 @@ impl World {
         match work {
             Work::Write => Duration::from_nanos(rng.below(writing)),
             Work::Sync => Duration::from_nanos(sync + rng.below(writing)),
-            Work::Wait => PAUSE,
+            Work::Wait => RETRY_PAUSE,
         }
     }
 
     /// How long it takes to read a page.
-    pub(crate) fn reading(&mut self, at: MachineId) -> Duration {
-        match self.machines[at.position()].drive.crawls() {
+    pub(crate) fn read_time(&mut self, id: MachineId) -> Duration {
+        match self.machines[id.position()].disk_state.is_slow() {
             true => Duration::from_nanos(self.disks.rng.below(READ_NS_MAX)),
             false => Duration::ZERO,
         }
     }
 
     /// Whether a slow disk is still being read; the process starts later then.
-    pub(crate) fn is_reading(&mut self, at: MachineId) -> bool {
-        let machine = &mut self.machines[at.position()];
-        if !machine.drive.crawls() || machine.drive.read {
+    pub(crate) fn delays_start(&mut self, id: MachineId) -> bool {
+        let machine = &mut self.machines[id.position()];
+        if !machine.disk_state.is_slow() || machine.disk_state.read {
             return false;
         }
-        machine.drive.read = true;
-        let took = self.reading(at) + self.working(at, Work::Sync);
-        self.schedule(self.now.plus(took), Event::Start { at });
+        machine.disk_state.read = true;
+        let delay = self.read_time(id) + self.disk_time(id, Work::Sync);
+        self.schedule(self.now.plus(delay), Event::Start { id });
         true
     }
 
     /// Counts what really happened on a disk.
-    pub(crate) fn tell_struck(&mut self, at: MachineId) {
-        let machine = &mut self.machines[at.position()];
+    pub(crate) fn collect_disk_faults(&mut self, id: MachineId) {
+        let machine = &mut self.machines[id.position()];
         for (name, count) in machine.disk.take_struck() {
             *self.outcome.injected.entry(name).or_default() += count;
-            machine.drive.lied |= LIES.contains(&name);
-            machine.drive.struck |= name != "disk-torn";
+            machine.disk_state.corrupted |= SILENT_FAULTS.contains(&name);
+            machine.disk_state.failed |= name != "disk-torn";
         }
     }
 
     /// Whether an operation failed or was refused since the process began.
-    pub(crate) fn disk_failed(&mut self, at: MachineId) -> bool {
-        self.tell_struck(at);
-        self.machines[at.position()].drive.struck
+    pub(crate) fn disk_failed(&mut self, id: MachineId) -> bool {
+        self.collect_disk_faults(id);
+        self.machines[id.position()].disk_state.failed
     }
 
     // --- what becomes of the process -----------------------------------------------------------
 
     /// A process dies, and perhaps its machine loses power.
-    pub(crate) fn kill(&mut self, at: MachineId, power: bool) {
-        let [seed, of_snapshot, of_front] = [(); 3].map(|()| self.disks.rng.draw());
-        let who = self.who(at);
-        let machine = &mut self.machines[at.position()];
+    pub(crate) fn kill(&mut self, id: MachineId, power: bool) {
+        let [seed, snapshot_writes, front_writes] = [(); 3].map(|()| self.disks.rng.draw());
+        let replica = self.replica_of(id);
+        let machine = &mut self.machines[id.position()];
         if let Some(mut process) = machine.process.take() {
             machine.watch = process.take_watch();
-            process.die(of_snapshot, of_front);
+            process.die(snapshot_writes, front_writes);
         }
-        self.tell_struck(at);
-        let machine = &mut self.machines[at.position()];
+        self.collect_disk_faults(id);
+        let machine = &mut self.machines[id.position()];
         machine.disk = if power { machine.disk.crash(seed) } else { machine.disk.fork() };
-        if power && (self.plan.cast.lies(who) || self.plan.all_can_report()) {
-            machine.lose_counter(at, &self.cluster);
+        if power && (self.plan.roles.is_byzantine(replica) || self.plan.all_can_report()) {
+            machine.lose_counter(id, &self.cluster);
         }
-        self.tell_struck(at);
-        self.bury(at);
+        self.collect_disk_faults(id);
+        self.clear_process(id);
     }
 
     /// A process dies, and nothing is left of what it had on its disk.
-    pub(crate) fn lose_disk(&mut self, at: MachineId) {
-        self.tell_struck(at);
-        let machine = &mut self.machines[at.position()];
+    pub(crate) fn lose_disk(&mut self, id: MachineId) {
+        self.collect_disk_faults(id);
+        let machine = &mut self.machines[id.position()];
         if let Some(mut process) = machine.process.take() {
             machine.watch = process.take_watch();
         }
         machine.disk = MemoryDisk::new();
-        machine.drive = Drive::default();
-        self.disks.lying.remove(&at);
-        self.disks.noticed.remove(&at);
-        self.bury(at);
+        machine.disk_state = DiskState::default();
+        self.disks.untrusted.remove(&id);
+        self.disks.wipe_scheduled.remove(&id);
+        self.clear_process(id);
     }
 
-    fn bury(&mut self, at: MachineId) {
-        let machine = &mut self.machines[at.position()];
+    fn clear_process(&mut self, id: MachineId) {
+        let machine = &mut self.machines[id.position()];
         machine.process = None;
         machine.ready = false;
-        machine.life += 1;
-        machine.drive.struck = false;
-        machine.drive.read = false;
-        self.ail(at);
-        let links = self.seating.all().map(|other| (other, at)).collect();
-        self.notice(&links, false);
+        machine.incarnation += 1;
+        machine.disk_state.failed = false;
+        machine.disk_state.read = false;
+        self.apply_lasting_fault(id);
+        let links = self.layout.all().map(|other| (other, id)).collect();
+        self.notify_links(&links, false);
     }
 
     /// A process ends by itself. Somebody starts it again, and perhaps the machine before.
-    pub(crate) fn halted(&mut self, at: MachineId, halt: &Halt) {
-        let who = self.who(at);
-        self.tell_struck(at);
-        let machine = &self.machines[at.position()];
-        let by_disk = halt.is_of_disk() && machine.drive.struck;
-        if !self.lies(who) && !self.disks.lies(at) && !by_disk {
-            return self.fail(Check::Running.broken(format!("{who} halts: {halt}")));
+    pub(crate) fn on_halt(&mut self, id: MachineId, halt: &Halt) {
+        let replica = self.replica_of(id);
+        self.collect_disk_faults(id);
+        let machine = &self.machines[id.position()];
+        let by_disk = halt.is_disk_error() && machine.disk_state.failed;
+        if !self.is_byzantine(replica) && !self.disks.is_untrusted(id) && !by_disk {
+            return self.fail(Check::Running.broken(format!("{replica} halts: {halt}")));
         }
         let power = self.disks.rng.permille(500);
-        self.kill(at, power);
-        if self.plan.cast.twins.contains(&who) {
-            self.outcome.inject("twin-halted");
-        } else if self.lies(who) {
+        self.kill(id, power);
+        if self.plan.roles.twins.contains(&replica) {
+            self.outcome.count_injected("twin-halted");
+        } else if self.is_byzantine(replica) {
             return;
         } else {
-            self.outcome.check("halted-by-disk");
+            self.outcome.count_checked("halted-by-disk");
         }
         if halt.reason.starts_with("rolled back") {
-            self.outcome.check("stopped-as-rolled-back");
+            self.outcome.count_checked("stopped-as-rolled-back");
         }
-        if self.disks.lies(at) {
-            self.notice_lie(at);
+        if self.disks.is_untrusted(id) {
+            self.schedule_wipe(id);
         }
-        let again = self.disks.milliseconds(1, 1_000);
-        self.schedule(self.now.plus(again), Event::Start { at });
+        let delay = self.disks.milliseconds(1, 1_000);
+        self.schedule(self.now.plus(delay), Event::Start { id });
     }
 
     /// A process says why it does not start. It will be tried again.
-    pub(crate) fn refused(&mut self, at: MachineId, halt: &Halt) {
-        let who = self.who(at);
-        self.tell_struck(at);
-        let machine = &mut self.machines[at.position()];
-        machine.drive.read = false;
-        let by_disk = halt.is_of_disk() && std::mem::take(&mut machine.drive.struck);
-        if self.lies(who) {
+    pub(crate) fn on_start_refused(&mut self, id: MachineId, halt: &Halt) {
+        let replica = self.replica_of(id);
+        self.collect_disk_faults(id);
+        let machine = &mut self.machines[id.position()];
+        machine.disk_state.read = false;
+        let by_disk = halt.is_disk_error() && std::mem::take(&mut machine.disk_state.failed);
+        if self.is_byzantine(replica) {
             return;
         }
-        if !self.disks.lies(at) && !by_disk {
-            return self.fail(Check::Running.broken(format!("{who} cannot start: {halt}")));
+        if !self.disks.is_untrusted(id) && !by_disk {
+            return self.fail(Check::Running.broken(format!("{replica} cannot start: {halt}")));
         }
-        self.outcome.check("refused-to-start");
-        if self.disks.lies(at) {
-            self.notice_lie(at);
+        self.outcome.count_checked("refused-to-start");
+        if self.disks.is_untrusted(id) {
+            self.schedule_wipe(id);
         }
-        let again = self.disks.milliseconds(10, 1_000);
-        self.schedule(self.now.plus(again), Event::Start { at });
+        let delay = self.disks.milliseconds(10, 1_000);
+        self.schedule(self.now.plus(delay), Event::Start { id });
     }
 
     /// An operator learns that the folder is not to be trusted, and comes after a while.
-    fn notice_lie(&mut self, at: MachineId) {
-        if !self.disks.noticed.insert(at) {
+    fn schedule_wipe(&mut self, id: MachineId) {
+        if !self.disks.wipe_scheduled.insert(id) {
             return;
         }
-        let comes = self.now.plus(self.disks.milliseconds(100, 3_000));
-        let comes = comes.min(self.plan.healed.max(self.now));
-        self.schedule(comes, Event::Empty { at });
+        let wipe_at = self.now.plus(self.disks.milliseconds(100, 3_000));
+        let wipe_at = wipe_at.min(self.plan.healed.max(self.now));
+        self.schedule(wipe_at, Event::WipeDisk { id });
     }
 
     /// An operator empties the folder of a replica whose disk lied, and starts it again.
-    pub(crate) fn empty(&mut self, at: MachineId) {
-        if !self.disks.lies(at) {
+    pub(crate) fn wipe_disk(&mut self, id: MachineId) {
+        if !self.disks.is_untrusted(id) {
             return;
         }
-        self.outcome.inject("lost-disk");
-        self.outcome.check("emptied-by-operator");
-        self.lose_disk(at);
-        let again = self.disks.milliseconds(1, 500);
-        self.schedule(self.now.plus(again), Event::Start { at });
+        self.outcome.count_injected("lost-disk");
+        self.outcome.count_checked("emptied-by-operator");
+        self.lose_disk(id);
+        let delay = self.disks.milliseconds(1, 500);
+        self.schedule(self.now.plus(delay), Event::Start { id });
     }
 
     // --- where somebody watches ----------------------------------------------------------------
 
-    pub(crate) fn watch(&mut self, watching: Option<Watching>) {
-        if let Some(watching) = watching {
-            let watch = Box::new(Watch::until(watching.limit));
-            self.machines[watching.at.position()].watch = Some(watch);
+    pub(crate) fn watch(&mut self, crash_plan: Option<CrashPlan>) {
+        if let Some(crash_plan) = crash_plan {
+            let watch = Box::new(CrashWatch::until(crash_plan.limit));
+            self.machines[crash_plan.id.position()].watch = Some(watch);
         }
-        self.disks.watching = watching;
+        self.disks.crash_plan = crash_plan;
     }
 
-    pub(crate) fn unwatch(&mut self) -> Watch {
-        let Some(watching) = self.disks.watching.take() else { return Watch::default() };
-        let machine = &mut self.machines[watching.at.position()];
+    pub(crate) fn unwatch(&mut self) -> CrashWatch {
+        let Some(crash_plan) = self.disks.crash_plan.take() else { return CrashWatch::default() };
+        let machine = &mut self.machines[crash_plan.id.position()];
         let running = machine.process.as_mut().and_then(Process::take_watch);
-        running.or(machine.watch.take()).map_or_else(Watch::default, |watch| *watch)
+        running.or(machine.watch.take()).map_or_else(CrashWatch::default, |watch| *watch)
     }
 
     /// A watched process dies where it was told to, and is started again after a while.
-    pub(crate) fn dies(&mut self, at: MachineId) {
-        let Some(watching) = self.disks.watching else { return };
-        self.disks.rng = Rng::new(watching.seed);
-        self.outcome.inject(if watching.power { "power-loss" } else { "crash" });
-        self.kill(at, watching.power);
-        let again = self.disks.milliseconds(1, 400);
-        self.schedule(self.now.plus(again), Event::Start { at });
+    pub(crate) fn on_crash_point(&mut self, id: MachineId) {
+        let Some(crash_plan) = self.disks.crash_plan else { return };
+        self.disks.rng = Rng::new(crash_plan.seed);
+        self.outcome.count_injected(if crash_plan.power { "power-loss" } else { "crash" });
+        self.kill(id, crash_plan.power);
+        let delay = self.disks.milliseconds(1, 400);
+        self.schedule(self.now.plus(delay), Event::Start { id });
     }
 }

@@ -24,7 +24,7 @@ use quorate_protocol::EngineKind;
 use std::{collections::BTreeMap, time::Duration};
 
 /// What part of the requests is not counted: queues fill first.
-const WARM_UP: usize = 4;
+const WARM_UP_DIVISOR: usize = 4;
 
 /// What is run.
 #[derive(Clone, Debug)]
@@ -34,7 +34,7 @@ pub struct Setting {
     /// How many replicas there are.
     pub replicas: u16,
     /// Where they stand, in their order, round and round.
-    pub places: Vec<Region>,
+    pub regions: Vec<Region>,
     /// Bits a second into and out of a machine.
     pub bits_per_s: u64,
     /// Bytes of content that each request has.
@@ -90,7 +90,7 @@ pub struct Load {
 
 impl Load {
     fn counted(&self) -> &[Answer] {
-        &self.answers[self.answers.len() / WARM_UP..]
+        &self.answers[self.answers.len() / WARM_UP_DIVISOR..]
     }
 
     /// Answers a second.
@@ -106,8 +106,8 @@ impl Load {
 
     /// The median latency at some gateways.
     #[must_use]
-    pub fn median(&self, counts: impl Fn(usize) -> bool) -> Duration {
-        let answers = self.counted().iter().filter(|answer| counts(answer.gateway));
+    pub fn median(&self, includes: impl Fn(usize) -> bool) -> Duration {
+        let answers = self.counted().iter().filter(|answer| includes(answer.gateway));
         let mut all: Vec<Duration> = answers.map(|answer| answer.took).collect();
         all.sort_unstable();
         all.get(all.len() / 2).copied().unwrap_or_default()
@@ -122,7 +122,7 @@ impl Setting {
         Self {
             engine,
             replicas,
-            places: first.spread(Region::all().count()),
+            regions: first.spread(Region::all().count()),
             bits_per_s: 1_000_000_000,
             payload: 512,
             batch: 200,
@@ -146,14 +146,14 @@ impl Setting {
     /// The least one-way delay from the first machine to one of them.
     #[must_use]
     pub fn distance(&self, replica: usize) -> Duration {
-        let place = |at: usize| self.places.get(at % self.places.len().max(1)).copied();
-        place(0).unwrap_or_default().one_way(place(replica).unwrap_or_default())
+        let region = |at: usize| self.regions.get(at % self.regions.len().max(1)).copied();
+        region(0).unwrap_or_default().one_way(region(replica).unwrap_or_default())
     }
 
     fn network(&self) -> Network {
         let rate = self.bits_per_s;
         Network {
-            delay: Delay::Regions { places: self.places.clone(), jitter_permille: 0 },
+            delay: Delay::Regions { regions: self.regions.clone(), jitter_permille: 0 },
             in_order: true,
             bandwidth: Some(Bandwidth {
                 up: rate,

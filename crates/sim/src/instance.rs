@@ -7,15 +7,15 @@
 //!
 //! | habit | what its replica gets |
 //! |---|---|
-//! | [`Habit::Lies`] | answers of its own invention |
-//! | [`Habit::SpeaksA`], [`Habit::SpeaksB`] | the right answers, in words that others may share |
-//! | [`Habit::Silent`] | nothing |
-//! | [`Habit::ByTurns`] | now nothing, now everything late, now what is right |
-//! | [`Habit::Dies`] | nothing from the middle of a slot on |
-//! | [`Habit::Forgets`] | answers of an empty service, until it is noticed |
-//! | [`Habit::Unfit`] | answers that are too long, or that no proof can cover |
+//! | [`InstanceFault::Lies`] | answers of its own invention |
+//! | [`InstanceFault::SpeaksA`], [`InstanceFault::SpeaksB`] | the right answers, in words that others may share |
+//! | [`InstanceFault::Silent`] | nothing |
+//! | [`InstanceFault::ByTurns`] | now nothing, now everything late, now what is right |
+//! | [`InstanceFault::Dies`] | nothing from the middle of a slot on |
+//! | [`InstanceFault::Forgets`] | answers of an empty service, until it is noticed |
+//! | [`InstanceFault::Unfit`] | answers that are too long, or that no proof can cover |
 
-use crate::{cluster::Cluster, model::Leeway, plan::Plan, rng::Rng};
+use crate::{cluster::Cluster, model::Tolerance, plan::Plan, rng::Rng};
 use quorate_proof::{ChainRules, Entry};
 use quorate_replica::{execute, was_called};
 use quorate_service::{Context, Kv, Service, State};
@@ -35,15 +35,15 @@ const CALL_MS_MAX: u64 = 20;
 const SLOW_MS_MAX: u64 = 1_500;
 
 /// How long it takes to be fed an entry.
-const FED: Duration = Duration::from_micros(100);
+const REPLAY_TIME: Duration = Duration::from_micros(100);
 
 /// How many slots a turn lasts at most.
-const TURN_MAX: u64 = 6;
+const PHASE_SLOTS_MAX: u64 = 6;
 
 /// How a bad instance behaves.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Habit {
+pub enum InstanceFault {
     /// Its answers are random.
     Lies,
     /// Its answers end otherwise than others'.
@@ -62,7 +62,7 @@ pub enum Habit {
     Unfit,
 }
 
-impl Habit {
+impl InstanceFault {
     /// All of them.
     pub const ALL: [Self; 8] = [
         Self::Lies,
@@ -91,7 +91,7 @@ impl Habit {
     }
 
     /// Whether two such instances can give one and the same wrong answer.
-    fn is_shared(self) -> bool {
+    fn can_agree_on_wrong_answer(self) -> bool {
         matches!(self, Self::SpeaksA | Self::SpeaksB | Self::Forgets | Self::Unfit)
     }
 }
@@ -101,8 +101,8 @@ impl Habit {
 #[serde(deny_unknown_fields)]
 pub struct Instances {
     /// Those that are not sound.
-    #[serde(default, with = "crate::plain")]
-    pub habits: BTreeMap<ReplicaId, Habit>,
+    #[serde(rename = "habits", default, with = "crate::plain")]
+    pub faults: BTreeMap<ReplicaId, InstanceFault>,
 }
 
 impl Instances {
@@ -113,13 +113,17 @@ impl Instances {
         let (within, pairs) = (rng.permille(800), rng.permille(300));
         let mut instances = Self::default();
         for replica in (0..n).map(ReplicaId) {
-            let habit = rng.pick(&Habit::ALL).copied().unwrap_or(Habit::Lies);
+            let fault = rng.pick(&InstanceFault::ALL).copied().unwrap_or(InstanceFault::Lies);
             let chosen = rng.permille(if within { 700 } else { 450 });
             if !within && pairs {
-                let dialect = if replica.0 % 2 == 0 { Habit::SpeaksA } else { Habit::SpeaksB };
-                instances.habits.insert(replica, dialect);
+                let variant = if replica.0 % 2 == 0 {
+                    InstanceFault::SpeaksA
+                } else {
+                    InstanceFault::SpeaksB
+                };
+                instances.faults.insert(replica, variant);
             } else if chosen && (!within || faulty.contains(&replica)) {
-                instances.habits.insert(replica, habit);
+                instances.faults.insert(replica, fault);
             }
         }
         instances
@@ -128,203 +132,208 @@ impl Instances {
 
 /// Whose instances may be bad, as far as it is known: for what holds while no more than f are.
 #[derive(Clone, Debug, Default)]
-pub struct Standing {
+pub struct InstanceHealth {
     n: u16,
     f: usize,
-    habits: BTreeMap<ReplicaId, Habit>,
+    faults: BTreeMap<ReplicaId, InstanceFault>,
     faulty: BTreeSet<ReplicaId>,
     /// Those that could not be fed, because a disk could not be read.
-    unfed: BTreeSet<ReplicaId>,
+    unrestored: BTreeSet<ReplicaId>,
 }
 
-impl Standing {
+impl InstanceHealth {
     /// That of a plan. Whatever a faulty replica's instance is, its reports are not to be counted
     /// on.
     #[must_use]
     pub fn of(plan: &Plan) -> Self {
-        let habits = plan.instances.iter().flat_map(|instances| instances.habits.clone()).collect();
-        let faulty = plan.cast.faulty.iter().chain(plan.cast.liars.keys());
-        let faulty = faulty.chain(&plan.cast.twins).copied().collect();
-        Self { n: plan.n, f: plan.faults_max(), habits, faulty, unfed: BTreeSet::new() }
+        let faults = plan.instances.iter().flat_map(|instances| instances.faults.clone()).collect();
+        let faulty = plan.roles.faulty.iter().chain(plan.roles.byzantine.keys());
+        let faulty = faulty.chain(&plan.roles.twins).copied().collect();
+        Self { n: plan.n, f: plan.faults_max(), faults, faulty, unrestored: BTreeSet::new() }
     }
 
     /// An instance could not be fed.
-    pub fn unfed(&mut self, whose: ReplicaId) {
-        self.unfed.insert(whose);
+    pub fn mark_unrestored(&mut self, owner: ReplicaId) {
+        self.unrestored.insert(owner);
     }
 
     /// Whether nothing can be said of a replica's answers.
     #[must_use]
-    pub fn is_bad(&self, whose: ReplicaId) -> bool {
-        self.habits.contains_key(&whose)
-            || self.faulty.contains(&whose)
-            || self.unfed.contains(&whose)
+    pub fn is_bad(&self, owner: ReplicaId) -> bool {
+        self.faults.contains_key(&owner)
+            || self.faulty.contains(&owner)
+            || self.unrestored.contains(&owner)
     }
 
     /// What answers may be, with so many bad instances.
     #[must_use]
-    pub fn leeway(&self) -> Leeway {
+    pub fn tolerance(&self) -> Tolerance {
         let f = self.f;
         let bad = (0..self.n).map(ReplicaId).filter(|it| self.is_bad(*it)).count();
-        let shares = |habit: &Habit| habit.is_shared();
+        let shares = |fault: &InstanceFault| fault.can_agree_on_wrong_answer();
         let wrong =
-            |it: &ReplicaId| self.faulty.contains(it) || self.habits.get(it).is_some_and(shares);
+            |it: &ReplicaId| self.faulty.contains(it) || self.faults.get(it).is_some_and(shares);
         let wrong = (0..self.n).map(ReplicaId).filter(wrong).count();
         // With trusted counters a bad instance and a late report are enough.
-        let is_thin = usize::from(self.n) <= 3 * f;
-        Leeway { voids: bad > f || is_thin && bad > 0, wrong: wrong > f }
+        let has_small_quorum = usize::from(self.n) <= 3 * f;
+        Tolerance { no_agreement: bad > f || has_small_quorum && bad > 0, wrong_answers: wrong > f }
     }
 }
 
 /// What an instance came to with the calls of a slot.
 #[derive(Debug)]
-pub struct Called {
+pub struct CallResult {
     /// A response or nothing for each call.
     pub answers: Vec<Option<Response>>,
     /// When all of them are there.
     pub at: Time,
     /// What it did on the way, by name.
-    pub did: Vec<&'static str>,
+    pub injected: Vec<&'static str>,
     /// Whether the log did not give what stands before the calls.
-    pub unfed: bool,
+    pub restore_failed: bool,
 }
 
 /// What a log has at a place.
 #[derive(Debug)]
-pub enum Logged {
+pub enum LogLookup {
     /// This.
     Item(Box<LogItem>),
     /// Nothing yet.
-    Beyond,
+    PastEnd,
     /// The disk does not give it.
     Unreadable,
 }
 
 /// How an instance that takes turns is just now.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-enum Turn {
+enum Phase {
     #[default]
-    Well,
+    Healthy,
     Slow,
-    Away,
+    Silent,
 }
 
 /// The instance beside one machine.
 pub struct SimulatedInstance {
-    habit: Option<Habit>,
+    fault: Option<InstanceFault>,
     rng: Rng,
     state: State,
     /// The entry that it expects next.
     next: Index,
     /// Whether it holds the state before that entry.
-    in_step: bool,
+    in_sync: bool,
     /// The slot that it was given last, and of which it does not know what was agreed.
-    given: Option<Slot>,
+    pending_slot: Option<Slot>,
     busy_until: Time,
-    turn: (Turn, u64),
+    phase: (Phase, u64),
 }
 
 impl std::fmt::Debug for SimulatedInstance {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { habit, next, in_step, given, .. } = self;
-        write!(f, "ServiceCopy({habit:?}, next {next}, in step {in_step}, given {given:?})")
+        let Self { fault, next, in_sync, pending_slot, .. } = self;
+        write!(f, "ServiceCopy({fault:?}, next {next}, in step {in_sync}, given {pending_slot:?})")
     }
 }
 
 impl SimulatedInstance {
     /// One that was never started.
     #[must_use]
-    pub fn new(habit: Option<Habit>, rng: Rng) -> Self {
+    pub fn new(fault: Option<InstanceFault>, rng: Rng) -> Self {
         Self {
-            habit,
+            fault,
             rng,
             state: State::new(),
             next: Index(1),
-            in_step: false,
-            given: None,
+            in_sync: false,
+            pending_slot: None,
             busy_until: Time::default(),
-            turn: (Turn::Well, 0),
+            phase: (Phase::Healthy, 0),
         }
     }
 
     /// Its replica's process starts: what the instance went through meanwhile, nobody knows.
-    pub fn begin_life(&mut self) {
-        (self.in_step, self.given) = (false, None);
+    pub fn begin_incarnation(&mut self) {
+        (self.in_sync, self.pending_slot) = (false, None);
         self.busy_until = Time::default();
     }
 
     /// What was agreed about a slot. It says something about this instance only where this process
     /// gave it the slot.
     pub fn agreed(&mut self, slot: Slot, kept_up: &[bool]) {
-        if self.given == Some(slot) {
-            self.given = None;
-            self.in_step &= kept_up.iter().all(|kept| *kept);
+        if self.pending_slot == Some(slot) {
+            self.pending_slot = None;
+            self.in_sync &= kept_up.iter().all(|kept| *kept);
         }
     }
 
     /// Executes a slot's calls, after what the log has before them.
     pub fn call(
         &mut self,
-        (cluster, now): (&Cluster, Time),
+        cluster: &Cluster,
+        now: Time,
         slot: Slot,
         calls: &[Call],
-        log: impl Fn(Index) -> Logged,
-    ) -> Called {
+        log: impl Fn(Index) -> LogLookup,
+    ) -> CallResult {
         // Nobody said what became of the slot before: perhaps it was agreed on otherwise.
-        self.in_step &= self.given.is_none();
-        self.given = Some(slot);
-        let mut called =
-            Called { answers: Vec::new(), at: now.max(self.busy_until), did: vec![], unfed: false };
-        let mut down = self.take_turn(&mut called);
-        if !down && !self.catch_up(cluster, calls, &mut called, log) {
-            (down, called.unfed) = (true, true);
+        self.in_sync &= self.pending_slot.is_none();
+        self.pending_slot = Some(slot);
+        let mut result = CallResult {
+            answers: Vec::new(),
+            at: now.max(self.busy_until),
+            injected: vec![],
+            restore_failed: false,
+        };
+        let mut down = self.advance_phase(&mut result);
+        if !down && !self.catch_up(cluster, calls, &mut result, log) {
+            (down, result.restore_failed) = (true, true);
         }
-        if self.does(Habit::Forgets, 150, &mut called) {
+        if self.decides_to(InstanceFault::Forgets, 150, &mut result) {
             self.state = State::new();
         }
-        let dies = self.does(Habit::Dies, 150, &mut called);
+        let dies = self.decides_to(InstanceFault::Dies, 150, &mut result);
         let dies_at = if dies { self.rng.below(calls.len() as u64) } else { u64::MAX };
-        for (place, call) in (0..).zip(calls) {
-            let slow = self.turn.0 == Turn::Slow;
+        for (position, call) in (0..).zip(calls) {
+            let slow = self.phase.0 == Phase::Slow;
             let ms = self.rng.range(1, if slow { SLOW_MS_MAX } else { CALL_MS_MAX });
-            called.at = called.at.plus(Duration::from_millis(ms));
+            result.at = result.at.plus(Duration::from_millis(ms));
             if down {
-                called.answers.push(None);
+                result.answers.push(None);
                 continue;
             }
-            let answer = self.execute(cluster, (call.time, call.index, call.seed), &call.request);
+            let answer = self.execute(cluster, call.time, call.index, call.seed, &call.request);
             self.next = call.index.next();
             // It dies before it answers, but after it did what was asked.
-            down = place >= dies_at;
-            let answer = self.spoken(answer, cluster, &mut called);
-            called.answers.push(Some(answer).filter(|_| !down));
+            down = position >= dies_at;
+            let answer = self.apply_fault(answer, cluster, &mut result);
+            result.answers.push(Some(answer).filter(|_| !down));
         }
         // One that gave no answer may have executed the call, or not.
-        self.in_step &= !down;
-        self.busy_until = called.at;
-        called
+        self.in_sync &= !down;
+        self.busy_until = result.at;
+        result
     }
 
     /// Whether it answers nothing this time.
-    fn take_turn(&mut self, called: &mut Called) -> bool {
-        if self.habit == Some(Habit::ByTurns) {
-            if self.turn.1 == 0 {
-                let turns = [Turn::Well, Turn::Slow, Turn::Away];
-                let turn = self.rng.pick(&turns).copied().unwrap_or_default();
-                self.turn = (turn, self.rng.range(1, TURN_MAX));
+    fn advance_phase(&mut self, result: &mut CallResult) -> bool {
+        if self.fault == Some(InstanceFault::ByTurns) {
+            if self.phase.1 == 0 {
+                let phases = [Phase::Healthy, Phase::Slow, Phase::Silent];
+                let phase = self.rng.pick(&phases).copied().unwrap_or_default();
+                self.phase = (phase, self.rng.range(1, PHASE_SLOTS_MAX));
             }
-            self.turn.1 -= 1;
-            if self.turn.0 != Turn::Well {
-                called.did.push(Habit::ByTurns.name());
+            self.phase.1 -= 1;
+            if self.phase.0 != Phase::Healthy {
+                result.injected.push(InstanceFault::ByTurns.name());
             }
         }
-        self.turn.0 == Turn::Away || self.does(Habit::Silent, 1_000, called)
+        self.phase.0 == Phase::Silent || self.decides_to(InstanceFault::Silent, 1_000, result)
     }
 
-    fn does(&mut self, habit: Habit, permille: u64, called: &mut Called) -> bool {
-        let does = self.habit == Some(habit) && self.rng.permille(permille);
-        called.did.extend(does.then(|| habit.name()));
-        does
+    fn decides_to(&mut self, fault: InstanceFault, permille: u64, result: &mut CallResult) -> bool {
+        let occurs = self.fault == Some(fault) && self.rng.permille(permille);
+        result.injected.extend(occurs.then(|| fault.name()));
+        occurs
     }
 
     /// Brings it to the state before the first call; `false` if the log does not tell.
@@ -332,38 +341,40 @@ impl SimulatedInstance {
         &mut self,
         cluster: &Cluster,
         calls: &[Call],
-        called: &mut Called,
-        log: impl Fn(Index) -> Logged,
+        result: &mut CallResult,
+        log: impl Fn(Index) -> LogLookup,
     ) -> bool {
         let Some(first) = calls.first().map(|call| call.index) else { return true };
-        if !self.in_step || self.next > first {
-            called.did.push("copy-restored");
+        if !self.in_sync || self.next > first {
+            result.injected.push("copy-restored");
             (self.state, self.next) = (State::new(), Index(1));
         }
-        self.in_step = false;
+        self.in_sync = false;
         while self.next < first {
             let LogItem { entry, exchange, .. } = match log(self.next) {
-                Logged::Item(item) => *item,
+                LogLookup::Item(item) => *item,
                 // What stands between belongs to the same slot, and no instance executes it.
-                Logged::Beyond => break,
-                Logged::Unreadable => return false,
+                LogLookup::PastEnd => break,
+                LogLookup::Unreadable => return false,
             };
             let Ok(Entry { index, time, .. }) = Entry::parse(&entry) else { return false };
             if let Some(exchange) = exchange.filter(|it| was_called(ChainRules::NEWEST, it)) {
                 let seed = execute::seed(&cluster.chain, index, &exchange.request);
-                self.execute(cluster, (time, index, seed), &exchange.request);
+                self.execute(cluster, time, index, seed, &exchange.request);
             }
             self.next = self.next.next();
-            called.at = called.at.plus(FED);
+            result.at = result.at.plus(REPLAY_TIME);
         }
-        (self.next, self.in_step) = (first, true);
+        (self.next, self.in_sync) = (first, true);
         true
     }
 
     fn execute(
         &mut self,
         cluster: &Cluster,
-        (time, index, seed): (UnixMillis, Index, Digest),
+        time: UnixMillis,
+        index: Index,
+        seed: Digest,
         request: &Request,
     ) -> Response {
         let authority = cluster.domain.authority();
@@ -371,18 +382,23 @@ impl SimulatedInstance {
     }
 
     /// The answer as it leaves the instance.
-    fn spoken(&mut self, answer: Response, cluster: &Cluster, called: &mut Called) -> Response {
-        if self.does(Habit::Lies, 700, called) {
+    fn apply_fault(
+        &mut self,
+        answer: Response,
+        cluster: &Cluster,
+        result: &mut CallResult,
+    ) -> Response {
+        if self.decides_to(InstanceFault::Lies, 700, result) {
             let body = format!("{:016x}", self.rng.draw());
             return Response::new(200).with_body("text/plain", body);
         }
-        for (habit, end) in [(Habit::SpeaksA, "/a"), (Habit::SpeaksB, "/b")] {
-            if self.does(habit, 1_000, called) {
-                let body = [&answer.body[..], end.as_bytes()].concat();
+        for (fault, suffix) in [(InstanceFault::SpeaksA, "/a"), (InstanceFault::SpeaksB, "/b")] {
+            if self.decides_to(fault, 1_000, result) {
+                let body = [&answer.body[..], suffix.as_bytes()].concat();
                 return Response::new(200).with_body("text/plain", body);
             }
         }
-        if self.does(Habit::Unfit, 300, called) {
+        if self.decides_to(InstanceFault::Unfit, 300, result) {
             return match self.rng.permille(500) {
                 true => {
                     let body = vec![b'x'; cluster.limits.body_max + 1];

@@ -5,15 +5,15 @@
 //! it, which gives the same run.
 
 use crate::{
-    describe::{self, Described, asked, describe},
+    describe::{self, Description, describe, request_line},
     machine::{Input, Machine},
     machine_id::MachineId,
     outcome::{Counts, Outcome},
     plan::Plan,
     process::Sent,
-    swarm::caught,
+    swarm::catch_panic,
     violation::{Check, Failure},
-    world::{Event, Transit, World},
+    world::{Event, InFlight, World},
 };
 use quorate_types::{ReplicaId, Slot, Time, View};
 use std::{collections::BTreeMap, fmt, sync::Arc};
@@ -26,10 +26,10 @@ pub struct Journal {
     /// What happened, in order.
     pub notes: Vec<Note>,
     /// What happens now: the reason for what replicas believe after it.
-    because: String,
+    cause: String,
     /// Where its notes begin.
-    began: usize,
-    beliefs: Vec<Option<Belief>>,
+    event_start: usize,
+    states: Vec<Option<ReplicaState>>,
     counts: [Counts; 3],
 }
 
@@ -50,9 +50,9 @@ pub enum What {
         /// From whom.
         from: MachineId,
         /// What it says.
-        message: Described,
+        message: Description,
         /// Whether a Byzantine replica made it, or held it back.
-        lie: bool,
+        tampered: bool,
         /// To whom, and when it arrives there: never, once, or more often. Clogs and queues on its
         /// way may hold it up for longer.
         to: Vec<Arrivals>,
@@ -62,20 +62,20 @@ pub enum What {
         /// Who.
         from: MachineId,
         /// What they were not told.
-        message: Described,
+        message: Description,
         /// Who was not told.
         to: Vec<MachineId>,
     },
     /// A replica believes something else than before; `None` while it is down.
-    Believes {
+    StateChanged {
         /// Who.
         at: MachineId,
         /// Before.
-        was: Option<Belief>,
+        before: Option<ReplicaState>,
         /// From now on.
-        is: Option<Belief>,
+        after: Option<ReplicaState>,
         /// What made it think so.
-        because: String,
+        cause: String,
     },
     /// A client asked a gateway.
     Asked {
@@ -86,7 +86,7 @@ pub enum What {
         /// What.
         request: String,
         /// Whether the gateway took it.
-        taken: bool,
+        accepted: bool,
     },
     /// A gateway answered.
     Answered {
@@ -97,7 +97,7 @@ pub enum What {
         /// What.
         answer: String,
         /// Whether the client believes it.
-        believed: bool,
+        accepted: bool,
     },
     /// The world did something to somebody.
     Fault(String),
@@ -117,7 +117,7 @@ pub type Arrivals = (MachineId, Vec<Time>);
 
 /// What a replica believes of the order.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Belief {
+pub struct ReplicaState {
     /// The view it is in, or going to.
     pub view: View,
     /// Who leads it; `None` while the view change runs.
@@ -136,7 +136,7 @@ pub struct Belief {
     pub ready: bool,
 }
 
-impl Belief {
+impl ReplicaState {
     fn of(machine: &Machine) -> Option<Self> {
         let replica = machine.process.as_ref()?.replica();
         let status = replica.status();
@@ -153,44 +153,44 @@ impl Belief {
     }
 
     /// All of it.
-    fn all(&self) -> Vec<String> {
+    fn summary(&self) -> Vec<String> {
         let Self { view, committed, executed, stable, .. } = self;
-        let mut all = vec![match self.primary {
+        let mut parts = vec![match self.primary {
             Some(primary) => format!("in view {view} of {primary}"),
             None => format!("on its way to view {view}"),
         }];
-        all.push(format!("committed s{committed}, executed s{executed}, stable s{stable}"));
-        all.extend((!self.votes).then(|| "may not vote".to_owned()));
-        all.extend(self.syncing.then(|| "fetches state".to_owned()));
-        all.extend(self.ready.then(|| "is ready".to_owned()));
-        all
+        parts.push(format!("committed s{committed}, executed s{executed}, stable s{stable}"));
+        parts.extend((!self.votes).then(|| "may not vote".to_owned()));
+        parts.extend(self.syncing.then(|| "fetches state".to_owned()));
+        parts.extend(self.ready.then(|| "is ready".to_owned()));
+        parts
     }
 
     /// What is not as it was.
-    fn changes(&self, was: &Self) -> Vec<String> {
+    fn changes(&self, before: &Self) -> Vec<String> {
         let mut changes = Vec::new();
-        if (self.view, self.primary) != (was.view, was.primary) {
+        if (self.view, self.primary) != (before.view, before.primary) {
             changes.push(match self.primary {
                 Some(primary) => format!("enters view {} of {primary}", self.view),
                 None => format!("leaves for view {}", self.view),
             });
         }
-        for (name, was, is) in [
-            ("committed", was.committed, self.committed),
-            ("executed", was.executed, self.executed),
-            ("stable", was.stable, self.stable),
+        for (name, before, after) in [
+            ("committed", before.committed, self.committed),
+            ("executed", before.executed, self.executed),
+            ("stable", before.stable, self.stable),
         ] {
-            if was != is {
-                changes.push(format!("{name} s{was} -> s{is}"));
+            if before != after {
+                changes.push(format!("{name} s{before} -> s{after}"));
             }
         }
-        for (was, is, yes, no) in [
-            (was.votes, self.votes, "may vote", "may not vote"),
-            (was.syncing, self.syncing, "fetches state", "has fetched state"),
-            (was.ready, self.ready, "is ready", "is not ready"),
+        for (before, after, yes, no) in [
+            (before.votes, self.votes, "may vote", "may not vote"),
+            (before.syncing, self.syncing, "fetches state", "has fetched state"),
+            (before.ready, self.ready, "is ready", "is not ready"),
         ] {
-            if was != is {
-                changes.push((if is { yes } else { no }).to_owned());
+            if before != after {
+                changes.push((if after { yes } else { no }).to_owned());
             }
         }
         changes
@@ -200,7 +200,7 @@ impl Belief {
 /// Runs a plan, and writes down what happens. A panic is a failure, and the last thing written.
 #[must_use]
 pub fn recorded(plan: Plan) -> (Outcome, Journal) {
-    let mut world = match World::of(plan) {
+    let mut world = match World::from_plan(plan) {
         Ok(world) => world,
         Err(failure) => {
             let notes = vec![Note { at: failure.at, what: What::Failed(failure.clone()) }];
@@ -208,10 +208,10 @@ pub fn recorded(plan: Plan) -> (Outcome, Journal) {
             return (outcome, Journal { notes, ..Journal::default() });
         }
     };
-    let names = world.seating.all().map(|at| world.name(at)).collect::<Vec<_>>();
-    let beliefs = vec![None; names.len()];
-    world.journal = Some(Box::new(Journal { names, beliefs, ..Journal::default() }));
-    if let Err(panic) = caught(|| world.play()) {
+    let names = world.layout.all().map(|at| world.name(at)).collect::<Vec<_>>();
+    let states = vec![None; names.len()];
+    world.journal = Some(Box::new(Journal { names, states, ..Journal::default() }));
+    if let Err(panic) = catch_panic(|| world.run_to_end()) {
         world.fail(Check::Panic.broken(panic));
     }
     let mut journal = world.journal.take().map(|journal| *journal).unwrap_or_default();
@@ -228,8 +228,8 @@ impl World {
         if self.journal.is_none() {
             return;
         }
-        let because = match event {
-            Event::Transit(Transit { from, message, .. }, _) => {
+        let cause = match event {
+            Event::Transit(InFlight { from, message, .. }, _) => {
                 format!("{} from {}", describe(message), self.name(*from))
             }
             Event::Verified { input: Input::Deliver { from, message }, .. } => {
@@ -238,15 +238,15 @@ impl World {
             Event::Verified { .. } | Event::Done { .. } => "what waited for its cores".to_owned(),
             Event::Timer { timer, .. } => describe::timer(timer).to_owned(),
             Event::Fault(fault) => {
-                let said = describe::fault(fault, |at| self.name(at));
-                self.note(What::Fault(said.clone()));
-                said
+                let text = describe::fault(fault, |at| self.name(at));
+                self.note(What::Fault(text.clone()));
+                text
             }
             Event::Heal => {
                 self.note(What::Fault("everything is healed".to_owned()));
                 "everything is healed".to_owned()
             }
-            Event::Mend { links } => {
+            Event::RestoreLinks { links } => {
                 let links = describe::links(links, |at| self.name(at));
                 self.note(What::Fault(format!("links are back: {links}")));
                 "links are back".to_owned()
@@ -261,8 +261,8 @@ impl World {
             _ => "its disk".to_owned(),
         };
         if let Some(journal) = &mut self.journal {
-            journal.because = because;
-            journal.began = journal.notes.len();
+            journal.cause = cause;
+            journal.event_start = journal.notes.len();
         }
     }
 
@@ -270,18 +270,18 @@ impl World {
     pub(crate) fn note_effects(&mut self) {
         let Some(mut journal) = self.journal.take() else { return };
         // What somebody believes comes before what it does about it.
-        let mut beliefs = Vec::new();
-        for (machine, at) in self.machines.iter().zip(self.seating.all()) {
-            let Some(was) = journal.beliefs.get(at.position()).copied() else { continue };
-            let is = Belief::of(machine);
-            if was != is {
-                journal.beliefs[at.position()] = is;
-                let because = journal.because.clone();
-                let what = What::Believes { at, was, is, because };
-                beliefs.push(Note { at: self.now, what });
+        let mut changes = Vec::new();
+        for (machine, at) in self.machines.iter().zip(self.layout.all()) {
+            let Some(before) = journal.states.get(at.position()).copied() else { continue };
+            let after = ReplicaState::of(machine);
+            if before != after {
+                journal.states[at.position()] = after;
+                let cause = journal.cause.clone();
+                let kind = What::StateChanged { at, before, after, cause };
+                changes.push(Note { at: self.now, what: kind });
             }
         }
-        journal.notes.splice(journal.began..journal.began, beliefs);
+        journal.notes.splice(journal.event_start..journal.event_start, changes);
         let outcome = &self.outcome;
         for (known, counts) in journal.counts.iter_mut().zip([
             &outcome.injected,
@@ -291,7 +291,7 @@ impl World {
             for (&name, &sum) in counts {
                 let count = sum - known.insert(name, sum).unwrap_or(0);
                 if count > 0 {
-                    count_up(&mut journal.notes, self.now, name, count);
+                    add_count(&mut journal.notes, self.now, name, count);
                 }
             }
         }
@@ -299,36 +299,36 @@ impl World {
     }
 
     /// A message left, as this: which instances reach whom, and when.
-    pub(crate) fn note_sent(&mut self, from: MachineId, meant: &Meant, legs: Vec<Leg>) {
-        let Some(meant) = meant else { return };
-        let mut told: Vec<(Described, Vec<Arrivals>)> = Vec::new();
-        let mut known: BTreeMap<*const Sent, Described> = BTreeMap::new();
-        for (to, message, arrivals) in legs {
-            let told_this =
+    pub(crate) fn note_sent(&mut self, from: MachineId, intent: &Meant, deliveries: Vec<Delivery>) {
+        let Some(intent) = intent else { return };
+        let mut groups: Vec<(Description, Vec<Arrivals>)> = Vec::new();
+        let mut known: BTreeMap<*const Sent, Description> = BTreeMap::new();
+        for (to, message, arrivals) in deliveries {
+            let description =
                 known.entry(Arc::as_ptr(&message)).or_insert_with(|| describe(&message));
-            match told.iter_mut().find(|(message, _)| message == told_this) {
-                Some((_, legs)) => legs.push((to, arrivals)),
-                None => told.push((told_this.clone(), vec![(to, arrivals)])),
+            match groups.iter_mut().find(|(message, _)| message == description) {
+                Some((_, deliveries)) => deliveries.push((to, arrivals)),
+                None => groups.push((description.clone(), vec![(to, arrivals)])),
             }
         }
-        let heard = |at: &MachineId| {
-            told.iter().any(|(message, legs)| {
-                *message == meant.message && legs.iter().any(|(to, _)| to == at)
+        let received = |at: &MachineId| {
+            groups.iter().any(|(message, deliveries)| {
+                *message == intent.message && deliveries.iter().any(|(to, _)| to == at)
             })
         };
-        let untold = meant.to.iter().flat_map(|&to| self.seating.of(to));
-        let untold: Vec<MachineId> = untold.filter(|at| !heard(at)).collect();
-        if !untold.is_empty() {
-            self.note(What::Withheld { from, message: meant.message.clone(), to: untold });
+        let missed = intent.to.iter().flat_map(|&to| self.layout.machines_of(to));
+        let missed: Vec<MachineId> = missed.filter(|at| !received(at)).collect();
+        if !missed.is_empty() {
+            self.note(What::Withheld { from, message: intent.message.clone(), to: missed });
         }
-        for (message, to) in told {
-            let lie = message != meant.message;
-            self.note(What::Sent { from, message, lie, to });
+        for (message, to) in groups {
+            let tampered = message != intent.message;
+            self.note(What::Sent { from, message, tampered, to });
         }
     }
 
     /// What a replica wants to send, before a Byzantine replica has its hands on it.
-    pub(crate) fn meant(&self, message: &Sent, to: &[ReplicaId]) -> Meant {
+    pub(crate) fn intent(&self, message: &Sent, to: &[ReplicaId]) -> Meant {
         self.journal.as_ref().map(|_| {
             let message = describe(message);
             Intent { message, to: to.to_vec() }
@@ -336,12 +336,12 @@ impl World {
     }
 
     /// A client asked a gateway for an operation of the history.
-    pub(crate) fn note_asked(&mut self, operation: usize, at: MachineId, taken: bool) {
+    pub(crate) fn note_request(&mut self, operation: usize, at: MachineId, accepted: bool) {
         if self.journal.is_some()
-            && let Some(asks) = self.history.get(operation)
+            && let Some(entry) = self.history.get(operation)
         {
-            let (client, request) = (asks.client, asked(&asks.request));
-            self.note(What::Asked { client, at, request, taken });
+            let (client, request) = (entry.client, request_line(&entry.request));
+            self.note(What::Asked { client, at, request, accepted });
         }
     }
 
@@ -351,26 +351,26 @@ impl World {
         operation: usize,
         at: MachineId,
         answer: impl FnOnce() -> String,
-        believed: bool,
+        accepted: bool,
     ) {
         if self.journal.is_some()
-            && let Some(asks) = self.history.get(operation)
+            && let Some(entry) = self.history.get(operation)
         {
-            let client = asks.client;
-            self.note(What::Answered { client, at, answer: answer(), believed });
+            let client = entry.client;
+            self.note(What::Answered { client, at, answer: answer(), accepted });
         }
     }
 
-    fn note(&mut self, what: What) {
+    fn note(&mut self, kind: What) {
         if let Some(journal) = &mut self.journal {
-            journal.notes.push(Note { at: self.now, what });
+            journal.notes.push(Note { at: self.now, what: kind });
         }
     }
 }
 
 /// What a replica wants to send, and to whom.
 pub(crate) struct Intent {
-    message: Described,
+    message: Description,
     to: Vec<ReplicaId>,
 }
 
@@ -378,7 +378,7 @@ pub(crate) struct Intent {
 pub(crate) type Meant = Option<Intent>;
 
 /// An instance of a message on its way to a seat, and when it arrives there.
-pub(crate) type Leg = (MachineId, Arc<Sent>, Vec<Time>);
+pub(crate) type Delivery = (MachineId, Arc<Sent>, Vec<Time>);
 
 impl Journal {
     /// How a seat is called.
@@ -391,32 +391,33 @@ impl Journal {
     #[must_use]
     pub fn line(&self, note: &Note) -> String {
         match &note.what {
-            What::Sent { from, message, lie, to } => {
-                let legs: Vec<_> = to.iter().map(|(to, at)| self.leg(note.at, *to, at)).collect();
-                let lie = if *lie { "  (a lie)" } else { "" };
-                format!("{} -> {}: {message}{lie}", self.name(*from), legs.join(", "))
+            What::Sent { from, message, tampered, to } => {
+                let deliveries: Vec<_> =
+                    to.iter().map(|(to, at)| self.format_delivery(note.at, *to, at)).collect();
+                let tampered = if *tampered { "  (a lie)" } else { "" };
+                format!("{} -> {}: {message}{tampered}", self.name(*from), deliveries.join(", "))
             }
             What::Withheld { from, message, to } => {
                 let to: Vec<_> = to.iter().map(|to| self.name(*to)).collect();
                 format!("{} does not tell {}: {message}", self.name(*from), to.join(" "))
             }
-            What::Believes { at, was, is, because } => {
+            What::StateChanged { at, before, after, cause } => {
                 let name = self.name(*at);
-                match (was, is) {
-                    (Some(was), Some(is)) => {
-                        format!("{name} {}  <- {because}", is.changes(was).join(", "))
+                match (before, after) {
+                    (Some(before), Some(after)) => {
+                        format!("{name} {}  <- {cause}", after.changes(before).join(", "))
                     }
-                    (_, Some(is)) => format!("{name} runs: {}", is.all().join(", ")),
-                    (_, None) => format!("{name} is down  <- {because}"),
+                    (_, Some(after)) => format!("{name} runs: {}", after.summary().join(", ")),
+                    (_, None) => format!("{name} is down  <- {cause}"),
                 }
             }
-            What::Asked { client, at, request, taken } => {
-                let taken = if *taken { "" } else { ", who does not take it" };
-                format!("c{client} asks {}{taken}: {request}", self.name(*at))
+            What::Asked { client, at, request, accepted } => {
+                let accepted = if *accepted { "" } else { ", who does not take it" };
+                format!("c{client} asks {}{accepted}: {request}", self.name(*at))
             }
-            What::Answered { client, at, answer, believed } => {
-                let believed = if *believed { "" } else { ", who does not believe it" };
-                format!("{} answers c{client}{believed}: {answer}", self.name(*at))
+            What::Answered { client, at, answer, accepted } => {
+                let accepted = if *accepted { "" } else { ", who does not believe it" };
+                format!("{} answers c{client}{accepted}: {answer}", self.name(*at))
             }
             What::Fault(fault) => format!("*** {fault}"),
             What::Counted { name, count: 1 } => format!("  + {name}"),
@@ -426,7 +427,7 @@ impl Journal {
     }
 
     /// To whom, and how much later.
-    fn leg(&self, sent: Time, to: MachineId, arrivals: &[Time]) -> String {
+    fn format_delivery(&self, sent: Time, to: MachineId, arrivals: &[Time]) -> String {
         let name = self.name(to);
         if arrivals.is_empty() {
             return format!("{name} lost");
@@ -437,7 +438,7 @@ impl Journal {
 }
 
 /// Notes that something happened so often; on the line before, if that says the same already.
-fn count_up(notes: &mut Vec<Note>, at: Time, name: &'static str, count: u64) {
+fn add_count(notes: &mut Vec<Note>, at: Time, name: &'static str, count: u64) {
     if let Some(Note { what: What::Counted { name: last, count: sum }, .. }) = notes.last_mut()
         && *last == name
     {
@@ -469,7 +470,7 @@ mod tests {
     use crate::{scenario::Scenario, world::run};
 
     #[test]
-    fn a_run_that_is_recorded_is_the_same_run() {
+    fn recording_does_not_change_a_run() {
         for (name, seed) in [("swarm", 3), ("swarm", 11), ("lost-disk", 1), ("twins", 2)] {
             let plan = Scenario::named(name).unwrap().plan(seed, None);
             let (outcome, journal) = recorded(plan.clone());
@@ -480,7 +481,7 @@ mod tests {
 
     /// `QUORATE_REWRITE=1 cargo test -p quorate-sim calm_run` writes it anew.
     #[test]
-    fn a_calm_run_reads_like_this() {
+    fn the_trace_of_a_calm_run_matches_the_stored_one() {
         let mut plan = Scenario::named("calm").unwrap().plan(0, Some(4));
         (plan.clients, plan.requests) = (1, 1);
         plan.healed = Time(50_000_000);
@@ -490,18 +491,18 @@ mod tests {
             std::fs::write(file, &text).unwrap();
         }
         let known = std::fs::read_to_string(file).unwrap_or_default();
-        let differs = text.lines().zip(known.lines()).find(|(is, was)| is != was);
+        let differs = text.lines().zip(known.lines()).find(|(after, before)| after != before);
         let hint = "If it does right, QUORATE_REWRITE=1 writes it anew.";
         assert!(text == known, "the calm run reads otherwise, from {differs:?} on. {hint}");
     }
 
     #[test]
-    fn a_panic_is_the_last_thing_written() {
+    fn a_panic_is_the_last_line_of_the_trace() {
         let mut plan = Scenario::named("calm").unwrap().plan(0, Some(4));
         plan.faults = vec![(
             Time(200_000_000),
             crate::plan::Fault::Crash {
-                seats: vec![MachineId(99)],
+                machines: vec![MachineId(99)],
                 power: false,
                 down: std::time::Duration::ZERO,
                 empty: false,

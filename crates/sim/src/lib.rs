@@ -12,7 +12,7 @@
 //! | [`cluster`] | policy, bounds and configuration of the replicas |
 //! | [`process`] | one replica's process: pipeline, ledger, and the barrier of an fsync |
 //! | `recovery` | what a process reads from its disk at start |
-//! | [`trouble`] | why a process cannot go on |
+//! | [`halt`] | why a process cannot go on |
 //! | [`disks`] | which troubles a disk brings, and who comes to help |
 //! | [`counters`] | what befalls trusted counters |
 //! | `leaders` | Byzantine leaders, and who pays for what they do |
@@ -20,7 +20,7 @@
 //! | [`crash_points`] | the same run again and again, with a crash at every place |
 //! | [`network`] | how links behave: distance, bandwidth, loss, repetition, clogs |
 //! | [`regions`] | ten regions of the world, and how far they are from each other |
-//! | [`wires`] | messages under way: queues, order, chance, cuts |
+//! | [`transport`] | messages under way: queues, order, chance, cuts |
 //! | `machine` | a process, its disk, and cores that get to its inputs one after the other |
 //! | [`cost`] | what operations cost, and until when cores are busy |
 //! | [`charge`] | which operations an input comes to |
@@ -28,7 +28,7 @@
 //! | [`fleet`] | replicas under load on machines of their own: requests a second, and latency |
 //! | [`adversary`] | what a Byzantine replica makes of what the one inside it sends |
 //! | [`plan`] | which faults a seed brings, and when |
-//! | [`cast`] | who is faulty, and how |
+//! | [`roles`] | who is faulty, and how |
 //! | [`instance`] | a service that runs outside, and its instances |
 //! | `beside` | between replicas and the instances beside them |
 //! | [`client`] | clients that retry under one key at any gateway, and some that misbehave |
@@ -37,11 +37,11 @@
 //! | `front` | between clients and gateways |
 //! | [`reference_log`] | the one log as it grows, with which all correct replicas agree |
 //! | [`bounds`] | whether replicas keep no more than they may |
-//! | [`wrong`] | a service that gives wrong results |
+//! | [`wrong_service`] | a service that gives wrong results |
 //! | [`witness`] | what must hold of all that correct replicas sign and accuse, at any time |
 //! | `verdict` | when a run is over |
 //! | [`check`] | what must hold at the end, whatever happened |
-//! | [`linear`] | what clients were told, judged by a linearizability checker from elsewhere |
+//! | [`linearizability`] | what clients were told, judged by a linearizability checker from elsewhere |
 //! | [`model`] | a plain model of the service and of at-most-once, for these checks |
 //! | [`violation`] | what can be wrong, by the check that finds it |
 //! | [`journal`], [`describe`] | what happened, in words |
@@ -54,12 +54,10 @@
 
 pub mod adversary;
 pub mod answer;
-mod beside;
 pub mod bounds;
 #[cfg(feature = "seeded-bugs")]
 pub mod bugs;
 pub mod calibrate;
-pub mod cast;
 pub mod charge;
 pub mod check;
 pub mod client;
@@ -71,12 +69,14 @@ pub mod describe;
 pub mod diagram;
 pub mod disks;
 pub mod fleet;
-mod front;
+mod gateways;
+pub mod halt;
 pub mod instance;
+mod instance_calls;
 pub mod journal;
 pub mod keys;
 mod leaders;
-pub mod linear;
+pub mod linearizability;
 mod machine;
 pub mod machine_id;
 pub mod minimise;
@@ -90,16 +90,16 @@ mod recovery;
 pub mod reference_log;
 pub mod regions;
 pub mod rng;
+pub mod roles;
 pub mod scenario;
 pub mod swarm;
-pub mod trouble;
+pub mod transport;
 mod verdict;
 pub mod violation;
 pub mod watch;
-pub mod wires;
 pub mod witness;
 pub mod world;
-pub mod wrong;
+pub mod wrong_service;
 
 pub use adversary::Behaviour;
 pub use keys::Signatures;

@@ -9,13 +9,13 @@ use crate::{
     charge,
     cluster::{Cluster, SharedCounter},
     cost::{Cpu, Work},
-    disks::Drive,
+    disks::DiskState,
     instance::SimulatedInstance,
     machine_id::MachineId,
     plan::Plan,
-    process::{Act, PageOf, Process, Sent, TimerName},
+    process::{Act, PageRequest, Process, Sent, TimerName},
     rng::Rng,
-    watch::Watch,
+    watch::CrashWatch,
     world::{Event, World},
 };
 use quorate_crypto::Domain;
@@ -28,24 +28,24 @@ use std::{
 };
 
 /// Parts the numbers of instances from those of all else.
-const COPY_FORK: u64 = 0x6265_7369_6465;
+const INSTANCE_STREAM: u64 = 0x6265_7369_6465;
 
 pub(crate) struct Machine {
     pub(crate) disk: MemoryDisk,
-    pub(crate) drive: Drive,
+    pub(crate) disk_state: DiskState,
     /// Its trusted counter, which lives as long as the machine has power.
     pub(crate) counter: SharedCounter,
-    counters: u64,
+    counters_lost: u64,
     pub(crate) process: Option<Process>,
     /// Counts what the processes here do, while none runs.
-    pub(crate) watch: Option<Box<Watch>>,
+    pub(crate) watch: Option<Box<CrashWatch>>,
     /// Counts processes; what was meant for an earlier one is void.
-    pub(crate) life: u64,
+    pub(crate) incarnation: u64,
     pub(crate) armed: BTreeMap<TimerName, u64>,
     pub(crate) skew_ms: i64,
     pub(crate) ready: bool,
     /// Whether the process could vote when it was last looked at.
-    pub(crate) voted: bool,
+    pub(crate) could_vote: bool,
     /// The slot at which a state transfer began that still runs.
     pub(crate) transfer: Option<Slot>,
     pub(crate) adversary: Option<Adversary>,
@@ -64,9 +64,9 @@ pub(crate) struct Machine {
 pub(crate) enum Input {
     Deliver { from: ReplicaId, message: Arc<Sent> },
     Timer { timer: TimerName, armed: u64 },
-    Worked,
+    DiskDone,
     Saved,
-    Page(PageOf),
+    Page(PageRequest),
     Link { peer: ReplicaId, up: bool },
     Submit { ticket: Ticket, request: Box<Request>, operation: usize },
     Abandon { ticket: Ticket },
@@ -75,35 +75,36 @@ pub(crate) enum Input {
 
 impl Machine {
     pub(crate) fn new(
-        (at, replica): (MachineId, ReplicaId),
+        id: MachineId,
+        replica: ReplicaId,
         cluster: &Arc<Cluster>,
         plan: &Plan,
         rng: &mut Rng,
     ) -> Self {
-        let most = plan.skew_ms_max;
-        let sound =
-            i64::try_from(rng.range(0, 2 * most)).unwrap_or(0) - i64::try_from(most).unwrap_or(0);
-        let adversary = plan.cast.liars.get(&replica).map(|behaviours| {
-            let (behaviours, deceived) = (behaviours.clone(), plan.cast.deceived.clone());
+        let skew_max = plan.skew_ms_max;
+        let normal_skew = i64::try_from(rng.range(0, 2 * skew_max)).unwrap_or(0)
+            - i64::try_from(skew_max).unwrap_or(0);
+        let adversary = plan.roles.byzantine.get(&replica).map(|behaviours| {
+            let (behaviours, deceived) = (behaviours.clone(), plan.roles.deceived.clone());
             Adversary::new(replica, cluster.clone(), behaviours, deceived, rng.fork())
         });
         // Drawn apart, so that plans without instances stay as they are.
         let instance = plan.instances.as_ref().map(|instances| {
-            let seed = plan.seed ^ COPY_FORK.rotate_left(u32::from(at.0));
-            SimulatedInstance::new(instances.habits.get(&replica).copied(), Rng::new(seed))
+            let seed = plan.seed ^ INSTANCE_STREAM.rotate_left(u32::from(id.0));
+            SimulatedInstance::new(instances.faults.get(&replica).copied(), Rng::new(seed))
         });
         Self {
             disk: MemoryDisk::new(),
-            drive: Drive::default(),
-            counter: cluster.counter(at.0.into()),
-            counters: 0,
+            disk_state: DiskState::default(),
+            counter: cluster.counter(id.0.into()),
+            counters_lost: 0,
             process: None,
             watch: None,
-            life: 0,
+            incarnation: 0,
             armed: BTreeMap::new(),
-            skew_ms: plan.cast.clocks.get(&replica).copied().unwrap_or(sound),
+            skew_ms: plan.roles.clocks.get(&replica).copied().unwrap_or(normal_skew),
             ready: false,
-            voted: true,
+            could_vote: true,
             transfer: None,
             adversary,
             instance,
@@ -114,19 +115,19 @@ impl Machine {
     }
 
     /// The machine lost its power, and with it the trusted counter: the next one has another key.
-    pub(crate) fn lose_counter(&mut self, at: MachineId, cluster: &Cluster) {
-        self.counters += 1;
-        self.counter = cluster.counter(self.counters << 16 | u64::from(at.0));
+    pub(crate) fn lose_counter(&mut self, id: MachineId, cluster: &Cluster) {
+        self.counters_lost += 1;
+        self.counter = cluster.counter(self.counters_lost << 16 | u64::from(id.0));
     }
 
     /// A new process is about to start: nothing of the one before is left.
-    pub(crate) fn begin_life(&mut self) {
-        self.life += 1;
+    pub(crate) fn begin_incarnation(&mut self) {
+        self.incarnation += 1;
         self.armed.clear();
         self.waiting.clear();
         self.is_busy = false;
         if let Some(instance) = &mut self.instance {
-            instance.begin_life();
+            instance.begin_incarnation();
         }
         if let Some(cpu) = &mut self.cpu {
             cpu.reset();
@@ -136,48 +137,48 @@ impl Machine {
 
 impl World {
     /// Gives a machine's process an input: at once, or when its cores get to it.
-    pub(crate) fn give(&mut self, at: MachineId, input: Input) {
-        let machine = &mut self.machines[at.position()];
-        let (Some(process), life) = (&machine.process, machine.life) else { return };
+    pub(crate) fn submit_input(&mut self, id: MachineId, input: Input) {
+        let machine = &mut self.machines[id.position()];
+        let (Some(process), incarnation) = (&machine.process, machine.incarnation) else { return };
         let Some(cpu) = &mut machine.cpu else {
-            let mut acts = std::mem::take(&mut self.acts);
-            self.handle(at, input, &mut acts);
-            self.carry_out(at, &mut acts);
-            self.acts = acts;
+            let mut actions = std::mem::take(&mut self.actions);
+            self.handle(id, input, &mut actions);
+            self.perform(id, &mut actions);
+            self.actions = actions;
             return;
         };
-        let work = work_before(cpu, process, process.domain(), &input);
+        let work = verification_work(cpu, process, process.domain(), &input);
         let verified = cpu.verify(self.now, &work);
         if verified > self.now {
-            self.schedule(verified, Event::Verified { at, life, input });
+            self.schedule(verified, Event::Verified { id, incarnation, input });
         } else {
-            self.verified(at, life, input);
+            self.on_verified(id, incarnation, input);
         }
     }
 
     /// An input is through the pool.
-    pub(crate) fn verified(&mut self, at: MachineId, life: u64, input: Input) {
-        let machine = &mut self.machines[at.position()];
-        if machine.life == life {
+    pub(crate) fn on_verified(&mut self, id: MachineId, incarnation: u64, input: Input) {
+        let machine = &mut self.machines[id.position()];
+        if machine.incarnation == incarnation {
             machine.waiting.push_back(input);
             if machine.is_busy {
-                return self.outcome.inject("cpu-wait");
+                return self.outcome.count_injected("cpu-wait");
             }
-            self.take_turn(at);
+            self.handle_next(id);
         }
     }
 
     /// The thread is through with an input, and turns to the next.
-    pub(crate) fn done(&mut self, at: MachineId, life: u64, mut acts: Vec<Act>) {
-        if self.machines[at.position()].life == life {
-            self.machines[at.position()].is_busy = false;
-            self.carry_out(at, &mut acts);
-            self.take_turn(at);
+    pub(crate) fn on_done(&mut self, id: MachineId, incarnation: u64, mut actions: Vec<Act>) {
+        if self.machines[id.position()].incarnation == incarnation {
+            self.machines[id.position()].is_busy = false;
+            self.perform(id, &mut actions);
+            self.handle_next(id);
         }
     }
 
-    fn take_turn(&mut self, at: MachineId) {
-        let machine = &mut self.machines[at.position()];
+    fn handle_next(&mut self, id: MachineId) {
+        let machine = &mut self.machines[id.position()];
         if machine.is_busy {
             return;
         }
@@ -187,72 +188,73 @@ impl World {
             _ => None,
         };
         let mut work = charge::step(message);
-        let mut acts = Vec::new();
-        self.handle(at, input, &mut acts);
-        let (who, now) = (self.who(at), self.now);
-        acts.iter().for_each(|act| charge::act(who, act, &mut work));
+        let mut actions = Vec::new();
+        self.handle(id, input, &mut actions);
+        let (replica, now) = (self.replica_of(id), self.now);
+        actions.iter().for_each(|action| charge::act(replica, action, &mut work));
         // What checks look at has happened, whether the process lives to tell of it or not.
-        let happened = |act: &mut Act| matches!(act, Act::Appended { .. } | Act::Certified(_));
-        let mut happened: Vec<Act> = acts.extract_if(.., happened).collect();
-        self.carry_out(at, &mut happened);
-        let machine = &mut self.machines[at.position()];
+        let happened =
+            |action: &mut Act| matches!(action, Act::Appended { .. } | Act::Certified(_));
+        let mut happened: Vec<Act> = actions.extract_if(.., happened).collect();
+        self.perform(id, &mut happened);
+        let machine = &mut self.machines[id.position()];
         let done = machine.cpu.as_mut().map_or(now, |cpu| cpu.handle(now, &work));
-        let life = machine.life;
+        let incarnation = machine.incarnation;
         machine.is_busy = true;
-        self.schedule(done, Event::Done { at, life, acts });
+        self.schedule(done, Event::Done { id, incarnation, actions });
     }
 
-    fn handle(&mut self, at: MachineId, input: Input, acts: &mut Vec<Act>) {
-        let lying = self.is_time_to_lie();
-        let (now, machine) = (self.now, &mut self.machines[at.position()]);
+    fn handle(&mut self, id: MachineId, input: Input, actions: &mut Vec<Act>) {
+        let misbehaves = self.is_adversary_active();
+        let (now, machine) = (self.now, &mut self.machines[id.position()]);
         let Some(process) = &mut machine.process else { return };
         match input {
             Input::Deliver { from, message } => {
                 if let Some(adversary) = &mut machine.adversary {
-                    adversary.hear(&message);
-                    if lying && adversary.ignores(process.replica().engine(), &message) {
+                    adversary.observe(&message);
+                    if misbehaves && adversary.ignores(process.replica().engine(), &message) {
                         return;
                     }
                 }
-                process.deliver(now, from, Arc::unwrap_or_clone(message), acts);
+                process.deliver(now, from, Arc::unwrap_or_clone(message), actions);
             }
             Input::Timer { timer, armed } => {
                 // What was handled before may have disarmed it, or armed it anew.
                 if machine.armed.get(&timer) == Some(&armed) {
                     machine.armed.remove(&timer);
-                    process.fire(now, timer, acts);
+                    process.fire(now, timer, actions);
                 }
             }
-            Input::Worked => process.worked(acts),
-            Input::Saved => process.saved(acts),
-            Input::Page(page) => process.page(page, acts),
+            Input::DiskDone => process.worked(actions),
+            Input::Saved => process.saved(actions),
+            Input::Page(page) => process.serve_page(page, actions),
             Input::Link { peer, up } => {
-                self.outcome.inject(if up { "link-up" } else { "link-down" });
-                process.link(now, peer, up, acts);
+                self.outcome.count_injected(if up { "link-up" } else { "link-down" });
+                process.link(now, peer, up, actions);
             }
             Input::Submit { ticket, request, operation } => {
-                let taken = process.submit(now, ticket, *request, acts);
-                if !taken && !self.history[operation].sound {
-                    self.outcome.check("wrong-signature-refused");
+                let accepted = process.submit(now, ticket, *request, actions);
+                if !accepted && !self.history[operation].is_valid {
+                    self.outcome.count_checked("wrong-signature-refused");
                 }
-                self.note_asked(operation, at, taken);
+                self.note_request(operation, id, accepted);
             }
-            Input::Answered { slot, answers } => process.answered(now, slot, answers, acts),
+            Input::Answered { slot, answers } => process.answered(now, slot, answers, actions),
             Input::Abandon { ticket } => {
-                self.outcome.inject("client-abandons");
-                process.abandon(now, ticket, acts);
+                self.outcome.count_injected("client-abandons");
+                process.abandon(now, ticket, actions);
             }
         }
     }
 }
 
 /// What the pool does with an input.
-fn work_before(cpu: &mut Cpu, process: &Process, domain: &Domain, input: &Input) -> Work {
+fn verification_work(cpu: &mut Cpu, process: &Process, domain: &Domain, input: &Input) -> Work {
     match input {
-        Input::Deliver { from, message } => charge::read(cpu, process, domain, (*from, message)),
+        Input::Deliver { from, message } => charge::read(cpu, process, domain, *from, message),
         Input::Submit { request, .. } => charge::take(cpu, domain, request),
         Input::Timer { .. }
-        | Input::Worked
+        | Input::DiskDone
         | Input::Saved
         | Input::Page(_)
         | Input::Link { .. }

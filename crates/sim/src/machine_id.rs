@@ -30,12 +30,12 @@ impl fmt::Display for MachineId {
 
 /// Who sits where.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Seating {
+pub struct MachineLayout {
     n: u16,
     twins: Vec<ReplicaId>,
 }
 
-impl Seating {
+impl MachineLayout {
     /// One seat for each of `n` replicas, and one more for each that is twinned.
     #[must_use]
     pub fn new(n: u16, twins: &BTreeSet<ReplicaId>) -> Self {
@@ -49,9 +49,9 @@ impl Seating {
         (0..self.n.saturating_add(twins)).map(MachineId)
     }
 
-    /// Whose seat it is. There is no other seat than those of [`Seating::all`].
+    /// Whose seat it is. There is no other seat than those of [`MachineLayout::all`].
     #[must_use]
-    pub fn who(&self, machine_id: MachineId) -> ReplicaId {
+    pub fn replica_of(&self, machine_id: MachineId) -> ReplicaId {
         match machine_id.0.checked_sub(self.n) {
             None => ReplicaId(machine_id.0),
             Some(twin) => self.twins.get(usize::from(twin)).copied().unwrap_or_default(),
@@ -59,17 +59,22 @@ impl Seating {
     }
 
     /// A replica's seats: one, or two.
-    pub fn of(&self, replica: ReplicaId) -> impl Iterator<Item = MachineId> + use<> {
+    pub fn machines_of(&self, replica: ReplicaId) -> impl Iterator<Item = MachineId> + use<> {
         let twin = self.twins.iter().position(|&twin| twin == replica);
-        let second = twin.and_then(|place| Some(MachineId(self.n + u16::try_from(place).ok()?)));
+        let second =
+            twin.and_then(|position| Some(MachineId(self.n + u16::try_from(position).ok()?)));
         std::iter::once(MachineId::first(replica)).chain(second)
     }
 
     /// How the seat is called: its replica, with a prime on the second machine of a twin.
     #[must_use]
     pub fn name(&self, machine_id: MachineId) -> String {
-        let who = self.who(machine_id);
-        if MachineId::first(who) == machine_id { who.to_string() } else { format!("{who}'") }
+        let replica = self.replica_of(machine_id);
+        if MachineId::first(replica) == machine_id {
+            replica.to_string()
+        } else {
+            format!("{replica}'")
+        }
     }
 }
 
@@ -78,13 +83,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_twin_has_two_seats_and_everybody_else_one() {
-        let seating = Seating::new(4, &BTreeSet::from([ReplicaId(2)]));
-        assert_eq!(seating.all().count(), 5);
-        assert_eq!(seating.of(ReplicaId(2)).collect::<Vec<_>>(), [MachineId(2), MachineId(4)]);
-        assert_eq!(seating.of(ReplicaId(3)).collect::<Vec<_>>(), [MachineId(3)]);
+    fn a_twinned_replica_has_two_machines_and_the_others_have_one() {
+        let layout = MachineLayout::new(4, &BTreeSet::from([ReplicaId(2)]));
+        assert_eq!(layout.all().count(), 5);
         assert_eq!(
-            (seating.who(MachineId(4)), seating.name(MachineId(4))),
+            layout.machines_of(ReplicaId(2)).collect::<Vec<_>>(),
+            [MachineId(2), MachineId(4)]
+        );
+        assert_eq!(layout.machines_of(ReplicaId(3)).collect::<Vec<_>>(), [MachineId(3)]);
+        assert_eq!(
+            (layout.replica_of(MachineId(4)), layout.name(MachineId(4))),
             (ReplicaId(2), "r2'".to_owned())
         );
     }

@@ -9,10 +9,10 @@ use crate::{
     cluster::Tuning,
     cost::Costs,
     keys::Signatures,
-    machine_id::{MachineId, Seating},
+    machine_id::{MachineId, MachineLayout},
     network::Network,
     plan::{Fault, Plan},
-    swarm::caught,
+    swarm::catch_panic,
     violation::{Check, Failure},
     world::run,
 };
@@ -26,10 +26,10 @@ pub const RUNS_MAX: u32 = 400;
 const REPLICAS_MIN: u16 = 4;
 
 /// How long a message takes in a quiet network.
-const QUIET: Duration = Duration::from_millis(5);
+const QUIET_DELAY: Duration = Duration::from_millis(5);
 
 /// After the last fault, this long until everything is healed.
-const REST: Duration = Duration::from_millis(500);
+const HEAL_DELAY: Duration = Duration::from_millis(500);
 
 /// What a minimiser came to.
 #[derive(Clone, Debug)]
@@ -56,21 +56,29 @@ pub struct Progress<'a> {
 }
 
 /// A plan with something left out, and what that is.
-type Smaller = (&'static str, Plan);
+type Candidate = (&'static str, Plan);
 
 /// A change of a plan.
 type Edit = fn(&mut Plan);
 
 /// Everything that can be left out of a plan at once, the most promising first.
-type Pass = fn(&Plan) -> Vec<Smaller>;
+type Pass = fn(&Plan) -> Vec<Candidate>;
 
-const PASSES: [Pass; 8] =
-    [without_faults, without_lies, without_clients, smaller, quieter, usual, sooner, shorter];
+const PASSES: [Pass; 8] = [
+    without_faults,
+    without_faulty_behaviour,
+    without_clients,
+    without_last_replica,
+    with_quieter_network,
+    with_default_settings,
+    with_earlier_healing,
+    with_shorter_faults,
+];
 
 /// How a plan fails; `None` if it does not.
 #[must_use]
 pub fn failure(plan: &Plan) -> Option<Failure> {
-    match caught(|| run(plan.clone())) {
+    match catch_panic(|| run(plan.clone())) {
         Ok(outcome) => outcome.failures.into_iter().next(),
         Err(panic) => {
             let violation = Check::Panic.broken(panic);
@@ -90,16 +98,16 @@ pub fn minimise(
     loop {
         let before = best.plan.clone();
         for pass in PASSES {
-            let mut place = 0;
+            let mut index = 0;
             loop {
-                let smaller = pass(&best.plan);
+                let candidates = pass(&best.plan);
                 // What did not help stays skipped while the pass goes on.
-                let Some((tried, candidate)) = smaller.into_iter().nth(place) else { break };
+                let Some((tried, candidate)) = candidates.into_iter().nth(index) else { break };
                 if best.runs >= runs_max {
                     return Some(best);
                 }
                 if candidate == best.plan {
-                    place += 1;
+                    index += 1;
                     continue;
                 }
                 best.runs += 1;
@@ -108,7 +116,7 @@ pub fn minimise(
                 let fails = failure.as_ref().is_some_and(same);
                 match failure.filter(|_| fails) {
                     Some(failure) => (best.plan, best.failure) = (candidate, failure),
-                    None => place += 1,
+                    None => index += 1,
                 }
                 on_run(Progress { runs: best.runs, tried, fails, plan: &best.plan });
             }
@@ -127,7 +135,7 @@ fn edited<T>(plan: &Plan, edit: impl FnOnce(&mut Plan) -> T) -> Plan {
 }
 
 /// Halves, quarters, and so on down to single ones.
-fn without_faults(plan: &Plan) -> Vec<Smaller> {
+fn without_faults(plan: &Plan) -> Vec<Candidate> {
     let count = plan.faults.len();
     let mut all = Vec::new();
     let mut size = count;
@@ -141,58 +149,62 @@ fn without_faults(plan: &Plan) -> Vec<Smaller> {
     all
 }
 
-fn without_lies(plan: &Plan) -> Vec<Smaller> {
-    let cast = &plan.cast;
+fn without_faulty_behaviour(plan: &Plan) -> Vec<Candidate> {
+    let roles = &plan.roles;
     let mut all = Vec::new();
-    for &liar in cast.liars.keys() {
-        all.push(("a Byzantine replica", edited(plan, |plan| plan.cast.liars.remove(&liar))));
+    for &replica in roles.byzantine.keys() {
+        all.push((
+            "a Byzantine replica",
+            edited(plan, |plan| plan.roles.byzantine.remove(&replica)),
+        ));
     }
-    for (&liar, behaviours) in &cast.liars {
+    for (&replica, behaviours) in &roles.byzantine {
         for behaviour in behaviours.iter().filter(|_| behaviours.len() > 1) {
-            let less = |plan: &mut Plan| {
-                if let Some(behaviours) = plan.cast.liars.get_mut(&liar) {
+            let reduced = |plan: &mut Plan| {
+                if let Some(behaviours) = plan.roles.byzantine.get_mut(&replica) {
                     behaviours.remove(behaviour);
                 }
             };
-            all.push(("a behaviour", edited(plan, less)));
+            all.push(("a behaviour", edited(plan, reduced)));
         }
     }
-    for &twin in &cast.twins {
+    for &twin in &roles.twins {
         all.push(("a twin", without_twin(plan, twin)));
     }
-    for replica in cast.clocks.keys() {
-        all.push(("a clock", edited(plan, |plan| plan.cast.clocks.remove(replica))));
+    for replica in roles.clocks.keys() {
+        all.push(("a clock", edited(plan, |plan| plan.roles.clocks.remove(replica))));
     }
-    for deceived in &cast.deceived {
-        all.push(("a dupe", edited(plan, |plan| plan.cast.deceived.remove(deceived))));
+    for deceived in &roles.deceived {
+        all.push(("a dupe", edited(plan, |plan| plan.roles.deceived.remove(deceived))));
     }
-    for &whose in plan.instances.iter().flat_map(|instances| instances.habits.keys()) {
-        let sound = |plan: &mut Plan| {
+    for &owner in plan.instances.iter().flat_map(|instances| instances.faults.keys()) {
+        let repair = |plan: &mut Plan| {
             if let Some(instances) = &mut plan.instances {
-                instances.habits.remove(&whose);
+                instances.faults.remove(&owner);
             }
         };
-        all.push(("a bad copy", edited(plan, sound)));
+        all.push(("a bad copy", edited(plan, repair)));
     }
     if plan.instances.is_some() {
         all.push(("copies", edited(plan, |plan| plan.instances = None)));
     }
     // Whoever does nothing is not faulty, though it was cast for it.
-    let seating = Seating::new(plan.n, &cast.twins);
-    let struck = |replica: &ReplicaId| {
-        plan.faults.iter().any(|(_, fault)| seating.of(*replica).any(|at| strikes(fault, at)))
+    let layout = MachineLayout::new(plan.n, &roles.twins);
+    let is_affected = |replica: &ReplicaId| {
+        plan.faults
+            .iter()
+            .any(|(_, fault)| layout.machines_of(*replica).any(|at| affects(fault, at)))
     };
-    let idle = cast
-        .faulty
-        .iter()
-        .filter(|&it| !cast.lies(*it) && !cast.clocks.contains_key(it) && !struck(it));
+    let idle = roles.faulty.iter().filter(|&it| {
+        !roles.is_byzantine(*it) && !roles.clocks.contains_key(it) && !is_affected(it)
+    });
     for replica in idle {
-        all.push(("a part", edited(plan, |plan| plan.cast.faulty.remove(replica))));
+        all.push(("a part", edited(plan, |plan| plan.roles.faulty.remove(replica))));
     }
     all
 }
 
-fn without_clients(plan: &Plan) -> Vec<Smaller> {
+fn without_clients(plan: &Plan) -> Vec<Candidate> {
     let mut all = Vec::new();
     for clients in [1, plan.clients / 2, plan.clients.saturating_sub(1)] {
         let clients = clients.clamp(1, plan.clients.max(1));
@@ -206,34 +218,34 @@ fn without_clients(plan: &Plan) -> Vec<Smaller> {
 }
 
 /// One replica less, the last, and everything that it did.
-fn smaller(plan: &Plan) -> Vec<Smaller> {
-    let excess = |plan: &Plan| plan.cast.faulty.len().saturating_sub(plan.faults_max());
+fn without_last_replica(plan: &Plan) -> Vec<Candidate> {
+    let excess = |plan: &Plan| plan.roles.faulty.len().saturating_sub(plan.faults_max());
     let last = ReplicaId(plan.n.saturating_sub(1));
-    let less = without_twin(plan, last);
-    let less = edited(&less, |plan| {
+    let reduced = without_twin(plan, last);
+    let reduced = edited(&reduced, |plan| {
         plan.n = last.0;
-        let cast = &mut plan.cast;
-        cast.faulty.remove(&last);
-        cast.liars.remove(&last);
-        cast.deceived.remove(&last);
-        cast.clocks.remove(&last);
+        let roles = &mut plan.roles;
+        roles.faulty.remove(&last);
+        roles.byzantine.remove(&last);
+        roles.deceived.remove(&last);
+        roles.clocks.remove(&last);
         if let Some(instances) = &mut plan.instances {
-            instances.habits.remove(&last);
+            instances.faults.remove(&last);
         }
-        keep_seats(plan, |at| match at.0.cmp(&last.0) {
+        renumber_machines(plan, |at| match at.0.cmp(&last.0) {
             std::cmp::Ordering::Less => Some(at),
             std::cmp::Ordering::Equal => None,
             std::cmp::Ordering::Greater => Some(MachineId(at.0 - 1)),
         });
     });
-    let fits = less.n >= REPLICAS_MIN && excess(&less) <= excess(plan);
-    if fits { vec![("a replica", less)] } else { Vec::new() }
+    let fits = reduced.n >= REPLICAS_MIN && excess(&reduced) <= excess(plan);
+    if fits { vec![("a replica", reduced)] } else { Vec::new() }
 }
 
-fn quieter(plan: &Plan) -> Vec<Smaller> {
+fn with_quieter_network(plan: &Plan) -> Vec<Candidate> {
     let network = |edit: Edit| ("noise", edited(plan, edit));
     vec![
-        network(|plan| plan.network = Network::even(QUIET, Duration::ZERO)),
+        network(|plan| plan.network = Network::even(QUIET_DELAY, Duration::ZERO)),
         network(|plan| plan.network.heal()),
         network(|plan| plan.network.loss_permille = 0),
         network(|plan| plan.network.replay_permille = 0),
@@ -241,12 +253,12 @@ fn quieter(plan: &Plan) -> Vec<Smaller> {
         network(|plan| plan.network.capacity = None),
         network(|plan| plan.network.bandwidth = None),
         network(|plan| plan.network.in_order = true),
-        network(|plan| plan.network.delay = Network::even(QUIET, Duration::ZERO).delay),
+        network(|plan| plan.network.delay = Network::even(QUIET_DELAY, Duration::ZERO).delay),
     ]
 }
 
-fn usual(plan: &Plan) -> Vec<Smaller> {
-    let usual = Tuning {
+fn with_default_settings(plan: &Plan) -> Vec<Candidate> {
+    let defaults = Tuning {
         window: 16,
         replay_window: 10_000,
         replay_signed_max: 10_000,
@@ -259,13 +271,13 @@ fn usual(plan: &Plan) -> Vec<Smaller> {
     let tuned =
         |edit: &dyn Fn(&mut Tuning)| ("a bound", edited(plan, |plan| edit(&mut plan.tuning)));
     let mut all = vec![
-        tuned(&|it| *it = usual),
-        tuned(&|it| it.window = usual.window),
-        tuned(&|it| it.replay_window = usual.replay_window),
-        tuned(&|it| it.replay_signed_max = usual.replay_signed_max),
-        tuned(&|it| it.snapshot_bytes = usual.snapshot_bytes),
-        tuned(&|it| it.snapshot_lag = usual.snapshot_lag),
-        tuned(&|it| it.batch_items_max = usual.batch_items_max),
+        tuned(&|it| *it = defaults),
+        tuned(&|it| it.window = defaults.window),
+        tuned(&|it| it.replay_window = defaults.replay_window),
+        tuned(&|it| it.replay_signed_max = defaults.replay_signed_max),
+        tuned(&|it| it.snapshot_bytes = defaults.snapshot_bytes),
+        tuned(&|it| it.snapshot_lag = defaults.snapshot_lag),
+        tuned(&|it| it.batch_items_max = defaults.batch_items_max),
     ];
     let plain: [(&str, Edit); 6] = [
         ("busy cores", |plan| plan.costs = Costs::free()),
@@ -273,36 +285,36 @@ fn usual(plan: &Plan) -> Vec<Smaller> {
         ("skew", |plan| plan.skew_ms_max = 0),
         ("slow disks", |plan| plan.fsync_max = Duration::from_millis(1)),
         ("notices of links", |plan| plan.link_notice = None),
-        ("reform", |plan| plan.cast.reform = false),
+        ("reform", |plan| plan.roles.reform = false),
     ];
     all.extend(plain.map(|(name, edit)| (name, edited(plan, edit))));
     all
 }
 
 /// Healed as soon as the faults are over, or at once.
-fn sooner(plan: &Plan) -> Vec<Smaller> {
-    let ends = plan.faults.iter().map(|(at, fault)| at.plus(lasting(fault)));
-    let over = ends.max().unwrap_or_default().plus(REST);
+fn with_earlier_healing(plan: &Plan) -> Vec<Candidate> {
+    let ends = plan.faults.iter().map(|(at, fault)| at.plus(duration_of(fault)));
+    let over = ends.max().unwrap_or_default().plus(HEAL_DELAY);
     let healed = |healed: Time| {
         let bound = plan.end.since(plan.healed);
         let healed = healed.min(plan.healed);
         ("time", edited(plan, |plan| (plan.healed, plan.end) = (healed, healed.plus(bound))))
     };
-    let soon = plan.healed <= Time::default().plus(REST);
+    let soon = plan.healed <= Time::default().plus(HEAL_DELAY);
     vec![healed(over), healed(if soon { Time::default() } else { Time(plan.healed.0 / 2) })]
 }
 
 /// Shorter outages, round times, one fixed delay.
-fn shorter(plan: &Plan) -> Vec<Smaller> {
+fn with_shorter_faults(plan: &Plan) -> Vec<Candidate> {
     let mut all = Vec::new();
-    for place in 0..plan.faults.len() {
+    for index in 0..plan.faults.len() {
         let halved = |plan: &mut Plan| {
-            if let Some((_, fault)) = plan.faults.get_mut(place) {
-                let half = lasting(fault) / 2;
-                *lasting_of(fault) = rounded(half);
+            if let Some((_, fault)) = plan.faults.get_mut(index) {
+                let half = duration_of(fault) / 2;
+                *duration_mut(fault) = rounded(half);
             }
         };
-        let short = plan.faults.get(place).is_some_and(|(_, it)| lasting(it) < REST / 5);
+        let short = plan.faults.get(index).is_some_and(|(_, it)| duration_of(it) < HEAL_DELAY / 5);
         if !short {
             all.push(("half an outage", edited(plan, halved)));
         }
@@ -325,13 +337,13 @@ fn rounded(duration: Duration) -> Duration {
 
 /// The second machine of a twin is gone, and what happened to it.
 fn without_twin(plan: &Plan, twin: ReplicaId) -> Plan {
-    let seating = Seating::new(plan.n, &plan.cast.twins);
-    let Some(gone) = seating.of(twin).find(|&at| at != MachineId::first(twin)) else {
+    let layout = MachineLayout::new(plan.n, &plan.roles.twins);
+    let Some(gone) = layout.machines_of(twin).find(|&at| at != MachineId::first(twin)) else {
         return plan.clone();
     };
     edited(plan, |plan| {
-        plan.cast.twins.remove(&twin);
-        keep_seats(plan, |at| match at.cmp(&gone) {
+        plan.roles.twins.remove(&twin);
+        renumber_machines(plan, |at| match at.cmp(&gone) {
             std::cmp::Ordering::Less => Some(at),
             std::cmp::Ordering::Equal => None,
             std::cmp::Ordering::Greater => Some(MachineId(at.0 - 1)),
@@ -340,11 +352,11 @@ fn without_twin(plan: &Plan, twin: ReplicaId) -> Plan {
 }
 
 /// Gives seats other numbers, and leaves out what happens to those that have none.
-fn keep_seats(plan: &mut Plan, number: impl Fn(MachineId) -> Option<MachineId>) {
+fn renumber_machines(plan: &mut Plan, number: impl Fn(MachineId) -> Option<MachineId>) {
     plan.faults.retain_mut(|(_, fault)| match fault {
-        Fault::Crash { seats, .. } => {
-            *seats = seats.iter().filter_map(|&at| number(at)).collect();
-            !seats.is_empty()
+        Fault::Crash { machines, .. } => {
+            *machines = machines.iter().filter_map(|&at| number(at)).collect();
+            !machines.is_empty()
         }
         Fault::Cut { links, .. } => {
             *links = links.iter().filter_map(|&(a, b)| Some((number(a)?, number(b)?))).collect();
@@ -357,29 +369,29 @@ fn keep_seats(plan: &mut Plan, number: impl Fn(MachineId) -> Option<MachineId>) 
 }
 
 /// Whether a fault is one of this machine, and not of the links around it.
-fn strikes(fault: &Fault, at: MachineId) -> bool {
+fn affects(fault: &Fault, at: MachineId) -> bool {
     match fault {
-        Fault::Crash { seats, .. } => seats.contains(&at),
-        Fault::Disk { at: whose, .. } | Fault::Counter { at: whose, .. } => *whose == at,
+        Fault::Crash { machines, .. } => machines.contains(&at),
+        Fault::Disk { at: owner, .. } | Fault::Counter { at: owner, .. } => *owner == at,
         Fault::Cut { .. } => false,
     }
 }
 
-fn lasting(fault: &Fault) -> Duration {
+fn duration_of(fault: &Fault) -> Duration {
     match fault {
-        Fault::Crash { down: lasting, .. }
-        | Fault::Cut { lasting, .. }
-        | Fault::Disk { lasting, .. }
-        | Fault::Counter { lasting, .. } => *lasting,
+        Fault::Crash { down: duration, .. }
+        | Fault::Cut { duration, .. }
+        | Fault::Disk { duration, .. }
+        | Fault::Counter { duration, .. } => *duration,
     }
 }
 
-fn lasting_of(fault: &mut Fault) -> &mut Duration {
+fn duration_mut(fault: &mut Fault) -> &mut Duration {
     match fault {
-        Fault::Crash { down: lasting, .. }
-        | Fault::Cut { lasting, .. }
-        | Fault::Disk { lasting, .. }
-        | Fault::Counter { lasting, .. } => lasting,
+        Fault::Crash { down: duration, .. }
+        | Fault::Cut { duration, .. }
+        | Fault::Disk { duration, .. }
+        | Fault::Counter { duration, .. } => duration,
     }
 }
 
@@ -392,50 +404,54 @@ mod tests {
     /// Two colluding Byzantine replicas of four, in a seed in which much else goes wrong.
     fn noisy(seed: u64) -> Plan {
         let mut plan = Plan::draw_with(seed, 4, &[Behaviour::Replay], true);
-        let quiet = Plan::conspiracy(seed, 4, &[0, 1], Behaviour::Mute, &[]);
-        plan.cast.liars = quiet.cast.liars;
-        plan.cast.faulty = quiet.cast.faulty;
-        plan.cast.twins.clear();
+        let quiet = Plan::with_colluders(seed, 4, &[0, 1], Behaviour::Mute, &[]);
+        plan.roles.byzantine = quiet.roles.byzantine;
+        plan.roles.faulty = quiet.roles.faulty;
+        plan.roles.twins.clear();
         // One that is ahead of its time is as good as a Byzantine replica.
-        plan.cast.clocks.clear();
-        keep_seats(&mut plan, |at| (at.0 < 4).then_some(at));
+        plan.roles.clocks.clear();
+        renumber_machines(&mut plan, |at| (at.0 < 4).then_some(at));
         plan.end = plan.healed.plus(Duration::from_secs(30));
         plan
     }
 
     #[test]
-    fn the_noise_around_two_liars_is_stripped() {
+    fn faults_unrelated_to_two_byzantine_replicas_are_removed() {
         let stuck = |plan: &Plan| failure(plan).is_some_and(|it| it.violation.check.is_liveness());
         let plan = (0..20).map(noisy).find(|plan| !plan.faults.is_empty() && stuck(plan)).unwrap();
-        let mut told = 0;
-        let small = minimise(&plan, 120, |_| told += 1).unwrap();
-        assert!(small.runs <= 120 && told + 1 == small.runs);
+        let mut reports = 0;
+        let small = minimise(&plan, 120, |_| reports += 1).unwrap();
+        assert!(small.runs <= 120 && reports + 1 == small.runs);
         assert_eq!(small.failure.violation.check, Check::Progress);
-        let Plan { faults, cast, clients, requests, network, .. } = &small.plan;
+        let Plan { faults, roles, clients, requests, network, .. } = &small.plan;
         assert_eq!(*faults, []);
-        let liars = BTreeSet::from([ReplicaId(0), ReplicaId(1)]);
-        assert_eq!(cast.liars.keys().copied().collect::<BTreeSet<_>>(), liars);
+        let byzantine = BTreeSet::from([ReplicaId(0), ReplicaId(1)]);
+        assert_eq!(roles.byzantine.keys().copied().collect::<BTreeSet<_>>(), byzantine);
         assert_eq!((*clients, *requests), (1, 1));
-        assert_eq!(&network.delay, &Network::even(QUIET, Duration::ZERO).delay);
+        assert_eq!(&network.delay, &Network::even(QUIET_DELAY, Duration::ZERO).delay);
         assert!(failure(&small.plan).is_some());
     }
 
     #[test]
-    fn what_does_not_fail_is_not_made_smaller() {
+    fn a_passing_plan_is_not_minimised() {
         let plan = Scenario::named("calm").unwrap().plan(1, None);
         assert!(minimise(&plan, 10, |_| {}).is_none());
     }
 
     #[test]
-    fn a_committee_is_never_given_more_faults_than_it_bears() {
+    fn a_smaller_plan_never_has_more_faults_than_its_committee_tolerates() {
         for seed in 0..200 {
             let plan = Plan::draw(seed, 7);
-            for (_, less) in PASSES.iter().flat_map(|pass| pass(&plan)) {
-                assert!(less.cast.faulty.len() <= less.faults_max().max(plan.cast.faulty.len()));
-                assert!(less.n == plan.n || less.cast.faulty.len() <= less.faults_max());
-                let seats = Seating::new(less.n, &less.cast.twins).all().count();
-                let known = |at: &MachineId| at.position() < seats;
-                assert!(less.faults.iter().all(|(_, fault)| fault.seats().all(|at| known(&at))));
+            for (_, reduced) in PASSES.iter().flat_map(|pass| pass(&plan)) {
+                assert!(
+                    reduced.roles.faulty.len() <= reduced.faults_max().max(plan.roles.faulty.len())
+                );
+                assert!(reduced.n == plan.n || reduced.roles.faulty.len() <= reduced.faults_max());
+                let machines = MachineLayout::new(reduced.n, &reduced.roles.twins).all().count();
+                let known = |at: &MachineId| at.position() < machines;
+                assert!(
+                    reduced.faults.iter().all(|(_, fault)| fault.machines().all(|at| known(&at)))
+                );
             }
         }
     }

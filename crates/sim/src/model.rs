@@ -18,7 +18,7 @@ const SIGNATURE_AGE_S_MAX: u64 = 300;
 
 /// A key of 128 bits or more in its quotes says by itself which request it is, whatever credentials
 /// come with it.
-const KEY_ALONE_LEAST: usize = 24;
+const UNIQUE_KEY_LENGTH_MIN: usize = 24;
 
 /// What clients refresh between two tries.
 const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
@@ -26,30 +26,30 @@ const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
 /// What answers of instances may be, beside the right one. None may be anything else where the
 /// service runs inside the replicas, or f instances are bad at most.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Leeway {
+pub struct Tolerance {
     /// Too few instances may agree.
-    pub voids: bool,
+    pub no_agreement: bool,
     /// So many may agree on something wrong.
-    pub wrong: bool,
+    pub wrong_answers: bool,
 }
 
 /// How a call ended on whose answer the instances did not agree.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Void {
+pub enum NoAgreement {
     /// It was executed.
     Disagree,
     /// It counts as not executed.
     Silent,
 }
 
-impl Void {
+impl NoAgreement {
     /// Whether a response says so.
     #[must_use]
     pub fn of(response: &Response) -> Option<Self> {
-        let says = |code: &[u8]| response.body.windows(code.len()).any(|window| window == code);
+        let contains = |code: &[u8]| response.body.windows(code.len()).any(|window| window == code);
         match response.status {
-            502 if says(b"\"copies-disagree\"") => Some(Self::Disagree),
-            502 if says(b"\"copies-silent\"") => Some(Self::Silent),
+            502 if contains(b"\"copies-disagree\"") => Some(Self::Disagree),
+            502 if contains(b"\"copies-silent\"") => Some(Self::Silent),
             _ => None,
         }
     }
@@ -68,7 +68,7 @@ pub struct Expected {
 
 /// Under what a request is remembered, and takes effect once.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub enum Name {
+pub enum ReplayKey {
     /// A key that is signed for is its signer's, whatever credentials come with it.
     Signed(PublicKey, String),
     /// A short key is that of who has these credentials.
@@ -79,7 +79,7 @@ pub enum Name {
     Salt(Salt),
 }
 
-impl Name {
+impl ReplayKey {
     /// The name of a request.
     #[must_use]
     pub fn of(request: &Request) -> Self {
@@ -87,7 +87,7 @@ impl Name {
         match (key, &request.signature, request.field("authorization")) {
             (None, ..) => Self::Salt(request.salt),
             (Some(key), Some(signature), _) => Self::Signed(signature.key, key),
-            (Some(key), None, Some(credentials)) if key.len() < KEY_ALONE_LEAST => {
+            (Some(key), None, Some(credentials)) if key.len() < UNIQUE_KEY_LENGTH_MIN => {
                 Self::Credentials(credentials.to_owned(), key)
             }
             (Some(key), None, _) => Self::Anonymous(key),
@@ -97,48 +97,48 @@ impl Name {
 
 /// What was asked, whoever took it in and however often it was signed.
 #[must_use]
-pub fn content(request: &Request) -> Vec<u8> {
-    content_of(request, &request.fields)
+pub fn fingerprint(request: &Request) -> Vec<u8> {
+    fingerprint_with(request, &request.fields)
 }
 
 /// What two requests under one key are compared by: without credentials, and with them. Further
 /// fields do not count.
-fn compared(request: &Request) -> [Vec<u8>; 2] {
-    let mut fields = request.fields.clone();
-    fields.retain(|(name, _)| REQUEST_FIELDS.contains(&&**name));
-    let whole = content_of(request, &fields);
-    fields.retain(|(name, _)| !CREDENTIALS.contains(&&**name));
-    [content_of(request, &fields), whole]
+fn fingerprints(request: &Request) -> [Vec<u8>; 2] {
+    let mut headers = request.fields.clone();
+    headers.retain(|(name, _)| REQUEST_FIELDS.contains(&&**name));
+    let whole = fingerprint_with(request, &headers);
+    headers.retain(|(name, _)| !CREDENTIALS.contains(&&**name));
+    [fingerprint_with(request, &headers), whole]
 }
 
-fn content_of(request: &Request, fields: &[(String, String)]) -> Vec<u8> {
+fn fingerprint_with(request: &Request, headers: &[(String, String)]) -> Vec<u8> {
     let signer = request.signature.as_ref().map(|signature| signature.key);
     // The wire form of the request without salt and signature, which is not made for it.
     let Request { method, path, query, body, .. } = request;
     let (salt, unsigned) = (Salt([0; 16]), None::<ClientSignature>);
     let mut bytes = Vec::with_capacity(256 + body.len());
     // Appending to a Vec cannot fail; see `Wire::to_wire`.
-    let _ = (signer, method, path, query, fields, body, salt, unsigned).serialize(&mut bytes);
+    let _ = (signer, method, path, query, headers, body, salt, unsigned).serialize(&mut bytes);
     bytes
 }
 
 #[derive(Clone, Debug)]
 struct Seen {
     index: Index,
-    /// See [`compared`].
-    content: [Vec<u8>; 2],
+    /// See [`fingerprints`].
+    fingerprints: [Vec<u8>; 2],
     signed: bool,
     /// What the same request under other credentials is told.
-    again: Expected,
+    on_refresh: Expected,
 }
 
 /// The state after some entries.
 #[derive(Debug)]
 pub struct Model {
     tuning: Tuning,
-    leeway: Leeway,
+    tolerance: Tolerance,
     store: BTreeMap<String, Bytes>,
-    seen: BTreeMap<Name, Seen>,
+    seen: BTreeMap<ReplayKey, Seen>,
     time: UnixMillis,
 }
 
@@ -147,12 +147,12 @@ impl Model {
     #[must_use]
     pub fn new(tuning: Tuning) -> Self {
         let (store, seen) = (BTreeMap::new(), BTreeMap::new());
-        Self { tuning, leeway: Leeway::default(), store, seen, time: UnixMillis(0) }
+        Self { tuning, tolerance: Tolerance::default(), store, seen, time: UnixMillis(0) }
     }
 
     /// Bears with so much from now on.
-    pub fn bear(&mut self, leeway: Leeway) {
-        self.leeway = leeway;
+    pub fn set_tolerance(&mut self, tolerance: Tolerance) {
+        self.tolerance = tolerance;
     }
 
     /// What the next entry must answer; `None` if it answers no request.
@@ -170,17 +170,17 @@ impl Model {
         }
         let Some(exchange) = &item.exchange else { return Ok(None) };
         let (request, index) = (&exchange.request, entry.index);
-        let asked = compared(request);
-        let mut name = Name::of(request);
+        let current = fingerprints(request);
+        let mut name = ReplayKey::of(request);
         let first = self.seen.get(&name).cloned();
-        let reused = first.as_ref().is_some_and(|first| first.content[0] != asked[0]);
-        let refreshed = first.clone().filter(|first| !reused && first.content != asked);
+        let reused = first.as_ref().is_some_and(|first| first.fingerprints[0] != current[0]);
+        let refreshed = first.clone().filter(|first| !reused && first.fingerprints != current);
         let late = first.is_none() && self.is_late(request);
         if reused || late || refreshed.is_some() {
-            name = Name::Salt(request.salt);
+            name = ReplayKey::Salt(request.salt);
         }
         let seen = self.seen.get(&name);
-        if let Some(seen) = seen.filter(|seen| seen.content == asked) {
+        if let Some(seen) = seen.filter(|seen| seen.fingerprints == current) {
             let reason = format!("it was answered before, at entry {}", seen.index);
             return Err(Check::AtMostOnce.broken(reason));
         }
@@ -190,7 +190,7 @@ impl Model {
         let refused = match (reused, late, refreshed) {
             (true, ..) => refusal(422),
             (_, true, _) => refusal(401),
-            (.., Some(first)) => Some(first.again),
+            (.., Some(first)) => Some(first.on_refresh),
             _ if signed && self.is_full() => return Ok(refusal(503)),
             _ => None,
         };
@@ -199,15 +199,15 @@ impl Model {
             // No run is long enough for an answer to be dropped before its request is forgotten.
             let Response { status, body, .. } = &exchange.response;
             let kept = Expected { status: *status, body: Some(body.clone()), executed: false };
-            let told = Expected { status: 409, body: None, executed: false };
+            let conflict = Expected { status: 409, body: None, executed: false };
             // Without a key, only a Byzantine replica brings a salt again with other credentials.
-            let is_kept = asked[0] != asked[1] && request.field("idempotency-key").is_some();
-            let again = if is_kept { kept } else { told };
-            self.seen.insert(name, Seen { index, content: asked, signed, again });
+            let is_kept = current[0] != current[1] && request.field("idempotency-key").is_some();
+            let on_refresh = if is_kept { kept } else { conflict };
+            self.seen.insert(name, Seen { index, fingerprints: current, signed, on_refresh });
         }
         match refused {
             Some(refusal) => Ok(Some(refusal)),
-            None => self.called(request, &exchange.response).map(Some),
+            None => self.execute_call(request, &exchange.response).map(Some),
         }
     }
 
@@ -223,21 +223,25 @@ impl Model {
 
     /// The service, wherever it runs. What its instances came to counts as executed, unless they
     /// were silent.
-    fn called(&mut self, request: &Request, response: &Response) -> Result<Expected, Violation> {
+    fn execute_call(
+        &mut self,
+        request: &Request,
+        response: &Response,
+    ) -> Result<Expected, Violation> {
         let any = Expected { status: response.status, body: None, executed: true };
-        match Void::of(response) {
-            Some(void) if !self.leeway.voids => {
-                let reason = format!("{void:?}, though no more than f instances are bad");
+        match NoAgreement::of(response) {
+            Some(error) if !self.tolerance.no_agreement => {
+                let reason = format!("{error:?}, though no more than f instances are bad");
                 Err(Check::Instances.broken(reason))
             }
-            Some(Void::Silent) => Ok(any),
-            Some(Void::Disagree) => {
+            Some(NoAgreement::Silent) => Ok(any),
+            Some(NoAgreement::Disagree) => {
                 self.serve(request, response);
                 Ok(any)
             }
             None => {
                 let expected = self.serve(request, response);
-                Ok(if self.leeway.wrong { any } else { expected })
+                Ok(if self.tolerance.wrong_answers { any } else { expected })
             }
         }
     }
@@ -254,7 +258,7 @@ impl Model {
         let key = path.to_owned();
         let (status, body) = match (request.method.as_str(), cas) {
             _ if !known => (response.status, None),
-            ("POST", true) => match (set_of(&request.body), self.store.get(path)) {
+            ("POST", true) => match (cas_value(&request.body), self.store.get(path)) {
                 (None, _) => (400, None),
                 (Some(_), Some(_)) => (409, None),
                 (Some(set), None) => {
@@ -282,7 +286,7 @@ impl Model {
 
 /// The value in the simulator's own `cas` bodies, `{"expect":null,"set":"..."}`; `None` for a body
 /// that a Byzantine replica made up.
-fn set_of(body: &Bytes) -> Option<Bytes> {
+fn cas_value(body: &Bytes) -> Option<Bytes> {
     let text = std::str::from_utf8(body).ok()?;
     let value = text.strip_prefix("{\"expect\":null,\"set\":\"")?.strip_suffix("\"}")?;
     let string = !value.contains(|c: char| c == '"' || c == '\\' || c.is_control());

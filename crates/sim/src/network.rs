@@ -1,6 +1,6 @@
 //! How links behave in a run: distance, bandwidth, and what goes wrong on them.
 //!
-//! These are settings, a part of the plan; [`crate::wires`] is what moves by them. Partitions are
+//! These are settings, a part of the plan; [`crate::transport`] is what moves by them. Partitions are
 //! not among them: each is a fault of the plan, with its time.
 
 use crate::{regions::Region, rng::Rng};
@@ -48,8 +48,8 @@ pub enum Delay {
     /// Half the round trip between two regions, and up to so many thousandths of it more.
     Regions {
         /// Where nodes stand, in their order, round and round.
-        #[serde(with = "crate::plain")]
-        places: Vec<Region>,
+        #[serde(rename = "places", with = "crate::plain")]
+        regions: Vec<Region>,
         /// Thousandths.
         jitter_permille: u64,
     },
@@ -114,10 +114,10 @@ impl Network {
 
     /// A network without faults, on which everything takes as long.
     #[must_use]
-    pub fn even(least: Duration, jitter: Duration) -> Self {
+    pub fn even(min: Duration, jitter: Duration) -> Self {
         Self {
             profile: Profile::Even,
-            delay: Delay::Even { least, jitter },
+            delay: Delay::Even { least: min, jitter },
             in_order: false,
             loss_permille: 0,
             replay_permille: 0,
@@ -130,44 +130,44 @@ impl Network {
 
     /// One room: 50 us to 1 ms, hardly any loss.
     fn draw_lan(rng: &mut Rng) -> Self {
-        let least = Duration::from_micros(rng.range(50, 300));
+        let min = Duration::from_micros(rng.range(50, 300));
         let jitter = Duration::from_micros(rng.range(10, 700));
         Self {
             profile: Profile::Lan,
             in_order: rng.permille(500),
-            loss_permille: some(rng, 200, 20),
+            loss_permille: maybe_up_to(rng, 200, 20),
             bandwidth: rng.permille(300).then(|| Bandwidth::draw(rng, 1_000)),
-            ..Self::even(least, jitter)
+            ..Self::even(min, jitter)
         }
     }
 
     /// Anything from a quiet LAN to a bad WAN, with loss and repetition.
     fn draw_mixed(rng: &mut Rng) -> Self {
-        let least = Duration::from_micros(rng.range(50, 10_000));
+        let min = Duration::from_micros(rng.range(50, 10_000));
         let jitter = Duration::from_micros(rng.range(50, 30_000));
         Self {
             profile: Profile::Mixed,
             in_order: rng.permille(200),
-            loss_permille: some(rng, 500, 150),
-            replay_permille: some(rng, 500, 200),
-            clog_permille: some(rng, 200, 5),
+            loss_permille: maybe_up_to(rng, 500, 150),
+            replay_permille: maybe_up_to(rng, 500, 200),
+            clog_permille: maybe_up_to(rng, 200, 5),
             clog_max: Duration::from_millis(rng.range(10, 2_000)),
-            ..Self::even(least, jitter)
+            ..Self::even(min, jitter)
         }
     }
 
     /// Some of the regions, real distances, links that keep order, and seldom a loss.
     fn draw_wan(rng: &mut Rng) -> Self {
         let all: Vec<Region> = Region::all().collect();
-        let places = rng.range(2, 10);
-        let places = (0..places).filter_map(|_| rng.pick(&all).copied()).collect();
+        let regions = rng.range(2, 10);
+        let regions = (0..regions).filter_map(|_| rng.pick(&all).copied()).collect();
         Self {
             profile: Profile::Wan,
-            delay: Delay::Regions { places, jitter_permille: rng.range(0, 200) },
+            delay: Delay::Regions { regions, jitter_permille: rng.range(0, 200) },
             in_order: rng.permille(800),
-            loss_permille: some(rng, 500, 30),
-            replay_permille: some(rng, 200, 30),
-            clog_permille: some(rng, 200, 5),
+            loss_permille: maybe_up_to(rng, 500, 30),
+            replay_permille: maybe_up_to(rng, 200, 30),
+            clog_permille: maybe_up_to(rng, 200, 5),
             clog_max: Duration::from_millis(rng.range(100, 5_000)),
             bandwidth: rng.permille(500).then(|| Bandwidth::draw(rng, 10)),
             ..Self::even(Duration::ZERO, Duration::ZERO)
@@ -176,15 +176,15 @@ impl Network {
 
     /// The ranges under which TigerBeetle is tested.
     fn draw_harsh(rng: &mut Rng) -> Self {
-        let least = Duration::from_millis(rng.range(0, 30));
+        let min = Duration::from_millis(rng.range(0, 30));
         let mean = Duration::from_millis(rng.range(30, 100));
         Self {
             profile: Profile::Harsh,
-            delay: Delay::Tail { least, mean },
+            delay: Delay::Tail { least: min, mean },
             in_order: rng.permille(200),
-            loss_permille: some(rng, 700, 300),
-            replay_permille: some(rng, 700, 500),
-            clog_permille: some(rng, 500, 20),
+            loss_permille: maybe_up_to(rng, 700, 300),
+            replay_permille: maybe_up_to(rng, 700, 500),
+            clog_permille: maybe_up_to(rng, 500, 20),
             clog_max: Duration::from_millis(rng.range(100, 5_000)),
             capacity: rng.permille(500).then(|| usize::try_from(rng.range(2, 20)).unwrap_or(2)),
             bandwidth: rng.permille(200).then(|| Bandwidth::draw(rng, 10)),
@@ -204,11 +204,11 @@ impl Network {
     #[must_use]
     pub fn round_trip(&self) -> Duration {
         let one_way = match &self.delay {
-            Delay::Even { least, jitter } => *least + *jitter,
-            Delay::Tail { least, mean } => *least + mean.saturating_sub(*least) * 3,
-            Delay::Regions { places, jitter_permille } => {
-                let from = |a: &Region| places.iter().map(|b| a.one_way(*b)).max();
-                let far = places.iter().filter_map(from).max().unwrap_or_default();
+            Delay::Even { least: min, jitter } => *min + *jitter,
+            Delay::Tail { least: min, mean } => *min + mean.saturating_sub(*min) * 3,
+            Delay::Regions { regions, jitter_permille } => {
+                let from = |a: &Region| regions.iter().map(|b| a.one_way(*b)).max();
+                let far = regions.iter().filter_map(from).max().unwrap_or_default();
                 far + jitter(far, *jitter_permille)
             }
         };
@@ -240,8 +240,8 @@ impl Bandwidth {
     }
 
     /// Each node has `mbits_least` to a thousand times that, in Mbit/s, and not the same both ways.
-    fn draw(rng: &mut Rng, mbits_least: u64) -> Self {
-        let draw = |rng: &mut Rng| mbits_least * 1_000_000 * 10_u64.pow(rng.below(4) as u32);
+    fn draw(rng: &mut Rng, mbits_min: u64) -> Self {
+        let draw = |rng: &mut Rng| mbits_min * 1_000_000 * 10_u64.pow(rng.below(4) as u32);
         let capped = rng.permille(500);
         let (up, down) = (draw(rng), draw(rng));
         let site = rng.permille(300).then(|| draw(rng));
@@ -263,14 +263,14 @@ pub(crate) fn transmission(bytes: u64, bits_per_s: u64) -> Duration {
 }
 
 /// So many thousandths of a time.
-pub(crate) fn jitter(of: Duration, permille: u64) -> Duration {
-    let nanos = of.as_nanos() * u128::from(permille) / 1_000;
+pub(crate) fn jitter(duration: Duration, permille: u64) -> Duration {
+    let nanos = duration.as_nanos() * u128::from(permille) / 1_000;
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
 /// In so many of a thousand cases a number from 1 to `most`, else 0.
-fn some(rng: &mut Rng, chance_permille: u64, most: u64) -> u64 {
-    if rng.permille(chance_permille) { rng.range(1, most) } else { 0 }
+fn maybe_up_to(rng: &mut Rng, chance_permille: u64, max: u64) -> u64 {
+    if rng.permille(chance_permille) { rng.range(1, max) } else { 0 }
 }
 
 #[cfg(test)]
@@ -286,7 +286,7 @@ mod tests {
             let network = Network::draw(&mut rng);
             assert!(network.loss_permille <= 300 && network.replay_permille <= 500);
             assert!(network.clog_permille <= 20 && network.clog_max <= Duration::from_secs(5));
-            assert!(network.capacity.is_none_or(|most| (2..=20).contains(&most)));
+            assert!(network.capacity.is_none_or(|max| (2..=20).contains(&max)));
             assert!(network.round_trip() <= Duration::from_secs(1), "{network:?}");
             *seen.entry(network.profile).or_insert(0) += 1;
         }
@@ -309,17 +309,17 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_round_trip_is_there_and_back_between_the_farthest() {
+    fn the_slow_round_trip_is_between_the_farthest_regions() {
         let even = Network::even(Duration::from_millis(3), Duration::from_millis(2));
         assert_eq!(even.round_trip(), Duration::from_millis(10));
-        let places = ["eastus", "westus", "southeastasia"].map(|it| Region::named(it).unwrap());
-        let delay = Delay::Regions { places: places.to_vec(), jitter_permille: 100 };
+        let regions = ["eastus", "westus", "southeastasia"].map(|it| Region::named(it).unwrap());
+        let delay = Delay::Regions { regions: regions.to_vec(), jitter_permille: 100 };
         let wan = Network { delay, ..even };
         assert_eq!(wan.round_trip(), Duration::from_micros(244_750));
     }
 
     #[test]
-    fn a_transmission_takes_its_bits_by_the_rate() {
+    fn transmission_time_is_bits_divided_by_rate() {
         assert_eq!(transmission(1_000, 8_000_000), Duration::from_millis(1));
         assert_eq!(transmission(125_000_000, 1_000_000_000), Duration::from_secs(1));
         assert_eq!(transmission(0, 1), Duration::ZERO);

@@ -1,7 +1,7 @@
 //! What a run came to, and what it met on the way.
 
 use crate::{
-    bounds::{self, Fills},
+    bounds::{self, Peaks},
     violation::Failure,
 };
 use std::collections::BTreeMap;
@@ -38,14 +38,14 @@ pub struct Outcome {
     /// What was checked, by name: answers verified and refused, evidence, probes.
     pub checked: Counts,
     /// The most that replicas held at once, by the name of what held it.
-    pub held: Fills,
+    pub usage: Peaks,
     /// A hash over everything that happened, in order: equal for equal seeds.
     pub hash: u64,
 }
 
 impl Outcome {
     /// Adds up the counts of two runs; failures are put together.
-    pub fn absorb(&mut self, other: Self) {
+    pub fn merge(&mut self, other: Self) {
         self.failures.extend(other.failures);
         self.events += other.events;
         self.entries += other.entries;
@@ -56,7 +56,7 @@ impl Outcome {
         self.rejoins += other.rejoins;
         self.snapshots += other.snapshots;
         self.hash = mix(self.hash, other.hash);
-        bounds::absorb(&mut self.held, other.held);
+        bounds::merge(&mut self.usage, other.usage);
         for (sum, counts) in [
             (&mut self.injected, other.injected),
             (&mut self.accusations, other.accusations),
@@ -80,11 +80,11 @@ impl Outcome {
         ]
     }
 
-    pub(crate) fn inject(&mut self, name: &'static str) {
+    pub(crate) fn count_injected(&mut self, name: &'static str) {
         *self.injected.entry(name).or_default() += 1;
     }
 
-    pub(crate) fn check(&mut self, name: &'static str) {
+    pub(crate) fn count_checked(&mut self, name: &'static str) {
         *self.checked.entry(name).or_default() += 1;
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     describe,
-    machine_id::{MachineId, Seating},
+    machine_id::{MachineId, MachineLayout},
     plan::{Fault, Plan},
     regions::Region,
     rng::Rng,
@@ -18,16 +18,16 @@ use std::{
 /// Something that is written down as something else.
 pub trait Plain: Sized {
     /// As what.
-    type As: Serialize + for<'de> Deserialize<'de>;
+    type Form: Serialize + for<'de> Deserialize<'de>;
 
     /// Its written form.
-    fn plain(&self) -> Self::As;
+    fn to_plain(&self) -> Self::Form;
 
     /// What was written down.
     ///
     /// # Errors
     /// What is wrong with it.
-    fn of(plain: Self::As) -> Result<Self, String>;
+    fn from_plain(plain: Self::Form) -> Result<Self, String>;
 }
 
 /// For `#[serde(with = "plain")]`.
@@ -35,7 +35,7 @@ pub trait Plain: Sized {
 /// # Errors
 /// Those of the format.
 pub fn serialize<T: Plain, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
-    value.plain().serialize(to)
+    value.to_plain().serialize(to)
 }
 
 /// For `#[serde(with = "plain")]`.
@@ -43,42 +43,42 @@ pub fn serialize<T: Plain, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::
 /// # Errors
 /// Those of the format, and what is no such thing.
 pub fn deserialize<'de, T: Plain, D: Deserializer<'de>>(from: D) -> Result<T, D::Error> {
-    T::of(T::As::deserialize(from)?).map_err(D::Error::custom)
+    T::from_plain(T::Form::deserialize(from)?).map_err(D::Error::custom)
 }
 
 impl Plain for ReplicaId {
-    type As = String;
+    type Form = String;
 
-    fn plain(&self) -> String {
+    fn to_plain(&self) -> String {
         self.to_string()
     }
 
-    fn of(plain: String) -> Result<Self, String> {
+    fn from_plain(plain: String) -> Result<Self, String> {
         let number = plain.strip_prefix('r').and_then(|number| number.parse().ok());
         number.map(Self).ok_or_else(|| format!("{plain:?} is no replica, such as \"r2\""))
     }
 }
 
 impl Plain for Region {
-    type As = String;
+    type Form = String;
 
-    fn plain(&self) -> String {
+    fn to_plain(&self) -> String {
         self.name().to_owned()
     }
 
-    fn of(plain: String) -> Result<Self, String> {
+    fn from_plain(plain: String) -> Result<Self, String> {
         Self::named(&plain).ok_or_else(|| format!("{plain:?} is no region, such as \"eastus\""))
     }
 }
 
 impl Plain for MachineId {
-    type As = u16;
+    type Form = u16;
 
-    fn plain(&self) -> u16 {
+    fn to_plain(&self) -> u16 {
         self.0
     }
 
-    fn of(plain: u16) -> Result<Self, String> {
+    fn from_plain(plain: u16) -> Result<Self, String> {
         Ok(Self(plain))
     }
 }
@@ -95,50 +95,50 @@ pub fn millis(nanos: u64) -> String {
 }
 
 fn nanos(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is no time, such as \"12.5ms\"");
-    let number = text.strip_suffix("ms").ok_or_else(wrong)?;
+    let malformed = || format!("{text:?} is no time, such as \"12.5ms\"");
+    let number = text.strip_suffix("ms").ok_or_else(malformed)?;
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits = |part: &str| part.chars().all(|c| c.is_ascii_digit());
     if whole.is_empty() || !digits(whole) || !digits(fraction) || fraction.len() > 6 {
-        return Err(wrong());
+        return Err(malformed());
     }
-    let whole: u64 = whole.parse().map_err(|_| wrong())?;
-    let rest: u64 = format!("{fraction:0<6}").parse().map_err(|_| wrong())?;
-    whole.checked_mul(1_000_000).and_then(|nanos| nanos.checked_add(rest)).ok_or_else(wrong)
+    let whole: u64 = whole.parse().map_err(|_| malformed())?;
+    let rest: u64 = format!("{fraction:0<6}").parse().map_err(|_| malformed())?;
+    whole.checked_mul(1_000_000).and_then(|nanos| nanos.checked_add(rest)).ok_or_else(malformed)
 }
 
 impl Plain for Time {
-    type As = String;
+    type Form = String;
 
-    fn plain(&self) -> String {
+    fn to_plain(&self) -> String {
         millis(self.0)
     }
 
-    fn of(plain: String) -> Result<Self, String> {
+    fn from_plain(plain: String) -> Result<Self, String> {
         nanos(&plain).map(Self)
     }
 }
 
 impl Plain for Duration {
-    type As = String;
+    type Form = String;
 
-    fn plain(&self) -> String {
+    fn to_plain(&self) -> String {
         millis(u64::try_from(self.as_nanos()).unwrap_or(u64::MAX))
     }
 
-    fn of(plain: String) -> Result<Self, String> {
+    fn from_plain(plain: String) -> Result<Self, String> {
         nanos(&plain).map(Self::from_nanos)
     }
 }
 
 impl Plain for memory_disk::Fault {
-    type As = String;
+    type Form = String;
 
-    fn plain(&self) -> String {
+    fn to_plain(&self) -> String {
         self.name().to_owned()
     }
 
-    fn of(plain: String) -> Result<Self, String> {
+    fn from_plain(plain: String) -> Result<Self, String> {
         let fault = Self::ALL.into_iter().find(|fault| fault.name() == plain);
         fault.ok_or_else(|| format!("{plain:?} is no fault of a disk"))
     }
@@ -146,97 +146,100 @@ impl Plain for memory_disk::Fault {
 
 /// In hexadecimal digits: other numbers end at 2^63.
 impl Plain for Rng {
-    type As = String;
+    type Form = String;
 
-    fn plain(&self) -> String {
+    fn to_plain(&self) -> String {
         format!("{:016x}", self.state())
     }
 
-    fn of(plain: String) -> Result<Self, String> {
+    fn from_plain(plain: String) -> Result<Self, String> {
         let state = u64::from_str_radix(&plain, 16);
         state.map(Self::new).map_err(|_| format!("{plain:?} is no generator's state"))
     }
 }
 
 /// What stands for itself.
-macro_rules! itself {
+macro_rules! plain_as_itself {
     ($($type:ty),*) => {$(
         impl Plain for $type {
-            type As = Self;
+            type Form = Self;
 
-            fn plain(&self) -> Self {
+            fn to_plain(&self) -> Self {
                 self.clone()
             }
 
-            fn of(plain: Self) -> Result<Self, String> {
+            fn from_plain(plain: Self) -> Result<Self, String> {
                 Ok(plain)
             }
         }
     )*};
 }
 
-itself!(i64, u64, crate::adversary::Behaviour, crate::instance::Habit);
+plain_as_itself!(i64, u64, crate::adversary::Behaviour, crate::instance::InstanceFault);
 
 impl<T: Plain> Plain for Option<T> {
-    type As = Option<T::As>;
+    type Form = Option<T::Form>;
 
-    fn plain(&self) -> Self::As {
-        self.as_ref().map(T::plain)
+    fn to_plain(&self) -> Self::Form {
+        self.as_ref().map(T::to_plain)
     }
 
-    fn of(plain: Self::As) -> Result<Self, String> {
-        plain.map(T::of).transpose()
+    fn from_plain(plain: Self::Form) -> Result<Self, String> {
+        plain.map(T::from_plain).transpose()
     }
 }
 
 impl<T: Plain> Plain for Vec<T> {
-    type As = Vec<T::As>;
+    type Form = Vec<T::Form>;
 
-    fn plain(&self) -> Self::As {
-        self.iter().map(T::plain).collect()
+    fn to_plain(&self) -> Self::Form {
+        self.iter().map(T::to_plain).collect()
     }
 
-    fn of(plain: Self::As) -> Result<Self, String> {
-        plain.into_iter().map(T::of).collect()
+    fn from_plain(plain: Self::Form) -> Result<Self, String> {
+        plain.into_iter().map(T::from_plain).collect()
     }
 }
 
 impl<T: Plain + Ord> Plain for BTreeSet<T> {
-    type As = Vec<T::As>;
+    type Form = Vec<T::Form>;
 
-    fn plain(&self) -> Self::As {
-        self.iter().map(T::plain).collect()
+    fn to_plain(&self) -> Self::Form {
+        self.iter().map(T::to_plain).collect()
     }
 
-    fn of(plain: Self::As) -> Result<Self, String> {
-        plain.into_iter().map(T::of).collect()
+    fn from_plain(plain: Self::Form) -> Result<Self, String> {
+        plain.into_iter().map(T::from_plain).collect()
     }
 }
 
 impl<A: Plain, B: Plain> Plain for (A, B) {
-    type As = (A::As, B::As);
+    type Form = (A::Form, B::Form);
 
-    fn plain(&self) -> Self::As {
-        (self.0.plain(), self.1.plain())
+    fn to_plain(&self) -> Self::Form {
+        (self.0.to_plain(), self.1.to_plain())
     }
 
-    fn of(plain: Self::As) -> Result<Self, String> {
-        Ok((A::of(plain.0)?, B::of(plain.1)?))
+    fn from_plain(plain: Self::Form) -> Result<Self, String> {
+        Ok((A::from_plain(plain.0)?, B::from_plain(plain.1)?))
     }
 }
 
 impl<K: Plain + Ord, V: Plain> Plain for BTreeMap<K, V>
 where
-    K::As: Ord,
+    K::Form: Ord,
 {
-    type As = BTreeMap<K::As, V::As>;
+    type Form = BTreeMap<K::Form, V::Form>;
 
-    fn plain(&self) -> Self::As {
-        self.iter().map(|(key, value)| (key.plain(), value.plain())).collect()
+    fn to_plain(&self) -> Self::Form {
+        self.iter().map(|(key, value)| (key.to_plain(), value.to_plain())).collect()
     }
 
-    fn of(plain: Self::As) -> Result<Self, String> {
-        plain.into_iter().map(|(key, value)| Ok((K::of(key)?, V::of(value)?))).collect()
+    fn from_plain(plain: Self::Form) -> Result<Self, String> {
+        plain
+            .into_iter()
+            .map(|(key, value)| Ok((K::from_plain(key)?, V::from_plain(value)?)))
+            .collect()
     }
 }
 
@@ -301,12 +304,12 @@ impl Plan {
     /// What the format cannot say: numbers from 2^63 on.
     pub fn rows(&self) -> Result<Vec<(String, Vec<String>)>, String> {
         let table = toml::Table::try_from(self).map_err(|error| error.to_string())?;
-        let seating = Seating::new(self.n, &self.cast.twins);
+        let layout = MachineLayout::new(self.n, &self.roles.twins);
         let (mut plain, mut parts) = (Vec::new(), Vec::new());
         for (name, value) in table {
             match value {
                 toml::Value::Table(part) => {
-                    let cells = part.iter().filter(|(name, value)| says_something(name, value));
+                    let cells = part.iter().filter(|(name, value)| is_worth_showing(name, value));
                     let cells = cells.map(|(name, value)| cell(name, value));
                     parts.push((name.clone(), cells.collect()));
                 }
@@ -316,8 +319,8 @@ impl Plan {
         }
         parts.insert(0, ("plan".to_owned(), plain));
         parts.extend(self.faults.iter().map(|(at, fault)| {
-            let fault = describe::fault(fault, |at| seating.name(at));
-            ("fault".to_owned(), vec![format!("at {}  {fault}", at.plain())])
+            let fault = describe::fault(fault, |at| layout.name(at));
+            ("fault".to_owned(), vec![format!("at {}  {fault}", at.to_plain())])
         }));
         Ok(parts)
     }
@@ -339,9 +342,9 @@ impl Plan {
     }
 }
 
-fn says_something(name: &str, value: &toml::Value) -> bool {
+fn is_worth_showing(name: &str, value: &toml::Value) -> bool {
     match value {
-        toml::Value::Boolean(said) => *said,
+        toml::Value::Boolean(is_set) => *is_set,
         // Where chance begins tells nobody anything.
         toml::Value::String(_) => name != "rng",
         toml::Value::Array(all) => !all.is_empty(),
@@ -351,15 +354,15 @@ fn says_something(name: &str, value: &toml::Value) -> bool {
 }
 
 fn cell(name: &str, value: &toml::Value) -> String {
-    format!("{} {}", name.replace('_', " "), in_words(value))
+    format!("{} {}", name.replace('_', " "), format_value(value))
 }
 
-fn in_words(value: &toml::Value) -> String {
+fn format_value(value: &toml::Value) -> String {
     match value {
         toml::Value::String(text) => text.clone(),
-        toml::Value::Array(all) => all.iter().map(in_words).collect::<Vec<_>>().join(" "),
+        toml::Value::Array(all) => all.iter().map(format_value).collect::<Vec<_>>().join(" "),
         toml::Value::Table(all) => {
-            let pairs = all.iter().map(|(name, value)| format!("{name}: {}", in_words(value)));
+            let pairs = all.iter().map(|(name, value)| format!("{name}: {}", format_value(value)));
             pairs.collect::<Vec<_>>().join("; ")
         }
         value => value.to_string(),
@@ -371,7 +374,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_is_read_as_it_was_written() {
+    fn a_plan_survives_writing_and_parsing() {
         for seed in 0..300 {
             let plan = Plan::draw(seed, 4 + u16::try_from(seed % 7).unwrap());
             let text = plan.text().unwrap();
@@ -389,19 +392,19 @@ mod tests {
         for (nanos, text) in
             [(0, "0ms"), (12_500_000, "12.5ms"), (1, "0.000001ms"), (7_000_000_000, "7000ms")]
         {
-            assert_eq!(Time(nanos).plain(), text);
-            assert_eq!(Time::of(text.to_owned()), Ok(Time(nanos)));
+            assert_eq!(Time(nanos).to_plain(), text);
+            assert_eq!(Time::from_plain(text.to_owned()), Ok(Time(nanos)));
         }
         for wrong in ["", "ms", "1", "1s", ".5ms", "-1ms", "1.0000001ms", "99999999999999999ms"] {
-            assert!(Time::of(wrong.to_owned()).is_err(), "{wrong}");
+            assert!(Time::from_plain(wrong.to_owned()).is_err(), "{wrong}");
         }
     }
 
     #[test]
     fn replicas_are_written_by_their_names() {
         let all = BTreeSet::from([ReplicaId(0), ReplicaId(12)]);
-        assert_eq!(all.plain(), ["r0", "r12"]);
-        assert_eq!(BTreeSet::of(all.plain()), Ok(all));
-        assert!(ReplicaId::of("2".to_owned()).is_err());
+        assert_eq!(all.to_plain(), ["r0", "r12"]);
+        assert_eq!(BTreeSet::from_plain(all.to_plain()), Ok(all));
+        assert!(ReplicaId::from_plain("2".to_owned()).is_err());
     }
 }

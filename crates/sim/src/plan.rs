@@ -6,17 +6,17 @@
 
 use crate::{
     adversary::Behaviour,
-    cast::{Cast, Shares},
-    cluster::{Size, Tuning},
+    cluster::{CommitteeSize, Tuning},
     cost::{Costs, Operation, Work},
-    counters::CounterTrouble,
-    disks::DiskTrouble,
-    front::RETRY,
+    counters::CounterFault,
+    disks::DiskFault,
+    gateways::RETRY_TIMEOUT,
     instance::Instances,
     keys::Signatures,
-    machine_id::{MachineId, Seating},
+    machine_id::{MachineId, MachineLayout},
     network::Network,
     rng::Rng,
+    roles::{FaultShares, Roles},
 };
 use quorate_protocol::EngineKind;
 use quorate_types::{ReplicaId, Time};
@@ -28,7 +28,7 @@ use std::{collections::BTreeSet, time::Duration};
 const TIMEOUTS_TO_SETTLE: u32 = 100;
 
 /// Parts the numbers that decide about instances from those of the rest of the plan.
-const COPIES_FORK: u64 = 0x636f_7069_6573;
+const INSTANCES_STREAM: u64 = 0x636f_7069_6573;
 
 /// One fault.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -37,8 +37,8 @@ pub enum Fault {
     /// Processes die at one moment; `power` loses what was not synced.
     Crash {
         /// Which.
-        #[serde(with = "crate::plain")]
-        seats: Vec<MachineId>,
+        #[serde(rename = "seats", with = "crate::plain")]
+        machines: Vec<MachineId>,
         /// Whether the machine dies too.
         power: bool,
         /// How long they stay down.
@@ -53,8 +53,8 @@ pub enum Fault {
         #[serde(with = "crate::plain")]
         links: BTreeSet<(MachineId, MachineId)>,
         /// How long.
-        #[serde(with = "crate::plain")]
-        lasting: Duration,
+        #[serde(rename = "lasting", with = "crate::plain")]
+        duration: Duration,
     },
     /// A disk makes trouble.
     Disk {
@@ -62,10 +62,11 @@ pub enum Fault {
         #[serde(with = "crate::plain")]
         at: MachineId,
         /// Which.
-        trouble: DiskTrouble,
+        #[serde(rename = "trouble")]
+        kind: DiskFault,
         /// How long, where it is not over at once.
-        #[serde(with = "crate::plain")]
-        lasting: Duration,
+        #[serde(rename = "lasting", with = "crate::plain")]
+        duration: Duration,
     },
     /// Something befalls a trusted counter.
     Counter {
@@ -73,10 +74,11 @@ pub enum Fault {
         #[serde(with = "crate::plain")]
         at: MachineId,
         /// What.
-        trouble: CounterTrouble,
+        #[serde(rename = "trouble")]
+        kind: CounterFault,
         /// After how long it is back, or put back.
-        #[serde(with = "crate::plain")]
-        lasting: Duration,
+        #[serde(rename = "lasting", with = "crate::plain")]
+        duration: Duration,
     },
 }
 
@@ -87,14 +89,14 @@ impl Fault {
     }
 
     /// Whose machines it names.
-    pub fn seats(&self) -> impl Iterator<Item = MachineId> + '_ {
-        let (seats, links, one) = match self {
-            Self::Crash { seats, .. } => (&seats[..], None, None),
+    pub fn machines(&self) -> impl Iterator<Item = MachineId> + '_ {
+        let (machines, links, one) = match self {
+            Self::Crash { machines, .. } => (&machines[..], None, None),
             Self::Cut { links, .. } => (&[][..], Some(links), None),
             Self::Disk { at, .. } | Self::Counter { at, .. } => (&[][..], None, Some(*at)),
         };
         let ends = links.into_iter().flatten().flat_map(|&(a, b)| [a, b]);
-        seats.iter().copied().chain(ends).chain(one)
+        machines.iter().copied().chain(ends).chain(one)
     }
 }
 
@@ -107,7 +109,7 @@ pub struct Plan {
     /// How many replicas.
     pub n: u16,
     /// Which engine orders.
-    #[serde(default, with = "crate::plain::engine", skip_serializing_if = "is_usual")]
+    #[serde(default, with = "crate::plain::engine", skip_serializing_if = "is_default_engine")]
     pub engine: EngineKind,
     /// What they sign with.
     pub signatures: Signatures,
@@ -132,7 +134,8 @@ pub struct Plan {
     #[serde(with = "crate::plain")]
     pub fsync_max: Duration,
     /// Who is faulty, and how.
-    pub cast: Cast,
+    #[serde(rename = "cast")]
+    pub roles: Roles,
     /// The pipeline's bounds.
     pub tuning: Tuning,
     /// By how much a sound clock is off at most, in milliseconds.
@@ -148,43 +151,43 @@ pub struct Plan {
     pub checks_blame: bool,
 }
 
-fn is_usual(engine: &EngineKind) -> bool {
+fn is_default_engine(engine: &EngineKind) -> bool {
     *engine == EngineKind::Pbft
 }
 
 /// For how many entries a request is remembered, for each replica, where all propose: so many more
 /// are under way at a time.
-const REMEMBERED_EACH: u64 = 10;
+const REPLAY_ENTRIES_PER_REPLICA: u64 = 10;
 
 impl Plan {
     /// Whether nobody lies or keeps a wrong clock. A replica whose trusted counter is gone counts
     /// as faulty until all have agreed to the next: beside such a one, it is one too many.
     #[must_use]
     pub fn all_can_report(&self) -> bool {
-        self.cast.liars.is_empty()
-            && self.cast.twins.is_empty()
-            && (self.cast.clocks.is_empty() || self.cast.clocks_mended)
+        self.roles.byzantine.is_empty()
+            && self.roles.twins.is_empty()
+            && (self.roles.clocks.is_empty() || self.roles.clocks_fixed)
     }
 
     /// How many faulty replicas its engine survives.
     #[must_use]
     pub fn faults_max(&self) -> usize {
-        Size::under(self.n, self.engine).f
+        CommitteeSize::for_engine(self.n, self.engine).f
     }
 
     /// The same plan under an engine.
     #[must_use]
-    pub fn under(mut self, engine: EngineKind) -> Self {
+    pub fn with_engine(mut self, engine: EngineKind) -> Self {
         self.engine = engine;
         if engine.has_lanes() {
-            let least = u64::from(self.n).saturating_mul(REMEMBERED_EACH);
-            self.tuning.replay_window = self.tuning.replay_window.max(least);
-            self.tuning.kept = self.tuning.kept.map(|kept| kept.max(least));
+            let min = u64::from(self.n).saturating_mul(REPLAY_ENTRIES_PER_REPLICA);
+            self.tuning.replay_window = self.tuning.replay_window.max(min);
+            self.tuning.kept = self.tuning.kept.map(|kept| kept.max(min));
             let requests = u32::try_from(self.requests).unwrap_or(u32::MAX);
             // A lane and the order may change their views one after the other, which takes long
             // where a third of all messages is lost.
-            let calm = self.end.since(self.healed);
-            self.end = self.end.plus(calm).plus(RETRY.saturating_mul(requests));
+            let settle_time = self.end.since(self.healed);
+            self.end = self.end.plus(settle_time).plus(RETRY_TIMEOUT.saturating_mul(requests));
         }
         self
     }
@@ -192,10 +195,10 @@ impl Plan {
     /// Draws the plan of a seed of this size. In one seed of three somebody lags far behind,
     /// and the Byzantine replicas wait for it.
     #[must_use]
-    pub fn draw(seed: u64, size: impl Into<Size>) -> Self {
+    pub fn draw(seed: u64, size: impl Into<CommitteeSize>) -> Self {
         let mut rng = Rng::new(!seed);
         let mut plan = match rng.permille(330) {
-            true => Self::draw_with(seed, size, &Behaviour::TO_LAGGARDS, true),
+            true => Self::draw_with(seed, size, &Behaviour::AGAINST_LAGGARDS, true),
             false => Self::draw_with(seed, size, &Behaviour::ALL, false),
         };
         plan.tuning.draw_pruning(&mut rng);
@@ -207,53 +210,59 @@ impl Plan {
     #[must_use]
     pub fn draw_with(
         seed: u64,
-        size: impl Into<Size>,
+        size: impl Into<CommitteeSize>,
         behaviours: &[Behaviour],
-        laggard: bool,
+        has_laggard: bool,
     ) -> Self {
-        let liars = if laggard { 850 } else { 600 };
-        Self::draw_shares(seed, size.into(), behaviours, laggard, Shares { liars, twins: 250 })
+        let byzantine = if has_laggard { 850 } else { 600 };
+        Self::draw_shares(
+            seed,
+            size.into(),
+            behaviours,
+            has_laggard,
+            FaultShares { byzantine, twins: 250 },
+        )
     }
 
     /// Draws a plan in which everybody faulty has a twin, and nobody lies otherwise.
     #[must_use]
-    pub fn twins(seed: u64, size: impl Into<Size>) -> Self {
-        Self::draw_shares(seed, size.into(), &[], false, Shares { liars: 0, twins: 1_000 })
+    pub fn twins(seed: u64, size: impl Into<CommitteeSize>) -> Self {
+        Self::draw_shares(seed, size.into(), &[], false, FaultShares { byzantine: 0, twins: 1_000 })
     }
 
     pub(crate) fn draw_shares(
         seed: u64,
-        size: Size,
+        size: CommitteeSize,
         behaviours: &[Behaviour],
-        laggard: bool,
-        shares: Shares,
+        has_laggard: bool,
+        shares: FaultShares,
     ) -> Self {
         let (mut rng, n) = (Rng::new(seed), size.n);
         let network = Network::draw(&mut rng);
         let costs = draw_costs(&mut rng);
         let healed = Time::default().plus(Duration::from_millis(rng.range(2_000, 8_000)));
-        let cast = Cast::draw(&mut rng.fork(), size, behaviours, shares);
+        let roles = Roles::draw(&mut rng.fork(), size, behaviours, shares);
         let mut faults = Vec::new();
-        if laggard {
-            draw_absences(&mut rng, n, &cast, healed, &mut faults);
+        if has_laggard {
+            draw_long_outage(&mut rng, n, &roles, healed, &mut faults);
         }
-        let seating = Seating::new(n, &cast.twins);
+        let layout = MachineLayout::new(n, &roles.twins);
         for _ in 0..rng.below(6) {
             let at = Time(rng.below(healed.0));
-            faults.push((at, draw_fault(&mut rng, &seating, &cast.faulty)));
+            faults.push((at, draw_fault(&mut rng, &layout, &roles.faulty)));
         }
-        for &twin in &cast.twins {
+        for &twin in &roles.twins {
             for _ in 0..rng.range(1, 5) {
                 let at = Time(rng.below(healed.0));
-                faults.push((at, draw_parting(&mut rng, &seating, twin)));
+                faults.push((at, draw_twin_partition(&mut rng, &layout, twin)));
             }
         }
         let mut disks = Rng::new(seed.rotate_left(23));
         for _ in 0..disks.below(4) {
             let at = Time(disks.below(healed.0));
-            faults.push((at, draw_disk(&mut disks, &seating, &cast)));
+            faults.push((at, draw_disk(&mut disks, &layout, &roles)));
         }
-        let small = laggard || rng.permille(400);
+        let small = has_laggard || rng.permille(400);
         faults.sort_by_key(|(at, _)| *at);
         let view_timeout = view_timeout(&network, &costs, n);
         let tuning = Tuning { view_timeout, ..Tuning::draw(&mut rng, small) };
@@ -264,10 +273,11 @@ impl Plan {
             faults,
             healed,
             end: healed.plus(tuning.view_timeout * TIMEOUTS_TO_SETTLE),
-            clients: usize::try_from(rng.range(if laggard { 3 } else { 1 }, 4)).unwrap_or(1),
-            requests: usize::try_from(rng.range(5, 25) + if laggard { 15 } else { 0 }).unwrap_or(5),
+            clients: usize::try_from(rng.range(if has_laggard { 3 } else { 1 }, 4)).unwrap_or(1),
+            requests: usize::try_from(rng.range(5, 25) + if has_laggard { 15 } else { 0 })
+                .unwrap_or(5),
             fsync_max: Duration::from_micros(rng.range(100, 20_000)),
-            cast,
+            roles,
             tuning,
             network,
             costs,
@@ -282,16 +292,16 @@ impl Plan {
     /// Draws a plan in which nobody lies, but disks make trouble again and again, and those of the
     /// faulty ones do other things than they say.
     #[must_use]
-    pub fn draw_disks(seed: u64, size: impl Into<Size>) -> Self {
+    pub fn draw_disks(seed: u64, size: impl Into<CommitteeSize>) -> Self {
         let mut plan = Self::draw_with(seed, size, &Behaviour::ALL, false);
         let (mut rng, n) = (Rng::new(seed.rotate_left(17)), plan.n);
-        plan.cast.liars.clear();
-        plan.cast.twins.clear();
-        let seating = Seating::new(n, &plan.cast.twins);
-        plan.faults.retain(|(_, fault)| fault.seats().all(|machine_id| machine_id.0 < n));
+        plan.roles.byzantine.clear();
+        plan.roles.twins.clear();
+        let layout = MachineLayout::new(n, &plan.roles.twins);
+        plan.faults.retain(|(_, fault)| fault.machines().all(|machine_id| machine_id.0 < n));
         for _ in 0..rng.range(3, 10) {
             let at = Time(rng.below(plan.healed.0));
-            plan.faults.push((at, draw_disk(&mut rng, &seating, &plan.cast)));
+            plan.faults.push((at, draw_disk(&mut rng, &layout, &plan.roles)));
         }
         plan.faults.sort_by_key(|(at, _)| *at);
         plan
@@ -300,17 +310,17 @@ impl Plan {
     /// Draws a plan in which the service runs outside, and copies of it are bad. Byzantine replicas
     /// lie about answers, too.
     #[must_use]
-    pub fn draw_instances(seed: u64, size: impl Into<Size>) -> Self {
-        let mut rng = Rng::new(seed.rotate_left(29) ^ COPIES_FORK);
+    pub fn draw_instances(seed: u64, size: impl Into<CommitteeSize>) -> Self {
+        let mut rng = Rng::new(seed.rotate_left(29) ^ INSTANCES_STREAM);
         let about_answers = rng.permille(600);
         let behaviours = [&Behaviour::ALL[..], &Behaviour::ABOUT_ANSWERS].concat();
         let behaviours = if about_answers { &Behaviour::ABOUT_ANSWERS[..] } else { &behaviours };
-        let laggard = rng.permille(250);
-        let shares = Shares { liars: 500, twins: 200 };
-        let mut plan = Self::draw_shares(seed, size.into(), behaviours, laggard, shares);
-        plan.instances = Some(Instances::draw(&mut rng, plan.n, &plan.cast.faulty));
+        let has_laggard = rng.permille(250);
+        let shares = FaultShares { byzantine: 500, twins: 200 };
+        let mut plan = Self::draw_shares(seed, size.into(), behaviours, has_laggard, shares);
+        plan.instances = Some(Instances::draw(&mut rng, plan.n, &plan.roles.faulty));
         let requests = u32::try_from(plan.requests * plan.clients).unwrap_or(u32::MAX);
-        plan.end = plan.end.plus(RETRY.saturating_mul(requests));
+        plan.end = plan.end.plus(RETRY_TIMEOUT.saturating_mul(requests));
         plan
     }
 
@@ -321,7 +331,7 @@ impl Plan {
         let clients = u32::try_from(self.clients.max(1)).unwrap_or(u32::MAX);
         let each = commands.div_ceil(clients);
         self.requests = usize::try_from(each).unwrap_or(usize::MAX);
-        self.end = self.end.plus(RETRY.saturating_mul(each));
+        self.end = self.end.plus(RETRY_TIMEOUT.saturating_mul(each));
         self
     }
 
@@ -332,24 +342,28 @@ impl Plan {
         plan.faults.clear();
         plan.network.heal();
         plan.costs = Costs::free();
-        plan.cast = Cast::default();
+        plan.roles = Roles::default();
         plan
     }
 
     /// A plan in which nothing fails but that these replicas, told of nobody else, lie.
     #[must_use]
-    pub fn conspiracy(
+    pub fn with_colluders(
         seed: u64,
         n: u16,
-        liars: &[u16],
+        byzantine: &[u16],
         behaviour: Behaviour,
         deceived: &[u16],
     ) -> Self {
         let mut plan = Self::calm(seed, n);
-        plan.cast.faulty = liars.iter().copied().map(ReplicaId).collect();
-        plan.cast.liars =
-            plan.cast.faulty.iter().map(|&liar| (liar, BTreeSet::from([behaviour]))).collect();
-        plan.cast.deceived = deceived.iter().copied().map(ReplicaId).collect();
+        plan.roles.faulty = byzantine.iter().copied().map(ReplicaId).collect();
+        plan.roles.byzantine = plan
+            .roles
+            .faulty
+            .iter()
+            .map(|&replica| (replica, BTreeSet::from([behaviour])))
+            .collect();
+        plan.roles.deceived = deceived.iter().copied().map(ReplicaId).collect();
         plan
     }
 }
@@ -369,8 +383,8 @@ pub fn view_timeout(network: &Network, costs: &Costs, n: u16) -> Duration {
     ] {
         slot.add(operation, times);
     }
-    let least = Tuning::VIEW_TIMEOUT_LEAST.max(network.round_trip() * 3);
-    least + costs.of(&slot) * 16
+    let min = Tuning::VIEW_TIMEOUT_MIN.max(network.round_trip() * 3);
+    min + costs.of(&slot) * 16
 }
 
 /// Mostly free; else as measured, or up to fifty times slower.
@@ -386,84 +400,91 @@ fn draw_costs(rng: &mut Rng) -> Costs {
 
 /// Somebody who never lies is away for a long while, and comes back to ask its neighbour, a
 /// Byzantine replica where there is one, what it missed. One that loses its disk asks all.
-fn draw_absences(
+fn draw_long_outage(
     rng: &mut Rng,
     n: u16,
-    cast: &Cast,
+    roles: &Roles,
     healed: Time,
     faults: &mut Vec<(Time, Fault)>,
 ) {
-    let neighbour = |liar: &ReplicaId| ReplicaId((liar.0 + n - 1) % n);
-    let mut sound: Vec<_> = (0..n).map(ReplicaId).filter(|it| !cast.faulty.contains(it)).collect();
-    let beside: Vec<_> = cast.liars.keys().map(neighbour).filter(|it| sound.contains(it)).collect();
-    if !beside.is_empty() && rng.permille(700) {
-        sound = beside;
+    let neighbour = |replica: &ReplicaId| ReplicaId((replica.0 + n - 1) % n);
+    let mut correct: Vec<_> =
+        (0..n).map(ReplicaId).filter(|it| !roles.faulty.contains(it)).collect();
+    let neighbours: Vec<_> =
+        roles.byzantine.keys().map(neighbour).filter(|it| correct.contains(it)).collect();
+    if !neighbours.is_empty() && rng.permille(700) {
+        correct = neighbours;
     }
-    let away = rng.pick(&sound).copied().unwrap_or_default();
+    let absent = rng.pick(&correct).copied().unwrap_or_default();
     let at = Time(rng.below(healed.0 / 4));
     let down = Duration::from_millis(rng.range(1_500, 5_000));
-    let away = MachineId::first(away);
-    let others = Seating::new(n, &cast.twins).all().filter(|&other| other != away);
+    let absent = MachineId::first(absent);
+    let others = MachineLayout::new(n, &roles.twins).all().filter(|&other| other != absent);
     faults.push(match rng.permille(500) {
         true => {
             let power = rng.permille(500);
-            (at, Fault::Crash { seats: vec![away], power, down, empty: false })
+            (at, Fault::Crash { machines: vec![absent], power, down, empty: false })
         }
         false => {
-            let links = others.flat_map(|other| [(away, other), (other, away)]).collect();
-            (at, Fault::Cut { links, lasting: down })
+            let links = others.flat_map(|other| [(absent, other), (other, absent)]).collect();
+            (at, Fault::Cut { links, duration: down })
         }
     });
-    let honest = cast.faulty.iter().find(|it| !cast.lies(**it));
+    let honest = roles.faulty.iter().find(|it| !roles.is_byzantine(**it));
     if let Some(&honest) = honest
         && rng.permille(700)
     {
-        let seats = vec![MachineId::first(honest)];
+        let machines = vec![MachineId::first(honest)];
         let at = Time(rng.below(healed.0));
-        faults.push((at, Fault::Crash { seats, power: true, down: down / 4, empty: true }));
+        faults.push((at, Fault::Crash { machines, power: true, down: down / 4, empty: true }));
     }
 }
 
 /// Only disks of faulty replicas are emptied: a lost disk is a fault (P2), and the plan does not
 /// wait for one to have rejoined before it takes the next.
-fn draw_fault(rng: &mut Rng, seating: &Seating, faulty: &BTreeSet<ReplicaId>) -> Fault {
-    let all: Vec<MachineId> = seating.all().collect();
+fn draw_fault(rng: &mut Rng, layout: &MachineLayout, faulty: &BTreeSet<ReplicaId>) -> Fault {
+    let all: Vec<MachineId> = layout.all().collect();
     let pick = |rng: &mut Rng| rng.pick(&all).copied().unwrap_or_default();
-    let lasting = Duration::from_millis(rng.range(50, 3_000));
+    let duration = Duration::from_millis(rng.range(50, 3_000));
     match rng.below(10) {
         0..=2 => {
-            let seats = vec![pick(rng)];
-            Fault::Crash { seats, power: rng.permille(500), down: lasting, empty: false }
+            let machines = vec![pick(rng)];
+            Fault::Crash { machines, power: rng.permille(500), down: duration, empty: false }
         }
-        3 => Fault::Crash { seats: all, power: rng.permille(500), down: lasting, empty: false },
+        3 => Fault::Crash { machines: all, power: rng.permille(500), down: duration, empty: false },
         4 | 5 => {
-            let place = usize::try_from(rng.below(faulty.len() as u64)).unwrap_or(0);
-            let seats = faulty.iter().skip(place).take(1).flat_map(|&it| seating.of(it)).collect();
-            Fault::Crash { seats, power: true, down: lasting, empty: true }
+            let position = usize::try_from(rng.below(faulty.len() as u64)).unwrap_or(0);
+            let machines = faulty
+                .iter()
+                .skip(position)
+                .take(1)
+                .flat_map(|&it| layout.machines_of(it))
+                .collect();
+            Fault::Crash { machines, power: true, down: duration, empty: true }
         }
         _ => {
             let side = draw_side(rng, &all);
-            Fault::Cut { links: between(&all, &side, rng.permille(700)), lasting }
+            Fault::Cut { links: links_across(&all, &side, rng.permille(700)), duration }
         }
     }
 }
 
 /// Any disk may be slow, or full, or fail; only a faulty replica's does other things than it says.
-fn draw_disk(rng: &mut Rng, seating: &Seating, cast: &Cast) -> Fault {
-    let all: Vec<MachineId> = seating.all().collect();
-    let faulty: Vec<MachineId> = cast
+fn draw_disk(rng: &mut Rng, layout: &MachineLayout, roles: &Roles) -> Fault {
+    let all: Vec<MachineId> = layout.all().collect();
+    let faulty: Vec<MachineId> = roles
         .faulty
         .iter()
-        .filter(|&&it| !cast.lies(it))
+        .filter(|&&it| !roles.is_byzantine(it))
         .map(|&replica| MachineId::first(replica))
         .collect();
-    let lasting = Duration::from_millis(rng.range(50, 3_000));
-    let lies = rng.permille(500);
-    match rng.pick(&faulty).copied().filter(|_| lies) {
-        Some(at) => Fault::Disk { at, trouble: DiskTrouble::draw_lie(rng), lasting },
+    let duration = Duration::from_millis(rng.range(50, 3_000));
+    let is_silent_fault = rng.permille(500);
+    match rng.pick(&faulty).copied().filter(|_| is_silent_fault) {
+        Some(at) => Fault::Disk { at, kind: DiskFault::draw_silent(rng), duration },
         None => {
             let at = rng.pick(&all).copied().unwrap_or_default();
-            Fault::Disk { at, trouble: DiskTrouble::draw(rng), lasting }
+            Fault::Disk { at, kind: DiskFault::draw(rng), duration }
         }
     }
 }
@@ -471,38 +492,38 @@ fn draw_disk(rng: &mut Rng, seating: &Seating, cast: &Cast) -> Fault {
 /// One side of a partition: one seat alone, so many that each number is as likely, or each seat by
 /// the throw of a coin.
 fn draw_side(rng: &mut Rng, all: &[MachineId]) -> BTreeSet<MachineId> {
-    let mut left = all.to_vec();
+    let mut remaining = all.to_vec();
     let mut side = BTreeSet::new();
-    let most = all.len().saturating_sub(1) as u64;
+    let max = all.len().saturating_sub(1) as u64;
     let count = match rng.below(3) {
         0 => 1,
-        1 => rng.range(1, most),
-        _ => (0..most).filter(|_| rng.permille(500)).count().max(1) as u64,
+        1 => rng.range(1, max),
+        _ => (0..max).filter(|_| rng.permille(500)).count().max(1) as u64,
     };
     for _ in 0..count {
-        let place = usize::try_from(rng.below(left.len() as u64)).unwrap_or(0);
-        side.insert(left.swap_remove(place));
+        let position = usize::try_from(rng.below(remaining.len() as u64)).unwrap_or(0);
+        side.insert(remaining.swap_remove(position));
     }
     side
 }
 
 /// The two machines of a twin are on two sides of a cut, and everybody else hears one of them.
-fn draw_parting(rng: &mut Rng, seating: &Seating, twin: ReplicaId) -> Fault {
-    let all: Vec<MachineId> = seating.all().collect();
+fn draw_twin_partition(rng: &mut Rng, layout: &MachineLayout, twin: ReplicaId) -> Fault {
+    let all: Vec<MachineId> = layout.all().collect();
     let mut side: BTreeSet<MachineId> = BTreeSet::from([MachineId::first(twin)]);
-    let others = all.iter().copied().filter(|&machine_id| seating.who(machine_id) != twin);
+    let others = all.iter().copied().filter(|&machine_id| layout.replica_of(machine_id) != twin);
     side.extend(others.filter(|_| rng.permille(500)));
-    let lasting = Duration::from_millis(rng.range(50, 3_000));
+    let duration = Duration::from_millis(rng.range(50, 3_000));
     // Perhaps the others hear each other all the while, and only the twins are parted.
-    let mut links = between(&all, &side, true);
+    let mut links = links_across(&all, &side, true);
     if rng.permille(500) {
-        links.retain(|&(a, b)| seating.who(a) == twin || seating.who(b) == twin);
+        links.retain(|&(a, b)| layout.replica_of(a) == twin || layout.replica_of(b) == twin);
     }
-    Fault::Cut { links, lasting }
+    Fault::Cut { links, duration }
 }
 
 /// The links from one side to all others, and back where the cut is symmetric.
-fn between(
+fn links_across(
     all: &[MachineId],
     side: &BTreeSet<MachineId>,
     symmetric: bool,
@@ -533,7 +554,7 @@ mod tests {
         for _ in 0..1_000 {
             let side = draw_side(&mut rng, &all);
             let symmetric = rng.permille(500);
-            let links = between(&all, &side, symmetric);
+            let links = links_across(&all, &side, symmetric);
             let across = side.len() * (all.len() - side.len());
             assert_eq!(links.len(), if symmetric { 2 * across } else { across });
             assert!(links.iter().all(|(a, b)| side.contains(a) != side.contains(b)));
@@ -545,21 +566,21 @@ mod tests {
     }
 
     #[test]
-    fn more_commands_have_more_time() {
+    fn more_commands_get_more_time() {
         let plan = Plan::draw(160, 4);
         let end = plan.end;
         let longer = plan.with_commands(100);
         let each = u32::try_from(longer.requests).unwrap();
         assert!(longer.requests * longer.clients >= 100);
-        assert_eq!(longer.end, end.plus(RETRY * each));
+        assert_eq!(longer.end, end.plus(RETRY_TIMEOUT * each));
         assert_eq!(crate::world::run(longer).failures, [], "its gateway keeps requests to itself");
     }
 
     #[test]
     fn timeouts_follow_the_network_and_the_cores() {
         let ms = Duration::from_millis;
-        let room = Network::even(ms(1), ms(1));
-        assert_eq!(view_timeout(&room, &Costs::free(), 4), Tuning::VIEW_TIMEOUT_LEAST);
+        let lan = Network::even(ms(1), ms(1));
+        assert_eq!(view_timeout(&lan, &Costs::free(), 4), Tuning::VIEW_TIMEOUT_MIN);
         let far = Network::even(ms(100), ms(50));
         assert_eq!(view_timeout(&far, &Costs::free(), 4), ms(900));
         let slow = Costs::free().with(Operation::Execute, ms(1));

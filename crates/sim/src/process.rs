@@ -7,9 +7,9 @@
 
 use crate::{
     cluster::{Cluster, SharedCounter},
+    halt::{Halt, StorageFailure},
     recovery::Opened,
-    trouble::{Halt, Trouble},
-    watch::{Place, Watch},
+    watch::{CrashWatch, Place},
 };
 use quorate_crypto::{
     Counter, Domain, Forged, Inbound, Verifier,
@@ -71,8 +71,8 @@ pub enum Act {
     Work(Work),
     /// Call [`Process::saved`] when a snapshot that is being saved from now on is on the disk.
     Save,
-    /// Call [`Process::page`] when a page of the log has been read.
-    Page(PageOf),
+    /// Call [`Process::request`] when a page of the log has been read.
+    Page(PageRequest),
     /// Answer a client.
     Reply {
         /// Which.
@@ -122,7 +122,7 @@ pub enum Act {
     Accuse(quorate_protocol::Accusation),
     /// The process ended by itself.
     Halt(Halt),
-    /// The process dies here, because its [`Watch`] says so.
+    /// The process dies here, because its [`CrashWatch`] says so.
     Die,
 }
 
@@ -139,7 +139,7 @@ pub enum Work {
 
 /// Which page of the log a peer asked for.
 #[derive(Clone, Copy, Debug)]
-pub struct PageOf {
+pub struct PageRequest {
     /// Who.
     pub to: ReplicaId,
     /// What it asked.
@@ -158,7 +158,7 @@ pub struct StartOptions {
     /// The trusted counter of its machine.
     pub counter: SharedCounter,
     /// Whether somebody counts what it does.
-    pub watch: Option<Box<Watch>>,
+    pub watch: Option<Box<CrashWatch>>,
 }
 
 /// A running process.
@@ -194,7 +194,7 @@ pub struct Process {
     /// What it was asked for since the last input.
     attested: VecDeque<(Request, Result<Certified, CounterError>)>,
     now: Time,
-    watch: Option<Box<Watch>>,
+    watch: Option<Box<CrashWatch>>,
     ended: bool,
 }
 
@@ -229,11 +229,11 @@ impl Process {
     pub fn start(
         cluster: &Arc<Cluster>,
         me: ReplicaId,
-        birth: StartOptions,
+        options: StartOptions,
         now: Time,
-        acts: &mut Vec<Act>,
-    ) -> Result<Self, (Option<Halt>, Option<Box<Watch>>)> {
-        let StartOptions { disk, nonce, skew_ms, counter, mut watch } = birth;
+        actions: &mut Vec<Act>,
+    ) -> Result<Self, (Option<Halt>, Option<Box<CrashWatch>>)> {
+        let StartOptions { disk, nonce, skew_ms, counter, mut watch } = options;
         let before = watch.as_mut().map(|watch| watch.begin(&disk));
         let opened = Opened::open(cluster, me, &disk, nonce);
         let dies = match (&mut watch, before) {
@@ -274,9 +274,9 @@ impl Process {
             ended: false,
         };
         if dies {
-            process.end(Act::Die, acts);
+            process.end(Act::Die, actions);
         } else {
-            process.handle(now, Input::Start(Box::new(recovered)), acts);
+            process.handle(now, Input::Start(Box::new(recovered)), actions);
         }
         Ok(process)
     }
@@ -312,14 +312,14 @@ impl Process {
     }
 
     /// A message arrived.
-    pub fn deliver(&mut self, now: Time, from: ReplicaId, message: Sent, acts: &mut Vec<Act>) {
+    pub fn deliver(&mut self, now: Time, from: ReplicaId, message: Sent, actions: &mut Vec<Act>) {
         if !self.replica.wants(from, &message) {
             return;
         }
         let inbound = Inbound { via: from, message };
         match verify_one(&self.verifier, &self.domain, inbound) {
-            Ok(delivery) => self.handle(now, Input::Deliver(delivery), acts),
-            Err(forged) => acts.push(Act::Forged(forged)),
+            Ok(delivery) => self.handle(now, Input::Deliver(delivery), actions),
+            Err(forged) => actions.push(Act::Forged(forged)),
         }
     }
 
@@ -330,19 +330,19 @@ impl Process {
         now: Time,
         ticket: Ticket,
         request: HttpRequest,
-        acts: &mut Vec<Act>,
+        actions: &mut Vec<Act>,
     ) -> bool {
         let inbound = Inbound { via: self.me, message: Arc::new(request) };
         let verified = verify_one(&self.verifier, &self.domain, inbound);
         let Ok(delivery) = verified else { return false };
         let submission = Submission { ticket, request: delivery.message };
-        self.handle(now, Input::Submit(vec![submission]), acts);
+        self.handle(now, Input::Submit(vec![submission]), actions);
         true
     }
 
     /// The client no longer waits.
-    pub fn abandon(&mut self, now: Time, ticket: Ticket, acts: &mut Vec<Act>) {
-        self.handle(now, Input::Abandon(ticket), acts);
+    pub fn abandon(&mut self, now: Time, ticket: Ticket, actions: &mut Vec<Act>) {
+        self.handle(now, Input::Abandon(ticket), actions);
     }
 
     /// What the instance of the service answered to a slot's calls.
@@ -351,14 +351,14 @@ impl Process {
         now: Time,
         slot: Slot,
         answers: Vec<Option<Response>>,
-        acts: &mut Vec<Act>,
+        actions: &mut Vec<Act>,
     ) {
-        self.handle(now, Input::Answered { slot, answers }, acts);
+        self.handle(now, Input::Answered { slot, answers }, actions);
     }
 
     /// The link to a peer broke, or came back.
-    pub fn link(&mut self, now: Time, peer: ReplicaId, up: bool, acts: &mut Vec<Act>) {
-        self.handle(now, Input::Link { peer, up }, acts);
+    pub fn link(&mut self, now: Time, peer: ReplicaId, up: bool, actions: &mut Vec<Act>) {
+        self.handle(now, Input::Link { peer, up }, actions);
     }
 
     /// Sets the wall clock, by how much it is off from the truth.
@@ -367,12 +367,12 @@ impl Process {
     }
 
     /// A timer fired.
-    pub fn fire(&mut self, now: Time, timer: TimerName, acts: &mut Vec<Act>) {
-        self.handle(now, Input::Timer(timer), acts);
+    pub fn fire(&mut self, now: Time, timer: TimerName, actions: &mut Vec<Act>) {
+        self.handle(now, Input::Timer(timer), actions);
     }
 
     /// Says whether writes that are not synced take time, too.
-    pub fn set_crawling(&mut self, slow: bool) {
+    pub fn set_slow_disk(&mut self, slow: bool) {
         self.slow = slow;
     }
 
@@ -382,11 +382,11 @@ impl Process {
     }
 
     /// What the disk was busy with has ended, or is to be tried again.
-    pub fn worked(&mut self, acts: &mut Vec<Act>) {
+    pub fn worked(&mut self, actions: &mut Vec<Act>) {
         match self.busy.take() {
             Some(Busy::Group(covered)) => {
                 let synced = self.watched(Place::Persist, |it| Ok(it.wal.sync()?));
-                if !self.succeeded(synced, Busy::Group(covered), acts) {
+                if !self.succeeded(synced, Busy::Group(covered), actions) {
                     return;
                 }
                 self.released = covered;
@@ -394,25 +394,25 @@ impl Process {
             Some(Busy::Front) => self.waited = true,
             None => {}
         }
-        self.flush(acts);
+        self.flush(actions);
     }
 
     /// The snapshot whose turn it was is on the disk: what production does on a thread of its own.
-    pub fn saved(&mut self, acts: &mut Vec<Act>) {
+    pub fn saved(&mut self, actions: &mut Vec<Act>) {
         let Some(snapshot) = self.saving.pop_front() else { return };
         match self.save(&snapshot) {
-            Ok(()) => acts.push(Act::Saved(snapshot.certificate.clone())),
+            Ok(()) => actions.push(Act::Saved(snapshot.certificate.clone())),
             // The one before still stands, and the write-ahead log is kept above it.
-            Err(Trouble::NoRoom) => {}
-            Err(Trouble::Fatal(halt)) => return self.end(Act::Halt(halt), acts),
-            Err(Trouble::Dies) => return self.end(Act::Die, acts),
+            Err(StorageFailure::NoSpace) => {}
+            Err(StorageFailure::Fatal(halt)) => return self.end(Act::Halt(halt), actions),
+            Err(StorageFailure::Dies) => return self.end(Act::Die, actions),
         }
         if !self.saving.is_empty() {
-            acts.push(Act::Save);
+            actions.push(Act::Save);
         }
     }
 
-    fn save(&mut self, snapshot: &Snapshot) -> Result<(), Trouble> {
+    fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageFailure> {
         self.watched(Place::Snapshot, |it| {
             it.log.sync()?;
             let (manifest, chunks) = (snapshot.manifest(), snapshot.chunks());
@@ -422,50 +422,50 @@ impl Process {
     }
 
     /// Prunes the log as far as neither the older snapshot nor a retry needs it.
-    fn prune(&mut self, saved: u64) -> Result<(), Trouble> {
+    fn prune(&mut self, saved: u64) -> Result<(), StorageFailure> {
         let older = std::mem::replace(&mut self.saved, saved);
         if let Some(kept) = self.cluster.kept {
-            let most = older.min(self.log.size().saturating_sub(kept));
-            self.log.pruning().prune(most)?;
+            let up_to = older.min(self.log.size().saturating_sub(kept));
+            self.log.pruning().prune(up_to)?;
             while self.log.room().free()? {}
         }
         Ok(())
     }
 
     /// A page was read from the disk, if it could be.
-    pub fn page(&mut self, page: PageOf, acts: &mut Vec<Act>) {
+    pub fn serve_page(&mut self, request: PageRequest, actions: &mut Vec<Act>) {
         let reader = self.log.reader();
         let item = |index| reader.item(index).ok().flatten();
         let path = |index, size| reader.path(index, size).ok().flatten();
-        let seal = |place| {
-            let Seal { size, signatures } = reader.seal_behind(place)?;
+        let seal = |position| {
+            let Seal { size, signatures } = reader.seal_behind(position)?;
             Some((size, Signatures::from_digest(signatures)))
         };
-        if let Some(answer) = answer(page.question, item, path, seal) {
-            self.send(To::One(page.to), Box::new(Message::Sync(answer)), acts);
+        if let Some(answer) = answer(request.question, item, path, seal) {
+            self.send(To::One(request.to), Box::new(Message::Sync(answer)), actions);
         }
     }
 
     /// Gives back who watched it.
-    pub fn take_watch(&mut self) -> Option<Box<Watch>> {
+    pub fn take_watch(&mut self) -> Option<Box<CrashWatch>> {
         self.watch.take()
     }
 
     /// Dies with operations under way: the disk carries out so many more writes, drawn from these
     /// two numbers, as it would have anyway.
-    pub fn die(&mut self, of_snapshot: u64, of_front: u64) {
+    pub fn die(&mut self, snapshot_writes: u64, front_writes: u64) {
         self.watch = None;
         if let Some(snapshot) = self.saving.pop_front() {
-            self.disk.stop_after(of_snapshot % SNAPSHOT_WRITES);
+            self.disk.stop_after(snapshot_writes % SNAPSHOT_WRITES);
             let _ = self.save(&snapshot);
         }
         match (self.busy, self.queue.pop_front()) {
             (Some(Busy::Group(_)), _) => {
-                self.disk.stop_after(of_front % GROUP_WRITES);
+                self.disk.stop_after(front_writes % GROUP_WRITES);
                 let _ = self.wal.sync();
             }
             (Some(Busy::Front), Some(effect)) => {
-                self.disk.stop_after(of_front % FRONT_WRITES);
+                self.disk.stop_after(front_writes % FRONT_WRITES);
                 let _ = self.store(&effect);
             }
             _ => {}
@@ -473,7 +473,7 @@ impl Process {
         self.ended = true;
     }
 
-    fn handle(&mut self, now: Time, input: Input<Engine>, acts: &mut Vec<Act>) {
+    fn handle(&mut self, now: Time, input: Input<Engine>, actions: &mut Vec<Act>) {
         if self.ended {
             return;
         }
@@ -490,26 +490,26 @@ impl Process {
         }
         for effect in self.effects.drain(..) {
             match effect {
-                Effect::Timer { timer, after } => acts.push(Act::Timer { timer, after }),
-                Effect::Accuse(accusation) => acts.push(Act::Accuse(accusation)),
-                Effect::Ready(ready) => acts.push(Act::Ready(ready)),
+                Effect::Timer { timer, after } => actions.push(Act::Timer { timer, after }),
+                Effect::Accuse(accusation) => actions.push(Act::Accuse(accusation)),
+                Effect::Ready(ready) => actions.push(Act::Ready(ready)),
                 Effect::View { .. } => {}
                 effect => self.queue.push_back(effect),
             }
         }
-        self.flush(acts);
+        self.flush(actions);
     }
 
     /// Carries out effects, and hands back what the trusted counter says, which takes no time.
-    fn flush(&mut self, acts: &mut Vec<Act>) {
-        self.carry_out(acts);
+    fn flush(&mut self, actions: &mut Vec<Act>) {
+        self.perform(actions);
         while let Some((request, answer)) = self.attested.pop_front() {
-            self.handle(self.now, Input::Attested { request, answer }, acts);
+            self.handle(self.now, Input::Attested { request, answer }, actions);
         }
     }
 
     /// Carries out effects up to the first that the disk needs time for, and sees to that.
-    fn carry_out(&mut self, acts: &mut Vec<Act>) {
+    fn perform(&mut self, actions: &mut Vec<Act>) {
         while !self.ended
             && self.busy.is_none()
             && let Some(effect) = self.queue.pop_front()
@@ -517,25 +517,25 @@ impl Process {
             let durable = self.released > 0;
             if matches!(effect, Effect::Persist { .. }) && !durable {
                 self.queue.push_front(effect);
-                return self.begin_group(acts);
+                return self.begin_group(actions);
             }
-            if let Some(work) = self.takes_time(&effect).filter(|_| !self.waited) {
+            if let Some(work) = self.disk_work(&effect).filter(|_| !self.waited) {
                 self.queue.push_front(effect);
                 self.busy = Some(Busy::Front);
-                return acts.push(Act::Work(work));
+                return actions.push(Act::Work(work));
             }
             // A note of a group that was synced is in the log already.
             if !(durable && matches!(effect, Effect::Note { .. })) {
                 let stored = self.store(&effect);
-                if matches!(stored, Err(Trouble::NoRoom)) {
+                if matches!(stored, Err(StorageFailure::NoSpace)) {
                     self.queue.push_front(effect);
-                    self.succeeded(stored, Busy::Front, acts);
+                    self.succeeded(stored, Busy::Front, actions);
                     return;
                 }
-                if !self.succeeded(stored, Busy::Front, acts) {
+                if !self.succeeded(stored, Busy::Front, actions) {
                     return;
                 }
-                self.let_out(effect, acts);
+                self.emit(effect, actions);
             }
             self.waited = false;
             self.released = self.released.saturating_sub(1);
@@ -544,9 +544,9 @@ impl Process {
 
     /// Appends the records up to the next change of segments, which counts those before it and
     /// after it differently, and sees to one sync for all of them.
-    fn begin_group(&mut self, acts: &mut Vec<Act>) {
+    fn begin_group(&mut self, actions: &mut Vec<Act>) {
         let mut last = 0;
-        for (place, effect) in self.queue.iter().enumerate() {
+        for (position, effect) in self.queue.iter().enumerate() {
             match effect {
                 Effect::Forget { .. } | Effect::Rejoined => break,
                 Effect::Persist { slot, record } | Effect::Note { slot, record } => {
@@ -554,19 +554,19 @@ impl Process {
                         && let Err(error) = self.wal.append(*slot, &record.to_wire())
                     {
                         let halt = Halt::new(error.code(), error);
-                        return self.end(Act::Halt(halt), acts);
+                        return self.end(Act::Halt(halt), actions);
                     }
-                    last = place + 1;
+                    last = position + 1;
                 }
                 _ => {}
             }
         }
         self.busy = Some(Busy::Group(last));
-        acts.push(Act::Work(Work::Sync));
+        actions.push(Act::Work(Work::Sync));
     }
 
     /// What the disk has to do for an effect, if that takes noticeable time.
-    fn takes_time(&self, effect: &Effect<Engine>) -> Option<Work> {
+    fn disk_work(&self, effect: &Effect<Engine>) -> Option<Work> {
         match effect {
             Effect::Forget { .. } | Effect::Rejoined => Some(Work::Sync),
             Effect::Append { .. } | Effect::Certify(_) | Effect::Truncate { .. } => {
@@ -577,27 +577,32 @@ impl Process {
     }
 
     /// Whether an operation succeeded. If there was no room, `busy` will be tried again.
-    fn succeeded(&mut self, done: Result<(), Trouble>, busy: Busy, acts: &mut Vec<Act>) -> bool {
-        match done {
+    fn succeeded(
+        &mut self,
+        result: Result<(), StorageFailure>,
+        busy: Busy,
+        actions: &mut Vec<Act>,
+    ) -> bool {
+        match result {
             Ok(()) => return true,
-            Err(Trouble::NoRoom) => {
+            Err(StorageFailure::NoSpace) => {
                 self.busy = Some(busy);
-                acts.push(Act::Work(Work::Wait));
+                actions.push(Act::Work(Work::Wait));
             }
-            Err(Trouble::Fatal(halt)) => self.end(Act::Halt(halt), acts),
-            Err(Trouble::Dies) => self.end(Act::Die, acts),
+            Err(StorageFailure::Fatal(halt)) => self.end(Act::Halt(halt), actions),
+            Err(StorageFailure::Dies) => self.end(Act::Die, actions),
         }
         false
     }
 
-    fn end(&mut self, how: Act, acts: &mut Vec<Act>) {
+    fn end(&mut self, last_action: Act, actions: &mut Vec<Act>) {
         self.ended = true;
         self.queue.clear();
-        acts.push(how);
+        actions.push(last_action);
     }
 
     /// Does what an effect does to the disk.
-    fn store(&mut self, effect: &Effect<Engine>) -> Result<(), Trouble> {
+    fn store(&mut self, effect: &Effect<Engine>) -> Result<(), StorageFailure> {
         match effect {
             _ if self.discards => Ok(()),
             Effect::Note { slot, record } => {
@@ -616,14 +621,14 @@ impl Process {
                 let size = self.log.size();
                 if from.0 != size {
                     let reason = format!("the log has {size} entries, and is to go on at {from}");
-                    return Err(Trouble::Fatal(Halt::new("log-gap", reason)));
+                    return Err(StorageFailure::Fatal(Halt::new("log-gap", reason)));
                 }
                 self.watched(Place::Append, |it| Ok(it.log.append(items)?))
             }
             Effect::Truncate { size } => self.watched(Place::Truncate, |it| {
                 it.log.truncate_to(*size).map_err(|error| {
                     let halt = Halt::new(error.code(), &error);
-                    Trouble::from(error).at_once(halt)
+                    StorageFailure::from(error).at_once(halt)
                 })
             }),
             Effect::Certify(certificate) => self.watched(Place::Certify, |it| {
@@ -642,43 +647,45 @@ impl Process {
     }
 
     /// Does what an effect does beside that.
-    fn let_out(&mut self, effect: Effect<Engine>, acts: &mut Vec<Act>) {
+    fn emit(&mut self, effect: Effect<Engine>, actions: &mut Vec<Act>) {
         match effect {
-            Effect::Append { from, items } => acts.push(Act::Appended { from, items }),
-            Effect::Certify(certificate) => acts.push(Act::Certified(certificate)),
+            Effect::Append { from, items } => actions.push(Act::Appended { from, items }),
+            Effect::Certify(certificate) => actions.push(Act::Certified(certificate)),
             // One that finds others waiting is passed over.
             Effect::Snapshot(snapshot) if self.saving.len() <= SAVES_WAITING_MAX => {
                 self.saving.push_back(snapshot);
                 if self.saving.len() == 1 {
-                    acts.push(Act::Save);
+                    actions.push(Act::Save);
                 }
             }
-            Effect::Send { to, message } => self.send(to, Box::new(message), acts),
+            Effect::Send { to, message } => self.send(to, Box::new(message), actions),
             Effect::Attest(request) => {
                 let answer = locked(&self.counter).certify(&request);
                 self.attested.push_back((request, answer));
             }
-            Effect::Call { slot, calls } => acts.push(Act::Call { slot, calls }),
-            Effect::Agreed { slot, kept_up } => acts.push(Act::Agreed { slot, kept_up }),
+            Effect::Call { slot, calls } => actions.push(Act::Call { slot, calls }),
+            Effect::Agreed { slot, kept_up } => actions.push(Act::Agreed { slot, kept_up }),
             Effect::Heard { slot, replica, heard } => {
-                acts.push(Act::Heard { slot, replica, heard });
+                actions.push(Act::Heard { slot, replica, heard });
             }
-            Effect::SendPage { to, question } => acts.push(Act::Page(PageOf { to, question })),
+            Effect::SendPage { to, question } => {
+                actions.push(Act::Page(PageRequest { to, question }))
+            }
             Effect::Reply { ticket, reply } => {
-                acts.push(Act::Reply { ticket, reply });
+                actions.push(Act::Reply { ticket, reply });
                 if self.pass(Place::Reply).is_err() {
-                    self.end(Act::Die, acts);
+                    self.end(Act::Die, actions);
                 }
             }
-            Effect::Halt(reason) => self.end(Act::Halt(Halt::new("halted", reason)), acts),
+            Effect::Halt(reason) => self.end(Act::Halt(Halt::new("halted", reason)), actions),
             _ => {}
         }
     }
 
     /// Sends, and dies in the midst of it if the watch says so.
-    fn send(&mut self, to: To, message: Box<Sent>, acts: &mut Vec<Act>) {
+    fn send(&mut self, to: To, message: Box<Sent>, actions: &mut Vec<Act>) {
         let Some(watch) = &mut self.watch else {
-            return acts.push(Act::Send { to, message });
+            return actions.push(Act::Send { to, message });
         };
         let me = self.me;
         let mut receivers: Vec<ReplicaId> = match &to {
@@ -689,17 +696,17 @@ impl Process {
         receivers.retain(|&receiver| receiver != me);
         let (reached, dies) = watch.pass(Place::Send, receivers.len() as u64);
         receivers.truncate(usize::try_from(reached).unwrap_or(usize::MAX));
-        acts.push(Act::Send { to: To::Group(receivers.into()), message });
+        actions.push(Act::Send { to: To::Group(receivers.into()), message });
         if dies {
-            self.end(Act::Die, acts);
+            self.end(Act::Die, actions);
         }
     }
 
     /// Passes a place at which a watched process may die.
-    fn pass(&mut self, place: Place) -> Result<(), Trouble> {
+    fn pass(&mut self, site: Place) -> Result<(), StorageFailure> {
         match &mut self.watch {
-            Some(watch) => match watch.pass(place, 1).1 {
-                true => Err(Trouble::Dies),
+            Some(watch) => match watch.pass(site, 1).1 {
+                true => Err(StorageFailure::Dies),
                 false => Ok(()),
             },
             None => Ok(()),
@@ -709,15 +716,15 @@ impl Process {
     /// Carries out operations of the disk, at each of which a watched process may die.
     fn watched(
         &mut self,
-        place: Place,
-        operation: impl FnOnce(&mut Self) -> Result<(), Trouble>,
-    ) -> Result<(), Trouble> {
+        site: Place,
+        operation: impl FnOnce(&mut Self) -> Result<(), StorageFailure>,
+    ) -> Result<(), StorageFailure> {
         let Some(before) = self.watch.as_mut().map(|watch| watch.begin(&self.disk)) else {
             return operation(self);
         };
-        let done = operation(self);
-        let dies = self.watch.as_mut().is_some_and(|it| it.end(place, &self.disk, before));
-        if dies { Err(Trouble::Dies) } else { done }
+        let result = operation(self);
+        let dies = self.watch.as_mut().is_some_and(|it| it.end(site, &self.disk, before));
+        if dies { Err(StorageFailure::Dies) } else { result }
     }
 
     /// The hash of the replicated state, to compare replicas with.

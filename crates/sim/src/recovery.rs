@@ -1,6 +1,6 @@
 //! What a disk held when a process starts, as production reads it.
 
-use crate::{cluster::Cluster, process::Engine, trouble::Halt};
+use crate::{cluster::Cluster, halt::Halt, process::Engine};
 use quorate_ledger::{Disk, DiskError, Log, LogError, MemoryDisk, SnapshotError, Snapshots, Wal};
 use quorate_replica::{Recovered, Snapshot, entries::executable};
 use quorate_types::{Index, ReplicaId, Wire};

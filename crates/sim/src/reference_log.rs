@@ -7,10 +7,10 @@
 //! model; all others must say the same.
 
 use crate::{
-    check::{Asked, answers},
+    check::{ClientRequests, check_response},
     client::Operation,
     cluster::Tuning,
-    model::{Expected, Leeway, Model, Name},
+    model::{Expected, Model, ReplayKey, Tolerance},
     violation::{Check, Violation},
 };
 use quorate_proof::{Frontier, leaf_hash};
@@ -30,10 +30,10 @@ pub struct ReferenceLog {
     records: BTreeMap<u64, StateRecord>,
     /// Where lanes stood after each certified slot.
     lanes: BTreeMap<Slot, Lanes>,
-    asked: Asked,
+    requests: ClientRequests,
     model: Model,
     /// Keys under which something was executed.
-    effects: BTreeSet<Name>,
+    effects: BTreeSet<ReplayKey>,
     window: u64,
     /// Whether replicas prune their logs.
     prunes: bool,
@@ -49,7 +49,7 @@ impl ReferenceLog {
             roots: BTreeMap::new(),
             records: BTreeMap::new(),
             lanes: BTreeMap::new(),
-            asked: Asked::default(),
+            requests: ClientRequests::default(),
             model: Model::new(tuning),
             effects: BTreeSet::new(),
             window: tuning.replay_window,
@@ -58,8 +58,8 @@ impl ReferenceLog {
     }
 
     /// Bears with so much from now on.
-    pub fn bear(&mut self, leeway: Leeway) {
-        self.model.bear(leeway);
+    pub fn set_tolerance(&mut self, tolerance: Tolerance) {
+        self.model.set_tolerance(tolerance);
     }
 
     /// How many items correct replicas hold.
@@ -70,7 +70,7 @@ impl ReferenceLog {
 
     /// A log with the exchanges that it no longer keeps.
     #[must_use]
-    pub fn completed(&self, mut log: Vec<LogItem>) -> Vec<LogItem> {
+    pub fn with_pruned_exchanges(&self, mut log: Vec<LogItem>) -> Vec<LogItem> {
         for (item, known) in log.iter_mut().zip(&self.items) {
             if self.lacks_exchange(item, known) {
                 item.clone_from(known);
@@ -80,15 +80,15 @@ impl ReferenceLog {
     }
 
     /// Whether an item is another one whose exchange was pruned, or not sent for that reason.
-    fn lacks_exchange(&self, item: &LogItem, whole: &LogItem) -> bool {
+    fn lacks_exchange(&self, item: &LogItem, full: &LogItem) -> bool {
         let LogItem { entry, exchange, opening } = item;
-        let is_open = opening.is_none_or(|opening| Some(opening) == whole.opening);
-        self.prunes && *entry == whole.entry && exchange.is_none() && is_open
+        let opening_matches = opening.is_none_or(|opening| Some(opening) == full.opening);
+        self.prunes && *entry == full.entry && exchange.is_none() && opening_matches
     }
 
     /// A client asks for something.
-    pub fn asked(&mut self, operation: &Operation) {
-        self.asked.add(operation);
+    pub fn add_request(&mut self, operation: &Operation) {
+        self.requests.add(operation);
     }
 
     /// A correct replica appends items. `invented` is what Byzantine replicas asked for in nobody's
@@ -97,24 +97,25 @@ impl ReferenceLog {
     /// # Errors
     /// What they contradict: what stands there at another correct replica, what was asked for, or
     /// the model.
-    pub fn appended<'a>(
+    pub fn check_append<'a>(
         &mut self,
         from: Index,
         items: &[LogItem],
         invented: impl Iterator<Item = &'a Request> + Clone,
     ) -> Result<(), Violation> {
-        for (place, item) in (from.0..).zip(items) {
-            match usize::try_from(place).ok().and_then(|at| self.items.get(at)) {
+        for (position, item) in (from.0..).zip(items) {
+            match usize::try_from(position).ok().and_then(|at| self.items.get(at)) {
                 Some(known) if known == item || self.lacks_exchange(item, known) => {}
                 Some(known) => {
-                    let reason = format!("entry {place} is {item:?}, and elsewhere {known:?}");
+                    let reason = format!("entry {position} is {item:?}, and elsewhere {known:?}");
                     return Err(Check::Agreement.broken(reason));
                 }
-                None if place == self.items.len() as u64 => {
+                None if position == self.items.len() as u64 => {
                     self.extend(item, invented.clone())?;
                 }
                 None => {
-                    let reason = format!("entry {place} follows on what no correct replica holds");
+                    let reason =
+                        format!("entry {position} follows on what no correct replica holds");
                     return Err(Check::Agreement.broken(reason));
                 }
             }
@@ -129,7 +130,7 @@ impl ReferenceLog {
     ///
     /// # Errors
     /// It is not one of the log's.
-    pub fn signed(&mut self, head: &Head) -> Result<(), Violation> {
+    pub fn check_head(&mut self, head: &Head) -> Result<(), Violation> {
         match self.root(head.size) {
             Some(root) if root == head.root => Ok(()),
             Some(_) => Err(Check::Signatures
@@ -143,18 +144,18 @@ impl ReferenceLog {
     ///
     /// # Errors
     /// Its head is not one of the log's, or another certificate says something else of its state.
-    pub fn certified(&mut self, certificate: &StableCertificate) -> Result<(), Violation> {
+    pub fn check_certificate(&mut self, certificate: &StableCertificate) -> Result<(), Violation> {
         let StableCertificate { head, record, .. } = certificate;
-        self.signed(head)?;
+        self.check_head(head)?;
         match *self.records.entry(head.size).or_insert(*record) == *record {
-            true => self.lanes_move_in_turn(certificate),
+            true => self.check_lane_positions(certificate),
             false => Err(Check::State
                 .broken(format!("two certificates of size {} name two states", head.size))),
         }
     }
 
     /// A slot moves each lane by one place or none: no batch is passed over, or taken twice.
-    fn lanes_move_in_turn(&mut self, certificate: &StableCertificate) -> Result<(), Violation> {
+    fn check_lane_positions(&mut self, certificate: &StableCertificate) -> Result<(), Violation> {
         let slot = certificate.slot();
         let is_new = !self.lanes.contains_key(&slot);
         let Some(after) = is_new.then(|| certificate.lanes()).flatten() else { return Ok(()) };
@@ -178,19 +179,19 @@ impl ReferenceLog {
         item: &LogItem,
         invented: impl Iterator<Item = &'a Request>,
     ) -> Result<(), Violation> {
-        let place = self.items.len();
+        let position = self.items.len();
         if let Some(exchange) = &item.exchange {
-            self.asked.covers(&exchange.request, invented)?;
+            self.requests.covers(&exchange.request, invented)?;
         }
-        let wrong = |it: Violation| it.check.broken(format!("entry {place}: {}", it.reason));
-        let expected = self.model.next(item).map_err(wrong)?;
-        answers(place, item, expected.as_ref())?;
+        let locate = |it: Violation| it.check.broken(format!("entry {position}: {}", it.reason));
+        let expected = self.model.next(item).map_err(locate)?;
+        check_response(position, item, expected.as_ref())?;
         if let (Some(exchange), Some(Expected { executed: true, .. })) = (&item.exchange, &expected)
             && let Some(key) = exchange.request.field("idempotency-key")
-            && !self.effects.insert(Name::of(&exchange.request))
-            && place as u64 <= self.window
+            && !self.effects.insert(ReplayKey::of(&exchange.request))
+            && position as u64 <= self.window
         {
-            let reason = format!("entry {place}: {key} took effect twice");
+            let reason = format!("entry {position}: {key} took effect twice");
             return Err(Check::AtMostOnce.broken(reason));
         }
         self.frontier.push(leaf_hash(item.entry.as_bytes()));

@@ -23,7 +23,7 @@ pub struct Region(u8);
 impl Region {
     /// All regions, in the table's order: six of North America, three of Europe, one of Asia.
     pub fn all() -> impl Iterator<Item = Self> {
-        (0..REGIONS.len()).filter_map(|place| u8::try_from(place).ok()).map(Self)
+        (0..REGIONS.len()).filter_map(|index| u8::try_from(index).ok()).map(Self)
     }
 
     /// The region of that name.
@@ -93,15 +93,15 @@ mod tests {
     /// Round trips from the first of `n` spread replicas to all of them, itself included, the
     /// nearest first, in microseconds.
     fn round_trips(n: usize) -> Vec<u128> {
-        let places = region("eastus").spread(n);
+        let regions = region("eastus").spread(n);
         let mut trips: Vec<_> =
-            places.iter().map(|to| 2 * places[0].one_way(*to).as_micros()).collect();
+            regions.iter().map(|to| 2 * regions[0].one_way(*to).as_micros()).collect();
         trips.sort_unstable();
         trips
     }
 
     #[test]
-    fn ten_regions_are_as_far_from_each_other_in_both_directions() {
+    fn delays_between_the_ten_regions_are_symmetric() {
         assert_eq!(Region::all().count(), 10);
         for a in Region::all() {
             for b in Region::all() {
@@ -135,13 +135,13 @@ mod tests {
     }
 
     #[test]
-    fn replicas_are_spread_evenly_from_a_region_on() {
-        let places = region("southeastasia").spread(21);
-        assert_eq!(places[0].name(), "southeastasia");
-        assert_eq!(places[1].name(), "canadacentral");
-        for of in Region::all() {
-            let here = places.iter().filter(|place| **place == of).count();
-            assert_eq!(here, if of == places[0] { 3 } else { 2 }, "{}", of.name());
+    fn replicas_are_spread_evenly_from_the_first_region() {
+        let regions = region("southeastasia").spread(21);
+        assert_eq!(regions[0].name(), "southeastasia");
+        assert_eq!(regions[1].name(), "canadacentral");
+        for region in Region::all() {
+            let here = regions.iter().filter(|index| **index == region).count();
+            assert_eq!(here, if region == regions[0] { 3 } else { 2 }, "{}", region.name());
         }
     }
 }

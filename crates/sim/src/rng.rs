@@ -42,12 +42,12 @@ impl Rng {
     }
 
     /// One of several; `None` where there is none.
-    pub fn pick<'a, T>(&mut self, of: &'a [T]) -> Option<&'a T> {
-        of.get(usize::try_from(self.below(of.len() as u64)).unwrap_or(0))
+    pub fn pick<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
+        items.get(usize::try_from(self.below(items.len() as u64)).unwrap_or(0))
     }
 
     /// Sixteen bytes.
-    pub fn sixteen(&mut self) -> [u8; 16] {
+    pub fn draw_bytes(&mut self) -> [u8; 16] {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&self.draw().to_be_bytes());
         bytes[8..].copy_from_slice(&self.draw().to_be_bytes());

@@ -3,8 +3,8 @@
 use crate::{
     adversary::Behaviour,
     cluster::Tuning,
-    instance::{Habit, Instances},
-    machine_id::{MachineId, Seating},
+    instance::{InstanceFault, Instances},
+    machine_id::{MachineId, MachineLayout},
     network::Network,
     plan::{Fault, Plan},
     swarm::{Mix, Options},
@@ -81,7 +81,7 @@ impl Scenario {
     pub fn plan_under(self, engine: EngineKind, seed: u64, replicas: Option<u16>) -> Plan {
         match Mix::ALL.into_iter().find(|mix| mix.scenario() == self.name) {
             Some(mix) => Options { mix, engine, replicas, ..Options::new(seed, 1) }.plan(seed),
-            None => self.plan(seed, replicas).under(engine),
+            None => self.plan(seed, replicas).with_engine(engine),
         }
     }
 }
@@ -114,7 +114,7 @@ fn instances_of(seed: u64, replicas: Option<u16>) -> Plan {
 fn calm(seed: u64, replicas: Option<u16>) -> Plan {
     let mut plan = Plan::calm(seed, replicas.unwrap_or(4));
     plan.network = Network::even(Duration::from_millis(4), Duration::from_millis(2));
-    plan.tuning.view_timeout = Tuning::VIEW_TIMEOUT_LEAST;
+    plan.tuning.view_timeout = Tuning::VIEW_TIMEOUT_MIN;
     plan.fsync_max = Duration::from_millis(1);
     plan.skew_ms_max = 50;
     plan.link_notice = Some(Duration::from_millis(20));
@@ -139,8 +139,8 @@ fn partition(seed: u64, replicas: Option<u16>) -> Plan {
     heal_at(&mut plan, 3_000);
     let others = (1..plan.n).map(MachineId);
     let links = others.flat_map(|other| [(MachineId(0), other), (other, MachineId(0))]).collect();
-    let lasting = Duration::from_millis(2_000);
-    plan.faults = vec![(millis(400), Fault::Cut { links, lasting })];
+    let duration = Duration::from_millis(2_000);
+    plan.faults = vec![(millis(400), Fault::Cut { links, duration })];
     plan
 }
 
@@ -160,7 +160,7 @@ fn lost_disk(seed: u64, replicas: Option<u16>) -> Plan {
     plan.requests = 10;
     heal_at(&mut plan, 3_000);
     let last = plan.n.saturating_sub(1);
-    plan.cast.faulty = BTreeSet::from([ReplicaId(last)]);
+    plan.roles.faulty = BTreeSet::from([ReplicaId(last)]);
     plan.faults = vec![(millis(500), crash(last, 500, true))];
     plan
 }
@@ -171,17 +171,17 @@ fn pruned(seed: u64, replicas: Option<u16>) -> Plan {
     plan.tuning.replay_window = 20;
     plan.tuning.kept = Some(plan.tuning.replay_window);
     let last = plan.n.saturating_sub(1);
-    plan.cast.faulty = BTreeSet::from([ReplicaId(last)]);
+    plan.roles.faulty = BTreeSet::from([ReplicaId(last)]);
     plan.faults = vec![(millis(300), crash(last, 4_000, true))];
     plan
 }
 
 fn equivocation(seed: u64, replicas: Option<u16>) -> Plan {
     let mut plan = calm(seed, replicas);
-    let liar = ReplicaId(0);
-    plan.cast.faulty = BTreeSet::from([liar]);
-    plan.cast.liars = BTreeMap::from([(liar, BTreeSet::from([Behaviour::Equivocate]))]);
-    plan.cast.deceived = BTreeSet::from([ReplicaId(1)]);
+    let replica = ReplicaId(0);
+    plan.roles.faulty = BTreeSet::from([replica]);
+    plan.roles.byzantine = BTreeMap::from([(replica, BTreeSet::from([Behaviour::Equivocate]))]);
+    plan.roles.deceived = BTreeSet::from([ReplicaId(1)]);
     plan
 }
 
@@ -204,13 +204,14 @@ fn colluding_pair(seed: u64, replicas: Option<u16>) -> Plan {
 }
 
 /// Every replica proposes, and nothing fails but these. They deceive the upper half.
-fn attack_on_lanes(seed: u64, n: u16, liars: &[(u16, Behaviour)]) -> Plan {
+fn attack_on_lanes(seed: u64, n: u16, byzantine: &[(u16, Behaviour)]) -> Plan {
     let mut plan = calm(seed, Some(n));
     (plan.clients, plan.requests, plan.checks_blame) = (4, 8, true);
-    plan.cast.liars = liars.iter().map(|(id, does)| (ReplicaId(*id), [*does].into())).collect();
-    plan.cast.faulty = plan.cast.liars.keys().copied().collect();
-    plan.cast.deceived = (n.div_ceil(2)..n).map(ReplicaId).collect();
-    plan.under(EngineKind::DqPbft)
+    plan.roles.byzantine =
+        byzantine.iter().map(|(id, behaviour)| (ReplicaId(*id), [*behaviour].into())).collect();
+    plan.roles.faulty = plan.roles.byzantine.keys().copied().collect();
+    plan.roles.deceived = (n.div_ceil(2)..n).map(ReplicaId).collect();
+    plan.with_engine(EngineKind::DqPbft)
 }
 
 /// The primary runs twice, and the others are split between the two for a while.
@@ -219,14 +220,14 @@ fn twins(seed: u64, replicas: Option<u16>) -> Plan {
     plan.requests = 6;
     heal_at(&mut plan, 3_000);
     let twin = ReplicaId(0);
-    plan.cast.faulty = BTreeSet::from([twin]);
-    plan.cast.twins = BTreeSet::from([twin]);
-    let all: Vec<MachineId> = Seating::new(plan.n, &plan.cast.twins).all().collect();
+    plan.roles.faulty = BTreeSet::from([twin]);
+    plan.roles.twins = BTreeSet::from([twin]);
+    let all: Vec<MachineId> = MachineLayout::new(plan.n, &plan.roles.twins).all().collect();
     let near = |at: &MachineId| at.0 * 2 < plan.n;
     let links = all.iter().flat_map(|&a| all.iter().map(move |&b| (a, b)));
     let links = links.filter(|(a, b)| near(a) != near(b)).collect();
-    let lasting = Duration::from_millis(1_500);
-    plan.faults = vec![(millis(300), Fault::Cut { links, lasting })];
+    let duration = Duration::from_millis(1_500);
+    plan.faults = vec![(millis(300), Fault::Cut { links, duration })];
     plan
 }
 
@@ -234,13 +235,13 @@ fn twins(seed: u64, replicas: Option<u16>) -> Plan {
 fn instances(seed: u64, replicas: Option<u16>) -> Plan {
     let mut plan = calm(seed, replicas);
     let last = ReplicaId(plan.n.saturating_sub(1));
-    plan.instances = Some(Instances { habits: BTreeMap::from([(last, Habit::Lies)]) });
+    plan.instances = Some(Instances { faults: BTreeMap::from([(last, InstanceFault::Lies)]) });
     plan
 }
 
 fn crash(machine_id: u16, down_ms: u64, empty: bool) -> Fault {
-    let (seats, down) = (vec![MachineId(machine_id)], Duration::from_millis(down_ms));
-    Fault::Crash { seats, power: empty, down, empty }
+    let (machines, down) = (vec![MachineId(machine_id)], Duration::from_millis(down_ms));
+    Fault::Crash { machines, power: empty, down, empty }
 }
 
 fn heal_at(plan: &mut Plan, ms: u64) {

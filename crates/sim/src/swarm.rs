@@ -5,7 +5,7 @@
 //! seed is a failure of that seed.
 
 use crate::{
-    cluster::Size,
+    cluster::CommitteeSize,
     keys::Signatures,
     outcome::{Outcome, mix},
     plan::Plan,
@@ -40,8 +40,8 @@ const SIZES: [(u16, u64); 7] = [(4, 40), (5, 14), (6, 14), (7, 18), (8, 5), (9, 
 const REAL_ONE_IN: u64 = 30;
 
 /// Parts the numbers that decide about sizes and signatures from those of the plan.
-const SIZE_FORK: u64 = 0x7369_7a65;
-const REAL_FORK: u64 = 0x7265_616c;
+const SIZE_STREAM: u64 = 0x7369_7a65;
+const SIGNATURES_STREAM: u64 = 0x7265_616c;
 
 /// What a swarm's plans are drawn from.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -91,7 +91,7 @@ impl Mix {
         }
     }
 
-    fn draw(self, seed: u64, size: Size) -> Plan {
+    fn draw(self, seed: u64, size: CommitteeSize) -> Plan {
         match self {
             Self::Swarm => Plan::draw(seed, size),
             Self::Twins => Plan::twins(seed, size),
@@ -139,11 +139,11 @@ impl Options {
     #[must_use]
     pub fn plan(&self, seed: u64) -> Plan {
         // Trusted counters take one replica less for a fault.
-        let less = u16::from(self.engine.fault_model() == FaultModel::Hybrid);
-        let n = self.replicas.unwrap_or_else(|| size(seed) - less);
-        let mut plan = self.mix.draw(seed, Size::under(n, self.engine));
+        let saved_replicas = u16::from(self.engine.fault_model() == FaultModel::Hybrid);
+        let n = self.replicas.unwrap_or_else(|| size(seed) - saved_replicas);
+        let mut plan = self.mix.draw(seed, CommitteeSize::for_engine(n, self.engine));
         plan.signatures = signatures(seed, self.real_one_in);
-        plan = plan.under(self.engine);
+        plan = plan.with_engine(self.engine);
         match self.commands {
             None => plan,
             Some(commands) => plan.with_commands(commands),
@@ -266,7 +266,7 @@ impl Summary {
             reached.events += events;
         }
         self.hash = self.hash.wrapping_add(mix(mix(0, seed), outcome.hash));
-        self.sum.absorb(outcome);
+        self.sum.merge(outcome);
         self.failed.extend(failed);
     }
 }
@@ -282,7 +282,7 @@ struct Ended {
 
 /// How many replicas a seed has unless it is said.
 fn size(seed: u64) -> u16 {
-    let mut left = Rng::new(seed ^ SIZE_FORK).below(SIZES.iter().map(|(_, share)| share).sum());
+    let mut left = Rng::new(seed ^ SIZE_STREAM).below(SIZES.iter().map(|(_, share)| share).sum());
     for (n, share) in SIZES {
         match left.checked_sub(share) {
             Some(rest) => left = rest,
@@ -294,7 +294,7 @@ fn size(seed: u64) -> u16 {
 
 /// What a seed signs with, where one in so many does as in production.
 fn signatures(seed: u64, real_one_in: u64) -> Signatures {
-    match real_one_in > 0 && Rng::new(seed ^ REAL_FORK).below(real_one_in) == 0 {
+    match real_one_in > 0 && Rng::new(seed ^ SIGNATURES_STREAM).below(real_one_in) == 0 {
         true => Signatures::Real,
         false => Signatures::Macs,
     }
@@ -312,19 +312,19 @@ pub fn swarm(options: &Options, mut on_event: impl FnMut(Event<'_>) -> ControlFl
         }
         drop(report);
         loop {
-            let told = match reports.recv_timeout(TICK) {
+            let flow = match reports.recv_timeout(TICK) {
                 Ok(mut ended) => {
                     let failed = ended.failed.take();
-                    let told = failed.as_ref().map(|failed| on_event(Event::Failed(failed)));
+                    let flow = failed.as_ref().map(|failed| on_event(Event::Failed(failed)));
                     ended.failed = failed;
                     summary.add(ended);
                     let ended = on_event(Event::Ended(&summary));
-                    told.filter(ControlFlow::is_break).unwrap_or(ended)
+                    flow.filter(ControlFlow::is_break).unwrap_or(ended)
                 }
                 Err(RecvTimeoutError::Timeout) => on_event(Event::Waiting(&summary)),
                 Err(RecvTimeoutError::Disconnected) => break,
             };
-            if told.is_break() {
+            if flow.is_break() {
                 stop.store(true, Ordering::Relaxed);
             }
         }
@@ -336,15 +336,15 @@ pub fn swarm(options: &Options, mut on_event: impl FnMut(Event<'_>) -> ControlFl
 /// Takes the next seed until there is none.
 fn work(options: &Options, next: &AtomicU64, stop: &AtomicBool, report: &SyncSender<Ended>) {
     while !stop.load(Ordering::Relaxed) {
-        let place = next.fetch_add(1, Ordering::Relaxed);
-        if place >= options.seeds {
+        let index = next.fetch_add(1, Ordering::Relaxed);
+        if index >= options.seeds {
             return;
         }
-        let seed = options.first.wrapping_add(place);
+        let seed = options.first.wrapping_add(index);
         let plan = options.plan(seed);
         let (n, signatures) = (plan.n, plan.signatures);
         let Options { mix, commands, engine, .. } = *options;
-        let mut outcome = caught(|| run(plan)).unwrap_or_else(|panic| {
+        let mut outcome = catch_panic(|| run(plan)).unwrap_or_else(|panic| {
             let failure = Failure { at: Time::default(), violation: Check::Panic.broken(panic) };
             Outcome { failures: vec![failure], ..Outcome::default() }
         });
@@ -375,26 +375,27 @@ thread_local! {
 ///
 /// # Errors
 /// What the panic said, and where it was.
-pub fn caught<T>(something: impl FnOnce() -> T) -> Result<T, String> {
+pub fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
-        let before = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             if !CATCHES.get() {
-                return before(panic);
+                return previous_hook(panic);
             }
             let payload = panic.payload();
-            let said = payload.downcast_ref::<String>().map(String::as_str);
-            let said = said.or_else(|| payload.downcast_ref::<&str>().copied());
-            let said = said.unwrap_or("a panic without words");
-            let place =
-                panic.location().map(|place| format!(" ({}:{})", place.file(), place.line()));
-            let text = format!("{said}{}", place.unwrap_or_default());
+            let message = payload.downcast_ref::<String>().map(String::as_str);
+            let message = message.or_else(|| payload.downcast_ref::<&str>().copied());
+            let message = message.unwrap_or("a panic without words");
+            let location = panic
+                .location()
+                .map(|location| format!(" ({}:{})", location.file(), location.line()));
+            let text = format!("{message}{}", location.unwrap_or_default());
             CAUGHT.set(Some(text));
         }));
     });
     let outer = CATCHES.replace(true);
-    let result = catch_unwind(AssertUnwindSafe(something));
+    let result = catch_unwind(AssertUnwindSafe(work));
     CATCHES.set(outer);
     result.map_err(|_| CAUGHT.take().unwrap_or_else(|| "a panic".to_owned()))
 }
@@ -409,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_swarm_comes_to_the_same_on_one_thread_and_on_many() {
+    fn a_swarm_gives_the_same_hash_on_one_thread_and_on_many() {
         let macs = Options { real_one_in: 0, ..Options::new(100, 12) };
         let many = Options { threads: NonZero::new(3).unwrap(), ..macs };
         let one = Options { threads: NonZero::<usize>::MIN, ..many.clone() };
@@ -420,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn a_swarm_that_is_told_to_end_ends() {
+    fn a_swarm_stops_when_its_caller_breaks() {
         let macs = Options { real_one_in: 0, replicas: Some(4), ..Options::new(0, 1_000_000) };
         let mut ended = 0;
         let summary = swarm(&macs, |event| match event {
@@ -477,9 +478,9 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_is_a_result_that_says_where() {
-        let said = caught(|| panic!("out of {}", "luck")).unwrap_err();
-        assert!(said.starts_with("out of luck (") && said.contains("swarm.rs:"), "{said}");
-        assert_eq!(caught(|| 7), Ok(7));
+    fn a_caught_panic_names_its_location() {
+        let message = catch_panic(|| panic!("out of {}", "luck")).unwrap_err();
+        assert!(message.starts_with("out of luck (") && message.contains("swarm.rs:"), "{message}");
+        assert_eq!(catch_panic(|| 7), Ok(7));
     }
 }

@@ -2,8 +2,8 @@
 
 use crate::{
     adversary::Behaviour,
-    check::{self, Trace},
-    linear::{self, Beside, Judged},
+    check::{self, RunRecord},
+    linearizability::{self, HiddenEffects, HistoryCounts},
     machine_id::MachineId,
     outcome::mix,
     process::{Act, Process, StartOptions},
@@ -15,81 +15,81 @@ use quorate_types::{Index, ReplicaId};
 impl World {
     /// Whether a replica must come up, catch up and answer in the end: it never lied, and its clock
     /// is right.
-    pub(crate) fn must_serve(&self, who: ReplicaId) -> bool {
-        let cast = &self.plan.cast;
-        !self.lies(who) && (cast.clocks_mended || !cast.clocks.contains_key(&who))
+    pub(crate) fn must_serve(&self, replica: ReplicaId) -> bool {
+        let roles = &self.plan.roles;
+        !self.is_byzantine(replica) && (roles.clocks_fixed || !roles.clocks.contains_key(&replica))
     }
 
     /// Whether everybody was answered and everybody is level.
     pub(crate) fn is_settled(&self) -> bool {
         let idle =
-            || self.clients.iter().all(|client| client.current.is_none() && client.left == 0);
+            || self.clients.iter().all(|client| client.current.is_none() && client.remaining == 0);
         if self.now < self.plan.healed || !idle() || self.history.is_empty() {
             return false;
         }
         // After a power loss, what was acknowledged may have to be committed again from the votes.
         let acknowledged = self.history.iter().filter_map(|operation| operation.returned.as_ref());
         let needed = acknowledged.map(|returned| returned.index.0 + 1).max().unwrap_or(0);
-        let mut level = None;
-        for at in self.serving() {
-            let Some(process) = &self.machines[at.position()].process else { return false };
+        let mut common = None;
+        for id in self.serving() {
+            let Some(process) = &self.machines[id.position()].process else { return false };
             let status = process.replica().status();
             if !status.votes || status.stable != status.executed || process.log().size() < needed {
                 return false;
             }
             // The state's digest is the hash of this.
             let record = process.replica().execution().map(|execution| *execution.record());
-            if *level.get_or_insert(record) != record {
+            if *common.get_or_insert(record) != record {
                 return false;
             }
         }
-        level.is_some()
+        common.is_some()
     }
 
     /// Whether every replica that must serve says that it does.
     pub(crate) fn all_ready(&self) -> bool {
-        self.serving().all(|at| self.machines[at.position()].ready)
+        self.serving().all(|id| self.machines[id.position()].ready)
     }
 
     fn serving(&self) -> impl Iterator<Item = MachineId> + '_ {
-        self.seating.all().filter(|&at| self.must_serve(self.who(at)))
+        self.layout.all().filter(|&id| self.must_serve(self.replica_of(id)))
     }
 
     pub(crate) fn report_stuck(&mut self) {
         let open = self.clients.iter().filter(|client| client.current.is_some()).count();
-        let mut sights = Vec::new();
-        for at in self.seating.all() {
-            let machine = &self.machines[at.position()];
-            let (who, at) = (self.who(at), self.name(at));
-            let role = match (self.lies(who), self.must_serve(who)) {
+        let mut states = Vec::new();
+        for id in self.layout.all() {
+            let machine = &self.machines[id.position()];
+            let (replica, id) = (self.replica_of(id), self.name(id));
+            let role = match (self.is_byzantine(replica), self.must_serve(replica)) {
                 (true, _) => " (Byzantine replica)",
                 (_, false) => " (wrong clock)",
                 _ => "",
             };
             let Some(process) = &machine.process else {
-                sights.push(format!("{at}{role} is down"));
+                states.push(format!("{id}{role} is down"));
                 continue;
             };
             let (status, engine) = (process.replica().status(), process.replica().engine());
             let (ready, committed) = (machine.ready, engine.committed());
-            sights.push(format!(
-                "{at}{role}: ready {ready}, committed {committed}, {status:?}, {engine:?}"
+            states.push(format!(
+                "{id}{role}: ready {ready}, committed {committed}, {status:?}, {engine:?}"
             ));
         }
         let phase = if self.probing { "after the probes" } else { "before the probes" };
-        let sights = sights.join("; ");
-        let reason = format!("stuck {phase}: {open} clients unanswered; {sights}");
+        let states = states.join("; ");
+        let reason = format!("stuck {phase}: {open} clients unanswered; {states}");
         self.fail(Check::Progress.broken(reason));
     }
 
     /// Checks everything that can be checked at the end.
-    pub(crate) fn judge(&mut self) -> Trace {
-        self.wires.count(&mut self.outcome.injected);
+    pub(crate) fn run_final_checks(&mut self) -> RunRecord {
+        self.transport.count(&mut self.outcome.injected);
         let (mut logs, mut invented) = (Vec::new(), Vec::new());
         let (mut ends, mut states, mut damaged) = (Vec::new(), Vec::new(), Vec::new());
-        for at in self.seating.all() {
-            self.tell_struck(at);
-            let machine = &self.machines[at.position()];
+        for id in self.layout.all() {
+            self.collect_disk_faults(id);
+            let machine = &self.machines[id.position()];
             if let Some(adversary) = &machine.adversary {
                 invented.extend_from_slice(adversary.invented());
                 for (&name, &count) in adversary.injected() {
@@ -98,49 +98,49 @@ impl World {
                 continue;
             }
             let Some(process) = &machine.process else { continue };
-            if !self.is_sound(at) {
+            if !self.is_correct(id) {
                 continue;
             }
-            let (log, name) = (process.log(), self.name(at));
+            let (log, name) = (process.log(), self.name(id));
             if log.pruned() > 0 {
-                self.outcome.check("logs-pruned");
+                self.outcome.count_checked("logs-pruned");
             }
             let items = log.verified().unwrap_or_else(|error| {
                 damaged.push(Check::State.broken(format!("{name}: {error}")));
                 (0..log.size()).map_while(|i| log.item(Index(i)).ok().flatten()).collect()
             });
-            logs.push(self.reference_log.completed(items));
+            logs.push(self.reference_log.with_pruned_exchanges(items));
             self.outcome.views = self.outcome.views.max(process.replica().status().view.0);
             ends.extend(Process::state(process));
             states.extend(process.replica().certified_state());
         }
-        match self.cluster.wrongs.count() {
+        match self.cluster.wrong_results.count() {
             0 => {}
-            wrongs => _ = self.outcome.injected.insert(Behaviour::ExecuteWrongly.name(), wrongs),
+            count => _ = self.outcome.injected.insert(Behaviour::ExecuteWrongly.name(), count),
         }
-        self.look_at_bounds();
+        self.check_bounds();
         let (history, tuning) = (std::mem::take(&mut self.history), self.plan.tuning);
-        let leeway = self.standing.leeway();
-        let trace = Trace { logs, history, invented, tuning, leeway };
+        let tolerance = self.instance_health.tolerance();
+        let trace = RunRecord { logs, history, invented, tuning, tolerance };
         self.outcome.entries = trace.logs.iter().map(Vec::len).max().unwrap_or(0) as u64;
         if let Err(violation) = trace.check() {
             self.fail(violation);
         }
         let longest = trace.logs.iter().max_by_key(|log| log.len());
-        match longest.map_or(0, |log| check::forgotten(log)) {
+        match longest.map_or(0, |log| check::count_reexecuted(log)) {
             0 => {}
-            again => *self.outcome.checked.entry("forgotten-and-repeated").or_default() += again,
+            count => *self.outcome.checked.entry("forgotten-and-repeated").or_default() += count,
         }
-        if !leeway.wrong {
-            self.judge_history(&trace);
+        if !tolerance.wrong_answers {
+            self.check_history(&trace);
         }
         damaged.into_iter().for_each(|violation| self.fail(violation));
-        match check::one_state(&states) {
+        match check::compare_states(&states) {
             Ok(compared) => *self.outcome.checked.entry("states-compared").or_default() += compared,
             Err(violation) => self.fail(violation),
         }
         if self.outcome.failures.is_empty() {
-            self.start_again(&trace);
+            self.check_restart(&trace);
         }
         for (slot, digest) in &ends {
             if ends.iter().any(|(other, state)| other == slot && state != digest) {
@@ -152,9 +152,9 @@ impl World {
     }
 
     /// What clients were told must be linearizable, whatever the log says.
-    fn judge_history(&mut self, trace: &Trace) {
-        match linear::check(&trace.history, &Beside::of(trace)) {
-            Ok(Judged { keys, operations, unanswered, too_long }) => {
+    fn check_history(&mut self, trace: &RunRecord) {
+        match linearizability::check(&trace.history, &HiddenEffects::of(trace)) {
+            Ok(HistoryCounts { keys, operations, unanswered, too_long }) => {
                 for (name, count) in [
                     ("histories", keys),
                     ("histories-operations", operations),
@@ -170,19 +170,19 @@ impl World {
 
     /// What is on the disks of those who never lied must be enough to start from, whatever a loss
     /// of power leaves of it, and must lead to the same log.
-    fn start_again(&mut self, trace: &Trace) {
+    fn check_restart(&mut self, trace: &RunRecord) {
         let seed = self.rng.draw();
-        for machine_id in self.seating.all() {
-            let at = self.who(machine_id);
+        for machine_id in self.layout.all() {
+            let replica = self.replica_of(machine_id);
             let Some(process) = &self.machines[machine_id.position()].process else { continue };
-            if !self.is_sound(machine_id) {
+            if !self.is_correct(machine_id) {
                 continue;
             }
-            let (disk, mut acts) = (process.disk().crash(seed), Vec::new());
+            let (disk, mut actions) = (process.disk().crash(seed), Vec::new());
             let counter = self.cluster.counter(seed);
-            let birth = StartOptions { disk, nonce: seed, skew_ms: 0, counter, watch: None };
-            let started = Process::start(&self.cluster, at, birth, self.now, &mut acts);
-            let halted = acts.iter().find_map(|act| match act {
+            let options = StartOptions { disk, nonce: seed, skew_ms: 0, counter, watch: None };
+            let started = Process::start(&self.cluster, replica, options, self.now, &mut actions);
+            let halted = actions.iter().find_map(|action| match action {
                 Act::Halt(halt) => Some(halt.to_string()),
                 _ => None,
             });
@@ -190,18 +190,20 @@ impl World {
             let started = started.map_err(|(halt, _)| halt.map_or_else(died, |it| it.to_string()));
             match (started, halted) {
                 (Ok(process), None) => {
-                    self.outcome.check("restarts");
+                    self.outcome.count_checked("restarts");
                     let log = process.log();
                     let items = log.items(Index(0)).into_iter().flatten().map_while(Result::ok);
-                    let items = self.reference_log.completed(items.collect());
+                    let items = self.reference_log.with_pruned_exchanges(items.collect());
                     let before = trace.logs.first().into_iter().flatten();
-                    let alike = check::agree(items, before);
-                    if let Err(Violation { check, reason }) = alike {
-                        self.fail(check.broken(format!("{at} started again: {reason}")));
+                    let agreement = check::agree(items, before);
+                    if let Err(Violation { check, reason }) = agreement {
+                        self.fail(check.broken(format!("{replica} started again: {reason}")));
                     }
                 }
                 (Err(reason), _) | (_, Some(reason)) => {
-                    self.fail(Check::Running.broken(format!("{at} cannot start again: {reason}")));
+                    self.fail(
+                        Check::Running.broken(format!("{replica} cannot start again: {reason}")),
+                    );
                 }
             }
         }

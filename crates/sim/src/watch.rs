@@ -68,18 +68,18 @@ impl Place {
 /// Counts places: each operation that writes to the disk, each message to each receiver, each
 /// answer. It goes with the replica from life to life.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Watch {
+pub struct CrashWatch {
     /// How many places were passed.
     pub passed: u64,
     /// After how many the process dies; `None` to count only.
     pub limit: Option<u64>,
     /// How many were passed, by kind.
-    pub places: BTreeMap<Place, u64>,
+    pub regions: BTreeMap<Place, u64>,
     /// Where the process died.
     pub died: Option<Place>,
 }
 
-impl Watch {
+impl CrashWatch {
     /// One that has its process die after so many places.
     #[must_use]
     pub fn until(limit: Option<u64>) -> Self {
@@ -87,7 +87,7 @@ impl Watch {
     }
 
     /// The places that are left.
-    fn left(&self) -> u64 {
+    fn remaining(&self) -> u64 {
         match (self.died, self.limit) {
             (None, Some(limit)) => limit.saturating_sub(self.passed),
             _ => u64::MAX,
@@ -95,27 +95,27 @@ impl Watch {
     }
 
     /// Passes so many places at once; tells how many are passed, and whether the process dies.
-    pub(crate) fn pass(&mut self, place: Place, count: u64) -> (u64, bool) {
-        let (passed, left) = (count.min(self.left()), self.left());
+    pub(crate) fn pass(&mut self, site: Place, count: u64) -> (u64, bool) {
+        let (passed, remaining) = (count.min(self.remaining()), self.remaining());
         self.passed += passed;
-        *self.places.entry(place).or_default() += passed;
-        if left == u64::MAX || passed < left {
+        *self.regions.entry(site).or_default() += passed;
+        if remaining == u64::MAX || passed < remaining {
             return (passed, false);
         }
-        self.died = Some(place);
+        self.died = Some(site);
         (passed, true)
     }
 
     /// Operations of the disk begin. Gives what [`Self::end`] wants to know.
     pub(crate) fn begin(&mut self, disk: &MemoryDisk) -> u64 {
-        if self.left() < u64::MAX {
-            disk.stop_after(self.left());
+        if self.remaining() < u64::MAX {
+            disk.stop_after(self.remaining());
         }
         disk.counts().writes
     }
 
     /// They ended; tells whether the process died in the midst of them, or right after.
-    pub(crate) fn end(&mut self, place: Place, disk: &MemoryDisk, before: u64) -> bool {
-        self.pass(place, disk.counts().writes.saturating_sub(before)).1
+    pub(crate) fn end(&mut self, site: Place, disk: &MemoryDisk, before: u64) -> bool {
+        self.pass(site, disk.counts().writes.saturating_sub(before)).1
     }
 }

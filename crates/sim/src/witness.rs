@@ -33,7 +33,7 @@ impl Witness {
     /// # Errors
     /// What it contradicts: two roots for one size of the log, two votes for one place, or two
     /// reports on one slot.
-    pub fn sent(&mut self, from: ReplicaId, message: &Sent) -> Result<(), Violation> {
+    pub fn check_sent(&mut self, from: ReplicaId, message: &Sent) -> Result<(), Violation> {
         match message {
             Message::Cosign(cosign) => {
                 let (size, root) = (cosign.head.size, cosign.head.root);
@@ -43,23 +43,23 @@ impl Witness {
                         .broken(format!("{from} cosigned two roots for size {size}"))),
                 }
             }
-            Message::Engine(order) => {
-                let (phase, vote) = match &order.body {
+            Message::Engine(message) => {
+                let (phase, vote) = match &message.body {
                     Body::PrePrepare(proposal) => (Phase::PrePrepare, &proposal.vote),
                     Body::Prepare(vote) => (Phase::Prepare, vote),
                     Body::Commit(vote) => (Phase::Commit, vote),
                     _ => return Ok(()),
                 };
-                self.voted(from, order.instance, phase, vote)
+                self.check_vote(from, message.instance, phase, vote)
             }
-            Message::Report(report) => self.reported(from, report),
+            Message::Report(report) => self.check_report(from, report),
             _ => Ok(()),
         }
     }
 
-    fn reported(&mut self, from: ReplicaId, report: &Report) -> Result<(), Violation> {
-        let (place, answers) = ((from, report.slot), &report.answers);
-        match self.reports.entry(place).or_insert_with(|| answers.clone()) == answers {
+    fn check_report(&mut self, from: ReplicaId, report: &Report) -> Result<(), Violation> {
+        let (key, answers) = ((from, report.slot), &report.answers);
+        match self.reports.entry(key).or_insert_with(|| answers.clone()) == answers {
             true => Ok(()),
             false => {
                 let slot = report.slot;
@@ -68,7 +68,7 @@ impl Witness {
         }
     }
 
-    fn voted(
+    fn check_vote(
         &mut self,
         from: ReplicaId,
         instance: u32,
@@ -92,14 +92,14 @@ impl Witness {
 ///
 /// # Errors
 /// That its report in a change of view has a gap.
-pub fn accounts(message: &Sent) -> Result<(), Violation> {
-    let Message::Engine(order) = message else { return Ok(()) };
-    let Body::HybsterViewChange(leave) = &order.body else { return Ok(()) };
-    let known = leave.base.as_ref().and_then(|base| base.summary.key(leave.signer));
-    if known != Some(leave.key) || leave.is_complete() {
+pub fn check_no_gap(message: &Sent) -> Result<(), Violation> {
+    let Message::Engine(message) = message else { return Ok(()) };
+    let Body::HybsterViewChange(view_change) = &message.body else { return Ok(()) };
+    let known = view_change.base.as_ref().and_then(|base| base.summary.key(view_change.signer));
+    if known != Some(view_change.key) || view_change.is_complete() {
         return Ok(());
     }
-    let (view, instance) = (leave.view, order.instance);
+    let (view, instance) = (view_change.view, message.instance);
     Err(Check::Progress.broken(format!("a gap in its report for view {view}, instance {instance}")))
 }
 
@@ -108,21 +108,21 @@ pub fn accounts(message: &Sent) -> Result<(), Violation> {
 ///
 /// # Errors
 /// Why the accusation is wrong.
-pub fn accused(
+pub fn check_accusation(
     cluster: &Cluster,
     verifier: &Verifier,
     accusation: &Accusation,
-    lies: bool,
+    is_faulty: bool,
 ) -> Result<bool, Violation> {
     let Accusation { replica, charge, evidence } = accusation;
-    if !lies {
+    if !is_faulty {
         let reason = format!("accuses {replica} of {charge}, who did nothing wrong");
         return Err(Check::Evidence.broken(reason));
     }
     if evidence.is_empty() {
         return Ok(false);
     }
-    match convinces(cluster, verifier, accusation) {
+    match verify_evidence(cluster, verifier, accusation) {
         Some(true) => Ok(true),
         _ => Err(Check::Evidence
             .broken(format!("accuses {replica} of {charge} with evidence that proves nothing"))),
@@ -132,7 +132,11 @@ pub fn accused(
 /// What `quorate verify --evidence` makes of the file in which a node keeps an accusation: it knows
 /// the text of the policy, and for votes the replicas' vote keys; it takes two messages in base64,
 /// and four charges. `None` where it cannot read them.
-fn convinces(cluster: &Cluster, verifier: &Verifier, accusation: &Accusation) -> Option<bool> {
+fn verify_evidence(
+    cluster: &Cluster,
+    verifier: &Verifier,
+    accusation: &Accusation,
+) -> Option<bool> {
     let policy = Policy::parse(cluster.policy.text()).ok()?;
     let in_file = accusation.evidence.iter().map(|message| STANDARD.encode(message));
     let messages: Result<Vec<_>, _> = in_file.map(|text| STANDARD.decode(text)).collect();

@@ -1,25 +1,25 @@
 //! The event loop: one queue in virtual time, and everything that hangs on it.
 
 use crate::{
-    adversary::{Behaviour, Parcel},
+    adversary::{Behaviour, Outgoing},
     bounds, charge,
-    check::Trace,
+    check::RunRecord,
     client::{Client, Operation},
     cluster::Cluster,
     disks::Disks,
-    instance::Standing,
+    instance::InstanceHealth,
     journal::{Journal, Meant},
     machine::{Input, Machine},
-    machine_id::{MachineId, Seating},
-    model::Leeway,
+    machine_id::{MachineId, MachineLayout},
+    model::Tolerance,
     outcome::{Outcome, mix},
     plan::{Fault, Plan},
-    process::{Act, PageOf, Process, Sent, StartOptions, TimerName, Work},
+    process::{Act, PageRequest, Process, Sent, StartOptions, TimerName, Work},
     reference_log::ReferenceLog,
     rng::Rng,
+    transport::{Hop, Stage, Transport},
     violation::{Check, Failure, Violation},
-    watch::Watch,
-    wires::{Hop, Stage, Wires},
+    watch::CrashWatch,
     witness::{self, Witness},
 };
 use quorate_crypto::{Counter, Verifier};
@@ -36,29 +36,29 @@ use std::{
 };
 
 /// How much later a fault happens while not everybody works yet.
-const UNTIL_BEGUN: Duration = Duration::from_millis(200);
+const FAULT_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
 pub(crate) enum Event {
-    Transit(Transit, Stage),
-    Verified { at: MachineId, life: u64, input: Input },
-    Done { at: MachineId, life: u64, acts: Vec<Act> },
-    Timer { at: MachineId, life: u64, timer: TimerName, armed: u64 },
-    Worked { at: MachineId, life: u64 },
-    Saved { at: MachineId, life: u64 },
-    Page { at: MachineId, life: u64, page: PageOf },
-    Relieve { at: MachineId },
-    Empty { at: MachineId },
-    PutBack { at: MachineId, memory: Box<Counter> },
+    Transit(InFlight, Stage),
+    Verified { id: MachineId, incarnation: u64, input: Input },
+    Done { id: MachineId, incarnation: u64, actions: Vec<Act> },
+    Timer { id: MachineId, incarnation: u64, timer: TimerName, armed: u64 },
+    DiskDone { id: MachineId, incarnation: u64 },
+    Saved { id: MachineId, incarnation: u64 },
+    Page { id: MachineId, incarnation: u64, page: PageRequest },
+    EndDiskFault { id: MachineId },
+    WipeDisk { id: MachineId },
+    RollBackCounter { id: MachineId, memory: Box<Counter> },
     Fault(Fault),
-    Start { at: MachineId },
-    Mend { links: BTreeSet<(MachineId, MachineId)> },
-    Link { at: MachineId, peer: ReplicaId, up: bool },
+    Start { id: MachineId },
+    RestoreLinks { links: BTreeSet<(MachineId, MachineId)> },
+    Link { id: MachineId, peer: ReplicaId, up: bool },
     Heal,
     Call { client: usize },
     Retry { client: usize, operation: usize },
-    Abandon { at: MachineId, ticket: Ticket },
-    Answered { at: MachineId, life: u64, slot: Slot, answers: Vec<Option<Response>> },
+    Abandon { id: MachineId, ticket: Ticket },
+    Answered { id: MachineId, incarnation: u64, slot: Slot, answers: Vec<Option<Response>> },
 }
 
 /// An event and its time; those of one time in the order in which they were scheduled.
@@ -92,7 +92,7 @@ impl PartialEq for Scheduled {
 
 /// A message under way.
 #[derive(Debug)]
-pub(crate) struct Transit {
+pub(crate) struct InFlight {
     pub(crate) from: MachineId,
     to: MachineId,
     /// How long it is, where that matters.
@@ -108,22 +108,22 @@ pub(crate) struct World {
     queue: BinaryHeap<Scheduled>,
     sequence: u64,
     /// What a process asks for, emptied: kept for its room.
-    pub(crate) acts: Vec<Act>,
-    pub(crate) wires: Wires,
-    pub(crate) seating: Seating,
+    pub(crate) actions: Vec<Act>,
+    pub(crate) transport: Transport,
+    pub(crate) layout: MachineLayout,
     pub(crate) machines: Vec<Machine>,
     pub(crate) clients: Vec<Client>,
     pub(crate) history: Vec<Operation>,
     pub(crate) tickets: BTreeMap<Ticket, (usize, MachineId)>,
     pub(crate) attempts: u64,
     /// Whether faults may happen, and Byzantine replicas lie.
-    begun: bool,
+    faults_enabled: bool,
     /// Whether everybody was answered and level, and each gateway is asked once more.
     pub(crate) probing: bool,
     witness: Witness,
     pub(crate) reference_log: ReferenceLog,
     /// Whose instances are bad.
-    pub(crate) standing: Standing,
+    pub(crate) instance_health: InstanceHealth,
     pub(crate) disks: Disks,
     pub(crate) rng: Rng,
     pub(crate) outcome: Outcome,
@@ -139,21 +139,21 @@ pub fn run(plan: Plan) -> Outcome {
 
 /// Runs a plan to its end, and gives what the checks at the end read, too.
 #[must_use]
-pub fn record(plan: Plan) -> (Outcome, Trace) {
-    let (outcome, trace, _) = play(plan, None);
+pub fn record(plan: Plan) -> (Outcome, RunRecord) {
+    let (outcome, trace, _) = simulate(plan, None);
     (outcome, trace)
 }
 
 /// Runs a plan to its end and counts what one replica does; perhaps it dies in the midst of it.
-pub(crate) fn run_watched(plan: Plan, watching: Watching) -> (Outcome, Watch) {
-    let (outcome, _, watch) = play(plan, Some(watching));
+pub(crate) fn run_watched(plan: Plan, crash_plan: CrashPlan) -> (Outcome, CrashWatch) {
+    let (outcome, _, watch) = simulate(plan, Some(crash_plan));
     (outcome, watch)
 }
 
 /// Whom somebody counts, and how it dies.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Watching {
-    pub(crate) at: MachineId,
+pub(crate) struct CrashPlan {
+    pub(crate) id: MachineId,
     /// After how many places, if ever.
     pub(crate) limit: Option<u64>,
     /// Whether its machine loses power.
@@ -162,70 +162,72 @@ pub(crate) struct Watching {
     pub(crate) seed: u64,
 }
 
-fn play(plan: Plan, watching: Option<Watching>) -> (Outcome, Trace, Watch) {
+fn simulate(plan: Plan, crash_plan: Option<CrashPlan>) -> (Outcome, RunRecord, CrashWatch) {
     let tuning = plan.tuning;
-    match World::of(plan) {
+    match World::from_plan(plan) {
         Ok(mut world) => {
-            world.watch(watching);
-            let trace = world.play();
+            world.watch(crash_plan);
+            let trace = world.run_to_end();
             let watch = world.unwatch();
             (world.outcome, trace, watch)
         }
         Err(failure) => {
             let (logs, history, invented) = (Vec::new(), Vec::new(), Vec::new());
-            let leeway = Leeway::default();
-            let trace = Trace { logs, history, invented, tuning, leeway };
+            let tolerance = Tolerance::default();
+            let trace = RunRecord { logs, history, invented, tuning, tolerance };
             let outcome = Outcome { failures: vec![failure], ..Outcome::default() };
-            (outcome, trace, Watch::default())
+            (outcome, trace, CrashWatch::default())
         }
     }
 }
 
 impl World {
     /// The world of a plan, before anything happened.
-    pub(crate) fn of(plan: Plan) -> Result<Self, Failure> {
+    pub(crate) fn from_plan(plan: Plan) -> Result<Self, Failure> {
         let cluster = Cluster::new(plan.n, plan.engine, plan.signatures, plan.seed, plan.tuning);
         let violation = Check::Running.broken(format!("no committee of {}", plan.n));
         let mut cluster = cluster.ok_or(Failure { at: Time::default(), violation })?;
-        let wrong =
+        let executes_wrongly =
             |behaviours: &BTreeSet<Behaviour>| behaviours.contains(&Behaviour::ExecuteWrongly);
-        let liars = plan.cast.liars.iter().filter(|(_, behaviours)| wrong(behaviours));
-        cluster.wrong = liars.map(|(liar, _)| *liar).collect();
+        let affected =
+            plan.roles.byzantine.iter().filter(|(_, behaviours)| executes_wrongly(behaviours));
+        cluster.executes_wrongly = affected.map(|(replica, _)| *replica).collect();
         cluster.instances = plan.instances.is_some();
         Ok(Self::new(cluster, plan))
     }
 
     /// Plays it to its end, and judges.
-    pub(crate) fn play(&mut self) -> Trace {
-        self.begin();
-        self.turn();
-        self.judge()
+    pub(crate) fn run_to_end(&mut self) -> RunRecord {
+        self.schedule_initial_events();
+        self.run_event_loop();
+        self.run_final_checks()
     }
 
     fn new(cluster: Cluster, plan: Plan) -> Self {
         let (tuning, seed) = (plan.tuning, plan.seed);
         let cluster = Arc::new(cluster);
         let mut rng = Rng::new(plan.seed ^ 0x5157_4f52_4154_4531);
-        let seating = Seating::new(plan.n, &plan.cast.twins);
-        let machine = |at| Machine::new((at, seating.who(at)), &cluster, &plan, &mut rng);
-        let machines: Vec<Machine> = seating.all().map(machine).collect();
-        let wires = Wires::new(plan.network.clone(), machines.len(), &mut rng.fork());
+        let layout = MachineLayout::new(plan.n, &plan.roles.twins);
+        let machine = |id| Machine::new(id, layout.replica_of(id), &cluster, &plan, &mut rng);
+        let machines: Vec<Machine> = layout.all().map(machine).collect();
+        let transport = Transport::new(plan.network.clone(), machines.len(), &mut rng.fork());
         let client =
             |number, rng: &mut Rng| Client::new(number, plan.requests, cluster.clone(), rng.fork());
-        let (standing, mut reference_log) = (Standing::of(&plan), ReferenceLog::new(tuning));
-        reference_log.bear(standing.leeway());
+        let (instance_health, mut reference_log) =
+            (InstanceHealth::of(&plan), ReferenceLog::new(tuning));
+        reference_log.set_tolerance(instance_health.tolerance());
         let clients = (0..plan.clients).map(|number| client(number, &mut rng)).collect();
         Self {
             verifier: cluster.verifier(),
-            begun: cluster.engine.fault_model() == FaultModel::Bft,
+            faults_enabled: cluster.engine.fault_model() == FaultModel::Bft,
             cluster,
-            wires,
+            transport,
             plan,
             now: Time::default(),
             queue: BinaryHeap::new(),
             sequence: 0,
-            acts: Vec::new(),
-            seating,
+            actions: Vec::new(),
+            layout,
             machines,
             clients,
             history: Vec::new(),
@@ -234,7 +236,7 @@ impl World {
             probing: false,
             witness: Witness::default(),
             reference_log,
-            standing,
+            instance_health,
             disks: Disks::new(Rng::new(seed ^ 0x6469_736b)),
             rng,
             outcome: Outcome::default(),
@@ -242,20 +244,20 @@ impl World {
         }
     }
 
-    fn begin(&mut self) {
-        for at in self.seating.all() {
-            let machine = &self.machines[at.position()];
-            let (disk, off) = (machine.disk.clone(), machine.skew_ms.unsigned_abs());
-            match off {
+    fn schedule_initial_events(&mut self) {
+        for id in self.layout.all() {
+            let machine = &self.machines[id.position()];
+            let (disk, skew_abs_ms) = (machine.disk.clone(), machine.skew_ms.unsigned_abs());
+            match skew_abs_ms {
                 0..=200 => {}
-                201..=2_000 => self.outcome.inject("clock-near"),
-                _ => self.outcome.inject("clock-far"),
+                201..=2_000 => self.outcome.count_injected("clock-near"),
+                _ => self.outcome.count_injected("clock-far"),
             }
-            if let Err(reason) = Process::format(&self.cluster, self.who(at), &disk) {
-                let reason = format!("{} cannot be formatted: {reason}", self.name(at));
+            if let Err(reason) = Process::format(&self.cluster, self.replica_of(id), &disk) {
+                let reason = format!("{} cannot be formatted: {reason}", self.name(id));
                 self.fail(Check::Running.broken(reason));
             }
-            self.schedule(Time::default(), Event::Start { at });
+            self.schedule(Time::default(), Event::Start { id });
         }
         for (at, fault) in self.plan.faults.clone() {
             self.schedule(at, Event::Fault(fault));
@@ -268,7 +270,7 @@ impl World {
     }
 
     /// Handles events until all is answered and everybody is level, or the end is reached.
-    fn turn(&mut self) {
+    fn run_event_loop(&mut self) {
         while let Some(Scheduled { at, sequence, event }) = self.queue.pop() {
             self.now = at;
             self.outcome.events += 1;
@@ -276,8 +278,8 @@ impl World {
             self.note_event(&event);
             self.step(*event);
             self.note_effects();
-            if self.outcome.events.is_multiple_of(bounds::EVENTS) {
-                self.look_at_bounds();
+            if self.outcome.events.is_multiple_of(bounds::CHECK_INTERVAL_EVENTS) {
+                self.check_bounds();
             }
             if !self.outcome.failures.is_empty() {
                 return;
@@ -297,72 +299,78 @@ impl World {
 
     fn step(&mut self, event: Event) {
         match event {
-            Event::Transit(transit, stage) => self.transit(transit, stage),
-            Event::Verified { at, life, input } => self.verified(at, life, input),
-            Event::Done { at, life, acts } => self.done(at, life, acts),
-            Event::Timer { at, life, timer, armed } => {
-                let machine = &self.machines[at.position()];
-                if machine.life == life && machine.armed.get(&timer) == Some(&armed) {
-                    self.give(at, Input::Timer { timer, armed });
+            Event::Transit(transit, stage) => self.advance_message(transit, stage),
+            Event::Verified { id, incarnation, input } => self.on_verified(id, incarnation, input),
+            Event::Done { id, incarnation, actions } => self.on_done(id, incarnation, actions),
+            Event::Timer { id, incarnation, timer, armed } => {
+                let machine = &self.machines[id.position()];
+                if machine.incarnation == incarnation && machine.armed.get(&timer) == Some(&armed) {
+                    self.submit_input(id, Input::Timer { timer, armed });
                 }
             }
-            Event::Worked { at, life } => self.give_alive(at, life, Input::Worked),
-            Event::Saved { at, life } => self.give_alive(at, life, Input::Saved),
-            Event::Page { at, life, page } => self.give_alive(at, life, Input::Page(page)),
-            Event::Relieve { at } => self.relieve(at),
-            Event::Empty { at } => self.empty(at),
-            Event::PutBack { at, memory } => self.put_back(at, *memory),
-            Event::Fault(fault) if self.begun => self.inflict(fault),
+            Event::DiskDone { id, incarnation } => {
+                self.submit_if_current(id, incarnation, Input::DiskDone)
+            }
+            Event::Saved { id, incarnation } => {
+                self.submit_if_current(id, incarnation, Input::Saved)
+            }
+            Event::Page { id, incarnation, page } => {
+                self.submit_if_current(id, incarnation, Input::Page(page))
+            }
+            Event::EndDiskFault { id } => self.end_disk_fault(id),
+            Event::WipeDisk { id } => self.wipe_disk(id),
+            Event::RollBackCounter { id, memory } => self.roll_back_counter(id, *memory),
+            Event::Fault(fault) if self.faults_enabled => self.inject_fault(fault),
             Event::Fault(fault) => {
-                let later = self.now.plus(UNTIL_BEGUN);
+                let later = self.now.plus(FAULT_DELAY);
                 if later < self.plan.healed {
                     self.schedule(later, Event::Fault(fault));
                 }
             }
-            Event::Start { at } => self.start(at),
-            Event::Mend { links } => {
+            Event::Start { id } => self.start(id),
+            Event::RestoreLinks { links } => {
                 for (from, to) in &links {
-                    self.wires.mend(from.position(), to.position());
+                    self.transport.restore(from.position(), to.position());
                 }
-                self.notice(&links, true);
+                self.notify_links(&links, true);
             }
-            Event::Link { at, peer, up } => self.give(at, Input::Link { peer, up }),
+            Event::Link { id, peer, up } => self.submit_input(id, Input::Link { peer, up }),
             Event::Heal => self.heal(),
             Event::Call { client } => self.call(client),
             Event::Retry { client, operation } => self.retry(client, operation),
-            Event::Abandon { at, ticket } => self.abandon(at, ticket),
-            Event::Answered { at, life, slot, answers } => {
-                self.give_alive(at, life, Input::Answered { slot, answers });
+            Event::Abandon { id, ticket } => self.abandon(id, ticket),
+            Event::Answered { id, incarnation, slot, answers } => {
+                self.submit_if_current(id, incarnation, Input::Answered { slot, answers });
             }
         }
     }
 
     // --- faults --------------------------------------------------------------------------------
 
-    fn start(&mut self, at: MachineId) {
-        let (who, nonce) = (self.who(at), self.rng.draw());
-        let mut acts = Vec::new();
-        if self.machines[at.position()].process.is_some() || self.is_reading(at) {
+    fn start(&mut self, id: MachineId) {
+        let (replica, nonce) = (self.replica_of(id), self.rng.draw());
+        let mut actions = Vec::new();
+        if self.machines[id.position()].process.is_some() || self.delays_start(id) {
             return;
         }
-        let machine = &mut self.machines[at.position()];
-        machine.begin_life();
+        let machine = &mut self.machines[id.position()];
+        machine.begin_incarnation();
         let (disk, skew_ms) = (machine.disk.clone(), machine.skew_ms);
         let (counter, watch) = (machine.counter.clone(), machine.watch.take());
-        let birth = StartOptions { disk, nonce, skew_ms, counter, watch };
-        match Process::start(&self.cluster, who, birth, self.now, &mut acts) {
+        let options = StartOptions { disk, nonce, skew_ms, counter, watch };
+        match Process::start(&self.cluster, replica, options, self.now, &mut actions) {
             Ok(mut process) => {
-                (machine.voted, machine.transfer) = (process.replica().may_vote(), None);
-                process.set_crawling(machine.drive.crawls());
+                (machine.could_vote, machine.transfer) = (process.replica().may_vote(), None);
+                process.set_slow_disk(machine.disk_state.is_slow());
                 machine.process = Some(process);
-                self.show_log(at);
-                self.carry_out(at, &mut acts);
+                self.check_unseen_entries(id);
+                self.perform(id, &mut actions);
             }
             Err((halt, watch)) => {
                 machine.watch = watch;
                 match halt {
-                    Some(halt) => self.refused(at, &halt),
-                    None => self.dies(at),
+                    Some(halt) => self.on_start_refused(id, &halt),
+                    None => self.on_crash_point(id),
                 }
             }
         }
@@ -370,58 +378,62 @@ impl World {
 
     /// Whether every replica works. Where there are trusted counters, all must have been there
     /// once.
-    fn is_first_ready(&self) -> bool {
+    fn are_all_ready_once(&self) -> bool {
         let mut replicas = self.cluster.committee.replicas();
-        replicas.all(|who| self.seating.of(who).any(|at| self.machines[at.position()].ready))
+        replicas.all(|replica| {
+            self.layout.machines_of(replica).any(|id| self.machines[id.position()].ready)
+        })
     }
 
-    fn inflict(&mut self, fault: Fault) {
+    fn inject_fault(&mut self, fault: Fault) {
         match fault {
-            Fault::Crash { seats, power, down, empty } => {
-                self.outcome.inject(match (empty, power) {
+            Fault::Crash { machines, power, down, empty } => {
+                self.outcome.count_injected(match (empty, power) {
                     (true, _) => "lost-disk",
                     (false, true) => "power-loss",
                     (false, false) => "crash",
                 });
-                for at in seats {
+                for id in machines {
                     match empty {
-                        true => self.lose_disk(at),
-                        false => self.kill(at, power),
+                        true => self.lose_disk(id),
+                        false => self.kill(id, power),
                     }
                     let up = self.now.plus(down).min(self.plan.healed.max(self.now));
-                    self.schedule(up, Event::Start { at });
+                    self.schedule(up, Event::Start { id });
                 }
             }
-            Fault::Disk { at, trouble, lasting } => self.trouble(at, trouble, lasting),
-            Fault::Counter { at, trouble, lasting } => self.trouble_counter(at, trouble, lasting),
-            Fault::Cut { links, lasting } => {
-                self.outcome.inject("cut");
+            Fault::Disk { at: id, kind, duration } => self.inject_disk_fault(id, kind, duration),
+            Fault::Counter { at: id, kind, duration } => {
+                self.inject_counter_fault(id, kind, duration)
+            }
+            Fault::Cut { links, duration } => {
+                self.outcome.count_injected("cut");
                 for (from, to) in &links {
-                    self.wires.cut(from.position(), to.position());
+                    self.transport.cut(from.position(), to.position());
                 }
-                self.notice(&links, false);
-                self.schedule(self.now.plus(lasting), Event::Mend { links });
+                self.notify_links(&links, false);
+                self.schedule(self.now.plus(duration), Event::RestoreLinks { links });
             }
         }
     }
 
     /// Tells both ends that the links between them broke or came back, where anybody tells them.
-    pub(crate) fn notice(&mut self, links: &BTreeSet<(MachineId, MachineId)>, up: bool) {
+    pub(crate) fn notify_links(&mut self, links: &BTreeSet<(MachineId, MachineId)>, up: bool) {
         let Some(after) = self.plan.link_notice else { return };
         let both = links.iter().flat_map(|&(a, b)| [(a, b), (b, a)]);
-        let pairs: BTreeSet<_> = both.map(|(at, peer)| (at, self.who(peer))).collect();
-        for (at, peer) in pairs {
-            if self.who(at) == peer {
+        let pairs: BTreeSet<_> = both.map(|(id, peer)| (id, self.replica_of(peer))).collect();
+        for (id, peer) in pairs {
+            if self.replica_of(id) == peer {
                 continue;
             }
-            self.schedule(self.now.plus(after), Event::Link { at, peer, up });
+            self.schedule(self.now.plus(after), Event::Link { id, peer, up });
         }
     }
 
     /// Gives a process an input, if it is the one that was meant.
-    fn give_alive(&mut self, at: MachineId, life: u64, input: Input) {
-        if self.machines[at.position()].life == life {
-            self.give(at, input);
+    fn submit_if_current(&mut self, id: MachineId, incarnation: u64, input: Input) {
+        if self.machines[id.position()].incarnation == incarnation {
+            self.submit_input(id, input);
         }
     }
 
@@ -429,12 +441,15 @@ impl World {
     fn heal(&mut self) {
         self.heal_disks();
         let machine_id = |at: usize| MachineId(u16::try_from(at).unwrap_or(u16::MAX));
-        let cut = self.wires.cuts().map(|(from, to)| (machine_id(from), machine_id(to))).collect();
-        self.wires.heal();
-        self.notice(&cut, true);
-        if self.plan.cast.clocks_mended {
-            for at in self.plan.cast.clocks.keys().flat_map(|&who| self.seating.of(who)) {
-                let machine = &mut self.machines[at.position()];
+        let cut =
+            self.transport.cuts().map(|(from, to)| (machine_id(from), machine_id(to))).collect();
+        self.transport.heal();
+        self.notify_links(&cut, true);
+        if self.plan.roles.clocks_fixed {
+            for id in
+                self.plan.roles.clocks.keys().flat_map(|&replica| self.layout.machines_of(replica))
+            {
+                let machine = &mut self.machines[id.position()];
                 machine.skew_ms = 0;
                 if let Some(process) = &mut machine.process {
                     process.set_skew(0);
@@ -445,61 +460,61 @@ impl World {
 
     /// Whether a replica ever lies, or has a twin; then nothing is expected of it, not even
     /// afterwards.
-    pub(crate) fn lies(&self, who: ReplicaId) -> bool {
-        self.plan.cast.lies(who)
+    pub(crate) fn is_byzantine(&self, replica: ReplicaId) -> bool {
+        self.plan.roles.is_byzantine(replica)
     }
 
     /// Whether Byzantine replicas do as the plan says now.
-    pub(crate) fn is_time_to_lie(&self) -> bool {
-        self.begun && !(self.plan.cast.reform && self.now >= self.plan.healed)
+    pub(crate) fn is_adversary_active(&self) -> bool {
+        self.faults_enabled && !(self.plan.roles.reform && self.now >= self.plan.healed)
     }
 
     /// Whether what is said at a seat is what its replica thinks and what it has on its disk.
-    pub(crate) fn is_sound(&self, at: MachineId) -> bool {
-        !self.lies(self.who(at)) && !self.disks.lies(at)
+    pub(crate) fn is_correct(&self, id: MachineId) -> bool {
+        !self.is_byzantine(self.replica_of(id)) && !self.disks.is_untrusted(id)
     }
 
     /// Whose seat it is.
-    pub(crate) fn who(&self, at: MachineId) -> ReplicaId {
-        self.seating.who(at)
+    pub(crate) fn replica_of(&self, id: MachineId) -> ReplicaId {
+        self.layout.replica_of(id)
     }
 
     /// How people call it.
-    pub(crate) fn name(&self, at: MachineId) -> String {
-        self.seating.name(at)
+    pub(crate) fn name(&self, id: MachineId) -> String {
+        self.layout.name(id)
     }
 
     // --- replicas ------------------------------------------------------------------------------
 
-    pub(crate) fn carry_out(&mut self, at: MachineId, acts: &mut Vec<Act>) {
-        let life = self.machines[at.position()].life;
-        self.count_arrivals(at);
-        for act in acts.drain(..) {
-            match act {
-                Act::Send { to, message } => self.post(at, &to, *message),
+    pub(crate) fn perform(&mut self, id: MachineId, actions: &mut Vec<Act>) {
+        let incarnation = self.machines[id.position()].incarnation;
+        self.count_recoveries(id);
+        for action in actions.drain(..) {
+            match action {
+                Act::Send { to, message } => self.send_message(id, &to, *message),
                 Act::Saved(certificate) => {
                     self.outcome.snapshots += 1;
-                    if let Some(adversary) = &mut self.machines[at.position()].adversary {
+                    if let Some(adversary) = &mut self.machines[id.position()].adversary {
                         adversary.saved(certificate);
                     }
                 }
-                Act::Call { slot, calls } => self.called(at, slot, &calls),
-                Act::Agreed { slot, kept_up } => self.agreed(at, slot, &kept_up),
-                Act::Heard { slot, replica, heard } => self.heard(at, slot, replica, heard),
-                Act::Appended { from, items } => self.appended(at, from, &items),
-                Act::Certified(certificate) => self.certified(at, &certificate),
+                Act::Call { slot, calls } => self.call_instance(id, slot, &calls),
+                Act::Agreed { slot, kept_up } => self.on_agreed(id, slot, &kept_up),
+                Act::Heard { slot, replica, heard } => self.on_heard(id, slot, replica, heard),
+                Act::Appended { from, items } => self.check_append(id, from, &items),
+                Act::Certified(certificate) => self.check_certificate(id, &certificate),
                 Act::Ready(ready) => {
-                    self.machines[at.position()].ready = ready;
-                    self.begun = self.begun || self.is_first_ready();
+                    self.machines[id.position()].ready = ready;
+                    self.faults_enabled = self.faults_enabled || self.are_all_ready_once();
                 }
                 Act::Timer { timer, after } => {
                     self.sequence += 1;
                     let armed = self.sequence;
-                    let machine = &mut self.machines[at.position()];
+                    let machine = &mut self.machines[id.position()];
                     match after {
                         Some(after) => {
                             machine.armed.insert(timer, armed);
-                            let event = Event::Timer { at, life, timer, armed };
+                            let event = Event::Timer { id, incarnation, timer, armed };
                             self.schedule(self.now.plus(after), event);
                         }
                         None => {
@@ -508,39 +523,39 @@ impl World {
                     }
                 }
                 Act::Work(work) => {
-                    let took = self.working(at, work);
-                    self.schedule(self.now.plus(took), Event::Worked { at, life });
+                    let duration = self.disk_time(id, work);
+                    self.schedule(self.now.plus(duration), Event::DiskDone { id, incarnation });
                 }
                 Act::Save => {
-                    let took = self.working(at, Work::Sync) + self.working(at, Work::Sync);
-                    self.schedule(self.now.plus(took), Event::Saved { at, life });
+                    let duration = self.disk_time(id, Work::Sync) + self.disk_time(id, Work::Sync);
+                    self.schedule(self.now.plus(duration), Event::Saved { id, incarnation });
                 }
                 Act::Page(page) => {
-                    let took = self.reading(at);
-                    self.schedule(self.now.plus(took), Event::Page { at, life, page });
+                    let duration = self.read_time(id);
+                    self.schedule(self.now.plus(duration), Event::Page { id, incarnation, page });
                 }
-                Act::Reply { ticket, reply } => self.reply(at, ticket, reply),
-                Act::Accuse(accusation) => self.accused(at, &accusation),
-                Act::Forged(forged) if self.lies(forged.via) => {
-                    self.outcome.check("forged-refused")
+                Act::Reply { ticket, reply } => self.reply(id, ticket, reply),
+                Act::Accuse(accusation) => self.check_accusation(id, &accusation),
+                Act::Forged(forged) if self.is_byzantine(forged.via) => {
+                    self.outcome.count_checked("forged-refused")
                 }
                 Act::Forged(forged) => {
-                    let reason = format!("{} was sent a forgery: {forged:?}", self.name(at));
+                    let reason = format!("{} was sent a forgery: {forged:?}", self.name(id));
                     self.fail(Check::Signatures.broken(reason));
                 }
-                Act::Halt(halt) => self.halted(at, &halt),
-                Act::Die => self.dies(at),
+                Act::Halt(halt) => self.on_halt(id, &halt),
+                Act::Die => self.on_crash_point(id),
             }
         }
     }
 
     /// Counts the end of a rejoin, and of a state transfer that led on.
-    fn count_arrivals(&mut self, at: MachineId) {
-        let machine = &mut self.machines[at.position()];
+    fn count_recoveries(&mut self, id: MachineId) {
+        let machine = &mut self.machines[id.position()];
         let Some(process) = &machine.process else { return };
         let replica = process.replica();
-        self.outcome.rejoins += u64::from(!machine.voted && replica.may_vote());
-        machine.voted = replica.may_vote();
+        self.outcome.rejoins += u64::from(!machine.could_vote && replica.may_vote());
+        machine.could_vote = replica.may_vote();
         match (machine.transfer, replica.is_transferring()) {
             (None, true) => machine.transfer = Some(replica.status().executed),
             (Some(from), false) => {
@@ -552,83 +567,86 @@ impl World {
     }
 
     /// What a correct replica appends must be what all others have there.
-    fn appended(&mut self, at: MachineId, from: Index, items: &[LogItem]) {
-        if !self.is_sound(at) {
+    fn check_append(&mut self, id: MachineId, from: Index, items: &[LogItem]) {
+        if !self.is_correct(id) {
             return;
         }
         if from.0 > self.reference_log.size() {
-            self.show_log(at);
+            self.check_unseen_entries(id);
         }
-        let liars = self.machines.iter().filter_map(|machine| machine.adversary.as_ref());
-        let invented = liars.flat_map(|adversary| adversary.invented());
-        let appended = self.reference_log.appended(from, items, invented);
-        self.hold(at, appended);
+        let adversaries = self.machines.iter().filter_map(|machine| machine.adversary.as_ref());
+        let invented = adversaries.flat_map(|adversary| adversary.invented());
+        let result = self.reference_log.check_append(from, items, invented);
+        self.report(id, result);
     }
 
     /// Shows what a process has on its disk and nobody saw it append: it died meanwhile, or its
     /// disk was not to be trusted then.
-    pub(crate) fn show_log(&mut self, at: MachineId) {
-        let Some(process) = &self.machines[at.position()].process else { return };
+    pub(crate) fn check_unseen_entries(&mut self, id: MachineId) {
+        let Some(process) = &self.machines[id.position()].process else { return };
         let (log, from) = (process.log(), self.reference_log.size());
-        let unseen: Vec<LogItem> =
-            (from..log.size()).map_while(|place| log.item(Index(place)).ok().flatten()).collect();
-        if self.is_sound(at) && !unseen.is_empty() {
-            let liars = self.machines.iter().filter_map(|machine| machine.adversary.as_ref());
-            let invented = liars.flat_map(|adversary| adversary.invented());
-            let shown = self.reference_log.appended(Index(from), &unseen, invented);
-            self.hold(at, shown);
+        let unseen: Vec<LogItem> = (from..log.size())
+            .map_while(|position| log.item(Index(position)).ok().flatten())
+            .collect();
+        if self.is_correct(id) && !unseen.is_empty() {
+            let adversaries = self.machines.iter().filter_map(|machine| machine.adversary.as_ref());
+            let invented = adversaries.flat_map(|adversary| adversary.invented());
+            let result = self.reference_log.check_append(Index(from), &unseen, invented);
+            self.report(id, result);
         }
     }
 
     /// What a correct replica keeps a certificate of must be the log.
-    fn certified(&mut self, at: MachineId, certificate: &StableCertificate) {
-        if self.is_sound(at) {
-            let certified = self.reference_log.certified(certificate);
-            self.hold(at, certified);
+    fn check_certificate(&mut self, id: MachineId, certificate: &StableCertificate) {
+        if self.is_correct(id) {
+            let result = self.reference_log.check_certificate(certificate);
+            self.report(id, result);
         }
     }
 
     /// Fails if somebody broke something.
-    fn hold(&mut self, at: MachineId, held: Result<(), Violation>) {
-        if let Err(Violation { check, reason }) = held {
-            self.fail(check.broken(format!("{}: {reason}", self.name(at))));
+    fn report(&mut self, id: MachineId, result: Result<(), Violation>) {
+        if let Err(Violation { check, reason }) = result {
+            self.fail(check.broken(format!("{}: {reason}", self.name(id))));
         }
     }
 
     /// Whether anybody who never lied keeps more than it may.
-    pub(crate) fn look_at_bounds(&mut self) {
-        for at in self.seating.all() {
-            let Some(process) = &self.machines[at.position()].process else { continue };
-            if !self.lies(self.who(at)) {
-                let held = bounds::check(&bounds::held(process), &mut self.outcome.held);
-                self.hold(at, held);
+    pub(crate) fn check_bounds(&mut self) {
+        for id in self.layout.all() {
+            let Some(process) = &self.machines[id.position()].process else { continue };
+            if !self.is_byzantine(self.replica_of(id)) {
+                let result = bounds::check(&bounds::usage(process), &mut self.outcome.usage);
+                self.report(id, result);
             }
         }
     }
 
-    fn accused(&mut self, at: MachineId, accusation: &Accusation) {
-        let (by, accused) = (self.who(at), accusation.replica);
-        if !self.is_sound(at) {
+    fn check_accusation(&mut self, id: MachineId, accusation: &Accusation) {
+        let (accuser, accused) = (self.replica_of(id), accusation.replica);
+        if !self.is_correct(id) {
             return;
         }
-        let lies = self.lies(accused) || self.disks.ever_lied(accused);
-        match witness::accused(&self.cluster, &self.verifier, accusation, lies) {
+        let is_faulty = self.is_byzantine(accused) || self.disks.was_ever_untrusted(accused);
+        match witness::check_accusation(&self.cluster, &self.verifier, accusation, is_faulty) {
             Ok(evidence) => {
                 *self.outcome.accusations.entry(accusation.charge).or_default() += 1;
                 if evidence {
-                    self.outcome.check("evidence-holds");
+                    self.outcome.count_checked("evidence-holds");
                 }
             }
-            Err(Violation { check, reason }) => self.fail(check.broken(format!("{by} {reason}"))),
+            Err(Violation { check, reason }) => {
+                self.fail(check.broken(format!("{accuser} {reason}")))
+            }
         }
     }
 
     /// Sends a message, or what a Byzantine replica makes of it.
-    fn post(&mut self, at: MachineId, to: &To, message: Sent) {
-        let from = self.who(at);
+    fn send_message(&mut self, id: MachineId, to: &To, message: Sent) {
+        let from = self.replica_of(id);
         match &message {
             Message::Sync(Sync::Page(_)) => self.outcome.pages += 1,
-            Message::Sync(Sync::Entries(_)) => self.outcome.check("entries-alone"),
+            Message::Sync(Sync::Entries(_)) => self.outcome.count_checked("entries-alone"),
             Message::Sync(Sync::State { .. }) => self.outcome.pieces += 1,
             _ => {}
         }
@@ -637,73 +655,77 @@ impl World {
             To::Group(group) => group.iter().copied().filter(|&to| to != from).collect(),
             To::One(one) => std::iter::once(*one).filter(|&to| to != from).collect(),
         };
-        let meant = self.meant(&message, &receivers);
-        let lying = self.is_time_to_lie();
-        let machine = &mut self.machines[at.position()];
-        let parcels = match (&mut machine.adversary, &machine.process) {
-            (Some(adversary), Some(process)) if lying => {
+        let intent = self.intent(&message, &receivers);
+        let misbehaves = self.is_adversary_active();
+        let machine = &mut self.machines[id.position()];
+        let outgoing = match (&mut machine.adversary, &machine.process) {
+            (Some(adversary), Some(process)) if misbehaves => {
                 adversary.send(process.replica().engine(), &receivers, message)
             }
-            (Some(_), _) => parcels(&receivers, message),
+            (Some(_), _) => unmodified(&receivers, message),
             (None, _) => {
-                if self.is_sound(at) {
+                if self.is_correct(id) {
                     let signed = match &message {
-                        Message::Cosign(cosign) => self.reference_log.signed(&cosign.head),
-                        _ if !self.plan.cast.faulty.contains(&from) => witness::accounts(&message),
+                        Message::Cosign(cosign) => self.reference_log.check_head(&cosign.head),
+                        _ if !self.plan.roles.faulty.contains(&from) => {
+                            witness::check_no_gap(&message)
+                        }
                         _ => Ok(()),
                     };
-                    let sent = self.witness.sent(from, &message);
-                    self.hold(at, sent.and(signed));
+                    let sent = self.witness.check_sent(from, &message);
+                    self.report(id, sent.and(signed));
                     if self.plan.checks_blame {
-                        let blamed = self.blames_rightly(at, &message);
-                        self.hold(at, blamed);
+                        let blamed = self.check_blame(id, &message);
+                        self.report(id, blamed);
                     }
                 }
-                parcels(&receivers, message)
+                unmodified(&receivers, message)
             }
         };
-        self.dispatch(at, &meant, parcels);
+        self.dispatch(id, &intent, outgoing);
     }
 
     /// Puts parcels on their links.
-    fn dispatch(&mut self, at: MachineId, meant: &Meant, parcels: Vec<Parcel>) {
-        let mut legs = Vec::new();
-        let mut weighed: Option<(Arc<Sent>, u64)> = None;
-        for Parcel { to, message, after } in parcels {
-            let bytes = match &weighed {
-                _ if !self.wires.weighs() => 0,
+    fn dispatch(&mut self, id: MachineId, intent: &Meant, outgoing: Vec<Outgoing>) {
+        let mut deliveries = Vec::new();
+        let mut last_sized: Option<(Arc<Sent>, u64)> = None;
+        for Outgoing { to, message, after } in outgoing {
+            let bytes = match &last_sized {
+                _ if !self.transport.limits_bandwidth() => 0,
                 // Most often all get the same.
                 Some((same, bytes)) if Arc::ptr_eq(same, &message) => *bytes,
                 _ => charge::length(&message),
             };
-            for to in self.seating.of(to) {
-                let hops = self.wires.send(self.now, at.position(), to.position(), bytes);
+            for to in self.layout.machines_of(to) {
+                let hops = self.transport.send(self.now, id.position(), to.position(), bytes);
                 let mut arrivals = Vec::new();
-                for Hop { at: then, stage } in hops.into_iter().flatten() {
-                    let then = then.plus(after);
-                    let transit = Transit { from: at, to, bytes, message: message.clone() };
-                    self.schedule(then, Event::Transit(transit, stage));
-                    if meant.is_some() {
-                        arrivals.push(then);
+                for Hop { at: arrival, stage } in hops.into_iter().flatten() {
+                    let arrival = arrival.plus(after);
+                    let transit = InFlight { from: id, to, bytes, message: message.clone() };
+                    self.schedule(arrival, Event::Transit(transit, stage));
+                    if intent.is_some() {
+                        arrivals.push(arrival);
                     }
                 }
-                if meant.is_some() {
-                    legs.push((to, message.clone(), arrivals));
+                if intent.is_some() {
+                    deliveries.push((to, message.clone(), arrivals));
                 }
             }
-            weighed = Some((message, bytes));
+            last_sized = Some((message, bytes));
         }
-        self.note_sent(at, meant, legs);
+        self.note_sent(id, intent, deliveries);
     }
 
     /// A message is at the end of its way, or waits on it once more.
-    fn transit(&mut self, transit: Transit, stage: Stage) {
-        let link = (transit.from.position(), transit.to.position());
-        if let Some(Hop { at, stage }) = self.wires.hop(self.now, link, transit.bytes, stage) {
+    fn advance_message(&mut self, transit: InFlight, stage: Stage) {
+        let (from, to) = (transit.from.position(), transit.to.position());
+        if let Some(Hop { at, stage }) =
+            self.transport.hop(self.now, from, to, transit.bytes, stage)
+        {
             return self.schedule(at, Event::Transit(transit, stage));
         }
-        let Transit { from, to, message, .. } = transit;
-        self.give(to, Input::Deliver { from: self.who(from), message });
+        let InFlight { from, to, message, .. } = transit;
+        self.submit_input(to, Input::Deliver { from: self.replica_of(from), message });
     }
 
     pub(crate) fn fail(&mut self, violation: Violation) {
@@ -717,7 +739,7 @@ impl World {
 }
 
 /// A message to several, unchanged.
-fn parcels(to: &[ReplicaId], message: Sent) -> Vec<Parcel> {
+fn unmodified(to: &[ReplicaId], message: Sent) -> Vec<Outgoing> {
     let message = Arc::new(message);
-    to.iter().map(|&to| Parcel { to, message: message.clone(), after: Duration::ZERO }).collect()
+    to.iter().map(|&to| Outgoing { to, message: message.clone(), after: Duration::ZERO }).collect()
 }

@@ -11,7 +11,7 @@ const REPORTS_MAX: usize = 256;
 
 impl Adversary {
     /// What it reports, for which there is no ground; the same each time it is sent.
-    pub(super) fn reported(&mut self, report: Report) -> Report {
+    pub(super) fn falsify_report(&mut self, report: Report) -> Report {
         let own = report.reporter == self.me && self.behaviours.contains(&Behaviour::ReportFalsely);
         if !own {
             return report;
@@ -19,27 +19,27 @@ impl Adversary {
         if let Some(known) = self.reports.get(&report.slot) {
             return known.clone();
         }
-        let mut told = report;
-        if self.tempted(Behaviour::ReportFalsely, 700) {
-            for at in 0..told.answers.len() {
+        let mut altered = report;
+        if self.decides_to(Behaviour::ReportFalsely, 700) {
+            for at in 0..altered.answers.len() {
                 let invented = self.invented_digest();
-                told.answers[at] = match self.rng.below(3) {
+                altered.answers[at] = match self.rng.below(3) {
                     0 => None,
                     1 => Some(invented),
-                    _ => told.answers[at],
+                    _ => altered.answers[at],
                 };
             }
             // Perhaps on another number of calls than there were.
             if self.rng.permille(100) {
-                told.answers.push(None);
+                altered.answers.push(None);
             }
-            told = self.signed_report(told);
+            altered = self.signed_report(altered);
         }
-        self.reports.insert(told.slot, told.clone());
+        self.reports.insert(altered.slot, altered.clone());
         if self.reports.len() > REPORTS_MAX {
             self.reports.pop_first();
         }
-        told
+        altered
     }
 
     /// Something else than what it reported.
@@ -53,25 +53,25 @@ impl Adversary {
     }
 
     /// The body of an answer that another one lacks.
-    pub(super) fn answered(&mut self, mut response: Box<Response>) -> Box<Response> {
-        if self.tempted(Behaviour::AnswerWrongly, 700) {
+    pub(super) fn falsify_answer(&mut self, mut response: Box<Response>) -> Box<Response> {
+        if self.decides_to(Behaviour::AnswerWrongly, 700) {
             response.body = Bytes::from_static(b"made up");
         }
         response
     }
 
     /// Its proposal, with no outcome in it, or with one that does not count.
-    pub(super) fn without_outcome(&mut self, batch: &Arc<Batch>) -> Option<Arc<Batch>> {
+    pub(super) fn tamper_with_outcome(&mut self, batch: &Arc<Batch>) -> Option<Arc<Batch>> {
         let is_outcome = |item: &Item| matches!(item, Item::Outcome(_));
         if !batch.items.iter().any(is_outcome) {
             return Some(batch.clone());
         }
         let mut other = Batch::clone(batch);
-        if self.tempted(Behaviour::WithholdOutcome, 1_000) {
+        if self.decides_to(Behaviour::WithholdOutcome, 1_000) {
             other.items.retain(|item| !is_outcome(item));
             return (!other.items.is_empty()).then(|| Arc::new(other));
         }
-        if self.tempted(Behaviour::ForgeOutcome, 700) {
+        if self.decides_to(Behaviour::ForgeOutcome, 700) {
             for item in &mut other.items {
                 if let Item::Outcome(outcome) = item {
                     self.forge_outcome(outcome);
@@ -103,7 +103,7 @@ impl Adversary {
 
     fn invented_digest(&mut self) -> Digest {
         let mut digest = Digest([0; 32]);
-        digest.0[..16].copy_from_slice(&self.rng.sixteen());
+        digest.0[..16].copy_from_slice(&self.rng.draw_bytes());
         digest
     }
 

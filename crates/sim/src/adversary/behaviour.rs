@@ -159,7 +159,7 @@ impl Behaviour {
     }
 
     /// Those that lie to who lags or lost its disk.
-    pub const TO_LAGGARDS: [Self; 8] = [
+    pub const AGAINST_LAGGARDS: [Self; 8] = [
         Self::ForgePages,
         Self::ForgeSignatures,
         Self::MisplacePages,

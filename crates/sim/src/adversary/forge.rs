@@ -4,8 +4,8 @@
 use super::{Adversary, Behaviour};
 use crate::process::Sent;
 use quorate_protocol::wire::{
-    Ballot, Body, Decided, Header, Message as Order, Phase, PrePrepare, Prepared, ViewChange, Vote,
-    digest_of,
+    Ballot, Body, Decided, Header, Message as EngineMessage, Phase, PrePrepare, Prepared,
+    ViewChange, Vote, digest_of,
 };
 use quorate_replica::Message;
 use quorate_types::{Batch, Digest, ReplicaId, Signature, Slot, StableCertificate, View};
@@ -13,9 +13,11 @@ use std::sync::Arc;
 
 impl Adversary {
     /// Notes where the others are.
-    pub(super) fn follow(&mut self, message: &Sent) {
-        let Message::Engine(Order { instance, body: Body::Prepare(vote) | Body::Commit(vote) }) =
-            message
+    pub(super) fn track_progress(&mut self, message: &Sent) {
+        let Message::Engine(EngineMessage {
+            instance,
+            body: Body::Prepare(vote) | Body::Commit(vote),
+        }) = message
         else {
             return;
         };
@@ -26,32 +28,33 @@ impl Adversary {
     }
 
     /// Messages that no correct replica makes, unasked for: of the order, or of one of the lanes.
-    pub(super) fn pretended(&mut self) -> Vec<Sent> {
+    pub(super) fn forged_messages(&mut self) -> Vec<Sent> {
         let known = self.newest.len() as u64;
-        let turn = if known > 1 { self.rng.below(known) } else { 0 };
-        let chosen = self.newest.iter().nth(usize::try_from(turn).unwrap_or(0));
+        let index = if known > 1 { self.rng.below(known) } else { 0 };
+        let chosen = self.newest.iter().nth(usize::try_from(index).unwrap_or(0));
         let Some((&instance, &(view, slot))) = chosen else { return Vec::new() };
         let mut bodies = Vec::new();
         let moved = self.relabelled(instance);
-        if !moved.is_empty() && self.tempted(Behaviour::Relabel, 700) {
+        if !moved.is_empty() && self.decides_to(Behaviour::Relabel, 700) {
             bodies.extend(moved);
         }
-        if self.cluster.leader(instance, view) != self.me && self.tempted(Behaviour::Usurp, 700) {
+        if self.cluster.leader(instance, view) != self.me && self.decides_to(Behaviour::Usurp, 700)
+        {
             let slot = Slot(slot.0.saturating_add(self.rng.below(3)));
-            let header = self.nothing(view, slot);
+            let header = self.no_op_header(view, slot);
             let vote = self.signed(instance, header, Phase::PrePrepare);
             bodies.push(Body::PrePrepare(PrePrepare { vote, command: None }));
         }
-        if self.tempted(Behaviour::InventDecisions, 700) {
+        if self.decides_to(Behaviour::InventDecisions, 700) {
             let slot = Slot(slot.0.saturating_add(self.rng.below(3)));
-            let header = self.nothing(view, slot);
+            let header = self.no_op_header(view, slot);
             bodies.push(Body::Decided(self.decision(instance, header)));
         }
-        bodies.into_iter().map(|body| Message::Engine(Order { instance, body })).collect()
+        bodies.into_iter().map(|body| Message::Engine(EngineMessage { instance, body })).collect()
     }
 
     /// The no-op at a place.
-    fn nothing(&self, view: View, slot: Slot) -> Header {
+    fn no_op_header(&self, view: View, slot: Slot) -> Header {
         Header { view, slot, digest: digest_of::<Batch>(None) }
     }
 
@@ -66,16 +69,16 @@ impl Adversary {
             ..*vote
         };
         let relabel = |message: &Arc<Sent>| match &**message {
-            Message::Engine(order) if order.instance != instance => None,
-            Message::Engine(Order { body: Body::Prepare(vote), .. }) => {
+            Message::Engine(inner) if inner.instance != instance => None,
+            Message::Engine(EngineMessage { body: Body::Prepare(vote), .. }) => {
                 Some(Body::Prepare(moved(vote)))
             }
-            Message::Engine(Order { body: Body::Commit(vote), .. }) => {
+            Message::Engine(EngineMessage { body: Body::Commit(vote), .. }) => {
                 Some(Body::Commit(moved(vote)))
             }
             _ => None,
         };
-        self.heard.iter().filter_map(relabel).take(16).collect()
+        self.received.iter().filter_map(relabel).take(16).collect()
     }
 
     /// A decision that it made alone, or one that others are said to have made.
@@ -90,35 +93,36 @@ impl Adversary {
     }
 
     /// Another command, under the digest of the one that was decided or asked for.
-    pub(super) fn swapped(&mut self, mut body: Body<Batch>) -> Body<Batch> {
+    pub(super) fn swap_command(&mut self, mut body: Body<Batch>) -> Body<Batch> {
         let command = match &mut body {
             Body::Decided(Decided { command: Some(command), .. }) => command,
             Body::Payload(payload) => &mut payload.command,
             _ => return body,
         };
-        if !command.items.is_empty() && self.tempted(Behaviour::InventDecisions, 500) {
+        if !command.items.is_empty() && self.decides_to(Behaviour::InventDecisions, 500) {
             Arc::make_mut(command).items.clear();
         }
         body
     }
 
     /// In its report, certificates of the no-op that nobody voted for.
-    pub(super) fn invent_prepared(&mut self, instance: u32, report: &mut ViewChange) {
+    pub(super) fn invent_prepared(&mut self, instance: u32, view_change: &mut ViewChange) {
         let committee = self.cluster.committee;
-        let Some(view) = report.view.0.checked_sub(1).map(View) else { return };
-        let (first, primary) = (report.stable.next(), self.cluster.leader(instance, view));
+        let Some(view) = view_change.view.0.checked_sub(1).map(View) else { return };
+        let (first, primary) = (view_change.stable.next(), self.cluster.leader(instance, view));
         for slot in (first.0..first.0 + self.rng.range(1, 4)).map(Slot) {
             let others = committee.replicas().filter(|&it| it != primary);
             let invented = Prepared {
-                header: self.nothing(view, slot),
+                header: self.no_op_header(view, slot),
                 proposal: unsigned(primary),
                 prepares: others.take(committee.quorum() - 1).map(unsigned).collect(),
             };
-            report.prepared.retain(|prepared| prepared.header.slot != slot);
-            report.prepared.push(invented);
+            view_change.prepared.retain(|prepared| prepared.header.slot != slot);
+            view_change.prepared.push(invented);
         }
-        report.prepared.sort_by_key(|prepared| prepared.header.slot);
-        report.signature = self.key().sign(&report.statement(&self.cluster.domain, instance));
+        view_change.prepared.sort_by_key(|prepared| prepared.header.slot);
+        view_change.signature =
+            self.key().sign(&view_change.statement(&self.cluster.domain, instance));
     }
 
     /// A certificate that no quorum stands behind: of another root, of a later slot, or of one.
@@ -126,7 +130,7 @@ impl Adversary {
         &mut self,
         certificate: Arc<StableCertificate>,
     ) -> Arc<StableCertificate> {
-        if !self.tempted(Behaviour::ForgeCertificates, 600) {
+        if !self.decides_to(Behaviour::ForgeCertificates, 600) {
             return certificate;
         }
         let mut forged = StableCertificate::clone(&certificate);

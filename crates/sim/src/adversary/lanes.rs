@@ -3,44 +3,52 @@
 
 use super::{Adversary, Behaviour};
 use crate::process::{Engine, Sent};
-use quorate_protocol::wire::{Body, Message as Order, ReinstateVote};
+use quorate_protocol::wire::{Body, Message as EngineMessage, ReinstateVote};
 use quorate_replica::Message;
 use quorate_types::{ReplicaId, View, lanes::owner_of};
 
 impl Adversary {
     /// Whether a message is kept from the replica inside. What that never hears of, it never names.
     pub fn ignores(&mut self, engine: &Engine, message: &Sent) -> bool {
-        let Message::Engine(Order { instance, .. }) = message else { return false };
+        let Message::Engine(EngineMessage { instance, .. }) = message else { return false };
         let is_victim = |owner| owner != self.me && self.deceived.contains(&owner);
         owner_of(*instance).is_some_and(is_victim)
             && self.cluster.leader(0, engine.view()) == self.me
-            && self.tempted(Behaviour::IgnoreLanes, 1_000)
+            && self.decides_to(Behaviour::IgnoreLanes, 1_000)
     }
 
     /// That every lane which it knows of go back to its owner, in whatever view.
-    pub(super) fn wish_for_ever(&mut self) -> Option<Sent> {
-        if !self.cluster.engine.has_lanes() || !self.tempted(Behaviour::Boast, 500) {
+    pub(super) fn vote_to_reinstate_all(&mut self) -> Option<Sent> {
+        if !self.cluster.engine.has_lanes() || !self.decides_to(Behaviour::Boast, 500) {
             return None;
         }
         let (me, key, domain) = (self.me, self.key(), &self.cluster.domain);
         let lanes = self.newest.keys().rev().take(self.cluster.committee.n());
-        let wishes =
+        let votes =
             lanes.map(|lane| ReinstateVote::sign((*lane, View(u64::MAX)), me, &key, domain));
-        Some(Message::Engine(Order { instance: 0, body: Body::ReinstateVotes(wishes.collect()) }))
+        Some(Message::Engine(EngineMessage {
+            instance: 0,
+            body: Body::ReinstateVotes(votes.collect()),
+        }))
     }
 
     /// Whether a lane's batch is kept from this receiver.
-    pub(super) fn keeps_batch(&mut self, engine: &Engine, to: ReplicaId, message: &Sent) -> bool {
-        let Message::Engine(Order { instance, body }) = message else { return false };
+    pub(super) fn withholds_batch(
+        &mut self,
+        engine: &Engine,
+        to: ReplicaId,
+        message: &Sent,
+    ) -> bool {
+        let Message::Engine(EngineMessage { instance, body }) = message else { return false };
         if !matches!(body, Body::PrePrepare(_) | Body::Payload(_) | Body::Decided(_)) {
             return false;
         }
         let primary = self.cluster.leader(0, engine.view());
         match owner_of(*instance) {
             Some(owner) if owner == self.me => {
-                to != primary && self.tempted(Behaviour::Whisper, 1_000)
+                to != primary && self.decides_to(Behaviour::Whisper, 1_000)
             }
-            Some(_) => primary == self.me && self.tempted(Behaviour::ServeNothing, 1_000),
+            Some(_) => primary == self.me && self.decides_to(Behaviour::ServeNothing, 1_000),
             None => false,
         }
     }

@@ -3,7 +3,8 @@
 use super::{Adversary, Behaviour, forge::unsigned};
 use crate::process::Sent;
 use quorate_protocol::wire::{
-    Ballot, Body, Fetch, Header, HybsterViewChange, Message as Order, Payload, Prepared, digest_of,
+    Ballot, Body, Fetch, Header, HybsterViewChange, Message as EngineMessage, Payload, Prepared,
+    digest_of,
 };
 use quorate_replica::Message;
 use quorate_types::{Batch, Signature, UnixMillis};
@@ -11,30 +12,32 @@ use std::sync::Arc;
 
 impl Adversary {
     /// Its own report, without its votes or with one more.
-    pub(super) fn misreported(
+    pub(super) fn falsify_view_change(
         &mut self,
         instance: u32,
-        mut report: Arc<HybsterViewChange>,
+        mut message: Arc<HybsterViewChange>,
     ) -> Arc<HybsterViewChange> {
-        let leave = Arc::make_mut(&mut report);
-        if !leave.entries.is_empty() && self.tempted(Behaviour::Forget, 800) {
-            leave.entries.clear();
+        let view_change = Arc::make_mut(&mut message);
+        if !view_change.entries.is_empty() && self.decides_to(Behaviour::Forget, 800) {
+            view_change.entries.clear();
         }
-        if self.tempted(Behaviour::InventPrepared, 800) {
-            leave.entries.extend(self.invented_entry(instance, leave));
+        if self.decides_to(Behaviour::InventPrepared, 800) {
+            view_change.entries.extend(self.invented_entry(instance, view_change));
         }
-        leave.signature = self.key().sign(&leave.statement(&self.cluster.domain, instance));
-        report
+        view_change.signature =
+            self.key().sign(&view_change.statement(&self.cluster.domain, instance));
+        message
     }
 
     /// As the last primary a proposal that nobody votes for, otherwise a decision without votes.
-    fn invented_entry(&self, instance: u32, leave: &HybsterViewChange) -> Option<Prepared> {
-        let (committee, view) = (self.cluster.committee, leave.base.as_ref()?.summary.view);
-        let slot = leave.entries.last().map_or(leave.stable, |it| it.header.slot).next();
+    fn invented_entry(&self, instance: u32, view_change: &HybsterViewChange) -> Option<Prepared> {
+        let (committee, view) = (self.cluster.committee, view_change.base.as_ref()?.summary.view);
+        let slot =
+            view_change.entries.last().map_or(view_change.stable, |it| it.header.slot).next();
         let others = committee.replicas().filter(|it| *it != self.me).map(unsigned);
         let led = self.cluster.leader(instance, view) == self.me;
         Some(Prepared {
-            header: Header { view, slot, digest: digest_of(Some(&unfit())) },
+            header: Header { view, slot, digest: digest_of(Some(&invalid_batch())) },
             proposal: Ballot { signer: self.me, signature: Signature([0; 64]) },
             prepares: others.filter(|_| !led).collect(),
         })
@@ -43,14 +46,16 @@ impl Adversary {
 
 /// The answer, where a message asks for what was invented.
 pub(super) fn invented_payload(message: &Sent) -> Option<Sent> {
-    let Message::Engine(Order { instance, body: Body::Fetch(Fetch { slot, digest }) }) = *message
+    let Message::Engine(EngineMessage { instance, body: Body::Fetch(Fetch { slot, digest }) }) =
+        *message
     else {
         return None;
     };
-    let body = Body::Payload(Payload { slot, digest, command: Arc::new(unfit()) });
-    (digest == digest_of(Some(&unfit()))).then_some(Message::Engine(Order { instance, body }))
+    let body = Body::Payload(Payload { slot, digest, command: Arc::new(invalid_batch()) });
+    (digest == digest_of(Some(&invalid_batch())))
+        .then_some(Message::Engine(EngineMessage { instance, body }))
 }
 
-fn unfit() -> Batch {
+fn invalid_batch() -> Batch {
     Batch { time: UnixMillis(u64::MAX), items: Vec::new() }
 }

@@ -9,7 +9,7 @@ use crate::{
     keys::Signatures,
     process::{self, Act, Process, Sent, StartOptions, TimerName},
     rng::Rng,
-    wires::{Hop, Stage, Wires},
+    transport::{Hop, Stage, Transport},
 };
 use quorate_ledger::MemoryDisk;
 use quorate_protocol::To;
@@ -26,7 +26,7 @@ const FSYNC: Duration = Duration::from_micros(222);
 
 /// What an entry costs a replica beside what the table has for it: memory that is in no cache, and
 /// writing the log. Fitted to a real cluster (docs/performance.md, "Growth").
-const ENTRY: Duration = Duration::from_micros(24);
+const ENTRY_COST: Duration = Duration::from_micros(24);
 
 /// When the first client begins: all instances have their first view by then.
 const BEGIN: Time = Time(3_000_000_000);
@@ -53,17 +53,17 @@ struct Machine {
 enum Input {
     Deliver { from: ReplicaId, message: Arc<Sent> },
     Timer { timer: TimerName, armed: u64 },
-    Worked,
-    Unlinked(ReplicaId),
+    DiskDone,
+    LinkDown(ReplicaId),
     Submit { ticket: Ticket, request: Box<Request> },
 }
 
 enum Event {
-    Give { at: usize, input: Input },
-    Done { at: usize, acts: Vec<Act> },
+    Input { index: usize, input: Input },
+    Done { index: usize, actions: Vec<Act> },
     Hop { link: (usize, usize), message: Arc<Sent>, bytes: u64, stage: Stage },
-    Ask { at: usize },
-    Befall { replica: ReplicaId, incident: Incident },
+    Request { index: usize },
+    Incident { replica: ReplicaId, incident: Incident },
 }
 
 /// See the module.
@@ -71,12 +71,12 @@ pub(super) struct Fleet<'a> {
     setting: &'a Setting,
     costs: Costs,
     machines: Vec<Machine>,
-    wires: Wires,
+    transport: Transport,
     now: Time,
     events: BTreeMap<(Time, u64), Event>,
     sequence: u64,
     /// When each open request was asked.
-    asked: BTreeMap<Ticket, Time>,
+    sent_at: BTreeMap<Ticket, Time>,
     answers: Vec<Answer>,
     messages: BTreeMap<&'static str, u64>,
 }
@@ -100,20 +100,20 @@ impl<'a> Fleet<'a> {
             setting,
             costs: Costs::measured(),
             machines: Vec::new(),
-            wires: Wires::new(setting.network(), n, &mut Rng::new(1)),
+            transport: Transport::new(setting.network(), n, &mut Rng::new(1)),
             now: Time::default(),
             events: BTreeMap::new(),
             sequence: 0,
-            asked: BTreeMap::new(),
+            sent_at: BTreeMap::new(),
             answers: Vec::new(),
             messages: BTreeMap::new(),
         };
         for me in cluster.committee.replicas() {
-            let (disk, mut acts) = (MemoryDisk::new(), Vec::new());
+            let (disk, mut actions) = (MemoryDisk::new(), Vec::new());
             Process::format(&cluster, me, &disk)?;
             let (nonce, counter) = (me.0.into(), cluster.counter(me.0.into()));
             let options = StartOptions { disk, nonce, skew_ms: 0, counter, watch: None };
-            let mut process = Process::start(&cluster, me, options, fleet.now, &mut acts)
+            let mut process = Process::start(&cluster, me, options, fleet.now, &mut actions)
                 .map_err(|_| "a replica does not start")?;
             process.discard_writes();
             fleet.machines.push(Machine {
@@ -127,19 +127,19 @@ impl<'a> Fleet<'a> {
                 sent: 0,
                 incident: None,
             });
-            fleet.schedule(fleet.now, Event::Done { at: me.position(), acts });
+            fleet.schedule(fleet.now, Event::Done { index: me.position(), actions });
         }
         for &(after, replica, incident) in &setting.incidents {
             let replica = Some(ReplicaId(replica)).filter(|it| cluster.committee.contains(*it));
             let replica = replica.ok_or("an incident befalls a replica that is not there")?;
-            fleet.schedule(BEGIN.plus(after), Event::Befall { replica, incident });
+            fleet.schedule(BEGIN.plus(after), Event::Incident { replica, incident });
         }
         Ok(fleet)
     }
 
     /// Goes on until enough is answered, or the time is over.
     pub(super) fn run(mut self) -> Result<Load, String> {
-        while self.events.first_key_value().is_some_and(|((at, _), _)| *at <= BEGIN) {
+        while self.events.first_key_value().is_some_and(|((time, _), _)| *time <= BEGIN) {
             self.step()?;
         }
         self.now = BEGIN;
@@ -147,11 +147,12 @@ impl<'a> Fleet<'a> {
         for machine in &mut self.machines {
             (machine.sent, machine.busy) = (0, Duration::ZERO);
         }
-        let living = (0..self.machines.len()).rev().filter(|at| self.machines[*at].lives());
+        let living =
+            (0..self.machines.len()).rev().filter(|index| self.machines[*index].is_alive());
         let (living, clients) = (living.collect::<Vec<_>>(), self.setting.clients);
-        for (client, at) in living.into_iter().cycle().take(clients).enumerate() {
+        for (client, index) in living.into_iter().cycle().take(clients).enumerate() {
             let begins = self.now.plus(RAMP.mul_f64(client as f64 / clients as f64));
-            self.schedule(begins, Event::Ask { at });
+            self.schedule(begins, Event::Request { index });
         }
         let end = BEGIN.plus(self.setting.time_max);
         while self.answers.len() < self.setting.requests && self.now < end {
@@ -168,73 +169,76 @@ impl<'a> Fleet<'a> {
     }
 
     fn step(&mut self) -> Result<(), String> {
-        let ((at, _), event) = self.events.pop_first().ok_or("nothing happens any more")?;
-        self.now = at;
+        let ((time, _), event) = self.events.pop_first().ok_or("nothing happens any more")?;
+        self.now = time;
         match event {
-            Event::Give { at, input } => self.give(at, input),
-            Event::Done { at, acts } if self.machines[at].lives() => {
-                self.carry_out(at, acts)?;
-                self.take_turn(at);
+            Event::Input { index, input } => self.submit_input(index, input),
+            Event::Done { index, actions } if self.machines[index].is_alive() => {
+                self.perform(index, actions)?;
+                self.handle_next(index);
             }
             Event::Done { .. } => {}
             Event::Hop { link, message, bytes, stage } => {
-                match self.wires.hop(self.now, link, bytes, stage) {
-                    Some(hop) => self.fly(link, message, bytes, hop),
-                    None => self.give(link.1, Input::Deliver { from: replica(link.0), message }),
+                match self.transport.hop(self.now, link.0, link.1, bytes, stage) {
+                    Some(hop) => self.schedule_hop(link, message, bytes, hop),
+                    None => {
+                        self.submit_input(link.1, Input::Deliver { from: replica(link.0), message })
+                    }
                 }
             }
-            Event::Ask { at } => self.ask(at),
-            Event::Befall { replica, incident } => {
+            Event::Request { index } => self.send_request(index),
+            Event::Incident { replica, incident } => {
                 self.machines[replica.position()].incident = Some(incident);
                 if incident == Incident::Killed {
-                    (0..self.machines.len()).for_each(|at| self.give(at, Input::Unlinked(replica)));
+                    (0..self.machines.len())
+                        .for_each(|index| self.submit_input(index, Input::LinkDown(replica)));
                 }
             }
         }
         Ok(())
     }
 
-    fn give(&mut self, at: usize, input: Input) {
-        let machine = &mut self.machines[at];
+    fn submit_input(&mut self, index: usize, input: Input) {
+        let machine = &mut self.machines[index];
         match input {
-            _ if !machine.lives() => return,
+            _ if !machine.is_alive() => return,
             // The disk has a thread of its own, which waits for no round.
-            Input::Worked => machine.round.push_front(input),
+            Input::DiskDone => machine.round.push_front(input),
             input => machine.inbox.push_back(input),
         }
         if !machine.is_busy {
-            self.take_turn(at);
+            self.handle_next(index);
         }
     }
 
     /// The thread turns to the next input, if there is one.
-    fn take_turn(&mut self, at: usize) {
-        let (now, machine) = (self.now, &mut self.machines[at]);
+    fn handle_next(&mut self, index: usize) {
+        let (now, machine) = (self.now, &mut self.machines[index]);
         let mut work =
             if machine.round.is_empty() { machine.begin_round() } else { Work::default() };
         machine.is_busy = !machine.round.is_empty();
         let Some(input) = machine.round.pop_front() else { return };
-        let acts = machine.handle(now, input, &mut work);
+        let actions = machine.handle(now, input, &mut work);
         let mut entries = 0;
-        for act in &acts {
-            charge::act(replica(at), act, &mut work);
-            if let Act::Appended { items, .. } = act {
+        for action in &actions {
+            charge::act(replica(index), action, &mut work);
+            if let Act::Appended { items, .. } = action {
                 entries += u32::try_from(items.len()).unwrap_or(u32::MAX);
             }
         }
         let slower = if let Some(Incident::Slowed(times)) = machine.incident { times } else { 1 };
-        let took = (self.costs.of(&work) + ENTRY * entries) * slower;
-        machine.busy += took;
-        self.schedule(now.plus(took), Event::Done { at, acts });
+        let duration = (self.costs.of(&work) + ENTRY_COST * entries) * slower;
+        machine.busy += duration;
+        self.schedule(now.plus(duration), Event::Done { index, actions });
     }
 
-    fn schedule(&mut self, at: Time, event: Event) {
+    fn schedule(&mut self, time: Time, event: Event) {
         self.sequence += 1;
-        self.events.insert((at, self.sequence), event);
+        self.events.insert((time, self.sequence), event);
     }
 
     /// A client at a gateway makes its next request.
-    fn ask(&mut self, at: usize) {
+    fn send_request(&mut self, index: usize) {
         self.sequence += 1;
         let number = self.sequence;
         let mut salt = [0; 16];
@@ -248,39 +252,43 @@ impl<'a> Fleet<'a> {
             salt: Salt(salt),
             signature: None,
         });
-        self.asked.insert(Ticket(number), self.now);
+        self.sent_at.insert(Ticket(number), self.now);
         let input = Input::Submit { ticket: Ticket(number), request };
-        self.give(at, input);
+        self.submit_input(index, input);
     }
 
-    fn carry_out(&mut self, at: usize, acts: Vec<Act>) -> Result<(), String> {
-        for act in acts {
-            match act {
-                Act::Send { to, message } => self.post(at, &to, &Arc::from(message)),
+    fn perform(&mut self, index: usize, actions: Vec<Act>) -> Result<(), String> {
+        for action in actions {
+            match action {
+                Act::Send { to, message } => self.send_message(index, &to, &Arc::from(message)),
                 Act::Timer { timer, after } => {
                     self.sequence += 1;
                     let armed = self.sequence;
                     let Some(after) = after else {
-                        self.machines[at].armed.remove(&timer);
+                        self.machines[index].armed.remove(&timer);
                         continue;
                     };
-                    self.machines[at].armed.insert(timer, armed);
+                    self.machines[index].armed.insert(timer, armed);
                     let input = Input::Timer { timer, armed };
-                    self.schedule(self.now.plus(after), Event::Give { at, input });
+                    self.schedule(self.now.plus(after), Event::Input { index, input });
                 }
                 Act::Work(work) => {
-                    let took = match work {
+                    let duration = match work {
                         process::Work::Write => Duration::ZERO,
                         process::Work::Sync | process::Work::Wait => FSYNC,
                     };
-                    let input = Input::Worked;
-                    self.schedule(self.now.plus(took), Event::Give { at, input });
+                    let input = Input::DiskDone;
+                    self.schedule(self.now.plus(duration), Event::Input { index, input });
                 }
                 Act::Reply { ticket, reply: Reply::Certified(_) | Reply::Earlier(_) } => {
-                    if let Some(asked) = self.asked.remove(&ticket) {
-                        let took = self.now.since(asked);
-                        self.answers.push(Answer { at: self.now.since(BEGIN), took, gateway: at });
-                        self.ask(at);
+                    if let Some(sent_at) = self.sent_at.remove(&ticket) {
+                        let duration = self.now.since(sent_at);
+                        self.answers.push(Answer {
+                            at: self.now.since(BEGIN),
+                            took: duration,
+                            gateway: index,
+                        });
+                        self.send_request(index);
                     }
                 }
                 Act::Reply { reply, .. } => return Err(format!("a request got {reply:?}")),
@@ -291,7 +299,7 @@ impl<'a> Fleet<'a> {
         Ok(())
     }
 
-    fn post(&mut self, from: usize, to: &To, message: &Arc<Sent>) {
+    fn send_message(&mut self, from: usize, to: &To, message: &Arc<Sent>) {
         let receivers: Vec<usize> = match to {
             To::All => (0..self.machines.len()).collect(),
             To::Group(group) => group.iter().map(|it| usize::from(it.0)).collect(),
@@ -302,25 +310,25 @@ impl<'a> Fleet<'a> {
             return;
         }
         for to in receivers {
-            if to == from || !self.machines[to].lives() {
+            if to == from || !self.machines[to].is_alive() {
                 continue;
             }
             *self.messages.entry(kind).or_default() += 1;
             self.machines[from].sent += bytes;
-            if let [Some(hop), _] = self.wires.send(self.now, from, to, bytes) {
-                self.fly((from, to), message.clone(), bytes, hop);
+            if let [Some(hop), _] = self.transport.send(self.now, from, to, bytes) {
+                self.schedule_hop((from, to), message.clone(), bytes, hop);
             }
         }
     }
 
-    fn fly(&mut self, link: (usize, usize), message: Arc<Sent>, bytes: u64, hop: Hop) {
-        let Hop { at, stage } = hop;
-        self.schedule(at, Event::Hop { link, message, bytes, stage });
+    fn schedule_hop(&mut self, link: (usize, usize), message: Arc<Sent>, bytes: u64, hop: Hop) {
+        let Hop { at: time, stage } = hop;
+        self.schedule(time, Event::Hop { link, message, bytes, stage });
     }
 }
 
 impl Machine {
-    fn lives(&self) -> bool {
+    fn is_alive(&self) -> bool {
         self.incident != Some(Incident::Killed)
     }
 
@@ -339,29 +347,29 @@ impl Machine {
     }
 
     fn handle(&mut self, now: Time, input: Input, work: &mut Work) -> Vec<Act> {
-        let mut acts = Vec::new();
+        let mut actions = Vec::new();
         match input {
             Input::Deliver { from, message } if self.process.replica().wants(from, &message) => {
                 *work += charge::step(Some(&message));
-                self.process.deliver(now, from, Arc::unwrap_or_clone(message), &mut acts);
+                self.process.deliver(now, from, Arc::unwrap_or_clone(message), &mut actions);
             }
             Input::Timer { timer, armed } if self.armed.get(&timer) == Some(&armed) => {
                 *work += charge::step(None);
                 self.armed.remove(&timer);
-                self.process.fire(now, timer, &mut acts);
+                self.process.fire(now, timer, &mut actions);
             }
             Input::Deliver { .. } | Input::Timer { .. } => {}
-            Input::Worked => self.process.worked(&mut acts),
-            Input::Unlinked(peer) => self.process.link(now, peer, false, &mut acts),
+            Input::DiskDone => self.process.worked(&mut actions),
+            Input::LinkDown(peer) => self.process.link(now, peer, false, &mut actions),
             Input::Submit { ticket, request } => {
                 *work += charge::step(None);
-                self.process.submit(now, ticket, *request, &mut acts);
+                self.process.submit(now, ticket, *request, &mut actions);
             }
         }
-        acts
+        actions
     }
 }
 
-fn replica(at: usize) -> ReplicaId {
-    ReplicaId(u16::try_from(at).unwrap_or(u16::MAX))
+fn replica(index: usize) -> ReplicaId {
+    ReplicaId(u16::try_from(index).unwrap_or(u16::MAX))
 }

@@ -3,12 +3,12 @@ use super::*;
 /// One client at the last gateway, all replicas in one region: each request is a batch.
 fn one_by_one(engine: EngineKind, replicas: u16, requests: usize) -> Setting {
     let mut setting = Setting::worldwide(engine, replicas);
-    setting.places.truncate(1);
+    setting.regions.truncate(1);
     Setting { clients: 1, requests, view_timeout: Duration::from_millis(800), ..setting }
 }
 
 #[test]
-fn a_full_uplink_of_the_primary_bounds_pbft_and_not_lanes() {
+fn the_uplink_of_the_primary_limits_pbft_but_not_lanes() {
     let load = |engine| {
         let mut setting = Setting::worldwide(engine, 7);
         // So slow that it is the wires that decide.
@@ -18,14 +18,14 @@ fn a_full_uplink_of_the_primary_bounds_pbft_and_not_lanes() {
     let (pbft, lanes) = (load(EngineKind::Pbft), load(EngineKind::DqPbft));
     let (alone, together) = (pbft.requests_per_s(), lanes.requests_per_s());
     // Six backups get 512 bytes and a little more of each request.
-    let most = 20_000_000.0 / 8.0 / 6.0 / 512.0;
-    assert!((0.5..=1.0).contains(&(alone / most)), "{alone}");
+    let max = 20_000_000.0 / 8.0 / 6.0 / 512.0;
+    assert!((0.5..=1.0).contains(&(alone / max)), "{alone}");
     assert!(together > 1.5 * alone, "{together}, {alone}");
     assert!(pbft.sent_bytes[0] > 4 * pbft.sent_bytes[1], "{:?}", pbft.sent_bytes);
 }
 
 #[test]
-fn a_slow_replica_costs_the_clients_of_others_next_to_nothing() {
+fn a_slow_replica_barely_delays_the_clients_of_others() {
     let latency = |times| {
         let incidents = vec![(Duration::ZERO, 6, Incident::Slowed(times))];
         let setting = Setting::worldwide(EngineKind::DqPbft, 7);
@@ -39,7 +39,7 @@ fn a_slow_replica_costs_the_clients_of_others_next_to_nothing() {
 /// The paper's figure 2 has 7N for Destiny: it counts what replicas send to themselves, and no
 /// ExecProof.
 #[test]
-fn destiny_costs_eight_messages_a_batch_for_each_other_replica() {
+fn destiny_sends_eight_messages_per_batch_and_peer() {
     for replicas in [3, 7, 19] {
         let mut messages = one_by_one(EngineKind::Destiny, replicas, 10).run().unwrap().messages;
         messages.retain(|kind, _| !["Status", "Progress"].contains(kind));
@@ -65,7 +65,7 @@ fn a_withheld_commit_or_exec_proof_costs_no_view_change() {
 }
 
 #[test]
-fn deputies_stand_in_for_a_collector_without_messages_from_all_to_all() {
+fn deputies_replace_a_collector_without_all_to_all_messages() {
     for (withheld, votes) in [("Collected", "Commit"), ("ExecProof", "Cosign")] {
         let incidents = vec![(Duration::ZERO, 0, Incident::Withholds(withheld))];
         let setting = Setting { incidents, ..one_by_one(EngineKind::LinearHybster, 19, 10) };
@@ -76,7 +76,7 @@ fn deputies_stand_in_for_a_collector_without_messages_from_all_to_all() {
 }
 
 #[test]
-fn many_lanes_send_each_batch_once_over_long_ways() {
+fn many_lanes_send_each_batch_once_over_long_distances() {
     let setting = Setting { requests: 60, ..Setting::worldwide(EngineKind::DqPbft, 16) };
     let messages = setting.run().unwrap().messages;
     let repeated = messages.get("Decided").copied().unwrap_or(0);

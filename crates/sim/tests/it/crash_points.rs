@@ -9,9 +9,9 @@ use std::num::NonZero;
 fn visit(engine: EngineKind, one_in: u64, losses: u64) -> Report {
     let threads = std::thread::available_parallelism().unwrap_or(NonZero::<usize>::MIN);
     let mut sum = Report::default();
-    for course in Course::ALL {
-        let report = crash_points(course, Effort { engine, one_in, at: None, losses, threads });
-        let (name, points, passed) = (course.name(), report.points, report.passed);
+    for scenario in Course::ALL {
+        let report = crash_points(scenario, Effort { engine, one_in, at: None, losses, threads });
+        let (name, points, passed) = (scenario.name(), report.points, report.passed);
         println!("{name}: {points} crashes at {passed} places: {:?}", report.places);
         assert!(points > 0, "{name} visited nothing");
         sum.absorb(report);
@@ -24,7 +24,7 @@ fn visit(engine: EngineKind, one_in: u64, losses: u64) -> Report {
 }
 
 #[test]
-fn a_crash_at_one_place_in_many_is_recovered_from() {
+fn a_replica_recovers_from_a_sample_of_crash_points() {
     assert!(visit(EngineKind::Pbft, 17, 1).points > 100);
     assert!(visit(EngineKind::DqPbft, 40, 1).points > 100);
 }

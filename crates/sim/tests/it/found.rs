@@ -4,7 +4,7 @@ use quorate_sim::{Plan, run};
 use std::{fs, path::Path};
 
 #[test]
-fn what_was_found_once_does_not_come_back() {
+fn plans_that_once_found_a_bug_pass() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/found");
     let mut names: Vec<_> =
         fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();

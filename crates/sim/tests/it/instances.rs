@@ -3,8 +3,8 @@
 use quorate_protocol::EngineKind;
 use quorate_sim::{
     Behaviour, Outcome,
-    instance::{Habit, Instances},
-    model::{Leeway, Void},
+    instance::{InstanceFault, Instances},
+    model::{NoAgreement, Tolerance},
     network::Network,
     record,
     scenario::Scenario,
@@ -27,13 +27,13 @@ fn seeds(first: u64, seeds: u64) -> Outcome {
 }
 
 #[test]
-fn bad_copies_stop_nothing_and_no_wrong_answer_is_certified() {
+fn faulty_instances_stop_nothing_and_no_wrong_answer_is_certified() {
     let sum = seeds(0, 60);
-    let habits = Habit::ALL.map(Habit::name);
+    let faults = InstanceFault::ALL.map(InstanceFault::name);
     // Few ask a Byzantine replica for an answer, and few Byzantine replicas lead: campaigns see all
     // behaviours.
     let behaviours = [Behaviour::ReportTwice, Behaviour::ReportFalsely].map(Behaviour::name);
-    for name in habits.iter().chain(&behaviours).chain(&["copy-restored"]) {
+    for name in faults.iter().chain(&behaviours).chain(&["copy-restored"]) {
         assert!(sum.injected.contains_key(name), "nobody did {name}: {:?}", sum.injected);
     }
     for name in ["copies-that-agree", "copies-that-differ", "copies-that-are-silent"] {
@@ -43,12 +43,12 @@ fn bad_copies_stop_nothing_and_no_wrong_answer_is_certified() {
 }
 
 #[test]
-fn one_copy_that_lies_is_heard_to_differ_and_changes_nothing() {
+fn one_instance_with_wrong_answers_is_detected_and_outvoted() {
     for seed in 0..5 {
         let plan = Scenario::named("copies").unwrap().plan(seed, None);
         let (outcome, trace) = record(plan);
         assert_eq!(outcome.failures, [], "seed {seed}");
-        assert_eq!(trace.leeway, Leeway::default());
+        assert_eq!(trace.tolerance, Tolerance::default());
         assert!(outcome.checked.contains_key("copies-that-differ"), "{:?}", outcome.checked);
         assert!(!outcome.checked.contains_key("copies-that-are-silent"), "{:?}", outcome.checked);
         assert!(outcome.accusations.is_empty(), "an instance convicts nobody");
@@ -56,41 +56,44 @@ fn one_copy_that_lies_is_heard_to_differ_and_changes_nothing() {
 }
 
 #[test]
-fn two_pairs_of_copies_that_differ_stop_nothing() {
-    let dialect = |at: u16| if at < 2 { Habit::SpeaksA } else { Habit::SpeaksB };
+fn two_pairs_of_instances_that_differ_stop_nothing() {
+    let variant = |at: u16| if at < 2 { InstanceFault::SpeaksA } else { InstanceFault::SpeaksB };
     for seed in 0..5 {
         let mut plan = Scenario::named("copies").unwrap().plan(seed, None);
-        let habits = (0..4).map(|at| (ReplicaId(at), dialect(at))).collect();
-        plan.instances = Some(Instances { habits });
+        let faults = (0..4).map(|at| (ReplicaId(at), variant(at))).collect();
+        plan.instances = Some(Instances { faults });
         let (outcome, trace) = record(plan);
         assert_eq!(outcome.failures, [], "seed {seed}");
-        assert!(trace.leeway.wrong && outcome.entries > 1);
+        assert!(trace.tolerance.wrong_answers && outcome.entries > 1);
     }
 }
 
 #[test]
-fn copies_that_never_answer_make_every_answer_void() {
+fn silent_instances_turn_every_answer_into_a_no_agreement_error() {
     let mut plan = Scenario::named("copies").unwrap().plan(1, None);
-    let habits = (0..4).map(|at| (ReplicaId(at), Habit::Silent)).collect();
-    plan.instances = Some(Instances { habits });
+    let faults = (0..4).map(|at| (ReplicaId(at), InstanceFault::Silent)).collect();
+    plan.instances = Some(Instances { faults });
     let (outcome, trace) = record(plan);
     assert_eq!(outcome.failures, []);
     let answers = trace.history.iter().filter_map(|operation| operation.returned.as_ref());
-    let voids: Vec<_> = answers.map(|answer| Void::of(&answer.response)).collect();
-    assert!(voids.iter().all(|void| *void == Some(Void::Silent)) && !voids.is_empty(), "{voids:?}");
+    let errors: Vec<_> = answers.map(|answer| NoAgreement::of(&answer.response)).collect();
+    assert!(
+        errors.iter().all(|error| *error == Some(NoAgreement::Silent)) && !errors.is_empty(),
+        "{errors:?}"
+    );
 }
 
 /// With a silent instance each slot needs an ordered outcome, which takes half a second here.
 #[test]
-fn many_requests_share_a_slot_where_its_round_takes_long_and_no_leader_is_blamed() {
+fn slow_rounds_batch_many_requests_and_replace_no_leader() {
     for engine in [EngineKind::Pbft, EngineKind::DqPbft, EngineKind::Hybster, EngineKind::Destiny] {
         let mut plan = Scenario::named("copies").unwrap().plan(1, None);
-        plan.instances = Some(Instances { habits: [(ReplicaId(3), Habit::Silent)].into() });
+        plan.instances = Some(Instances { faults: [(ReplicaId(3), InstanceFault::Silent)].into() });
         plan.network = Network::even(Duration::from_millis(100), Duration::from_millis(25));
         (plan.clients, plan.requests, plan.checks_blame) = (24, 10, true);
         (plan.tuning.window, plan.tuning.batch_items_max) = (128, 512);
         plan.end = plan.healed.plus(Duration::from_secs(600));
-        let (outcome, trace) = record(plan.under(engine));
+        let (outcome, trace) = record(plan.with_engine(engine));
         assert_eq!(outcome.failures, [], "{engine:?}");
         let (requests, slots) = (trace.history.len(), outcome.checked["slots-agreed-on"] / 4);
         assert!(requests as u64 >= 2 * slots, "{engine:?}: {requests} requests in {slots} slots");
@@ -98,13 +101,13 @@ fn many_requests_share_a_slot_where_its_round_takes_long_and_no_leader_is_blamed
 }
 
 #[test]
-fn an_answer_that_is_void_without_need_is_noticed() {
+fn a_needless_no_agreement_error_is_detected() {
     let plan = Scenario::named("copies").unwrap().plan(1, None);
     let (_, mut trace) = record(plan);
     for log in &mut trace.logs {
         let exchange = log.iter_mut().find_map(|item| item.exchange.as_mut()).unwrap();
         exchange.response = Response::problem(502, "copies-disagree", "");
     }
-    let said = trace.check().expect_err("the change must be noticed").to_string();
-    assert!(said.starts_with("copies"), "{said}");
+    let message = trace.check().expect_err("the change must be noticed").to_string();
+    assert!(message.starts_with("copies"), "{message}");
 }

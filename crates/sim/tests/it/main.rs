@@ -4,7 +4,7 @@ mod counters;
 mod crash_points;
 mod found;
 mod instances;
-mod linear;
+mod linearizability;
 mod negative;
 mod pruning;
 mod running;
@@ -13,7 +13,7 @@ use quorate_ledger::memory_disk;
 use quorate_sim::{
     Behaviour, Outcome, Plan, Signatures,
     cost::{Costs, Operation},
-    disks::DiskTrouble,
+    disks::DiskFault,
     machine_id::MachineId,
     network::Network,
     plan::Fault,
@@ -34,14 +34,14 @@ fn swarm(seeds: std::ops::Range<u64>) -> Outcome {
                 let violation = &mut failure.violation;
                 violation.reason = format!("seed {seed}, n = {n}: {}", violation.reason);
             }
-            sum.absorb(outcome);
+            sum.merge(outcome);
         }
         sum
     };
     let mut sum = Outcome::default();
     std::thread::scope(|scope| {
         let parts: Vec<_> = (0..threads).map(|first| scope.spawn(move || part(first))).collect();
-        parts.into_iter().for_each(|part| sum.absorb(part.join().unwrap()));
+        parts.into_iter().for_each(|part| sum.merge(part.join().unwrap()));
     });
     let failed = std::mem::take(&mut sum.failures);
     println!("{sum:#?}");
@@ -51,7 +51,7 @@ fn swarm(seeds: std::ops::Range<u64>) -> Outcome {
 
 /// Seeds that reach no view change, rejoin or transfer show nothing about them, and so with each
 /// fault that was never injected.
-fn reached(sum: &Outcome, rare: &[&str]) {
+fn assert_coverage(sum: &Outcome, rare: &[&str]) {
     let reached = [sum.views, sum.rejoins, sum.snapshots, sum.pages, sum.pieces];
     assert!(reached.iter().all(|&count| count > 0), "the seeds reached too little: {sum:?}");
     let faults = [
@@ -143,7 +143,7 @@ fn the_same_seed_gives_the_same_run() {
 /// A closed loop of eight clients, on machines whose threads are busy for 100 ms with each entry
 /// and with nothing else: no replica is faster than that, and all are busy most of the time.
 #[test]
-fn the_table_of_costs_bounds_the_throughput() {
+fn the_cost_table_limits_the_throughput() {
     let cost = Duration::from_millis(100);
     let mut plan = Plan::calm(5, 4);
     plan.network = Network::even(Duration::from_millis(1), Duration::ZERO);
@@ -153,18 +153,18 @@ fn the_table_of_costs_bounds_the_throughput() {
     let (outcome, trace) = record(plan);
     assert_eq!((outcome.failures, outcome.views), (Vec::new(), 0));
     let answered: Vec<_> = trace.history.iter().filter_map(|it| it.returned.as_ref()).collect();
-    let least = |index: u64| Time::default().plus(cost * u32::try_from(index).unwrap());
+    let min = |index: u64| Time::default().plus(cost * u32::try_from(index).unwrap());
     // Genesis, at index 0, was nobody's work.
-    assert!(answered.iter().all(|answer| answer.at >= least(answer.index.0)));
+    assert!(answered.iter().all(|answer| answer.at >= min(answer.index.0)));
     // Towards the end clients run out of requests.
     let late = answered.iter().filter(|answer| answer.index.0 >= outcome.entries / 2);
     let half = late.min_by_key(|answer| answer.at).unwrap();
-    let idle = half.at.since(least(half.index.0));
+    let idle = half.at.since(min(half.index.0));
     assert!(outcome.entries > 100 && idle < cost * 50, "{idle:?} idle until {half:?}");
 }
 
 #[test]
-fn a_slow_machine_takes_longer_and_comes_to_the_same_end() {
+fn a_run_on_slow_machines_takes_longer_and_passes() {
     let end = |costs| {
         let plan = Plan { costs, ..Plan::calm(6, 4) };
         let (outcome, trace) = record(plan);
@@ -176,8 +176,8 @@ fn a_slow_machine_takes_longer_and_comes_to_the_same_end() {
 }
 
 #[test]
-fn seeds_of_faults_and_lies_violate_nothing_and_end() {
-    let rare = Behaviour::TO_LAGGARDS.map(Behaviour::name);
+fn seeds_with_faults_and_byzantine_replicas_pass() {
+    let rare = Behaviour::AGAINST_LAGGARDS.map(Behaviour::name);
     let disks = [
         "disk-read-error",
         "disk-lost-write",
@@ -187,11 +187,11 @@ fn seeds_of_faults_and_lies_violate_nothing_and_end() {
     ];
     let undone = [Behaviour::Forget.name(), Behaviour::ProposeOddly.name()];
     let charges = ["double-vote", "wrong-page", "wrong-state"];
-    reached(&swarm(0..150), &[&rare[..], &disks, &undone, &charges].concat());
+    assert_coverage(&swarm(0..150), &[&rare[..], &disks, &undone, &charges].concat());
 }
 
 #[test]
-fn seeds_with_real_signatures_violate_nothing_and_end() {
+fn seeds_with_real_signatures_pass() {
     for seed in 0..4 {
         let plan = Plan { signatures: Signatures::Real, ..Plan::draw(seed, 4) };
         let outcome = run(plan.clone());
@@ -201,17 +201,17 @@ fn seeds_with_real_signatures_violate_nothing_and_end() {
 }
 
 #[test]
-fn disks_that_fail_and_lie_violate_nothing() {
+fn failing_and_corrupting_disks_violate_nothing() {
     let mut sum = Outcome::default();
     for seed in 0..80 {
         let outcome = run(Plan::draw_disks(seed, 4 + u16::try_from(seed % 4).unwrap()));
         assert_eq!(outcome.failures, Vec::new(), "seed {seed}");
-        sum.absorb(outcome);
+        sum.merge(outcome);
     }
-    let struck = memory_disk::Fault::ALL.map(memory_disk::Fault::name);
+    let operation_faults = memory_disk::Fault::ALL.map(memory_disk::Fault::name);
     let others =
         ["disk-full", "disk-read-only", "disk-torn", "disk-rot", "disk-slow", "fsync-ignored"];
-    for name in struck.into_iter().chain(others) {
+    for name in operation_faults.into_iter().chain(others) {
         assert!(sum.injected.contains_key(name), "no disk did {name}: {sum:?}");
     }
     let led_to = ["halted-by-disk", "refused-to-start", "emptied-by-operator"];
@@ -221,21 +221,22 @@ fn disks_that_fail_and_lie_violate_nothing() {
 }
 
 #[test]
-fn one_whose_disk_ignores_syncs_stops_when_it_is_shown_what_it_forgot_and_comes_back() {
+fn a_replica_whose_disk_ignores_syncs_detects_the_rollback_and_recovers() {
     let stops = |seed: u64| {
         let mut plan = Plan::calm(seed, 4);
         let at = MachineId(2);
-        plan.cast.faulty = [ReplicaId(2)].into();
-        let moment = |ms| Time::default().plus(Duration::from_millis(ms));
-        let (trouble, lasting) = (DiskTrouble::IgnoresSyncs, Duration::from_secs(3));
-        plan.faults.push((moment(200), Fault::Disk { at, trouble, lasting }));
+        plan.roles.faulty = [ReplicaId(2)].into();
+        let at_ms = |ms| Time::default().plus(Duration::from_millis(ms));
+        let (kind, duration) = (DiskFault::IgnoresSyncs, Duration::from_secs(3));
+        plan.faults.push((at_ms(200), Fault::Disk { at, kind, duration }));
         // The primary dies, and this one says on what it would go on; then it forgets that.
         let [short, long] = [1, 2_500].map(Duration::from_millis);
-        let crash = |at, power, down| Fault::Crash { seats: vec![at], power, down, empty: false };
-        plan.faults.push((moment(400), crash(MachineId(0), false, long)));
-        plan.faults.push((moment(700 + 25 * seed), crash(at, true, short)));
-        plan.healed = moment(4_000);
-        plan.end = moment(60_000);
+        let crash =
+            |at, power, down| Fault::Crash { machines: vec![at], power, down, empty: false };
+        plan.faults.push((at_ms(400), crash(MachineId(0), false, long)));
+        plan.faults.push((at_ms(700 + 25 * seed), crash(at, true, short)));
+        plan.healed = at_ms(4_000);
+        plan.end = at_ms(60_000);
         let outcome = run(plan);
         assert_eq!(outcome.failures, Vec::new(), "seed {seed}");
         outcome.checked.contains_key("stopped-as-rolled-back")
@@ -246,7 +247,7 @@ fn one_whose_disk_ignores_syncs_stops_when_it_is_shown_what_it_forgot_and_comes_
 }
 
 #[test]
-fn each_deed_alone_violates_nothing() {
+fn each_byzantine_behaviour_alone_violates_nothing() {
     for behaviour in Behaviour::ALL {
         // With one faulty replica nobody is left to lose its disk beside the Byzantine replica.
         let n = if behaviour == Behaviour::InflateReports { 7 } else { 4 };
@@ -262,9 +263,9 @@ fn each_deed_alone_violates_nothing() {
 }
 
 #[test]
-fn an_old_answer_to_a_request_without_a_key_is_not_taken() {
-    let taken = (0..20).any(|seed| {
-        let mut plan = Plan::conspiracy(seed, 4, &[0], Behaviour::ReplayAnswers, &[]);
+fn an_old_answer_to_a_request_without_a_key_is_not_accepted() {
+    let fitted = (0..20).any(|seed| {
+        let mut plan = Plan::with_colluders(seed, 4, &[0], Behaviour::ReplayAnswers, &[]);
         (plan.clients, plan.requests) = (8, 40);
         let outcome = run(plan);
         assert_eq!(outcome.failures, [], "seed {seed}");
@@ -272,14 +273,14 @@ fn an_old_answer_to_a_request_without_a_key_is_not_taken() {
         // It verifies: only that it is not fresh tells it from the right one.
         outcome.checked.contains_key("replayed-answers-not-fresh")
     });
-    assert!(taken, "no old answer fitted");
+    assert!(fitted, "no old answer fitted");
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_thousand_seeds_violate_nothing_and_end_slow() {
+fn a_thousand_seeds_pass_slow() {
     // A Byzantine replica whose two votes reach one replica in time is rare; campaigns see it.
-    reached(&swarm(0..1_000), &["double-vote"]);
+    assert_coverage(&swarm(0..1_000), &["double-vote"]);
 }
 
 /// `QUORATE_SEED=77 cargo test -p quorate-sim --release -- --ignored one_seed --nocapture`
@@ -294,13 +295,13 @@ fn one_seed_of_the_environment() {
     let seed: u64 = seeds.parse().unwrap();
     let plan = Plan::draw(seed, 4 + u16::try_from(seed % 4).unwrap());
     println!("{:?}\nhealed at {:?}\n{:?}", plan.network, plan.healed, plan.tuning);
-    println!("{:?}", plan.cast);
+    println!("{:?}", plan.roles);
     plan.faults.iter().for_each(|(at, fault)| println!("{} ms: {fault:?}", at.0 / 1_000_000));
     println!("{:#?}", run(plan));
 }
 
 #[test]
-fn the_model_knows_a_salt_that_comes_again_with_other_credentials() {
+fn the_model_handles_a_salt_reused_with_other_credentials() {
     assert_eq!(run(Plan::draw(4_910, 4)).failures, []);
 }
 

@@ -3,25 +3,25 @@
 use quorate_sim::{Outcome, Plan, run, scenario::Scenario};
 
 /// Runs plans that must end well, and in which replicas were sent entries without exchanges.
-fn fetched(plans: impl Iterator<Item = (u64, Plan)>, least: u64) {
+fn assert_fetches_pruned_log(plans: impl Iterator<Item = (u64, Plan)>, min: u64) {
     let mut sum = Outcome::default();
     for (seed, plan) in plans {
         let outcome = run(plan);
         assert_eq!(outcome.failures, [], "seed {seed}");
-        sum.absorb(outcome);
+        sum.merge(outcome);
     }
     let reached = ["logs-pruned", "entries-alone"].map(|name| sum.checked.get(name).copied());
-    assert!(reached.iter().all(|count| *count >= Some(least)), "{reached:?}");
+    assert!(reached.iter().all(|count| *count >= Some(min)), "{reached:?}");
 }
 
 #[test]
-fn who_lost_its_disk_fetches_a_pruned_log() {
+fn a_replica_that_lost_its_disk_fetches_a_pruned_log() {
     let scenario = Scenario::named("pruned").unwrap();
-    fetched((0..30).map(|seed| (seed, scenario.plan(seed, None))), 30);
+    assert_fetches_pruned_log((0..30).map(|seed| (seed, scenario.plan(seed, None))), 30);
 }
 
 #[test]
-fn whoever_fetches_a_pruned_log_under_any_faults_comes_to_the_same_state() {
+fn fetching_a_pruned_log_under_any_faults_gives_the_same_state() {
     let plan = |seed| {
         let mut plan = Plan::draw(seed, 4);
         (plan.tuning.snapshot_bytes, plan.tuning.snapshot_lag) = (2_000, 3);
@@ -29,7 +29,7 @@ fn whoever_fetches_a_pruned_log_under_any_faults_comes_to_the_same_state() {
         plan.tuning.kept = Some(30);
         (seed, plan)
     };
-    fetched((0..50).map(plan), 1);
+    assert_fetches_pruned_log((0..50).map(plan), 1);
 }
 
 #[test]

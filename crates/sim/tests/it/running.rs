@@ -6,8 +6,8 @@ use quorate_replica::{Signatures, Snapshot};
 use quorate_service::State;
 use quorate_sim::{
     Check, Plan, Violation,
-    bounds::{self, Fills},
-    check::{Trace, one_state},
+    bounds::{self, Peaks},
+    check::{RunRecord, compare_states},
     record,
     reference_log::ReferenceLog,
 };
@@ -18,25 +18,25 @@ use quorate_types::{
 use std::sync::Arc;
 
 /// What a calm run left behind.
-fn calm() -> Trace {
+fn calm() -> RunRecord {
     let (outcome, trace) = record(Plan::calm(1, 4));
     assert_eq!(outcome.failures, []);
     trace
 }
 
 /// A canon that knows what clients asked for.
-fn reference_log(trace: &Trace) -> ReferenceLog {
+fn reference_log(trace: &RunRecord) -> ReferenceLog {
     let mut reference_log = ReferenceLog::new(trace.tuning);
-    trace.history.iter().for_each(|operation| reference_log.asked(operation));
+    trace.history.iter().for_each(|operation| reference_log.add_request(operation));
     reference_log
 }
 
 fn append(reference_log: &mut ReferenceLog, from: u64, items: &[LogItem]) -> Result<(), Violation> {
-    reference_log.appended(Index(from), items, [].iter())
+    reference_log.check_append(Index(from), items, [].iter())
 }
 
 /// Which check complains of a log of which something was changed.
-fn complaint(change: impl FnOnce(&mut Vec<LogItem>)) -> Check {
+fn failing_check(change: impl FnOnce(&mut Vec<LogItem>)) -> Check {
     let trace = calm();
     let mut log = trace.logs[0].clone();
     change(&mut log);
@@ -49,32 +49,32 @@ fn first_put(log: &[LogItem]) -> usize {
 }
 
 #[test]
-fn what_two_correct_replicas_append_must_be_one_log() {
+fn correct_replicas_must_append_the_same_entries() {
     let trace = calm();
     let (mut reference_log, log) = (reference_log(&trace), &trace.logs[0]);
     assert_eq!(append(&mut reference_log, 0, log), Ok(()));
     assert_eq!(append(&mut reference_log, 0, &log[..3]), Ok(()), "somebody else, less far");
     assert_eq!(append(&mut reference_log, 2, &log[2..]), Ok(()), "and again, after it was cut");
-    let said = append(&mut reference_log, 1, &log[2..3]).unwrap_err();
-    assert_eq!(said.check, Check::Agreement);
-    let said = append(&mut reference_log, log.len() as u64 + 1, &log[2..3]).unwrap_err();
-    assert_eq!(said.check, Check::Agreement, "a hole");
+    let violation = append(&mut reference_log, 1, &log[2..3]).unwrap_err();
+    assert_eq!(violation.check, Check::Agreement);
+    let violation = append(&mut reference_log, log.len() as u64 + 1, &log[2..3]).unwrap_err();
+    assert_eq!(violation.check, Check::Agreement, "a hole");
 }
 
 #[test]
-fn an_item_is_judged_as_it_is_appended() {
-    let changed = complaint(|log| {
+fn an_item_is_checked_when_it_is_appended() {
+    let changed = failing_check(|log| {
         let at = first_put(log);
         let exchange = log[at].exchange.as_mut().unwrap();
         Arc::make_mut(&mut exchange.request).body = Bytes::from_static(b"other");
     });
     assert_eq!(changed, Check::Validity);
-    let answered = complaint(|log| {
+    let answered = failing_check(|log| {
         let at = first_put(log);
         log[at].exchange.as_mut().unwrap().response.status = 418;
     });
     assert_eq!(answered, Check::Execution);
-    let repeated = complaint(|log| {
+    let repeated = failing_check(|log| {
         let item = log[first_put(log)].clone();
         log.push(item);
     });
@@ -94,44 +94,51 @@ fn certificate(head: Head, slot: u64) -> StableCertificate {
 }
 
 #[test]
-fn heads_that_are_signed_or_kept_must_be_the_logs() {
+fn signed_and_certified_heads_must_match_the_log() {
     let trace = calm();
     let (mut reference_log, log) = (reference_log(&trace), &trace.logs[0][..4]);
     append(&mut reference_log, 0, log).unwrap();
     let mut frontier = Frontier::new();
     log[..3].iter().for_each(|item| frontier.push(leaf_hash(item.entry.as_bytes())));
     let head = Head { size: 3, root: frontier.root() };
-    assert_eq!(reference_log.signed(&head), Ok(()));
+    assert_eq!(reference_log.check_head(&head), Ok(()));
     let other = Head { root: Digest([1; 32]), ..head };
-    assert_eq!(reference_log.signed(&other).unwrap_err().check, Check::Signatures);
+    assert_eq!(reference_log.check_head(&other).unwrap_err().check, Check::Signatures);
     let ahead = Head { size: 9, ..head };
-    assert_eq!(reference_log.signed(&ahead).unwrap_err().check, Check::Signatures);
-    assert_eq!(reference_log.certified(&certificate(head, 2)), Ok(()));
-    assert_eq!(reference_log.certified(&certificate(head, 2)), Ok(()), "by another replica");
-    assert_eq!(reference_log.certified(&certificate(head, 3)).unwrap_err().check, Check::State);
+    assert_eq!(reference_log.check_head(&ahead).unwrap_err().check, Check::Signatures);
+    assert_eq!(reference_log.check_certificate(&certificate(head, 2)), Ok(()));
     assert_eq!(
-        reference_log.certified(&certificate(other, 2)).unwrap_err().check,
+        reference_log.check_certificate(&certificate(head, 2)),
+        Ok(()),
+        "by another replica"
+    );
+    assert_eq!(
+        reference_log.check_certificate(&certificate(head, 3)).unwrap_err().check,
+        Check::State
+    );
+    assert_eq!(
+        reference_log.check_certificate(&certificate(other, 2)).unwrap_err().check,
         Check::Signatures
     );
 }
 
 #[test]
-fn what_holds_more_than_it_may_is_noticed() {
-    let mut seen = Fills::new();
+fn a_queue_over_its_limit_is_noticed() {
+    let mut seen = Peaks::new();
     let full = [QueueUsage::new("a", 4, 4), QueueUsage::new("b", 0, 0)];
     assert_eq!(bounds::check(&full, &mut seen), Ok(()));
-    assert_eq!((seen["a"].most, seen["a"].permille), (4, 1_000));
+    assert_eq!((seen["a"].max, seen["a"].permille), (4, 1_000));
     let over = bounds::check(&[QueueUsage::new("a", 5, 4)], &mut seen).unwrap_err();
     assert_eq!(over.check, Check::Bounds);
 }
 
 #[test]
-fn runs_say_how_much_was_held_and_name_each_thing_once() {
+fn a_run_reports_the_peak_usage_of_its_queues() {
     let (outcome, _) = record(Plan::calm(1, 4));
     for name in ["engine.slots", "batch.waiting", "certify.open", "replay.keys", "driver.queue"] {
-        assert!(outcome.held.contains_key(name), "{name}: {:?}", outcome.held);
+        assert!(outcome.usage.contains_key(name), "{name}: {:?}", outcome.usage);
     }
-    assert!(outcome.held["engine.slots"].most > 0 && outcome.held["replay.keys"].most > 0);
+    assert!(outcome.usage["engine.slots"].max > 0 && outcome.usage["replay.keys"].max > 0);
     assert!(outcome.checked["states-compared"] >= 3, "{:?}", outcome.checked);
 }
 
@@ -147,7 +154,7 @@ fn two_states_after_one_slot_are_noticed() {
         Snapshot { certificate, frontier, service, replay, signatures }
     };
     let level = [snapshot(1, "a"), snapshot(1, "a"), snapshot(2, "b")];
-    assert_eq!(one_state(&level), Ok(1));
+    assert_eq!(compare_states(&level), Ok(1));
     let differ = [snapshot(1, "a"), snapshot(1, "b")];
-    assert_eq!(one_state(&differ).unwrap_err().check, Check::State);
+    assert_eq!(compare_states(&differ).unwrap_err().check, Check::State);
 }

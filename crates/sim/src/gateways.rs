@@ -2,7 +2,7 @@
 
 use crate::{
     answer,
-    client::{Client, Manner, Returned},
+    client::{Client, RetryMode, Returned},
     machine::Input,
     machine_id::MachineId,
     violation::Check,
@@ -14,14 +14,14 @@ use quorate_types::{ReplicaId, Response};
 use std::time::Duration;
 
 /// How long a client waits before it asks another gateway.
-pub(crate) const RETRY: Duration = Duration::from_millis(1_500);
+pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// How soon it learns that a gateway is down.
-const REFUSED: Duration = Duration::from_millis(50);
+const REFUSED_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// What a gateway gave in place of its answer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Lie {
+enum Tampering {
     /// One that it made up.
     Forged,
     /// One that it gave before.
@@ -32,11 +32,11 @@ impl World {
     /// A client makes its next request.
     pub(crate) fn call(&mut self, number: usize) {
         self.clients[number].current = None;
-        let Some((operation, trick)) = self.clients[number].next(self.now) else { return };
-        if let Some(trick) = trick {
-            self.outcome.inject(trick.name());
+        let Some((operation, misbehaviour)) = self.clients[number].next(self.now) else { return };
+        if let Some(misbehaviour) = misbehaviour {
+            self.outcome.count_injected(misbehaviour.name());
         }
-        self.reference_log.asked(&operation);
+        self.reference_log.add_request(&operation);
         self.history.push(operation);
         let operation = self.history.len() - 1;
         self.clients[number].current = Some(operation);
@@ -48,123 +48,137 @@ impl World {
         if self.history[operation].returned.is_some() {
             return;
         }
-        if self.history[operation].manner == Manner::Once {
-            self.outcome.inject("client-leaves");
+        if self.history[operation].retry_mode == RetryMode::Once {
+            self.outcome.count_injected("client-leaves");
             return self.call(number);
         }
         self.send(number, operation);
     }
 
     /// A client tells a gateway that it waits no longer.
-    pub(crate) fn abandon(&mut self, at: MachineId, ticket: Ticket) {
+    pub(crate) fn abandon(&mut self, id: MachineId, ticket: Ticket) {
         if self.tickets.remove(&ticket).is_none() {
             return;
         }
-        self.give(at, Input::Abandon { ticket });
+        self.submit_input(id, Input::Abandon { ticket });
     }
 
     /// Asks a gateway.
     fn send(&mut self, number: usize, operation: usize) {
         self.attempts += 1;
         let ticket = Ticket(self.attempts);
-        let asked = self.clients[number].gateway(self.plan.n);
-        let seats: Vec<MachineId> = self.seating.of(asked).collect();
-        let gateway = self.rng.pick(&seats).copied().unwrap_or_default();
-        let (salt, again) = self.clients[number].salt(!self.plan.checks_blame);
-        if again {
-            self.outcome.inject("salt-reused");
+        let replica = self.clients[number].gateway(self.plan.n);
+        let machines: Vec<MachineId> = self.layout.machines_of(replica).collect();
+        let gateway = self.rng.pick(&machines).copied().unwrap_or_default();
+        let (salt, is_reused) = self.clients[number].salt(!self.plan.checks_blame);
+        if is_reused {
+            self.outcome.count_injected("salt-reused");
         }
         let mut request = self.history[operation].request.clone();
         request.salt = salt;
         self.tickets.insert(ticket, (operation, gateway));
         let is_up = self.machines[gateway.position()].process.is_some();
         // Where all propose, an answer takes more rounds of votes.
-        let times = if self.plan.engine.has_lanes() { 2 } else { 1 };
-        let patience = if is_up { RETRY.saturating_mul(times) } else { REFUSED };
-        self.schedule(self.now.plus(patience), Event::Retry { client: number, operation });
-        if self.history[operation].manner == Manner::Restless {
-            let after = Duration::from_millis(self.rng.range(1, 1_400)).saturating_mul(times);
-            self.schedule(self.now.plus(after), Event::Abandon { at: gateway, ticket });
+        let factor = if self.plan.engine.has_lanes() { 2 } else { 1 };
+        let timeout = if is_up { RETRY_TIMEOUT.saturating_mul(factor) } else { REFUSED_TIMEOUT };
+        self.schedule(self.now.plus(timeout), Event::Retry { client: number, operation });
+        if self.history[operation].retry_mode == RetryMode::Abandoning {
+            let after = Duration::from_millis(self.rng.range(1, 1_400)).saturating_mul(factor);
+            self.schedule(self.now.plus(after), Event::Abandon { id: gateway, ticket });
         }
         if !is_up {
-            self.note_asked(operation, gateway, false);
+            self.note_request(operation, gateway, false);
         }
         let request = Box::new(request);
-        self.give(gateway, Input::Submit { ticket, request, operation });
+        self.submit_input(gateway, Input::Submit { ticket, request, operation });
     }
 
     /// An answer arrives: the client checks it, and believes it or waits on.
-    pub(crate) fn reply(&mut self, at: MachineId, ticket: Ticket, reply: Reply) {
+    pub(crate) fn reply(&mut self, id: MachineId, ticket: Ticket, reply: Reply) {
         let Some((operation, gateway)) = self.tickets.get(&ticket).copied() else { return };
-        if gateway != at {
+        if gateway != id {
             return;
         }
-        let (machine, who) = (&self.machines[at.position()], self.who(at));
-        let lies = !self.is_sound(at);
+        let (machine, replica) = (&self.machines[id.position()], self.replica_of(id));
+        let is_faulty = !self.is_correct(id);
         let Some(process) = &machine.process else { return };
         let written = match &reply {
-            Reply::Certified(certified) => Ok(answer::certified(&self.cluster, who, certified)),
-            Reply::Earlier(index) => answer::earlier(&self.cluster, who, process, *index),
+            Reply::Certified(certified) => Ok(answer::certified(&self.cluster, replica, certified)),
+            Reply::Earlier(index) => answer::earlier(&self.cluster, replica, process, *index),
             Reply::Refused(refusal) => {
-                self.note_answered(
-                    operation,
-                    at,
-                    || format!("refused, {}: {}", refusal.code, refusal.detail),
-                    false,
-                );
-                return self.outcome.check("refusals");
+                let describe = || format!("refused, {}: {}", refusal.code, refusal.detail);
+                self.note_answered(operation, id, describe, false);
+                return self.outcome.count_checked("refusals");
             }
         };
         let mut received = match written {
             Ok(received) => received,
-            Err(_) if lies => return,
+            Err(_) if is_faulty => return,
             // It cannot be read, or the certificate was put off for want of room.
-            Err(_) if self.disk_failed(at) => return self.outcome.check("answers-unread"),
+            Err(_) if self.disk_failed(id) => return self.outcome.count_checked("answers-unread"),
             // Production keeps a signed request's answer for as long as its signature is
             // remembered. A short run prunes sooner, so the client gives up.
             Err(_) if self.cluster.kept.is_some() => {
                 let operation = &mut self.history[operation];
                 if operation.request.signature.is_some() {
-                    operation.manner = Manner::Once;
+                    operation.retry_mode = RetryMode::Once;
                 }
-                return self.outcome.check("answers-pruned");
+                return self.outcome.count_checked("answers-pruned");
             }
             Err(reason) => {
-                let reason = format!("{who} cannot prove its answer: {reason}");
+                let reason = format!("{replica} cannot prove its answer: {reason}");
                 return self.fail(Check::Proofs.broken(reason));
             }
         };
-        let lie = self.tamper(at, operation, &mut received);
+        let tampering = self.tamper(id, operation, &mut received);
+        self.check_answer(id, operation, received, tampering);
+    }
+
+    fn check_answer(
+        &mut self,
+        id: MachineId,
+        operation: usize,
+        received: ReceivedResponse,
+        tampering: Option<Tampering>,
+    ) {
+        let (replica, is_faulty) = (self.replica_of(id), !self.is_correct(id));
         let request = &self.history[operation].request;
         let checked = answer::check(&self.cluster, &self.verifier, request, &received);
-        let believed = matches!(&checked, Ok(verdict) if lie.is_none() && verdict.fresh);
-        let words = || match &checked {
+        let accepted = matches!(&checked, Ok(verdict) if tampering.is_none() && verdict.fresh);
+        let describe = || match &checked {
             Ok(verdict) => format!("{}, entry {}", received.status, verdict.facts.index),
             Err(error) => error.to_string(),
         };
-        self.note_answered(operation, at, words, believed);
+        self.note_answered(operation, id, describe, accepted);
         match checked {
-            Ok(verdict) if lie == Some(Lie::Forged) || (lie.is_some() && verdict.fresh) => {
-                let reason = format!("an answer of {who} verifies, though it is {lie:?}");
+            Ok(verdict)
+                if tampering == Some(Tampering::Forged)
+                    || (tampering.is_some() && verdict.fresh) =>
+            {
+                let reason = format!("an answer of {replica} verifies, though it is {tampering:?}");
                 self.fail(Check::Proofs.broken(reason));
             }
             // It may be the answer to an older request like this one: it is not taken (P1).
-            Ok(_) if lie.is_some() => self.outcome.check("replayed-answers-not-fresh"),
-            Ok(verdict) if !verdict.fresh => self.outcome.check("verified-not-fresh"),
+            Ok(_) if tampering.is_some() => {
+                self.outcome.count_checked("replayed-answers-not-fresh")
+            }
+            Ok(verdict) if !verdict.fresh => self.outcome.count_checked("verified-not-fresh"),
             Ok(verdict) => {
-                self.outcome.check("answers-verified");
+                self.outcome.count_checked("answers-verified");
                 let fields = received.fields.into_iter();
-                let covered = fields.filter(|(name, _)| !is_of_the_proof(name));
+                let covered = fields.filter(|(name, _)| !is_proof_header(name));
                 let (status, fields) = (received.status, covered.collect());
                 let response = Response { status, fields, body: received.body };
                 let (index, salt) = (verdict.facts.index, verdict.facts.salt);
-                self.returned(operation, Returned { at: self.now, index, salt, response });
+                self.accept_answer(operation, Returned { at: self.now, index, salt, response });
             }
-            Err(_) if lie == Some(Lie::Forged) => self.outcome.check("forged-answers-refused"),
-            Err(_) if lie.is_some() => self.outcome.check("replayed-answers-refused"),
-            Err(_) if lies => {}
+            Err(_) if tampering == Some(Tampering::Forged) => {
+                self.outcome.count_checked("forged-answers-refused")
+            }
+            Err(_) if tampering.is_some() => self.outcome.count_checked("replayed-answers-refused"),
+            Err(_) if is_faulty => {}
             Err(error) => {
-                let reason = format!("an answer of {who} does not verify: {error}");
+                let reason = format!("an answer of {replica} does not verify: {error}");
                 self.fail(Check::Proofs.broken(reason));
             }
         }
@@ -173,26 +187,26 @@ impl World {
     /// What a lying gateway puts in place of an answer.
     fn tamper(
         &mut self,
-        at: MachineId,
+        id: MachineId,
         operation: usize,
         received: &mut ReceivedResponse,
-    ) -> Option<Lie> {
-        let content = self.rng.permille(500);
-        let adversary = self.machines[at.position()].adversary.as_mut()?;
+    ) -> Option<Tampering> {
+        let forge_body = self.rng.permille(500);
+        let adversary = self.machines[id.position()].adversary.as_mut()?;
         if adversary.forges_answer() {
-            answer::forge(received, content);
-            return Some(Lie::Forged);
+            answer::forge(received, forge_body);
+            return Some(Tampering::Forged);
         }
         let request = &self.history[operation].request;
         let old = adversary.replays_answer(request, received)?;
         // A new answer and an old one may be the same.
-        let lie = (old != *received).then_some(Lie::Replayed);
+        let tampering = (old != *received).then_some(Tampering::Replayed);
         *received = old;
-        lie
+        tampering
     }
 
     /// The client believes an answer, and goes on after a while.
-    fn returned(&mut self, operation: usize, answer: Returned) {
+    fn accept_answer(&mut self, operation: usize, answer: Returned) {
         let number = self.history[operation].client;
         if self.history[operation].returned.is_some() {
             return;
@@ -211,12 +225,12 @@ impl World {
         }
         self.probing = true;
         let gateways: Vec<ReplicaId> =
-            self.cluster.committee.replicas().filter(|&at| self.must_serve(at)).collect();
+            self.cluster.committee.replicas().filter(|&id| self.must_serve(id)).collect();
         for gateway in gateways {
             let number = self.clients.len();
             let (cluster, rng) = (self.cluster.clone(), self.rng.fork());
             self.clients.push(Client::probe(number, gateway, cluster, rng));
-            self.outcome.check("probes");
+            self.outcome.count_checked("probes");
             self.call(number);
         }
     }
@@ -224,6 +238,6 @@ impl World {
 
 /// Whether a gateway adds this field to the service's: it tells of the entry, and differs from one
 /// proof to the next.
-fn is_of_the_proof(name: &str) -> bool {
+fn is_proof_header(name: &str) -> bool {
     name == "content-digest" || name.starts_with("quorate-") && name != "quorate-covers"
 }

@@ -28,22 +28,23 @@ impl Wrongs {
 
 /// A service, wrong. All Byzantine replicas are wrong about the same requests, in the same way, so
 /// that what they cosign fits together.
-pub struct Wrong<S> {
+pub struct WrongService<S> {
     service: S,
     wrongs: Wrongs,
 }
 
-impl<S: Service> Wrong<S> {
+impl<S: Service> WrongService<S> {
     /// Lays wrong results around a service.
     pub fn new(service: S, wrongs: Wrongs) -> Self {
         Self { service, wrongs }
     }
 }
 
-impl<S: Service> Service for Wrong<S> {
+impl<S: Service> Service for WrongService<S> {
     fn handle(&mut self, context: &mut Context<'_>, request: &Request) -> Response {
-        let asked = request.fields.iter().flat_map(|(_, value)| value.bytes());
-        let number = asked.fold(7_u64, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
+        let header_bytes = request.fields.iter().flat_map(|(_, value)| value.bytes());
+        let number =
+            header_bytes.fold(7_u64, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
         if !number.is_multiple_of(ONE_IN) {
             return self.service.handle(context, request);
         }

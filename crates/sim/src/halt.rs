@@ -19,7 +19,7 @@ impl Halt {
     /// Whether it is the disk's doing, as far as its errors say: what it holds is not said to be
     /// wrong.
     #[must_use]
-    pub fn is_of_disk(&self) -> bool {
+    pub fn is_disk_error(&self) -> bool {
         ["fsync-failed", "disk-failed", "disk-full", "read-only"].contains(&self.code)
     }
 }
@@ -31,19 +31,19 @@ impl std::fmt::Display for Halt {
 }
 
 /// Why an operation was not carried out.
-pub(crate) enum Trouble {
+pub(crate) enum StorageFailure {
     /// There is no room. It may be tried again.
-    NoRoom,
+    NoSpace,
     /// The process has to end.
     Fatal(Halt),
     /// The process was watched, and dies here.
     Dies,
 }
 
-impl Trouble {
+impl StorageFailure {
     fn of(code: &'static str, error: &impl ToString, disk: Option<&DiskError>) -> Self {
         match disk {
-            Some(error) if error.is_passing() => Self::NoRoom,
+            Some(error) if error.is_passing() => Self::NoSpace,
             _ => Self::Fatal(Halt::new(code, error.to_string())),
         }
     }
@@ -51,31 +51,31 @@ impl Trouble {
     /// Where nothing is tried again, having no room is the end too.
     pub(crate) fn at_once(self, error: Halt) -> Self {
         match self {
-            Self::NoRoom => Self::Fatal(error),
+            Self::NoSpace => Self::Fatal(error),
             other => other,
         }
     }
 }
 
-impl From<WalError> for Trouble {
+impl From<WalError> for StorageFailure {
     fn from(error: WalError) -> Self {
         let disk = if let WalError::Disk(disk) = &error { Some(disk) } else { None };
         Self::of(error.code(), &error, disk)
     }
 }
 
-impl From<LogError> for Trouble {
+impl From<LogError> for StorageFailure {
     fn from(error: LogError) -> Self {
         let disk = if let LogError::Disk(disk) = &error { Some(disk) } else { None };
         Self::of(error.code(), &error, disk)
     }
 }
 
-impl From<SnapshotError> for Trouble {
+impl From<SnapshotError> for StorageFailure {
     fn from(error: SnapshotError) -> Self {
         match error.is_fatal() {
             true => Self::Fatal(Halt::new(error.code(), error)),
-            false => Self::NoRoom,
+            false => Self::NoSpace,
         }
     }
 }

@@ -1,15 +1,15 @@
 //! Who is faulty in a run, and how.
 
-use crate::{adversary::Behaviour, cluster::Size, rng::Rng};
+use crate::{adversary::Behaviour, cluster::CommitteeSize, rng::Rng};
 use quorate_types::ReplicaId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What faulty replicas are, in thousandths of them; the others have unsound disks.
 #[derive(Clone, Copy, Debug)]
-pub struct Shares {
+pub struct FaultShares {
     /// They lie.
-    pub liars: u64,
+    pub byzantine: u64,
     /// They do not lie, and have a twin.
     pub twins: u64,
 }
@@ -18,13 +18,13 @@ pub struct Shares {
 /// lost disk is a fault (P2).
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
-pub struct Cast {
+pub struct Roles {
     /// The faulty ones.
     #[serde(with = "crate::plain")]
     pub faulty: BTreeSet<ReplicaId>,
     /// Those among them that lie, and how.
-    #[serde(with = "crate::plain")]
-    pub liars: BTreeMap<ReplicaId, BTreeSet<Behaviour>>,
+    #[serde(rename = "liars", with = "crate::plain")]
+    pub byzantine: BTreeMap<ReplicaId, BTreeSet<Behaviour>>,
     /// Those among them of which there are two, with one key.
     #[serde(with = "crate::plain")]
     pub twins: BTreeSet<ReplicaId>,
@@ -37,45 +37,46 @@ pub struct Cast {
     #[serde(with = "crate::plain")]
     pub clocks: BTreeMap<ReplicaId, i64>,
     /// Whether these clocks are set right once everything is healed.
-    pub clocks_mended: bool,
+    #[serde(rename = "clocks_mended")]
+    pub clocks_fixed: bool,
 }
 
-impl Cast {
+impl Roles {
     /// Draws who is faulty in a committee of `n`, and how: Byzantine replicas by these behaviours.
     #[must_use]
     pub fn draw(
         rng: &mut Rng,
-        Size { n, f }: Size,
+        CommitteeSize { n, f }: CommitteeSize,
         behaviours: &[Behaviour],
-        shares: Shares,
+        shares: FaultShares,
     ) -> Self {
-        let mut cast = Self { reform: rng.permille(300), ..Self::default() };
-        cast.clocks_mended = rng.permille(500);
+        let mut roles = Self { reform: rng.permille(300), ..Self::default() };
+        roles.clocks_fixed = rng.permille(500);
         let mut all: Vec<ReplicaId> = (0..n).map(ReplicaId).collect();
         for _ in 0..f {
-            let place = usize::try_from(rng.below(all.len() as u64)).unwrap_or(0);
-            cast.faulty.insert(all.swap_remove(place));
+            let position = usize::try_from(rng.below(all.len() as u64)).unwrap_or(0);
+            roles.faulty.insert(all.swap_remove(position));
         }
-        cast.deceived.extend((0..n).map(ReplicaId).filter(|_| rng.permille(500)));
-        for &replica in &cast.faulty {
-            if rng.permille(shares.liars) {
-                let most = rng.range(1, 5);
-                let behaviours = (0..most).map(|_| Behaviour::draw(rng, behaviours)).collect();
-                cast.liars.insert(replica, behaviours);
+        roles.deceived.extend((0..n).map(ReplicaId).filter(|_| rng.permille(500)));
+        for &replica in &roles.faulty {
+            if rng.permille(shares.byzantine) {
+                let max = rng.range(1, 5);
+                let behaviours = (0..max).map(|_| Behaviour::draw(rng, behaviours)).collect();
+                roles.byzantine.insert(replica, behaviours);
             } else if rng.permille(shares.twins) {
-                cast.twins.insert(replica);
+                roles.twins.insert(replica);
             }
             if rng.permille(200) {
-                let off = i64::try_from(rng.range(2_300, 10_000)).unwrap_or(0);
-                cast.clocks.insert(replica, if rng.permille(500) { off } else { -off });
+                let skew_ms = i64::try_from(rng.range(2_300, 10_000)).unwrap_or(0);
+                roles.clocks.insert(replica, if rng.permille(500) { skew_ms } else { -skew_ms });
             }
         }
-        cast
+        roles
     }
 
     /// Whether nothing is expected of a replica: it lies, or there are two of it.
     #[must_use]
-    pub fn lies(&self, replica: ReplicaId) -> bool {
-        self.liars.contains_key(&replica) || self.twins.contains(&replica)
+    pub fn is_byzantine(&self, replica: ReplicaId) -> bool {
+        self.byzantine.contains_key(&replica) || self.twins.contains(&replica)
     }
 }

@@ -59,14 +59,14 @@ pub struct Hop {
 
 /// All links between the nodes of a run; a node is known by its number.
 #[derive(Clone, Debug)]
-pub struct Wires {
+pub struct Transport {
     network: Network,
     nodes: Vec<Node>,
     /// By sender and receiver.
     links: Vec<Link>,
     /// When the exit of a region is free.
     exits: BTreeMap<Region, Time>,
-    met: Met,
+    counts: FaultCounts,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -81,7 +81,7 @@ struct Link {
     /// How many cuts it is under.
     cuts: u32,
     /// How many messages are on it.
-    carries: usize,
+    in_flight: usize,
     /// When the cap of the pair lets the next one out.
     free: Time,
     /// When the last one arrives that must keep its order.
@@ -91,7 +91,7 @@ struct Link {
 
 /// Faults that messages met.
 #[derive(Clone, Copy, Debug, Default)]
-struct Met {
+struct FaultCounts {
     cut: u64,
     full: u64,
     lost: u64,
@@ -101,23 +101,23 @@ struct Met {
 }
 
 /// What one message draws.
-struct Chance {
+struct MessageDraw {
     lost: bool,
     delay: Duration,
     /// When, after departing, a second instance arrives.
-    again: Option<Duration>,
+    duplicate: Option<Duration>,
     /// For how long the link clogs.
     clog: Option<Duration>,
 }
 
-impl Wires {
+impl Transport {
     /// Links between `nodes` nodes.
     #[must_use]
     pub fn new(network: Network, nodes: usize, rng: &mut Rng) -> Self {
         let link = |_| Link {
             rng: rng.fork(),
             cuts: 0,
-            carries: 0,
+            in_flight: 0,
             free: Time::default(),
             last: Time::default(),
             clogged_until: Time::default(),
@@ -127,31 +127,31 @@ impl Wires {
             nodes: vec![Node::default(); nodes],
             links: (0..nodes * nodes).map(link).collect(),
             exits: BTreeMap::new(),
-            met: Met::default(),
+            counts: FaultCounts::default(),
         }
     }
 
     /// Whether it matters how long a message is.
     #[must_use]
-    pub fn weighs(&self) -> bool {
+    pub fn limits_bandwidth(&self) -> bool {
         self.network.bandwidth.is_some()
     }
 
     /// A node sends a message of so many bytes: where it is to be looked at next, and the same for
     /// the second instance of one that is repeated.
     pub fn send(&mut self, now: Time, from: usize, to: usize, bytes: u64) -> [Option<Hop>; 2] {
-        let places = (self.place(from), self.place(to));
-        let number = self.number(from, to);
-        let (Some(link), network) = (self.links.get_mut(number), &self.network) else {
+        let regions = (self.region(from), self.region(to));
+        let index = self.link_index(from, to);
+        let (Some(link), network) = (self.links.get_mut(index), &self.network) else {
             return [None, None];
         };
-        let chance = link.draw(network, places);
+        let chance = link.draw(network, regions.0, regions.1);
         if link.cuts > 0 {
-            self.met.cut += 1;
+            self.counts.cut += 1;
             return [None, None];
         }
-        if network.capacity.is_some_and(|most| link.carries >= most) {
-            self.met.full += 1;
+        if network.capacity.is_some_and(|max| link.in_flight >= max) {
+            self.counts.full += 1;
             return [None, None];
         }
         let (mut depart, mut exit) = (now, false);
@@ -159,84 +159,85 @@ impl Wires {
             let begin = now.max(node.up_free);
             depart = begin.plus(transmission(bytes, bandwidth.up));
             node.up_free = depart;
-            if let Some(rate) = bandwidth.pair(places.0, places.1) {
+            if let Some(rate) = bandwidth.pair(regions.0, regions.1) {
                 link.free = begin.max(link.free).plus(transmission(bytes, rate));
                 depart = depart.max(link.free);
             }
-            exit = bandwidth.site.is_some() && places.0 != places.1;
+            exit = bandwidth.site.is_some() && regions.0 != regions.1;
         }
-        if let Some(lasting) = chance.clog
+        if let Some(duration) = chance.clog
             && link.clogged_until < now
         {
-            self.met.clogs += 1;
-            link.clog(now.plus(lasting));
+            self.counts.clogs += 1;
+            link.clog(now.plus(duration));
         }
         if chance.lost {
-            self.met.lost += 1;
+            self.counts.lost += 1;
             return [None, None];
         }
-        link.carries += 1;
+        link.in_flight += 1;
         let first = match exit {
             true => Hop { at: depart, stage: Stage::Exit { delay: chance.delay } },
-            false => link.fly(network, depart, chance.delay),
+            false => link.arrival(network, depart, chance.delay),
         };
-        let again = chance.again.map(|after| {
-            self.met.repeated += 1;
-            link.carries += 1;
+        let duplicate = chance.duplicate.map(|after| {
+            self.counts.repeated += 1;
+            link.in_flight += 1;
             Hop { at: depart.plus(after), stage: Stage::Arrival }
         });
-        [Some(first), again]
+        [Some(first), duplicate]
     }
 
     /// The time of a hop has come: the next one, or `None` where the message is received.
     pub fn hop(
         &mut self,
         now: Time,
-        (from, to): (usize, usize),
+        from: usize,
+        to: usize,
         bytes: u64,
         stage: Stage,
     ) -> Option<Hop> {
-        let place = self.place(from);
-        let number = self.number(from, to);
-        let (link, bandwidth) = (self.links.get_mut(number)?, self.network.bandwidth.as_ref());
+        let region = self.region(from);
+        let index = self.link_index(from, to);
+        let (link, bandwidth) = (self.links.get_mut(index)?, self.network.bandwidth.as_ref());
         match (stage, bandwidth) {
             (Stage::Exit { delay }, _) => {
-                let free = self.exits.entry(place).or_default();
+                let free = self.exits.entry(region).or_default();
                 let rate = bandwidth.and_then(|bandwidth| bandwidth.site).unwrap_or(u64::MAX);
-                self.met.queued += u64::from(*free > now);
+                self.counts.queued += u64::from(*free > now);
                 *free = now.max(*free).plus(transmission(bytes, rate));
-                return Some(link.fly(&self.network, *free, delay));
+                return Some(link.arrival(&self.network, *free, delay));
             }
             (Stage::Arrival, _) if now <= link.clogged_until => {
                 return Some(Hop { at: link.clogged_until, stage: Stage::Released });
             }
             (Stage::Arrival | Stage::Released, Some(bandwidth)) => {
                 let node = self.nodes.get_mut(to)?;
-                let through = node.down_free.plus(transmission(bytes, bandwidth.down));
-                node.down_free = now.max(through);
-                if through > now {
-                    self.met.queued += 1;
-                    return Some(Hop { at: through, stage: Stage::Received });
+                let received_at = node.down_free.plus(transmission(bytes, bandwidth.down));
+                node.down_free = now.max(received_at);
+                if received_at > now {
+                    self.counts.queued += 1;
+                    return Some(Hop { at: received_at, stage: Stage::Received });
                 }
             }
             (Stage::Arrival | Stage::Released | Stage::Received, _) => {}
         }
-        link.carries = link.carries.saturating_sub(1);
+        link.in_flight = link.in_flight.saturating_sub(1);
         None
     }
 
     /// A directed link carries nothing from now on.
     pub fn cut(&mut self, from: usize, to: usize) {
-        let number = self.number(from, to);
-        if let Some(link) = self.links.get_mut(number) {
+        let index = self.link_index(from, to);
+        if let Some(link) = self.links.get_mut(index) {
             link.cuts += 1;
         }
     }
 
     /// A cut of a link ends.
-    pub fn mend(&mut self, from: usize, to: usize) {
-        let number = self.number(from, to);
-        if let Some(link) = self.links.get_mut(number) {
+    pub fn restore(&mut self, from: usize, to: usize) {
+        let index = self.link_index(from, to);
+        if let Some(link) = self.links.get_mut(index) {
             link.cuts = link.cuts.saturating_sub(1);
         }
     }
@@ -245,7 +246,7 @@ impl Wires {
     pub fn cuts(&self) -> impl Iterator<Item = (usize, usize)> {
         let n = self.nodes.len().max(1);
         let cut = self.links.iter().enumerate().filter(|(_, link)| link.cuts > 0);
-        cut.map(move |(number, _)| (number / n, number % n))
+        cut.map(move |(index, _)| (index / n, index % n))
     }
 
     /// Ends cuts, loss, repetition, and what full links drop. No clog begins any more, and those
@@ -258,14 +259,14 @@ impl Wires {
     /// Adds what messages met, by name: `loss`, `replay`, `clog`, `queue-full`, `cut-message`, and
     /// `queue-wait`, where one waited for others at an exit or a receiver.
     pub fn count(&self, injected: &mut Counts) {
-        let met = self.met;
+        let counts = self.counts;
         for (name, count) in [
-            ("loss", met.lost),
-            ("replay", met.repeated),
-            ("clog", met.clogs),
-            ("queue-full", met.full),
-            ("cut-message", met.cut),
-            ("queue-wait", met.queued),
+            ("loss", counts.lost),
+            ("replay", counts.repeated),
+            ("clog", counts.clogs),
+            ("queue-full", counts.full),
+            ("cut-message", counts.cut),
+            ("queue-wait", counts.queued),
         ] {
             if count > 0 {
                 *injected.entry(name).or_default() += count;
@@ -274,13 +275,13 @@ impl Wires {
     }
 
     /// Where a node stands, where that is known.
-    fn place(&self, node: usize) -> Region {
-        let Delay::Regions { places, .. } = &self.network.delay else { return Region::default() };
-        let place = node.checked_rem(places.len()).and_then(|place| places.get(place));
-        place.copied().unwrap_or_default()
+    fn region(&self, node: usize) -> Region {
+        let Delay::Regions { regions, .. } = &self.network.delay else { return Region::default() };
+        let region = node.checked_rem(regions.len()).and_then(|region| regions.get(region));
+        region.copied().unwrap_or_default()
     }
 
-    fn number(&self, from: usize, to: usize) -> usize {
+    fn link_index(&self, from: usize, to: usize) -> usize {
         assert!(from.max(to) < self.nodes.len(), "a link from {from} to {to}");
         from * self.nodes.len() + to
     }
@@ -288,10 +289,10 @@ impl Wires {
 
 impl Link {
     /// Draws all that may happen to a message, whether it can happen or not.
-    fn draw(&mut self, network: &Network, (from, to): (Region, Region)) -> Chance {
+    fn draw(&mut self, network: &Network, from: Region, to: Region) -> MessageDraw {
         let delay = |rng: &mut Rng| match &network.delay {
-            Delay::Even { least, jitter } => *least + up_to(rng, *jitter),
-            Delay::Tail { least, mean } => *least + tail(rng, mean.saturating_sub(*least)),
+            Delay::Even { least: min, jitter } => *min + up_to(rng, *jitter),
+            Delay::Tail { least: min, mean } => *min + tail(rng, mean.saturating_sub(*min)),
             Delay::Regions { jitter_permille, .. } => {
                 let distance = from.one_way(to);
                 distance + up_to(rng, jitter(distance, *jitter_permille))
@@ -301,17 +302,17 @@ impl Link {
         let chance = self.rng.draw();
         let happens = |bits: u32, permille| (((chance >> bits) & 0xffff) * 1_000) >> 16 < permille;
         let mut rare = self.rng.fork();
-        let again = happens(0, network.replay_permille).then(|| {
+        let duplicate = happens(0, network.replay_permille).then(|| {
             // Every other instance comes as soon as it can, else it may well be too late to matter.
             let later = if rare.permille(500) { Network::REPLAY_AFTER_MAX } else { Duration::ZERO };
             delay(&mut rare) + up_to(&mut rare, later)
         });
         let clog = happens(16, network.clog_permille).then(|| up_to(&mut rare, network.clog_max));
-        Chance { lost: happens(32, network.loss_permille), delay: first, again, clog }
+        MessageDraw { lost: happens(32, network.loss_permille), delay: first, duplicate, clog }
     }
 
     /// When a message arrives that departs now and then.
-    fn fly(&mut self, network: &Network, depart: Time, delay: Duration) -> Hop {
+    fn arrival(&mut self, network: &Network, depart: Time, delay: Duration) -> Hop {
         let mut at = depart.plus(delay);
         if network.in_order {
             at = at.max(self.last);
@@ -328,9 +329,9 @@ impl Link {
 }
 
 /// Any time up to that.
-fn up_to(rng: &mut Rng, most: Duration) -> Duration {
-    let most = u64::try_from(most.as_nanos()).unwrap_or(u64::MAX - 1);
-    Duration::from_nanos(rng.below(most.saturating_add(1)))
+fn up_to(rng: &mut Rng, max: Duration) -> Duration {
+    let max = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX - 1);
+    Duration::from_nanos(rng.below(max.saturating_add(1)))
 }
 
 /// An exponential variate of this mean, without floating point, whose logarithms differ between
@@ -340,11 +341,11 @@ fn tail(rng: &mut Rng, mean: Duration) -> Duration {
     const ONE: u128 = 1 << 32;
     // ln 2, and the parabola's curvature, in 32 bits behind the point.
     const LN_2: u128 = 2_977_044_472;
-    const BEND: u128 = 1_482_000_000;
+    const CURVATURE: u128 = 1_482_000_000;
     let drawn = rng.draw() | 1;
     let zeros = drawn.leading_zeros();
     let fraction = u128::from(((drawn << zeros) << 1) >> 32);
-    let log_2 = fraction + ((BEND * fraction) >> 32) * (ONE - fraction) / ONE;
+    let log_2 = fraction + ((CURVATURE * fraction) >> 32) * (ONE - fraction) / ONE;
     let halvings = u128::from(zeros + 1) * ONE - log_2;
     let nanos = mean.as_nanos() * ((halvings * LN_2) >> 32) / ONE;
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))

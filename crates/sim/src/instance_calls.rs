@@ -1,0 +1,65 @@
+//! Between replicas and the instances of the service beside them.
+
+use crate::{
+    instance::LogLookup,
+    machine_id::MachineId,
+    violation::Check,
+    world::{Event, World},
+};
+use quorate_replica::Heard;
+use quorate_types::{Call, ReplicaId, Slot};
+
+impl World {
+    /// A replica gives calls to the instance beside it.
+    pub(crate) fn call_instance(&mut self, id: MachineId, slot: Slot, calls: &[Call]) {
+        let machine = &mut self.machines[id.position()];
+        let (Some(instance), Some(process)) = (&mut machine.instance, &machine.process) else {
+            return;
+        };
+        let (log, incarnation) = (process.log(), machine.incarnation);
+        let size = log.size();
+        let result = instance.call(&self.cluster, self.now, slot, calls, |index| {
+            match log.item(index).ok().flatten() {
+                Some(item) => LogLookup::Item(Box::new(item)),
+                None if index.0 >= size => LogLookup::PastEnd,
+                None => LogLookup::Unreadable,
+            }
+        });
+        for name in result.injected {
+            self.outcome.count_injected(name);
+        }
+        if result.restore_failed {
+            self.outcome.count_injected("copy-unfed");
+            self.instance_health.mark_unrestored(self.layout.replica_of(id));
+            self.reference_log.set_tolerance(self.instance_health.tolerance());
+        }
+        let answers = result.answers;
+        self.schedule(result.at, Event::Answered { id, incarnation, slot, answers });
+    }
+
+    /// What was agreed on, told to the instance.
+    pub(crate) fn on_agreed(&mut self, id: MachineId, slot: Slot, kept_up: &[bool]) {
+        if let Some(instance) = &mut self.machines[id.position()].instance {
+            instance.agreed(slot, kept_up);
+        }
+        self.outcome.count_checked("slots-agreed-on");
+    }
+
+    /// A replica says how another's instance stands, or its own. While no more than f instances are
+    /// bad, nobody speaks ill of a sound one.
+    pub(crate) fn on_heard(&mut self, id: MachineId, slot: Slot, owner: ReplicaId, heard: Heard) {
+        self.outcome.count_checked(match heard {
+            Heard::Agrees => "copies-that-agree",
+            Heard::Silent => "copies-that-are-silent",
+            Heard::Differs => "copies-that-differ",
+        });
+        let is_misjudged = heard != Heard::Agrees
+            && self.is_correct(id)
+            && !self.instance_health.is_bad(owner)
+            && !self.instance_health.tolerance().no_agreement;
+        if is_misjudged {
+            let reason = format!("{} hears that {owner} {heard:?} in slot {slot}", self.name(id));
+            self.fail(Check::Instances.broken(reason));
+        }
+    }
+}
