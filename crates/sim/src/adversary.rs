@@ -1,44 +1,5 @@
-//! Byzantine replicas, named by what they do: the production replica runs inside, and what it
-//! sends is changed on its way out.
-//!
-//! | behaviour | what others see |
-//! |---|---|
-//! | [`Behaviour::Equivocate`] | the truth or its contradiction, both signed, by whom it tells |
-//! | [`Behaviour::Mute`] | nothing, or not everything |
-//! | [`Behaviour::Delay`] | everything, up to two seconds late |
-//! | [`Behaviour::Withhold`] | nothing of the order for those whom it deceives |
-//! | [`Behaviour::Corrupt`] | bytes changed on the way out |
-//! | [`Behaviour::ProposeOddly`] | repeated, forged or invented items, or a wrong time |
-//! | [`Behaviour::Forget`] | in view changes, nothing of what it had prepared |
-//! | [`Behaviour::CosignWrongly`] | validly signed heads of a log that nobody has |
-//! | [`Behaviour::CosignBadly`] | cosignatures of the right heads that do not verify |
-//! | [`Behaviour::ExecuteWrongly`] | wrong results of its service, which it cosigns |
-//! | [`Behaviour::ForgePages`] | in state transfer, other exchanges behind the entries, or none |
-//! | [`Behaviour::ForgeSignatures`] | in state transfer, other clients' signatures, or none |
-//! | [`Behaviour::MisplacePages`] | pages of the wrong place, or with items missing or changed |
-//! | [`Behaviour::ForgeState`] | pieces of a state that nobody has |
-//! | [`Behaviour::OfferOldSnapshots`] | the first snapshot and certificate, whatever came since |
-//! | [`Behaviour::PassOnToFew`] | forwards and rejoin offers, for some only |
-//! | [`Behaviour::Boast`] | progress far ahead of anybody's, in views that nobody entered |
-//! | [`Behaviour::InflateReports`] | a later end of the window to those who lost their disk |
-//! | [`Behaviour::ClaimLoss`] | a rejoin, in proper form, of a disk that was never lost |
-//! | [`Behaviour::Replay`] | old messages again, its own and those that others signed |
-//! | [`Behaviour::SendJunk`] | forwards of malformed, forged, invented and repeated requests |
-//! | [`Behaviour::ForgeAnswers`] | at its gateway, certified answers with another content |
-//! | [`Behaviour::ReplayAnswers`] | at its gateway, answers to other or older requests |
-//! | [`Behaviour::Relabel`] | others' votes, moved to the view after |
-//! | [`Behaviour::Usurp`] | proposals in views that another one leads |
-//! | [`Behaviour::InventDecisions`] | decisions made alone, unsigned, or of another command |
-//! | [`Behaviour::InventPrepared`] | in view changes, votes and proposals that nobody saw |
-//! | [`Behaviour::ForgeCertificates`] | certified heads that no quorum cosigned |
-//! | [`Behaviour::ReportTwice`] | two reports on its instance, by whom it tells |
-//! | [`Behaviour::ReportFalsely`] | reports of answers that its instance did not give, or of none |
-//! | [`Behaviour::WithholdOutcome`] | as primary, never an outcome |
-//! | [`Behaviour::ForgeOutcome`] | as primary, outcomes of too few reports, or of invented ones |
-//! | [`Behaviour::AnswerWrongly`] | other answers than were asked for |
-//! | [`Behaviour::Whisper`] | the batches of its lane, if they are the order's primary |
-//! | [`Behaviour::IgnoreLanes`] | as the order's primary, slots without the lanes of the deceived |
-//! | [`Behaviour::ServeNothing`] | as the order's primary, none of the batches that it names |
+//! Byzantine replicas. Each runs the production replica, and an [`Adversary`] alters the messages
+//! that it sends. [`Behaviour`] lists the alterations.
 
 mod answers;
 mod behaviour;
@@ -75,33 +36,33 @@ use std::{
     time::Duration,
 };
 
-/// How many messages and requests an adversary remembers, to send them again.
+/// How many messages, requests and answers an adversary keeps, to send them again.
 const HISTORY_MAX: usize = 64;
 
-/// How many requests of its own one adversary brings into a run, so that runs come to rest.
+/// How many junk requests one adversary sends in a run. The limit lets runs settle.
 const JUNK_MAX: u32 = 40;
 
-/// How many kinds of forged exchanges there are.
+/// The number of ways to forge an exchange.
 const FORGERIES: u64 = 6;
 
-/// How often one adversary says that it lost its disk.
+/// How often one adversary claims to have lost its disk.
 const LOSSES_MAX: u32 = 6;
 
-/// How far a report is inflated at most, in slots and in views.
+/// The largest amount by which a rejoin report is inflated, in slots and in views.
 const INFLATION_MAX: u64 = u64::MAX;
 
-/// A message on its way to one replica.
+/// A message to one replica.
 #[derive(Debug)]
 pub struct Outgoing {
-    /// To whom.
+    /// The receiver.
     pub to: ReplicaId,
-    /// What.
+    /// The message.
     pub message: Arc<Sent>,
     /// How long it is held back.
     pub after: Duration,
 }
 
-/// What stands between a faulty replica and the network.
+/// The filter between a Byzantine replica and the network.
 #[derive(Debug)]
 pub struct Adversary {
     me: ReplicaId,
@@ -111,17 +72,17 @@ pub struct Adversary {
     rng: Rng,
     received: VecDeque<Arc<Sent>>,
     requests: VecDeque<Arc<Request>>,
-    /// Requests that its gateway answered, and how.
+    /// Requests that its gateway answered, with their answers.
     answers: VecDeque<(Request, ReceivedResponse)>,
-    /// Of its first snapshot.
+    /// The certificate of its first snapshot.
     oldest: Option<Arc<StableCertificate>>,
-    /// What it sends in place of its proposals, by instance, view and slot.
+    /// The replacements for its proposals, by engine instance, view and slot.
     proposals: BTreeMap<(u32, View, Slot), EngineMessage<Batch>>,
-    /// What it says in place of its reports.
+    /// The replacements for its outcome reports.
     reports: BTreeMap<Slot, Report>,
-    /// The furthest place that anybody voted for, in each instance.
+    /// The highest view and slot that any replica voted for, by engine instance.
     newest: BTreeMap<u32, (View, Slot)>,
-    /// Payloads of invented proposals that somebody asked for.
+    /// Payloads of invented proposals that a peer has requested.
     pending_payloads: Vec<Sent>,
     rejoin: Option<Rejoin>,
     losses: u32,
@@ -131,8 +92,7 @@ pub struct Adversary {
 }
 
 impl Adversary {
-    /// What does these behaviours in the name of `me`. All Byzantine replicas deceive the same
-    /// others.
+    /// Creates the adversary of `me`. All adversaries of a run deceive the same replicas.
     #[must_use]
     pub fn new(
         me: ReplicaId,
@@ -163,19 +123,19 @@ impl Adversary {
         }
     }
 
-    /// How often each behaviour was done.
+    /// Returns how often each behaviour occurred.
     #[must_use]
     pub fn injected(&self) -> &BTreeMap<&'static str, u64> {
         &self.injected
     }
 
-    /// Requests of its own that may be ordered: it may act as a client, too.
+    /// Returns the requests that it invented. They may be ordered, because it may act as a client.
     #[must_use]
     pub fn invented(&self) -> &[Request] {
         &self.invented
     }
 
-    /// Listens to what arrives, to use it later.
+    /// Records an incoming message, to use it later.
     pub fn observe(&mut self, message: &Arc<Sent>) {
         self.learn(message);
         self.pending_payloads.extend(
@@ -188,18 +148,18 @@ impl Adversary {
         }
     }
 
-    /// Keeps the first snapshot's certificate, to offer it for ever.
+    /// Keeps the first snapshot's certificate, to offer it forever.
     pub fn saved(&mut self, certificate: Arc<StableCertificate>) {
         self.oldest.get_or_insert(certificate);
     }
 
-    /// Whether the answer that its gateway is about to give is replaced.
+    /// Decides whether to forge its gateway's next answer.
     pub fn forges_answer(&mut self) -> bool {
         self.decides_to(Behaviour::ForgeAnswers, 600)
     }
 
-    /// An old answer in place of the one that its gateway is about to give: to the same request
-    /// where it has no key, else to another.
+    /// May return an old answer to replace the gateway's next one. For a request without a key, it
+    /// is an answer to an equal request. Otherwise it is an answer to a different request.
     pub fn replays_answer(
         &mut self,
         request: &Request,
@@ -221,7 +181,7 @@ impl Adversary {
         old.filter(|_| self.decides_to(Behaviour::ReplayAnswers, 600))
     }
 
-    /// What really leaves when the replica inside sends something.
+    /// Returns the messages that actually leave when the replica sends `message`.
     pub fn send(&mut self, engine: &Engine, to: &[ReplicaId], message: Sent) -> Vec<Outgoing> {
         self.learn(&message);
         let mut outgoing = Vec::new();
@@ -256,7 +216,7 @@ impl Adversary {
         outgoing
     }
 
-    /// Whether it does this behaviour now; counts it if so.
+    /// Decides whether to show a behaviour now, and counts it if so.
     fn decides_to(&mut self, behaviour: Behaviour, permille: u64) -> bool {
         let does = self.behaviours.contains(&behaviour) && self.rng.permille(permille);
         if does {
@@ -265,7 +225,7 @@ impl Adversary {
         does
     }
 
-    /// Keeps requests that pass by, and what others report to it.
+    /// Remembers the requests and rejoin reports in a message.
     fn learn(&mut self, message: &Sent) {
         self.track_progress(message);
         match message {
@@ -298,7 +258,7 @@ impl Adversary {
         }
     }
 
-    /// What one receiver is told: equivocators split the others in two.
+    /// Returns the version of a message for one receiver. Equivocation splits the receivers in two.
     fn message_for(&mut self, engine: &Engine, to: ReplicaId, message: &Arc<Sent>) -> Arc<Sent> {
         if let Message::RejoinReport { nonce, report } = &**message
             && self.decides_to(Behaviour::InflateReports, 700)
@@ -367,7 +327,7 @@ impl Adversary {
         corrupt.unwrap_or(altered)
     }
 
-    /// The message with one bit changed, if that still decodes.
+    /// Flips one bit of a message. Returns `None` if the result does not decode.
     fn corrupt(&mut self, message: &Sent) -> Option<Sent> {
         let mut bytes = message.to_wire();
         let at = usize::try_from(self.rng.below(bytes.len() as u64)).ok()?;
@@ -375,8 +335,7 @@ impl Adversary {
         Sent::from_wire(&bytes, bytes.len()).ok()
     }
 
-    /// A valid signature of its own over a head with another root. All Byzantine replicas agree on
-    /// it.
+    /// Validly signs a head with a wrong root. All Byzantine replicas choose the same root.
     fn cosign_wrongly(&self, cosign: Cosign) -> Cosign {
         let mut head = cosign.head;
         head.root.0[0] ^= 0xff;
@@ -438,7 +397,7 @@ impl Adversary {
         }
     }
 
-    /// The entries are right, what stands behind them is not.
+    /// Keeps the entries of a page, but forges or removes their exchanges.
     fn forge_exchanges(&mut self, mut page: Page) -> Page {
         let choice = self.rng.below(FORGERIES);
         for item in &mut page.items {
@@ -463,7 +422,7 @@ impl Adversary {
         page
     }
 
-    /// The entries and what they stand for are right; who signed is not among that.
+    /// Keeps the entries and exchanges of a page, but forges or removes the client signatures.
     fn forge_signatures(&mut self, mut page: Page) -> Page {
         let choice = self.rng.below(5);
         for item in &mut page.items {
@@ -484,7 +443,7 @@ impl Adversary {
         page
     }
 
-    /// Other entries than those asked for.
+    /// Changes a page so that its entries are not the requested ones.
     fn misplace(&mut self, mut page: Page) -> Page {
         match self.rng.below(6) {
             0 => page.from = page.from.next(),
@@ -507,7 +466,7 @@ impl Adversary {
         page
     }
 
-    // --- the order -----------------------------------------------------------------------------
+    // --- ordering ------------------------------------------------------------------------------
 
     fn boast(&mut self, status: &mut Status) {
         let ahead = self.rng.range(1, 1 << 40);
@@ -564,7 +523,7 @@ impl Adversary {
         self.cluster.keys.vote_signer(self.me)
     }
 
-    /// A primary's own proposal, replaced; the same one each time it is sent.
+    /// May replace this replica's own proposal. Retransmissions get the same replacement.
     fn propose_oddly(&mut self, message: EngineMessage<Batch>) -> EngineMessage<Batch> {
         let Body::PrePrepare(PrePrepare { vote, command: Some(batch) }) = &message.body else {
             return message;
@@ -600,7 +559,7 @@ impl Adversary {
             0 => batch.items.extend(batch.items.clone()),
             1 => batch.items.clear(),
             2 => {
-                // Within what backups bear with, or beyond it.
+                // The time may be within the backups' tolerance, or beyond it.
                 let off = self.rng.range(0, 4_000);
                 batch.time = UnixMillis((batch.time.0 + off).saturating_sub(2_000));
             }
@@ -615,9 +574,9 @@ impl Adversary {
         batch
     }
 
-    // --- unasked for ---------------------------------------------------------------------------
+    // --- unprompted messages -------------------------------------------------------------------
 
-    /// What it sends of its own accord, now and then.
+    /// Adds messages that the replica itself would not send.
     fn send_unprompted(&mut self, to: &[ReplicaId], outgoing: &mut Vec<Outgoing>) {
         let mut messages = Vec::new();
         if self.behaviours.contains(&Behaviour::Replay) {
@@ -642,8 +601,8 @@ impl Adversary {
         }
     }
 
-    /// The next step of a rejoin that nothing calls for: it asks, and once enough have answered it
-    /// offers what they said.
+    /// Takes the next step of a needless rejoin: asks for reports, and offers them once it has a
+    /// quorum.
     fn claim_loss(&mut self) -> Option<Sent> {
         if self.losses >= LOSSES_MAX || !self.decides_to(Behaviour::ClaimLoss, 500) {
             return None;
@@ -663,12 +622,12 @@ impl Adversary {
         }
     }
 
-    /// A request that no client made, or not like this.
+    /// Returns a request that no client made in this form.
     fn junk(&mut self) -> Option<Asked> {
         self.junk += 1;
         let known = self.rng.pick(self.requests.make_contiguous()).cloned();
         let mut request = match (self.rng.below(6), known) {
-            // A client's request: once more, changed, or under a salt that another one has.
+            // A client's request is repeated or changed, or its salt is reused.
             (0, Some(known)) => Request { salt: Salt(self.rng.draw_bytes()), ..(*known).clone() },
             (1, Some(known)) => Request { body: Bytes::from("other"), ..(*known).clone() },
             (2, Some(known)) => {
@@ -684,7 +643,7 @@ impl Adversary {
         if request.signature.is_none() {
             self.invented.push(request.clone());
         } else if self.rng.permille(300) {
-            // Its client did not sign this; with its name taken off, it is another's request.
+            // The client did not sign this version. Without the signature it is a new request.
             request.signature = None;
             self.invented.push(request.clone());
         }
@@ -706,8 +665,8 @@ impl Adversary {
     }
 }
 
-/// A signature that the client of a request may have made, of this or of something else: nobody
-/// who only reads a log checks that again.
+/// Returns a made-up signature under the client's key. A reader of the log does not verify client
+/// signatures again, so it looks plausible.
 fn another_signature(request: &Request) -> ClientSignature {
     let known = request.signature.clone();
     let (key, params) = known.map_or((PublicKey([7; 32]), String::new()), |it| (it.key, it.params));

@@ -1,5 +1,5 @@
-//! A certified answer as a gateway writes it, and as a client checks it: by the production
-//! verifier, under the client's own policy.
+//! Writes a certified answer as a gateway does, and checks it as a client does: with the production
+//! verifier and the client's own policy.
 
 use crate::{cluster::Cluster, process::Process};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -14,7 +14,7 @@ use quorate_types::{
     Digest, EntryFacts, Exchange, Index, ReplicaId, Request, Signature, StableCertificate,
 };
 
-/// A new answer, as the gateway of a replica writes it.
+/// Writes a new answer.
 #[must_use]
 pub fn certified(cluster: &Cluster, replica: ReplicaId, certified: &Certified) -> ReceivedResponse {
     let proof = Proof {
@@ -26,10 +26,8 @@ pub fn certified(cluster: &Cluster, replica: ReplicaId, certified: &Certified) -
     proof.write(cluster, replica, certified.exchange())
 }
 
-/// An answer that was given before, read from the gateway's own log.
-///
-/// # Errors
-/// What the log lacks, which is a defect: the pipeline said that it is there, and certified.
+/// Writes an earlier answer from the gateway's own log. An error names what the log lacks. That is
+/// a defect, because the pipeline said that the entry is stored and certified.
 pub fn earlier(
     cluster: &Cluster,
     replica: ReplicaId,
@@ -52,10 +50,7 @@ pub fn earlier(
     Ok(proof.write(cluster, replica, &exchange))
 }
 
-/// Checks an answer as a client does, who knows its request and the policy.
-///
-/// # Errors
-/// What the verifier says.
+/// Checks an answer as a client does that knows only its request and the policy.
 pub fn check(
     cluster: &Cluster,
     verifier: &Verifier,
@@ -72,7 +67,7 @@ pub fn check(
     verify(&cluster.policy, verifier, &sent, received)
 }
 
-/// What a lying gateway makes of an answer: another content, or another status, all else fitting.
+/// Changes an answer's status, and with `forge_body` also its body and digest header.
 pub fn forge(received: &mut ReceivedResponse, forge_body: bool) {
     if forge_body {
         received.body = Bytes::from_static(b"forged");
@@ -82,7 +77,7 @@ pub fn forge(received: &mut ReceivedResponse, forge_body: bool) {
     received.status = if received.status == 200 { 404 } else { 200 };
 }
 
-/// What leads from an entry to a certified head.
+/// The proof that links an entry to a certified head.
 struct Proof<'a> {
     facts: EntryFacts,
     path: &'a [Digest],

@@ -1,7 +1,7 @@
-//! Whether replicas keep no more than they may.
+//! Checks that replicas stay within their limits.
 //!
-//! Each queue, map and set of the pipeline and of the engine says how much it holds and how much it
-//! may (`Replica::held`, `Engine::held`); the bounds follow from the configuration.
+//! Each queue, map and set of the pipeline and the engine reports its size and its limit
+//! (`Replica::held`, `Engine::held`). The limits follow from the configuration.
 
 use crate::{
     process::Process,
@@ -10,29 +10,29 @@ use crate::{
 use quorate_types::QueueUsage;
 use std::collections::BTreeMap;
 
-/// How many events lie between two looks at everybody.
+/// The number of events between two checks.
 pub const CHECK_INTERVAL_EVENTS: u64 = 256;
 
-/// How many effects may wait behind an fsync: what production's driver lets wait, and those of the
-/// input that went beyond it.
+/// How many effects may wait behind an fsync: the production driver's limit, plus the effects of
+/// the input that exceeds it.
 pub const DRIVER_MAX: u64 = 2 * 16_384;
 
-/// The most that was seen of something.
+/// The peak usage of a queue or table.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Peak {
-    /// Items, or bytes.
+    /// In items or bytes.
     pub max: u64,
-    /// Of its bound, in thousandths.
+    /// In thousandths of the limit.
     pub permille: u64,
 }
 
-/// The most that was seen, by name.
+/// Peak usage, by name.
 pub type Peaks = BTreeMap<&'static str, Peak>;
 
-/// Notes how much is held.
+/// Checks usage against the limits, and updates the peaks.
 ///
 /// # Errors
-/// What holds more than it may.
+/// A queue or table exceeds its limit.
 pub fn check(usage: &[QueueUsage], peaks: &mut Peaks) -> Result<(), Violation> {
     for it in usage {
         let peak = peaks.entry(it.name).or_default();
@@ -46,7 +46,7 @@ pub fn check(usage: &[QueueUsage], peaks: &mut Peaks) -> Result<(), Violation> {
     Ok(())
 }
 
-/// What a process holds.
+/// Returns the usage of all queues and tables of a process.
 #[must_use]
 pub fn usage(process: &Process) -> Vec<QueueUsage> {
     let replica = process.replica();
@@ -56,7 +56,7 @@ pub fn usage(process: &Process) -> Vec<QueueUsage> {
     usage
 }
 
-/// Adds up what was seen in two runs.
+/// Merges the peaks of two runs.
 pub(crate) fn merge(sum: &mut Peaks, other: Peaks) {
     for (name, peak) in other {
         let known = sum.entry(name).or_default();

@@ -1,8 +1,8 @@
-//! Seeded bugs: how many seeds it takes until a check notices a mistake made on purpose.
+//! Measures how many seeds the checks need to detect each seeded bug.
 //!
-//! A check that never failed shows nothing. So each bug of [`Bug::ALL`] is switched on in turn, and
-//! seeds run until one fails that passes without the bug. A bug that no seed finds says that a plan
-//! draws too little, or that a check is missing.
+//! A check that has never failed proves nothing. So each bug of [`Bug::ALL`] is turned on in turn,
+//! and seeds run until one fails that passes without the bug. If no seed finds a bug, the plans
+//! lack a fault or a check is missing.
 
 use crate::{
     adversary::Behaviour,
@@ -28,34 +28,34 @@ use std::{
     },
 };
 
-/// How many seeds of one deal a bug may take, at most.
+/// The largest number of seeds to try per bug and plan source.
 pub const SEEDS_MAX: u64 = 20_000;
 
-/// What makes a plan of a seed.
+/// A way to draw a plan from a seed.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Deal {
-    /// What a swarm draws.
+    /// The swarm's default plans.
     Swarm,
-    /// Somebody is away for long, and Byzantine replicas wait for it.
+    /// A replica is away for a long time, and Byzantine replicas attack its catch-up.
     Laggards,
-    /// Whoever is faulty runs twice.
+    /// Every faulty replica runs twice.
     Twins,
-    /// Disks make trouble again and again.
+    /// Disks have many faults.
     Disks,
-    /// The service runs outside, and copies of it are bad.
+    /// Service instances are faulty.
     Instances,
-    /// A quiet run in which one dies right after something that it did.
+    /// A quiet run in which one replica crashes at a random crash point.
     CrashPoints,
-    /// What a swarm draws, where every replica proposes.
+    /// The swarm's default plans, with an engine in which every replica proposes.
     Lanes,
-    /// Three replicas with trusted counters, of which one lies in its reports.
+    /// Three replicas with trusted counters, of which one sends false view-change messages.
     Reports,
-    /// Byzantine replicas misuse the lead of a lane or of the order.
+    /// Byzantine replicas abuse the leadership of a lane or of the ordering instance.
     Leaders,
 }
 
 impl Deal {
-    /// All of them.
+    /// All plan sources.
     pub const ALL: [Self; 9] = [
         Self::Swarm,
         Self::Laggards,
@@ -68,7 +68,7 @@ impl Deal {
         Self::Leaders,
     ];
 
-    /// Its name.
+    /// Returns the name in the table of seeded bugs.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -84,14 +84,14 @@ impl Deal {
         }
     }
 
-    /// The one of that name.
+    /// Finds a plan source by its name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|source| source.name() == name)
     }
 
-    /// Runs a seed, and gives how many replicas it had, too. Bugs are looked for with MACs: what
-    /// signatures do is production's, whatever the bug.
+    /// Runs a seed, and returns the number of replicas and the outcome. It always uses MACs,
+    /// because no seeded bug changes the signature scheme.
     fn run(self, seed: u64) -> (u16, Outcome) {
         let plan_of = |mix| Options { mix, real_one_in: 0, ..Options::new(seed, 1) }.plan(seed);
         let plan = match self {
@@ -124,27 +124,27 @@ impl fmt::Display for Deal {
 /// A seed that fails.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Find {
-    /// What made its plan.
+    /// The source of its plan.
     pub deal: Deal,
     /// The seed.
     pub seed: u64,
-    /// How many replicas it has; 0 where it panicked.
+    /// The number of replicas, or 0 if the run panicked.
     pub n: u16,
-    /// When, and what is wrong.
+    /// The first failure.
     pub failure: Failure,
 }
 
-/// What a hunt came to.
+/// The result of a search for a seeded bug.
 #[derive(Clone, Debug, Default)]
 pub struct SearchResult {
     /// The first seed that fails with the bug, and passes without.
     pub found: Option<Find>,
-    /// Seeds before it that fail without the bug, too, as they do then.
+    /// Earlier seeds that also fail without the bug, with their failures in that case.
     pub unsound: Vec<Find>,
 }
 
-/// Runs seeds with a bug until one fails that passes without. What it gives depends on the code
-/// alone, whatever the number of threads.
+/// Runs seeds with a bug until one fails that passes without it. The result does not depend on the
+/// number of threads.
 #[must_use]
 pub fn hunt(bug: Bug, source: Deal, seeds: Range<u64>, threads: NonZero<usize>) -> SearchResult {
     let (next, end) = (AtomicU64::new(seeds.start), AtomicU64::new(seeds.end));
@@ -161,7 +161,7 @@ pub fn hunt(bug: Bug, source: Deal, seeds: Range<u64>, threads: NonZero<usize>) 
             if let Some(without) = without {
                 result.unsound.push(without);
             } else if result.found.as_ref().is_none_or(|known| seed < known.seed) {
-                // A lower seed may still run on another core, and counts then.
+                // A lower seed may still be running on another thread, and wins if it fails.
                 end.fetch_min(seed, Ordering::Relaxed);
                 result.found = Some(finding);
             }
@@ -179,7 +179,7 @@ pub fn hunt(bug: Bug, source: Deal, seeds: Range<u64>, threads: NonZero<usize>) 
     result
 }
 
-/// Runs one seed as [`hunt`] does, with a bug or with none.
+/// Runs one seed as [`search`] does, with or without a bug.
 #[must_use]
 pub fn try_seed(bug: Option<Bug>, source: Deal, number: u64) -> Option<Find> {
     let _guard = seed(bug);

@@ -1,6 +1,6 @@
-//! What operations cost on this machine, now, through the real crates.
+//! Measures the cost of each operation on this machine, using the real crates.
 //!
-//! Nothing that runs by a plan calls it, and the clock is the caller's: there is none in here.
+//! No simulated run calls this module. The caller supplies the clock, because this crate has none.
 
 use crate::{
     Plan,
@@ -18,23 +18,23 @@ use quorate_types::{
 };
 use std::{hint::black_box, sync::Arc, time::Duration};
 
-/// Measured so often, of which the fastest counts: what else the machine does only adds.
+/// The number of rounds per measurement. The fastest counts, because other load only adds time.
 const ROUNDS: u32 = 7;
 
-/// Signatures in a round.
+/// Signatures per round.
 const SIGNATURES: usize = 256;
 
-/// As in a large quorum, or a batch of signed requests.
+/// Signatures per batch verification, as in a large quorum or a batch of signed requests.
 const BATCH: usize = 64;
 
-/// Requests in the state before those that are measured.
+/// The number of keys in the state before the measured requests.
 const KEYS: usize = 10_000;
 
-/// Requests in a batch.
+/// Requests per batch.
 const REQUESTS: usize = 200;
 
-/// Measures every operation, in the table's order, by a clock that says how long ago something was,
-/// no matter what. Takes a few seconds.
+/// Measures every operation, in the table's order. `clock` returns the time since any fixed moment.
+/// This takes a few seconds.
 #[must_use]
 pub fn calibrate(clock: impl Fn() -> Duration) -> Vec<Row> {
     let stopwatch = Stopwatch(&clock);
@@ -72,7 +72,7 @@ pub fn calibrate(clock: impl Fn() -> Duration) -> Vec<Row> {
 struct Stopwatch<'a>(&'a dyn Fn() -> Duration);
 
 impl Stopwatch<'_> {
-    /// How long something takes, in thousandths of a nanosecond.
+    /// Measures `work`, in picoseconds.
     fn time(&self, work: impl FnOnce()) -> u64 {
         let begin = (self.0)();
         work();
@@ -80,13 +80,13 @@ impl Stopwatch<'_> {
         u64::try_from(elapsed.as_nanos() * 1_000).unwrap_or(u64::MAX)
     }
 
-    /// The fastest of several rounds.
+    /// Returns the time of the fastest round.
     fn fastest(&self, mut round: impl FnMut()) -> u64 {
         (0..ROUNDS).map(|_| self.time(&mut round)).min().unwrap_or(0)
     }
 }
 
-/// Votes of four replicas, each another one.
+/// Distinct signed votes of four replicas.
 struct SignatureBench {
     committee: Committee,
     keys: Vec<PublicKey>,
@@ -124,8 +124,8 @@ impl SignatureBench {
         stopwatch.fastest(sign) / SIGNATURES as u64
     }
 
-    /// By ZIP-215, so many at once. The verifier remembers what it has seen, so each round has its
-    /// own.
+    /// Measures ZIP-215 verification in batches of `batch_size`. Each round has its own verifier,
+    /// because a verifier caches results.
     fn verify(&self, stopwatch: &Stopwatch<'_>, batch_size: usize) -> u64 {
         let claim = |(signer, bytes, signature): &(ReplicaId, Vec<u8>, Signature)| Claim::Vote {
             signer: *signer,
@@ -159,7 +159,7 @@ impl SignatureBench {
     }
 }
 
-/// A write of 512 bytes.
+/// Returns a write of 512 bytes.
 fn item(number: usize) -> Item {
     let header = |name: &str, value: String| (name.to_owned(), value);
     let request = Arc::new(Request {
@@ -177,7 +177,7 @@ fn item(number: usize) -> Item {
     Item::Request(Asked { request, since: Index(0) })
 }
 
-/// A write to a state that holds something, its exchange, and its share of the slot's root.
+/// Measures a write to a populated state, with its exchange digest and its share of the state root.
 fn execute(stopwatch: &Stopwatch<'_>, batch: &Batch) -> u64 {
     let (mut state, coverage, authority) = (State::new(), Coverage::default(), "calibrate");
     for number in 0..KEYS {
@@ -200,7 +200,8 @@ fn execute(stopwatch: &Stopwatch<'_>, batch: &Batch) -> u64 {
     stopwatch.fastest(write) / batch.items.len() as u64
 }
 
-/// One event of a calm run: a little more than an input, since clients and checks are in it.
+/// Measures one event of a calm run. It costs a little more than an input, because it includes
+/// clients and checks.
 fn step(stopwatch: &Stopwatch<'_>) -> u64 {
     let mut min = u64::MAX;
     for seed in 0..ROUNDS {
@@ -216,7 +217,7 @@ fn step(stopwatch: &Stopwatch<'_>) -> u64 {
 mod tests {
     use super::*;
 
-    /// By a clock that goes on by a millisecond whenever somebody looks.
+    /// The test's clock advances by a millisecond at each reading.
     #[test]
     fn every_operation_takes_some_time() {
         let reads = std::cell::Cell::new(0);

@@ -1,8 +1,6 @@
-//! What an input costs a process, and what it does for it: the table of [`crate::cost`], applied.
+//! Counts the operations of [`crate::cost`] that an input causes.
 //!
-//! The one place that counts operations. Whose cores they keep busy, and for how long, is for who
-//! asks: each machine of a simulated network has its own, and a model of one real machine has all
-//! of its processes on the same.
+//! This is the only module that counts operations. The caller decides which cores perform them.
 
 use crate::{
     cost::{Cpu, Operation, Work},
@@ -12,8 +10,7 @@ use quorate_crypto::{Claim, Claims, Domain};
 use quorate_replica::Message;
 use quorate_types::{ReplicaId, Request};
 
-/// Reading a message, and verifying what it claims, where that is wanted and was not verified
-/// lately.
+/// Returns the work to decode a message and, if the replica wants it, to verify its new signatures.
 pub fn read(
     cpu: &mut Cpu,
     process: &Process,
@@ -34,8 +31,8 @@ pub fn read(
     work
 }
 
-/// Verifying the messages of one round together, as the node's driver does. Other threads have read
-/// them.
+/// Returns the work to verify the messages of one round together, as the node's driver does. Other
+/// threads have already decoded them.
 pub fn round<'a>(cpu: &mut Cpu, domain: &Domain, messages: impl Iterator<Item = &'a Sent>) -> Work {
     let (mut work, mut claims) = (Work::default(), Vec::new());
     for message in messages {
@@ -46,7 +43,7 @@ pub fn round<'a>(cpu: &mut Cpu, domain: &Domain, messages: impl Iterator<Item = 
     work
 }
 
-/// Verifying a request that a client hands in.
+/// Returns the work to verify a client's request.
 pub fn take(cpu: &mut Cpu, domain: &Domain, request: &Request) -> Work {
     let (mut work, mut claims) = (Work::default(), Vec::new());
     request.claims(domain, &mut claims);
@@ -74,7 +71,7 @@ fn verify(cpu: &mut Cpu, claims: &[Claim], work: &mut Work) {
     work.add_claims(signatures);
 }
 
-/// Handling an input, a message if it is one, whatever comes of it.
+/// Returns the work to handle an input, excluding its actions. `message` is set for a delivery.
 #[must_use]
 pub fn step(message: Option<&Sent>) -> Work {
     let mut work = Work::default();
@@ -88,7 +85,7 @@ pub fn step(message: Option<&Sent>) -> Work {
     work
 }
 
-/// What the thread did for something that a process asks for, or has done.
+/// Adds the protocol thread's work for one action.
 pub fn act(me: ReplicaId, add_action: &Act, work: &mut Work) {
     let message = match add_action {
         Act::Appended { items, .. } => {
@@ -106,7 +103,7 @@ pub fn act(me: ReplicaId, add_action: &Act, work: &mut Work) {
     work.add(Operation::Sign, signatures);
 }
 
-/// How long a message is on the wire, in bytes, without writing it.
+/// Returns a message's length on the wire, in bytes, without encoding it.
 #[must_use]
 pub fn length(message: &Sent) -> u64 {
     borsh::object_length(message).map_or(0, |length| length as u64)

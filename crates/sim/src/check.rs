@@ -1,8 +1,8 @@
-//! What must hold at the end of a run, whatever happened.
+//! The safety checks at the end of a run.
 //!
-//! The log is a witness: it says in which order requests took effect. So a history is linearizable
-//! if the responses are those of executing the log one by one on a plain model of the service, and
-//! if that order respects real time. Both are checked here without the code under test.
+//! The log shows the order in which requests took effect. So a history is linearizable if executing
+//! the log on a model of the service gives the same responses, and if the log's order respects real
+//! time. Both checks are independent of the code under test.
 
 use crate::{
     client::{Operation, Returned},
@@ -18,26 +18,26 @@ use std::{
     sync::Arc,
 };
 
-/// What a run left behind: everything that the checks read.
+/// The data from a run that the final checks read.
 #[derive(Clone, Debug)]
 pub struct RunRecord {
-    /// The logs of the replicas that never lied.
+    /// The logs of the correct replicas.
     pub logs: Vec<Vec<LogItem>>,
-    /// What clients asked, and were told.
+    /// The clients' requests and answers.
     pub history: Vec<Operation>,
-    /// What Byzantine replicas asked in nobody's name.
+    /// The anonymous requests that Byzantine replicas invented.
     pub invented: Vec<Request>,
-    /// The bounds of the replay table.
+    /// The limits of the replay table.
     pub tuning: Tuning,
-    /// What the service's instances may have answered.
+    /// Which answers of service instances are tolerated.
     pub tolerance: Tolerance,
 }
 
 impl RunRecord {
-    /// Checks everything.
+    /// Runs all checks.
     ///
     /// # Errors
-    /// The first thing that does not hold.
+    /// The first violation.
     pub fn check(&self) -> Result<(), Violation> {
         let log = common_log(&self.logs)?;
         validity(log, &self.history, &self.invented)?;
@@ -49,20 +49,20 @@ impl RunRecord {
     }
 }
 
-/// All logs are prefixes of one log.
+/// Checks that all logs are prefixes of one log, and returns that log.
 ///
 /// # Errors
-/// The first place at which two differ.
+/// Two logs differ.
 pub fn common_log(logs: &[Vec<LogItem>]) -> Result<&[LogItem], Violation> {
     let longest = logs.iter().max_by_key(|log| log.len()).map_or(&[][..], |log| log);
     logs.iter().try_for_each(|log| agree(log.iter(), longest))?;
     Ok(longest)
 }
 
-/// One log is a prefix of the other.
+/// Checks that one log is a prefix of the other.
 ///
 /// # Errors
-/// The first place at which they differ.
+/// The logs differ.
 pub fn agree<'a>(
     log: impl IntoIterator<Item = impl Borrow<LogItem>>,
     other: impl IntoIterator<Item = &'a LogItem>,
@@ -73,11 +73,11 @@ pub fn agree<'a>(
     }
 }
 
-/// Replicas at one slot have one state, byte for byte: as snapshots hold it, but for who signed the
-/// head. Gives how many had somebody to be compared with.
+/// Checks that snapshots of one slot are equal byte for byte, except for their cosignatures.
+/// Returns the number of comparisons.
 ///
 /// # Errors
-/// The first slot after which two differ.
+/// Two snapshots of one slot differ.
 pub fn compare_states(states: &[Snapshot]) -> Result<u64, Violation> {
     let mut known: BTreeMap<Slot, &Snapshot> = BTreeMap::new();
     let mut compared = 0;
@@ -95,7 +95,7 @@ pub fn compare_states(states: &[Snapshot]) -> Result<u64, Violation> {
 }
 
 fn same_bytes(one: &Snapshot, other: &Snapshot) -> bool {
-    // Any quorum's signatures will do.
+    // The signatures of any quorum are valid.
     let manifest = |state: &Snapshot| {
         let mut certificate = StableCertificate::clone(&state.certificate);
         certificate.cosignatures.clear();
@@ -104,11 +104,11 @@ fn same_bytes(one: &Snapshot, other: &Snapshot) -> bool {
     manifest(one) == manifest(other) && one.chunks().eq(other.chunks())
 }
 
-/// Everything in the log was asked for, like this, by a client or by a Byzantine replica that acts
-/// as one. What a client signed, it alone can have asked for.
+/// Checks that each logged request came unchanged from a client, or from a Byzantine replica that
+/// acts as one. A signed request can only come from its signer.
 ///
 /// # Errors
-/// The request.
+/// The log has a request that nobody made.
 pub fn validity(
     log: &[LogItem],
     history: &[Operation],
@@ -120,22 +120,22 @@ pub fn validity(
     exchanges.try_for_each(|exchange| requests.covers(&exchange.request, invented.iter()))
 }
 
-/// What clients asked for.
+/// The fingerprints of the clients' valid requests.
 #[derive(Clone, Debug, Default)]
 pub struct ClientRequests(BTreeSet<Vec<u8>>);
 
 impl ClientRequests {
-    /// A client asks for something.
+    /// Adds a client's request, if it is valid.
     pub fn add(&mut self, operation: &Operation) {
         if operation.is_valid {
             self.0.insert(fingerprint(&operation.request));
         }
     }
 
-    /// Whether this was asked for, by a client or by a Byzantine replica.
+    /// Checks that a client or a Byzantine replica made this request.
     ///
     /// # Errors
-    /// Nobody did.
+    /// Nobody made it.
     pub fn covers<'a>(
         &self,
         request: &Request,
@@ -151,10 +151,10 @@ impl ClientRequests {
     }
 }
 
-/// Every entry answers what the model says.
+/// Checks every entry's response against the model, and returns the expected responses.
 ///
 /// # Errors
-/// The first entry that does not.
+/// An entry contradicts the model.
 pub fn execution(
     log: &[LogItem],
     tuning: Tuning,
@@ -172,10 +172,10 @@ pub fn execution(
     Ok(all)
 }
 
-/// Whether the entry at a place answers what the model says.
+/// Checks the response of the entry at index `at`.
 ///
 /// # Errors
-/// It does not.
+/// The response is not the expected one.
 pub fn check_response(
     at: usize,
     item: &LogItem,
@@ -195,11 +195,11 @@ pub fn check_response(
     )))
 }
 
-/// One key, one effect: where the replay table forgets nothing, no two entries executed the same
-/// client's same key. Says it again in other words than the model.
+/// Checks that no two entries executed the same key of the same client. This holds only if the
+/// replay table forgets nothing. It repeats a check of the model by a different method.
 ///
 /// # Errors
-/// The key.
+/// A key took effect twice.
 pub fn at_most_once(log: &[LogItem], expected: &[Option<Expected>]) -> Result<(), Violation> {
     let mut effects = BTreeSet::new();
     for (item, expected) in log.iter().zip(expected) {
@@ -215,8 +215,8 @@ pub fn at_most_once(log: &[LogItem], expected: &[Option<Expected>]) -> Result<()
     Ok(())
 }
 
-/// How many requests took effect again because the replay table had forgotten them: what a small
-/// window permits, and no more than that.
+/// Counts the requests that took effect again after the replay table forgot them. A small replay
+/// window permits this.
 #[must_use]
 pub fn count_reexecuted(log: &[LogItem]) -> u64 {
     let requests = log.iter().filter_map(|item| item.exchange.as_ref());
@@ -226,9 +226,8 @@ pub fn count_reexecuted(log: &[LogItem]) -> u64 {
     executed.filter(|exchange| !seen.insert(fingerprint(&exchange.request))).count() as u64
 }
 
-/// Whether a response is the service's. The others are refusals that change nothing: a signature
-/// too old, a key used twice, a replay table that is full, the answer of an earlier entry; or no
-/// instance executed the request.
+/// Returns whether a request reached the service. These did not: an expired signature, a reused
+/// key, a full replay table, a repeat of an earlier entry, and a call that no instance executed.
 #[must_use]
 pub fn took_effect(response: &Response) -> bool {
     !matches!(response.status, 401 | 422 | 503)
@@ -236,16 +235,16 @@ pub fn took_effect(response: &Response) -> bool {
         && NoAgreement::of(response) != Some(NoAgreement::Silent)
 }
 
-/// The answers are those of the log, in an order that respects real time.
+/// Checks that the clients' answers match the log, in an order that respects real time.
 ///
 /// # Errors
-/// The operation that contradicts it.
+/// An operation contradicts the log.
 pub fn linearizable(
     log: &[LogItem],
     expected: &[Option<Expected>],
     history: &[Operation],
 ) -> Result<(), Violation> {
-    // One that was asked for again took effect, perhaps, when it was asked for first.
+    // A repeated request may have taken effect when it was first sent.
     let mut first_called: BTreeMap<Vec<u8>, Time> = BTreeMap::new();
     for operation in history {
         let called =
@@ -274,7 +273,7 @@ pub fn linearizable(
         let times = finished.entry(*index).or_insert((called, *at));
         times.1 = times.1.min(*at);
     }
-    // In log order, nothing may have returned before something earlier in the log was called.
+    // No entry may have returned before the request of an earlier entry was sent.
     let mut latest_call = Time::default();
     for (index, (called, returned)) in finished {
         if returned < latest_call {

@@ -1,5 +1,4 @@
-//! Clients: most retry under one key at any gateway, some misbehave, all remember what they were
-//! told.
+//! Simulated clients. Most retry with one idempotency key at any gateway, and some misbehave.
 
 use crate::{cluster::Cluster, keys::ClientSigner, rng::Rng};
 use bytes::Bytes;
@@ -7,29 +6,29 @@ use quorate_proof::{signature_base, signature_params};
 use quorate_types::{ClientSignature, Index, ReplicaId, Request, Response, Salt, Signature, Time};
 use std::sync::Arc;
 
-/// What a client asked, and what it was told in the end.
+/// A client's request, and the answer that it finally accepted.
 #[derive(Clone, Debug)]
 pub struct Operation {
     /// The client.
     pub client: usize,
-    /// The request as it was sent first; each gateway draws another salt.
+    /// The request as first sent. Each gateway draws a new salt.
     pub request: Request,
-    /// When it was sent first.
+    /// When it was first sent.
     pub called: Time,
-    /// When a proven answer came, and which.
+    /// The proven answer, if one arrived.
     pub returned: Option<Returned>,
-    /// How the client behaves.
+    /// How the client retries.
     pub retry_mode: RetryMode,
-    /// Whether its signature, if any, is right; else the request may never be ordered.
+    /// Whether the signature is valid or absent. An invalid request must never be ordered.
     pub is_valid: bool,
 }
 
 /// A proven answer.
 #[derive(Clone, Debug)]
 pub struct Returned {
-    /// When it came.
+    /// When it arrived.
     pub at: Time,
-    /// The entry.
+    /// The index of its log entry.
     pub index: Index,
     /// The salt of the entry's exchange.
     pub salt: Salt,
@@ -37,18 +36,18 @@ pub struct Returned {
     pub response: Response,
 }
 
-/// How a client goes about one request.
+/// How a client retries one request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum RetryMode {
-    /// It retries under its key until it is answered.
+    /// It retries with the same key until it gets an answer.
     UntilAnswered,
-    /// As before, but it tells each gateway after a while that it waits no longer.
+    /// It retries likewise, but abandons each try at its gateway after a while.
     Abandoning,
-    /// It asks once, and goes away if nothing comes.
+    /// It tries once, and gives up if no answer arrives.
     Once,
 }
 
-/// Who a client is to replicas.
+/// How a client authenticates.
 #[derive(Clone, Debug)]
 enum Identity {
     Anonymous,
@@ -59,41 +58,41 @@ enum Identity {
 /// One client: a closed loop over a few keys.
 #[derive(Debug)]
 pub struct Client {
-    /// Its number.
+    /// The client's index.
     pub number: usize,
-    /// Requests still to make.
+    /// The number of requests still to make.
     pub remaining: usize,
-    /// Which operation of the history is under way.
+    /// The running operation, as an index into the history.
     pub current: Option<usize>,
-    /// The gateway that it always asks, where there is one.
+    /// The only gateway that it uses, if it is restricted to one.
     pub pinned: Option<ReplicaId>,
     identity: Identity,
     cluster: Arc<Cluster>,
-    /// The last request, and the last salt, to be used a second time.
+    /// The last request and the last salt, kept for reuse.
     last: Option<Request>,
     salt: Salt,
     rng: Rng,
 }
 
-/// What a client does with its next request that an honest one would not.
+/// An unusual or invalid way to make a request.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Misbehaviour {
-    /// Another content under the key of the request before.
+    /// Sends a different request with the previous request's key.
     ReuseKey,
-    /// The request before once more, though it was answered.
+    /// Repeats the previous request, although it was answered.
     Repeat,
-    /// The same with other credentials, as after they were refreshed.
+    /// Repeats the previous request with refreshed credentials.
     Refresh,
-    /// No `Idempotency-Key`.
+    /// Sends no `Idempotency-Key`.
     NoKey,
-    /// A signature that was made an hour ago.
+    /// Uses a signature from an hour ago.
     OldSignature,
-    /// A signature of something else.
+    /// Changes the body after signing.
     WrongSignature,
 }
 
 impl Misbehaviour {
-    /// The name under which it is counted.
+    /// Returns the name under which it is counted.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -108,7 +107,7 @@ impl Misbehaviour {
 }
 
 impl Client {
-    /// A client that will make `requests` requests: one in three signs, one has credentials.
+    /// Creates a client. Of every three clients, one signs and one has credentials.
     #[must_use]
     pub fn new(number: usize, requests: usize, cluster: Arc<Cluster>, rng: Rng) -> Self {
         let identity = match number % 3 {
@@ -121,13 +120,13 @@ impl Client {
         Self { number, remaining, current, pinned, identity, cluster, last, salt, rng }
     }
 
-    /// A client that asks one gateway for one write.
+    /// Creates a client that sends one write to one gateway.
     #[must_use]
     pub fn probe(number: usize, gateway: ReplicaId, cluster: Arc<Cluster>, rng: Rng) -> Self {
         Self { pinned: Some(gateway), ..Self::new(number, 1, cluster, rng) }
     }
 
-    /// The next operation, if any is left, and what is wrong with it.
+    /// Draws the next operation, if any remains, and its misbehaviour.
     pub fn next(&mut self, now: Time) -> Option<(Operation, Option<Misbehaviour>)> {
         self.remaining = self.remaining.checked_sub(1)?;
         let mut misbehaviour = if self.pinned.is_some() { None } else { self.draw_misbehaviour() };
@@ -147,7 +146,7 @@ impl Client {
             (Some(Misbehaviour::NoKey), _) => {
                 request.fields.retain(|(name, _)| name == "authorization");
                 if self.rng.permille(600) {
-                    // The same as others ask: an old answer fits.
+                    // Other clients send the same request, so an old answer matches it.
                     (request.method, request.path) = ("GET".to_owned(), "/kv/k0".to_owned());
                     request.body = Bytes::new();
                 }
@@ -179,14 +178,14 @@ impl Client {
         ))
     }
 
-    /// The gateway for the next try.
+    /// Picks the gateway for the next try.
     pub fn gateway(&mut self, n: u16) -> ReplicaId {
         let any = ReplicaId(u16::try_from(self.rng.below(n.into())).unwrap_or(0));
         self.pinned.unwrap_or(any)
     }
 
-    /// A salt, as the gateway that takes the request would draw it; `true` where it is that of the
-    /// try before, which only a faulty gateway `may_repeat`.
+    /// Draws a salt, as the gateway would, and returns whether it is the previous try's salt. Only
+    /// a faulty gateway reuses a salt, so this requires `may_repeat`.
     pub fn salt(&mut self, may_repeat: bool) -> (Salt, bool) {
         let is_reused = may_repeat && self.salt != Salt([0; 16]) && self.rng.permille(30);
         if !is_reused {

@@ -24,20 +24,20 @@ use std::{
 /// A machine's trusted counter, which outlives the replica beside it.
 pub type SharedCounter = Arc<Mutex<Counter>>;
 
-/// The chain's first agreed time, and the wall clocks' at the start of a run.
+/// The chain's first agreed time, and the wall-clock time at the start of a run.
 pub const GENESIS: UnixMillis = UnixMillis(1_700_000_000_000);
 
-/// How many replicas a plan has, and how many of them are faulty at most.
+/// The number of replicas in a plan, and how many of them may be faulty.
 #[derive(Clone, Copy, Debug)]
 pub struct CommitteeSize {
-    /// All replicas.
+    /// The number of replicas.
     pub n: u16,
-    /// The faulty ones.
+    /// The largest number of faulty replicas.
     pub f: usize,
 }
 
 impl CommitteeSize {
-    /// With as many faulty ones as an engine survives.
+    /// Returns the size with as many faulty replicas as the engine tolerates.
     #[must_use]
     pub fn for_engine(n: u16, engine: EngineKind) -> Self {
         Self { n, f: Committee::new(n, engine.fault_model()).map_or(0, |it| it.f()) }
@@ -45,13 +45,13 @@ impl CommitteeSize {
 }
 
 impl From<u16> for CommitteeSize {
-    /// With as many faulty ones as every engine survives that runs on so many.
+    /// Allows as many faulty replicas as every engine tolerates that can run on `n` replicas.
     fn from(n: u16) -> Self {
         Self::for_engine(n, if n < 4 { EngineKind::Hybster } else { EngineKind::Pbft })
     }
 }
 
-/// Bounds of the pipeline that differ from seed to seed, small enough that a short run meets them.
+/// Pipeline limits that vary by seed. They are small enough for a short run to reach them.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tuning {
@@ -59,33 +59,31 @@ pub struct Tuning {
     pub window: u64,
     /// How many entries the replay table reaches back.
     pub replay_window: u64,
-    /// How many signed requests it holds.
+    /// How many signed requests the replay table holds.
     pub replay_signed_max: usize,
     /// Bytes of requests between two snapshots.
     pub snapshot_bytes: u64,
-    /// Entries from which on a lagging replica takes a snapshot.
+    /// The lag, in entries, from which a replica fetches a snapshot.
     pub snapshot_lag: u64,
-    /// Of how many of the newest entries at least a log keeps the exchanges; of all where there is
-    /// no such number.
+    /// The least number of recent entries whose exchanges a log keeps. `None` turns pruning off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<u64>,
-    /// Requests in a batch.
+    /// The largest number of requests in a batch.
     pub batch_items_max: usize,
-    /// How long a proposal may stay uncommitted before its primary is suspected, at first. A
-    /// request has a third more.
+    /// The initial time for which a proposal may stay uncommitted before replicas suspect the
+    /// primary. The request timeout is a third longer.
     #[serde(with = "crate::plain")]
     pub view_timeout: Duration,
 }
 
 impl Tuning {
-    /// Fit for anything from a room to a continent.
+    /// The smallest view timeout. It suits any network from a LAN to a continent.
     pub const VIEW_TIMEOUT_MIN: Duration = Duration::from_millis(600);
 
     /// More entries than any run has.
     const REPLAY_WINDOW_LARGE: u64 = 10_000;
 
-    /// Draws bounds; `small` ones are such that requests are forgotten, and states transferred,
-    /// again and again.
+    /// Draws limits. `small` limits make replicas forget requests and transfer state often.
     #[must_use]
     pub fn draw(rng: &mut Rng, small: bool) -> Self {
         let pick = |rng: &mut Rng, range: [(u64, u64); 2]| {
@@ -106,8 +104,8 @@ impl Tuning {
         }
     }
 
-    /// Has half of the runs with a small replay table prune their logs. As in production, a log
-    /// keeps every exchange that the table can still name.
+    /// Turns pruning on in half of the runs with a small replay table. As in production, a log
+    /// keeps every exchange that the table can still refer to.
     pub fn draw_pruning(&mut self, rng: &mut Rng) {
         if self.replay_window < Self::REPLAY_WINDOW_LARGE && rng.permille(500) {
             self.kept = Some(self.replay_window + rng.range(0, 10));
@@ -115,39 +113,39 @@ impl Tuning {
     }
 }
 
-/// Everything that is equal at all replicas of one run.
+/// The settings that all replicas of a run share.
 #[derive(Clone, Debug)]
 pub struct Cluster {
     /// The replicas.
     pub committee: Committee,
-    /// Everybody's keys.
+    /// The keys of all replicas and clients.
     pub keys: Keys,
     /// The trust root of clients.
     pub policy: Policy,
-    /// What everything signed is bound to.
+    /// The domain that all signatures are bound to.
     pub domain: Domain,
     /// The chain.
     pub chain: Chain,
-    /// Bounds of the pipeline, small enough that a short run meets them.
+    /// The pipeline's limits.
     pub limits: Limits,
     /// The engine's window.
     pub window: u64,
     /// See [`Tuning::kept`].
     pub kept: Option<u64>,
-    /// Whether the service runs outside, an instance beside each replica.
+    /// Whether a service instance runs beside each replica.
     pub instances: bool,
-    /// Whose service gives wrong results.
+    /// The replicas whose service gives wrong results.
     pub executes_wrongly: BTreeSet<ReplicaId>,
-    /// How often it did.
+    /// The number of wrong results so far.
     pub wrong_results: Wrongs,
-    /// The engine's patience.
+    /// The engine's initial view timeout.
     pub view_timeout: Duration,
-    /// Which engine it is.
+    /// The ordering engine.
     pub engine: EngineKind,
 }
 
 impl Cluster {
-    /// A cluster of `n` replicas; `None` if no committee has that size.
+    /// Creates a cluster of `n` replicas. Returns `None` if no committee has that size.
     #[must_use]
     pub fn new(
         n: u16,
@@ -193,13 +191,13 @@ impl Cluster {
         })
     }
 
-    /// Who leads a view of the order, or of a lane.
+    /// Returns the leader of a view, in the ordering instance or in a lane.
     #[must_use]
     pub fn leader(&self, instance: u32, view: View) -> ReplicaId {
         self.committee.led_first_by(owner_of(instance).unwrap_or_default()).primary(view)
     }
 
-    /// What one process checks votes by: it learns the keys of trusted counters by itself.
+    /// Returns the domain for one process. Each process learns the counters' keys by itself.
     #[must_use]
     pub fn own_domain(&self) -> Domain {
         match self.engine.fault_model() {
@@ -208,13 +206,13 @@ impl Cluster {
         }
     }
 
-    /// A trusted counter that was just started. That of another number has another key.
+    /// Creates a trusted counter. Each number gives a different key.
     #[must_use]
     pub fn counter(&self, number: u64) -> SharedCounter {
         Arc::new(Mutex::new(self.keys.counter(self.domain.origin(), number)))
     }
 
-    /// A replica that was not started yet, with the key of its trusted counter.
+    /// Builds a replica that is not started yet. `counter` is the key of its trusted counter.
     #[must_use]
     pub fn replica(&self, me: ReplicaId, domain: &Domain, counter: PublicKey) -> Replica<Engine> {
         let domain = domain.clone();
@@ -255,21 +253,21 @@ impl Cluster {
         self.keys.membership(self.committee, self.policy.clone())
     }
 
-    /// What a wall clock says that is off by so much.
+    /// Returns the time on a wall clock that is off by `skew_ms`.
     #[must_use]
     pub fn clock(now: Time, skew_ms: i64) -> UnixMillis {
         let true_ms = GENESIS.0.saturating_add(now.0 / 1_000_000);
         UnixMillis(true_ms.saturating_add_signed(skew_ms))
     }
 
-    /// Checks what replicas sign.
+    /// Returns a verifier for the replicas' signatures.
     #[must_use]
     pub fn verifier(&self) -> Verifier {
         let verifier = self.membership().verifier();
         verifier.expect("the keys were tried when the cluster was made")
     }
 
-    /// Whose data a replica's folder holds.
+    /// Returns the owner that a replica's data files name.
     #[must_use]
     pub fn owner(&self, replica: ReplicaId) -> Owner {
         Owner { chain: self.chain, replica }

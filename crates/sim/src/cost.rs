@@ -1,27 +1,28 @@
-//! How long a process is busy with an input: a table of costs, and the cores that are busy.
+//! The CPU model: a table of costs, and the cores that they keep busy.
 //!
-//! The table is measured (`quorate sim calibrate`) and checked in with its date and machine
-//! (`data/costs.txt`), so that a run is the same everywhere. A process has one ordered protocol
-//! thread and a pool of crypto workers: a message is decoded and verified by the first worker that
-//! is free, then handled in order by the thread; what it sends leaves when the thread is done with
-//! it. Without workers the thread verifies, too, as the node does today.
+//! `quorate sim calibrate` measures the table. It is checked in as `data/costs.txt`, with its date
+//! and machine, so that a run is the same everywhere. A process has one protocol thread and a pool
+//! of crypto workers. The first free worker decodes and verifies a message. The thread then handles
+//! messages in order, and the results leave when it has finished. Without workers the thread also
+//! verifies, as the node does today.
 //!
-//! | charged to the pool | for each message that is wanted |
+//! | charged to the pool | for each |
 //! |---|---|
-//! | `decode-byte` | byte of it |
-//! | `hash-call`, `hash-byte` | it, if it claims anything; byte of it |
-//! | `verify`, `verify-batched`, `verify-strict` | claim, one of three or more; in certificates |
+//! | `decode-byte` | byte of a message |
+//! | `hash-call`, `hash-byte` | wanted message with signatures; byte of it |
+//! | `verify`, `verify-batched` | signature; signature in a batch of three or more |
+//! | `verify-strict` | signature in a certificate |
 //!
 //! | charged to the thread | for each |
 //! |---|---|
 //! | `step` | input |
-//! | `verify-strict` | cosignature that is taken |
-//! | `sign` | vote, report, cosignature or log signature that is sent |
-//! | `encode-byte` | byte of each message that is sent, once however many it goes to |
-//! | `execute` | entry that its log grows by |
+//! | `verify-strict` | cosignature received |
+//! | `sign` | vote, report, cosignature or log signature sent |
+//! | `encode-byte` | byte of a message sent, counted once for all receivers |
+//! | `execute` | entry appended to the log |
 //!
-//! Fsync is the disk's. Not modelled: starting up, what a gateway does for HTTP and TLS, instances
-//! in the kernel, contention of caches.
+//! The disk model covers fsync. Start-up, HTTP and TLS at the gateway, copying in the kernel, and
+//! cache contention are not modelled.
 
 use quorate_crypto::Recent;
 use quorate_types::{Signature, Time};
@@ -32,47 +33,47 @@ const TABLE: &str = include_str!("../data/costs.txt");
 
 static MEASURED: LazyLock<[u64; Operation::ALL.len()]> = LazyLock::new(|| read(TABLE));
 
-/// What costs time.
+/// An operation that costs CPU time.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Operation {
-    /// One Ed25519 signature is made.
+    /// Creating one Ed25519 signature.
     Sign,
-    /// One is checked by ZIP-215, alone.
+    /// Verifying one signature by ZIP-215.
     Verify,
-    /// One of many is checked by ZIP-215, in a batch.
+    /// Verifying one signature of a batch by ZIP-215.
     VerifyBatched,
-    /// One is checked strictly, as everything in a proof.
+    /// Verifying one signature strictly, as for all signatures in a proof.
     VerifyStrict,
-    /// SHA-256 of next to nothing.
+    /// Computing the SHA-256 of a very short input.
     HashCall,
-    /// Each byte more of it.
+    /// Hashing one more byte.
     HashByte,
-    /// A byte of a message is written.
+    /// Encoding one byte of a message.
     EncodeByte,
-    /// A byte of a message is read.
+    /// Decoding one byte of a message.
     DecodeByte,
-    /// An input goes through the pipeline, whatever it is.
+    /// Passing any input through the pipeline.
     Step,
-    /// A request is executed and its exchange recorded.
+    /// Executing a request and recording its exchange.
     Execute,
 }
 
-/// Costs of all operations, and how many workers verify.
+/// The costs of all operations, and the number of workers.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(try_from = "CostsFile", into = "CostsFile")]
 pub struct Costs {
-    /// In thousandths of a nanosecond.
+    /// In picoseconds.
     picos: [u64; Operation::ALL.len()],
-    /// Cores beside the protocol thread's.
+    /// The number of cores besides the protocol thread's.
     pub workers: usize,
 }
 
-/// Costs as a plan has them in its text: what is not in it costs nothing.
+/// Costs as written in a plan file. An operation that is not listed is free.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct CostsFile {
     workers: usize,
-    /// Thousandths of a nanosecond, by operation.
+    /// Picoseconds, by operation.
     #[serde(default)]
     picos: BTreeMap<String, u64>,
 }
@@ -80,13 +81,13 @@ struct CostsFile {
 /// One line of the table.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Row {
-    /// What costs.
+    /// The operation.
     pub operation: Operation,
-    /// Thousandths of a nanosecond.
+    /// Its cost, in picoseconds.
     pub picos: u64,
 }
 
-/// How often each operation is done.
+/// A count of each operation.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Work([u64; Operation::ALL.len()]);
 
@@ -96,12 +97,12 @@ pub struct Cpu {
     costs: Costs,
     workers: Vec<Time>,
     thread: Time,
-    /// What was verified lately and costs nothing again, as in production.
+    /// Recently verified signatures, which are free to verify again, as in production.
     recent: Recent<Signature>,
 }
 
 impl Operation {
-    /// All, in the table's order.
+    /// All operations, in the table's order.
     pub const ALL: [Self; 10] = [
         Self::Sign,
         Self::Verify,
@@ -115,7 +116,7 @@ impl Operation {
         Self::Execute,
     ];
 
-    /// Its name in the table.
+    /// Returns the name in the table.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -134,26 +135,26 @@ impl Operation {
 }
 
 impl Costs {
-    /// Nothing costs anything, and nothing is counted.
+    /// Returns costs of zero, which turn the CPU model off.
     #[must_use]
     pub fn free() -> Self {
         Self { picos: [0; Operation::ALL.len()], workers: 0 }
     }
 
-    /// What the checked-in table says, with one worker.
+    /// Returns the checked-in costs, with one worker.
     #[must_use]
     pub fn measured() -> Self {
         Self { picos: *MEASURED, workers: 1 }
     }
 
-    /// The same on a machine that is so many times slower.
+    /// Multiplies all costs by `times`.
     #[must_use]
     pub fn slower(mut self, times: u64) -> Self {
         self.picos.iter_mut().for_each(|picos| *picos = picos.saturating_mul(times));
         self
     }
 
-    /// The same, but for one operation.
+    /// Replaces the cost of one operation.
     #[must_use]
     pub fn with(mut self, operation: Operation, cost: Duration) -> Self {
         let picos = cost.as_nanos().saturating_mul(1_000);
@@ -161,13 +162,13 @@ impl Costs {
         self
     }
 
-    /// Whether nothing costs anything.
+    /// Returns whether all costs are zero.
     #[must_use]
     pub fn is_free(&self) -> bool {
         self.picos.iter().all(|&picos| picos == 0)
     }
 
-    /// How long some work takes on one core.
+    /// Returns how long `work` takes on one core.
     #[must_use]
     pub fn of(&self, work: &Work) -> Duration {
         let cost = |(&picos, &times): (&u64, &u64)| u128::from(picos) * u128::from(times);
@@ -175,7 +176,7 @@ impl Costs {
         Duration::from_nanos(u64::try_from(picos / 1_000).unwrap_or(u64::MAX))
     }
 
-    /// The table's lines.
+    /// Returns the table's rows.
     pub fn rows(&self) -> impl Iterator<Item = Row> {
         let row = |operation| Row { operation, picos: self.picos[operation as usize] };
         Operation::ALL.into_iter().map(row)
@@ -205,7 +206,7 @@ impl TryFrom<CostsFile> for Costs {
 }
 
 impl fmt::Display for Row {
-    /// The operation and nanoseconds, to three digits: what `data/costs.txt` holds.
+    /// Writes a line of `data/costs.txt`: the operation, and nanoseconds to three digits.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let nanos = three_digits(self.picos) as f64 / 1_000.0;
         write!(f, "{:<16}{nanos:>10}", self.operation.name())
@@ -213,18 +214,18 @@ impl fmt::Display for Row {
 }
 
 impl Work {
-    /// Some more of an operation.
+    /// Adds `times` to an operation's count.
     pub fn add(&mut self, operation: Operation, times: u64) {
         self.0[operation as usize] += times;
     }
 
-    /// How much of it there is.
+    /// Returns an operation's count.
     #[must_use]
     pub fn times(&self, operation: Operation) -> u64 {
         self.0[operation as usize]
     }
 
-    /// Some more signatures to check together, by ZIP-215: three or more are checked in a batch.
+    /// Adds ZIP-215 signature checks. Three or more are verified as a batch.
     pub fn add_claims(&mut self, claims: u64) {
         match claims {
             0..=2 => self.add(Operation::Verify, claims),
@@ -240,14 +241,14 @@ impl AddAssign for Work {
 }
 
 impl Cpu {
-    /// Idle cores.
+    /// Creates idle cores.
     #[must_use]
     pub fn new(costs: Costs) -> Self {
         let workers = vec![Time::default(); costs.workers];
         Self { costs, workers, thread: Time::default(), recent: Recent::default() }
     }
 
-    /// Whether a signature was not verified lately; it is from now on.
+    /// Returns whether a signature was not verified recently, and marks it as verified.
     pub fn is_new_signature(&mut self, signature: &Signature) -> bool {
         let is_new = !self.recent.contains(signature);
         if is_new {
@@ -256,32 +257,32 @@ impl Cpu {
         is_new
     }
 
-    /// When a worker is through with something that comes now: the one that is free first takes it.
+    /// Assigns work to the first free worker, and returns when it finishes.
     pub fn verify(&mut self, now: Time, work: &Work) -> Time {
         let Some(worker) = self.workers.iter_mut().min() else { return self.handle(now, work) };
         *worker = now.max(*worker).plus(self.costs.of(work));
         *worker
     }
 
-    /// When the thread is through with something that comes now, after all that came before.
+    /// Queues work on the protocol thread, and returns when it finishes.
     pub fn handle(&mut self, now: Time, work: &Work) -> Time {
         self.thread = now.max(self.thread).plus(self.costs.of(work));
         self.thread
     }
 
-    /// When the thread is free.
+    /// Returns when the protocol thread is free.
     #[must_use]
     pub fn free_at(&self) -> Time {
         self.thread
     }
 
-    /// The machine was started anew: nothing is left to do.
+    /// Drops all pending work and cached signatures, as a restart does.
     pub fn reset(&mut self) {
         *self = Self::new(self.costs.clone());
     }
 }
 
-/// Rounded to three digits, so that two measurements can be told apart by eye.
+/// Rounds to three significant digits, so that measurements are easy to compare.
 fn three_digits(picos: u64) -> u64 {
     let mut unit = 1;
     while picos / unit >= 1_000 {
@@ -290,7 +291,7 @@ fn three_digits(picos: u64) -> u64 {
     (picos + unit / 2) / unit * unit
 }
 
-/// Reads the table; what is not in it costs nothing, which the tests would show.
+/// Parses the table. A missing operation costs nothing, which the tests would detect.
 fn read(table: &str) -> [u64; Operation::ALL.len()] {
     let mut picos = [0; Operation::ALL.len()];
     for line in table.lines().filter(|line| !line.starts_with('#')) {

@@ -1,4 +1,4 @@
-//! What befalls trusted counters.
+//! Faults of trusted counters.
 
 use crate::{
     cluster::CommitteeSize,
@@ -13,21 +13,21 @@ use quorate_types::Time;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// One trouble of a counter.
+/// A fault of a trusted counter.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CounterFault {
-    /// It ends, and so does its replica. The next one has another key.
+    /// The counter and its replica restart. The new counter has another key.
     Restart,
-    /// Its memory is saved, and put back a while later: over itself, or over its successor.
+    /// The counter's memory is saved, and later restored over the counter or its successor.
     RollBack,
-    /// The replica's twin gets a copy of its memory and of the disk. That this never happens is
-    /// what the engines trust, so no swarm draws it.
+    /// The replica's twin gets a copy of the counter's memory and of the disk. The engines trust
+    /// that this never happens, so no swarm draws it.
     Copy,
 }
 
 impl CounterFault {
-    /// How people call it.
+    /// Returns the name under which it is counted.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -39,8 +39,8 @@ impl CounterFault {
 }
 
 impl Plan {
-    /// Draws a plan in which any counter restarts, and those of faulty replicas roll back. Nobody
-    /// lies or loses a disk: new keys take the reports of all.
+    /// Draws a plan in which any counter may restart, and those of faulty replicas may roll back.
+    /// No replica is Byzantine or loses its disk, because accepting new keys needs all replicas.
     #[must_use]
     pub fn draw_counters(seed: u64, size: CommitteeSize) -> Self {
         let mut plan = Self::draw_disks(seed, size);
@@ -94,7 +94,7 @@ impl World {
         }
     }
 
-    /// A replica notices nothing of it, unless it is another counter than it started with.
+    /// Restores a counter's memory. The replica restarts only if this changes the counter's key.
     pub(crate) fn roll_back_counter(&mut self, id: MachineId, memory: Counter) {
         let key = memory.key();
         let replaced =

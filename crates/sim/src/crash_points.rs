@@ -1,9 +1,9 @@
-//! Every prefix of what a process does is a crash: the same short run again and again, and each
-//! time one replica dies a little later, right after one more write to its disk, message or answer.
+//! Crashes a replica at every possible point of a short run.
 //!
-//! A run is the same up to the crash, so that counting once what the replica does names all places.
-//! It dies as a process, so that what was written survives, or with its machine's power; it is
-//! started again after a while, and everything that is checked of any run is checked of this one.
+//! A crash point follows each disk write, message and answer. A run is deterministic up to the
+//! crash, so one run without a crash finds all points. The run is then repeated for each point.
+//! Either the process crashes and its writes survive, or the machine loses power. The replica
+//! restarts after a while, and all the usual checks apply.
 
 use crate::{
     machine_id::{MachineId, MachineLayout},
@@ -18,25 +18,25 @@ use quorate_protocol::EngineKind;
 use quorate_types::Time;
 use std::{collections::BTreeMap, num::NonZero, time::Duration};
 
-/// What happens to a cluster of four, one of which is watched.
+/// What happens to a cluster of four replicas, of which one is watched.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Course {
-    /// Nothing; a backup is watched.
+    /// Nothing fails. A backup is watched.
     Steady,
-    /// The primary dies; the next one is watched.
+    /// The primary crashes. The next primary is watched.
     ViewChange,
-    /// One is cut off for long, and watched: it fetches pages and a state.
+    /// The watched replica is cut off for a long time, then fetches pages and a snapshot.
     Transfer,
-    /// Snapshots are saved, and records dropped, again and again.
+    /// Replicas save snapshots and drop old records often.
     Snapshots,
-    /// One loses its disk, and is watched on its way back.
+    /// The watched replica loses its disk and rejoins.
     Rejoin,
-    /// One dies anyway, and is watched when it starts again.
+    /// The watched replica crashes and restarts several times.
     Restart,
 }
 
 impl Course {
-    /// All of them.
+    /// All scenarios.
     pub const ALL: [Self; 6] = [
         Self::Steady,
         Self::ViewChange,
@@ -46,7 +46,7 @@ impl Course {
         Self::Restart,
     ];
 
-    /// How people call it.
+    /// Returns the value for `--course`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -59,7 +59,7 @@ impl Course {
         }
     }
 
-    /// What happens, and who is watched.
+    /// Returns the plan and the watched machine.
     #[must_use]
     pub fn plan(self) -> (Plan, MachineId) {
         let milliseconds = |ms| Time::default().plus(Duration::from_millis(ms));
@@ -123,39 +123,39 @@ impl Course {
     }
 }
 
-/// A drawn crash comes after so many places at most; where a course has fewer, nobody dies.
+/// The highest crash point that a seed draws. If the scenario has fewer points, nothing crashes.
 const DRAWN_POINT_MAX: u64 = 500;
 
-/// How much of a course is visited.
+/// Which crash points to visit, and how.
 #[derive(Clone, Copy, Debug)]
 pub struct Effort {
     /// The engine.
     pub engine: EngineKind,
-    /// One place in so many.
+    /// The distance between visited points.
     pub one_in: u64,
-    /// Only this place.
+    /// If set, the only point to visit.
     pub at: Option<u64>,
-    /// How many losses of power for each, beside the death of the process alone.
+    /// The number of power losses per point, in addition to one process crash.
     pub losses: u64,
-    /// How many threads.
+    /// The number of threads.
     pub threads: NonZero<usize>,
 }
 
-/// What the crash points of a course came to.
+/// The result of visiting a scenario's crash points.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// Runs in which the watched process died where it was told to.
+    /// The number of runs in which the watched process crashed.
     pub points: u64,
-    /// The same by what it was doing.
+    /// The same runs, by what the process was doing.
     pub places: BTreeMap<Place, u64>,
-    /// How many places it passes where it does not die.
+    /// The number of crash points in a run without a crash.
     pub passed: u64,
-    /// Runs that failed: after how many places it died, whether power was lost, and what was wrong.
+    /// The failed runs: the crash point, whether power was lost, and the failure.
     pub failures: Vec<(u64, bool, Failure)>,
 }
 
 impl Report {
-    /// Adds another one.
+    /// Adds another report.
     pub fn absorb(&mut self, other: Self) {
         self.points += other.points;
         self.passed += other.passed;
@@ -166,7 +166,7 @@ impl Report {
     }
 }
 
-/// One crash that a seed draws, and how many replicas there are.
+/// Runs one crash drawn from a seed. Returns the number of replicas and the outcome.
 #[must_use]
 pub fn run_random_crash(seed: u64) -> (u16, Outcome) {
     let mut rng = Rng::new(seed);
@@ -176,7 +176,7 @@ pub fn run_random_crash(seed: u64) -> (u16, Outcome) {
     (plan.n, run_watched(plan, crash_plan).0)
 }
 
-/// Visits the crash points of a course.
+/// Visits the crash points of a scenario.
 #[must_use]
 pub fn crash_points(scenario: Course, options: Effort) -> Report {
     let (plan, at) = scenario.plan();
@@ -199,7 +199,7 @@ pub fn crash_points(scenario: Course, options: Effort) -> Report {
                 let seed = seed ^ limit.rotate_left(32);
                 let crash_plan = CrashPlan { seed, ..crash_plan(Some(limit), power) };
                 let (outcome, watch) = run_watched(plan.clone(), crash_plan);
-                // A run is the same up to the crash, so there is always one.
+                // A run is deterministic up to the crash, so the crash always happens.
                 let Some(site) = watch.died else { continue };
                 sum.points += 1;
                 *sum.places.entry(site).or_default() += 1;

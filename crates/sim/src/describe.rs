@@ -1,4 +1,4 @@
-//! Messages in words: their kind, their place, and what a reader needs of the rest.
+//! Describes messages, timers and faults for traces.
 
 use crate::{
     machine_id::MachineId,
@@ -22,14 +22,14 @@ use std::{
     fmt,
 };
 
-/// A message in words.
+/// A readable summary of a message.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Description {
-    /// Its kind, by the name of its type.
+    /// The name of the message's type.
     pub kind: &'static str,
-    /// Where it belongs: view and slot, or what else places it; empty where nothing does.
+    /// The view and slot, or another position. Empty if the message has none.
     pub position: String,
-    /// What else it says; empty where that is nothing.
+    /// Further details. May be empty.
     pub details: String,
 }
 
@@ -54,13 +54,13 @@ fn description(
     Description { kind, position: position.into(), details: details.into() }
 }
 
-/// The first four bytes of a digest.
+/// Formats the first four bytes of a digest.
 #[must_use]
 pub fn short(digest: &Digest) -> String {
     digest.0.iter().take(4).map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// What a replica sends, in words.
+/// Describes a message between replicas.
 #[must_use]
 pub fn describe(message: &Sent) -> Description {
     match message {
@@ -271,7 +271,7 @@ fn position(header: &Header) -> String {
     format!("v{} s{}", header.view, header.slot)
 }
 
-/// What a report says of where its counter was.
+/// Summarises the base view and the votes that a Hybster view-change message accounts for.
 fn counter_history(view_change: &HybsterViewChange) -> String {
     let base = view_change.base.as_ref().map(|base| format!("from v{}", base.summary.view));
     let mut text = base.unwrap_or_else(|| "from nowhere".to_owned());
@@ -291,7 +291,7 @@ fn prepared(view_change: &ViewChange) -> String {
     text
 }
 
-/// What fills a slot.
+/// Summarises the items of a batch.
 fn items(command: Option<&Batch>) -> String {
     let Some(batch) = command else { return "no-op".to_owned() };
     let others = batch.items.iter().filter_map(|item| match item {
@@ -312,13 +312,13 @@ fn items(command: Option<&Batch>) -> String {
     [requests, others].concat().join(", ")
 }
 
-/// What a client asks, in one word of HTTP.
+/// Returns a request's method and path.
 #[must_use]
 pub fn request_line(request: &Request) -> String {
     format!("{} {}", request.method, request.path)
 }
 
-/// What a timer is for.
+/// Describes why a timer fired.
 #[must_use]
 pub fn timer(timer: &TimerName) -> &'static str {
     match timer {
@@ -338,13 +338,12 @@ pub fn timer(timer: &TimerName) -> &'static str {
     }
 }
 
-/// Some replicas.
 fn names(replicas: impl IntoIterator<Item = ReplicaId>) -> String {
     let names: Vec<String> = replicas.into_iter().map(|it| it.to_string()).collect();
     if names.is_empty() { "nobody".to_owned() } else { names.join(" ") }
 }
 
-/// What the world does to somebody.
+/// Describes a fault.
 #[must_use]
 pub fn fault(fault: &Fault, name: impl Fn(MachineId) -> String) -> String {
     match fault {
@@ -370,7 +369,7 @@ pub fn fault(fault: &Fault, name: impl Fn(MachineId) -> String) -> String {
     }
 }
 
-/// Directed links, by where they begin.
+/// Lists directed links, grouped by sender.
 #[must_use]
 pub fn links(
     links: &BTreeSet<(MachineId, MachineId)>,

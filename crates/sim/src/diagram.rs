@@ -1,8 +1,7 @@
-//! A message sequence diagram of a short part of a run: a lifeline for each client and machine,
-//! time downwards, an arrow for each message, and what replicas believe beside their lines.
+//! Draws a short part of a run as a sequence diagram. Each client and machine has a lifeline, time
+//! runs downwards, each message is an arrow, and state changes appear beside the lifelines.
 //!
-//! Time runs evenly while something happens; where nothing does for long, the axis is broken and
-//! says how long it was.
+//! The time axis is linear, except that a long idle period becomes a labelled break.
 
 use crate::{
     describe::Description,
@@ -15,23 +14,23 @@ use std::{
     fmt::Write as _,
 };
 
-/// Which part of a run is drawn, and how much of it.
+/// Which part of a run to draw.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// What stands above.
+    /// The diagram's title.
     pub title: String,
-    /// From when on.
+    /// The start time.
     pub from: Time,
-    /// Until when.
+    /// The end time.
     pub until: Time,
-    /// How many messages at most, each counted once however many it goes to.
+    /// The largest number of messages. A broadcast counts once.
     pub messages_max: usize,
-    /// Whether what replicas tell each other now and then is drawn, too.
+    /// Whether to draw the periodic `Status` and `Progress` messages.
     pub chatter: bool,
 }
 
 impl View {
-    /// The first 400 messages, without chatter.
+    /// Selects the first 400 messages, without periodic ones.
     #[must_use]
     pub fn new(title: impl Into<String>) -> Self {
         let (from, until) = (Time::default(), Time(u64::MAX));
@@ -39,22 +38,22 @@ impl View {
     }
 }
 
-/// Between two lifelines.
+/// The distance between two lifelines.
 const COLUMN: f64 = 196.0;
-/// Left of the first, for the time.
+/// The space for the time axis, left of the first lifeline.
 const MARGIN: f64 = 150.0;
-/// Above the first event.
+/// The space above the first event.
 const TOP: f64 = 118.0;
-/// How high a message of usual speed falls.
+/// The vertical length of an arrow with the median delay.
 const ARROW_DROP: f64 = 74.0;
-/// How long the axis is where nothing happens, at most.
+/// The height of a break in the time axis.
 const GAP_MAX: f64 = 58.0;
-/// How high a line of text is.
+/// The height of a line of text.
 const LINE_HEIGHT: f64 = 15.0;
-/// How wide a letter is, about.
+/// The approximate width of a letter.
 const LETTER_WIDTH: f64 = 5.9;
 
-/// What belongs together, and its colour.
+/// The groups of messages, each with its legend, its colour and its kinds.
 const GROUPS: [(&str, &str, &[&str]); 9] = [
     ("client", "#111827", &["asks", "answers"]),
     ("request on its way", "#64748b", &["Forward"]),
@@ -87,14 +86,13 @@ fn group_of(kind: &str) -> usize {
     GROUPS.iter().position(|(_, _, kinds)| kinds.contains(&kind)).unwrap_or(GROUPS.len() - 1)
 }
 
-/// Whose line it is.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Lifeline {
     Client(usize),
     Machine(MachineId),
 }
 
-/// Draws a part of a run, as SVG.
+/// Draws a part of a run as SVG.
 #[must_use]
 pub fn draw(journal: &Journal, options: &View) -> String {
     let (notes, cut_off) = select_notes(journal, options);
@@ -105,7 +103,7 @@ pub fn draw(journal: &Journal, options: &View) -> String {
     drawing.finish(options, cut_off)
 }
 
-/// The notes to draw, and whether there were more.
+/// Returns the notes to draw, and whether the message limit cut them off.
 fn select_notes<'a>(journal: &'a Journal, options: &View) -> (Vec<&'a Note>, bool) {
     let (mut notes, mut messages) = (Vec::new(), 0);
     for note in
@@ -129,7 +127,7 @@ fn is_chatter(message: &Description) -> bool {
     CHATTER.contains(&message.kind) && !message.details.contains("suspects")
 }
 
-/// Where moments are on the page.
+/// Maps times to vertical positions.
 struct Axis {
     positions: BTreeMap<Time, f64>,
     breaks: Vec<(f64, Time, Time)>,
@@ -181,14 +179,14 @@ struct Drawing<'a> {
     journal: &'a Journal,
     axis: Axis,
     lines: Vec<Lifeline>,
-    /// From the back to the front.
+    /// The four layers, from back to front.
     background: String,
     arrows: String,
     marks: String,
     labels: String,
-    /// Down to where the text on both sides of a line goes.
+    /// The lowest text so far on each side of each lifeline. `true` is the right side.
     text_bottom: BTreeMap<(Lifeline, bool), f64>,
-    /// Since when each machine leads, or is down.
+    /// The position from which each machine has been the primary, or down.
     leads: BTreeMap<MachineId, f64>,
     down: BTreeMap<MachineId, f64>,
     groups: BTreeSet<usize>,
@@ -230,7 +228,7 @@ impl<'a> Drawing<'a> {
         drawing
     }
 
-    /// Who led, and who was down, when the drawing begins.
+    /// Finds which machines lead or are down at the start of the diagram.
     fn restore_initial_state(&mut self, first: Time) {
         let mut known: BTreeMap<MachineId, Option<ReplicaState>> = BTreeMap::new();
         for note in self.journal.notes.iter().take_while(|note| note.at < first) {
@@ -324,7 +322,7 @@ impl<'a> Drawing<'a> {
         self.last = self.last.max(to.1);
     }
 
-    /// An arrow that ends on the way, in a cross.
+    /// Draws a lost message as a short arrow that ends in a cross.
     fn lost(&mut self, x: f64, y: f64, target_x: f64, colour: &str) {
         let (to, down) = (x + (target_x - x).clamp(-COLUMN, COLUMN) * 0.42, y + ARROW_DROP * 0.3);
         let _ = writeln!(
@@ -337,7 +335,7 @@ impl<'a> Drawing<'a> {
         self.last = self.last.max(down);
     }
 
-    /// A call or its answer, which take no time.
+    /// Draws a client's request or its answer, which take no time.
     fn client_arrow(
         &mut self,
         y: f64,
@@ -354,7 +352,7 @@ impl<'a> Drawing<'a> {
         self.label(client, y, text, GROUPS[group].1);
     }
 
-    /// What is sent, right of the sender's line, below what stands there already.
+    /// Draws a label to the right of the sender's lifeline, below earlier labels.
     fn label(&mut self, line: Lifeline, y: f64, text: &str, colour: &str) {
         let (x, position) = (self.x(line), self.next_free_y(line, true, y));
         let width = text.chars().count() as f64 * LETTER_WIDTH + 10.0;
@@ -372,7 +370,7 @@ impl<'a> Drawing<'a> {
         );
     }
 
-    /// The next free place beside a line.
+    /// Reserves the next free position beside a lifeline.
     fn next_free_y(&mut self, line: Lifeline, right: bool, y: f64) -> f64 {
         let bottom = self.text_bottom.entry((line, right)).or_insert(0.0);
         let position = y.max(*bottom);
@@ -431,7 +429,7 @@ impl<'a> Drawing<'a> {
         }
     }
 
-    /// A dot on the line, and words left of it.
+    /// Draws a dot on a lifeline, with text to its left.
     fn mark(&mut self, y: f64, at: MachineId, text: &[String], colour: &str) {
         let line = Lifeline::Machine(at);
         let x = self.x(line);
@@ -469,7 +467,7 @@ impl<'a> Drawing<'a> {
         }
     }
 
-    /// Something that happens to all: a line over the whole width.
+    /// Draws a fault or failure as a line across the whole diagram.
     fn banner(&mut self, y: f64, text: &str, colour: &str) {
         let width = self.width();
         let short: String = text.chars().take(120).collect();
@@ -532,7 +530,7 @@ impl<'a> Drawing<'a> {
         out
     }
 
-    /// Times on the left, not closer than can be read, and where the axis is broken.
+    /// Draws the time labels, far enough apart to read, and the breaks.
     fn write_axis(&self, out: &mut String, bottom: f64) {
         let step = [0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1e3];
         let step = step.iter().copied().find(|step| step * self.axis.scale >= 44.0).unwrap_or(5e3);
@@ -639,7 +637,7 @@ stroke-width:3px;paint-order:stroke}\
 .across{stroke-width:1;fill:none;stroke-dasharray:6 4}.fault{text-anchor:end;font-weight:600}\
 .legend{fill:#334155}";
 
-/// As XML wants it.
+/// Escapes text for XML.
 fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('\'', "&#39;")
 }
@@ -653,7 +651,7 @@ mod tests {
         recorded(Scenario::named(name).unwrap().plan(1, None)).1
     }
 
-    /// Every tag is closed, in order.
+    /// Returns whether all tags are properly nested and closed.
     fn is_well_formed(svg: &str) -> bool {
         let mut open = Vec::new();
         for tag in svg.split('<').skip(1) {

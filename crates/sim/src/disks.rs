@@ -1,8 +1,9 @@
-//! Which troubles a disk brings, and who comes to help.
+//! Disk faults, and what an operator does about them.
 //!
-//! A process whose disk fails ends, or refuses to start, and says why; somebody starts it again. A
-//! disk that does other things than it says makes its replica a faulty one, though it never means
-//! to lie: sooner or later its operator notices, empties the folder, and has it rejoin.
+//! When its disk fails, a process stops or refuses to start, and gives the reason. The operator
+//! starts it again. A disk that corrupts data silently makes its replica faulty, even though the
+//! replica follows the protocol. The operator eventually notices, wipes the disk, and lets the
+//! replica rejoin.
 
 use crate::{
     halt::Halt,
@@ -18,48 +19,48 @@ use quorate_types::ReplicaId;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, time::Duration};
 
-/// How long a process waits for room until it tries again, as in production.
+/// How long a process waits before it retries on a full disk, as in production.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The longest time a slow disk takes to read, in nanoseconds.
 const READ_NS_MAX: u64 = 100_000_000;
 /// The longest time a slow disk takes to write, in nanoseconds.
 const WRITE_NS_MAX: u64 = 1_000_000_000;
-/// What only a faulty replica's disk does.
+/// The faults that corrupt data silently. Only faulty replicas have them.
 const SILENT_FAULTS: [&str; 5] =
     ["disk-lost-write", "disk-forgotten-write", "disk-misdirected", "disk-rot", "fsync-ignored"];
 
-/// What is wrong with a disk.
+/// A fault of a disk.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DiskFault {
-    /// There is room for so many more bytes.
+    /// The disk is almost full.
     Full {
-        /// Bytes.
+        /// The remaining space, in bytes.
         room: u64,
     },
     /// Nothing can be written.
     ReadOnly,
-    /// Everything takes long.
+    /// Every operation is slow.
     Slow,
-    /// An operation fails, or does something else than it says.
+    /// One operation fails, or silently does the wrong thing.
     Strikes {
         /// What happens to it.
         #[serde(with = "crate::plain")]
         fault: memory_disk::Fault,
-        /// How many operations of its kind come before it.
+        /// The number of operations of the same kind that succeed first.
         after: u64,
     },
-    /// Fsyncs are reported done, and are not.
+    /// The disk acknowledges fsyncs without performing them.
     IgnoresSyncs,
-    /// What was durable rots.
+    /// Bits flip in durable data.
     Rots {
-        /// How many bits.
+        /// The number of bits.
         bits: u64,
     },
 }
 
 impl DiskFault {
-    /// Draws what any disk may do.
+    /// Draws a fault that any disk may have.
     #[must_use]
     pub fn draw(rng: &mut Rng) -> Self {
         let fails = |fault, after| Self::Strikes { fault, after };
@@ -73,7 +74,7 @@ impl DiskFault {
         }
     }
 
-    /// Draws what only a faulty replica's disk does.
+    /// Draws a silent fault, which only a faulty replica's disk may have.
     #[must_use]
     pub fn draw_silent(rng: &mut Rng) -> Self {
         let after = rng.below(40);
@@ -86,7 +87,7 @@ impl DiskFault {
         }
     }
 
-    /// Whether the disk does something else than it says.
+    /// Returns whether the fault corrupts data without reporting an error.
     #[must_use]
     pub fn is_silent(self) -> bool {
         match self {
@@ -98,7 +99,7 @@ impl DiskFault {
 }
 
 impl DiskFault {
-    /// Whether it goes on for a while.
+    /// Returns whether the fault lasts for a while.
     #[must_use]
     pub fn lasts(self) -> bool {
         !matches!(self, Self::Strikes { .. } | Self::Rots { .. })
@@ -118,16 +119,15 @@ impl std::fmt::Display for DiskFault {
     }
 }
 
-/// What is known of one machine's disk.
+/// The fault state of one machine's disk.
 #[derive(Debug, Default)]
 pub(crate) struct DiskState {
-    /// What lasts: no room, little speed, syncs that do nothing.
     lasting_fault: Option<DiskFault>,
-    /// Whether an operation failed or was refused since the process began.
+    /// Whether an operation has failed or was refused since the process started.
     failed: bool,
-    /// Whether something was done that is not what was said.
+    /// Whether a silent fault has occurred.
     corrupted: bool,
-    /// Whether what is there was read, for which a slow disk takes its time.
+    /// Whether the delay for reading a slow disk at start has already been applied.
     read: bool,
 }
 
@@ -137,15 +137,15 @@ impl DiskState {
     }
 }
 
-/// What is known of all disks.
+/// The fault state that concerns all disks.
 #[derive(Debug)]
 pub(crate) struct Disks {
     rng: Rng,
-    /// Those that may do something else than they say, from when it may happen.
+    /// Machines whose disks may corrupt data, from the moment that such a fault is injected.
     untrusted: BTreeSet<MachineId>,
-    /// Those of them whose operator is on the way.
+    /// The untrusted disks that an operator is about to wipe.
     wipe_scheduled: BTreeSet<MachineId>,
-    /// Whose ever did.
+    /// The replicas that have ever had an untrusted disk.
     ever_untrusted: BTreeSet<ReplicaId>,
     crash_plan: Option<CrashPlan>,
 }
@@ -156,12 +156,12 @@ impl Disks {
         Self { rng, untrusted, wipe_scheduled, ever_untrusted: BTreeSet::new(), crash_plan: None }
     }
 
-    /// Whether nothing may be expected of the replica because its disk lies.
+    /// Returns whether the disk may corrupt data. The checks expect nothing of its replica then.
     pub(crate) fn is_untrusted(&self, id: MachineId) -> bool {
         self.untrusted.contains(&id)
     }
 
-    /// Whether a replica may have contradicted itself, because its disk lied at some time.
+    /// Returns whether a replica may have contradicted itself because of a silent disk fault.
     pub(crate) fn was_ever_untrusted(&self, replica: ReplicaId) -> bool {
         self.ever_untrusted.contains(&replica)
     }
@@ -172,7 +172,7 @@ impl Disks {
 }
 
 impl World {
-    // --- what a disk does ----------------------------------------------------------------------
+    // --- disk faults ---------------------------------------------------------------------------
 
     pub(crate) fn inject_disk_fault(&mut self, id: MachineId, kind: DiskFault, duration: Duration) {
         let replica = self.replica_of(id);
@@ -201,7 +201,7 @@ impl World {
         }
     }
 
-    /// Makes a disk, perhaps a new one, what it is to be for a while.
+    /// Applies the lasting fault to the machine's disk, which may be a new one.
     fn apply_lasting_fault(&mut self, id: MachineId) {
         let machine = &mut self.machines[id.position()];
         match machine.disk_state.lasting_fault {
@@ -218,7 +218,7 @@ impl World {
         }
     }
 
-    /// What lasted is over.
+    /// Ends the lasting fault.
     pub(crate) fn end_disk_fault(&mut self, id: MachineId) {
         let machine = &mut self.machines[id.position()];
         machine.disk_state.lasting_fault = None;
@@ -230,7 +230,7 @@ impl World {
         }
     }
 
-    /// Ends all troubles, and empties what cannot be trusted any more.
+    /// Ends all disk faults, and wipes the disks that corrupted data.
     pub(crate) fn heal_disks(&mut self) {
         for id in self.layout.all() {
             self.collect_disk_faults(id);
@@ -242,11 +242,11 @@ impl World {
             }
         }
         self.disks.untrusted.clear();
-        // What they appended until now, and cosign from now on, nobody saw.
+        // The checks have not seen what these replicas appended, and will now see them cosign it.
         self.layout.all().for_each(|id| self.check_unseen_entries(id));
     }
 
-    /// How long the disk is busy.
+    /// Draws the duration of a disk operation.
     pub(crate) fn disk_time(&mut self, id: MachineId, work: Work) -> Duration {
         let slow = self.machines[id.position()].disk_state.is_slow();
         let rng = &mut self.disks.rng;
@@ -263,7 +263,7 @@ impl World {
         }
     }
 
-    /// How long it takes to read a page.
+    /// Draws the time to read a page.
     pub(crate) fn read_time(&mut self, id: MachineId) -> Duration {
         match self.machines[id.position()].disk_state.is_slow() {
             true => Duration::from_nanos(self.disks.rng.below(READ_NS_MAX)),
@@ -271,7 +271,7 @@ impl World {
         }
     }
 
-    /// Whether a slow disk is still being read; the process starts later then.
+    /// Postpones a start while a slow disk is being read. Returns whether it did.
     pub(crate) fn delays_start(&mut self, id: MachineId) -> bool {
         let machine = &mut self.machines[id.position()];
         if !machine.disk_state.is_slow() || machine.disk_state.read {
@@ -283,7 +283,7 @@ impl World {
         true
     }
 
-    /// Counts what really happened on a disk.
+    /// Counts the faults that actually occurred on a disk.
     pub(crate) fn collect_disk_faults(&mut self, id: MachineId) {
         let machine = &mut self.machines[id.position()];
         for (name, count) in machine.disk.take_struck() {
@@ -293,15 +293,15 @@ impl World {
         }
     }
 
-    /// Whether an operation failed or was refused since the process began.
+    /// Returns whether an operation has failed or was refused since the process started.
     pub(crate) fn disk_failed(&mut self, id: MachineId) -> bool {
         self.collect_disk_faults(id);
         self.machines[id.position()].disk_state.failed
     }
 
-    // --- what becomes of the process -----------------------------------------------------------
+    // --- crashes and restarts ------------------------------------------------------------------
 
-    /// A process dies, and perhaps its machine loses power.
+    /// Crashes a process. With `power`, its machine also loses power.
     pub(crate) fn kill(&mut self, id: MachineId, power: bool) {
         let [seed, snapshot_writes, front_writes] = [(); 3].map(|()| self.disks.rng.draw());
         let replica = self.replica_of(id);
@@ -320,7 +320,7 @@ impl World {
         self.clear_process(id);
     }
 
-    /// A process dies, and nothing is left of what it had on its disk.
+    /// Crashes a process and empties its disk.
     pub(crate) fn lose_disk(&mut self, id: MachineId) {
         self.collect_disk_faults(id);
         let machine = &mut self.machines[id.position()];
@@ -346,7 +346,7 @@ impl World {
         self.notify_links(&links, false);
     }
 
-    /// A process ends by itself. Somebody starts it again, and perhaps the machine before.
+    /// Handles a process that stopped by itself: restarts it, sometimes after a power loss.
     pub(crate) fn on_halt(&mut self, id: MachineId, halt: &Halt) {
         let replica = self.replica_of(id);
         self.collect_disk_faults(id);
@@ -374,7 +374,7 @@ impl World {
         self.schedule(self.now.plus(delay), Event::Start { id });
     }
 
-    /// A process says why it does not start. It will be tried again.
+    /// Handles a process that refused to start: tries again later.
     pub(crate) fn on_start_refused(&mut self, id: MachineId, halt: &Halt) {
         let replica = self.replica_of(id);
         self.collect_disk_faults(id);
@@ -395,7 +395,7 @@ impl World {
         self.schedule(self.now.plus(delay), Event::Start { id });
     }
 
-    /// An operator learns that the folder is not to be trusted, and comes after a while.
+    /// Schedules an operator's wipe of an untrusted disk.
     fn schedule_wipe(&mut self, id: MachineId) {
         if !self.disks.wipe_scheduled.insert(id) {
             return;
@@ -405,7 +405,7 @@ impl World {
         self.schedule(wipe_at, Event::WipeDisk { id });
     }
 
-    /// An operator empties the folder of a replica whose disk lied, and starts it again.
+    /// Wipes an untrusted disk, and restarts its replica.
     pub(crate) fn wipe_disk(&mut self, id: MachineId) {
         if !self.disks.is_untrusted(id) {
             return;
@@ -417,7 +417,7 @@ impl World {
         self.schedule(self.now.plus(delay), Event::Start { id });
     }
 
-    // --- where somebody watches ----------------------------------------------------------------
+    // --- crash points --------------------------------------------------------------------------
 
     pub(crate) fn watch(&mut self, crash_plan: Option<CrashPlan>) {
         if let Some(crash_plan) = crash_plan {
@@ -434,7 +434,7 @@ impl World {
         running.or(machine.watch.take()).map_or_else(CrashWatch::default, |watch| *watch)
     }
 
-    /// A watched process dies where it was told to, and is started again after a while.
+    /// Crashes a watched process at its crash point, and restarts it after a while.
     pub(crate) fn on_crash_point(&mut self, id: MachineId) {
         let Some(crash_plan) = self.disks.crash_plan else { return };
         self.disks.rng = Rng::new(crash_plan.seed);

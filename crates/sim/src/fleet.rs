@@ -1,15 +1,11 @@
-//! Replicas under load, on machines of their own: how many requests a second they answer, and how
-//! soon.
+//! Simulates throughput and latency under load, with one machine per replica.
 //!
-//! The processes are production's pipeline, as in every run here, but nobody checks the answers.
-//! Each replica has the wires of a machine of its own, and one thread that works in rounds as the
-//! node's driver does. Clients stand beside the gateways, and each asks again when it was answered.
-//! What sockets, TLS and HTTP cost is not modelled.
+//! The processes run the production pipeline, but answers are not checked. Each machine has its own
+//! network link, and one thread that works in rounds like the node's driver. Clients are next to
+//! the gateways, and each sends its next request when it gets an answer. The costs of sockets, TLS
+//! and HTTP are not modelled.
 //!
-//! | file | holds |
-//! |---|---|
-//! | this | what is run, and what came of it |
-//! | `machines` | the machines, and what is under way between them |
+//! This file has the configuration and the report. `machines` has the event loop.
 
 mod machines;
 #[cfg(test)]
@@ -23,40 +19,40 @@ use machines::Fleet;
 use quorate_protocol::EngineKind;
 use std::{collections::BTreeMap, time::Duration};
 
-/// What part of the requests is not counted: queues fill first.
+/// The first quarter of the answers is not counted, because the queues are still filling.
 const WARM_UP_DIVISOR: usize = 4;
 
-/// What is run.
+/// The configuration of a load run.
 #[derive(Clone, Debug)]
 pub struct Setting {
     /// The ordering engine.
     pub engine: EngineKind,
-    /// How many replicas there are.
+    /// The number of replicas.
     pub replicas: u16,
-    /// Where they stand, in their order, round and round.
+    /// The regions, assigned to the replicas round-robin.
     pub regions: Vec<Region>,
-    /// Bits a second into and out of a machine.
+    /// The bandwidth of each machine, in each direction.
     pub bits_per_s: u64,
-    /// Bytes of content that each request has.
+    /// The size of each request's body, in bytes.
     pub payload: usize,
-    /// The most requests in a batch.
+    /// The largest number of requests in a batch.
     pub batch: usize,
-    /// Clients, which are dealt to the living gateways from the last one down.
+    /// The number of clients. They are assigned to the live gateways, from the last one down.
     pub clients: usize,
-    /// How many answers end the run.
+    /// The number of answers after which the run ends.
     pub requests: usize,
-    /// When it ends otherwise, from the first request on.
+    /// The time limit, from the first request.
     pub time_max: Duration,
-    /// The engine's patience.
+    /// The engine's initial view timeout.
     pub view_timeout: Duration,
-    /// What befalls which replica, and when.
+    /// The incidents, each with its time and its replica.
     pub incidents: Vec<(Duration, u16, Incident)>,
 }
 
-/// What may befall a replica.
+/// A fault of one replica during a load run.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Incident {
-    /// All that it computes takes so many times as long.
+    /// Its computations become slower by this factor.
     Slowed(u32),
     /// It is killed, and its clients leave.
     Killed,
@@ -67,24 +63,24 @@ pub enum Incident {
 /// One answer to a client.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Answer {
-    /// When, from the first request on.
+    /// The time since the first request.
     pub at: Duration,
     /// How long the client waited.
     pub took: Duration,
-    /// At which gateway.
+    /// The gateway that answered.
     pub gateway: usize,
 }
 
-/// What came of it.
+/// The result of a load run.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Load {
-    /// All answers, in their order.
+    /// All answers, in order.
     pub answers: Vec<Answer>,
     /// Bytes that each machine sent.
     pub sent_bytes: Vec<u64>,
-    /// Messages on the wires, by their kind.
+    /// The number of messages sent, by kind.
     pub messages: BTreeMap<&'static str, u64>,
-    /// How busy the thread of the busiest replica was, of 1.
+    /// The utilisation of the busiest replica's thread, from 0 to 1.
     pub busiest: f64,
 }
 
@@ -93,7 +89,7 @@ impl Load {
         &self.answers[self.answers.len() / WARM_UP_DIVISOR..]
     }
 
-    /// Answers a second.
+    /// Returns the throughput after the warm-up.
     #[must_use]
     pub fn requests_per_s(&self) -> f64 {
         match self.counted() {
@@ -104,7 +100,7 @@ impl Load {
         }
     }
 
-    /// The median latency at some gateways.
+    /// Returns the median latency at the gateways that `includes` selects.
     #[must_use]
     pub fn median(&self, includes: impl Fn(usize) -> bool) -> Duration {
         let answers = self.counted().iter().filter(|answer| includes(answer.gateway));
@@ -115,7 +111,7 @@ impl Load {
 }
 
 impl Setting {
-    /// 512-byte writes in batches of 200, over 1 Gbit/s, replicas in ten regions of the world.
+    /// Configures 512-byte writes in batches of 200, at 1 Gbit/s, across ten regions.
     #[must_use]
     pub fn worldwide(engine: EngineKind, replicas: u16) -> Self {
         let first = Region::named("eastus").unwrap_or_default();
@@ -129,21 +125,21 @@ impl Setting {
             clients: replicas.into(),
             requests: 1_000,
             time_max: Duration::from_secs(600),
-            // Nobody is to be suspected: under load a request waits for long.
+            // Requests wait long under load, and that must not cause a view change.
             view_timeout: Duration::from_secs(60),
             incidents: Vec::new(),
         }
     }
 
-    /// Runs it.
+    /// Runs the simulation.
     ///
     /// # Errors
-    /// Why it does not come to an end, in words.
+    /// The reason why the run could not finish.
     pub fn run(&self) -> Result<Load, String> {
         Fleet::start(self)?.run()
     }
 
-    /// The least one-way delay from the first machine to one of them.
+    /// Returns the smallest one-way delay from the first machine to a replica.
     #[must_use]
     pub fn distance(&self, replica: usize) -> Duration {
         let region = |at: usize| self.regions.get(at % self.regions.len().max(1)).copied();

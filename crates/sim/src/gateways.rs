@@ -1,4 +1,4 @@
-//! Between clients and gateways: who asks whom, and what an answer is worth.
+//! The traffic between clients and gateways, and the checks of each answer.
 
 use crate::{
     answer,
@@ -13,23 +13,23 @@ use quorate_replica::{Reply, Ticket};
 use quorate_types::{ReplicaId, Response};
 use std::time::Duration;
 
-/// How long a client waits before it asks another gateway.
+/// How long a client waits before it tries another gateway.
 pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// How soon it learns that a gateway is down.
+/// How long a client takes to notice that a gateway is down.
 const REFUSED_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// What a gateway gave in place of its answer.
+/// How a Byzantine gateway replaced an answer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Tampering {
-    /// One that it made up.
+    /// With an invented answer.
     Forged,
-    /// One that it gave before.
+    /// With an earlier answer.
     Replayed,
 }
 
 impl World {
-    /// A client makes its next request.
+    /// Starts a client's next request.
     pub(crate) fn call(&mut self, number: usize) {
         self.clients[number].current = None;
         let Some((operation, misbehaviour)) = self.clients[number].next(self.now) else { return };
@@ -43,7 +43,7 @@ impl World {
         self.send(number, operation);
     }
 
-    /// Nothing came in time: elsewhere, or never mind.
+    /// Retries an unanswered operation at another gateway, or gives it up.
     pub(crate) fn retry(&mut self, number: usize, operation: usize) {
         if self.history[operation].returned.is_some() {
             return;
@@ -55,7 +55,7 @@ impl World {
         self.send(number, operation);
     }
 
-    /// A client tells a gateway that it waits no longer.
+    /// Tells a gateway that a client no longer waits.
     pub(crate) fn abandon(&mut self, id: MachineId, ticket: Ticket) {
         if self.tickets.remove(&ticket).is_none() {
             return;
@@ -63,7 +63,7 @@ impl World {
         self.submit_input(id, Input::Abandon { ticket });
     }
 
-    /// Asks a gateway.
+    /// Sends an operation to a gateway.
     fn send(&mut self, number: usize, operation: usize) {
         self.attempts += 1;
         let ticket = Ticket(self.attempts);
@@ -78,7 +78,7 @@ impl World {
         request.salt = salt;
         self.tickets.insert(ticket, (operation, gateway));
         let is_up = self.machines[gateway.position()].process.is_some();
-        // Where all propose, an answer takes more rounds of votes.
+        // With lanes, an answer takes more rounds of votes.
         let factor = if self.plan.engine.has_lanes() { 2 } else { 1 };
         let timeout = if is_up { RETRY_TIMEOUT.saturating_mul(factor) } else { REFUSED_TIMEOUT };
         self.schedule(self.now.plus(timeout), Event::Retry { client: number, operation });
@@ -93,7 +93,7 @@ impl World {
         self.submit_input(gateway, Input::Submit { ticket, request, operation });
     }
 
-    /// An answer arrives: the client checks it, and believes it or waits on.
+    /// Writes a gateway's answer, and passes it to the client.
     pub(crate) fn reply(&mut self, id: MachineId, ticket: Ticket, reply: Reply) {
         let Some((operation, gateway)) = self.tickets.get(&ticket).copied() else { return };
         if gateway != id {
@@ -114,7 +114,7 @@ impl World {
         let mut received = match written {
             Ok(received) => received,
             Err(_) if is_faulty => return,
-            // It cannot be read, or the certificate was put off for want of room.
+            // The entry is unreadable, or a full disk made the replica skip the certificate.
             Err(_) if self.disk_failed(id) => return self.outcome.count_checked("answers-unread"),
             // Production keeps a signed request's answer for as long as its signature is
             // remembered. A short run prunes sooner, so the client gives up.
@@ -134,6 +134,7 @@ impl World {
         self.check_answer(id, operation, received, tampering);
     }
 
+    /// Checks an answer as its client does, and fails the run if the verdict is wrong.
     fn check_answer(
         &mut self,
         id: MachineId,
@@ -158,7 +159,8 @@ impl World {
                 let reason = format!("an answer of {replica} verifies, though it is {tampering:?}");
                 self.fail(Check::Proofs.broken(reason));
             }
-            // It may be the answer to an older request like this one: it is not taken (P1).
+            // It may answer an older, equal request, so the client rejects it
+            // (rule `no-forged-answer`).
             Ok(_) if tampering.is_some() => {
                 self.outcome.count_checked("replayed-answers-not-fresh")
             }
@@ -184,7 +186,7 @@ impl World {
         }
     }
 
-    /// What a lying gateway puts in place of an answer.
+    /// Lets a Byzantine gateway replace an answer.
     fn tamper(
         &mut self,
         id: MachineId,
@@ -199,13 +201,13 @@ impl World {
         }
         let request = &self.history[operation].request;
         let old = adversary.replays_answer(request, received)?;
-        // A new answer and an old one may be the same.
+        // The old answer may equal the new one.
         let tampering = (old != *received).then_some(Tampering::Replayed);
         *received = old;
         tampering
     }
 
-    /// The client believes an answer, and goes on after a while.
+    /// Records an accepted answer, and schedules the client's next request.
     fn accept_answer(&mut self, operation: usize, answer: Returned) {
         let number = self.history[operation].client;
         if self.history[operation].returned.is_some() {
@@ -218,7 +220,7 @@ impl World {
         }
     }
 
-    /// Asks each gateway that must be of use for one more write, once.
+    /// Sends one last write to each gateway that must serve. Does so only once per run.
     pub(crate) fn probe(&mut self) {
         if self.probing {
             return;
@@ -236,8 +238,8 @@ impl World {
     }
 }
 
-/// Whether a gateway adds this field to the service's: it tells of the entry, and differs from one
-/// proof to the next.
+/// Returns whether the gateway adds this header to the service's. Such a header describes the
+/// entry, and differs between proofs.
 fn is_proof_header(name: &str) -> bool {
     name == "content-digest" || name.starts_with("quorate-") && name != "quorate-covers"
 }

@@ -1,13 +1,13 @@
-//! Why a process cannot go on, as production tells it.
+//! The reasons why a process stops, with production's error codes.
 
 use quorate_ledger::{DiskError, LogError, SnapshotError, WalError};
 
-/// Why a process ended by itself, or did not start.
+/// Why a process stopped by itself, or did not start.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Halt {
-    /// The stable word for it.
+    /// The stable error code.
     pub code: &'static str,
-    /// The sentence.
+    /// The error message.
     pub reason: String,
 }
 
@@ -16,8 +16,7 @@ impl Halt {
         Self { code, reason: reason.to_string() }
     }
 
-    /// Whether it is the disk's doing, as far as its errors say: what it holds is not said to be
-    /// wrong.
+    /// Returns whether the disk reported an I/O error, rather than holding invalid data.
     #[must_use]
     pub fn is_disk_error(&self) -> bool {
         ["fsync-failed", "disk-failed", "disk-full", "read-only"].contains(&self.code)
@@ -30,13 +29,13 @@ impl std::fmt::Display for Halt {
     }
 }
 
-/// Why an operation was not carried out.
+/// Why a disk operation did not complete.
 pub(crate) enum StorageFailure {
-    /// There is no room. It may be tried again.
+    /// The disk is full or read-only. The operation may be retried.
     NoSpace,
-    /// The process has to end.
+    /// The process must stop.
     Fatal(Halt),
-    /// The process was watched, and dies here.
+    /// The process reached its crash point.
     Dies,
 }
 
@@ -48,7 +47,7 @@ impl StorageFailure {
         }
     }
 
-    /// Where nothing is tried again, having no room is the end too.
+    /// Makes a lack of space fatal, for an operation that is never retried.
     pub(crate) fn at_once(self, error: Halt) -> Self {
         match self {
             Self::NoSpace => Self::Fatal(error),

@@ -1,19 +1,9 @@
-//! A service that runs outside, and the copy of it beside each machine.
+//! The simulated service instance beside each machine.
 //!
-//! An instance is the key-value service with a state of its own. It executes what it is given in
-//! the order of the log, and does what a node's host does with `restore = "replay"`: whenever it
-//! may not hold the state before a call, it is fed from its process's log. Who gives the answers of
-//! a bad instance to its replica need not lie: nobody is accused for what an instance does.
-//!
-//! | habit | what its replica gets |
-//! |---|---|
-//! | [`InstanceFault::Lies`] | answers of its own invention |
-//! | [`InstanceFault::SpeaksA`], [`InstanceFault::SpeaksB`] | the right answers, in words that others may share |
-//! | [`InstanceFault::Silent`] | nothing |
-//! | [`InstanceFault::ByTurns`] | now nothing, now everything late, now what is right |
-//! | [`InstanceFault::Dies`] | nothing from the middle of a slot on |
-//! | [`InstanceFault::Forgets`] | answers of an empty service, until it is noticed |
-//! | [`InstanceFault::Unfit`] | answers that are too long, or that no proof can cover |
+//! An instance is the key-value service with its own state. It executes calls in log order, and
+//! behaves like a node's host with `restore = "replay"`: whenever its state may be wrong before a
+//! call, it is restored from its process's log. A replica that reports the answers of a faulty
+//! instance is not Byzantine, so no replica is accused for what its instance does.
 
 use crate::{cluster::Cluster, model::Tolerance, plan::Plan, rng::Rng};
 use quorate_proof::{ChainRules, Entry};
@@ -28,42 +18,42 @@ use std::{
     time::Duration,
 };
 
-/// How long an instance takes for one call, in milliseconds, at most.
+/// The longest time that a call takes, in milliseconds.
 const CALL_MS_MAX: u64 = 20;
 
-/// How long a slow one does: less than a host waits.
+/// The same for a slow instance. It is below the host's timeout.
 const SLOW_MS_MAX: u64 = 1_500;
 
-/// How long it takes to be fed an entry.
+/// The time to replay one entry.
 const REPLAY_TIME: Duration = Duration::from_micros(100);
 
-/// How many slots a turn lasts at most.
+/// The longest phase, in slots.
 const PHASE_SLOTS_MAX: u64 = 6;
 
-/// How a bad instance behaves.
+/// How a faulty instance behaves.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum InstanceFault {
-    /// Its answers are random.
+    /// It gives random answers.
     Lies,
-    /// Its answers end otherwise than others'.
+    /// It appends `/a` to its answers, as other instances may do too.
     SpeaksA,
-    /// The same, with another end.
+    /// It appends `/b` to its answers, as other instances may do too.
     SpeaksB,
     /// It never answers.
     Silent,
-    /// It is slow, or silent, or well, by turns.
+    /// It alternates between slow, silent and healthy phases.
     ByTurns,
-    /// It dies in the middle of a slot, now and then.
+    /// It sometimes crashes in the middle of a slot.
     Dies,
-    /// It loses its state without a word, now and then.
+    /// It sometimes loses its state without reporting that.
     Forgets,
-    /// Its answers are too long or cannot be covered, now and then.
+    /// It sometimes gives an answer that is too long, or that no proof can cover.
     Unfit,
 }
 
 impl InstanceFault {
-    /// All of them.
+    /// All faults.
     pub const ALL: [Self; 8] = [
         Self::Lies,
         Self::SpeaksA,
@@ -75,7 +65,7 @@ impl InstanceFault {
         Self::Unfit,
     ];
 
-    /// Under what it is counted what it really did.
+    /// Returns the name under which occurrences are counted.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -90,24 +80,24 @@ impl InstanceFault {
         }
     }
 
-    /// Whether two such instances can give one and the same wrong answer.
+    /// Returns whether two instances with this fault can give the same wrong answer.
     fn can_agree_on_wrong_answer(self) -> bool {
         matches!(self, Self::SpeaksA | Self::SpeaksB | Self::Forgets | Self::Unfit)
     }
 }
 
-/// A service that runs outside, and how its instances behave.
+/// The service instances of a plan.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Instances {
-    /// Those that are not sound.
+    /// The faulty instances, by replica.
     #[serde(rename = "habits", default, with = "crate::plain")]
     pub faults: BTreeMap<ReplicaId, InstanceFault>,
 }
 
 impl Instances {
-    /// Draws how the instances of `n` replicas behave: in four seeds of five the faulty replicas'
-    /// alone are bad, in the others anybody's are, two pairs that speak differently among them.
+    /// Draws the faults of `n` instances. In four seeds of five, only faulty replicas have faulty
+    /// instances. In the other seeds any replica may, and sometimes two groups answer differently.
     #[must_use]
     pub fn draw(rng: &mut Rng, n: u16, faulty: &BTreeSet<ReplicaId>) -> Self {
         let (within, pairs) = (rng.permille(800), rng.permille(300));
@@ -130,20 +120,20 @@ impl Instances {
     }
 }
 
-/// Whose instances may be bad, as far as it is known: for what holds while no more than f are.
+/// Tracks which instances may be faulty, for the checks that assume at most f of them.
 #[derive(Clone, Debug, Default)]
 pub struct InstanceHealth {
     n: u16,
     f: usize,
     faults: BTreeMap<ReplicaId, InstanceFault>,
     faulty: BTreeSet<ReplicaId>,
-    /// Those that could not be fed, because a disk could not be read.
+    /// The instances that could not be restored because a disk was unreadable.
     unrestored: BTreeSet<ReplicaId>,
 }
 
 impl InstanceHealth {
-    /// That of a plan. Whatever a faulty replica's instance is, its reports are not to be counted
-    /// on.
+    /// Returns the initial health of a plan. A faulty replica's outcome reports are unreliable,
+    /// whatever its instance does.
     #[must_use]
     pub fn of(plan: &Plan) -> Self {
         let faults = plan.instances.iter().flat_map(|instances| instances.faults.clone()).collect();
@@ -152,12 +142,12 @@ impl InstanceHealth {
         Self { n: plan.n, f: plan.faults_max(), faults, faulty, unrestored: BTreeSet::new() }
     }
 
-    /// An instance could not be fed.
+    /// Records that an instance could not be restored.
     pub fn mark_unrestored(&mut self, owner: ReplicaId) {
         self.unrestored.insert(owner);
     }
 
-    /// Whether nothing can be said of a replica's answers.
+    /// Returns whether a replica's answers are unreliable.
     #[must_use]
     pub fn is_bad(&self, owner: ReplicaId) -> bool {
         self.faults.contains_key(&owner)
@@ -165,7 +155,7 @@ impl InstanceHealth {
             || self.unrestored.contains(&owner)
     }
 
-    /// What answers may be, with so many bad instances.
+    /// Returns which answers the checks must tolerate with this many faulty instances.
     #[must_use]
     pub fn tolerance(&self) -> Tolerance {
         let f = self.f;
@@ -174,37 +164,37 @@ impl InstanceHealth {
         let wrong =
             |it: &ReplicaId| self.faulty.contains(it) || self.faults.get(it).is_some_and(shares);
         let wrong = (0..self.n).map(ReplicaId).filter(wrong).count();
-        // With trusted counters a bad instance and a late report are enough.
+        // With trusted counters, one faulty instance and one late report prevent agreement.
         let has_small_quorum = usize::from(self.n) <= 3 * f;
         Tolerance { no_agreement: bad > f || has_small_quorum && bad > 0, wrong_answers: wrong > f }
     }
 }
 
-/// What an instance came to with the calls of a slot.
+/// The result of passing a slot's calls to an instance.
 #[derive(Debug)]
 pub struct CallResult {
-    /// A response or nothing for each call.
+    /// One response or `None` per call.
     pub answers: Vec<Option<Response>>,
-    /// When all of them are there.
+    /// When the last answer is ready.
     pub at: Time,
-    /// What it did on the way, by name.
+    /// The names of the faults and restores that occurred.
     pub injected: Vec<&'static str>,
-    /// Whether the log did not give what stands before the calls.
+    /// Whether the entries before the calls could not be read.
     pub restore_failed: bool,
 }
 
-/// What a log has at a place.
+/// The result of reading one index of the log.
 #[derive(Debug)]
 pub enum LogLookup {
-    /// This.
+    /// The item.
     Item(Box<LogItem>),
-    /// Nothing yet.
+    /// The log ends before the index.
     PastEnd,
-    /// The disk does not give it.
+    /// The disk could not be read.
     Unreadable,
 }
 
-/// How an instance that takes turns is just now.
+/// The current phase of an instance with [`InstanceFault::ByTurns`].
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 enum Phase {
     #[default]
@@ -220,9 +210,9 @@ pub struct SimulatedInstance {
     state: State,
     /// The entry that it expects next.
     next: Index,
-    /// Whether it holds the state before that entry.
+    /// Whether it has the correct state before that entry.
     in_sync: bool,
-    /// The slot that it was given last, and of which it does not know what was agreed.
+    /// The last slot that it executed, while the outcome is unknown.
     pending_slot: Option<Slot>,
     busy_until: Time,
     phase: (Phase, u64),
@@ -236,7 +226,7 @@ impl std::fmt::Debug for SimulatedInstance {
 }
 
 impl SimulatedInstance {
-    /// One that was never started.
+    /// Creates an instance that has not started yet.
     #[must_use]
     pub fn new(fault: Option<InstanceFault>, rng: Rng) -> Self {
         Self {
@@ -251,14 +241,13 @@ impl SimulatedInstance {
         }
     }
 
-    /// Its replica's process starts: what the instance went through meanwhile, nobody knows.
+    /// Marks the state as unknown, because the replica's process has restarted.
     pub fn begin_incarnation(&mut self) {
         (self.in_sync, self.pending_slot) = (false, None);
         self.busy_until = Time::default();
     }
 
-    /// What was agreed about a slot. It says something about this instance only where this process
-    /// gave it the slot.
+    /// Applies a slot's outcome, if the current process passed that slot to this instance.
     pub fn agreed(&mut self, slot: Slot, kept_up: &[bool]) {
         if self.pending_slot == Some(slot) {
             self.pending_slot = None;
@@ -266,7 +255,7 @@ impl SimulatedInstance {
         }
     }
 
-    /// Executes a slot's calls, after what the log has before them.
+    /// Executes a slot's calls, after replaying the log entries before them.
     pub fn call(
         &mut self,
         cluster: &Cluster,
@@ -275,7 +264,7 @@ impl SimulatedInstance {
         calls: &[Call],
         log: impl Fn(Index) -> LogLookup,
     ) -> CallResult {
-        // Nobody said what became of the slot before: perhaps it was agreed on otherwise.
+        // If the previous slot's outcome is unknown, it may differ from this instance's answers.
         self.in_sync &= self.pending_slot.is_none();
         self.pending_slot = Some(slot);
         let mut result = CallResult {
@@ -303,18 +292,18 @@ impl SimulatedInstance {
             }
             let answer = self.execute(cluster, call.time, call.index, call.seed, &call.request);
             self.next = call.index.next();
-            // It dies before it answers, but after it did what was asked.
+            // It crashes after executing the call, but before answering.
             down = position >= dies_at;
             let answer = self.apply_fault(answer, cluster, &mut result);
             result.answers.push(Some(answer).filter(|_| !down));
         }
-        // One that gave no answer may have executed the call, or not.
+        // An instance that gave no answer may or may not have executed the call.
         self.in_sync &= !down;
         self.busy_until = result.at;
         result
     }
 
-    /// Whether it answers nothing this time.
+    /// Advances the phase by one slot, and returns whether the instance is silent in this slot.
     fn advance_phase(&mut self, result: &mut CallResult) -> bool {
         if self.fault == Some(InstanceFault::ByTurns) {
             if self.phase.1 == 0 {
@@ -336,7 +325,7 @@ impl SimulatedInstance {
         occurs
     }
 
-    /// Brings it to the state before the first call; `false` if the log does not tell.
+    /// Replays the log up to the first call. Returns `false` if the log is unreadable.
     fn catch_up(
         &mut self,
         cluster: &Cluster,
@@ -353,7 +342,7 @@ impl SimulatedInstance {
         while self.next < first {
             let LogItem { entry, exchange, .. } = match log(self.next) {
                 LogLookup::Item(item) => *item,
-                // What stands between belongs to the same slot, and no instance executes it.
+                // The remaining entries belong to the same slot, and no instance executes them.
                 LogLookup::PastEnd => break,
                 LogLookup::Unreadable => return false,
             };
@@ -381,7 +370,7 @@ impl SimulatedInstance {
         Kv.handle(&mut Context::new(time, index, seed, authority, &mut self.state), request)
     }
 
-    /// The answer as it leaves the instance.
+    /// Alters an answer according to the instance's fault.
     fn apply_fault(
         &mut self,
         answer: Response,

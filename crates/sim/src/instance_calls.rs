@@ -1,4 +1,4 @@
-//! Between replicas and the instances of the service beside them.
+//! The calls between replicas and their service instances.
 
 use crate::{
     instance::LogLookup,
@@ -10,7 +10,7 @@ use quorate_replica::Heard;
 use quorate_types::{Call, ReplicaId, Slot};
 
 impl World {
-    /// A replica gives calls to the instance beside it.
+    /// Passes a slot's calls to the machine's instance, and schedules its answers.
     pub(crate) fn call_instance(&mut self, id: MachineId, slot: Slot, calls: &[Call]) {
         let machine = &mut self.machines[id.position()];
         let (Some(instance), Some(process)) = (&mut machine.instance, &machine.process) else {
@@ -37,7 +37,7 @@ impl World {
         self.schedule(result.at, Event::Answered { id, incarnation, slot, answers });
     }
 
-    /// What was agreed on, told to the instance.
+    /// Tells the machine's instance whether it matched a slot's outcome.
     pub(crate) fn on_agreed(&mut self, id: MachineId, slot: Slot, kept_up: &[bool]) {
         if let Some(instance) = &mut self.machines[id.position()].instance {
             instance.agreed(slot, kept_up);
@@ -45,8 +45,8 @@ impl World {
         self.outcome.count_checked("slots-agreed-on");
     }
 
-    /// A replica says how another's instance stands, or its own. While no more than f instances are
-    /// bad, nobody speaks ill of a sound one.
+    /// Checks a replica's judgement of an instance. While at most f instances are faulty, no
+    /// correct replica may find a correct instance silent or different.
     pub(crate) fn on_heard(&mut self, id: MachineId, slot: Slot, owner: ReplicaId, heard: Heard) {
         self.outcome.count_checked(match heard {
             Heard::Agrees => "copies-that-agree",

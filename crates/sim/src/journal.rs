@@ -1,8 +1,8 @@
-//! A run that can be read: who sent what to whom and when it arrived, what each replica believed,
-//! what was injected, what clients asked and were told.
+//! A readable trace of a run: messages and their arrival times, each replica's state, injected
+//! faults, and the clients' requests and answers.
 //!
-//! Nothing is recorded unless it is asked for ([`recorded`]); a seed that failed is run again with
-//! it, which gives the same run.
+//! Only [`run_recorded`] records a trace. Recording does not change a run, so a failed seed can be
+//! run again to get its trace.
 
 use crate::{
     describe::{self, Description, describe, request_line},
@@ -21,71 +21,71 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 /// A recorded run.
 #[derive(Clone, Debug, Default)]
 pub struct Journal {
-    /// How seats are called.
+    /// The names of the machines.
     pub names: Vec<String>,
     /// What happened, in order.
     pub notes: Vec<Note>,
-    /// What happens now: the reason for what replicas believe after it.
+    /// The current event, which is the cause of the state changes that follow.
     cause: String,
-    /// Where its notes begin.
+    /// The index of the current event's first note.
     event_start: usize,
     states: Vec<Option<ReplicaState>>,
     counts: [Counts; 3],
 }
 
-/// Something that happened.
+/// One line of the trace.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Note {
-    /// When.
+    /// When it happened.
     pub at: Time,
-    /// What.
+    /// What happened.
     pub what: What,
 }
 
-/// What can happen.
+/// The kinds of notes.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum What {
-    /// A message left.
+    /// A replica sent a message.
     Sent {
-        /// From whom.
+        /// The sender.
         from: MachineId,
-        /// What it says.
+        /// The message.
         message: Description,
-        /// Whether a Byzantine replica made it, or held it back.
+        /// Whether a Byzantine replica invented or altered the message.
         tampered: bool,
-        /// To whom, and when it arrives there: never, once, or more often. Clogs and queues on its
-        /// way may hold it up for longer.
+        /// The receivers, each with zero or more arrival times. Clogs and queues may delay the
+        /// message further.
         to: Vec<Arrivals>,
     },
-    /// A Byzantine replica sent nothing to these, though it should have.
+    /// A Byzantine replica withheld a message.
     Withheld {
-        /// Who.
+        /// The Byzantine replica.
         from: MachineId,
-        /// What they were not told.
+        /// The message that it should have sent.
         message: Description,
-        /// Who was not told.
+        /// The machines that did not get it.
         to: Vec<MachineId>,
     },
-    /// A replica believes something else than before; `None` while it is down.
+    /// A replica's state changed. The state is `None` while the replica is down.
     StateChanged {
-        /// Who.
+        /// The replica's machine.
         at: MachineId,
-        /// Before.
+        /// The old state.
         before: Option<ReplicaState>,
-        /// From now on.
+        /// The new state.
         after: Option<ReplicaState>,
-        /// What made it think so.
+        /// The event that caused the change.
         cause: String,
     },
-    /// A client asked a gateway.
+    /// A client sent a request to a gateway.
     Asked {
         /// The client.
         client: usize,
         /// The gateway.
         at: MachineId,
-        /// What.
+        /// The request line.
         request: String,
-        /// Whether the gateway took it.
+        /// Whether the gateway accepted the request.
         accepted: bool,
     },
     /// A gateway answered.
@@ -94,33 +94,33 @@ pub enum What {
         client: usize,
         /// The gateway.
         at: MachineId,
-        /// What.
+        /// A summary of the answer.
         answer: String,
-        /// Whether the client believes it.
+        /// Whether the client accepted the answer.
         accepted: bool,
     },
-    /// The world did something to somebody.
+    /// The simulator injected or ended a fault.
     Fault(String),
-    /// Something was injected, checked, or made an accusation of, so often.
+    /// A count of injected faults, checks or accusations increased.
     Counted {
-        /// What it is called.
+        /// The count's name.
         name: &'static str,
-        /// How often.
+        /// The increase.
         count: u64,
     },
-    /// Something that must not be.
+    /// A check failed.
     Failed(Failure),
 }
 
-/// Where a message goes, and when it arrives there.
+/// A receiver, and the times at which a message arrives there.
 pub type Arrivals = (MachineId, Vec<Time>);
 
-/// What a replica believes of the order.
+/// The part of a replica's state that the trace shows.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ReplicaState {
-    /// The view it is in, or going to.
+    /// The view that it is in, or is changing to.
     pub view: View,
-    /// Who leads it; `None` while the view change runs.
+    /// The view's primary, or `None` during a view change.
     pub primary: Option<ReplicaId>,
     /// The last slot it committed.
     pub committed: Slot,
@@ -130,9 +130,9 @@ pub struct ReplicaState {
     pub stable: Slot,
     /// Whether it may vote.
     pub votes: bool,
-    /// Whether state transfer runs.
+    /// Whether a state transfer is running.
     pub syncing: bool,
-    /// Whether it is of use to clients.
+    /// Whether it is ready to serve clients.
     pub ready: bool,
 }
 
@@ -152,7 +152,7 @@ impl ReplicaState {
         })
     }
 
-    /// All of it.
+    /// Describes the whole state.
     fn summary(&self) -> Vec<String> {
         let Self { view, committed, executed, stable, .. } = self;
         let mut parts = vec![match self.primary {
@@ -166,7 +166,7 @@ impl ReplicaState {
         parts
     }
 
-    /// What is not as it was.
+    /// Describes the differences from an earlier state.
     fn changes(&self, before: &Self) -> Vec<String> {
         let mut changes = Vec::new();
         if (self.view, self.primary) != (before.view, before.primary) {
@@ -197,7 +197,7 @@ impl ReplicaState {
     }
 }
 
-/// Runs a plan, and writes down what happens. A panic is a failure, and the last thing written.
+/// Runs a plan and records its trace. A panic counts as a failure, and ends the trace.
 #[must_use]
 pub fn recorded(plan: Plan) -> (Outcome, Journal) {
     let mut world = match World::from_plan(plan) {
@@ -221,9 +221,9 @@ pub fn recorded(plan: Plan) -> (Outcome, Journal) {
     (world.outcome, journal)
 }
 
-/// What the world tells its journal, where it has one.
+/// Recording. These methods do nothing if the run has no journal.
 impl World {
-    /// An event is about to be handled.
+    /// Notes the event that is about to be handled.
     pub(crate) fn note_event(&mut self, event: &Event) {
         if self.journal.is_none() {
             return;
@@ -266,10 +266,10 @@ impl World {
         }
     }
 
-    /// An event was handled.
+    /// Notes the state changes and counts that the event caused.
     pub(crate) fn note_effects(&mut self) {
         let Some(mut journal) = self.journal.take() else { return };
-        // What somebody believes comes before what it does about it.
+        // A state change comes before the messages that it causes.
         let mut changes = Vec::new();
         for (machine, at) in self.machines.iter().zip(self.layout.all()) {
             let Some(before) = journal.states.get(at.position()).copied() else { continue };
@@ -298,7 +298,7 @@ impl World {
         self.journal = Some(journal);
     }
 
-    /// A message left, as this: which instances reach whom, and when.
+    /// Notes which versions of a message reach which machines, and when.
     pub(crate) fn note_sent(&mut self, from: MachineId, intent: &Meant, deliveries: Vec<Delivery>) {
         let Some(intent) = intent else { return };
         let mut groups: Vec<(Description, Vec<Arrivals>)> = Vec::new();
@@ -327,7 +327,7 @@ impl World {
         }
     }
 
-    /// What a replica wants to send, before a Byzantine replica has its hands on it.
+    /// Describes a message before an adversary can alter it.
     pub(crate) fn intent(&self, message: &Sent, to: &[ReplicaId]) -> Meant {
         self.journal.as_ref().map(|_| {
             let message = describe(message);
@@ -335,7 +335,7 @@ impl World {
         })
     }
 
-    /// A client asked a gateway for an operation of the history.
+    /// Notes that a client sent an operation of the history to a gateway.
     pub(crate) fn note_request(&mut self, operation: usize, at: MachineId, accepted: bool) {
         if self.journal.is_some()
             && let Some(entry) = self.history.get(operation)
@@ -345,7 +345,7 @@ impl World {
         }
     }
 
-    /// A gateway answered it.
+    /// Notes a gateway's answer to an operation.
     pub(crate) fn note_answered(
         &mut self,
         operation: usize,
@@ -368,26 +368,26 @@ impl World {
     }
 }
 
-/// What a replica wants to send, and to whom.
+/// A message that a replica wants to send, and its receivers.
 pub(crate) struct Intent {
     message: Description,
     to: Vec<ReplicaId>,
 }
 
-/// It, where somebody writes it down.
+/// The intent, if the run is recorded.
 pub(crate) type Meant = Option<Intent>;
 
-/// An instance of a message on its way to a seat, and when it arrives there.
+/// A receiver, the version of a message that it gets, and the arrival times.
 pub(crate) type Delivery = (MachineId, Arc<Sent>, Vec<Time>);
 
 impl Journal {
-    /// How a seat is called.
+    /// Returns the name of a machine.
     #[must_use]
     pub fn name(&self, at: MachineId) -> &str {
         self.names.get(at.position()).map_or("?", String::as_str)
     }
 
-    /// A note in a line, without its time.
+    /// Formats a note as one line, without its time.
     #[must_use]
     pub fn line(&self, note: &Note) -> String {
         match &note.what {
@@ -426,7 +426,7 @@ impl Journal {
         }
     }
 
-    /// To whom, and how much later.
+    /// Formats a receiver and the delays until a message reaches it.
     fn format_delivery(&self, sent: Time, to: MachineId, arrivals: &[Time]) -> String {
         let name = self.name(to);
         if arrivals.is_empty() {
@@ -437,7 +437,7 @@ impl Journal {
     }
 }
 
-/// Notes that something happened so often; on the line before, if that says the same already.
+/// Adds a count to the last note if that has the same name, or else as a new note.
 fn add_count(notes: &mut Vec<Note>, at: Time, name: &'static str, count: u64) {
     if let Some(Note { what: What::Counted { name: last, count: sum }, .. }) = notes.last_mut()
         && *last == name
@@ -448,13 +448,13 @@ fn add_count(notes: &mut Vec<Note>, at: Time, name: &'static str, count: u64) {
     notes.push(Note { at, what: What::Counted { name, count } });
 }
 
-/// Milliseconds, to the microsecond.
+/// Formats a duration in milliseconds, with three decimals.
 fn milliseconds(duration: std::time::Duration) -> String {
     let micros = duration.as_micros();
     format!("{}.{:03}", micros / 1_000, micros % 1_000)
 }
 
-/// The whole of it, a line each: milliseconds, and what happened.
+/// Writes one line per note: the time in milliseconds, and what happened.
 impl fmt::Display for Journal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.notes.iter().try_for_each(|note| {
@@ -479,7 +479,7 @@ mod tests {
         }
     }
 
-    /// `QUORATE_REWRITE=1 cargo test -p quorate-sim calm_run` writes it anew.
+    /// `QUORATE_REWRITE=1 cargo test -p quorate-sim calm_run` rewrites the stored trace.
     #[test]
     fn the_trace_of_a_calm_run_matches_the_stored_one() {
         let mut plan = Scenario::named("calm").unwrap().plan(0, Some(4));

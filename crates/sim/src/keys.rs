@@ -1,4 +1,4 @@
-//! Who signs, and how: keyed MACs, or the signatures of production.
+//! The keys of a run: either MAC keys, or Ed25519 keys as in production.
 
 use quorate_crypto::{
     CosignKeys, Cosigner, Counter, MacKeyring, Membership, Role, SecretKey, VoteKeys, VoteSigner,
@@ -7,28 +7,28 @@ use quorate_proof::{Origin, Policy, PolicyError, flat_policy, sha256};
 use quorate_types::{Committee, Epoch, PublicKey, ReplicaId, Signature};
 use serde::{Deserialize, Serialize};
 
-/// What stands in for signatures in a run.
+/// The signature scheme of a run.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Signatures {
-    /// Keyed hashes: a seed costs a hundredth.
+    /// Keyed hashes, which make a seed about a hundred times faster.
     #[default]
     Macs,
     /// Ed25519, as in production.
     Real,
 }
 
-/// The keys of everybody, drawn from a seed.
+/// The keys of all replicas and clients, derived from a seed.
 #[derive(Clone, Debug)]
 pub struct Keys {
     signatures: Signatures,
     seed: u64,
-    /// By replica, made once: a public key costs as much as a few hundred MACs.
+    /// Each replica's signers. They are cached, because a public key costs a few hundred MACs.
     replicas: Vec<(VoteSigner, Cosigner)>,
 }
 
 impl Keys {
-    /// The keys of a committee of `n`.
+    /// Derives the keys for a committee of `n` replicas.
     #[must_use]
     pub fn new(signatures: Signatures, seed: u64, n: u16) -> Self {
         let keyring = MacKeyring::new(seed);
@@ -46,31 +46,31 @@ impl Keys {
         Self { signatures, seed, replicas: (0..n).map(ReplicaId).map(replica).collect() }
     }
 
-    /// What stands in for signatures.
+    /// Returns the signature scheme.
     #[must_use]
     pub fn signatures(&self) -> Signatures {
         self.signatures
     }
 
-    /// What signs a replica's votes.
+    /// Returns the signer of a replica's votes.
     ///
     /// # Panics
-    /// For a replica that is not of the committee.
+    /// If the replica is not in the committee.
     #[must_use]
     pub fn vote_signer(&self, replica: ReplicaId) -> VoteSigner {
         self.replicas[replica.position()].0.clone()
     }
 
-    /// What signs a replica's heads.
+    /// Returns the signer of a replica's log heads.
     ///
     /// # Panics
-    /// For a replica that is not of the committee.
+    /// If the replica is not in the committee.
     #[must_use]
     pub fn cosigner(&self, replica: ReplicaId) -> &Cosigner {
         &self.replicas[replica.position()].1
     }
 
-    /// A trusted counter of a chain. That of another number has another key.
+    /// Creates a trusted counter for a chain. Each number gives a different key.
     #[must_use]
     pub fn counter(&self, origin: &str, number: u64) -> Counter {
         let seed = sha256(&[&self.seed.to_be_bytes()[..], &number.to_be_bytes()].concat()).0;
@@ -80,7 +80,7 @@ impl Keys {
         }
     }
 
-    /// What signs for the client of that number.
+    /// Returns the signer of a client.
     #[must_use]
     pub fn client(&self, number: u64) -> ClientSigner {
         match self.signatures {
@@ -92,10 +92,10 @@ impl Keys {
         }
     }
 
-    /// The flat policy of a committee with these keys: a quorum of all replicas.
+    /// Builds the flat policy for these keys, which requires a quorum of all replicas.
     ///
     /// # Errors
-    /// [`PolicyError`], which would be a defect of the keys.
+    /// [`PolicyError`], which would mean that the keys are invalid.
     pub fn policy(&self, origin: &Origin, committee: Committee) -> Result<Policy, PolicyError> {
         let member = |(number, (_, cosigner)): (usize, &(VoteSigner, Cosigner))| {
             let (cosign, log) = match cosigner {
@@ -108,7 +108,7 @@ impl Keys {
         Policy::parse(&flat_policy(origin, &members, committee.quorum()))
     }
 
-    /// The membership of the first epoch, with these keys.
+    /// Builds the membership of the first epoch.
     #[must_use]
     pub fn membership(&self, committee: Committee, policy: Policy) -> Membership {
         let key = |(vote, _): &(VoteSigner, Cosigner)| match vote {
@@ -123,7 +123,7 @@ impl Keys {
     }
 }
 
-/// What signs for a client.
+/// A client's signing key.
 #[derive(Clone, Debug)]
 pub enum ClientSigner {
     /// A keyed hash.
@@ -133,7 +133,7 @@ pub enum ClientSigner {
 }
 
 impl ClientSigner {
-    /// The client's public key.
+    /// Returns the client's public key.
     #[must_use]
     pub fn public(&self) -> PublicKey {
         match self {
@@ -142,7 +142,7 @@ impl ClientSigner {
         }
     }
 
-    /// Its signature.
+    /// Signs `bytes`.
     #[must_use]
     pub fn sign(&self, bytes: &[u8]) -> Signature {
         match self {

@@ -1,8 +1,8 @@
-//! Byzantine leaders, and who pays for what they do.
+//! Byzantine leaders, and the check that no correct leader is replaced because of them.
 //!
 //! A cluster that replaces a correct leader for another replica's fault still answers in the end,
-//! so the other checks miss it. An attacker could repeat it without end. Where nothing else fails,
-//! this check says who may be replaced.
+//! so the other checks miss it. But an attacker could repeat this forever. This check therefore
+//! limits which leaders may be replaced when nothing else fails.
 
 use crate::{
     adversary::Behaviour,
@@ -22,12 +22,12 @@ use quorate_replica::Message;
 use quorate_types::{View, lanes::owner_of};
 use std::time::Duration;
 
-/// Counts correct leaders that were given up because they lagged.
+/// The count of correct leaders that were replaced because they lagged.
 const LAGGED: &str = "lagging-leader-replaced";
 
 impl Plan {
-    /// Draws a plan in which all faulty replicas misuse the lead of a lane or of the order. In
-    /// every second one nothing else fails.
+    /// Draws a plan in which all faulty replicas abuse the leadership of a lane or of the ordering
+    /// instance. In half of these plans, nothing else fails.
     #[must_use]
     pub fn draw_leaders(seed: u64, size: CommitteeSize) -> Self {
         let shares = FaultShares { byzantine: 1_000, twins: 0 };
@@ -47,9 +47,9 @@ impl Plan {
 }
 
 impl World {
-    /// A correct replica sends a message, where nothing fails but the faulty ones. It may give up
-    /// a leader that is faulty, or that they kept behind a certified state; and any leader to
-    /// return a lane to its owner.
+    /// Checks a correct replica's view-change message. The replica may replace a leader that is
+    /// faulty, or that the faulty replicas kept behind a certified state. It may also replace any
+    /// leader to return a lane to its owner.
     pub(crate) fn check_blame(&mut self, id: MachineId, message: &Sent) -> Result<(), Violation> {
         let Message::Engine(EngineMessage { instance, body }) = message else { return Ok(()) };
         let to = match body {

@@ -1,56 +1,45 @@
-//! A virtual-time network around the production pipeline.
+//! A deterministic simulator around the production pipeline.
 //!
-//! The same engine, replica and ledger as in production run on one thread, in virtual time, under
-//! faults drawn from a seed. Nothing in them knows: the simulator stands where the driver stands.
-//! A seed gives the same run, always, so a failing seed is a bug report.
+//! The production engine, replica and ledger run on one thread, in virtual time, under faults drawn
+//! from a seed. The simulator takes the role of the node's driver, so that code runs unchanged. A
+//! seed always gives the same run, so a failing seed is a bug report. Comments cite rules by name;
+//! `docs/internals/rules.md` lists them.
 //!
-//! | file | holds |
+//! | file | contents |
 //! |---|---|
-//! | [`rng`] | the seed's random numbers |
-//! | [`machine_id`] | machines, and whose they are: a twin has two |
+//! | [`rng`] | the seeded random number generator |
+//! | [`machine_id`] | machines, and which replica runs on each |
 //! | [`keys`] | MACs or real signatures |
-//! | [`cluster`] | policy, bounds and configuration of the replicas |
-//! | [`process`] | one replica's process: pipeline, ledger, and the barrier of an fsync |
-//! | `recovery` | what a process reads from its disk at start |
-//! | [`halt`] | why a process cannot go on |
-//! | [`disks`] | which troubles a disk brings, and who comes to help |
-//! | [`counters`] | what befalls trusted counters |
-//! | `leaders` | Byzantine leaders, and who pays for what they do |
-//! | [`watch`] | where a watched process dies |
-//! | [`crash_points`] | the same run again and again, with a crash at every place |
-//! | [`network`] | how links behave: distance, bandwidth, loss, repetition, clogs |
-//! | [`regions`] | ten regions of the world, and how far they are from each other |
-//! | [`transport`] | messages under way: queues, order, chance, cuts |
-//! | `machine` | a process, its disk, and cores that get to its inputs one after the other |
-//! | [`cost`] | what operations cost, and until when cores are busy |
-//! | [`charge`] | which operations an input comes to |
-//! | [`calibrate`] | what operations cost on this machine, now |
-//! | [`fleet`] | replicas under load on machines of their own: requests a second, and latency |
-//! | [`adversary`] | what a Byzantine replica makes of what the one inside it sends |
-//! | [`plan`] | which faults a seed brings, and when |
-//! | [`roles`] | who is faulty, and how |
-//! | [`instance`] | a service that runs outside, and its instances |
-//! | `beside` | between replicas and the instances beside them |
-//! | [`client`] | clients that retry under one key at any gateway, and some that misbehave |
-//! | [`answer`] | a certified answer as a gateway writes it and a client checks it |
-//! | [`world`] | the event loop that holds them together |
-//! | `front` | between clients and gateways |
-//! | [`reference_log`] | the one log as it grows, with which all correct replicas agree |
-//! | [`bounds`] | whether replicas keep no more than they may |
-//! | [`wrong_service`] | a service that gives wrong results |
-//! | [`witness`] | what must hold of all that correct replicas sign and accuse, at any time |
-//! | `verdict` | when a run is over |
-//! | [`check`] | what must hold at the end, whatever happened |
-//! | [`linearizability`] | what clients were told, judged by a linearizability checker from elsewhere |
-//! | [`model`] | a plain model of the service and of at-most-once, for these checks |
-//! | [`violation`] | what can be wrong, by the check that finds it |
-//! | [`journal`], [`describe`] | what happened, in words |
-//! | [`scenario`], [`plain`] | small plans to look at; plans as text |
-//! | [`minimise`] | a plan that fails, made small |
-//! | [`diagram`] | a part of a run, drawn |
-//! | [`swarm`] | many seeds, and what they came to together |
-//! | [`outcome`] | what a run came to, and counts of what it met |
-//! | `bugs` | how many seeds a bug made on purpose takes (feature `seeded-bugs`) |
+//! | [`cluster`] | the policy, limits and configuration of the replicas |
+//! | `process` | one replica's process: pipeline, ledger and fsync barrier |
+//! | `recovery`, `halt` | what a process reads at start, and why it stops |
+//! | [`disks`], [`counters`] | faults of disks and of trusted counters |
+//! | `leaders` | Byzantine leaders, and the check that no correct leader is replaced |
+//! | [`watch`], [`crash_points`] | crashes after each write, message and answer |
+//! | [`network`], [`regions`] | link settings: delay, bandwidth, loss, duplication, clogs |
+//! | `transport` | messages in flight: queues, ordering, cuts |
+//! | `machine` | a process with its disk and its cores |
+//! | [`cost`], `charge`, [`calibrate`] | CPU costs: their table, their use, their measurement |
+//! | [`fleet`] | throughput and latency under load |
+//! | `adversary` | how a Byzantine replica alters its messages |
+//! | [`plan`], [`roles`] | the faults of a seed, and the faulty replicas |
+//! | [`instance`], `instance_calls` | simulated service instances, and calls to them |
+//! | [`client`] | clients that retry at any gateway, and some that misbehave |
+//! | `answer`, `gateways` | how a gateway writes an answer, and how a client checks it |
+//! | [`world`] | the event loop |
+//! | [`reference_log`] | the log that every correct replica must match |
+//! | [`bounds`] | the check of queue and table limits |
+//! | `wrong_service` | a service that gives wrong results |
+//! | [`witness`] | checks of the signatures and accusations of correct replicas |
+//! | `verdict`, [`check`] | when a run is over, and the final checks |
+//! | [`linearizability`] | a check of the clients' history by an independent checker |
+//! | [`model`] | a model of the service and of at-most-once execution |
+//! | [`violation`], [`outcome`] | the result of a run |
+//! | [`journal`], [`describe`], [`diagram`] | traces and sequence diagrams |
+//! | [`scenario`], [`plain`] | named plans, and plans as text |
+//! | [`minimise`] | shrinking a failing plan |
+//! | [`swarm`] | running many seeds |
+//! | `bugs` | searching for seeded bugs (feature `seeded-bugs`) |
 
 pub mod adversary;
 pub mod answer;

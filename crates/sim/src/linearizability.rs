@@ -1,19 +1,18 @@
-//! Whether what clients were told is linearizable, judged by a checker from elsewhere.
+//! Checks that the clients' history is linearizable, using an independent checker.
 //!
-//! The log does not enter: for each key of the service, what was asked, when, and what a client's
-//! verifier accepted as the answer goes to the Wing-Gong-Lowe checker of the crate `todc-utils`
-//! (registers are linearizable if and only if each of them is). An operation is a request's
-//! content, under its `Idempotency-Key`: retries at other gateways, and the same request once
-//! more, are the same operation, begun when it was sent first. One that nobody answered may have
-//! taken effect at any time after that, or never.
+//! The check does not use the log's order. For each key of the service, it passes the requests,
+//! their times and the verified answers to the Wing-Gong-Lowe checker of the crate `todc-utils`. A
+//! set of registers is linearizable if and only if each register is. A request's fingerprint, which
+//! includes its `Idempotency-Key`, identifies an operation. So retries and repeats are one
+//! operation, which begins when it is first sent. An unanswered operation may take effect at any
+//! later time, or never.
 //!
-//! Two things that clients do not see can change a key all the same, and are told to this check as
-//! [`HiddenEffects`]: requests that Byzantine replicas made in nobody's name, and requests that a small
-//! replay table forgot and that took effect again. Their values may appear at any time: then the
-//! state of a key is not one value but a set of them.
+//! Two kinds of requests change a key without clients seeing them: requests that Byzantine replicas
+//! invented, and requests that took effect again after a small replay table forgot them. The values
+//! of these [`HiddenEffects`] may appear at any time, so the state of a key is a set of values.
 //!
-//! The checker's time can grow faster than any power of the number of operations, so it has a
-//! number of steps. A history that takes more is counted, not judged.
+//! The checker may need more than polynomial time, so its steps are limited. A history that exceeds
+//! the limit is counted but not checked.
 
 use crate::{
     check::{RunRecord, took_effect},
@@ -36,26 +35,26 @@ use todc_utils::{
     specifications::Specification,
 };
 
-/// The most operations in the history of one key.
+/// The largest number of operations in the history of one key.
 pub const OPERATIONS_MAX: usize = 500;
 
-/// The most steps that the checker may take for one key.
+/// The largest number of steps that the checker may take for one key.
 pub const STEPS_MAX: u64 = 30_000;
 
-/// How much was judged.
+/// How much of a history was checked.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct HistoryCounts {
-    /// Keys whose histories can be explained.
+    /// Keys whose histories are linearizable.
     pub keys: u64,
     /// The operations in these histories.
     pub operations: u64,
-    /// Those among them that nobody answered.
+    /// The unanswered operations among them.
     pub unanswered: u64,
-    /// Keys whose histories are too long to be judged.
+    /// Keys whose histories are too long to check.
     pub too_long: u64,
 }
 
-/// What took effect beside what clients asked for, and were told of.
+/// Requests that took effect without a client's knowledge.
 #[derive(Clone, Debug, Default)]
 pub struct HiddenEffects {
     requests: Vec<Request>,
@@ -64,9 +63,9 @@ pub struct HiddenEffects {
 }
 
 impl HiddenEffects {
-    /// What a run's log says of it. A larger answer makes this check weaker, never wrong; where no
-    /// request can be forgotten, each has a key and no Byzantine replica made one, it is empty,
-    /// whatever the log holds.
+    /// Finds the hidden effects in a run's log. Finding too many weakens the check, but never makes
+    /// it fail wrongly. The result is empty, whatever the log holds, if no request can be
+    /// forgotten, every request has a key, and no Byzantine replica invented one.
     #[must_use]
     pub fn of(trace: &RunRecord) -> Self {
         let RunRecord { logs, history, invented, tuning, .. } = trace;
@@ -99,10 +98,10 @@ impl HiddenEffects {
     }
 }
 
-/// Judges what a run's clients were told, key by key.
+/// Checks the clients' history, key by key.
 ///
 /// # Errors
-/// The history of a key that nothing explains.
+/// The history of a key is not linearizable.
 pub fn check(history: &[Operation], hidden: &HiddenEffects) -> Result<HistoryCounts, Violation> {
     let mut requests: BTreeMap<Vec<u8>, RequestHistory> = BTreeMap::new();
     for operation in history.iter().filter(|operation| operation.is_valid) {
@@ -151,16 +150,16 @@ pub fn check(history: &[Operation], hidden: &HiddenEffects) -> Result<HistoryCou
     Ok(counts)
 }
 
-/// What was asked under one content, and what became of it.
+/// All tries of one request, and their answers.
 #[derive(Default)]
 struct RequestHistory<'a> {
-    /// The request, and when it was sent first.
+    /// The request, and when it was first sent.
     first: Option<(&'a Request, Time)>,
-    /// Answers by entry: more than one only where the first was forgotten.
+    /// The answers, by entry. There are several only if the replay table forgot the first.
     answers: BTreeMap<Index, (Time, &'a Response)>,
-    /// Whether a refusal was the answer.
+    /// Whether the request was refused.
     refused: bool,
-    /// Whether an effect that no answer tells of was explained by its not being answered.
+    /// Whether one effect has already been attributed to this unanswered request.
     explained: bool,
 }
 
@@ -169,7 +168,7 @@ impl<'a> RequestHistory<'a> {
         let first = self.first.get_or_insert((&operation.request, operation.called));
         first.1 = first.1.min(operation.called);
         let Some(Returned { at, index, response, .. }) = &operation.returned else { return };
-        // Nobody was told what the service did.
+        // A no-agreement error does not say what the service did.
         if NoAgreement::of(response).is_some() {
             return;
         }
@@ -181,7 +180,7 @@ impl<'a> RequestHistory<'a> {
         }
     }
 
-    /// Whether an effect at a place of the log is one that its client expects.
+    /// Returns whether the client expects the effect at this log index.
     fn explains(&mut self, position: Index) -> bool {
         let unanswered = self.answers.is_empty() && !self.refused;
         self.answers.contains_key(&position)
@@ -189,17 +188,17 @@ impl<'a> RequestHistory<'a> {
     }
 }
 
-/// What a client asks of a key. Values are numbers: see [`Values`].
+/// An operation on one key. [`Values`] maps values to numbers.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum KeyOp {
     Put(u32),
     Get,
     Delete,
-    /// CAS from no value to one.
+    /// A compare-and-set that expects no value.
     Create(u32),
 }
 
-/// What a client saw: the status, and the value that a 200 to GET or a 409 to CAS tells.
+/// What a client saw: the status, and the value in a 200 to GET or a 409 to compare-and-set.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct Observation {
     status: u16,
@@ -207,7 +206,7 @@ struct Observation {
 }
 
 impl KeyOp {
-    /// What the service answers when a key has this value, and the value afterwards.
+    /// Applies the operation to a key's value. Returns the answer and the new value.
     fn apply(self, value: Option<u32>) -> (Observation, Option<u32>) {
         let held = value.is_some();
         let (status, returned_value, after) = match self {
@@ -220,7 +219,7 @@ impl KeyOp {
         (Observation { status, value: returned_value }, after)
     }
 
-    /// The value that it leaves, if it leaves one of its own.
+    /// Returns the value that the operation writes, if it is a write.
     fn written_value(self) -> Option<Option<u32>> {
         match self {
             Self::Put(value) | Self::Create(value) => Some(Some(value)),
@@ -230,7 +229,7 @@ impl KeyOp {
     }
 }
 
-/// The contents that were written or read, each with a number.
+/// Assigns a number to each value that was written or read.
 #[derive(Default)]
 struct Values(BTreeMap<Bytes, u32>);
 
@@ -240,8 +239,8 @@ impl Values {
         *self.0.entry(Bytes::copy_from_slice(bytes)).or_insert(next)
     }
 
-    /// Which key a request is about, and what it asks; `None` for what only a Byzantine replica
-    /// asks.
+    /// Returns a request's key and operation, or `None` for a request that only a Byzantine replica
+    /// makes.
     fn parse<'a>(&mut self, request: &'a Request) -> Option<(&'a str, KeyOp)> {
         let path = request.path.strip_prefix("/kv/")?;
         Some(match (request.method.as_str(), path.strip_suffix("/cas")) {
@@ -282,7 +281,7 @@ fn between<'a>(text: &'a [u8], before: &[u8], after: &[u8]) -> Option<&'a [u8]> 
     text.strip_prefix(before)?.strip_suffix(after)
 }
 
-/// An operation in real time.
+/// An operation with its start and end in real time.
 #[derive(Clone, Copy, Debug)]
 struct TimedOp {
     op: KeyOp,
@@ -294,12 +293,12 @@ struct TimedOp {
 #[derive(Default)]
 struct KeyHistory {
     operations: Vec<TimedOp>,
-    /// Values that may stand there at any time.
+    /// Values that the key may have at any time.
     hidden_values: BTreeSet<Option<u32>>,
 }
 
 impl KeyHistory {
-    /// Whether there is an order that explains it all; `None` if it takes too long to tell.
+    /// Returns whether the history is linearizable, or `None` if the check takes too long.
     fn is_linearizable(&self) -> Option<bool> {
         if self.operations.is_empty() {
             return Some(true);
@@ -314,7 +313,7 @@ impl KeyHistory {
             let seen = returned.map(|(_, seen)| seen);
             let step =
                 Step { op, seen, hidden_values: hidden_values.clone(), steps: steps.clone() };
-            // What nobody answered ends after everything else. What happens at one moment overlaps.
+            // An unanswered operation ends after all others. Events at the same time overlap.
             let end = returned.map_or(Time(u64::MAX), |(at, _)| at);
             actions.push(((called, false), (id, Action::Call(step.clone()))));
             actions.push(((end, true), (id, Action::Response(step))));
@@ -325,7 +324,7 @@ impl KeyHistory {
         (explained || steps.get() > 0).then_some(explained)
     }
 
-    /// The history, for people.
+    /// Formats the history for a failure message.
     fn describe(&self, values: &Values) -> String {
         let mut operations = self.operations.clone();
         operations.sort_by_key(|operation| operation.called);
@@ -353,7 +352,7 @@ impl KeyHistory {
     }
 }
 
-/// An operation as the checker sees it; without `seen`, one that nobody ever answered.
+/// An operation as the checker sees it. `seen` is `None` if it was never answered.
 #[derive(Clone, Debug)]
 struct Step {
     op: KeyOp,

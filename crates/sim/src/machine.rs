@@ -1,8 +1,8 @@
-//! One machine: a process, its disk, and cores that get to its inputs one after the other.
+//! One machine: a process with its disk and its cores.
 //!
-//! Where nothing costs anything a process handles an input the moment it comes. Else the message is
-//! verified by the pool, waits for the thread, and what the process asks for is carried out when
-//! the thread is through with it. A process that dies takes with it whatever it had not got to.
+//! If the plan has no CPU costs, a process handles each input at once. Otherwise the worker pool
+//! verifies the input, the input waits for the protocol thread, and the resulting actions are
+//! performed when that thread has finished. A crash discards the inputs that still wait.
 
 use crate::{
     adversary::Adversary,
@@ -27,39 +27,39 @@ use std::{
     sync::Arc,
 };
 
-/// Parts the numbers of instances from those of all else.
+/// Separates the random streams of service instances from all others.
 const INSTANCE_STREAM: u64 = 0x6265_7369_6465;
 
 pub(crate) struct Machine {
     pub(crate) disk: MemoryDisk,
     pub(crate) disk_state: DiskState,
-    /// Its trusted counter, which lives as long as the machine has power.
+    /// The trusted counter, which lasts as long as the machine has power.
     pub(crate) counter: SharedCounter,
     counters_lost: u64,
     pub(crate) process: Option<Process>,
-    /// Counts what the processes here do, while none runs.
+    /// Holds the crash watch while no process runs.
     pub(crate) watch: Option<Box<CrashWatch>>,
-    /// Counts processes; what was meant for an earlier one is void.
+    /// Numbers the machine's processes. Events for an earlier process are dropped.
     pub(crate) incarnation: u64,
     pub(crate) armed: BTreeMap<TimerName, u64>,
     pub(crate) skew_ms: i64,
     pub(crate) ready: bool,
-    /// Whether the process could vote when it was last looked at.
+    /// Whether the process could vote at the last check.
     pub(crate) could_vote: bool,
-    /// The slot at which a state transfer began that still runs.
+    /// The slot at which the running state transfer began.
     pub(crate) transfer: Option<Slot>,
     pub(crate) adversary: Option<Adversary>,
-    /// Of a service that runs outside.
+    /// The service instance, if the service runs outside the replica.
     pub(crate) instance: Option<SimulatedInstance>,
-    /// None where nothing costs anything.
+    /// `None` if the plan has no CPU costs.
     cpu: Option<Cpu>,
-    /// Verified, and not yet handled.
+    /// Inputs that are verified but not handled yet.
     waiting: VecDeque<Input>,
-    /// Whether the thread is at something.
+    /// Whether the protocol thread is handling an input.
     is_busy: bool,
 }
 
-/// What a process is given.
+/// An input to a process.
 #[derive(Debug)]
 pub(crate) enum Input {
     Deliver { from: ReplicaId, message: Arc<Sent> },
@@ -88,7 +88,7 @@ impl Machine {
             let (behaviours, deceived) = (behaviours.clone(), plan.roles.deceived.clone());
             Adversary::new(replica, cluster.clone(), behaviours, deceived, rng.fork())
         });
-        // Drawn apart, so that plans without instances stay as they are.
+        // A separate stream keeps plans without instances unchanged.
         let instance = plan.instances.as_ref().map(|instances| {
             let seed = plan.seed ^ INSTANCE_STREAM.rotate_left(u32::from(id.0));
             SimulatedInstance::new(instances.faults.get(&replica).copied(), Rng::new(seed))
@@ -114,13 +114,13 @@ impl Machine {
         }
     }
 
-    /// The machine lost its power, and with it the trusted counter: the next one has another key.
+    /// Replaces the trusted counter after a power loss. The new counter has another key.
     pub(crate) fn lose_counter(&mut self, id: MachineId, cluster: &Cluster) {
         self.counters_lost += 1;
         self.counter = cluster.counter(self.counters_lost << 16 | u64::from(id.0));
     }
 
-    /// A new process is about to start: nothing of the one before is left.
+    /// Discards everything left from the previous process, before a new one starts.
     pub(crate) fn begin_incarnation(&mut self) {
         self.incarnation += 1;
         self.armed.clear();
@@ -136,7 +136,7 @@ impl Machine {
 }
 
 impl World {
-    /// Gives a machine's process an input: at once, or when its cores get to it.
+    /// Passes an input to a machine's process, at once or when its cores are free.
     pub(crate) fn submit_input(&mut self, id: MachineId, input: Input) {
         let machine = &mut self.machines[id.position()];
         let (Some(process), incarnation) = (&machine.process, machine.incarnation) else { return };
@@ -156,7 +156,7 @@ impl World {
         }
     }
 
-    /// An input is through the pool.
+    /// Queues an input that the worker pool has verified.
     pub(crate) fn on_verified(&mut self, id: MachineId, incarnation: u64, input: Input) {
         let machine = &mut self.machines[id.position()];
         if machine.incarnation == incarnation {
@@ -168,7 +168,7 @@ impl World {
         }
     }
 
-    /// The thread is through with an input, and turns to the next.
+    /// Performs the actions of a finished input, and starts the next input.
     pub(crate) fn on_done(&mut self, id: MachineId, incarnation: u64, mut actions: Vec<Act>) {
         if self.machines[id.position()].incarnation == incarnation {
             self.machines[id.position()].is_busy = false;
@@ -192,7 +192,7 @@ impl World {
         self.handle(id, input, &mut actions);
         let (replica, now) = (self.replica_of(id), self.now);
         actions.iter().for_each(|action| charge::act(replica, action, &mut work));
-        // What checks look at has happened, whether the process lives to tell of it or not.
+        // The checks must see these actions even if the process crashes before it finishes.
         let happened =
             |action: &mut Act| matches!(action, Act::Appended { .. } | Act::Certified(_));
         let mut happened: Vec<Act> = actions.extract_if(.., happened).collect();
@@ -219,7 +219,7 @@ impl World {
                 process.deliver(now, from, Arc::unwrap_or_clone(message), actions);
             }
             Input::Timer { timer, armed } => {
-                // What was handled before may have disarmed it, or armed it anew.
+                // An earlier input may have cancelled or reset the timer.
                 if machine.armed.get(&timer) == Some(&armed) {
                     machine.armed.remove(&timer);
                     process.fire(now, timer, actions);
@@ -248,7 +248,7 @@ impl World {
     }
 }
 
-/// What the pool does with an input.
+/// Returns the worker pool's work for an input.
 fn verification_work(cpu: &mut Cpu, process: &Process, domain: &Domain, input: &Input) -> Work {
     match input {
         Input::Deliver { from, message } => charge::read(cpu, process, domain, *from, message),

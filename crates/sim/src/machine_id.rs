@@ -1,21 +1,20 @@
-//! Where processes run. A replica is a key; a seat is a machine on which a process with that key
-//! runs. A twinned replica has two.
+//! Machines, and which replica runs on each. A twinned replica runs on two machines with one key.
 
 use quorate_types::ReplicaId;
 use std::{collections::BTreeSet, fmt};
 
-/// A machine. The first n are the replicas', in their order; the second ones of twins follow.
+/// Identifies a machine. The first n belong to the replicas, in order. The twins' follow.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub struct MachineId(pub u16);
 
 impl MachineId {
-    /// Its place in lists of all seats.
+    /// Returns the index in lists of all machines.
     #[must_use]
     pub fn position(self) -> usize {
         self.0.into()
     }
 
-    /// The first seat of a replica.
+    /// Returns the first machine of a replica.
     #[must_use]
     pub fn first(replica: ReplicaId) -> Self {
         Self(replica.0)
@@ -28,7 +27,7 @@ impl fmt::Display for MachineId {
     }
 }
 
-/// Who sits where.
+/// Maps machines to replicas.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct MachineLayout {
     n: u16,
@@ -36,20 +35,20 @@ pub struct MachineLayout {
 }
 
 impl MachineLayout {
-    /// One seat for each of `n` replicas, and one more for each that is twinned.
+    /// Creates one machine for each of `n` replicas, and a second for each twinned replica.
     #[must_use]
     pub fn new(n: u16, twins: &BTreeSet<ReplicaId>) -> Self {
         Self { n, twins: twins.iter().copied().collect() }
     }
 
-    /// All seats.
+    /// Returns all machines.
     pub fn all(&self) -> impl Iterator<Item = MachineId> + use<> {
-        // At most one twin for each replica.
+        // Each replica has at most one twin.
         let twins = u16::try_from(self.twins.len()).unwrap_or(self.n);
         (0..self.n.saturating_add(twins)).map(MachineId)
     }
 
-    /// Whose seat it is. There is no other seat than those of [`MachineLayout::all`].
+    /// Returns the replica of a machine, which must be one of [`MachineLayout::all`].
     #[must_use]
     pub fn replica_of(&self, machine_id: MachineId) -> ReplicaId {
         match machine_id.0.checked_sub(self.n) {
@@ -58,7 +57,7 @@ impl MachineLayout {
         }
     }
 
-    /// A replica's seats: one, or two.
+    /// Returns the one or two machines of a replica.
     pub fn machines_of(&self, replica: ReplicaId) -> impl Iterator<Item = MachineId> + use<> {
         let twin = self.twins.iter().position(|&twin| twin == replica);
         let second =
@@ -66,7 +65,7 @@ impl MachineLayout {
         std::iter::once(MachineId::first(replica)).chain(second)
     }
 
-    /// How the seat is called: its replica, with a prime on the second machine of a twin.
+    /// Returns the replica's name, with a prime for the second machine of a twinned replica.
     #[must_use]
     pub fn name(&self, machine_id: MachineId) -> String {
         let replica = self.replica_of(machine_id);

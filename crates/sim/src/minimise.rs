@@ -1,9 +1,9 @@
-//! Makes a plan that fails as small as it can be while the same check still fails.
+//! Shrinks a failing plan as far as possible while the same check still fails.
 //!
-//! Each part of a run draws from a generator of its own, so leaving one out disturbs the others
-//! little. First what happens is left out (faults in halves, then one by one; lies, clients), then
-//! the network is made quiet, bounds usual, times short and round. What was too much for the
-//! committee never becomes more: a plan with at most f faulty replicas keeps at most f.
+//! Each part of a run has its own generator, so removing one part barely affects the others. The
+//! minimiser first removes faults (in halves, then one by one), Byzantine behaviours and clients.
+//! It then quietens the network, resets the limits, and shortens and rounds the times. It never
+//! adds excess faults: a plan with at most f faulty replicas keeps at most f.
 
 use crate::{
     cluster::Tuning,
@@ -19,49 +19,48 @@ use crate::{
 use quorate_types::{ReplicaId, Time};
 use std::time::Duration;
 
-/// How many runs a minimiser may take, unless it is said.
+/// The default limit on the number of runs.
 pub const RUNS_MAX: u32 = 400;
 
 /// The smallest committee.
 const REPLICAS_MIN: u16 = 4;
 
-/// How long a message takes in a quiet network.
+/// The message delay in a quiet network.
 const QUIET_DELAY: Duration = Duration::from_millis(5);
 
-/// After the last fault, this long until everything is healed.
+/// The time from the end of the last fault until healing.
 const HEAL_DELAY: Duration = Duration::from_millis(500);
 
-/// What a minimiser came to.
+/// The result of minimising a plan.
 #[derive(Clone, Debug)]
 pub struct Minimised {
-    /// The smallest plan that it found.
+    /// The smallest failing plan found.
     pub plan: Plan,
-    /// How that fails.
+    /// That plan's failure.
     pub failure: Failure,
-    /// How many runs it took.
+    /// The number of runs used.
     pub runs: u32,
 }
 
-/// What a minimiser tells while it works.
+/// The minimiser's progress after a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Progress<'a> {
-    /// How many runs it has made.
+    /// The number of runs so far.
     pub runs: u32,
-    /// What it tried to leave out in the last one.
+    /// What the last run left out.
     pub tried: &'static str,
-    /// Whether the plan still fails without.
+    /// Whether the plan still fails without it.
     pub fails: bool,
     /// The smallest plan so far.
     pub plan: &'a Plan,
 }
 
-/// A plan with something left out, and what that is.
+/// A smaller plan, with a description of what it leaves out.
 type Candidate = (&'static str, Plan);
 
-/// A change of a plan.
 type Edit = fn(&mut Plan);
 
-/// Everything that can be left out of a plan at once, the most promising first.
+/// Returns candidates that are one step smaller than a plan, the most promising first.
 type Pass = fn(&Plan) -> Vec<Candidate>;
 
 const PASSES: [Pass; 8] = [
@@ -75,7 +74,7 @@ const PASSES: [Pass; 8] = [
     with_shorter_faults,
 ];
 
-/// How a plan fails; `None` if it does not.
+/// Runs a plan, and returns its first failure, if any.
 #[must_use]
 pub fn failure(plan: &Plan) -> Option<Failure> {
     match catch_panic(|| run(plan.clone())) {
@@ -87,8 +86,8 @@ pub fn failure(plan: &Plan) -> Option<Failure> {
     }
 }
 
-/// Makes a plan smaller while the same check fails, in so many runs at most. `None` if it does not
-/// fail at all.
+/// Shrinks a plan while the same check fails, in at most `runs_max` runs. Returns `None` if the
+/// plan does not fail.
 pub fn minimise(
     plan: &Plan,
     runs_max: u32,
@@ -101,7 +100,7 @@ pub fn minimise(
             let mut index = 0;
             loop {
                 let candidates = pass(&best.plan);
-                // What did not help stays skipped while the pass goes on.
+                // This pass skips the candidates that it has already rejected.
                 let Some((tried, candidate)) = candidates.into_iter().nth(index) else { break };
                 if best.runs >= runs_max {
                     return Some(best);
@@ -127,14 +126,14 @@ pub fn minimise(
     }
 }
 
-/// What the edit gives back, if it gives anything, is of no use.
+/// Returns an edited copy of a plan, and ignores the result of `edit`.
 fn edited<T>(plan: &Plan, edit: impl FnOnce(&mut Plan) -> T) -> Plan {
     let mut plan = plan.clone();
     let _ = edit(&mut plan);
     plan
 }
 
-/// Halves, quarters, and so on down to single ones.
+/// Removes all faults, then halves, quarters and so on, down to single faults.
 fn without_faults(plan: &Plan) -> Vec<Candidate> {
     let count = plan.faults.len();
     let mut all = Vec::new();
@@ -188,7 +187,7 @@ fn without_faulty_behaviour(plan: &Plan) -> Vec<Candidate> {
     if plan.instances.is_some() {
         all.push(("copies", edited(plan, |plan| plan.instances = None)));
     }
-    // Whoever does nothing is not faulty, though it was cast for it.
+    // A replica without any fault need not be listed as faulty.
     let layout = MachineLayout::new(plan.n, &roles.twins);
     let is_affected = |replica: &ReplicaId| {
         plan.faults
@@ -217,7 +216,7 @@ fn without_clients(plan: &Plan) -> Vec<Candidate> {
     all
 }
 
-/// One replica less, the last, and everything that it did.
+/// Removes the last replica and all its faults.
 fn without_last_replica(plan: &Plan) -> Vec<Candidate> {
     let excess = |plan: &Plan| plan.roles.faulty.len().saturating_sub(plan.faults_max());
     let last = ReplicaId(plan.n.saturating_sub(1));
@@ -291,7 +290,7 @@ fn with_default_settings(plan: &Plan) -> Vec<Candidate> {
     all
 }
 
-/// Healed as soon as the faults are over, or at once.
+/// Heals as soon as the faults are over, or even earlier.
 fn with_earlier_healing(plan: &Plan) -> Vec<Candidate> {
     let ends = plan.faults.iter().map(|(at, fault)| at.plus(duration_of(fault)));
     let over = ends.max().unwrap_or_default().plus(HEAL_DELAY);
@@ -304,7 +303,7 @@ fn with_earlier_healing(plan: &Plan) -> Vec<Candidate> {
     vec![healed(over), healed(if soon { Time::default() } else { Time(plan.healed.0 / 2) })]
 }
 
-/// Shorter outages, round times, one fixed delay.
+/// Halves outages, and rounds the times of faults.
 fn with_shorter_faults(plan: &Plan) -> Vec<Candidate> {
     let mut all = Vec::new();
     for index in 0..plan.faults.len() {
@@ -328,14 +327,14 @@ fn with_shorter_faults(plan: &Plan) -> Vec<Candidate> {
     all
 }
 
-/// To ten milliseconds where it is more than twenty, else to one.
+/// Rounds down to 10 ms if the duration is above 20 ms, and otherwise to 1 ms.
 fn rounded(duration: Duration) -> Duration {
     let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let ms = if ms > 20 { ms / 10 * 10 } else { ms.max(1) };
     Duration::from_millis(ms)
 }
 
-/// The second machine of a twin is gone, and what happened to it.
+/// Removes the second machine of a twinned replica, and its faults.
 fn without_twin(plan: &Plan, twin: ReplicaId) -> Plan {
     let layout = MachineLayout::new(plan.n, &plan.roles.twins);
     let Some(gone) = layout.machines_of(twin).find(|&at| at != MachineId::first(twin)) else {
@@ -351,7 +350,7 @@ fn without_twin(plan: &Plan, twin: ReplicaId) -> Plan {
     })
 }
 
-/// Gives seats other numbers, and leaves out what happens to those that have none.
+/// Renumbers the machines in all faults. Drops the machines for which `number` returns `None`.
 fn renumber_machines(plan: &mut Plan, number: impl Fn(MachineId) -> Option<MachineId>) {
     plan.faults.retain_mut(|(_, fault)| match fault {
         Fault::Crash { machines, .. } => {
@@ -368,7 +367,7 @@ fn renumber_machines(plan: &mut Plan, number: impl Fn(MachineId) -> Option<Machi
     });
 }
 
-/// Whether a fault is one of this machine, and not of the links around it.
+/// Returns whether a fault affects the machine itself, rather than its links.
 fn affects(fault: &Fault, at: MachineId) -> bool {
     match fault {
         Fault::Crash { machines, .. } => machines.contains(&at),
@@ -401,14 +400,14 @@ mod tests {
     use crate::{Behaviour, scenario::Scenario};
     use std::collections::BTreeSet;
 
-    /// Two colluding Byzantine replicas of four, in a seed in which much else goes wrong.
+    /// Returns a plan with two mute replicas of four, and many unrelated faults.
     fn noisy(seed: u64) -> Plan {
         let mut plan = Plan::draw_with(seed, 4, &[Behaviour::Replay], true);
         let quiet = Plan::with_colluders(seed, 4, &[0, 1], Behaviour::Mute, &[]);
         plan.roles.byzantine = quiet.roles.byzantine;
         plan.roles.faulty = quiet.roles.faulty;
         plan.roles.twins.clear();
-        // One that is ahead of its time is as good as a Byzantine replica.
+        // A replica with a wrong clock would act as another Byzantine replica.
         plan.roles.clocks.clear();
         renumber_machines(&mut plan, |at| (at.0 < 4).then_some(at));
         plan.end = plan.healed.plus(Duration::from_secs(30));

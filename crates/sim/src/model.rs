@@ -1,5 +1,5 @@
-//! A plain model of what execution must do: the key-value service, and at most once. It executes a
-//! log entry by entry and says what each must answer, without the code under test.
+//! A simple model of the key-value service and of at-most-once execution. It executes a log entry
+//! by entry and computes the expected responses, without using the code under test.
 
 use crate::{
     cluster::Tuning,
@@ -13,37 +13,37 @@ use quorate_types::{
 };
 use std::collections::BTreeMap;
 
-/// How far a signature's time may lie from the agreed one, in seconds.
+/// The largest difference between a signature's time and the agreed time, in seconds.
 const SIGNATURE_AGE_S_MAX: u64 = 300;
 
-/// A key of 128 bits or more in its quotes says by itself which request it is, whatever credentials
-/// come with it.
+/// The length, with quotes, of a key of 128 bits. Such a key identifies a request by itself,
+/// whatever credentials come with it.
 const UNIQUE_KEY_LENGTH_MIN: usize = 24;
 
-/// What clients refresh between two tries.
+/// The headers that a client may refresh between two tries.
 const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
 
-/// What answers of instances may be, beside the right one. None may be anything else where the
-/// service runs inside the replicas, or f instances are bad at most.
+/// Which answers the checks tolerate besides the correct one. They tolerate none if the service
+/// runs inside the replicas, or if at most f instances are faulty.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Tolerance {
-    /// Too few instances may agree.
+    /// Too few instances may agree, which gives a no-agreement error.
     pub no_agreement: bool,
-    /// So many may agree on something wrong.
+    /// Enough instances may agree on a wrong answer.
     pub wrong_answers: bool,
 }
 
-/// How a call ended on whose answer the instances did not agree.
+/// The kind of error for a call on whose answer the instances did not agree.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum NoAgreement {
-    /// It was executed.
+    /// The instances answered differently. The call counts as executed.
     Disagree,
-    /// It counts as not executed.
+    /// The instances did not answer. The call counts as not executed.
     Silent,
 }
 
 impl NoAgreement {
-    /// Whether a response says so.
+    /// Returns the kind of no-agreement error that a response is, if any.
     #[must_use]
     pub fn of(response: &Response) -> Option<Self> {
         let contains = |code: &[u8]| response.body.windows(code.len()).any(|window| window == code);
@@ -55,32 +55,32 @@ impl NoAgreement {
     }
 }
 
-/// What an entry must answer.
+/// The expected response of an entry.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Expected {
     /// The status.
     pub status: u16,
-    /// The content, where the model words it.
+    /// The body, if the model specifies it.
     pub body: Option<Bytes>,
-    /// Whether the service executed the request, and did not only refuse it.
+    /// Whether the service executed the request. False for a refusal.
     pub executed: bool,
 }
 
-/// Under what a request is remembered, and takes effect once.
+/// The identity under which the replay table remembers a request, so that it takes effect once.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum ReplayKey {
-    /// A key that is signed for is its signer's, whatever credentials come with it.
+    /// A signed idempotency key belongs to its signer, whatever credentials come with it.
     Signed(PublicKey, String),
-    /// A short key is that of who has these credentials.
+    /// A short idempotency key belongs to the holder of these credentials.
     Credentials(String, String),
-    /// Any other key.
+    /// Any other idempotency key.
     Anonymous(String),
-    /// A request without a key.
+    /// A request without an idempotency key.
     Salt(Salt),
 }
 
 impl ReplayKey {
-    /// The name of a request.
+    /// Returns the replay key of a request.
     #[must_use]
     pub fn of(request: &Request) -> Self {
         let key = request.field("idempotency-key").map(str::to_owned);
@@ -95,14 +95,14 @@ impl ReplayKey {
     }
 }
 
-/// What was asked, whoever took it in and however often it was signed.
+/// Returns bytes that identify a request, whichever gateway salted it and whenever it was signed.
 #[must_use]
 pub fn fingerprint(request: &Request) -> Vec<u8> {
     fingerprint_with(request, &request.fields)
 }
 
-/// What two requests under one key are compared by: without credentials, and with them. Further
-/// fields do not count.
+/// Returns the fingerprints by which two requests with one key are compared: without credentials,
+/// and with them. Only the headers in `REQUEST_FIELDS` count.
 fn fingerprints(request: &Request) -> [Vec<u8>; 2] {
     let mut headers = request.fields.clone();
     headers.retain(|(name, _)| REQUEST_FIELDS.contains(&&**name));
@@ -113,7 +113,7 @@ fn fingerprints(request: &Request) -> [Vec<u8>; 2] {
 
 fn fingerprint_with(request: &Request, headers: &[(String, String)]) -> Vec<u8> {
     let signer = request.signature.as_ref().map(|signature| signature.key);
-    // The wire form of the request without salt and signature, which is not made for it.
+    // This is the request's wire form without salt and signature, but avoids cloning the request.
     let Request { method, path, query, body, .. } = request;
     let (salt, unsigned) = (Salt([0; 16]), None::<ClientSignature>);
     let mut bytes = Vec::with_capacity(256 + body.len());
@@ -128,11 +128,11 @@ struct Seen {
     /// See [`fingerprints`].
     fingerprints: [Vec<u8>; 2],
     signed: bool,
-    /// What the same request under other credentials is told.
+    /// The response to the same request with other credentials.
     on_refresh: Expected,
 }
 
-/// The state after some entries.
+/// The model's state after some entries.
 #[derive(Debug)]
 pub struct Model {
     tuning: Tuning,
@@ -143,27 +143,27 @@ pub struct Model {
 }
 
 impl Model {
-    /// The state before the first entry.
+    /// Returns the state before the first entry.
     #[must_use]
     pub fn new(tuning: Tuning) -> Self {
         let (store, seen) = (BTreeMap::new(), BTreeMap::new());
         Self { tuning, tolerance: Tolerance::default(), store, seen, time: UnixMillis(0) }
     }
 
-    /// Bears with so much from now on.
+    /// Sets which answers are tolerated from now on.
     pub fn set_tolerance(&mut self, tolerance: Tolerance) {
         self.tolerance = tolerance;
     }
 
-    /// What the next entry must answer; `None` if it answers no request.
+    /// Executes the next entry. Returns its expected response, or `None` if it has no request.
     ///
     /// # Errors
-    /// Why it may not stand in the log.
+    /// The entry must not be in the log.
     pub fn next(&mut self, item: &LogItem) -> Result<Option<Expected>, Violation> {
         let entry = Entry::parse(&item.entry);
         let entry = entry.map_err(|error| Check::Execution.broken(error.to_string()))?;
         if entry.time != self.time {
-            // Another slot begins; what lies before the window was forgotten with the one before.
+            // A new slot begins. The previous slot dropped the requests that left the window.
             self.time = entry.time;
             let oldest = entry.index.0.saturating_sub(self.tuning.replay_window);
             self.seen.retain(|_, seen| seen.signed || seen.index.0 >= oldest);
@@ -196,11 +196,11 @@ impl Model {
         };
         if unseen {
             let signed = signed && refused.is_none();
-            // No run is long enough for an answer to be dropped before its request is forgotten.
+            // No run is long enough to drop an answer before its request is forgotten.
             let Response { status, body, .. } = &exchange.response;
             let kept = Expected { status: *status, body: Some(body.clone()), executed: false };
             let conflict = Expected { status: 409, body: None, executed: false };
-            // Without a key, only a Byzantine replica brings a salt again with other credentials.
+            // Without a key, only a Byzantine replica repeats a salt with other credentials.
             let is_kept = current[0] != current[1] && request.field("idempotency-key").is_some();
             let on_refresh = if is_kept { kept } else { conflict };
             self.seen.insert(name, Seen { index, fingerprints: current, signed, on_refresh });
@@ -216,13 +216,13 @@ impl Model {
         created.is_some_and(|s| s.abs_diff(self.time.seconds()) > SIGNATURE_AGE_S_MAX)
     }
 
-    /// No run is long enough for a signed request to be forgotten.
+    /// Returns whether the table of signed requests is full. No run is long enough to expire one.
     fn is_full(&self) -> bool {
         self.seen.values().filter(|seen| seen.signed).count() >= self.tuning.replay_signed_max
     }
 
-    /// The service, wherever it runs. What its instances came to counts as executed, unless they
-    /// were silent.
+    /// Executes a call, wherever the service runs. After a no-agreement error the call counts as
+    /// executed, unless the instances were silent.
     fn execute_call(
         &mut self,
         request: &Request,
@@ -246,8 +246,8 @@ impl Model {
         }
     }
 
-    /// The service. How it words its problems is its own affair, and so is what a Byzantine replica
-    /// asks of it that no client would.
+    /// Models the key-value service. It does not specify error bodies, or responses to requests
+    /// that only a Byzantine replica makes.
     fn serve(&mut self, request: &Request, response: &Response) -> Expected {
         let (path, cas) = match request.path.strip_suffix("/cas") {
             Some(path) => (path, true),
@@ -284,8 +284,8 @@ impl Model {
     }
 }
 
-/// The value in the simulator's own `cas` bodies, `{"expect":null,"set":"..."}`; `None` for a body
-/// that a Byzantine replica made up.
+/// Extracts the value from the simulator's `cas` body, `{"expect":null,"set":"..."}`. Returns
+/// `None` for a body that a Byzantine replica invented.
 fn cas_value(body: &Bytes) -> Option<Bytes> {
     let text = std::str::from_utf8(body).ok()?;
     let value = text.strip_prefix("{\"expect\":null,\"set\":\"")?.strip_suffix("\"}")?;

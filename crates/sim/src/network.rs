@@ -1,61 +1,61 @@
-//! How links behave in a run: distance, bandwidth, and what goes wrong on them.
+//! The link settings of a run: delay, bandwidth and faults.
 //!
-//! These are settings, a part of the plan; [`crate::transport`] is what moves by them. Partitions are
-//! not among them: each is a fault of the plan, with its time.
+//! The settings are part of the plan, and the module `transport` moves messages according to them.
+//! Partitions are not settings: each is a fault of the plan, with its own time.
 
 use crate::{regions::Region, rng::Rng};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// From what kind of network a plan's was drawn.
+/// The kind of network that a plan's settings were drawn from.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Profile {
-    /// None: it was made.
+    /// Built by [`Network::even`], not drawn.
     Even,
-    /// One room.
+    /// A local network.
     Lan,
-    /// Anything up to a bad WAN.
+    /// Anything from a LAN to a bad WAN.
     Mixed,
-    /// Some of the regions.
+    /// Some of the Azure regions.
     Wan,
-    /// The worst that others test with.
+    /// The harsh settings that TigerBeetle tests with.
     Harsh,
 }
 
-/// How long a message is under way, beside what it waits for.
+/// How long a message travels, excluding time in queues.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Delay {
-    /// Any time from `least` to `least + jitter`, all alike.
+    /// Uniformly distributed from `least` to `least + jitter`.
     Even {
-        /// The least.
+        /// The minimum delay.
         #[serde(with = "crate::plain")]
         least: Duration,
-        /// How much more it can be.
+        /// The largest additional delay.
         #[serde(with = "crate::plain")]
         jitter: Duration,
     },
-    /// `least`, and beyond it an exponential tail: most come soon, a few very late.
+    /// `least` plus an exponential tail: most messages arrive soon, a few very late.
     Tail {
-        /// The least.
+        /// The minimum delay.
         #[serde(with = "crate::plain")]
         least: Duration,
-        /// The mean, `least` included.
+        /// The mean delay, including `least`.
         #[serde(with = "crate::plain")]
         mean: Duration,
     },
-    /// Half the round trip between two regions, and up to so many thousandths of it more.
+    /// Half the round trip between two regions, plus jitter.
     Regions {
-        /// Where nodes stand, in their order, round and round.
+        /// The regions, assigned to the nodes round-robin.
         #[serde(rename = "places", with = "crate::plain")]
         regions: Vec<Region>,
-        /// Thousandths.
+        /// The largest jitter, in thousandths of the delay.
         jitter_permille: u64,
     },
 }
 
-/// Bits a second. Where it is not given, length costs nothing, and nobody measures it.
+/// Bandwidth limits in bits per second. Without them, the length of messages is not measured.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Bandwidth {
@@ -65,43 +65,43 @@ pub struct Bandwidth {
     pub down: u64,
     /// From one node to another in the same region.
     pub inside: Option<u64>,
-    /// From one node to another, if one stands in North America and the other in Asia.
+    /// From one node to another, between North America and Asia.
     pub overseas: Option<u64>,
     /// Out of a region, from all nodes in it together, to other regions.
     pub site: Option<u64>,
 }
 
-/// How links behave, for a whole run or until healed.
+/// How links behave. Faults last until healing, other settings for the whole run.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Network {
-    /// From which profile it was drawn, for the reader.
+    /// The profile that the settings were drawn from. It is only informative.
     pub profile: Profile,
     /// How long messages take.
     pub delay: Delay,
-    /// Whether a link keeps the order of what it carries, as one TCP connection does. Else messages
-    /// overtake each other as their delays have it, as they do where connections are made anew.
+    /// Whether a link keeps messages in order, like one TCP connection. Otherwise messages can
+    /// overtake each other, as they can when connections are reopened.
     pub in_order: bool,
-    /// Lost messages in a thousand: connections that break.
+    /// Messages per thousand that are lost, as when a connection breaks.
     pub loss_permille: u64,
-    /// Messages in a thousand that come again, at once or up to [`Self::REPLAY_AFTER_MAX`] later.
+    /// Messages per thousand that arrive twice, up to [`Self::REPLAY_AFTER_MAX`] apart.
     pub replay_permille: u64,
-    /// Messages in a thousand behind which the link clogs: nothing on it arrives for a while.
+    /// Messages per thousand that clog their link, so that nothing arrives for a while.
     pub clog_permille: u64,
-    /// How long a clog lasts at most.
+    /// The longest duration of a clog.
     #[serde(with = "crate::plain")]
     pub clog_max: Duration,
-    /// How many messages a link carries at once at most; what is beyond is dropped.
+    /// The largest number of messages in flight on a link. Further messages are dropped.
     pub capacity: Option<usize>,
-    /// How fast it is, where that matters.
+    /// The bandwidth limits, if there are any.
     pub bandwidth: Option<Bandwidth>,
 }
 
 impl Network {
-    /// How much later than the first a repeated message comes, at most.
+    /// The largest extra delay of a duplicate message.
     pub const REPLAY_AFTER_MAX: Duration = Duration::from_secs(2);
 
-    /// A network drawn from a seed: one room, what most test with, the world, or the worst.
+    /// Draws a LAN, a mixed network, a WAN or a harsh network.
     #[must_use]
     pub fn draw(rng: &mut Rng) -> Self {
         match rng.below(10) {
@@ -112,7 +112,7 @@ impl Network {
         }
     }
 
-    /// A network without faults, on which everything takes as long.
+    /// Returns a network without faults whose links all have the same delay.
     #[must_use]
     pub fn even(min: Duration, jitter: Duration) -> Self {
         Self {
@@ -128,7 +128,7 @@ impl Network {
         }
     }
 
-    /// One room: 50 us to 1 ms, hardly any loss.
+    /// Draws delays of 50 us to 1 ms, with hardly any loss.
     fn draw_lan(rng: &mut Rng) -> Self {
         let min = Duration::from_micros(rng.range(50, 300));
         let jitter = Duration::from_micros(rng.range(10, 700));
@@ -141,7 +141,7 @@ impl Network {
         }
     }
 
-    /// Anything from a quiet LAN to a bad WAN, with loss and repetition.
+    /// Draws anything from a quiet LAN to a bad WAN, with loss and duplication.
     fn draw_mixed(rng: &mut Rng) -> Self {
         let min = Duration::from_micros(rng.range(50, 10_000));
         let jitter = Duration::from_micros(rng.range(50, 30_000));
@@ -156,7 +156,7 @@ impl Network {
         }
     }
 
-    /// Some of the regions, real distances, links that keep order, and seldom a loss.
+    /// Draws some regions with their real delays, mostly ordered links, and rare loss.
     fn draw_wan(rng: &mut Rng) -> Self {
         let all: Vec<Region> = Region::all().collect();
         let regions = rng.range(2, 10);
@@ -174,7 +174,7 @@ impl Network {
         }
     }
 
-    /// The ranges under which TigerBeetle is tested.
+    /// Draws from the ranges that TigerBeetle tests with.
     fn draw_harsh(rng: &mut Rng) -> Self {
         let min = Duration::from_millis(rng.range(0, 30));
         let mean = Duration::from_millis(rng.range(30, 100));
@@ -191,7 +191,7 @@ impl Network {
         }
     }
 
-    /// Ends loss, repetition and clogs, and what a full link drops. Delays and bandwidth stay.
+    /// Ends loss, duplication, clogs and capacity limits. Delays and bandwidth stay.
     pub fn heal(&mut self) {
         self.loss_permille = 0;
         self.replay_permille = 0;
@@ -199,8 +199,8 @@ impl Network {
         self.capacity = None;
     }
 
-    /// A slow round trip, as an operator would measure it: there and back between those who are
-    /// farthest apart, where a tail is as bad as in one case of twenty, for 64 KiB.
+    /// Returns a slow round trip, as an operator would measure it: for 64 KiB, between the most
+    /// distant nodes, at the 95th percentile of a tail.
     #[must_use]
     pub fn round_trip(&self) -> Duration {
         let one_way = match &self.delay {
@@ -218,16 +218,15 @@ impl Network {
 }
 
 impl Bandwidth {
-    /// As Azure has it: so many bits a second for each node, 6 Gbit/s for a pair inside a region,
-    /// 400 Mbit/s for one of which one stands in North America and the other in Asia.
+    /// Returns Azure's limits: `node` bits per second for each node, 6 Gbit/s for a pair inside a
+    /// region, and 400 Mbit/s for a pair between North America and Asia.
     #[must_use]
     pub fn azure(node: u64) -> Self {
         let (inside, overseas) = (Some(6_000_000_000), Some(400_000_000));
         Self { up: node, down: node, inside, overseas, site: None }
     }
 
-    /// What a node in one region can send to a node in another, where that is less than what the
-    /// nodes themselves can.
+    /// Returns the limit between a node in one region and a node in another, if there is one.
     #[must_use]
     pub fn pair(&self, from: Region, to: Region) -> Option<u64> {
         if from == to {
@@ -239,7 +238,7 @@ impl Bandwidth {
         self.overseas.filter(overseas)
     }
 
-    /// Each node has `mbits_least` to a thousand times that, in Mbit/s, and not the same both ways.
+    /// Draws 1 to 1,000 times `mbits_min` Mbit/s per node, separately for each direction.
     fn draw(rng: &mut Rng, mbits_min: u64) -> Self {
         let draw = |rng: &mut Rng| mbits_min * 1_000_000 * 10_u64.pow(rng.below(4) as u32);
         let capped = rng.permille(500);
@@ -256,19 +255,19 @@ impl Bandwidth {
     }
 }
 
-/// How long so many bytes take at so many bits a second.
+/// Returns how long it takes to transmit `bytes`.
 pub(crate) fn transmission(bytes: u64, bits_per_s: u64) -> Duration {
     let nanos = u128::from(bytes) * 8_000_000_000 / u128::from(bits_per_s.max(1));
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
-/// So many thousandths of a time.
+/// Returns `permille` thousandths of a duration.
 pub(crate) fn jitter(duration: Duration, permille: u64) -> Duration {
     let nanos = duration.as_nanos() * u128::from(permille) / 1_000;
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
-/// In so many of a thousand cases a number from 1 to `most`, else 0.
+/// Draws a number from 1 to `max` with the given probability, and otherwise returns 0.
 fn maybe_up_to(rng: &mut Rng, chance_permille: u64, max: u64) -> u64 {
     if rng.permille(chance_permille) { rng.range(1, max) } else { 0 }
 }

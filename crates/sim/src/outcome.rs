@@ -1,4 +1,4 @@
-//! What a run came to, and what it met on the way.
+//! The result of a run, with counts of what happened in it.
 
 use crate::{
     bounds::{self, Peaks},
@@ -6,21 +6,21 @@ use crate::{
 };
 use std::collections::BTreeMap;
 
-/// How often something happened, by its name.
+/// Event counts, by name.
 pub type Counts = BTreeMap<&'static str, u64>;
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Outcome {
-    /// What was violated, or who got stuck; empty if all is well.
+    /// The violations of safety or liveness. Empty if the run passed.
     pub failures: Vec<Failure>,
     /// Events handled.
     pub events: u64,
     /// Entries in the longest log.
     pub entries: u64,
-    /// The highest view that anybody entered.
+    /// The highest view that any replica entered.
     pub views: u64,
-    /// State transfers that led a replica further.
+    /// State transfers that advanced a replica.
     pub transfers: u64,
     /// Pages of the log that were transferred.
     pub pages: u64,
@@ -30,21 +30,21 @@ pub struct Outcome {
     pub rejoins: u64,
     /// Snapshots saved.
     pub snapshots: u64,
-    /// Faults that really happened, by name: Byzantine replicas' behaviours, crashes, cuts, clocks,
-    /// clients' tricks. Empty where nothing was injected.
+    /// Faults that actually occurred, by name: Byzantine behaviours, crashes, cuts, wrong clocks,
+    /// and misbehaviour of clients.
     pub injected: Counts,
     /// Accusations by correct replicas, by charge.
     pub accusations: Counts,
-    /// What was checked, by name: answers verified and refused, evidence, probes.
+    /// Checks performed, by name: verified and refused answers, evidence, probes.
     pub checked: Counts,
-    /// The most that replicas held at once, by the name of what held it.
+    /// The peak usage of the replicas' queues and tables, by name.
     pub usage: Peaks,
-    /// A hash over everything that happened, in order: equal for equal seeds.
+    /// A hash of the time and sequence number of every event, and of the final states.
     pub hash: u64,
 }
 
 impl Outcome {
-    /// Adds up the counts of two runs; failures are put together.
+    /// Adds another run's counts and failures.
     pub fn merge(&mut self, other: Self) {
         self.failures.extend(other.failures);
         self.events += other.events;
@@ -66,8 +66,8 @@ impl Outcome {
         }
     }
 
-    /// What is hard to reach and easy to get wrong, by name, and how often it was: a swarm that
-    /// reached none of one of them shows nothing about it.
+    /// Returns the counts of situations that are rare and error-prone. A swarm that never reaches
+    /// one of them has not tested it.
     #[must_use]
     pub fn reached(&self) -> [(&'static str, u64); 6] {
         [
@@ -89,7 +89,7 @@ impl Outcome {
     }
 }
 
-/// Stirs a value into a hash.
+/// Mixes a value into a hash.
 pub(crate) fn mix(hash: u64, value: u64) -> u64 {
     (hash ^ value).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(23)
 }

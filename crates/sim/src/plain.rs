@@ -1,4 +1,4 @@
-//! Plans as text: replicas as `r2`, seats by their numbers, times as `12.5ms`.
+//! Plans as plain text: replicas as `r2`, machines as numbers, times as `12.5ms`.
 
 use crate::{
     describe,
@@ -15,33 +15,33 @@ use std::{
     time::Duration,
 };
 
-/// Something that is written down as something else.
+/// A value that has a different form in plan files.
 pub trait Plain: Sized {
-    /// As what.
+    /// The type of that form.
     type Form: Serialize + for<'de> Deserialize<'de>;
 
-    /// Its written form.
+    /// Converts the value to its form in plan files.
     fn to_plain(&self) -> Self::Form;
 
-    /// What was written down.
+    /// Converts that form back.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of what is malformed.
     fn from_plain(plain: Self::Form) -> Result<Self, String>;
 }
 
-/// For `#[serde(with = "plain")]`.
+/// Serialises a field with `#[serde(with = "plain")]`.
 ///
 /// # Errors
-/// Those of the format.
+/// The serialiser's errors.
 pub fn serialize<T: Plain, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
     value.to_plain().serialize(to)
 }
 
-/// For `#[serde(with = "plain")]`.
+/// Deserialises a field with `#[serde(with = "plain")]`.
 ///
 /// # Errors
-/// Those of the format, and what is no such thing.
+/// The deserialiser's errors, or a malformed value.
 pub fn deserialize<'de, T: Plain, D: Deserializer<'de>>(from: D) -> Result<T, D::Error> {
     T::from_plain(T::Form::deserialize(from)?).map_err(D::Error::custom)
 }
@@ -83,7 +83,7 @@ impl Plain for MachineId {
     }
 }
 
-/// Milliseconds to the nanosecond, without zeros that say nothing.
+/// Formats nanoseconds as milliseconds, without trailing zeros.
 #[must_use]
 pub fn millis(nanos: u64) -> String {
     let (whole, rest) = (nanos / 1_000_000, nanos % 1_000_000);
@@ -144,7 +144,7 @@ impl Plain for memory_disk::Fault {
     }
 }
 
-/// In hexadecimal digits: other numbers end at 2^63.
+/// Uses hexadecimal digits, because TOML integers end at 2^63.
 impl Plain for Rng {
     type Form = String;
 
@@ -158,7 +158,7 @@ impl Plain for Rng {
     }
 }
 
-/// What stands for itself.
+/// Implements [`Plain`] for types that need no conversion.
 macro_rules! plain_as_itself {
     ($($type:ty),*) => {$(
         impl Plain for $type {
@@ -243,31 +243,31 @@ where
     }
 }
 
-/// An engine by its name.
+/// Writes an engine as its name.
 pub mod engine {
     use super::{Deserialize as _, Deserializer, Serializer};
     use quorate_protocol::EngineKind;
     use serde::de::Error as _;
 
-    /// For `#[serde(with = "engine")]`.
+    /// Serialises a field with `#[serde(with = "engine")]`.
     ///
     /// # Errors
-    /// Those of the format.
+    /// The serialiser's errors.
     pub fn serialize<S: Serializer>(engine: &EngineKind, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(engine.name())
     }
 
-    /// For `#[serde(with = "engine")]`.
+    /// Deserialises a field with `#[serde(with = "engine")]`.
     ///
     /// # Errors
-    /// Those of the format, and for a name that no engine has.
+    /// The deserialiser's errors, or an unknown engine.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<EngineKind, D::Error> {
         let name = String::deserialize(from)?;
         EngineKind::simulated(&name).ok_or_else(|| D::Error::custom(format!("no engine {name:?}")))
     }
 }
 
-/// Faults with the time at which they strike, a table each.
+/// Writes each fault and its time as one table.
 pub mod dated {
     use super::{Deserialize, Deserializer, Fault, Serialize, Serializer, Time};
 
@@ -279,18 +279,18 @@ pub mod dated {
         fault: Fault,
     }
 
-    /// For `#[serde(with = "dated")]`.
+    /// Serialises a field with `#[serde(with = "dated")]`.
     ///
     /// # Errors
-    /// Those of the format.
+    /// The serialiser's errors.
     pub fn serialize<S: Serializer>(faults: &[(Time, Fault)], to: S) -> Result<S::Ok, S::Error> {
         to.collect_seq(faults.iter().map(|(at, fault)| Dated { at: *at, fault: fault.clone() }))
     }
 
-    /// For `#[serde(with = "dated")]`.
+    /// Deserialises a field with `#[serde(with = "dated")]`.
     ///
     /// # Errors
-    /// Those of the format.
+    /// The deserialiser's errors.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<(Time, Fault)>, D::Error> {
         let dated = Vec::<Dated>::deserialize(from)?;
         Ok(dated.into_iter().map(|Dated { at, fault }| (at, fault)).collect())
@@ -298,10 +298,10 @@ pub mod dated {
 }
 
 impl Plan {
-    /// The plan in short, a row for each part: what it is called, and what it holds.
+    /// Summarises the plan, with one row of label and cells per part.
     ///
     /// # Errors
-    /// What the format cannot say: numbers from 2^63 on.
+    /// The plan has a number of 2^63 or more, which TOML cannot hold.
     pub fn rows(&self) -> Result<Vec<(String, Vec<String>)>, String> {
         let table = toml::Table::try_from(self).map_err(|error| error.to_string())?;
         let layout = MachineLayout::new(self.n, &self.roles.twins);
@@ -325,18 +325,18 @@ impl Plan {
         Ok(parts)
     }
 
-    /// The plan as text that people read and [`Plan::parse`] takes.
+    /// Writes the plan as TOML, which [`Plan::parse`] reads.
     ///
     /// # Errors
-    /// What the format cannot say: numbers from 2^63 on.
+    /// The plan has a number of 2^63 or more, which TOML cannot hold.
     pub fn text(&self) -> Result<String, String> {
         toml::to_string(self).map_err(|error| error.to_string())
     }
 
-    /// Reads what [`Plan::text`] wrote.
+    /// Reads the output of [`Plan::text`].
     ///
     /// # Errors
-    /// What is wrong, and in which line.
+    /// A description of what is malformed, with its line.
     pub fn parse(text: &str) -> Result<Self, String> {
         toml::from_str(text).map_err(|error: toml::de::Error| error.to_string())
     }
@@ -345,7 +345,7 @@ impl Plan {
 fn is_worth_showing(name: &str, value: &toml::Value) -> bool {
     match value {
         toml::Value::Boolean(is_set) => *is_set,
-        // Where chance begins tells nobody anything.
+        // The generator's state means nothing to a reader.
         toml::Value::String(_) => name != "rng",
         toml::Value::Array(all) => !all.is_empty(),
         toml::Value::Table(all) => !all.is_empty(),

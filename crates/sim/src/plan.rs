@@ -1,8 +1,8 @@
-//! Which faults a seed brings, and when.
+//! The plan of a seed: which faults happen, and when.
 //!
-//! A run has two phases. In the first, anything on the plan may happen, and safety must hold. At
-//! its end everything is healed; in the second, everybody must come up and every client be answered
-//! within a bound.
+//! A run has two phases. In the first, the plan's faults happen and safety must hold. Then
+//! everything is healed. In the second, every correct replica must recover and every client must
+//! get its answer before a deadline.
 
 use crate::{
     adversary::Behaviour,
@@ -23,23 +23,22 @@ use quorate_types::{ReplicaId, Time};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, time::Duration};
 
-/// From healing on, everybody has so many times the engine's first timeout to settle: 60 s where it
-/// is the least one.
+/// The time to settle after healing, in initial view timeouts. It is at least 60 s.
 const TIMEOUTS_TO_SETTLE: u32 = 100;
 
-/// Parts the numbers that decide about instances from those of the rest of the plan.
+/// Separates the random stream for service instances from the rest of the plan.
 const INSTANCES_STREAM: u64 = 0x636f_7069_6573;
 
 /// One fault.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Fault {
-    /// Processes die at one moment; `power` loses what was not synced.
+    /// Processes crash at the same moment.
     Crash {
-        /// Which.
+        /// The machines on which they run.
         #[serde(rename = "seats", with = "crate::plain")]
         machines: Vec<MachineId>,
-        /// Whether the machine dies too.
+        /// Whether the machines lose power, and with it unsynced writes.
         power: bool,
         /// How long they stay down.
         #[serde(with = "crate::plain")]
@@ -47,48 +46,48 @@ pub enum Fault {
         /// Whether the disk is empty afterwards.
         empty: bool,
     },
-    /// Directed links carry nothing for a while.
+    /// Directed links drop all messages for a while.
     Cut {
-        /// From whom to whom.
+        /// The links, as pairs of sender and receiver.
         #[serde(with = "crate::plain")]
         links: BTreeSet<(MachineId, MachineId)>,
-        /// How long.
+        /// How long the cut lasts.
         #[serde(rename = "lasting", with = "crate::plain")]
         duration: Duration,
     },
-    /// A disk makes trouble.
+    /// A disk has a fault.
     Disk {
-        /// Whose.
+        /// The disk's machine.
         #[serde(with = "crate::plain")]
         at: MachineId,
-        /// Which.
+        /// The kind of fault.
         #[serde(rename = "trouble")]
         kind: DiskFault,
-        /// How long, where it is not over at once.
+        /// How long the fault lasts, if it is a lasting one.
         #[serde(rename = "lasting", with = "crate::plain")]
         duration: Duration,
     },
-    /// Something befalls a trusted counter.
+    /// A trusted counter has a fault.
     Counter {
-        /// Whose.
+        /// The counter's machine.
         #[serde(with = "crate::plain")]
         at: MachineId,
-        /// What.
+        /// The kind of fault.
         #[serde(rename = "trouble")]
         kind: CounterFault,
-        /// After how long it is back, or put back.
+        /// The time until the counter restarts or rolls back.
         #[serde(rename = "lasting", with = "crate::plain")]
         duration: Duration,
     },
 }
 
 impl Fault {
-    /// Whether every disk keeps what was synced.
+    /// Returns whether every disk keeps its synced data.
     pub(crate) fn keeps_disks(&self) -> bool {
         !matches!(self, Self::Crash { empty: true, .. } | Self::Disk { .. })
     }
 
-    /// Whose machines it names.
+    /// Returns the machines that the fault names.
     pub fn machines(&self) -> impl Iterator<Item = MachineId> + '_ {
         let (machines, links, one) = match self {
             Self::Crash { machines, .. } => (&machines[..], None, None),
@@ -100,53 +99,53 @@ impl Fault {
     }
 }
 
-/// A seed's plan.
+/// Everything that determines a run.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
     /// The seed.
     pub seed: u64,
-    /// How many replicas.
+    /// The number of replicas.
     pub n: u16,
-    /// Which engine orders.
+    /// The ordering engine.
     #[serde(default, with = "crate::plain::engine", skip_serializing_if = "is_default_engine")]
     pub engine: EngineKind,
-    /// What they sign with.
+    /// The signature scheme.
     pub signatures: Signatures,
     /// How links behave in the first phase.
     pub network: Network,
     /// How long processes are busy with their inputs.
     pub costs: Costs,
-    /// What happens, in order of time.
+    /// The faults, in order of time.
     #[serde(default, with = "crate::plain::dated")]
     pub faults: Vec<(Time, Fault)>,
     /// When everything is healed.
     #[serde(with = "crate::plain")]
     pub healed: Time,
-    /// When everybody must be up and answered.
+    /// The deadline by which all replicas must have recovered and all clients must have answers.
     #[serde(with = "crate::plain")]
     pub end: Time,
-    /// How many clients.
+    /// The number of clients.
     pub clients: usize,
-    /// How many requests each makes.
+    /// The number of requests per client.
     pub requests: usize,
-    /// How long an fsync takes at most.
+    /// The longest time that an fsync takes.
     #[serde(with = "crate::plain")]
     pub fsync_max: Duration,
-    /// Who is faulty, and how.
+    /// Which replicas are faulty, and how.
     #[serde(rename = "cast")]
     pub roles: Roles,
-    /// The pipeline's bounds.
+    /// The pipeline's limits.
     pub tuning: Tuning,
-    /// By how much a sound clock is off at most, in milliseconds.
+    /// The largest error of a correct clock, in milliseconds.
     pub skew_ms_max: u64,
-    /// How long it takes until replicas are told that a link broke; `None` where they never are.
+    /// The time until replicas learn that a link is down, or `None` if they never do.
     #[serde(default, with = "crate::plain")]
     pub link_notice: Option<Duration>,
-    /// How the instances of the service behave; `None` where it runs inside the replicas.
+    /// The faults of service instances, or `None` if the service runs inside the replicas.
     #[serde(rename = "copies", default, skip_serializing_if = "Option::is_none")]
     pub instances: Option<Instances>,
-    /// Whether so little fails that no correct leader may be replaced.
+    /// Whether to check that no correct leader is replaced. This holds only with few faults.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub checks_blame: bool,
 }
@@ -155,13 +154,14 @@ fn is_default_engine(engine: &EngineKind) -> bool {
     *engine == EngineKind::Pbft
 }
 
-/// For how many entries a request is remembered, for each replica, where all propose: so many more
-/// are under way at a time.
+/// The smallest replay window, in entries per replica, for engines with lanes. When every replica
+/// proposes, more requests are in flight at once.
 const REPLAY_ENTRIES_PER_REPLICA: u64 = 10;
 
 impl Plan {
-    /// Whether nobody lies or keeps a wrong clock. A replica whose trusted counter is gone counts
-    /// as faulty until all have agreed to the next: beside such a one, it is one too many.
+    /// Returns whether no replica is Byzantine or keeps a wrong clock. A replica that lost its
+    /// trusted counter counts as faulty until all have accepted the new counter, so together with
+    /// such a replica it would be one fault too many.
     #[must_use]
     pub fn all_can_report(&self) -> bool {
         self.roles.byzantine.is_empty()
@@ -169,13 +169,13 @@ impl Plan {
             && (self.roles.clocks.is_empty() || self.roles.clocks_fixed)
     }
 
-    /// How many faulty replicas its engine survives.
+    /// Returns how many faulty replicas the engine tolerates.
     #[must_use]
     pub fn faults_max(&self) -> usize {
         CommitteeSize::for_engine(self.n, self.engine).f
     }
 
-    /// The same plan under an engine.
+    /// Adapts the plan to an engine.
     #[must_use]
     pub fn with_engine(mut self, engine: EngineKind) -> Self {
         self.engine = engine;
@@ -184,16 +184,16 @@ impl Plan {
             self.tuning.replay_window = self.tuning.replay_window.max(min);
             self.tuning.kept = self.tuning.kept.map(|kept| kept.max(min));
             let requests = u32::try_from(self.requests).unwrap_or(u32::MAX);
-            // A lane and the order may change their views one after the other, which takes long
-            // where a third of all messages is lost.
+            // A lane and the ordering instance may change views one after the other, which takes
+            // long when a third of all messages is lost.
             let settle_time = self.end.since(self.healed);
             self.end = self.end.plus(settle_time).plus(RETRY_TIMEOUT.saturating_mul(requests));
         }
         self
     }
 
-    /// Draws the plan of a seed of this size. In one seed of three somebody lags far behind,
-    /// and the Byzantine replicas wait for it.
+    /// Draws the plan of a seed. In one seed of three, a replica lags far behind and the Byzantine
+    /// replicas attack its catch-up.
     #[must_use]
     pub fn draw(seed: u64, size: impl Into<CommitteeSize>) -> Self {
         let mut rng = Rng::new(!seed);
@@ -205,8 +205,8 @@ impl Plan {
         plan
     }
 
-    /// Draws a plan in which Byzantine replicas do some of these behaviours, and in which, perhaps,
-    /// somebody lags.
+    /// Draws a plan whose Byzantine replicas have some of these behaviours. With `has_laggard`, one
+    /// correct replica falls far behind.
     #[must_use]
     pub fn draw_with(
         seed: u64,
@@ -224,7 +224,7 @@ impl Plan {
         )
     }
 
-    /// Draws a plan in which everybody faulty has a twin, and nobody lies otherwise.
+    /// Draws a plan in which every faulty replica has a twin, and none misbehaves otherwise.
     #[must_use]
     pub fn twins(seed: u64, size: impl Into<CommitteeSize>) -> Self {
         Self::draw_shares(seed, size.into(), &[], false, FaultShares { byzantine: 0, twins: 1_000 })
@@ -289,8 +289,8 @@ impl Plan {
         }
     }
 
-    /// Draws a plan in which nobody lies, but disks make trouble again and again, and those of the
-    /// faulty ones do other things than they say.
+    /// Draws a plan with many disk faults and no Byzantine replica. The disks of faulty replicas
+    /// also corrupt data silently.
     #[must_use]
     pub fn draw_disks(seed: u64, size: impl Into<CommitteeSize>) -> Self {
         let mut plan = Self::draw_with(seed, size, &Behaviour::ALL, false);
@@ -307,8 +307,7 @@ impl Plan {
         plan
     }
 
-    /// Draws a plan in which the service runs outside, and copies of it are bad. Byzantine replicas
-    /// lie about answers, too.
+    /// Draws a plan with faulty service instances. Byzantine replicas also lie about answers.
     #[must_use]
     pub fn draw_instances(seed: u64, size: impl Into<CommitteeSize>) -> Self {
         let mut rng = Rng::new(seed.rotate_left(29) ^ INSTANCES_STREAM);
@@ -324,8 +323,8 @@ impl Plan {
         plan
     }
 
-    /// The same with so many requests in all, which its clients share. Each of a client's may have
-    /// to be asked anew once more, since it went to a gateway that keeps it to itself.
+    /// Sets the total number of requests, which the clients share. Extends the deadline by one
+    /// retry per request of a client, because a gateway may fail to forward it.
     #[must_use]
     pub fn with_commands(mut self, commands: u32) -> Self {
         let clients = u32::try_from(self.clients.max(1)).unwrap_or(u32::MAX);
@@ -335,7 +334,7 @@ impl Plan {
         self
     }
 
-    /// A plan without any fault.
+    /// Returns a plan without faults.
     #[must_use]
     pub fn calm(seed: u64, n: u16) -> Self {
         let mut plan = Self::draw(seed, n);
@@ -346,7 +345,7 @@ impl Plan {
         plan
     }
 
-    /// A plan in which nothing fails but that these replicas, told of nobody else, lie.
+    /// Returns a plan whose only fault is that these replicas collude, all with one behaviour.
     #[must_use]
     pub fn with_colluders(
         seed: u64,
@@ -368,8 +367,9 @@ impl Plan {
     }
 }
 
-/// What an operator sets: the least that is usual, but three slow round trips at least, and what
-/// the largest slots take on these cores, sixteen times, since a change of view verifies as much.
+/// Returns the view timeout that an operator would set. It is the usual minimum or three slow round
+/// trips, whichever is longer, plus the CPU time of 16 large slots, because a view change verifies
+/// that much.
 #[must_use]
 pub fn view_timeout(network: &Network, costs: &Costs, n: u16) -> Duration {
     let mut slot = Work::default();
@@ -387,7 +387,7 @@ pub fn view_timeout(network: &Network, costs: &Costs, n: u16) -> Duration {
     min + costs.of(&slot) * 16
 }
 
-/// Mostly free; else as measured, or up to fifty times slower.
+/// Draws CPU costs: usually none, otherwise the measured ones times 1 to 50.
 fn draw_costs(rng: &mut Rng) -> Costs {
     if rng.permille(850) {
         return Costs::free();
@@ -398,8 +398,9 @@ fn draw_costs(rng: &mut Rng) -> Costs {
     costs
 }
 
-/// Somebody who never lies is away for a long while, and comes back to ask its neighbour, a
-/// Byzantine replica where there is one, what it missed. One that loses its disk asks all.
+/// Takes a correct replica away for a long time. It then asks its neighbour for what it missed, so
+/// the neighbour is preferably Byzantine. A faulty replica may also lose its disk, and then asks
+/// all replicas.
 fn draw_long_outage(
     rng: &mut Rng,
     n: u16,
@@ -440,8 +441,8 @@ fn draw_long_outage(
     }
 }
 
-/// Only disks of faulty replicas are emptied: a lost disk is a fault (P2), and the plan does not
-/// wait for one to have rejoined before it takes the next.
+/// Draws a crash or a cut. Only faulty replicas lose their disks: a lost disk counts as a fault
+/// (rule `no-lost-answer`), and the plan does not wait for one rejoin before the next loss.
 fn draw_fault(rng: &mut Rng, layout: &MachineLayout, faulty: &BTreeSet<ReplicaId>) -> Fault {
     let all: Vec<MachineId> = layout.all().collect();
     let pick = |rng: &mut Rng| rng.pick(&all).copied().unwrap_or_default();
@@ -469,7 +470,8 @@ fn draw_fault(rng: &mut Rng, layout: &MachineLayout, faulty: &BTreeSet<ReplicaId
     }
 }
 
-/// Any disk may be slow, or full, or fail; only a faulty replica's does other things than it says.
+/// Draws a disk fault. Any disk may be slow, full or failing. Only the disk of a faulty replica
+/// corrupts data silently.
 fn draw_disk(rng: &mut Rng, layout: &MachineLayout, roles: &Roles) -> Fault {
     let all: Vec<MachineId> = layout.all().collect();
     let faulty: Vec<MachineId> = roles
@@ -489,8 +491,7 @@ fn draw_disk(rng: &mut Rng, layout: &MachineLayout, roles: &Roles) -> Fault {
     }
 }
 
-/// One side of a partition: one seat alone, so many that each number is as likely, or each seat by
-/// the throw of a coin.
+/// Draws one side of a partition. Its size is 1, uniformly distributed, or binomial.
 fn draw_side(rng: &mut Rng, all: &[MachineId]) -> BTreeSet<MachineId> {
     let mut remaining = all.to_vec();
     let mut side = BTreeSet::new();
@@ -507,14 +508,14 @@ fn draw_side(rng: &mut Rng, all: &[MachineId]) -> BTreeSet<MachineId> {
     side
 }
 
-/// The two machines of a twin are on two sides of a cut, and everybody else hears one of them.
+/// Draws a cut between a twin's two machines. Every other machine reaches one of them.
 fn draw_twin_partition(rng: &mut Rng, layout: &MachineLayout, twin: ReplicaId) -> Fault {
     let all: Vec<MachineId> = layout.all().collect();
     let mut side: BTreeSet<MachineId> = BTreeSet::from([MachineId::first(twin)]);
     let others = all.iter().copied().filter(|&machine_id| layout.replica_of(machine_id) != twin);
     side.extend(others.filter(|_| rng.permille(500)));
     let duration = Duration::from_millis(rng.range(50, 3_000));
-    // Perhaps the others hear each other all the while, and only the twins are parted.
+    // In half of the cases, only the twins' links are cut.
     let mut links = links_across(&all, &side, true);
     if rng.permille(500) {
         links.retain(|&(a, b)| layout.replica_of(a) == twin || layout.replica_of(b) == twin);
@@ -522,7 +523,7 @@ fn draw_twin_partition(rng: &mut Rng, layout: &MachineLayout, twin: ReplicaId) -
     Fault::Cut { links, duration }
 }
 
-/// The links from one side to all others, and back where the cut is symmetric.
+/// Returns the links from `side` to all other machines, and back if the cut is symmetric.
 fn links_across(
     all: &[MachineId],
     side: &BTreeSet<MachineId>,

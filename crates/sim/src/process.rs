@@ -1,9 +1,9 @@
-//! One replica's process: the pipeline, its ledger, and the barrier of an fsync.
+//! One replica's process: the pipeline, its ledger, and the fsync barrier.
 //!
-//! Stands where the production driver stands, and keeps the same promise: nothing that follows a
-//! record leaves before the record is durable. It does what that driver does when its disk fails: a
-//! full or read-only disk is waited for while nothing leaves, a snapshot or a certificate is put
-//! off, and everything else ends the process.
+//! The process replaces the production driver and keeps the same promise: no effect that follows a
+//! record leaves before the record is durable. It also handles disk errors like that driver. On a
+//! full or read-only disk it holds all effects and retries, but skips a snapshot or a certificate.
+//! Any other error ends the process.
 
 use crate::{
     cluster::{Cluster, SharedCounter},
@@ -33,131 +33,131 @@ use std::{
 
 /// The engine under test.
 pub type Engine = quorate_protocol::Engine;
-/// What replicas send in a simulation.
+/// A message between simulated replicas.
 pub type Sent = Message<<Engine as quorate_protocol::Protocol>::Message>;
-/// The names of timers.
+/// Identifies a timer.
 pub type TimerName = Timer<<Engine as quorate_protocol::Protocol>::Timer>;
 
-/// How many snapshots wait at most while another is being saved. The next one is newer and as good.
+/// How many snapshots may wait while another is being saved. A later one replaces a skipped one.
 const SAVES_WAITING_MAX: usize = 1;
 
-/// About how many writes it takes to save a snapshot: its log, its chunks, its name.
+/// About how many writes a snapshot takes, for its log, its chunks and its name.
 const SNAPSHOT_WRITES: u64 = 30;
 
-/// How far a group of records may have got: not written, not synced, or done.
+/// The number of stages of a group of records: not written, not synced, or durable.
 const GROUP_WRITES: u64 = 3;
 
-/// About how many writes another operation takes at most.
+/// About how many writes any other operation takes at most.
 const FRONT_WRITES: u64 = 24;
 
-/// What a process asks of the world.
+/// An action that a process asks the simulator to perform.
 #[derive(Debug)]
 pub enum Act {
     /// Deliver a message.
     Send {
-        /// To whom.
+        /// The receivers.
         to: To,
-        /// What.
+        /// The message.
         message: Box<Sent>,
     },
-    /// Arm or disarm a timer.
+    /// Set a timer, or cancel it if `after` is `None`.
     Timer {
-        /// Which.
+        /// The timer.
         timer: TimerName,
-        /// When, from now.
+        /// The delay.
         after: Option<std::time::Duration>,
     },
-    /// Call [`Process::worked`] when an operation of the disk that starts now has ended.
+    /// Start a disk operation, and call [`Process::on_disk_done`] when it ends.
     Work(Work),
-    /// Call [`Process::saved`] when a snapshot that is being saved from now on is on the disk.
+    /// Start saving a snapshot, and call [`Process::on_snapshot_saved`] when that ends.
     Save,
-    /// Call [`Process::request`] when a page of the log has been read.
+    /// Start reading a page of the log, and call [`Process::serve_page`] when that ends.
     Page(PageRequest),
     /// Answer a client.
     Reply {
-        /// Which.
+        /// The request's ticket.
         ticket: Ticket,
-        /// With what.
+        /// The answer.
         reply: Reply,
     },
-    /// Have the instance of the service execute these.
+    /// Have the service instance execute these calls, in order.
     Call {
         /// The slot.
         slot: Slot,
-        /// In order.
+        /// The calls.
         calls: Arc<Vec<Call>>,
     },
-    /// What was agreed about a slot that the instance may have been given.
+    /// A slot's outcome is agreed. `kept_up` says for each call whether the instance matched it.
     Agreed {
         /// The slot.
         slot: Slot,
-        /// For each call whether the instance did what was agreed on.
+        /// One flag per call.
         kept_up: Vec<bool>,
     },
-    /// How a replica's instance stands to what was agreed.
+    /// The replica learned how the instance of `replica` compares with a slot's outcome.
     Heard {
-        /// About which slot.
+        /// The slot.
         slot: Slot,
-        /// Whose instance.
+        /// The instance's replica.
         replica: ReplicaId,
-        /// How it stands.
+        /// The comparison.
         heard: Heard,
     },
     /// Items were appended to the log.
     Appended {
-        /// The place of the first.
+        /// The index of the first item.
         from: Index,
         /// The items.
         items: Arc<Vec<LogItem>>,
     },
-    /// A certificate is kept.
+    /// A certificate was stored.
     Certified(Arc<StableCertificate>),
     /// The snapshot of this certificate was saved.
     Saved(Arc<StableCertificate>),
-    /// The replica is of use to clients now, or no longer.
+    /// The replica became ready to serve clients, or stopped being ready.
     Ready(bool),
-    /// A peer delivered what fails its own claims.
+    /// A peer delivered a message whose signatures do not verify.
     Forged(Forged),
-    /// A peer is accused.
+    /// The replica accuses a peer.
     Accuse(quorate_protocol::Accusation),
-    /// The process ended by itself.
+    /// The process stopped by itself.
     Halt(Halt),
-    /// The process dies here, because its [`CrashWatch`] says so.
+    /// The process crashes here, because its [`CrashWatch`] says so.
     Die,
 }
 
-/// What keeps the disk busy.
+/// A disk operation that takes time.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Work {
     /// A write.
     Write,
     /// A write and an fsync.
     Sync,
-    /// Nothing: there is no room, and it will be tried again.
+    /// A pause before the next try on a disk that has no space.
     Wait,
 }
 
-/// Which page of the log a peer asked for.
+/// A peer's request for a page of the log.
 #[derive(Clone, Copy, Debug)]
 pub struct PageRequest {
-    /// Who.
+    /// The peer.
     pub to: ReplicaId,
-    /// What it asked.
+    /// The request.
     pub question: Question,
 }
 
-/// What a process starts with.
+/// The inputs for starting a process.
 #[derive(Debug)]
 pub struct StartOptions {
     /// The disk.
     pub disk: MemoryDisk,
-    /// What tells this start from all others.
+    /// Distinguishes this start from all others.
     pub nonce: u64,
-    /// By how much its wall clock is off, in milliseconds.
+    /// The wall clock's error, in milliseconds.
     pub skew_ms: i64,
-    /// The trusted counter of its machine.
+    /// The machine's trusted counter.
     pub counter: SharedCounter,
-    /// Whether somebody counts what it does.
+    /// Counts the process's crash points, if it is watched.
     pub watch: Option<Box<CrashWatch>>,
 }
 
@@ -172,33 +172,33 @@ pub struct Process {
     snapshots: Snapshots<MemoryDisk>,
     disk: MemoryDisk,
     queue: VecDeque<Effect<Engine>>,
-    /// What the last input led to, emptied: kept for its room.
+    /// An empty buffer for the effects of an input, kept to reuse its allocation.
     effects: Vec<Effect<Engine>>,
-    /// What the disk is busy with; nothing leaves meanwhile.
+    /// The running disk operation. No effect leaves until it ends.
     busy: Option<Busy>,
-    /// How many effects at the queue's front may be carried out.
+    /// How many effects at the queue's front are covered by a finished fsync.
     released: usize,
-    /// Whether the disk has had its time for the effect at the queue's front.
+    /// Whether the disk time for the effect at the queue's front has passed.
     waited: bool,
-    /// Snapshots that are being saved, or wait for it.
+    /// The snapshot being saved, followed by those that wait.
     saving: VecDeque<Arc<Snapshot>>,
     /// The log's size at the newest saved snapshot of this process.
     saved: u64,
-    /// Whether writes that are not synced take time, too.
+    /// Whether unsynced writes also take time.
     slow: bool,
-    /// Whether records and entries take their time, and are not kept.
+    /// Whether writes take their time but store nothing.
     discards: bool,
     skew_ms: i64,
     domain: Domain,
     counter: SharedCounter,
-    /// What it was asked for since the last input.
+    /// Requests to the trusted counter, with its answers, that the replica has not received yet.
     attested: VecDeque<(Request, Result<Certified, CounterError>)>,
     now: Time,
     watch: Option<Box<CrashWatch>>,
     ended: bool,
 }
 
-/// What the disk is busy with.
+/// The running disk operation.
 #[derive(Clone, Copy, Debug)]
 enum Busy {
     /// A group of records, and how many effects at the queue's front it covers.
@@ -207,25 +207,19 @@ enum Busy {
     Front,
 }
 
-/// The counter; nothing that holds it panics half-way through a change.
+/// Locks a counter. Poisoning is harmless, because no holder panics in the middle of a change.
 pub(crate) fn locked(counter: &Mutex<Counter>) -> MutexGuard<'_, Counter> {
     counter.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Process {
-    /// Formats the folder of a replica that never ran.
-    ///
-    /// # Errors
-    /// What the ledger says.
+    /// Creates the files of a new replica.
     pub fn format(cluster: &Cluster, me: ReplicaId, disk: &MemoryDisk) -> Result<(), String> {
         Wal::create(disk.clone(), cluster.owner(me)).map(|_| ()).map_err(|e| e.to_string())
     }
 
-    /// Starts a process on what a disk holds.
-    ///
-    /// # Errors
-    /// Why it cannot start, as production would say; nothing if it died meanwhile. The watch, if
-    /// there is one, comes back.
+    /// Starts a process from the contents of a disk. On failure, returns the reason that production
+    /// would give (`None` if the process crashed while starting), and the crash watch.
     pub fn start(
         cluster: &Arc<Cluster>,
         me: ReplicaId,
@@ -281,37 +275,37 @@ impl Process {
         Ok(process)
     }
 
-    /// The pipeline, for checkers.
+    /// Returns the pipeline.
     #[must_use]
     pub fn replica(&self) -> &Replica<Engine> {
         &self.replica
     }
 
-    /// What it checks votes by.
+    /// Returns the domain in which this process verifies votes.
     #[must_use]
     pub fn domain(&self) -> &Domain {
         &self.domain
     }
 
-    /// How many effects wait behind an fsync.
+    /// Returns how many effects wait behind an fsync.
     #[must_use]
     pub fn queued(&self) -> usize {
         self.queue.len()
     }
 
-    /// The log, for checkers and gateways.
+    /// Returns a reader of the log.
     #[must_use]
     pub fn log(&self) -> LogReader<MemoryDisk> {
         self.log.reader()
     }
 
-    /// The disk, which outlives the process.
+    /// Returns the disk, which outlives the process.
     #[must_use]
     pub fn disk(&self) -> &MemoryDisk {
         &self.disk
     }
 
-    /// A message arrived.
+    /// Verifies and handles a message, if the replica wants it.
     pub fn deliver(&mut self, now: Time, from: ReplicaId, message: Sent, actions: &mut Vec<Act>) {
         if !self.replica.wants(from, &message) {
             return;
@@ -323,8 +317,8 @@ impl Process {
         }
     }
 
-    /// A client's request came to this gateway. `false` if its signature is wrong: a gateway
-    /// answers that with 401, and hands nothing in.
+    /// Submits a client's request at this gateway. Returns `false` if its signature is wrong. A
+    /// real gateway answers such a request with 401, and does not submit it.
     pub fn submit(
         &mut self,
         now: Time,
@@ -340,12 +334,12 @@ impl Process {
         true
     }
 
-    /// The client no longer waits.
+    /// Reports that a client no longer waits.
     pub fn abandon(&mut self, now: Time, ticket: Ticket, actions: &mut Vec<Act>) {
         self.handle(now, Input::Abandon(ticket), actions);
     }
 
-    /// What the instance of the service answered to a slot's calls.
+    /// Passes on the service instance's answers to a slot's calls.
     pub fn answered(
         &mut self,
         now: Time,
@@ -356,32 +350,32 @@ impl Process {
         self.handle(now, Input::Answered { slot, answers }, actions);
     }
 
-    /// The link to a peer broke, or came back.
+    /// Reports that the link to a peer went down or came up.
     pub fn link(&mut self, now: Time, peer: ReplicaId, up: bool, actions: &mut Vec<Act>) {
         self.handle(now, Input::Link { peer, up }, actions);
     }
 
-    /// Sets the wall clock, by how much it is off from the truth.
+    /// Sets the wall clock's error.
     pub fn set_skew(&mut self, skew_ms: i64) {
         self.skew_ms = skew_ms;
     }
 
-    /// A timer fired.
+    /// Fires a timer.
     pub fn fire(&mut self, now: Time, timer: TimerName, actions: &mut Vec<Act>) {
         self.handle(now, Input::Timer(timer), actions);
     }
 
-    /// Says whether writes that are not synced take time, too.
+    /// Sets whether unsynced writes also take time.
     pub fn set_slow_disk(&mut self, slow: bool) {
         self.slow = slow;
     }
 
-    /// Keeps nothing on the disk from now on: for long runs of many replicas that never restart.
+    /// Stops storing writes. This is for long runs of many replicas that never restart.
     pub fn discard_writes(&mut self) {
         self.discards = true;
     }
 
-    /// What the disk was busy with has ended, or is to be tried again.
+    /// Finishes or retries the running disk operation.
     pub fn worked(&mut self, actions: &mut Vec<Act>) {
         match self.busy.take() {
             Some(Busy::Group(covered)) => {
@@ -397,12 +391,12 @@ impl Process {
         self.flush(actions);
     }
 
-    /// The snapshot whose turn it was is on the disk: what production does on a thread of its own.
+    /// Saves the next snapshot. Production does this on a separate thread.
     pub fn saved(&mut self, actions: &mut Vec<Act>) {
         let Some(snapshot) = self.saving.pop_front() else { return };
         match self.save(&snapshot) {
             Ok(()) => actions.push(Act::Saved(snapshot.certificate.clone())),
-            // The one before still stands, and the write-ahead log is kept above it.
+            // The previous snapshot is still valid, and so is the write-ahead log after it.
             Err(StorageFailure::NoSpace) => {}
             Err(StorageFailure::Fatal(halt)) => return self.end(Act::Halt(halt), actions),
             Err(StorageFailure::Dies) => return self.end(Act::Die, actions),
@@ -421,7 +415,7 @@ impl Process {
         })
     }
 
-    /// Prunes the log as far as neither the older snapshot nor a retry needs it.
+    /// Prunes the exchanges that neither the previous snapshot nor a retry needs.
     fn prune(&mut self, saved: u64) -> Result<(), StorageFailure> {
         let older = std::mem::replace(&mut self.saved, saved);
         if let Some(kept) = self.cluster.kept {
@@ -432,7 +426,7 @@ impl Process {
         Ok(())
     }
 
-    /// A page was read from the disk, if it could be.
+    /// Sends a page of the log to the peer that asked, if the page can be read.
     pub fn serve_page(&mut self, request: PageRequest, actions: &mut Vec<Act>) {
         let reader = self.log.reader();
         let item = |index| reader.item(index).ok().flatten();
@@ -446,13 +440,13 @@ impl Process {
         }
     }
 
-    /// Gives back who watched it.
+    /// Takes the crash watch.
     pub fn take_watch(&mut self) -> Option<Box<CrashWatch>> {
         self.watch.take()
     }
 
-    /// Dies with operations under way: the disk carries out so many more writes, drawn from these
-    /// two numbers, as it would have anyway.
+    /// Crashes with disk operations in flight. The two random numbers decide how many of their
+    /// writes still reach the disk.
     pub fn die(&mut self, snapshot_writes: u64, front_writes: u64) {
         self.watch = None;
         if let Some(snapshot) = self.saving.pop_front() {
@@ -480,11 +474,11 @@ impl Process {
         self.now = now;
         let clock = Cluster::clock(now, self.skew_ms);
         self.replica.handle(now, clock, input, &mut self.effects);
-        // With debug assertions, `handle` has checked them already.
+        // With debug assertions, `Replica::handle` has already checked them.
         if !cfg!(debug_assertions) {
             self.replica.check_invariants();
         }
-        // A seeded bug has to reach the harm that it does, so that the outer checks are tested.
+        // A seeded bug must get past the invariants, so that it tests the simulator's checks.
         if !quorate_types::bug::is_any_seeded() {
             self.replica.engine().check_invariants();
         }
@@ -500,7 +494,7 @@ impl Process {
         self.flush(actions);
     }
 
-    /// Carries out effects, and hands back what the trusted counter says, which takes no time.
+    /// Performs effects, and passes the trusted counter's answers back without delay.
     fn flush(&mut self, actions: &mut Vec<Act>) {
         self.perform(actions);
         while let Some((request, answer)) = self.attested.pop_front() {
@@ -508,7 +502,7 @@ impl Process {
         }
     }
 
-    /// Carries out effects up to the first that the disk needs time for, and sees to that.
+    /// Performs effects until one needs disk time, and starts that disk operation.
     fn perform(&mut self, actions: &mut Vec<Act>) {
         while !self.ended
             && self.busy.is_none()
@@ -524,7 +518,7 @@ impl Process {
                 self.busy = Some(Busy::Front);
                 return actions.push(Act::Work(work));
             }
-            // A note of a group that was synced is in the log already.
+            // A note in a synced group is already in the write-ahead log.
             if !(durable && matches!(effect, Effect::Note { .. })) {
                 let stored = self.store(&effect);
                 if matches!(stored, Err(StorageFailure::NoSpace)) {
@@ -542,8 +536,8 @@ impl Process {
         }
     }
 
-    /// Appends the records up to the next change of segments, which counts those before it and
-    /// after it differently, and sees to one sync for all of them.
+    /// Appends the queued records and starts one fsync for all of them. Stops at a change of
+    /// segments, which treats the records before and after it differently.
     fn begin_group(&mut self, actions: &mut Vec<Act>) {
         let mut last = 0;
         for (position, effect) in self.queue.iter().enumerate() {
@@ -565,7 +559,7 @@ impl Process {
         actions.push(Act::Work(Work::Sync));
     }
 
-    /// What the disk has to do for an effect, if that takes noticeable time.
+    /// Returns the disk operation for an effect, if it takes noticeable time.
     fn disk_work(&self, effect: &Effect<Engine>) -> Option<Work> {
         match effect {
             Effect::Forget { .. } | Effect::Rejoined => Some(Work::Sync),
@@ -576,7 +570,7 @@ impl Process {
         }
     }
 
-    /// Whether an operation succeeded. If there was no room, `busy` will be tried again.
+    /// Returns whether an operation succeeded. If the disk had no space, `busy` is retried later.
     fn succeeded(
         &mut self,
         result: Result<(), StorageFailure>,
@@ -601,7 +595,7 @@ impl Process {
         actions.push(last_action);
     }
 
-    /// Does what an effect does to the disk.
+    /// Performs the part of an effect that writes to the disk.
     fn store(&mut self, effect: &Effect<Engine>) -> Result<(), StorageFailure> {
         match effect {
             _ if self.discards => Ok(()),
@@ -646,12 +640,12 @@ impl Process {
         }
     }
 
-    /// Does what an effect does beside that.
+    /// Performs the part of an effect that does not write to the disk.
     fn emit(&mut self, effect: Effect<Engine>, actions: &mut Vec<Act>) {
         match effect {
             Effect::Append { from, items } => actions.push(Act::Appended { from, items }),
             Effect::Certify(certificate) => actions.push(Act::Certified(certificate)),
-            // One that finds others waiting is passed over.
+            // A snapshot is skipped if too many are waiting.
             Effect::Snapshot(snapshot) if self.saving.len() <= SAVES_WAITING_MAX => {
                 self.saving.push_back(snapshot);
                 if self.saving.len() == 1 {
@@ -682,7 +676,7 @@ impl Process {
         }
     }
 
-    /// Sends, and dies in the midst of it if the watch says so.
+    /// Sends a message. A watched process may crash between two receivers.
     fn send(&mut self, to: To, message: Box<Sent>, actions: &mut Vec<Act>) {
         let Some(watch) = &mut self.watch else {
             return actions.push(Act::Send { to, message });
@@ -702,7 +696,7 @@ impl Process {
         }
     }
 
-    /// Passes a place at which a watched process may die.
+    /// Passes a crash point.
     fn pass(&mut self, site: Place) -> Result<(), StorageFailure> {
         match &mut self.watch {
             Some(watch) => match watch.pass(site, 1).1 {
@@ -713,7 +707,7 @@ impl Process {
         }
     }
 
-    /// Carries out operations of the disk, at each of which a watched process may die.
+    /// Performs disk operations, each of which is a crash point.
     fn watched(
         &mut self,
         site: Place,
@@ -727,7 +721,7 @@ impl Process {
         if dies { Err(StorageFailure::Dies) } else { result }
     }
 
-    /// The hash of the replicated state, to compare replicas with.
+    /// Returns the slot and digest of the replicated state, for comparing replicas.
     #[must_use]
     pub fn state(&self) -> Option<(quorate_types::Slot, Digest)> {
         let record = self.replica.execution()?.record();

@@ -1,4 +1,4 @@
-//! What a disk held when a process starts, as production reads it.
+//! Reads a disk when a process starts, in the same way as production.
 
 use crate::{cluster::Cluster, halt::Halt, process::Engine};
 use quorate_ledger::{Disk, DiskError, Log, LogError, MemoryDisk, SnapshotError, Snapshots, Wal};
@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// The largest record that a simulated log may hold, in bytes.
 const RECORD_MAX: usize = 1 << 26;
 
-/// What a disk held.
+/// The opened ledger, and the state recovered from it.
 pub(crate) struct Opened {
     pub(crate) wal: Wal<MemoryDisk>,
     pub(crate) log: Log<MemoryDisk>,
@@ -60,7 +60,7 @@ impl Opened {
     }
 }
 
-/// Shows that the disk can be written to now rather than at the first vote.
+/// Checks that the disk is writable, so that a failure shows now and not at the first vote.
 fn probe(disk: &MemoryDisk) -> Result<(), Halt> {
     const NAME: &str = "probe";
     let written = disk.append(NAME, &[0; 4096]).and_then(|()| disk.sync(NAME));

@@ -1,10 +1,10 @@
-//! The one log, as it grows: what correct replicas append, sign and keep is held against it at
-//! once, so that a failure has the time at which it happened.
+//! The log that all correct replicas must match. Everything that they append, sign or store is
+//! checked against it at once, so that a failure is reported at the time it happens.
 //!
-//! Every item that a correct replica appends was decided, or stands under a certified head: from
-//! then on no correct replica may ever hold another at its place, not even after it lost power and
-//! executed the slot again. So whoever comes first says what stands there, and is judged by the
-//! model; all others must say the same.
+//! Every item that a correct replica appends was decided, or is covered by a certified head. No
+//! correct replica may ever hold a different item at that index, even after it loses power and
+//! executes the slot again. So the first replica to append an item defines it, and the model checks
+//! it. All others must append the same item.
 
 use crate::{
     check::{ClientRequests, check_response},
@@ -19,20 +19,20 @@ use quorate_types::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The entries that correct replicas hold, and what was certified of them.
+/// The entries that correct replicas hold, and the certificates over them.
 #[derive(Debug)]
 pub struct ReferenceLog {
     items: Vec<LogItem>,
     frontier: Frontier,
-    /// The root of the log at each size with which a correct replica ended an append.
+    /// The log's root at each size at which a correct replica ended an append.
     roots: BTreeMap<u64, Digest>,
-    /// What certificates say of the state, by size.
+    /// The certified state records, by log size.
     records: BTreeMap<u64, StateRecord>,
-    /// Where lanes stood after each certified slot.
+    /// The lanes' positions after each certified slot.
     lanes: BTreeMap<Slot, Lanes>,
     requests: ClientRequests,
     model: Model,
-    /// Keys under which something was executed.
+    /// The replay keys of executed requests.
     effects: BTreeSet<ReplayKey>,
     window: u64,
     /// Whether replicas prune their logs.
@@ -40,7 +40,7 @@ pub struct ReferenceLog {
 }
 
 impl ReferenceLog {
-    /// Nothing yet.
+    /// Creates an empty log.
     #[must_use]
     pub fn new(tuning: Tuning) -> Self {
         Self {
@@ -57,18 +57,18 @@ impl ReferenceLog {
         }
     }
 
-    /// Bears with so much from now on.
+    /// Sets which answers are tolerated from now on.
     pub fn set_tolerance(&mut self, tolerance: Tolerance) {
         self.model.set_tolerance(tolerance);
     }
 
-    /// How many items correct replicas hold.
+    /// Returns the number of items.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.items.len() as u64
     }
 
-    /// A log with the exchanges that it no longer keeps.
+    /// Fills in the exchanges that a replica's log has pruned.
     #[must_use]
     pub fn with_pruned_exchanges(&self, mut log: Vec<LogItem>) -> Vec<LogItem> {
         for (item, known) in log.iter_mut().zip(&self.items) {
@@ -79,24 +79,23 @@ impl ReferenceLog {
         log
     }
 
-    /// Whether an item is another one whose exchange was pruned, or not sent for that reason.
+    /// Returns whether `item` equals `full`, except for an exchange that a replica pruned.
     fn lacks_exchange(&self, item: &LogItem, full: &LogItem) -> bool {
         let LogItem { entry, exchange, opening } = item;
         let opening_matches = opening.is_none_or(|opening| Some(opening) == full.opening);
         self.prunes && *entry == full.entry && exchange.is_none() && opening_matches
     }
 
-    /// A client asks for something.
+    /// Records a client's request.
     pub fn add_request(&mut self, operation: &Operation) {
         self.requests.add(operation);
     }
 
-    /// A correct replica appends items. `invented` is what Byzantine replicas asked for in nobody's
-    /// name.
+    /// Checks the items that a correct replica appends, and adds the new ones. `invented` has the
+    /// requests that Byzantine replicas invented.
     ///
     /// # Errors
-    /// What they contradict: what stands there at another correct replica, what was asked for, or
-    /// the model.
+    /// An item contradicts another correct replica, the clients' requests, or the model.
     pub fn check_append<'a>(
         &mut self,
         from: Index,
@@ -126,10 +125,10 @@ impl ReferenceLog {
         Ok(())
     }
 
-    /// A correct replica signs a head.
+    /// Checks a head that a correct replica signs.
     ///
     /// # Errors
-    /// It is not one of the log's.
+    /// The head does not belong to this log.
     pub fn check_head(&mut self, head: &Head) -> Result<(), Violation> {
         match self.root(head.size) {
             Some(root) if root == head.root => Ok(()),
@@ -140,10 +139,10 @@ impl ReferenceLog {
         }
     }
 
-    /// A correct replica keeps a certificate.
+    /// Checks a certificate that a correct replica stores.
     ///
     /// # Errors
-    /// Its head is not one of the log's, or another certificate says something else of its state.
+    /// Its head does not belong to this log, or another certificate has a different state for it.
     pub fn check_certificate(&mut self, certificate: &StableCertificate) -> Result<(), Violation> {
         let StableCertificate { head, record, .. } = certificate;
         self.check_head(head)?;
@@ -154,7 +153,7 @@ impl ReferenceLog {
         }
     }
 
-    /// A slot moves each lane by one place or none: no batch is passed over, or taken twice.
+    /// Checks that a slot advances each lane by at most one, so no batch is skipped or repeated.
     fn check_lane_positions(&mut self, certificate: &StableCertificate) -> Result<(), Violation> {
         let slot = certificate.slot();
         let is_new = !self.lanes.contains_key(&slot);
@@ -203,7 +202,7 @@ impl ReferenceLog {
         if let Some(root) = self.roots.get(&size) {
             return Some(*root);
         }
-        // It was stored in pages, and nobody who executed it came first.
+        // The first replica to append these entries stored them in pages, without executing them.
         let below = self.items.get(..usize::try_from(size).ok()?)?;
         let mut frontier = Frontier::new();
         below.iter().for_each(|item| frontier.push(leaf_hash(item.entry.as_bytes())));

@@ -1,11 +1,12 @@
-//! Ten Azure regions, and how long light and routers take between them.
+//! Ten Azure regions, and the delays between them.
 //!
-//! Round-trip times in ms are the medians that Azure published for June and July 2023
-//! (`data/azure_rtt_ms.csv`); one way is half of one, and 0.6 ms inside a region is an assumption.
+//! The round-trip times are the medians that Azure published for June and July 2023
+//! (`data/azure_rtt_ms.csv`). The one-way delay is half of the round trip. The round trip of 0.6 ms
+//! inside a region is an assumption.
 
 use std::{sync::LazyLock, time::Duration};
 
-/// The published table: a line of names, then a line of times for each.
+/// The published table: a line of names, then a line of times for each region.
 const TABLE: &str = include_str!("../data/azure_rtt_ms.csv");
 
 static REGIONS: LazyLock<Vec<Row>> = LazyLock::new(|| read(TABLE));
@@ -16,49 +17,48 @@ struct Row {
     one_way: Vec<Duration>,
 }
 
-/// A region, by its place in the table.
+/// A region, as an index into the table.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Region(u8);
 
 impl Region {
-    /// All regions, in the table's order: six of North America, three of Europe, one of Asia.
+    /// Returns all regions in table order: six in North America, three in Europe, one in Asia.
     pub fn all() -> impl Iterator<Item = Self> {
         (0..REGIONS.len()).filter_map(|index| u8::try_from(index).ok()).map(Self)
     }
 
-    /// The region of that name.
+    /// Finds a region by its name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::all().find(|region| region.name() == name)
     }
 
-    /// Its name, as Azure writes it: `eastus`.
+    /// Returns Azure's name for it, such as `eastus`.
     #[must_use]
     pub fn name(self) -> &'static str {
         REGIONS.get(usize::from(self.0)).map_or("", |row| row.name)
     }
 
-    /// Whether it lies in North America.
+    /// Returns whether it is in North America.
     #[must_use]
     pub fn is_american(self) -> bool {
         self.name().contains("us") || self.name().starts_with("canada")
     }
 
-    /// Whether it lies in Asia.
+    /// Returns whether it is in Asia.
     #[must_use]
     pub fn is_asian(self) -> bool {
         self.name().contains("asia")
     }
 
-    /// How long a message takes to another region, or inside this one.
+    /// Returns the one-way delay to another region, or inside this one.
     #[must_use]
     pub fn one_way(self, to: Self) -> Duration {
         let row = REGIONS.get(usize::from(self.0));
         row.and_then(|row| row.one_way.get(usize::from(to.0))).copied().unwrap_or_default()
     }
 
-    /// Where `n` replicas stand that are spread evenly: the first of them here, the others in the
-    /// regions that follow in the table, round and round.
+    /// Assigns regions to `n` replicas round-robin, in the table's order, starting with this one.
     #[must_use]
     pub fn spread(self, n: usize) -> Vec<Self> {
         let regions: Vec<Self> = Self::all().collect();
@@ -66,8 +66,7 @@ impl Region {
     }
 }
 
-/// Reads the table. It is a part of this crate; what is not a number in it is taken as no delay,
-/// which the tests would show.
+/// Parses the built-in table. A malformed number counts as no delay, which the tests would detect.
 fn read(table: &'static str) -> Vec<Row> {
     let lines = table.lines().filter(|line| !line.starts_with('#')).skip(1);
     lines
@@ -90,8 +89,8 @@ mod tests {
         Region::named(name).unwrap()
     }
 
-    /// Round trips from the first of `n` spread replicas to all of them, itself included, the
-    /// nearest first, in microseconds.
+    /// Returns the sorted round trips, in microseconds, from the first of `n` replicas to all of
+    /// them, including itself.
     fn round_trips(n: usize) -> Vec<u128> {
         let regions = region("eastus").spread(n);
         let mut trips: Vec<_> =
@@ -122,7 +121,7 @@ mod tests {
         assert!(!region("uksouth").is_american());
     }
 
-    /// The lower bounds that any engine's latency is compared with.
+    /// These are the lower bounds for the latency of any engine.
     #[test]
     fn from_eastus_a_quorum_is_67_ms_away_a_majority_64_and_the_last_222() {
         for f in [6, 16, 32, 64, 100] {

@@ -1,48 +1,48 @@
-//! Who is faulty in a run, and how.
+//! Which replicas are faulty in a run, and how.
 
 use crate::{adversary::Behaviour, cluster::CommitteeSize, rng::Rng};
 use quorate_types::ReplicaId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What faulty replicas are, in thousandths of them; the others have unsound disks.
+/// The probabilities of a faulty replica's roles, in thousandths. The rest only have faulty disks.
 #[derive(Clone, Copy, Debug)]
 pub struct FaultShares {
-    /// They lie.
+    /// The probability of being Byzantine.
     pub byzantine: u64,
-    /// They do not lie, and have a twin.
+    /// The probability of having a twin, for a replica that is not Byzantine.
     pub twins: u64,
 }
 
-/// Who is faulty, and how. At most f replicas in all, those that lose their disks among them: a
-/// lost disk is a fault (P2).
+/// The faulty replicas and their roles. There are at most f, including those that lose their disks,
+/// because a lost disk counts as a fault (rule `no-lost-answer`).
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Roles {
-    /// The faulty ones.
+    /// All faulty replicas.
     #[serde(with = "crate::plain")]
     pub faulty: BTreeSet<ReplicaId>,
-    /// Those among them that lie, and how.
+    /// The Byzantine replicas, with their behaviours.
     #[serde(rename = "liars", with = "crate::plain")]
     pub byzantine: BTreeMap<ReplicaId, BTreeSet<Behaviour>>,
-    /// Those among them of which there are two, with one key.
+    /// The replicas that run twice with one key.
     #[serde(with = "crate::plain")]
     pub twins: BTreeSet<ReplicaId>,
-    /// Whom equivocators tell the contradiction, all of them the same.
+    /// The replicas that get the conflicting message from every equivocating replica.
     #[serde(with = "crate::plain")]
     pub deceived: BTreeSet<ReplicaId>,
     /// Whether Byzantine replicas follow the protocol once everything is healed.
     pub reform: bool,
-    /// Clocks that are off by more than replicas bear with, in milliseconds.
+    /// Clock errors beyond what replicas tolerate, in milliseconds.
     #[serde(with = "crate::plain")]
     pub clocks: BTreeMap<ReplicaId, i64>,
-    /// Whether these clocks are set right once everything is healed.
+    /// Whether those clocks are corrected once everything is healed.
     #[serde(rename = "clocks_mended")]
     pub clocks_fixed: bool,
 }
 
 impl Roles {
-    /// Draws who is faulty in a committee of `n`, and how: Byzantine replicas by these behaviours.
+    /// Draws the faulty replicas and their roles. Byzantine replicas get some of `behaviours`.
     #[must_use]
     pub fn draw(
         rng: &mut Rng,
@@ -74,7 +74,7 @@ impl Roles {
         roles
     }
 
-    /// Whether nothing is expected of a replica: it lies, or there are two of it.
+    /// Returns whether a replica is Byzantine or twinned. The checks expect nothing of it then.
     #[must_use]
     pub fn is_byzantine(&self, replica: ReplicaId) -> bool {
         self.byzantine.contains_key(&replica) || self.twins.contains(&replica)

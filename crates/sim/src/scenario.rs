@@ -1,4 +1,4 @@
-//! Small plans, each of one thing that a person may want to look at.
+//! Named plans, each of which shows one situation.
 
 use crate::{
     adversary::Behaviour,
@@ -19,15 +19,15 @@ use std::{
 /// A plan with a name.
 #[derive(Clone, Copy, Debug)]
 pub struct Scenario {
-    /// Its name.
+    /// The name on the command line.
     pub name: &'static str,
-    /// What happens, in a sentence.
+    /// A short description.
     pub about: &'static str,
     plan: fn(u64, Option<u16>) -> Plan,
 }
 
 impl Scenario {
-    /// All of them.
+    /// All scenarios.
     pub const ALL: &[Self] = &[
         Self { name: "swarm", about: "what a swarm draws from the seed", plan: of_swarm },
         Self { name: "swarm-twins", about: "the same of a swarm of twins", plan: of_twins },
@@ -58,25 +58,25 @@ impl Scenario {
         Self { name: "copies", about: "of a service outside, one instance lies", plan: instances },
     ];
 
-    /// The one of that name.
+    /// Finds a scenario by its name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.iter().find(|scenario| scenario.name == name).copied()
     }
 
-    /// Its plan.
+    /// Returns the plan for a seed.
     #[must_use]
     pub fn plan(self, seed: u64, replicas: Option<u16>) -> Plan {
         (self.plan)(seed, replicas)
     }
 
-    /// The engine that it is about.
+    /// Returns the scenario's default engine.
     #[must_use]
     pub fn engine(self) -> EngineKind {
         self.plan(0, None).engine
     }
 
-    /// Its plan under an engine. What a swarm draws depends on how many faults that survives.
+    /// Returns the plan for an engine. A swarm's plan depends on the engine's fault tolerance.
     #[must_use]
     pub fn plan_under(self, engine: EngineKind, seed: u64, replicas: Option<u16>) -> Plan {
         match Mix::ALL.into_iter().find(|mix| mix.scenario() == self.name) {
@@ -110,7 +110,7 @@ fn instances_of(seed: u64, replicas: Option<u16>) -> Plan {
     Options { mix: Mix::Instances, replicas, ..Options::new(seed, 1) }.plan(seed)
 }
 
-/// Nothing fails: a quiet network, sound clocks, two clients with three requests each.
+/// No faults: a quiet network, correct clocks, and two clients with three requests each.
 fn calm(seed: u64, replicas: Option<u16>) -> Plan {
     let mut plan = Plan::calm(seed, replicas.unwrap_or(4));
     plan.network = Network::even(Duration::from_millis(4), Duration::from_millis(2));
@@ -144,7 +144,7 @@ fn partition(seed: u64, replicas: Option<u16>) -> Plan {
     plan
 }
 
-/// Away for so long that the others have a snapshot beyond the entries that it lacks.
+/// A replica is down until the others have a snapshot beyond its log.
 fn state_transfer(seed: u64, replicas: Option<u16>) -> Plan {
     let mut plan = calm(seed, replicas);
     (plan.clients, plan.requests) = (3, 30);
@@ -165,7 +165,7 @@ fn lost_disk(seed: u64, replicas: Option<u16>) -> Plan {
     plan
 }
 
-/// Lost when the others no longer keep the exchanges of the first entries.
+/// A replica loses its disk, and returns after the others have pruned their first exchanges.
 fn pruned(seed: u64, replicas: Option<u16>) -> Plan {
     let mut plan = state_transfer(seed, replicas);
     plan.tuning.replay_window = 20;
@@ -185,7 +185,7 @@ fn equivocation(seed: u64, replicas: Option<u16>) -> Plan {
     plan
 }
 
-/// Of five replicas neither half is a quorum, so the lane decides on neither proposal.
+/// With five replicas neither half is a quorum, so the lane decides neither proposal.
 fn lane_equivocation(seed: u64, replicas: Option<u16>) -> Plan {
     attack_on_lanes(seed, replicas.unwrap_or(5), &[(1, Behaviour::Equivocate)])
 }
@@ -203,7 +203,7 @@ fn colluding_pair(seed: u64, replicas: Option<u16>) -> Plan {
     attack_on_lanes(seed, replicas.unwrap_or(7), &pair)
 }
 
-/// Every replica proposes, and nothing fails but these. They deceive the upper half.
+/// Every replica proposes. The given Byzantine replicas deceive the upper half of the replicas.
 fn attack_on_lanes(seed: u64, n: u16, byzantine: &[(u16, Behaviour)]) -> Plan {
     let mut plan = calm(seed, Some(n));
     (plan.clients, plan.requests, plan.checks_blame) = (4, 8, true);
@@ -214,7 +214,7 @@ fn attack_on_lanes(seed: u64, n: u16, byzantine: &[(u16, Behaviour)]) -> Plan {
     plan.with_engine(EngineKind::DqPbft)
 }
 
-/// The primary runs twice, and the others are split between the two for a while.
+/// The primary runs twice, and a cut splits the others between the two for a while.
 fn twins(seed: u64, replicas: Option<u16>) -> Plan {
     let mut plan = calm(seed, replicas);
     plan.requests = 6;
@@ -231,7 +231,7 @@ fn twins(seed: u64, replicas: Option<u16>) -> Plan {
     plan
 }
 
-/// An instance of the service runs beside each replica; the last one's answers are invented.
+/// A service instance runs beside each replica. The last instance invents its answers.
 fn instances(seed: u64, replicas: Option<u16>) -> Plan {
     let mut plan = calm(seed, replicas);
     let last = ReplicaId(plan.n.saturating_sub(1));

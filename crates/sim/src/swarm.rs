@@ -1,8 +1,8 @@
-//! Many seeds on all cores, and what they came to together.
+//! Runs many seeds on all cores, and sums up their results.
 //!
-//! A seed's plan depends on the seed and on the number of replicas alone, and that number is drawn
-//! from the seed unless it is given: so one command repeats any seed of any swarm. A panic inside a
-//! seed is a failure of that seed.
+//! A seed's plan does not depend on the other seeds, and the number of replicas is drawn from the
+//! seed unless it is given. So one command can repeat any seed of any swarm. A panic counts as a
+//! failure of its seed.
 
 use crate::{
     cluster::CommitteeSize,
@@ -29,43 +29,43 @@ use std::{
     time::Duration,
 };
 
-/// How often a caller hears of a swarm in which no seed ends.
+/// How often the caller gets an event while no seed finishes.
 const TICK: Duration = Duration::from_millis(200);
 
-/// Sizes of committees, and how many of a hundred seeds have them: the smallest is quickest, 5 and
-/// 6 are where a quorum is not 2f + 1.
+/// Committee sizes, with the percentage of seeds that have each. The smallest is the fastest. With
+/// 5 and 6 replicas a quorum is not 2f + 1.
 const SIZES: [(u16, u64); 7] = [(4, 40), (5, 14), (6, 14), (7, 18), (8, 5), (9, 3), (10, 6)];
 
-/// One seed in so many signs as in production, unless it is said: it takes as long as a hundred.
+/// By default, one seed in this many uses real signatures. It takes as long as a hundred others.
 const REAL_ONE_IN: u64 = 30;
 
-/// Parts the numbers that decide about sizes and signatures from those of the plan.
+/// Separates the random streams for sizes and signatures from the plan's stream.
 const SIZE_STREAM: u64 = 0x7369_7a65;
 const SIGNATURES_STREAM: u64 = 0x7265_616c;
 
-/// What a swarm's plans are drawn from.
+/// The family of plans that a swarm draws from.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Mix {
-    /// Everything that there is.
+    /// All kinds of faults.
     Swarm,
-    /// Whoever is faulty runs twice, with one key.
+    /// Every faulty replica runs twice, with one key.
     Twins,
-    /// Nobody lies, but disks make trouble again and again.
+    /// Disks have many faults, and no replica is Byzantine.
     Disks,
-    /// The service runs outside, and copies of it are bad.
+    /// Service instances are faulty.
     Instances,
     /// Trusted counters restart and roll back.
     Counters,
-    /// Byzantine replicas misuse the lead of a lane or of the order.
+    /// Byzantine replicas abuse the leadership of a lane or of the ordering instance.
     Leaders,
 }
 
 impl Mix {
-    /// All of them.
+    /// All mixes.
     pub const ALL: [Self; 6] =
         [Self::Swarm, Self::Twins, Self::Disks, Self::Instances, Self::Counters, Self::Leaders];
 
-    /// How people call it.
+    /// Returns the value for `--mix`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -78,7 +78,7 @@ impl Mix {
         }
     }
 
-    /// The scenario that is one seed of it.
+    /// Returns the name of the scenario that runs one seed of this mix.
     #[must_use]
     pub fn scenario(self) -> &'static str {
         match self {
@@ -103,29 +103,29 @@ impl Mix {
     }
 }
 
-/// What to run.
+/// The options of a swarm.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// What plans are drawn from.
+    /// The family of plans.
     pub mix: Mix,
     /// The first seed.
     pub first: u64,
-    /// How many.
+    /// The number of seeds.
     pub seeds: u64,
-    /// Which engine orders.
+    /// The ordering engine.
     pub engine: EngineKind,
-    /// How many replicas each has; drawn from the seed if not given.
+    /// The number of replicas. By default it is drawn from the seed.
     pub replicas: Option<u16>,
-    /// How many requests clients make in each, in all; drawn from the seed if not given.
+    /// The total number of requests per seed. By default it is drawn from the seed.
     pub commands: Option<u32>,
-    /// One seed in so many signs as in production; none where it is 0.
+    /// One seed in this many uses real signatures. With 0, none does.
     pub real_one_in: u64,
-    /// How many threads take seeds.
+    /// The number of threads.
     pub threads: NonZero<usize>,
 }
 
 impl Options {
-    /// Seeds from `first` on, on every core.
+    /// Returns the default options for `seeds` seeds, starting at `first`, on all cores.
     #[must_use]
     pub fn new(first: u64, seeds: u64) -> Self {
         let threads = std::thread::available_parallelism().unwrap_or(NonZero::<usize>::MIN);
@@ -135,10 +135,10 @@ impl Options {
         Self { mix, first, seeds, engine, replicas, commands, real_one_in, threads }
     }
 
-    /// The plan of a seed in this swarm.
+    /// Returns the plan of a seed in this swarm.
     #[must_use]
     pub fn plan(&self, seed: u64) -> Plan {
-        // Trusted counters take one replica less for a fault.
+        // With trusted counters, tolerating a fault takes one replica fewer.
         let saved_replicas = u16::from(self.engine.fault_model() == FaultModel::Hybrid);
         let n = self.replicas.unwrap_or_else(|| size(seed) - saved_replicas);
         let mut plan = self.mix.draw(seed, CommitteeSize::for_engine(n, self.engine));
@@ -151,44 +151,44 @@ impl Options {
     }
 }
 
-/// What a swarm tells its caller, who may end it early.
+/// An event that a swarm reports to its caller, which may stop the swarm.
 #[derive(Debug)]
 pub enum Event<'a> {
-    /// A seed ended; this is the sum so far.
+    /// A seed finished. This is the summary so far.
     Ended(&'a Summary),
-    /// A seed failed. Its end is told after this.
+    /// A seed failed. [`Event::Ended`] follows.
     Failed(&'a FailedSeed),
-    /// Nothing ended for a while.
+    /// No seed has finished for a while.
     Waiting(&'a Summary),
 }
 
 /// A seed that failed.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct FailedSeed {
-    /// What its plan was drawn from.
+    /// The family of its plan.
     pub mix: Mix,
     /// The seed.
     pub seed: u64,
-    /// How many replicas it had.
+    /// The number of replicas.
     pub n: u16,
-    /// How many requests its clients made, where that was not drawn.
+    /// The total number of requests, if it was given.
     pub commands: Option<u32>,
-    /// Which engine ordered.
+    /// The ordering engine.
     pub engine: EngineKind,
-    /// What it signed with.
+    /// The signature scheme.
     pub signatures: Signatures,
-    /// What was wrong first.
+    /// The first failure.
     pub failure: Failure,
 }
 
 impl FailedSeed {
-    /// Whether it got stuck, and broke no promise of safety.
+    /// Returns whether it violated liveness rather than safety.
     #[must_use]
     pub fn is_stuck(&self) -> bool {
         self.failure.violation.check.is_liveness()
     }
 
-    /// The command that runs it again.
+    /// Returns the command that repeats it.
     #[must_use]
     pub fn repeat(&self) -> String {
         let Self { mix, seed, n, .. } = self;
@@ -209,48 +209,48 @@ impl FailedSeed {
     }
 }
 
-/// How often something was reached.
+/// How often a swarm reached a situation.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Reached {
-    /// In how many seeds.
+    /// The number of seeds that reached it.
     pub seeds: u64,
-    /// How often in all.
+    /// The total number of occurrences.
     pub events: u64,
 }
 
-/// What a swarm came to.
+/// The result of a swarm.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
-    /// How many seeds ended.
+    /// The number of finished seeds.
     pub seeds: u64,
-    /// How many of them had so many replicas.
+    /// The number of seeds, by committee size.
     pub sizes: BTreeMap<u16, u64>,
-    /// How many of them signed as in production.
+    /// The number of seeds with real signatures.
     pub real: u64,
-    /// Those that failed, by their numbers.
+    /// The failed seeds, in ascending order.
     pub failed: Vec<FailedSeed>,
-    /// The sum of what all came to.
+    /// The sum of all outcomes.
     pub sum: Outcome,
-    /// How often what breaks consensus was reached: view changes, state transfers and the like.
+    /// How often error-prone situations were reached, such as view changes and state transfers.
     pub reached: BTreeMap<&'static str, Reached>,
-    /// The sum of all seeds' hashes, in whatever order they ended: equal for equal seeds and code.
+    /// The sum of all seeds' hashes. It depends on the seeds and the code, but not on the threads.
     pub hash: u64,
 }
 
 impl Summary {
-    /// How many seeds broke a promise of safety.
+    /// Returns how many seeds violated safety.
     #[must_use]
     pub fn violations(&self) -> usize {
         self.failed.iter().filter(|failed| !failed.is_stuck()).count()
     }
 
-    /// How many seeds got stuck.
+    /// Returns how many seeds got stuck.
     #[must_use]
     pub fn stuck(&self) -> usize {
         self.failed.iter().filter(|failed| failed.is_stuck()).count()
     }
 
-    /// What no seed reached.
+    /// Returns the situations that no seed reached.
     pub fn missed(&self) -> impl Iterator<Item = &'static str> + '_ {
         self.reached.iter().filter(|(_, reached)| reached.seeds == 0).map(|(name, _)| *name)
     }
@@ -271,7 +271,7 @@ impl Summary {
     }
 }
 
-/// A seed that ended. Its failures are taken out of its outcome.
+/// A finished seed. Its failures are removed from its outcome.
 struct Ended {
     seed: u64,
     n: u16,
@@ -280,7 +280,7 @@ struct Ended {
     failed: Option<FailedSeed>,
 }
 
-/// How many replicas a seed has unless it is said.
+/// Draws the default number of replicas for a seed.
 fn size(seed: u64) -> u16 {
     let mut left = Rng::new(seed ^ SIZE_STREAM).below(SIZES.iter().map(|(_, share)| share).sum());
     for (n, share) in SIZES {
@@ -292,7 +292,7 @@ fn size(seed: u64) -> u16 {
     SIZES[0].0
 }
 
-/// What a seed signs with, where one in so many does as in production.
+/// Draws a seed's signature scheme.
 fn signatures(seed: u64, real_one_in: u64) -> Signatures {
     match real_one_in > 0 && Rng::new(seed ^ SIGNATURES_STREAM).below(real_one_in) == 0 {
         true => Signatures::Real,
@@ -300,7 +300,7 @@ fn signatures(seed: u64, real_one_in: u64) -> Signatures {
     }
 }
 
-/// Runs a swarm, and tells of it as it goes on.
+/// Runs a swarm, and reports its progress to `on_event`.
 pub fn swarm(options: &Options, mut on_event: impl FnMut(Event<'_>) -> ControlFlow<()>) -> Summary {
     let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));
     let mut summary = Summary::default();
@@ -333,7 +333,7 @@ pub fn swarm(options: &Options, mut on_event: impl FnMut(Event<'_>) -> ControlFl
     summary
 }
 
-/// Takes the next seed until there is none.
+/// Runs seeds until none is left.
 fn work(options: &Options, next: &AtomicU64, stop: &AtomicBool, report: &SyncSender<Ended>) {
     while !stop.load(Ordering::Relaxed) {
         let index = next.fetch_add(1, Ordering::Relaxed);
@@ -365,16 +365,16 @@ fn work(options: &Options, next: &AtomicU64, stop: &AtomicBool, report: &SyncSen
 }
 
 thread_local! {
-    /// Whether a panic on this thread is somebody's result.
+    /// Whether [`catch_panic`] is running on this thread.
     static CATCHES: Cell<bool> = const { Cell::new(false) };
-    /// The last one.
+    /// The message of the last caught panic.
     static CAUGHT: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Runs something; a panic in it is said by nobody but the caller.
+/// Runs `work`, and catches a panic without printing it.
 ///
 /// # Errors
-/// What the panic said, and where it was.
+/// The panic's message and location.
 pub fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {

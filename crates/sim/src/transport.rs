@@ -1,27 +1,26 @@
-//! Messages under way: queues at both ends, and on each directed link chance and clogs.
+//! Messages in flight: queues at both ends, and random faults on each directed link.
 //!
 //! ```text
-//! depart   = max(now, up_free) + bytes * 8 / up        the sender's queue; a cap of the pair, too
-//! arrive   = depart + delay                            loss, repetition, order, clogs
+//! depart   = max(now, up_free) + bytes * 8 / up        the sender's queue, and the pair's limit
+//! arrive   = depart + delay                            loss, duplication, ordering, clogs
 //! received = max(arrive, down_free + bytes * 8 / down) the receiver's queue
 //! ```
 //!
-//! What waits for others (at a site's exit, at a clog, at the receiver) is looked at again when it
-//! gets there, in the order in which it gets there; else a message from afar would hold up what was
-//! sent later from nearby. So a message takes up to three events, and without bandwidth and clogs
-//! one.
+//! A message joins a shared queue (a site's exit, a clog, the receiver) only when it gets there.
+//! Otherwise a distant message would delay one that was sent later from nearby. So a message takes
+//! up to three events, and only one without bandwidth limits and clogs.
 //!
-//! - **Order.** A link that keeps order delivers nothing before what was sent before it, but for
-//!   the second instance of a repeated message. Others deliver as delays have it.
-//! - **Clogs** begin when a message is sent, and hold up that one, too. What arrives while its link
-//!   is clogged waits, and comes at the end, all at once, in the order of arrival.
-//! - **A full link** drops what is sent; what it dropped was never on the sender's queue.
-//! - **A cut link** carries nothing that is sent; what is under way arrives. Cuts add up: a link
-//!   under two carries again when both have ended.
-//! - **A lost message** was sent, and took its place in the sender's queue.
+//! - **Order.** An ordered link delivers messages in the order of sending, except for duplicates.
+//!   Other links deliver each message after its own delay.
+//! - **A clog** begins when a message is sent, and also delays that message. Messages that arrive
+//!   during the clog are delivered together at its end, in order of arrival.
+//! - **A full link** drops new messages before they enter the sender's queue.
+//! - **A cut link** drops new messages, but those in flight arrive. Cuts add up: a link with two
+//!   cuts works again when both have ended.
+//! - **A lost message** still takes its time in the sender's queue.
 //!
-//! Each link draws from a generator of its own, and as often for each message, whatever the
-//! settings: to leave a fault out changes nothing else.
+//! Each link has its own generator, and draws equally often for every message, whatever the
+//! settings. So removing one kind of fault changes nothing else.
 
 use crate::{
     network::{Delay, Network, jitter, transmission},
@@ -32,39 +31,39 @@ use crate::{
 use quorate_types::Time;
 use std::{collections::BTreeMap, time::Duration};
 
-/// Where a message is that will be looked at again.
+/// Where a message in flight is at its next event.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Stage {
-    /// At the exit of its site.
+    /// At the exit of its site. `delay` is the remaining travel time.
     Exit {
-        /// How long it takes from there.
+        /// The remaining travel time.
         delay: Duration,
     },
     /// At the end of its link.
     Arrival,
-    /// Where a clog was.
+    /// At the end of a clog.
     Released,
-    /// Through the receiver's queue.
+    /// Past the receiver's queue.
     Received,
 }
 
-/// When to look at a message again, and where it will be.
+/// The time and stage of a message's next event.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Hop {
-    /// When.
+    /// The time.
     pub at: Time,
-    /// Where.
+    /// The stage.
     pub stage: Stage,
 }
 
-/// All links between the nodes of a run; a node is known by its number.
+/// All links between the nodes of a run. Nodes are identified by their indices.
 #[derive(Clone, Debug)]
 pub struct Transport {
     network: Network,
     nodes: Vec<Node>,
-    /// By sender and receiver.
+    /// Indexed by sender and receiver.
     links: Vec<Link>,
-    /// When the exit of a region is free.
+    /// The time at which each region's exit is free.
     exits: BTreeMap<Region, Time>,
     counts: FaultCounts,
 }
@@ -78,18 +77,17 @@ struct Node {
 #[derive(Clone, Debug)]
 struct Link {
     rng: Rng,
-    /// How many cuts it is under.
+    /// The number of active cuts.
     cuts: u32,
-    /// How many messages are on it.
     in_flight: usize,
-    /// When the cap of the pair lets the next one out.
+    /// The time at which the pair's bandwidth limit lets the next message out.
     free: Time,
-    /// When the last one arrives that must keep its order.
+    /// The arrival time of the last message that must stay in order.
     last: Time,
     clogged_until: Time,
 }
 
-/// Faults that messages met.
+/// How often messages met each fault.
 #[derive(Clone, Copy, Debug, Default)]
 struct FaultCounts {
     cut: u64,
@@ -100,18 +98,18 @@ struct FaultCounts {
     queued: u64,
 }
 
-/// What one message draws.
+/// The random decisions for one message.
 struct MessageDraw {
     lost: bool,
     delay: Duration,
-    /// When, after departing, a second instance arrives.
+    /// The delay of a duplicate, from the time of departure.
     duplicate: Option<Duration>,
-    /// For how long the link clogs.
+    /// How long the link clogs.
     clog: Option<Duration>,
 }
 
 impl Transport {
-    /// Links between `nodes` nodes.
+    /// Creates the links between `nodes` nodes.
     #[must_use]
     pub fn new(network: Network, nodes: usize, rng: &mut Rng) -> Self {
         let link = |_| Link {
@@ -131,14 +129,13 @@ impl Transport {
         }
     }
 
-    /// Whether it matters how long a message is.
+    /// Returns whether the length of messages matters.
     #[must_use]
     pub fn limits_bandwidth(&self) -> bool {
         self.network.bandwidth.is_some()
     }
 
-    /// A node sends a message of so many bytes: where it is to be looked at next, and the same for
-    /// the second instance of one that is repeated.
+    /// Sends a message. Returns its first hop, and that of its duplicate if it has one.
     pub fn send(&mut self, now: Time, from: usize, to: usize, bytes: u64) -> [Option<Hop>; 2] {
         let regions = (self.region(from), self.region(to));
         let index = self.link_index(from, to);
@@ -188,7 +185,7 @@ impl Transport {
         [Some(first), duplicate]
     }
 
-    /// The time of a hop has come: the next one, or `None` where the message is received.
+    /// Handles a hop that is due. Returns the next hop, or `None` if the message is received.
     pub fn hop(
         &mut self,
         now: Time,
@@ -226,7 +223,7 @@ impl Transport {
         None
     }
 
-    /// A directed link carries nothing from now on.
+    /// Adds a cut to a directed link.
     pub fn cut(&mut self, from: usize, to: usize) {
         let index = self.link_index(from, to);
         if let Some(link) = self.links.get_mut(index) {
@@ -234,7 +231,7 @@ impl Transport {
         }
     }
 
-    /// A cut of a link ends.
+    /// Removes one cut from a directed link.
     pub fn restore(&mut self, from: usize, to: usize) {
         let index = self.link_index(from, to);
         if let Some(link) = self.links.get_mut(index) {
@@ -242,22 +239,22 @@ impl Transport {
         }
     }
 
-    /// All directed links that are cut.
+    /// Returns all directed links that are cut.
     pub fn cuts(&self) -> impl Iterator<Item = (usize, usize)> {
         let n = self.nodes.len().max(1);
         let cut = self.links.iter().enumerate().filter(|(_, link)| link.cuts > 0);
         cut.map(move |(index, _)| (index / n, index % n))
     }
 
-    /// Ends cuts, loss, repetition, and what full links drop. No clog begins any more, and those
-    /// that there are end in their time.
+    /// Ends cuts, loss, duplication and capacity limits. Existing clogs run out, and no new ones
+    /// begin.
     pub fn heal(&mut self) {
         self.network.heal();
         self.links.iter_mut().for_each(|link| link.cuts = 0);
     }
 
-    /// Adds what messages met, by name: `loss`, `replay`, `clog`, `queue-full`, `cut-message`, and
-    /// `queue-wait`, where one waited for others at an exit or a receiver.
+    /// Adds the fault counts to `injected`. `queue-wait` counts messages that waited for others at
+    /// an exit or a receiver.
     pub fn count(&self, injected: &mut Counts) {
         let counts = self.counts;
         for (name, count) in [
@@ -274,7 +271,7 @@ impl Transport {
         }
     }
 
-    /// Where a node stands, where that is known.
+    /// Returns a node's region, or the default if the network has no regions.
     fn region(&self, node: usize) -> Region {
         let Delay::Regions { regions, .. } = &self.network.delay else { return Region::default() };
         let region = node.checked_rem(regions.len()).and_then(|region| regions.get(region));
@@ -288,7 +285,7 @@ impl Transport {
 }
 
 impl Link {
-    /// Draws all that may happen to a message, whether it can happen or not.
+    /// Draws all random decisions for a message, even for faults that are turned off.
     fn draw(&mut self, network: &Network, from: Region, to: Region) -> MessageDraw {
         let delay = |rng: &mut Rng| match &network.delay {
             Delay::Even { least: min, jitter } => *min + up_to(rng, *jitter),
@@ -303,7 +300,7 @@ impl Link {
         let happens = |bits: u32, permille| (((chance >> bits) & 0xffff) * 1_000) >> 16 < permille;
         let mut rare = self.rng.fork();
         let duplicate = happens(0, network.replay_permille).then(|| {
-            // Every other instance comes as soon as it can, else it may well be too late to matter.
+            // Half of the duplicates arrive promptly, because a late one may have no effect.
             let later = if rare.permille(500) { Network::REPLAY_AFTER_MAX } else { Duration::ZERO };
             delay(&mut rare) + up_to(&mut rare, later)
         });
@@ -311,7 +308,7 @@ impl Link {
         MessageDraw { lost: happens(32, network.loss_permille), delay: first, duplicate, clog }
     }
 
-    /// When a message arrives that departs now and then.
+    /// Returns the arrival of a message that departs at `depart`.
     fn arrival(&mut self, network: &Network, depart: Time, delay: Duration) -> Hop {
         let mut at = depart.plus(delay);
         if network.in_order {
@@ -321,25 +318,25 @@ impl Link {
         Hop { at, stage: Stage::Arrival }
     }
 
-    /// What is sent from now on stays behind what waits for the clog's end.
+    /// Clogs the link. Later messages stay behind those that wait for the clog's end.
     fn clog(&mut self, until: Time) {
         self.clogged_until = until;
         self.last = self.last.max(until.plus(Duration::from_nanos(1)));
     }
 }
 
-/// Any time up to that.
+/// Draws a duration from zero to `max`.
 fn up_to(rng: &mut Rng, max: Duration) -> Duration {
     let max = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX - 1);
     Duration::from_nanos(rng.below(max.saturating_add(1)))
 }
 
-/// An exponential variate of this mean, without floating point, whose logarithms differ between
-/// platforms: -ln of a uniform number, from the place of its first bit and, between powers of two,
-/// a parabola through log2 that is off by less than a hundredth.
+/// Draws from an exponential distribution with this mean. It avoids floating point, whose
+/// logarithms differ between platforms. It computes -ln of a uniform number from the position of
+/// its first bit, and interpolates log2 with a parabola whose error is below 0.01.
 fn tail(rng: &mut Rng, mean: Duration) -> Duration {
     const ONE: u128 = 1 << 32;
-    // ln 2, and the parabola's curvature, in 32 bits behind the point.
+    // ln 2 and the parabola's curvature, with 32 fractional bits.
     const LN_2: u128 = 2_977_044_472;
     const CURVATURE: u128 = 1_482_000_000;
     let drawn = rng.draw() | 1;

@@ -1,4 +1,4 @@
-//! When a run is over, and what it came to.
+//! Decides when a run is over, and runs the final checks.
 
 use crate::{
     adversary::Behaviour,
@@ -13,21 +13,21 @@ use crate::{
 use quorate_types::{Index, ReplicaId};
 
 impl World {
-    /// Whether a replica must come up, catch up and answer in the end: it never lied, and its clock
-    /// is right.
+    /// Returns whether a replica must recover, catch up and answer in the end. It must if it is not
+    /// Byzantine and its clock is correct.
     pub(crate) fn must_serve(&self, replica: ReplicaId) -> bool {
         let roles = &self.plan.roles;
         !self.is_byzantine(replica) && (roles.clocks_fixed || !roles.clocks.contains_key(&replica))
     }
 
-    /// Whether everybody was answered and everybody is level.
+    /// Returns whether all clients are done and all serving replicas have the same stable state.
     pub(crate) fn is_settled(&self) -> bool {
         let idle =
             || self.clients.iter().all(|client| client.current.is_none() && client.remaining == 0);
         if self.now < self.plan.healed || !idle() || self.history.is_empty() {
             return false;
         }
-        // After a power loss, what was acknowledged may have to be committed again from the votes.
+        // After a power loss, acknowledged entries may have to be committed again from the votes.
         let acknowledged = self.history.iter().filter_map(|operation| operation.returned.as_ref());
         let needed = acknowledged.map(|returned| returned.index.0 + 1).max().unwrap_or(0);
         let mut common = None;
@@ -37,7 +37,7 @@ impl World {
             if !status.votes || status.stable != status.executed || process.log().size() < needed {
                 return false;
             }
-            // The state's digest is the hash of this.
+            // The state's digest is the hash of this record.
             let record = process.replica().execution().map(|execution| *execution.record());
             if *common.get_or_insert(record) != record {
                 return false;
@@ -46,7 +46,7 @@ impl World {
         common.is_some()
     }
 
-    /// Whether every replica that must serve says that it does.
+    /// Returns whether every replica that must serve is ready.
     pub(crate) fn all_ready(&self) -> bool {
         self.serving().all(|id| self.machines[id.position()].ready)
     }
@@ -82,7 +82,6 @@ impl World {
         self.fail(Check::Progress.broken(reason));
     }
 
-    /// Checks everything that can be checked at the end.
     pub(crate) fn run_final_checks(&mut self) -> RunRecord {
         self.transport.count(&mut self.outcome.injected);
         let (mut logs, mut invented) = (Vec::new(), Vec::new());
@@ -151,7 +150,7 @@ impl World {
         trace
     }
 
-    /// What clients were told must be linearizable, whatever the log says.
+    /// Checks that the clients' history is linearizable, independently of the log.
     fn check_history(&mut self, trace: &RunRecord) {
         match linearizability::check(&trace.history, &HiddenEffects::of(trace)) {
             Ok(HistoryCounts { keys, operations, unanswered, too_long }) => {
@@ -168,8 +167,7 @@ impl World {
         }
     }
 
-    /// What is on the disks of those who never lied must be enough to start from, whatever a loss
-    /// of power leaves of it, and must lead to the same log.
+    /// Checks that every correct replica can restart after a power loss, and has the same log then.
     fn check_restart(&mut self, trace: &RunRecord) {
         let seed = self.rng.draw();
         for machine_id in self.layout.all() {

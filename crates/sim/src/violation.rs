@@ -1,48 +1,47 @@
-//! What can be wrong with a run, by the check that finds it.
+//! The checks of a run, and their violations.
 
 use quorate_types::Time;
 use std::fmt;
 
-/// A check.
+/// A property that every run must have.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Check {
-    /// No two correct replicas have different entries at one place.
+    /// No two correct replicas have different entries at one index.
     Agreement,
-    /// What is ordered was asked for.
+    /// Every ordered request was made by somebody.
     Validity,
-    /// One key, one effect.
+    /// Each idempotency key takes effect at most once.
     AtMostOnce,
-    /// Every entry answers what the model says.
+    /// Every entry has the response that the model expects.
     Execution,
-    /// What clients were told is one history, in an order that respects real time.
+    /// The clients' answers form one history, in an order that respects real time.
     Linearizability,
-    /// What was acknowledged is in the log.
+    /// Every acknowledged request is in the log.
     Durability,
-    /// Answers verify under the client's own verifier, and only true ones do.
+    /// Genuine answers pass the client's verifier, and no others do.
     Proofs,
-    /// No key of a correct replica signs two roots for one size, or two votes for one place.
+    /// No correct replica signs two roots for one log size, or two votes for one view and slot.
     Signatures,
-    /// Only the guilty are accused, and evidence convinces a third party.
+    /// Only faulty replicas are accused, and the evidence convinces a third party.
     Evidence,
-    /// While f instances are bad at most, what the others answer is agreed on, and they agree with
-    /// it.
+    /// While at most f instances are faulty, the outcome is the answer of the correct ones.
     Instances,
-    /// Replicas at one slot have one state, and logs that hold together.
+    /// Replicas at the same slot have the same state, and consistent logs.
     State,
-    /// What is kept stays within its bounds.
+    /// Queues and tables stay within their limits.
     Bounds,
-    /// Whoever never lied and has a sound disk runs, and starts again.
+    /// A correct replica with a working disk keeps running, and can restart.
     Running,
-    /// In the second phase everybody comes up, is level and answers.
+    /// After healing, all correct replicas recover, catch up and answer.
     Progress,
-    /// Where nothing else fails, no correct leader is replaced for what a Byzantine replica does.
+    /// Without other faults, a Byzantine replica cannot get a correct leader replaced.
     Blame,
     /// Nothing panics.
     Panic,
 }
 
 impl Check {
-    /// All of them.
+    /// All checks.
     pub const ALL: [Self; 16] = [
         Self::Agreement,
         Self::Validity,
@@ -62,7 +61,7 @@ impl Check {
         Self::Panic,
     ];
 
-    /// Its name.
+    /// Returns the name in reports.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -85,13 +84,13 @@ impl Check {
         }
     }
 
-    /// Whether it says that a run got stuck or was held up, and not that safety was broken.
+    /// Returns whether this checks liveness rather than safety.
     #[must_use]
     pub fn is_liveness(self) -> bool {
         matches!(self, Self::Progress | Self::Blame)
     }
 
-    /// A violation that this check found.
+    /// Creates a violation of this check.
     #[must_use]
     pub fn broken(self, reason: impl Into<String>) -> Violation {
         Violation { check: self, reason: reason.into() }
@@ -104,12 +103,12 @@ impl fmt::Display for Check {
     }
 }
 
-/// Something that must not be.
+/// A failed check, with its reason.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Violation {
-    /// Which check says so.
+    /// The check that failed.
     pub check: Check,
-    /// What it saw.
+    /// What the check found.
     pub reason: String,
 }
 
@@ -122,9 +121,9 @@ impl fmt::Display for Violation {
 /// A violation in a run.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Failure {
-    /// When it was noticed.
+    /// When it was detected.
     pub at: Time,
-    /// What it is.
+    /// The violation.
     pub violation: Violation,
 }
 

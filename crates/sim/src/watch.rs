@@ -1,37 +1,37 @@
-//! Counts what a process does, one by one, and says when it is to die.
+//! Counts the crash points of a process, and decides when it crashes.
 
 use quorate_ledger::MemoryDisk;
 use std::collections::BTreeMap;
 
-/// What a process was at when it could have died: an effect, by its kind, or its start.
+/// What a process is doing at a crash point.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Place {
-    /// Reading the disk at start, and mending what a crash left.
+    /// Reading the disk at start, and repairing what a crash left.
     Start,
-    /// A group of records, before its fsync and after it.
+    /// Writing and syncing a group of records.
     Persist,
-    /// A record that the next group takes along.
+    /// Writing a record that the next group syncs.
     Note,
-    /// Entries.
+    /// Appending entries.
     Append,
-    /// A certificate.
+    /// Storing a certificate.
     Certify,
     /// Saving a snapshot.
     Snapshot,
     /// Dropping old records.
     Forget,
-    /// Cutting the log.
+    /// Truncating the log.
     Truncate,
-    /// A message, to one receiver after the other.
+    /// Sending a message, to one receiver after the other.
     Send,
-    /// An answer to a client.
+    /// Answering a client.
     Reply,
-    /// The end of a return after a lost disk.
+    /// Finishing a rejoin.
     Rejoined,
 }
 
 impl Place {
-    /// All of them.
+    /// All sites.
     pub const ALL: [Self; 11] = [
         Self::Start,
         Self::Persist,
@@ -46,7 +46,7 @@ impl Place {
         Self::Rejoined,
     ];
 
-    /// How people call it.
+    /// Returns the name in reports.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -65,28 +65,27 @@ impl Place {
     }
 }
 
-/// Counts places: each operation that writes to the disk, each message to each receiver, each
-/// answer. It goes with the replica from life to life.
+/// Counts a replica's crash points across restarts: each disk write, each message to each receiver,
+/// and each answer.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct CrashWatch {
-    /// How many places were passed.
+    /// The number of points passed.
     pub passed: u64,
-    /// After how many the process dies; `None` to count only.
+    /// The number of points after which the process crashes. With `None`, it only counts.
     pub limit: Option<u64>,
-    /// How many were passed, by kind.
+    /// The number of points passed, by site.
     pub regions: BTreeMap<Place, u64>,
-    /// Where the process died.
+    /// Where the process crashed.
     pub died: Option<Place>,
 }
 
 impl CrashWatch {
-    /// One that has its process die after so many places.
+    /// Creates a watch that crashes its process after `limit` points.
     #[must_use]
     pub fn until(limit: Option<u64>) -> Self {
         Self { limit, ..Self::default() }
     }
 
-    /// The places that are left.
     fn remaining(&self) -> u64 {
         match (self.died, self.limit) {
             (None, Some(limit)) => limit.saturating_sub(self.passed),
@@ -94,7 +93,7 @@ impl CrashWatch {
         }
     }
 
-    /// Passes so many places at once; tells how many are passed, and whether the process dies.
+    /// Passes up to `count` points. Returns how many were passed, and whether the process crashes.
     pub(crate) fn pass(&mut self, site: Place, count: u64) -> (u64, bool) {
         let (passed, remaining) = (count.min(self.remaining()), self.remaining());
         self.passed += passed;
@@ -106,7 +105,7 @@ impl CrashWatch {
         (passed, true)
     }
 
-    /// Operations of the disk begin. Gives what [`Self::end`] wants to know.
+    /// Prepares for disk operations. Returns the write count that [`Self::end`] needs.
     pub(crate) fn begin(&mut self, disk: &MemoryDisk) -> u64 {
         if self.remaining() < u64::MAX {
             disk.stop_after(self.remaining());
@@ -114,7 +113,7 @@ impl CrashWatch {
         disk.counts().writes
     }
 
-    /// They ended; tells whether the process died in the midst of them, or right after.
+    /// Returns whether the process crashed during the disk operations, or right after them.
     pub(crate) fn end(&mut self, site: Place, disk: &MemoryDisk, before: u64) -> bool {
         self.pass(site, disk.counts().writes.saturating_sub(before)).1
     }

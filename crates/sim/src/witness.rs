@@ -1,4 +1,4 @@
-//! Watches what correct replicas sign and of whom they complain, while a run goes on.
+//! Checks the signatures and accusations of correct replicas during a run.
 
 use crate::{
     cluster::Cluster,
@@ -18,21 +18,21 @@ use quorate_replica::{Message, double_report_holds, wrong_result_holds};
 use quorate_types::{Digest, ReplicaId, Report, Slot, View};
 use std::collections::BTreeMap;
 
-/// What correct replicas signed so far, over all their lives: a restart forgets nothing.
+/// Everything that correct replicas have signed, across restarts.
 #[derive(Debug, Default)]
 pub struct Witness {
     roots: BTreeMap<(ReplicaId, u64), Digest>,
-    /// By replica, instance of the engine, phase, view and slot.
+    /// By replica, engine instance, phase, view and slot.
     votes: BTreeMap<(ReplicaId, u32, Phase, View, Slot), Digest>,
     reports: BTreeMap<(ReplicaId, Slot), Vec<Option<Digest>>>,
 }
 
 impl Witness {
-    /// A correct replica sends a message.
+    /// Checks a message from a correct replica against its earlier messages.
     ///
     /// # Errors
-    /// What it contradicts: two roots for one size of the log, two votes for one place, or two
-    /// reports on one slot.
+    /// The replica signed two roots for one log size, two votes for one view and slot, or two
+    /// outcome reports for one slot.
     pub fn check_sent(&mut self, from: ReplicaId, message: &Sent) -> Result<(), Violation> {
         match message {
             Message::Cosign(cosign) => {
@@ -87,11 +87,11 @@ impl Witness {
     }
 }
 
-/// A replica that kept its disk and its trusted counter can account for all that it certified.
-/// Otherwise the cluster would stop as soon as f others are silent, which few seeds try.
+/// Checks that a replica that kept its disk and its trusted counter accounts for everything that it
+/// certified. Otherwise the cluster would stop once f others are silent, which few seeds try.
 ///
 /// # Errors
-/// That its report in a change of view has a gap.
+/// The replica's view-change message has a gap.
 pub fn check_no_gap(message: &Sent) -> Result<(), Violation> {
     let Message::Engine(message) = message else { return Ok(()) };
     let Body::HybsterViewChange(view_change) = &message.body else { return Ok(()) };
@@ -103,11 +103,11 @@ pub fn check_no_gap(message: &Sent) -> Result<(), Violation> {
     Err(Check::Progress.broken(format!("a gap in its report for view {view}, instance {instance}")))
 }
 
-/// Judges an accusation by a correct replica: only Byzantine replicas may be accused, and evidence
-/// must convince a third party. Gives whether there was evidence.
+/// Checks an accusation by a correct replica. The accused must be faulty, and any evidence must
+/// convince a third party. Returns whether there was evidence.
 ///
 /// # Errors
-/// Why the accusation is wrong.
+/// The reason why the accusation is wrong.
 pub fn check_accusation(
     cluster: &Cluster,
     verifier: &Verifier,
@@ -129,9 +129,9 @@ pub fn check_accusation(
     }
 }
 
-/// What `quorate verify --evidence` makes of the file in which a node keeps an accusation: it knows
-/// the text of the policy, and for votes the replicas' vote keys; it takes two messages in base64,
-/// and four charges. `None` where it cannot read them.
+/// Verifies evidence as `quorate verify --evidence` does. That command knows only the policy's text
+/// and the vote keys, reads two messages in base64, and supports four charges. Returns `None` if it
+/// could not read the evidence.
 fn verify_evidence(
     cluster: &Cluster,
     verifier: &Verifier,

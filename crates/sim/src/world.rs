@@ -1,4 +1,4 @@
-//! The event loop: one queue in virtual time, and everything that hangs on it.
+//! The event loop: one queue in virtual time, and the machines, clients and checks that it drives.
 
 use crate::{
     adversary::{Behaviour, Outgoing},
@@ -35,7 +35,7 @@ use std::{
     time::Duration,
 };
 
-/// How much later a fault happens while not everybody works yet.
+/// How long a fault is postponed while faults are not enabled yet.
 const FAULT_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
@@ -61,16 +61,16 @@ pub(crate) enum Event {
     Answered { id: MachineId, incarnation: u64, slot: Slot, answers: Vec<Option<Response>> },
 }
 
-/// An event and its time; those of one time in the order in which they were scheduled.
+/// An event and its time. Events with equal times keep the order in which they were scheduled.
 struct Scheduled {
     at: Time,
     sequence: u64,
-    /// In a box, so that the heap moves little.
+    /// Boxed, so that the heap moves few bytes.
     event: Box<Event>,
 }
 
 impl Ord for Scheduled {
-    /// The greatest is the earliest: a heap gives its greatest first.
+    /// Reverses the order, because the heap pops its greatest element first.
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at, other.sequence).cmp(&(self.at, self.sequence))
     }
@@ -90,12 +90,12 @@ impl PartialEq for Scheduled {
     }
 }
 
-/// A message under way.
+/// A message in flight.
 #[derive(Debug)]
 pub(crate) struct InFlight {
     pub(crate) from: MachineId,
     to: MachineId,
-    /// How long it is, where that matters.
+    /// The message's length, or 0 if the network has no bandwidth limit.
     bytes: u64,
     pub(crate) message: Arc<Sent>,
 }
@@ -107,7 +107,7 @@ pub(crate) struct World {
     pub(crate) now: Time,
     queue: BinaryHeap<Scheduled>,
     sequence: u64,
-    /// What a process asks for, emptied: kept for its room.
+    /// An empty buffer for a process's actions, kept to reuse its allocation.
     pub(crate) actions: Vec<Act>,
     pub(crate) transport: Transport,
     pub(crate) layout: MachineLayout,
@@ -116,18 +116,17 @@ pub(crate) struct World {
     pub(crate) history: Vec<Operation>,
     pub(crate) tickets: BTreeMap<Ticket, (usize, MachineId)>,
     pub(crate) attempts: u64,
-    /// Whether faults may happen, and Byzantine replicas lie.
+    /// Whether faults may happen and Byzantine replicas may misbehave.
     faults_enabled: bool,
-    /// Whether everybody was answered and level, and each gateway is asked once more.
+    /// Whether the last phase has begun, in which each gateway gets one more request.
     pub(crate) probing: bool,
     witness: Witness,
     pub(crate) reference_log: ReferenceLog,
-    /// Whose instances are bad.
     pub(crate) instance_health: InstanceHealth,
     pub(crate) disks: Disks,
     pub(crate) rng: Rng,
     pub(crate) outcome: Outcome,
-    /// What happens, in words, where somebody will read it.
+    /// The trace, if the run is recorded.
     pub(crate) journal: Option<Box<Journal>>,
 }
 
@@ -137,28 +136,28 @@ pub fn run(plan: Plan) -> Outcome {
     record(plan).0
 }
 
-/// Runs a plan to its end, and gives what the checks at the end read, too.
+/// Runs a plan to its end, and also returns the data that the final checks read.
 #[must_use]
 pub fn record(plan: Plan) -> (Outcome, RunRecord) {
     let (outcome, trace, _) = simulate(plan, None);
     (outcome, trace)
 }
 
-/// Runs a plan to its end and counts what one replica does; perhaps it dies in the midst of it.
+/// Runs a plan to its end, counts one replica's crash points, and may crash it at one.
 pub(crate) fn run_watched(plan: Plan, crash_plan: CrashPlan) -> (Outcome, CrashWatch) {
     let (outcome, _, watch) = simulate(plan, Some(crash_plan));
     (outcome, watch)
 }
 
-/// Whom somebody counts, and how it dies.
+/// Which machine is watched, and how it crashes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CrashPlan {
     pub(crate) id: MachineId,
-    /// After how many places, if ever.
+    /// The number of crash points after which it crashes, if it does.
     pub(crate) limit: Option<u64>,
-    /// Whether its machine loses power.
+    /// Whether the machine loses power.
     pub(crate) power: bool,
-    /// What of it survives, and how long it is down.
+    /// Decides which unsynced writes survive, and how long the machine is down.
     pub(crate) seed: u64,
 }
 
@@ -182,7 +181,7 @@ fn simulate(plan: Plan, crash_plan: Option<CrashPlan>) -> (Outcome, RunRecord, C
 }
 
 impl World {
-    /// The world of a plan, before anything happened.
+    /// Builds the initial state of a plan.
     pub(crate) fn from_plan(plan: Plan) -> Result<Self, Failure> {
         let cluster = Cluster::new(plan.n, plan.engine, plan.signatures, plan.seed, plan.tuning);
         let violation = Check::Running.broken(format!("no committee of {}", plan.n));
@@ -196,7 +195,7 @@ impl World {
         Ok(Self::new(cluster, plan))
     }
 
-    /// Plays it to its end, and judges.
+    /// Runs to the end, then runs the final checks.
     pub(crate) fn run_to_end(&mut self) -> RunRecord {
         self.schedule_initial_events();
         self.run_event_loop();
@@ -269,7 +268,7 @@ impl World {
         }
     }
 
-    /// Handles events until all is answered and everybody is level, or the end is reached.
+    /// Handles events until the run has settled, fails, or reaches the plan's end.
     fn run_event_loop(&mut self) {
         while let Some(Scheduled { at, sequence, event }) = self.queue.pop() {
             self.now = at;
@@ -376,8 +375,8 @@ impl World {
         }
     }
 
-    /// Whether every replica works. Where there are trusted counters, all must have been there
-    /// once.
+    /// Returns whether every replica is ready. With trusted counters, faults wait for this, because
+    /// all replicas must have been up together once.
     fn are_all_ready_once(&self) -> bool {
         let mut replicas = self.cluster.committee.replicas();
         replicas.all(|replica| {
@@ -417,7 +416,7 @@ impl World {
         }
     }
 
-    /// Tells both ends that the links between them broke or came back, where anybody tells them.
+    /// Notifies both ends that their links went down or came up, if the plan has link notices.
     pub(crate) fn notify_links(&mut self, links: &BTreeSet<(MachineId, MachineId)>, up: bool) {
         let Some(after) = self.plan.link_notice else { return };
         let both = links.iter().flat_map(|&(a, b)| [(a, b), (b, a)]);
@@ -430,14 +429,14 @@ impl World {
         }
     }
 
-    /// Gives a process an input, if it is the one that was meant.
+    /// Submits an input, unless it was meant for an earlier process.
     fn submit_if_current(&mut self, id: MachineId, incarnation: u64, input: Input) {
         if self.machines[id.position()].incarnation == incarnation {
             self.submit_input(id, input);
         }
     }
 
-    /// Ends everything that the plan lets end.
+    /// Ends all faults that the plan allows to end.
     fn heal(&mut self) {
         self.heal_disks();
         let machine_id = |at: usize| MachineId(u16::try_from(at).unwrap_or(u16::MAX));
@@ -458,28 +457,27 @@ impl World {
         }
     }
 
-    /// Whether a replica ever lies, or has a twin; then nothing is expected of it, not even
-    /// afterwards.
+    /// Returns whether a replica is Byzantine or twinned. The checks expect nothing of such a
+    /// replica, even after healing.
     pub(crate) fn is_byzantine(&self, replica: ReplicaId) -> bool {
         self.plan.roles.is_byzantine(replica)
     }
 
-    /// Whether Byzantine replicas do as the plan says now.
+    /// Returns whether Byzantine replicas misbehave now.
     pub(crate) fn is_adversary_active(&self) -> bool {
         self.faults_enabled && !(self.plan.roles.reform && self.now >= self.plan.healed)
     }
 
-    /// Whether what is said at a seat is what its replica thinks and what it has on its disk.
+    /// Returns whether a machine runs a correct replica on a trusted disk.
     pub(crate) fn is_correct(&self, id: MachineId) -> bool {
         !self.is_byzantine(self.replica_of(id)) && !self.disks.is_untrusted(id)
     }
 
-    /// Whose seat it is.
     pub(crate) fn replica_of(&self, id: MachineId) -> ReplicaId {
         self.layout.replica_of(id)
     }
 
-    /// How people call it.
+    /// Returns the machine's name for traces.
     pub(crate) fn name(&self, id: MachineId) -> String {
         self.layout.name(id)
     }
@@ -549,7 +547,7 @@ impl World {
         }
     }
 
-    /// Counts the end of a rejoin, and of a state transfer that led on.
+    /// Counts completed rejoins, and state transfers that made progress.
     fn count_recoveries(&mut self, id: MachineId) {
         let machine = &mut self.machines[id.position()];
         let Some(process) = &machine.process else { return };
@@ -566,7 +564,7 @@ impl World {
         }
     }
 
-    /// What a correct replica appends must be what all others have there.
+    /// Checks the entries that a correct replica appends against the reference log.
     fn check_append(&mut self, id: MachineId, from: Index, items: &[LogItem]) {
         if !self.is_correct(id) {
             return;
@@ -580,8 +578,8 @@ impl World {
         self.report(id, result);
     }
 
-    /// Shows what a process has on its disk and nobody saw it append: it died meanwhile, or its
-    /// disk was not to be trusted then.
+    /// Checks entries on a process's disk whose append the checks missed, because the process
+    /// crashed or its disk was untrusted at the time.
     pub(crate) fn check_unseen_entries(&mut self, id: MachineId) {
         let Some(process) = &self.machines[id.position()].process else { return };
         let (log, from) = (process.log(), self.reference_log.size());
@@ -596,7 +594,7 @@ impl World {
         }
     }
 
-    /// What a correct replica keeps a certificate of must be the log.
+    /// Checks a certificate that a correct replica stores against the reference log.
     fn check_certificate(&mut self, id: MachineId, certificate: &StableCertificate) {
         if self.is_correct(id) {
             let result = self.reference_log.check_certificate(certificate);
@@ -604,14 +602,14 @@ impl World {
         }
     }
 
-    /// Fails if somebody broke something.
+    /// Records a violation, if there is one, under the machine's name.
     fn report(&mut self, id: MachineId, result: Result<(), Violation>) {
         if let Err(Violation { check, reason }) = result {
             self.fail(check.broken(format!("{}: {reason}", self.name(id))));
         }
     }
 
-    /// Whether anybody who never lied keeps more than it may.
+    /// Checks that all non-Byzantine replicas stay within their limits.
     pub(crate) fn check_bounds(&mut self) {
         for id in self.layout.all() {
             let Some(process) = &self.machines[id.position()].process else { continue };
@@ -641,7 +639,7 @@ impl World {
         }
     }
 
-    /// Sends a message, or what a Byzantine replica makes of it.
+    /// Sends a message. The adversary of a Byzantine replica may alter it first.
     fn send_message(&mut self, id: MachineId, to: &To, message: Sent) {
         let from = self.replica_of(id);
         match &message {
@@ -685,14 +683,14 @@ impl World {
         self.dispatch(id, &intent, outgoing);
     }
 
-    /// Puts parcels on their links.
+    /// Puts messages on their links.
     fn dispatch(&mut self, id: MachineId, intent: &Meant, outgoing: Vec<Outgoing>) {
         let mut deliveries = Vec::new();
         let mut last_sized: Option<(Arc<Sent>, u64)> = None;
         for Outgoing { to, message, after } in outgoing {
             let bytes = match &last_sized {
                 _ if !self.transport.limits_bandwidth() => 0,
-                // Most often all get the same.
+                // Usually all receivers get the same message.
                 Some((same, bytes)) if Arc::ptr_eq(same, &message) => *bytes,
                 _ => charge::length(&message),
             };
@@ -716,7 +714,7 @@ impl World {
         self.note_sent(id, intent, deliveries);
     }
 
-    /// A message is at the end of its way, or waits on it once more.
+    /// Moves a message to its next hop, or delivers it.
     fn advance_message(&mut self, transit: InFlight, stage: Stage) {
         let (from, to) = (transit.from.position(), transit.to.position());
         if let Some(Hop { at, stage }) =
@@ -738,7 +736,7 @@ impl World {
     }
 }
 
-/// A message to several, unchanged.
+/// Addresses one unchanged message to several receivers.
 fn unmodified(to: &[ReplicaId], message: Sent) -> Vec<Outgoing> {
     let message = Arc::new(message);
     to.iter().map(|&to| Outgoing { to, message: message.clone(), after: Duration::ZERO }).collect()

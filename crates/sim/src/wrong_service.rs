@@ -1,4 +1,4 @@
-//! A service that now and then gives a wrong result, for replicas that execute wrongly.
+//! A service that sometimes gives wrong results, for [`crate::Behaviour::ExecuteWrongly`].
 
 use quorate_service::{Context, Service};
 use quorate_types::{Request, Response};
@@ -7,15 +7,15 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-/// One request in so many has a wrong result.
+/// One request in this many gets a wrong result.
 const ONE_IN: u64 = 20;
 
-/// How often wrong results were given in a run.
+/// The number of wrong results in a run.
 #[derive(Clone, Debug, Default)]
 pub struct Wrongs(Arc<AtomicU64>);
 
 impl Wrongs {
-    /// So often.
+    /// Returns the number.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
@@ -26,15 +26,15 @@ impl Wrongs {
     }
 }
 
-/// A service, wrong. All Byzantine replicas are wrong about the same requests, in the same way, so
-/// that what they cosign fits together.
+/// Wraps a service. All Byzantine replicas give the same wrong results, so their cosignatures
+/// match.
 pub struct WrongService<S> {
     service: S,
     wrongs: Wrongs,
 }
 
 impl<S: Service> WrongService<S> {
-    /// Lays wrong results around a service.
+    /// Wraps `service`.
     pub fn new(service: S, wrongs: Wrongs) -> Self {
         Self { service, wrongs }
     }
@@ -50,15 +50,15 @@ impl<S: Service> Service for WrongService<S> {
         }
         self.wrongs.add();
         match number / ONE_IN % 3 {
-            // It says that it did what it did not do.
+            // It claims success without executing the request.
             0 => Response::new(204),
-            // It does it, and says something else.
+            // It executes the request, but changes the status.
             1 => {
                 let mut response = self.service.handle(context, request);
                 response.status = if response.status == 200 { 404 } else { 200 };
                 response
             }
-            // It does something else.
+            // It executes a different request.
             _ => {
                 let other = Request { body: "wrong".into(), ..request.clone() };
                 self.service.handle(context, &other)

@@ -1,4 +1,4 @@
-//! Lies about what an instance of the service answered.
+//! Byzantine behaviour that concerns the answers of service instances.
 
 use super::{Adversary, Behaviour};
 use bytes::Bytes;
@@ -6,11 +6,11 @@ use quorate_crypto::report_statement;
 use quorate_types::{Batch, Digest, Item, Outcome, Report, Response, Signature};
 use std::sync::Arc;
 
-/// On how many slots it remembers what it reported.
+/// For how many slots an adversary remembers its outcome reports.
 const REPORTS_MAX: usize = 256;
 
 impl Adversary {
-    /// What it reports, for which there is no ground; the same each time it is sent.
+    /// May falsify this replica's own outcome report. Retransmissions get the same version.
     pub(super) fn falsify_report(&mut self, report: Report) -> Report {
         let own = report.reporter == self.me && self.behaviours.contains(&Behaviour::ReportFalsely);
         if !own {
@@ -29,7 +29,7 @@ impl Adversary {
                     _ => altered.answers[at],
                 };
             }
-            // Perhaps on another number of calls than there were.
+            // Sometimes the report also has the wrong number of calls.
             if self.rng.permille(100) {
                 altered.answers.push(None);
             }
@@ -42,7 +42,7 @@ impl Adversary {
         altered
     }
 
-    /// Something else than what it reported.
+    /// Returns a signed outcome report whose first answer is replaced.
     pub(super) fn other_report(&mut self, report: &Report) -> Report {
         let mut other = report.clone();
         let invented = self.rng.permille(500).then(|| self.invented_digest());
@@ -52,7 +52,7 @@ impl Adversary {
         self.signed_report(other)
     }
 
-    /// The body of an answer that another one lacks.
+    /// May replace the body of an answer that a peer has requested.
     pub(super) fn falsify_answer(&mut self, mut response: Box<Response>) -> Box<Response> {
         if self.decides_to(Behaviour::AnswerWrongly, 700) {
             response.body = Bytes::from_static(b"made up");
@@ -60,7 +60,7 @@ impl Adversary {
         response
     }
 
-    /// Its proposal, with no outcome in it, or with one that does not count.
+    /// May remove the outcomes from a proposal, or make them invalid.
     pub(super) fn tamper_with_outcome(&mut self, batch: &Arc<Batch>) -> Option<Arc<Batch>> {
         let is_outcome = |item: &Item| matches!(item, Item::Outcome(_));
         if !batch.items.iter().any(is_outcome) {
@@ -88,7 +88,7 @@ impl Adversary {
         };
         let other = self.other_report(&own);
         match self.rng.below(4) {
-            // One of its own is not enough, however it is signed.
+            // Its own report is not enough, even if validly signed or repeated.
             0 => outcome.reports = vec![other],
             1 => outcome.reports = vec![other; outcome.reports.len()],
             2 => outcome.reports.truncate(self.cluster.committee.quorum() - 1),

@@ -1,89 +1,89 @@
-//! The names of what Byzantine replicas do.
+//! The behaviours of Byzantine replicas.
 
 use crate::rng::Rng;
 use serde::{Deserialize, Serialize};
 
-/// What a Byzantine replica does.
+/// A way in which a Byzantine replica misbehaves.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Behaviour {
-    /// Tells some the truth and others its contradiction, both validly signed.
+    /// Sends conflicting, validly signed messages to different replicas.
     Equivocate,
-    /// Sends nothing; beside other behaviours, leaves out one message in five.
+    /// Sends nothing. Combined with other behaviours, drops one message in five.
     Mute,
-    /// Sends everything late.
+    /// Delays messages by up to two seconds.
     Delay,
-    /// Sends nothing of the order to those whom it deceives.
+    /// Sends no engine messages or cosignatures to the deceived replicas.
     Withhold,
-    /// Changes one byte in one of eight messages.
+    /// Flips one bit in one message of eight.
     Corrupt,
-    /// As primary, proposes batches that no correct primary proposes.
+    /// As primary, proposes repeated, forged or invented items, or a wrong time.
     ProposeOddly,
-    /// Reports in view changes that it prepared nothing.
+    /// Claims in view changes that it prepared nothing.
     Forget,
-    /// Cosigns another root.
+    /// Validly cosigns the head of a log that no replica has.
     CosignWrongly,
-    /// Signs the right heads wrongly.
+    /// Sends invalid cosignatures for correct heads.
     CosignBadly,
-    /// Its service gives wrong results now and then.
+    /// Runs a service that sometimes gives wrong results, and cosigns them.
     ExecuteWrongly,
-    /// Sends pages with other exchanges.
+    /// In state transfer, sends entries with wrong or missing exchanges.
     ForgePages,
-    /// Sends pages with other signatures of clients, which no entry covers.
+    /// In state transfer, sends wrong or missing client signatures, which no entry covers.
     ForgeSignatures,
-    /// Sends pages whose entries are not what was asked for.
+    /// Sends pages from the wrong position, or with missing or changed items.
     MisplacePages,
-    /// Sends wrong pieces of state.
+    /// Sends pieces of a state that no replica has.
     ForgeState,
-    /// Offers its first snapshot and certificate for ever.
+    /// Offers its first snapshot and certificate forever.
     OfferOldSnapshots,
-    /// Forwards requests and rejoins to some only.
+    /// Sends forwarded requests and rejoin offers to only some replicas.
     PassOnToFew,
-    /// Claims to be far ahead.
+    /// Claims to be far ahead, also in views that no replica entered.
     Boast,
-    /// Reports a window's end that lies too far ahead.
+    /// Reports too high a slot and view to a replica that lost its disk.
     InflateReports,
-    /// Says that it lost its disk, and has itself ordered back in.
+    /// Goes through a valid rejoin although it never lost its disk.
     ClaimLoss,
-    /// Sends old messages again.
+    /// Resends old messages, including those that other replicas signed.
     Replay,
-    /// Forwards garbage.
+    /// Forwards malformed, forged, invented and repeated requests.
     SendJunk,
-    /// Gives clients answers that it made up.
+    /// As a gateway, changes the status or body of certified answers.
     ForgeAnswers,
-    /// Gives clients answers that were given before: to the same request, where it has no key, and
-    /// else to another.
+    /// As a gateway, returns old answers: to an equal request if the request has no key, and
+    /// otherwise to a different one.
     ReplayAnswers,
-    /// Passes on others' votes as if they had been cast in the view after.
+    /// Relays other replicas' votes as if they had been cast in the next view.
     Relabel,
-    /// Proposes where another one leads.
+    /// Proposes in views that another replica leads.
     Usurp,
-    /// Passes on decisions that no quorum made, and other commands than decided ones.
+    /// Sends decisions that no quorum signed, or that carry a different batch.
     InventDecisions,
-    /// Reports in view changes what nobody prepared.
+    /// Claims in view changes to have votes and proposals that never existed.
     InventPrepared,
     /// Offers certified heads that no quorum cosigned.
     ForgeCertificates,
-    /// Signs two reports on one slot.
+    /// Signs two different outcome reports for one slot.
     ReportTwice,
-    /// Reports what its instance did not answer.
+    /// Reports answers that its instance did not give, or omits answers that it gave.
     ReportFalsely,
-    /// As primary, has no outcome ordered.
+    /// As primary, never proposes an outcome.
     WithholdOutcome,
-    /// As primary, proposes outcomes that no quorum's reports make.
+    /// As primary, proposes outcomes with too few reports, or with invented ones.
     ForgeOutcome,
-    /// Gives others wrong answers of its instance.
+    /// Sends a wrong answer when a peer requests its instance's answer.
     AnswerWrongly,
-    /// Sends the batches of its lane to the order's primary alone.
+    /// Sends the batches of its lane only to the primary of the ordering instance.
     Whisper,
-    /// As the order's primary, names nothing of the lanes of those whom it deceives.
+    /// As primary of the ordering instance, leaves out the lanes of the deceived replicas.
     IgnoreLanes,
-    /// As the order's primary, gives nobody the batches that it names.
+    /// As primary of the ordering instance, withholds the batches that it references.
     ServeNothing,
 }
 
 impl Behaviour {
-    /// All but those about lanes, and about the answers of instances.
+    /// All behaviours except those that concern lanes or the answers of service instances.
     pub const ALL: [Self; 28] = [
         Self::Equivocate,
         Self::Mute,
@@ -115,7 +115,7 @@ impl Behaviour {
         Self::ForgeCertificates,
     ];
 
-    /// The name under which it is counted.
+    /// Returns the name under which it is counted.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -158,7 +158,7 @@ impl Behaviour {
         }
     }
 
-    /// Those that lie to who lags or lost its disk.
+    /// The behaviours that attack a replica that lags or has lost its disk.
     pub const AGAINST_LAGGARDS: [Self; 8] = [
         Self::ForgePages,
         Self::ForgeSignatures,
@@ -170,7 +170,7 @@ impl Behaviour {
         Self::ForgeCertificates,
     ];
 
-    /// Those about the answers of a service that runs outside.
+    /// The behaviours that concern the answers of service instances.
     pub const ABOUT_ANSWERS: [Self; 5] = [
         Self::ReportTwice,
         Self::ReportFalsely,
@@ -179,7 +179,7 @@ impl Behaviour {
         Self::AnswerWrongly,
     ];
 
-    /// Those that misuse the lead of a lane or of the order.
+    /// The behaviours that abuse the leadership of a lane or of the ordering instance.
     pub const OF_LEADERS: [Self; 6] = [
         Self::Equivocate,
         Self::Withhold,
@@ -189,7 +189,7 @@ impl Behaviour {
         Self::ServeNothing,
     ];
 
-    /// Draws one of some.
+    /// Picks one of the behaviours.
     #[must_use]
     pub fn draw(rng: &mut Rng, of: &[Self]) -> Self {
         *rng.pick(of).unwrap_or(&Self::Mute)

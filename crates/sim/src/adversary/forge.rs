@@ -1,5 +1,5 @@
-//! What only signatures and quorums keep out: votes of others in another view, certificates that
-//! nobody signed, decisions of one, proposals of who does not lead.
+//! Forgeries that only signature and quorum checks stop: votes moved to another view, unsigned
+//! certificates, decisions by one replica, and proposals by a replica that does not lead.
 
 use super::{Adversary, Behaviour};
 use crate::process::Sent;
@@ -12,7 +12,7 @@ use quorate_types::{Batch, Digest, ReplicaId, Signature, Slot, StableCertificate
 use std::sync::Arc;
 
 impl Adversary {
-    /// Notes where the others are.
+    /// Records the highest view and slot that replicas vote for.
     pub(super) fn track_progress(&mut self, message: &Sent) {
         let Message::Engine(EngineMessage {
             instance,
@@ -27,7 +27,7 @@ impl Adversary {
         }
     }
 
-    /// Messages that no correct replica makes, unasked for: of the order, or of one of the lanes.
+    /// Forges messages for the ordering instance or for one of the lanes.
     pub(super) fn forged_messages(&mut self) -> Vec<Sent> {
         let known = self.newest.len() as u64;
         let index = if known > 1 { self.rng.below(known) } else { 0 };
@@ -53,7 +53,6 @@ impl Adversary {
         bodies.into_iter().map(|body| Message::Engine(EngineMessage { instance, body })).collect()
     }
 
-    /// The no-op at a place.
     fn no_op_header(&self, view: View, slot: Slot) -> Header {
         Header { view, slot, digest: digest_of::<Batch>(None) }
     }
@@ -62,7 +61,7 @@ impl Adversary {
         Vote::sign(header, phase, self.me, &self.key(), &self.cluster.domain, instance)
     }
 
-    /// Others' votes, as if they had been cast in the view after.
+    /// Returns other replicas' votes, moved to the next view.
     fn relabelled(&self, instance: u32) -> Vec<Body<Batch>> {
         let moved = |vote: &Vote| Vote {
             header: Header { view: vote.header.view.next(), ..vote.header },
@@ -81,7 +80,7 @@ impl Adversary {
         self.received.iter().filter_map(relabel).take(16).collect()
     }
 
-    /// A decision that it made alone, or one that others are said to have made.
+    /// Forges a decision that has only this replica's vote, or unsigned votes of all replicas.
     fn decision(&mut self, instance: u32, header: Header) -> Decided<Batch> {
         let signature = self.signed(instance, header, Phase::Commit).signature;
         let own = Ballot { signer: self.me, signature };
@@ -92,7 +91,7 @@ impl Adversary {
         Decided { header, command: None, commits }
     }
 
-    /// Another command, under the digest of the one that was decided or asked for.
+    /// May replace the batch of a decision or payload, while keeping the digest.
     pub(super) fn swap_command(&mut self, mut body: Body<Batch>) -> Body<Batch> {
         let command = match &mut body {
             Body::Decided(Decided { command: Some(command), .. }) => command,
@@ -105,7 +104,7 @@ impl Adversary {
         body
     }
 
-    /// In its report, certificates of the no-op that nobody voted for.
+    /// Adds prepared certificates for no-ops that no replica voted for to a view-change message.
     pub(super) fn invent_prepared(&mut self, instance: u32, view_change: &mut ViewChange) {
         let committee = self.cluster.committee;
         let Some(view) = view_change.view.0.checked_sub(1).map(View) else { return };
@@ -125,7 +124,7 @@ impl Adversary {
             self.key().sign(&view_change.statement(&self.cluster.domain, instance));
     }
 
-    /// A certificate that no quorum stands behind: of another root, of a later slot, or of one.
+    /// May forge a certificate: with another root, for a later slot, or with a single cosignature.
     pub(super) fn forged_certificate(
         &mut self,
         certificate: Arc<StableCertificate>,
@@ -150,7 +149,7 @@ impl Adversary {
     }
 }
 
-/// A vote that nobody signed.
+/// Returns a vote with an invalid signature.
 pub(super) fn unsigned(signer: ReplicaId) -> Ballot {
     Ballot { signer, signature: Signature([0x55; 64]) }
 }

@@ -1,5 +1,5 @@
-//! What a Byzantine replica does where every replica proposes: as a lane's owner, and as the
-//! order's primary.
+//! Byzantine behaviour in engines with lanes, as a lane's owner or as the primary of the ordering
+//! instance.
 
 use super::{Adversary, Behaviour};
 use crate::process::{Engine, Sent};
@@ -8,7 +8,7 @@ use quorate_replica::Message;
 use quorate_types::{ReplicaId, View, lanes::owner_of};
 
 impl Adversary {
-    /// Whether a message is kept from the replica inside. What that never hears of, it never names.
+    /// Decides whether to hide a message from the replica, which then never references its batch.
     pub fn ignores(&mut self, engine: &Engine, message: &Sent) -> bool {
         let Message::Engine(EngineMessage { instance, .. }) = message else { return false };
         let is_victim = |owner| owner != self.me && self.deceived.contains(&owner);
@@ -17,7 +17,7 @@ impl Adversary {
             && self.decides_to(Behaviour::IgnoreLanes, 1_000)
     }
 
-    /// That every lane which it knows of go back to its owner, in whatever view.
+    /// May vote to return every known lane to its owner, in the highest possible view.
     pub(super) fn vote_to_reinstate_all(&mut self) -> Option<Sent> {
         if !self.cluster.engine.has_lanes() || !self.decides_to(Behaviour::Boast, 500) {
             return None;
@@ -32,7 +32,7 @@ impl Adversary {
         }))
     }
 
-    /// Whether a lane's batch is kept from this receiver.
+    /// Decides whether to withhold a lane's batch from this receiver.
     pub(super) fn withholds_batch(
         &mut self,
         engine: &Engine,

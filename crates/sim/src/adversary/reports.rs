@@ -1,4 +1,4 @@
-//! What a trusted counter does not keep a replica from reporting in a change of view.
+//! False view-change messages that a trusted counter does not prevent.
 
 use super::{Adversary, Behaviour, forge::unsigned};
 use crate::process::Sent;
@@ -11,7 +11,7 @@ use quorate_types::{Batch, Signature, UnixMillis};
 use std::sync::Arc;
 
 impl Adversary {
-    /// Its own report, without its votes or with one more.
+    /// May remove the votes from this replica's view-change message, or add an invented one.
     pub(super) fn falsify_view_change(
         &mut self,
         instance: u32,
@@ -29,7 +29,8 @@ impl Adversary {
         message
     }
 
-    /// As the last primary a proposal that nobody votes for, otherwise a decision without votes.
+    /// Invents an entry: a proposal without votes if this replica was the last primary, and
+    /// otherwise a decision with unsigned votes.
     fn invented_entry(&self, instance: u32, view_change: &HybsterViewChange) -> Option<Prepared> {
         let (committee, view) = (self.cluster.committee, view_change.base.as_ref()?.summary.view);
         let slot =
@@ -44,7 +45,7 @@ impl Adversary {
     }
 }
 
-/// The answer, where a message asks for what was invented.
+/// Returns the invented payload, if the message requests it.
 pub(super) fn invented_payload(message: &Sent) -> Option<Sent> {
     let Message::Engine(EngineMessage { instance, body: Body::Fetch(Fetch { slot, digest }) }) =
         *message

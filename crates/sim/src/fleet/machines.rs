@@ -1,4 +1,4 @@
-//! The machines of a fleet, and what is under way between them.
+//! The event loop of a load run.
 
 use super::{Answer, Incident, Load, Setting};
 use crate::{
@@ -21,26 +21,26 @@ use std::{
     time::Duration,
 };
 
-/// 4 KiB appended and synced, at the median of the machine that the costs were measured on.
+/// The median time to append and sync 4 KiB on the machine where the costs were measured.
 const FSYNC: Duration = Duration::from_micros(222);
 
-/// What an entry costs a replica beside what the table has for it: memory that is in no cache, and
-/// writing the log. Fitted to a real cluster (docs/performance.md, "Growth").
+/// The cost of an entry beyond the cost table: cache misses, and writing the log. It was fitted to
+/// a real cluster.
 const ENTRY_COST: Duration = Duration::from_micros(24);
 
-/// When the first client begins: all instances have their first view by then.
+/// When the first client starts. All engine instances have entered their first view by then.
 const BEGIN: Time = Time(3_000_000_000);
 
-/// Within so long all clients begin, so that they do not stay in step.
+/// The period over which the clients start, so that they do not run in lockstep.
 const RAMP: Duration = Duration::from_millis(400);
 
-/// How many keys are written. What a write costs stands in the table, whichever it is.
+/// The number of keys written. The cost of a write does not depend on its key.
 const KEYS: u64 = 16;
 
 struct Machine {
     process: Process,
     cpu: Cpu,
-    /// What waits for the next round, and what is left of this one.
+    /// The inputs for the next round, and the remaining inputs of the current one.
     inbox: VecDeque<Input>,
     round: VecDeque<Input>,
     is_busy: bool,
@@ -66,7 +66,7 @@ enum Event {
     Incident { replica: ReplicaId, incident: Incident },
 }
 
-/// See the module.
+/// The machines, links and clients of a load run.
 pub(super) struct Fleet<'a> {
     setting: &'a Setting,
     costs: Costs,
@@ -75,7 +75,7 @@ pub(super) struct Fleet<'a> {
     now: Time,
     events: BTreeMap<(Time, u64), Event>,
     sequence: u64,
-    /// When each open request was asked.
+    /// When each unanswered request was sent.
     sent_at: BTreeMap<Ticket, Time>,
     answers: Vec<Answer>,
     messages: BTreeMap<&'static str, u64>,
@@ -137,7 +137,7 @@ impl<'a> Fleet<'a> {
         Ok(fleet)
     }
 
-    /// Goes on until enough is answered, or the time is over.
+    /// Runs until enough requests are answered or the time is up.
     pub(super) fn run(mut self) -> Result<Load, String> {
         while self.events.first_key_value().is_some_and(|((time, _), _)| *time <= BEGIN) {
             self.step()?;
@@ -202,7 +202,7 @@ impl<'a> Fleet<'a> {
         let machine = &mut self.machines[index];
         match input {
             _ if !machine.is_alive() => return,
-            // The disk has a thread of its own, which waits for no round.
+            // The disk has its own thread, so its result does not wait for the next round.
             Input::DiskDone => machine.round.push_front(input),
             input => machine.inbox.push_back(input),
         }
@@ -211,7 +211,7 @@ impl<'a> Fleet<'a> {
         }
     }
 
-    /// The thread turns to the next input, if there is one.
+    /// Handles the machine's next input, if there is one.
     fn handle_next(&mut self, index: usize) {
         let (now, machine) = (self.now, &mut self.machines[index]);
         let mut work =
@@ -237,7 +237,7 @@ impl<'a> Fleet<'a> {
         self.events.insert((time, self.sequence), event);
     }
 
-    /// A client at a gateway makes its next request.
+    /// Sends a client's next request to its gateway.
     fn send_request(&mut self, index: usize) {
         self.sequence += 1;
         let number = self.sequence;
@@ -332,7 +332,7 @@ impl Machine {
         self.incident != Some(Incident::Killed)
     }
 
-    /// Takes what waits and is wanted, and verifies it together.
+    /// Starts a round with the waiting inputs that the replica wants, and verifies them together.
     fn begin_round(&mut self) -> Work {
         let Self { process, inbox, round, cpu, .. } = self;
         round.extend(inbox.drain(..).filter(|input| match input {

@@ -1,6 +1,6 @@
 use super::*;
 
-/// One client at the last gateway, all replicas in one region: each request is a batch.
+/// Configures one client and one region, so that each request is its own batch.
 fn one_by_one(engine: EngineKind, replicas: u16, requests: usize) -> Setting {
     let mut setting = Setting::worldwide(engine, replicas);
     setting.regions.truncate(1);
@@ -11,13 +11,13 @@ fn one_by_one(engine: EngineKind, replicas: u16, requests: usize) -> Setting {
 fn the_uplink_of_the_primary_limits_pbft_but_not_lanes() {
     let load = |engine| {
         let mut setting = Setting::worldwide(engine, 7);
-        // So slow that it is the wires that decide.
+        // The links are slow enough to be the bottleneck.
         (setting.bits_per_s, setting.clients, setting.requests) = (20_000_000, 420, 2_500);
         setting.run().unwrap()
     };
     let (pbft, lanes) = (load(EngineKind::Pbft), load(EngineKind::DqPbft));
     let (alone, together) = (pbft.requests_per_s(), lanes.requests_per_s());
-    // Six backups get 512 bytes and a little more of each request.
+    // The primary sends a little over 512 bytes per request to each of six backups.
     let max = 20_000_000.0 / 8.0 / 6.0 / 512.0;
     assert!((0.5..=1.0).contains(&(alone / max)), "{alone}");
     assert!(together > 1.5 * alone, "{together}, {alone}");
@@ -36,8 +36,8 @@ fn a_slow_replica_barely_delays_the_clients_of_others() {
     assert!(uneven < even.mul_f64(1.1), "{uneven:?}, {even:?}");
 }
 
-/// The paper's figure 2 has 7N for Destiny: it counts what replicas send to themselves, and no
-/// ExecProof.
+/// The paper's figure 2 gives 7N for Destiny. It counts the messages that replicas send to
+/// themselves, and omits ExecProof.
 #[test]
 fn destiny_sends_eight_messages_per_batch_and_peer() {
     for replicas in [3, 7, 19] {
@@ -86,7 +86,7 @@ fn many_lanes_send_each_batch_once_over_long_distances() {
 
 #[test]
 fn a_primary_queues_no_more_proposals_than_arrive_in_time() {
-    // All at once would take 2.4 s.
+    // Sending all proposals at once would take 2.4 s.
     let (payload, batch, clients, time_max) = (512 << 10, 1, 96, Duration::from_secs(10));
     let setting = Setting::worldwide(EngineKind::Pbft, 4);
     let setting = Setting { payload, batch, clients, time_max, requests: 130, ..setting };

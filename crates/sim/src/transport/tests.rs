@@ -1,4 +1,4 @@
-//! Arithmetic of queues, and the rules of order, clogs, cuts and capacity.
+//! Tests of queueing, ordering, clogs, cuts and capacity.
 
 use super::*;
 use crate::network::Bandwidth;
@@ -10,20 +10,20 @@ fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// Ten milliseconds from anybody to anybody.
+/// Returns a network with a delay of 10 ms on every link.
 fn plain() -> Network {
     Network::even(ms(10), Duration::ZERO)
 }
 
-/// A megabyte takes a second out of a node, and half of one into it.
+/// Returns limits of 1 MB/s out of a node, and 2 MB/s into it.
 fn narrow() -> Bandwidth {
     Bandwidth { up: 8_000_000, down: 16_000_000, inside: None, overseas: None, site: None }
 }
 
-/// A parcel for the tests: its number, its link and its length.
+/// A message's number, link and length.
 type TestMessage = (usize, (usize, usize), u64);
 
-/// An event loop of nothing but wires.
+/// An event loop around a transport.
 struct Harness {
     transport: Transport,
     queue: BTreeMap<(Time, usize), (TestMessage, Stage)>,
@@ -38,7 +38,7 @@ impl Harness {
         Self { transport, queue: BTreeMap::new(), events: 0, sent: 0, received: Vec::new() }
     }
 
-    /// Sends a message, when all that comes before was seen to.
+    /// Handles all earlier events, then sends a message.
     fn send(&mut self, at_ms: u64, link: (usize, usize), bytes: u64) {
         self.run_until(Time(at_ms * MS));
         let message = (self.sent, link, bytes);
@@ -55,7 +55,7 @@ impl Harness {
         self.queue.insert((hop.at, self.events), (message, hop.stage));
     }
 
-    /// Who is received when, in order: parcel numbers and microseconds.
+    /// Returns the number and arrival time, in microseconds, of each received message.
     fn receive(&mut self) -> Vec<(usize, u64)> {
         self.run_until(Time(u64::MAX));
         std::mem::take(&mut self.received)
@@ -98,7 +98,7 @@ fn without_bandwidth_and_clogs_a_message_takes_one_event() {
 #[test]
 fn messages_of_one_sender_leave_one_at_a_time() {
     let mut harness = Harness::new(Network { bandwidth: Some(narrow()), ..plain() });
-    // 100 ms each on the way out; the third is sent when the queue has been empty for long.
+    // Each takes 100 ms to leave. The third is sent long after the queue has emptied.
     harness.send(0, (0, 1), 100_000);
     harness.send(0, (0, 2), 100_000);
     harness.send(1_000, (0, 3), 100_000);
@@ -133,7 +133,7 @@ fn a_pair_and_a_site_have_caps_of_their_own() {
     let mut bandwidth =
         Bandwidth { up: 8_000_000_000, down: 8_000_000_000, site: None, ..Bandwidth::azure(1) };
     let network = Network { delay, bandwidth: Some(bandwidth.clone()), ..plain() };
-    // A megabyte: 1 ms out of the node; 20 ms between America and Asia, for each pair.
+    // A megabyte takes 1 ms to leave the node, and 20 ms per pair between America and Asia.
     let mut harness = Harness::new(network.clone());
     [(0, 2), (0, 2), (0, 3), (1, 2)].into_iter().for_each(|link| harness.send(0, link, 1_000_000));
     let far = 111_250;
@@ -145,7 +145,7 @@ fn a_pair_and_a_site_have_caps_of_their_own() {
     expected[0].1 += 1_000; // Two arrive at 2 at once; one waits for the other.
     expected.sort_unstable();
     assert_eq!(received, expected);
-    // One exit for both nodes: 10 ms each, in the order in which they get there.
+    // Both nodes share one exit, where each message takes 10 ms, in order of arrival.
     bandwidth.site = Some(800_000_000);
     (bandwidth.inside, bandwidth.overseas) = (None, None);
     let mut harness = Harness::new(Network { bandwidth: Some(bandwidth), ..network });
@@ -165,7 +165,7 @@ fn throughput_into_a_node_is_its_bandwidth() {
     let received = harness.receive();
     assert_eq!(received.len(), 300);
     let last = received.last().unwrap().1;
-    // 3 MB into it take 1.5 s, and the first comes after 20 ms without any wait.
+    // Receiving 3 MB takes 1.5 s. The first message arrives after 20 ms without waiting.
     assert_eq!(last, 20_000 + 299 * 5_000);
 }
 

@@ -1,4 +1,4 @@
-//! Seeds in which votes are certified by trusted counters: one replica less for a fault.
+//! Tests of the engines with trusted counters, which need one replica fewer per fault.
 
 use quorate_protocol::EngineKind;
 use quorate_sim::{
@@ -16,7 +16,7 @@ use quorate_sim::{
 use quorate_types::{ReplicaId, Time};
 use std::{ops::ControlFlow, time::Duration};
 
-/// Runs seeds, and names those that fail.
+/// Runs seeds, and prints those that fail.
 fn seeds(engine: EngineKind, range: std::ops::Range<u64>) -> Outcome {
     seeds_of(Mix::Swarm, engine, range)
 }
@@ -76,7 +76,7 @@ fn counters_that_restart_or_roll_back_violate_nothing() {
     }
 }
 
-/// The primary runs twice, and each of the two has one backup to itself.
+/// The primary runs twice, and each twin reaches one backup.
 #[test]
 fn a_twin_forks_the_log_only_with_a_copy_of_the_counters_memory() {
     let forks = |copied: bool| {
@@ -94,7 +94,7 @@ fn a_twin_forks_the_log_only_with_a_copy_of_the_counters_memory() {
     assert!(forks(true) > 0, "the checks miss what is trusted");
 }
 
-/// In these a slot is certified, and then all who executed it lose their power or their disk.
+/// In these seeds a slot is certified, and then all replicas that executed it lose power or a disk.
 #[test]
 fn a_cosigned_slot_survives_a_power_loss() {
     for (engine, mix, seed, n) in [
@@ -118,7 +118,7 @@ fn the_cluster_recovers_soon_after_repeated_counter_restarts() {
     assert_eq!(record(plan).0.failures, []);
 }
 
-/// A Byzantine replica forwards a request under a client's key, and a malformed one behind it.
+/// A Byzantine replica forwards a request with a client's key, followed by a malformed request.
 #[test]
 fn a_valid_request_forwarded_before_junk_is_proposed() {
     for (engine, seed) in [(EngineKind::Hybster, 37), (EngineKind::LinearHybster, 3_033)] {
@@ -127,15 +127,15 @@ fn a_valid_request_forwarded_before_junk_is_proposed() {
     }
 }
 
-/// In these a disk is lost soon after all replicas are ready.
+/// In these seeds a disk is lost soon after all replicas are ready.
 #[test]
 fn a_ready_replica_has_entered_a_view_in_every_lane() {
     seeds(EngineKind::Destiny, 87..88);
     seeds(EngineKind::Destiny, 192..193);
 }
 
-/// Power fails everywhere, and with it all counters. One machine stays dark: the others cannot
-/// know what it voted for, and wait for it.
+/// All machines lose power, and with it their counters. One machine stays down. The others cannot
+/// know what it voted for, so they wait for it.
 #[test]
 fn when_all_counters_are_gone_nothing_is_ordered_before_all_machines_are_back() {
     for seed in 0..6 {
@@ -158,7 +158,7 @@ fn when_all_counters_are_gone_nothing_is_ordered_before_all_machines_are_back() 
             asked.filter_map(returned).any(|at| (at_ms(from)..at_ms(to)).contains(&at))
         };
         assert!(answered(0, 0, 900) && answered(0, 9_900, 120_000), "seed {seed}");
-        // What was proven before is still told to who asks again.
+        // Requests that were proven earlier are still answered, so only new ones count here.
         assert!(!answered(901, 1_000, 9_900), "seed {seed}: r2 may know of a commit");
     }
 }
@@ -173,8 +173,8 @@ fn a_disk_that_is_lost_with_all_counters_does_not_stop_the_cluster() {
     }
 }
 
-/// `QUORATE_SEED=0..2000 cargo test -p quorate-sim --release -- --ignored counters --nocapture`;
-/// with a folder in `QUORATE_TRACES`, the first that fail are written there.
+/// `QUORATE_SEED=0..2000 cargo test -p quorate-sim --release -- --ignored counters --nocapture`
+/// If `QUORATE_TRACES` names a folder, the traces of the first failures are written there.
 #[test]
 #[ignore = "runs the seeds in QUORATE_SEED under QUORATE_ENGINE and QUORATE_MIX, by hand"]
 fn seeds_from_the_environment_pass() {
@@ -203,8 +203,8 @@ fn faulty_service_instances_violate_nothing() {
     }
 }
 
-/// How many requests get a no-agreement error, of three replicas of which the last has an instance
-/// that invents answers.
+/// Counts the no-agreement errors in a run of three replicas. The last replica's instance invents
+/// answers.
 fn count_no_agreement(seed: u64, change: impl Fn(&mut Plan)) -> usize {
     let mut plan =
         Scenario::named("copies").unwrap().plan_under(EngineKind::Hybster, seed, Some(3));
@@ -233,7 +233,7 @@ fn two_instances_that_differ_do_not_wait_forever_for_a_dead_replica() {
     assert!((2..=7).contains(&count), "{count}");
 }
 
-/// r0 leads, has the bad instance, and goes without r1's reports.
+/// r0 is the primary, has the faulty instance, and does not receive r1's outcome reports.
 #[test]
 fn a_primary_that_leaves_out_a_report_spoils_one_answer_at_most() {
     let count = count_no_agreement(0, |plan| {
@@ -251,8 +251,8 @@ fn a_replica_that_lost_its_disk_does_not_report_on_a_slot_again() {
     assert_eq!(record(scenario.plan_under(EngineKind::Hybster, 109, Some(3))).0.failures, []);
 }
 
-/// In these Byzantine replicas leave a view and tell the next primary nothing, or keep what their
-/// reports name.
+/// In these seeds, Byzantine replicas leave a view without telling the next primary, or withhold
+/// the batches that their view-change messages refer to.
 #[test]
 fn a_correct_primary_can_start_its_view() {
     for (engine, seed, n) in [

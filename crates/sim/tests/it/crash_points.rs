@@ -1,11 +1,10 @@
-//! One replica dies right after some of the things that it does; `quorate sim crash-points` visits
-//! all of them.
+//! Visits a sample of the crash points. `quorate sim crash-points` visits all of them.
 
 use quorate_protocol::EngineKind;
 use quorate_sim::crash_points::{Course, Effort, Report, crash_points};
 use std::num::NonZero;
 
-/// Visits all courses, and prints how many places of each kind that were.
+/// Runs all scenarios, and prints the number of crashes at each site.
 fn visit(engine: EngineKind, one_in: u64, losses: u64) -> Report {
     let threads = std::thread::available_parallelism().unwrap_or(NonZero::<usize>::MIN);
     let mut sum = Report::default();

@@ -1,4 +1,4 @@
-//! The runs that found something, as small as they could be made: they hold by now.
+//! Regression tests: minimised plans that once found a bug.
 
 use quorate_sim::{Plan, run};
 use std::{fs, path::Path};

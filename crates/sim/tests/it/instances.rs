@@ -1,4 +1,4 @@
-//! A service that runs outside, an instance beside each replica.
+//! Tests with a service instance beside each replica.
 
 use quorate_protocol::EngineKind;
 use quorate_sim::{
@@ -13,7 +13,7 @@ use quorate_sim::{
 use quorate_types::{ReplicaId, Response};
 use std::{ops::ControlFlow, time::Duration};
 
-/// Runs seeds of the mix, and gives the sum of what they met; names every one that fails.
+/// Runs seeds with faulty instances, prints those that fail, and sums their outcomes.
 fn seeds(first: u64, seeds: u64) -> Outcome {
     let options = Options { mix: Mix::Instances, ..Options::new(first, seeds) };
     let summary = swarm(&options, |event| {
@@ -30,8 +30,8 @@ fn seeds(first: u64, seeds: u64) -> Outcome {
 fn faulty_instances_stop_nothing_and_no_wrong_answer_is_certified() {
     let sum = seeds(0, 60);
     let faults = InstanceFault::ALL.map(InstanceFault::name);
-    // Few ask a Byzantine replica for an answer, and few Byzantine replicas lead: campaigns see all
-    // behaviours.
+    // The other behaviours need a Byzantine replica that leads or is asked for an answer. That is
+    // rare, so only large swarms reach them.
     let behaviours = [Behaviour::ReportTwice, Behaviour::ReportFalsely].map(Behaviour::name);
     for name in faults.iter().chain(&behaviours).chain(&["copy-restored"]) {
         assert!(sum.injected.contains_key(name), "nobody did {name}: {:?}", sum.injected);

@@ -1,4 +1,4 @@
-//! The judge of what clients were told, on histories made by hand.
+//! Tests of the linearizability check, on hand-written histories.
 
 use bytes::Bytes;
 use quorate_sim::{
@@ -14,7 +14,7 @@ use quorate_types::{Index, Request, Response, Salt, Time};
 struct History(Vec<Operation>);
 
 impl History {
-    /// An operation from one time to another, with its status and content; or for ever.
+    /// Adds an operation with its start time, and its end time, status and body if it is answered.
     fn add(mut self, op: &str, from: u64, answer: Option<(u64, u16, &str)>) -> Self {
         let (method, value) = op.split_once(' ').unwrap_or((op, ""));
         let cas = format!("{{\"expect\":null,\"set\":\"{value}\"}}");
@@ -44,7 +44,7 @@ impl History {
         self
     }
 
-    /// One after all others, that is answered at once.
+    /// Adds an operation that follows all others and is answered at once.
     fn then(self, op: &str, status: u16, body: &str) -> Self {
         let ends = self.0.iter().filter_map(|it| it.returned.as_ref()).map(|it| it.at.0);
         let now = ends.max().unwrap_or(0);
@@ -98,7 +98,7 @@ fn a_double_execution_is_noticed() {
 
 #[test]
 fn only_overlapping_operations_may_be_reordered() {
-    // The read begins while the second write is under way, and ends after it.
+    // The read starts during the second write, and ends after it.
     for (value, linearizable) in [("a", true), ("b", true), ("c", false)] {
         let history = History::default().add("PUT a", 0, Some((10, 201, "")));
         let history =
@@ -140,7 +140,7 @@ fn a_history_that_takes_too_long_is_counted() {
     assert_eq!((counts.too_long, counts.keys), (1, 0));
 }
 
-/// What a calm run's clients were told can be explained, and no longer when one read is changed.
+/// A calm run's history is linearizable, but not after one read is changed.
 #[test]
 fn a_read_that_was_changed_in_a_run_is_noticed() {
     let noticed = (0..10).filter(|&seed| {

@@ -1,4 +1,4 @@
-//! Seeds under the production pipeline.
+//! Integration tests that run seeds on the production pipeline.
 
 mod counters;
 mod crash_points;
@@ -22,7 +22,7 @@ use quorate_sim::{
 use quorate_types::{ReplicaId, Time};
 use std::time::Duration;
 
-/// Runs seeds on all cores and gives the sum of what they reached; names every seed that fails.
+/// Runs seeds on all cores, sums their outcomes, and names every seed that fails.
 fn swarm(seeds: std::ops::Range<u64>) -> Outcome {
     let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get());
     let part = |first: usize| {
@@ -49,8 +49,8 @@ fn swarm(seeds: std::ops::Range<u64>) -> Outcome {
     sum
 }
 
-/// Seeds that reach no view change, rejoin or transfer show nothing about them, and so with each
-/// fault that was never injected.
+/// Asserts that the seeds reached every situation, fault and check, except those in `rare`. Seeds
+/// prove nothing about what they never reach.
 fn assert_coverage(sum: &Outcome, rare: &[&str]) {
     let reached = [sum.views, sum.rejoins, sum.snapshots, sum.pages, sum.pieces];
     assert!(reached.iter().all(|&count| count > 0), "the seeds reached too little: {sum:?}");
@@ -114,7 +114,7 @@ fn assert_coverage(sum: &Outcome, rare: &[&str]) {
     for name in checked {
         assert!(sum.checked.contains_key(name), "no seed checked {name}: {sum:?}");
     }
-    // A history that is not judged shows nothing.
+    // A history that is too long to check proves nothing.
     let (histories, too_long) = (sum.checked["histories"], sum.checked["histories-too-long"]);
     assert!(too_long * 50 <= histories, "{too_long} histories are too long, {histories} are not");
     for charge in ["equivocation", "double-vote", "wrong-result", "wrong-page", "wrong-state"] {
@@ -140,8 +140,8 @@ fn the_same_seed_gives_the_same_run() {
     }
 }
 
-/// A closed loop of eight clients, on machines whose threads are busy for 100 ms with each entry
-/// and with nothing else: no replica is faster than that, and all are busy most of the time.
+/// Eight clients run in a closed loop. Each entry costs 100 ms of CPU time, and nothing else costs
+/// any. No replica may be faster than that, and all should be busy most of the time.
 #[test]
 fn the_cost_table_limits_the_throughput() {
     let cost = Duration::from_millis(100);
@@ -154,7 +154,7 @@ fn the_cost_table_limits_the_throughput() {
     assert_eq!((outcome.failures, outcome.views), (Vec::new(), 0));
     let answered: Vec<_> = trace.history.iter().filter_map(|it| it.returned.as_ref()).collect();
     let min = |index: u64| Time::default().plus(cost * u32::try_from(index).unwrap());
-    // Genesis, at index 0, was nobody's work.
+    // The genesis entry, at index 0, costs nothing.
     assert!(answered.iter().all(|answer| answer.at >= min(answer.index.0)));
     // Towards the end clients run out of requests.
     let late = answered.iter().filter(|answer| answer.index.0 >= outcome.entries / 2);
@@ -229,7 +229,7 @@ fn a_replica_whose_disk_ignores_syncs_detects_the_rollback_and_recovers() {
         let at_ms = |ms| Time::default().plus(Duration::from_millis(ms));
         let (kind, duration) = (DiskFault::IgnoresSyncs, Duration::from_secs(3));
         plan.faults.push((at_ms(200), Fault::Disk { at, kind, duration }));
-        // The primary dies, and this one says on what it would go on; then it forgets that.
+        // The primary crashes. This replica sends its view-change message, then forgets doing so.
         let [short, long] = [1, 2_500].map(Duration::from_millis);
         let crash =
             |at, power, down| Fault::Crash { machines: vec![at], power, down, empty: false };
@@ -249,10 +249,9 @@ fn a_replica_whose_disk_ignores_syncs_detects_the_rollback_and_recovers() {
 #[test]
 fn each_byzantine_behaviour_alone_violates_nothing() {
     for behaviour in Behaviour::ALL {
-        // With one faulty replica nobody is left to lose its disk beside the Byzantine replica.
+        // With f = 1, no other replica could lose its disk besides the Byzantine one.
         let n = if behaviour == Behaviour::InflateReports { 7 } else { 4 };
-        // Most behaviours are done in any seed; those of the first few bring on what the others
-        // need.
+        // Most behaviours occur in any seed. The first three seeds trigger the remaining ones.
         let done = [27, 11, 2].into_iter().chain(0..120).any(|seed| {
             let outcome = run(Plan::draw_with(seed, n, &[behaviour], true));
             assert_eq!(outcome.failures, Vec::new(), "{behaviour:?}, seed {seed}");
@@ -270,7 +269,7 @@ fn an_old_answer_to_a_request_without_a_key_is_not_accepted() {
         let outcome = run(plan);
         assert_eq!(outcome.failures, [], "seed {seed}");
         assert!(outcome.checked.contains_key("replayed-answers-refused"), "seed {seed}");
-        // It verifies: only that it is not fresh tells it from the right one.
+        // The old answer verifies. Only its lack of freshness distinguishes it from the right one.
         outcome.checked.contains_key("replayed-answers-not-fresh")
     });
     assert!(fitted, "no old answer fitted");
@@ -279,7 +278,7 @@ fn an_old_answer_to_a_request_without_a_key_is_not_accepted() {
 #[test]
 #[ignore = "slow"]
 fn a_thousand_seeds_pass_slow() {
-    // A Byzantine replica whose two votes reach one replica in time is rare; campaigns see it.
+    // Two votes of a Byzantine replica rarely reach one replica in time. Large swarms cover that.
     assert_coverage(&swarm(0..1_000), &["double-vote"]);
 }
 

@@ -1,4 +1,4 @@
-//! Negative controls: the checks complain when there is something to complain of.
+//! Negative controls: the checks must fail when something is wrong.
 
 use bytes::Bytes;
 use quorate_protocol::Accusation;
@@ -13,7 +13,7 @@ use quorate_sim::{
 use quorate_types::{Digest, Head, LogItem, ReplicaId, Signature, Slot, Time, UnixMillis};
 use std::sync::Arc;
 
-/// Runs a few seeds until one has something to say that contains `word`.
+/// Asserts that one of a few seeds has a failure that contains `text`.
 fn assert_fails_with(text: &str, plan: impl Fn(u64) -> Plan) {
     let outcomes: Vec<Outcome> = (0..5).map(|seed| run(plan(seed))).collect();
     let mentions = |outcome: &Outcome| {
@@ -41,7 +41,7 @@ fn two_mute_replicas_of_four_stop_the_cluster_and_are_noticed() {
     assert_fails_with("stuck", |seed| Plan::with_colluders(seed, 4, &[0, 1], Behaviour::Mute, &[]));
 }
 
-/// What a calm run left behind, which nothing is wrong with.
+/// Returns the record of a calm run, which passes all checks.
 fn calm() -> RunRecord {
     let (outcome, trace) = record(Plan::calm(1, 4));
     assert_eq!(outcome.failures, Vec::new());
@@ -49,19 +49,19 @@ fn calm() -> RunRecord {
     trace
 }
 
-/// The complaint about a run of which something was changed afterwards.
+/// Changes the record of a calm run, and returns the resulting violation.
 fn violation_after(change: impl FnOnce(&mut RunRecord)) -> String {
     let mut trace = calm();
     change(&mut trace);
     trace.check().expect_err("the change must be noticed").to_string()
 }
 
-/// Changes all logs alike.
+/// Applies the same change to all logs.
 fn all_logs(trace: &mut RunRecord, change: impl Fn(&mut Vec<LogItem>)) {
     trace.logs.iter_mut().for_each(change);
 }
 
-/// The place of the first write under a key of its client in a log.
+/// Returns the index of the first write with an idempotency key.
 fn first_put(log: &[LogItem]) -> usize {
     let put = |item: &LogItem| {
         let request = item.exchange.as_ref().map(|exchange| &exchange.request);
@@ -174,7 +174,7 @@ fn false_accusations_and_invalid_evidence_are_noticed() {
         let invalid = accusation(charge, vec![vec![1; 64], vec![2; 64]]);
         assert!(check_accusation(&cluster, &verifier, &invalid, true).is_err(), "{charge}");
     }
-    // Nobody can check these, whatever they say.
+    // No verifier can check evidence for this charge.
     for evidence in [vec![vec![1; 64]], vec![vec![1; 64]; 2], vec![vec![1; 64]; 3]] {
         let unknown = accusation("malformed", evidence);
         assert!(check_accusation(&cluster, &verifier, &unknown, true).is_err());

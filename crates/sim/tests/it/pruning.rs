@@ -1,8 +1,8 @@
-//! Logs that are pruned while replicas crash, lose their disks and lie.
+//! Tests of log pruning while replicas crash, lose their disks or are Byzantine.
 
 use quorate_sim::{Outcome, Plan, run, scenario::Scenario};
 
-/// Runs plans that must end well, and in which replicas were sent entries without exchanges.
+/// Asserts that the plans pass, and that replicas were sent entries without exchanges.
 fn assert_fetches_pruned_log(plans: impl Iterator<Item = (u64, Plan)>, min: u64) {
     let mut sum = Outcome::default();
     for (seed, plan) in plans {

@@ -1,4 +1,4 @@
-//! Negative controls of the checks that run with a seed.
+//! Negative controls for the checks that are applied during a run.
 
 use bytes::Bytes;
 use quorate_proof::{Frontier, leaf_hash};
@@ -17,14 +17,14 @@ use quorate_types::{
 };
 use std::sync::Arc;
 
-/// What a calm run left behind.
+/// Returns the record of a calm run.
 fn calm() -> RunRecord {
     let (outcome, trace) = record(Plan::calm(1, 4));
     assert_eq!(outcome.failures, []);
     trace
 }
 
-/// A canon that knows what clients asked for.
+/// Returns a reference log that knows the clients' requests.
 fn reference_log(trace: &RunRecord) -> ReferenceLog {
     let mut reference_log = ReferenceLog::new(trace.tuning);
     trace.history.iter().for_each(|operation| reference_log.add_request(operation));
@@ -35,7 +35,7 @@ fn append(reference_log: &mut ReferenceLog, from: u64, items: &[LogItem]) -> Res
     reference_log.check_append(Index(from), items, [].iter())
 }
 
-/// Which check complains of a log of which something was changed.
+/// Changes the log of a calm run, and returns the check that fails.
 fn failing_check(change: impl FnOnce(&mut Vec<LogItem>)) -> Check {
     let trace = calm();
     let mut log = trace.logs[0].clone();
