@@ -41,7 +41,10 @@ pub fn earlier(
     let exchange = item.exchange.ok_or("the entry answers no request")?;
     let covering = log.certificate_covering(index).map_err(|e| text(&e))?;
     let certificate = covering.ok_or("no certificate covers the entry")?;
-    let path = log.path_to(index, &certificate.head).map_err(|e| text(&e))?.ok_or("no path")?;
+    let path = log
+        .path_to(index, &certificate.head)
+        .map_err(|e| text(&e))?
+        .ok_or("the log has no inclusion path")?;
     let head = head_text(cluster.policy.origin_text(), &certificate.head);
     let log_signature = cluster.keys.cosigner(replica).log_sign(head.as_bytes());
     let Entry { epoch, time, state, .. } = entry;

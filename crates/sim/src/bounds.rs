@@ -40,7 +40,9 @@ pub fn check(usage: &[QueueUsage], peaks: &mut Peaks) -> Result<(), Violation> {
         peak.permille = peak.permille.max((it.count * 1_000).checked_div(it.bound).unwrap_or(0));
         if it.is_over() {
             let QueueUsage { name, count, bound } = it;
-            return Err(Check::Bounds.broken(format!("{name} holds {count}, it may hold {bound}")));
+            return Err(
+                Check::Bounds.broken(format!("{name} holds {count}, but its limit is {bound}"))
+            );
         }
     }
     Ok(())

@@ -193,7 +193,7 @@ fn execute(stopwatch: &Stopwatch<'_>, batch: &Batch) -> u64 {
             let mut context = Context::new(now, Index(next), seed, authority, &mut state);
             let response = with_defaults(Kv.handle(&mut context, request), &coverage);
             let base = exchange_base(authority, request, &response, &coverage);
-            black_box(exchange_digest(&request.salt, &base.expect("a sound exchange")));
+            black_box(exchange_digest(&request.salt, &base.expect("a valid exchange")));
         }
         black_box(state.root());
     };

@@ -147,7 +147,7 @@ impl ClientRequests {
             return Ok(());
         }
         let key = request.field("idempotency-key").unwrap_or_default();
-        Err(Check::Validity.broken(format!("nobody asked for {key} {}", request.path)))
+        Err(Check::Validity.broken(format!("no client sent the request {key} {}", request.path)))
     }
 }
 
@@ -262,11 +262,11 @@ pub fn linearizable(
         let Some(exchange) = &item.exchange else { continue };
         let wanted = fingerprint(&operation.request);
         if fingerprint(&exchange.request) != wanted {
-            let reason = format!("entry {index} answers another request than it was told to");
+            let reason = format!("entry {index} is for a different request than the client sent");
             return Err(Check::Linearizability.broken(reason));
         }
         if exchange.request.salt != *salt || exchange.response != *response {
-            let reason = format!("entry {index} was told with another salt or response");
+            let reason = format!("entry {index} reached the client with another salt or response");
             return Err(Check::Linearizability.broken(reason));
         }
         let called = first_called.get(&wanted).copied().unwrap_or(operation.called);

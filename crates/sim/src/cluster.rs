@@ -264,7 +264,7 @@ impl Cluster {
     #[must_use]
     pub fn verifier(&self) -> Verifier {
         let verifier = self.membership().verifier();
-        verifier.expect("the keys were tried when the cluster was made")
+        verifier.expect("the keys were checked when the cluster was created")
     }
 
     /// Returns the owner that a replica's data files name.

@@ -198,7 +198,7 @@ impl TryFrom<CostsFile> for Costs {
         let mut costs = Self { workers: file.workers, ..Self::free() };
         for (name, picos) in file.picos {
             let known = Operation::ALL.into_iter().find(|operation| operation.name() == name);
-            let operation = known.ok_or_else(|| format!("{name:?} is no operation that costs"))?;
+            let operation = known.ok_or_else(|| format!("{name:?} is not in the cost table"))?;
             costs.picos[operation as usize] = picos;
         }
         Ok(costs)

@@ -72,12 +72,12 @@ pub fn describe(message: &Sent) -> Description {
         }
         Message::Cosign(cosign) => {
             let root = short(&cosign.head.root);
-            let details = format!("log of {}, root {root}", cosign.head.size);
+            let details = format!("log size {}, root {root}", cosign.head.size);
             description("Cosign", format!("s{}", cosign.slot), details)
         }
         Message::ExecProof(proof) => {
             let (size, signers) = (proof.head.size, names(proof.signatures.signers()));
-            description("ExecProof", "", format!("log of {size}, cosigned by {signers}"))
+            description("ExecProof", "", format!("log size {size}, cosigned by {signers}"))
         }
         Message::Progress(progress) => {
             let details = format!("stable s{}", progress.stable);
@@ -108,7 +108,7 @@ pub fn describe(message: &Sent) -> Description {
         Message::OutcomeReports(reports) => {
             let slot = reports.first().map_or(Slot(0), |report| report.slot);
             let details = format!("reports of {}", names(reports.iter().map(|it| it.reporter)));
-            description("Told", format!("s{slot}"), details)
+            description("OutcomeReports", format!("s{slot}"), details)
         }
         Message::AskAnswer { slot, digest } => {
             description("AskAnswer", format!("s{slot}"), short(digest))
@@ -166,7 +166,7 @@ fn describe_body(body: &Body<Batch>) -> Description {
         Body::ReinstateVotes(votes) => {
             let lane = votes.first().and_then(|it| Some((it.view, owner_of(it.instance)?)));
             let lane = lane.map(|(view, owner)| format!("v{view} of {owner}")).unwrap_or_default();
-            description("Wishes", lane, names(votes.iter().map(|vote| vote.signer)))
+            description("ReinstateVotes", lane, names(votes.iter().map(|vote| vote.signer)))
         }
         Body::Fetch(it) => description("Fetch", format!("s{}", it.slot), short(&it.digest)),
         Body::Payload(payload) => {
@@ -175,11 +175,11 @@ fn describe_body(body: &Body<Batch>) -> Description {
         }
         Body::Stable(certificate) => describe_certificate("Stable", certificate),
         Body::HybsterViewChange(it) => {
-            description("Leave", format!("v{}", it.view), counter_history(it))
+            description("HybsterViewChange", format!("v{}", it.view), counter_history(it))
         }
         Body::HybsterNewView(new_view) => {
             let each = new_view.view_changes.iter().map(|it| (it.signer, counter_history(it)));
-            description("Opening", format!("v{}", new_view.view), by_signer(each))
+            description("HybsterNewView", format!("v{}", new_view.view), by_signer(each))
         }
         Body::Collected(it) => {
             let (digest, votes) = (short(&it.header.digest), names(it.votes.signers()));
@@ -212,7 +212,7 @@ fn describe_status(status: &Status) -> Description {
         details.push(format!("then {stages}"));
     }
     for (is_set, text) in [
-        (!status.active, "not in it"),
+        (!status.active, "view not started"),
         (status.suspects, "suspects the primary"),
         (status.pull, "asks for decisions"),
     ] {
@@ -230,20 +230,20 @@ fn describe_sync(sync: &Sync) -> Description {
         Sync::AskCertificate => description("AskCertificate", "", ""),
         Sync::Certificate(certificate) => describe_certificate("Certificate", certificate),
         Sync::AskPage { from, size } => {
-            description("AskPage", format!("from {from}"), format!("of {size}"))
+            description("AskPage", format!("from {from}"), format!("log size {size}"))
         }
         Sync::Page(page) => {
             let end = page.from.0.saturating_add(page.items.len() as u64);
             let position = format!("{}..{end}", page.from);
-            description("Page", position, format!("of {}", page.size))
+            description("Page", position, format!("log size {}", page.size))
         }
         Sync::AskEntries { from, size } => {
-            description("AskEntries", format!("from {from}"), format!("of {size}"))
+            description("AskEntries", format!("from {from}"), format!("log size {size}"))
         }
         Sync::Entries(entries) => {
             let end = entries.page.from.0.saturating_add(entries.page.items.len() as u64);
             let position = format!("{}..{end}", entries.page.from);
-            description("Entries", position, format!("of {}", entries.page.size))
+            description("Entries", position, format!("log size {}", entries.page.size))
         }
         Sync::AskManifest => description("AskManifest", "", ""),
         Sync::NoSnapshot => description("NoSnapshot", "", ""),
@@ -263,7 +263,7 @@ fn describe_sync(sync: &Sync) -> Description {
 fn describe_certificate(kind: &'static str, certificate: &StableCertificate) -> Description {
     let signers = names(certificate.cosignatures.iter().map(|it| it.replica));
     let head = &certificate.head;
-    let details = format!("log of {}, root {}, {signers}", head.size, short(&head.root));
+    let details = format!("log size {}, root {}, {signers}", head.size, short(&head.root));
     description(kind, format!("s{}", certificate.slot()), details)
 }
 
@@ -274,7 +274,7 @@ fn position(header: &Header) -> String {
 /// Summarises the base view and the votes that a Hybster view-change message accounts for.
 fn counter_history(view_change: &HybsterViewChange) -> String {
     let base = view_change.base.as_ref().map(|base| format!("from v{}", base.summary.view));
-    let mut text = base.unwrap_or_else(|| "from nowhere".to_owned());
+    let mut text = base.unwrap_or_else(|| "no base view".to_owned());
     text += &format!(", stable s{}", view_change.stable);
     for entry in &view_change.entries {
         text += &format!(", s{} in v{}", entry.header.slot, entry.header.view);
@@ -322,19 +322,17 @@ pub fn request_line(request: &Request) -> String {
 #[must_use]
 pub fn timer(timer: &TimerName) -> &'static str {
     match timer {
-        Timer::Engine(dqbft::Timer::Of(_, ordering::Timer::Progress)) => {
-            "something is open for too long"
-        }
+        Timer::Engine(dqbft::Timer::Of(_, ordering::Timer::Progress)) => "progress timeout",
         Timer::Engine(dqbft::Timer::Of(_, ordering::Timer::Status) | dqbft::Timer::Status) => {
-            "time for a Status"
+            "status timer"
         }
-        Timer::Engine(dqbft::Timer::Gather) => "references waited for long enough",
-        Timer::Engine(dqbft::Timer::Watch) => "time to look who keeps others waiting",
-        Timer::Request => "requests wait for too long",
-        Timer::Progress => "time for a Progress",
-        Timer::Batch => "a batch waited for long enough",
-        Timer::Sync => "a peer sends nothing",
-        Timer::Reports => "not all instances reported",
+        Timer::Engine(dqbft::Timer::Gather) => "reference batching timer",
+        Timer::Engine(dqbft::Timer::Watch) => "lane watchdog timer",
+        Timer::Request => "request timeout",
+        Timer::Progress => "progress announcement timer",
+        Timer::Batch => "batch timer",
+        Timer::Sync => "state transfer timeout",
+        Timer::Reports => "outcome report timeout",
     }
 }
 
@@ -350,7 +348,7 @@ pub fn fault(fault: &Fault, name: impl Fn(MachineId) -> String) -> String {
         Fault::Crash { machines: names, power, down, empty } => {
             let kind = match (empty, power) {
                 (true, _) => "lost disk",
-                (false, true) => "loss of power",
+                (false, true) => "power loss",
                 (false, false) => "crash",
             };
             let names: Vec<String> = names.iter().map(|&at| name(at)).collect();

@@ -56,14 +56,14 @@ const LETTER_WIDTH: f64 = 5.9;
 /// The groups of messages, each with its legend, its colour and its kinds.
 const GROUPS: [(&str, &str, &[&str]); 9] = [
     ("client", "#111827", &["asks", "answers"]),
-    ("request on its way", "#64748b", &["Forward"]),
+    ("forwarded request", "#64748b", &["Forward"]),
     ("proposal", "#2563eb", &["PrePrepare", "Payload", "Fetch", "Decided"]),
     ("prepare", "#0891b2", &["Prepare"]),
     ("commit", "#15803d", &["Commit"]),
     ("cosignature", "#b45309", &["Cosign", "Stable"]),
     ("view change", "#9333ea", &["ViewChange", "NewView"]),
     ("state transfer, rejoin", "#db2777", TRANSFER),
-    ("chatter", "#94a3b8", CHATTER),
+    ("status, other", "#94a3b8", CHATTER),
 ];
 const TRANSFER: &[&str] = &[
     "AskCertificate",
@@ -273,7 +273,7 @@ impl<'a> Drawing<'a> {
             }
             What::Answered { client, at, answer, accepted } => {
                 let (from, to) = (Lifeline::Machine(*at), Lifeline::Client(*client));
-                let text = if *accepted { answer } else { "not believed" };
+                let text = if *accepted { answer } else { "rejected" };
                 self.client_arrow(y, from, to, text, "answers");
             }
             What::Fault(text) => self.banner(y, text, "#b91c1c"),
@@ -307,7 +307,7 @@ impl<'a> Drawing<'a> {
             false => format!("{} {}", message.kind, message.position),
         };
         let (text, colour) =
-            if tampered { (format!("{text}, a lie"), ALARM) } else { (text, colour) };
+            if tampered { (format!("{text}, tampered"), ALARM) } else { (text, colour) };
         self.label(Lifeline::Machine(from), y, &text, colour);
     }
 
@@ -417,7 +417,7 @@ impl<'a> Drawing<'a> {
             colour = if text.len() == 1 { "#b45309" } else { colour };
         }
         for (before, after, yes, no) in [
-            (before.syncing, after.syncing, "fetches state", "has fetched"),
+            (before.syncing, after.syncing, "fetches state", "fetched state"),
             (before.votes, after.votes, "may vote", "may not vote"),
         ] {
             if before != after {
@@ -605,7 +605,7 @@ impl<'a> Drawing<'a> {
         let _ = writeln!(
             out,
             "<rect x='{x:.1}' y='{:.1}' width='22' height='6' class='leads'/>\
-             <text x='{:.1}' y='{:.1}' class='legend'>leads</text>",
+             <text x='{:.1}' y='{:.1}' class='legend'>primary</text>",
             y - 3.0,
             x + 28.0,
             y + 3.6

@@ -109,12 +109,14 @@ impl DiskFault {
 impl std::fmt::Display for DiskFault {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Full { room } => write!(f, "room for {room} bytes"),
+            Self::Full { room } => write!(f, "only {room} bytes free"),
             Self::ReadOnly => f.write_str("read-only"),
             Self::Slow => f.write_str("slow"),
-            Self::Strikes { fault, after } => write!(f, "{} after {after}", fault.name()),
+            Self::Strikes { fault, after } => {
+                write!(f, "{} after {after} operations", fault.name())
+            }
             Self::IgnoresSyncs => f.write_str("ignores fsyncs"),
-            Self::Rots { bits } => write!(f, "rot of {bits} bits"),
+            Self::Rots { bits } => write!(f, "{bits} flipped bits"),
         }
     }
 }

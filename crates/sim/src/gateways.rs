@@ -156,7 +156,7 @@ impl World {
                 if tampering == Some(Tampering::Forged)
                     || (tampering.is_some() && verdict.fresh) =>
             {
-                let reason = format!("an answer of {replica} verifies, though it is {tampering:?}");
+                let reason = format!("an answer of {replica} verifies, but is {tampering:?}");
                 self.fail(Check::Proofs.broken(reason));
             }
             // It may answer an older, equal request, so the client rejects it

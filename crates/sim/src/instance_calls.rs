@@ -58,7 +58,8 @@ impl World {
             && !self.instance_health.is_bad(owner)
             && !self.instance_health.tolerance().no_agreement;
         if is_misjudged {
-            let reason = format!("{} hears that {owner} {heard:?} in slot {slot}", self.name(id));
+            let reason =
+                format!("{} rates {owner}'s instance as {heard:?} in slot {slot}", self.name(id));
             self.fail(Check::Instances.broken(reason));
         }
     }

@@ -157,7 +157,7 @@ impl ReplicaState {
         let Self { view, committed, executed, stable, .. } = self;
         let mut parts = vec![match self.primary {
             Some(primary) => format!("in view {view} of {primary}"),
-            None => format!("on its way to view {view}"),
+            None => format!("changing to view {view}"),
         }];
         parts.push(format!("committed s{committed}, executed s{executed}, stable s{stable}"));
         parts.extend((!self.votes).then(|| "may not vote".to_owned()));
@@ -235,7 +235,7 @@ impl World {
             Event::Verified { input: Input::Deliver { from, message }, .. } => {
                 format!("{} from {from}", describe(message))
             }
-            Event::Verified { .. } | Event::Done { .. } => "what waited for its cores".to_owned(),
+            Event::Verified { .. } | Event::Done { .. } => "a queued input".to_owned(),
             Event::Timer { timer, .. } => describe::timer(timer).to_owned(),
             Event::Fault(fault) => {
                 let text = describe::fault(fault, |at| self.name(at));
@@ -248,16 +248,18 @@ impl World {
             }
             Event::RestoreLinks { links } => {
                 let links = describe::links(links, |at| self.name(at));
-                self.note(What::Fault(format!("links are back: {links}")));
-                "links are back".to_owned()
+                self.note(What::Fault(format!("links restored: {links}")));
+                "restored links".to_owned()
             }
-            Event::Start { .. } => "it is started".to_owned(),
+            Event::Start { .. } => "its start".to_owned(),
             Event::Link { peer, up, .. } => {
-                format!("the link to {peer} {}", if *up { "is back" } else { "broke" })
+                format!("the link to {peer} {}", if *up { "came up" } else { "went down" })
             }
-            Event::Call { client } | Event::Retry { client, .. } => format!("a call of c{client}"),
-            Event::Answered { slot, .. } => format!("its instance answered to s{slot}"),
-            Event::Abandon { .. } => "a client that left".to_owned(),
+            Event::Call { client } | Event::Retry { client, .. } => {
+                format!("a request of c{client}")
+            }
+            Event::Answered { slot, .. } => format!("its instance's answers for s{slot}"),
+            Event::Abandon { .. } => "a client that gave up".to_owned(),
             _ => "its disk".to_owned(),
         };
         if let Some(journal) = &mut self.journal {
@@ -394,12 +396,12 @@ impl Journal {
             What::Sent { from, message, tampered, to } => {
                 let deliveries: Vec<_> =
                     to.iter().map(|(to, at)| self.format_delivery(note.at, *to, at)).collect();
-                let tampered = if *tampered { "  (a lie)" } else { "" };
+                let tampered = if *tampered { "  (tampered)" } else { "" };
                 format!("{} -> {}: {message}{tampered}", self.name(*from), deliveries.join(", "))
             }
             What::Withheld { from, message, to } => {
                 let to: Vec<_> = to.iter().map(|to| self.name(*to)).collect();
-                format!("{} does not tell {}: {message}", self.name(*from), to.join(" "))
+                format!("{} withholds from {}: {message}", self.name(*from), to.join(" "))
             }
             What::StateChanged { at, before, after, cause } => {
                 let name = self.name(*at);
@@ -412,11 +414,11 @@ impl Journal {
                 }
             }
             What::Asked { client, at, request, accepted } => {
-                let accepted = if *accepted { "" } else { ", who does not take it" };
+                let accepted = if *accepted { "" } else { " (not accepted)" };
                 format!("c{client} asks {}{accepted}: {request}", self.name(*at))
             }
             What::Answered { client, at, answer, accepted } => {
-                let accepted = if *accepted { "" } else { ", who does not believe it" };
+                let accepted = if *accepted { "" } else { " (rejected)" };
                 format!("{} answers c{client}{accepted}: {answer}", self.name(*at))
             }
             What::Fault(fault) => format!("*** {fault}"),
@@ -492,8 +494,8 @@ mod tests {
         }
         let known = std::fs::read_to_string(file).unwrap_or_default();
         let differs = text.lines().zip(known.lines()).find(|(after, before)| after != before);
-        let hint = "If it does right, QUORATE_REWRITE=1 writes it anew.";
-        assert!(text == known, "the calm run reads otherwise, from {differs:?} on. {hint}");
+        let hint = "If the change is intended, rewrite the file with QUORATE_REWRITE=1.";
+        assert!(text == known, "the trace differs, first at {differs:?}. {hint}");
     }
 
     #[test]

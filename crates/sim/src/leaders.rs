@@ -79,7 +79,8 @@ impl World {
             return Ok(());
         }
         let role = owner.map_or("the order".to_owned(), |owner| format!("the lane of {owner}"));
-        Err(Check::Blame
-            .broken(format!("gives up {replaced}, who leads {role} well in view {old_view}")))
+        Err(Check::Blame.broken(format!(
+            "replaces {replaced}, the correct leader of {role} in view {old_view}"
+        )))
     }
 }

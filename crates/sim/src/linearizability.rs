@@ -114,7 +114,7 @@ pub fn check(history: &[Operation], hidden: &HiddenEffects) -> Result<HistoryCou
         if known.answers.len() > 1 && !hidden.forgets {
             let indices: Vec<_> = known.answers.keys().map(ToString::to_string).collect();
             let indices = indices.join(" and ");
-            let reason = format!("{} was answered at {indices}", request.path);
+            let reason = format!("{} was answered at entries {indices}", request.path);
             return Err(Check::AtMostOnce.broken(reason));
         }
         let Some((name, op)) = values.parse(request) else { continue };
@@ -141,7 +141,7 @@ pub fn check(history: &[Operation], hidden: &HiddenEffects) -> Result<HistoryCou
                 counts.unanswered += unanswered.count() as u64;
             }
             Some(false) => {
-                let reason = format!("nothing explains {name}: {}", key.describe(&values));
+                let reason = format!("{name} is not linearizable: {}", key.describe(&values));
                 return Err(Check::Linearizability.broken(reason));
             }
             None => counts.too_long += 1,
@@ -348,7 +348,7 @@ impl KeyHistory {
         let hidden_values: Vec<_> =
             self.hidden_values.iter().map(|it| it.map_or("none".to_owned(), name)).collect();
         let lines: Vec<_> = operations.iter().map(describe).collect();
-        format!("{} (beside them: {})", lines.join("; "), hidden_values.join(", "))
+        format!("{} (hidden values: {})", lines.join("; "), hidden_values.join(", "))
     }
 }
 

@@ -171,10 +171,10 @@ fn without_faulty_behaviour(plan: &Plan) -> Vec<Candidate> {
         all.push(("a twin", without_twin(plan, twin)));
     }
     for replica in roles.clocks.keys() {
-        all.push(("a clock", edited(plan, |plan| plan.roles.clocks.remove(replica))));
+        all.push(("a wrong clock", edited(plan, |plan| plan.roles.clocks.remove(replica))));
     }
     for deceived in &roles.deceived {
-        all.push(("a dupe", edited(plan, |plan| plan.roles.deceived.remove(deceived))));
+        all.push(("a deceived replica", edited(plan, |plan| plan.roles.deceived.remove(deceived))));
     }
     for &owner in plan.instances.iter().flat_map(|instances| instances.faults.keys()) {
         let repair = |plan: &mut Plan| {
@@ -182,10 +182,10 @@ fn without_faulty_behaviour(plan: &Plan) -> Vec<Candidate> {
                 instances.faults.remove(&owner);
             }
         };
-        all.push(("a bad copy", edited(plan, repair)));
+        all.push(("a faulty instance", edited(plan, repair)));
     }
     if plan.instances.is_some() {
-        all.push(("copies", edited(plan, |plan| plan.instances = None)));
+        all.push(("service instances", edited(plan, |plan| plan.instances = None)));
     }
     // A replica without any fault need not be listed as faulty.
     let layout = MachineLayout::new(plan.n, &roles.twins);
@@ -198,7 +198,7 @@ fn without_faulty_behaviour(plan: &Plan) -> Vec<Candidate> {
         !roles.is_byzantine(*it) && !roles.clocks.contains_key(it) && !is_affected(it)
     });
     for replica in idle {
-        all.push(("a part", edited(plan, |plan| plan.roles.faulty.remove(replica))));
+        all.push(("a faulty replica", edited(plan, |plan| plan.roles.faulty.remove(replica))));
     }
     all
 }
@@ -242,7 +242,7 @@ fn without_last_replica(plan: &Plan) -> Vec<Candidate> {
 }
 
 fn with_quieter_network(plan: &Plan) -> Vec<Candidate> {
-    let network = |edit: Edit| ("noise", edited(plan, edit));
+    let network = |edit: Edit| ("a network fault", edited(plan, edit));
     vec![
         network(|plan| plan.network = Network::even(QUIET_DELAY, Duration::ZERO)),
         network(|plan| plan.network.heal()),
@@ -268,7 +268,7 @@ fn with_default_settings(plan: &Plan) -> Vec<Candidate> {
         view_timeout: plan.tuning.view_timeout,
     };
     let tuned =
-        |edit: &dyn Fn(&mut Tuning)| ("a bound", edited(plan, |plan| edit(&mut plan.tuning)));
+        |edit: &dyn Fn(&mut Tuning)| ("a small limit", edited(plan, |plan| edit(&mut plan.tuning)));
     let mut all = vec![
         tuned(&|it| *it = defaults),
         tuned(&|it| it.window = defaults.window),
@@ -279,12 +279,12 @@ fn with_default_settings(plan: &Plan) -> Vec<Candidate> {
         tuned(&|it| it.batch_items_max = defaults.batch_items_max),
     ];
     let plain: [(&str, Edit); 6] = [
-        ("busy cores", |plan| plan.costs = Costs::free()),
+        ("CPU costs", |plan| plan.costs = Costs::free()),
         ("real signatures", |plan| plan.signatures = Signatures::Macs),
-        ("skew", |plan| plan.skew_ms_max = 0),
+        ("clock skew", |plan| plan.skew_ms_max = 0),
         ("slow disks", |plan| plan.fsync_max = Duration::from_millis(1)),
-        ("notices of links", |plan| plan.link_notice = None),
-        ("reform", |plan| plan.roles.reform = false),
+        ("link notices", |plan| plan.link_notice = None),
+        ("an end of attacks", |plan| plan.roles.reform = false),
     ];
     all.extend(plain.map(|(name, edit)| (name, edited(plan, edit))));
     all
@@ -297,7 +297,10 @@ fn with_earlier_healing(plan: &Plan) -> Vec<Candidate> {
     let healed = |healed: Time| {
         let bound = plan.end.since(plan.healed);
         let healed = healed.min(plan.healed);
-        ("time", edited(plan, |plan| (plan.healed, plan.end) = (healed, healed.plus(bound))))
+        (
+            "late healing",
+            edited(plan, |plan| (plan.healed, plan.end) = (healed, healed.plus(bound))),
+        )
     };
     let soon = plan.healed <= Time::default().plus(HEAL_DELAY);
     vec![healed(over), healed(if soon { Time::default() } else { Time(plan.healed.0 / 2) })]
@@ -323,7 +326,7 @@ fn with_shorter_faults(plan: &Plan) -> Vec<Candidate> {
             *at = Time::default().plus(rounded(at.since(Time::default())));
         }
     };
-    all.push(("fractions", edited(plan, round)));
+    all.push(("exact times", edited(plan, round)));
     all
 }
 

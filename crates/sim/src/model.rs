@@ -181,7 +181,7 @@ impl Model {
         }
         let seen = self.seen.get(&name);
         if let Some(seen) = seen.filter(|seen| seen.fingerprints == current) {
-            let reason = format!("it was answered before, at entry {}", seen.index);
+            let reason = format!("the request was already answered at entry {}", seen.index);
             return Err(Check::AtMostOnce.broken(reason));
         }
         let unseen = seen.is_none();
@@ -231,7 +231,7 @@ impl Model {
         let any = Expected { status: response.status, body: None, executed: true };
         match NoAgreement::of(response) {
             Some(error) if !self.tolerance.no_agreement => {
-                let reason = format!("{error:?}, though no more than f instances are bad");
+                let reason = format!("no agreement ({error:?}) with at most f faulty instances");
                 Err(Check::Instances.broken(reason))
             }
             Some(NoAgreement::Silent) => Ok(any),

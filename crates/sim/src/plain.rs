@@ -55,7 +55,7 @@ impl Plain for ReplicaId {
 
     fn from_plain(plain: String) -> Result<Self, String> {
         let number = plain.strip_prefix('r').and_then(|number| number.parse().ok());
-        number.map(Self).ok_or_else(|| format!("{plain:?} is no replica, such as \"r2\""))
+        number.map(Self).ok_or_else(|| format!("{plain:?} is not a replica. Write it like \"r2\""))
     }
 }
 
@@ -67,7 +67,8 @@ impl Plain for Region {
     }
 
     fn from_plain(plain: String) -> Result<Self, String> {
-        Self::named(&plain).ok_or_else(|| format!("{plain:?} is no region, such as \"eastus\""))
+        Self::named(&plain)
+            .ok_or_else(|| format!("{plain:?} is not a known region. Use one like \"eastus\""))
     }
 }
 
@@ -95,7 +96,7 @@ pub fn millis(nanos: u64) -> String {
 }
 
 fn nanos(text: &str) -> Result<u64, String> {
-    let malformed = || format!("{text:?} is no time, such as \"12.5ms\"");
+    let malformed = || format!("{text:?} is not a time. Write it like \"12.5ms\"");
     let number = text.strip_suffix("ms").ok_or_else(malformed)?;
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits = |part: &str| part.chars().all(|c| c.is_ascii_digit());
@@ -140,7 +141,7 @@ impl Plain for memory_disk::Fault {
 
     fn from_plain(plain: String) -> Result<Self, String> {
         let fault = Self::ALL.into_iter().find(|fault| fault.name() == plain);
-        fault.ok_or_else(|| format!("{plain:?} is no fault of a disk"))
+        fault.ok_or_else(|| format!("{plain:?} is not a known disk fault"))
     }
 }
 
@@ -154,7 +155,9 @@ impl Plain for Rng {
 
     fn from_plain(plain: String) -> Result<Self, String> {
         let state = u64::from_str_radix(&plain, 16);
-        state.map(Self::new).map_err(|_| format!("{plain:?} is no generator's state"))
+        state
+            .map(Self::new)
+            .map_err(|_| format!("{plain:?} is not a generator state in hexadecimal"))
     }
 }
 
@@ -263,7 +266,8 @@ pub mod engine {
     /// The deserialiser's errors, or an unknown engine.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<EngineKind, D::Error> {
         let name = String::deserialize(from)?;
-        EngineKind::simulated(&name).ok_or_else(|| D::Error::custom(format!("no engine {name:?}")))
+        EngineKind::simulated(&name)
+            .ok_or_else(|| D::Error::custom(format!("{name:?} is not a simulated engine")))
     }
 }
 

@@ -563,7 +563,7 @@ mod tests {
         }
         let kinds: Vec<_> = (1..=4).flat_map(|size| [(size, false), (size, true)]).collect();
         assert_eq!(seen.keys().copied().collect::<Vec<_>>(), kinds);
-        assert!(seen[&(1, true)] > 2 * seen[&(4, true)], "most often one is alone: {seen:?}");
+        assert!(seen[&(1, true)] > 2 * seen[&(4, true)], "size 1 is the most common: {seen:?}");
     }
 
     #[test]
@@ -574,7 +574,7 @@ mod tests {
         let each = u32::try_from(longer.requests).unwrap();
         assert!(longer.requests * longer.clients >= 100);
         assert_eq!(longer.end, end.plus(RETRY_TIMEOUT * each));
-        assert_eq!(crate::world::run(longer).failures, [], "its gateway keeps requests to itself");
+        assert_eq!(crate::world::run(longer).failures, [], "a gateway withholds requests");
     }
 
     #[test]

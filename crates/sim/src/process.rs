@@ -614,7 +614,7 @@ impl Process {
             Effect::Append { from, items } => {
                 let size = self.log.size();
                 if from.0 != size {
-                    let reason = format!("the log has {size} entries, and is to go on at {from}");
+                    let reason = format!("the log has {size} entries, but the append is at {from}");
                     return Err(StorageFailure::Fatal(Halt::new("log-gap", reason)));
                 }
                 self.watched(Place::Append, |it| Ok(it.log.append(items)?))

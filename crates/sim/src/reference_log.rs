@@ -113,8 +113,7 @@ impl ReferenceLog {
                     self.extend(item, invented.clone())?;
                 }
                 None => {
-                    let reason =
-                        format!("entry {position} follows on what no correct replica holds");
+                    let reason = format!("entry {position} follows a gap in the log");
                     return Err(Check::Agreement.broken(reason));
                 }
             }
@@ -135,7 +134,7 @@ impl ReferenceLog {
             Some(_) => Err(Check::Signatures
                 .broken(format!("a head of size {} has another root than the log", head.size))),
             None => Err(Check::Signatures
-                .broken(format!("a head of size {} is of a log that nobody has", head.size))),
+                .broken(format!("a head of size {} is beyond every correct log", head.size))),
         }
     }
 
@@ -149,7 +148,7 @@ impl ReferenceLog {
         match *self.records.entry(head.size).or_insert(*record) == *record {
             true => self.check_lane_positions(certificate),
             false => Err(Check::State
-                .broken(format!("two certificates of size {} name two states", head.size))),
+                .broken(format!("two certificates of size {} have different states", head.size))),
         }
     }
 
@@ -164,9 +163,8 @@ impl ReferenceLog {
             if before.generation == after.generation
                 && !before.positions.iter().zip(&after.positions).all(fits)
             {
-                return Err(
-                    Check::State.broken(format!("slot {slot} leads from {before} to {after}"))
-                );
+                return Err(Check::State
+                    .broken(format!("slot {slot} moves lanes from {before} to {after}")));
             }
         }
         self.lanes.insert(slot, after);

@@ -29,33 +29,37 @@ pub struct Scenario {
 impl Scenario {
     /// All scenarios.
     pub const ALL: &[Self] = &[
-        Self { name: "swarm", about: "what a swarm draws from the seed", plan: of_swarm },
-        Self { name: "swarm-twins", about: "the same of a swarm of twins", plan: of_twins },
-        Self { name: "swarm-disks", about: "the same of a swarm of bad disks", plan: of_disks },
-        Self { name: "swarm-copies", about: "the same of a swarm of copies", plan: instances_of },
-        Self { name: "swarm-counters", about: "the same of bad counters", plan: of_counters },
-        Self { name: "swarm-leaders", about: "the same of Byzantine leaders", plan: of_leaders },
+        Self { name: "swarm", about: "one seed of the default swarm", plan: of_swarm },
+        Self { name: "swarm-twins", about: "one seed with twinned replicas", plan: of_twins },
+        Self { name: "swarm-disks", about: "one seed with faulty disks", plan: of_disks },
+        Self { name: "swarm-copies", about: "one seed with faulty instances", plan: instances_of },
+        Self { name: "swarm-counters", about: "one seed with faulty counters", plan: of_counters },
+        Self { name: "swarm-leaders", about: "one seed with Byzantine leaders", plan: of_leaders },
         Self { name: "calm", about: "nothing fails", plan: calm },
-        Self { name: "view-change", about: "the primary dies for a while", plan: view_change },
-        Self { name: "partition", about: "the primary alone is cut off", plan: partition },
-        Self { name: "state-transfer", about: "one is away for long", plan: state_transfer },
-        Self { name: "lost-disk", about: "one loses its disk, and rejoins", plan: lost_disk },
-        Self { name: "pruned", about: "one loses its disk, and others pruned", plan: pruned },
-        Self { name: "equivocation", about: "the primary tells two stories", plan: equivocation },
-        Self { name: "lane-equivocation", about: "a lane's owner does", plan: lane_equivocation },
+        Self { name: "view-change", about: "the primary is down for a while", plan: view_change },
+        Self { name: "partition", about: "the primary is cut off", plan: partition },
+        Self { name: "state-transfer", about: "a replica falls far behind", plan: state_transfer },
+        Self { name: "lost-disk", about: "a replica rejoins without its disk", plan: lost_disk },
+        Self { name: "pruned", about: "a replica rejoins after others pruned", plan: pruned },
+        Self { name: "equivocation", about: "the primary equivocates", plan: equivocation },
+        Self {
+            name: "lane-equivocation",
+            about: "a lane's owner equivocates",
+            plan: lane_equivocation,
+        },
         Self {
             name: "selective-sender",
-            about: "a lane's owner tells the primary alone",
+            about: "a lane's owner sends its batches only to the primary",
             plan: selective_sender,
         },
         Self { name: "ignored-lane", about: "the primary leaves a lane out", plan: ignored_lane },
         Self {
             name: "colluding-pair",
-            about: "an owner and the primary hide a batch",
+            about: "a lane's owner and the primary hide a batch",
             plan: colluding_pair,
         },
         Self { name: "twins", about: "two processes run with one key", plan: twins },
-        Self { name: "copies", about: "of a service outside, one instance lies", plan: instances },
+        Self { name: "copies", about: "a service instance invents answers", plan: instances },
     ];
 
     /// Finds a scenario by its name.

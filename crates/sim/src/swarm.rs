@@ -386,7 +386,7 @@ pub fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
             let payload = panic.payload();
             let message = payload.downcast_ref::<String>().map(String::as_str);
             let message = message.or_else(|| payload.downcast_ref::<&str>().copied());
-            let message = message.unwrap_or("a panic without words");
+            let message = message.unwrap_or("a panic without a message");
             let location = panic
                 .location()
                 .map(|location| format!(" ({}:{})", location.file(), location.line()));

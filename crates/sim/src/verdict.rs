@@ -143,7 +143,7 @@ impl World {
         }
         for (slot, digest) in &ends {
             if ends.iter().any(|(other, state)| other == slot && state != digest) {
-                self.fail(Check::State.broken(format!("two states after slot {slot}")));
+                self.fail(Check::State.broken(format!("two different states after slot {slot}")));
             }
             self.outcome.hash = mix(self.outcome.hash, slot.0 ^ u64::from(digest.0[0]));
         }
@@ -184,7 +184,7 @@ impl World {
                 Act::Halt(halt) => Some(halt.to_string()),
                 _ => None,
             });
-            let died = || "it died".to_owned();
+            let died = || "it crashed".to_owned();
             let started = started.map_err(|(halt, _)| halt.map_or_else(died, |it| it.to_string()));
             match (started, halted) {
                 (Ok(process), None) => {
@@ -195,13 +195,11 @@ impl World {
                     let before = trace.logs.first().into_iter().flatten();
                     let agreement = check::agree(items, before);
                     if let Err(Violation { check, reason }) = agreement {
-                        self.fail(check.broken(format!("{replica} started again: {reason}")));
+                        self.fail(check.broken(format!("{replica} after a restart: {reason}")));
                     }
                 }
                 (Err(reason), _) | (_, Some(reason)) => {
-                    self.fail(
-                        Check::Running.broken(format!("{replica} cannot start again: {reason}")),
-                    );
+                    self.fail(Check::Running.broken(format!("{replica} cannot restart: {reason}")));
                 }
             }
         }

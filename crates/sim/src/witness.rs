@@ -100,7 +100,8 @@ pub fn check_no_gap(message: &Sent) -> Result<(), Violation> {
         return Ok(());
     }
     let (view, instance) = (view_change.view, message.instance);
-    Err(Check::Progress.broken(format!("a gap in its report for view {view}, instance {instance}")))
+    Err(Check::Progress
+        .broken(format!("a gap in its view change for view {view}, instance {instance}")))
 }
 
 /// Checks an accusation by a correct replica. The accused must be faulty, and any evidence must
@@ -116,7 +117,7 @@ pub fn check_accusation(
 ) -> Result<bool, Violation> {
     let Accusation { replica, charge, evidence } = accusation;
     if !is_faulty {
-        let reason = format!("accuses {replica} of {charge}, who did nothing wrong");
+        let reason = format!("accuses the correct replica {replica} of {charge}");
         return Err(Check::Evidence.broken(reason));
     }
     if evidence.is_empty() {
@@ -124,8 +125,10 @@ pub fn check_accusation(
     }
     match verify_evidence(cluster, verifier, accusation) {
         Some(true) => Ok(true),
-        _ => Err(Check::Evidence
-            .broken(format!("accuses {replica} of {charge} with evidence that proves nothing"))),
+        _ => {
+            Err(Check::Evidence
+                .broken(format!("accuses {replica} of {charge} with invalid evidence")))
+        }
     }
 }
 

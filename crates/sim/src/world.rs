@@ -184,7 +184,7 @@ impl World {
     /// Builds the initial state of a plan.
     pub(crate) fn from_plan(plan: Plan) -> Result<Self, Failure> {
         let cluster = Cluster::new(plan.n, plan.engine, plan.signatures, plan.seed, plan.tuning);
-        let violation = Check::Running.broken(format!("no committee of {}", plan.n));
+        let violation = Check::Running.broken(format!("no committee has {} replicas", plan.n));
         let mut cluster = cluster.ok_or(Failure { at: Time::default(), violation })?;
         let executes_wrongly =
             |behaviours: &BTreeSet<Behaviour>| behaviours.contains(&Behaviour::ExecuteWrongly);
@@ -538,7 +538,7 @@ impl World {
                     self.outcome.count_checked("forged-refused")
                 }
                 Act::Forged(forged) => {
-                    let reason = format!("{} was sent a forgery: {forged:?}", self.name(id));
+                    let reason = format!("{} received a forged message: {forged:?}", self.name(id));
                     self.fail(Check::Signatures.broken(reason));
                 }
                 Act::Halt(halt) => self.on_halt(id, &halt),

@@ -131,7 +131,7 @@ impl<'a> Fleet<'a> {
         }
         for &(after, replica, incident) in &setting.incidents {
             let replica = Some(ReplicaId(replica)).filter(|it| cluster.committee.contains(*it));
-            let replica = replica.ok_or("an incident befalls a replica that is not there")?;
+            let replica = replica.ok_or("an incident names an unknown replica")?;
             fleet.schedule(BEGIN.plus(after), Event::Incident { replica, incident });
         }
         Ok(fleet)
@@ -169,7 +169,8 @@ impl<'a> Fleet<'a> {
     }
 
     fn step(&mut self) -> Result<(), String> {
-        let ((time, _), event) = self.events.pop_first().ok_or("nothing happens any more")?;
+        let ((time, _), event) =
+            self.events.pop_first().ok_or("the simulation ran out of events")?;
         self.now = time;
         match event {
             Event::Input { index, input } => self.submit_input(index, input),
@@ -292,7 +293,7 @@ impl<'a> Fleet<'a> {
                     }
                 }
                 Act::Reply { reply, .. } => return Err(format!("a request got {reply:?}")),
-                Act::Halt(halt) => return Err(format!("a replica ends: {halt:?}")),
+                Act::Halt(halt) => return Err(format!("a replica halted: {halt:?}")),
                 _ => {}
             }
         }

@@ -59,7 +59,7 @@ fn a_withheld_commit_or_exec_proof_costs_no_view_change() {
             let incidents = vec![(Duration::ZERO, collector, Incident::Withholds(kind))];
             let load = Setting { incidents, ..one_by_one(engine, 3, requests) }.run().unwrap();
             assert_eq!(load.answers.len(), requests, "{engine:?}, {kind}");
-            assert!(!load.messages.contains_key("Leave"), "{engine:?}, {kind}");
+            assert!(!load.messages.contains_key("HybsterViewChange"), "{engine:?}, {kind}");
         }
     }
 }
@@ -70,7 +70,7 @@ fn deputies_replace_a_collector_without_all_to_all_messages() {
         let incidents = vec![(Duration::ZERO, 0, Incident::Withholds(withheld))];
         let setting = Setting { incidents, ..one_by_one(EngineKind::LinearHybster, 19, 10) };
         let Load { answers, messages, .. } = setting.run().unwrap();
-        assert_eq!((answers.len(), messages.get("Leave")), (10, None));
+        assert_eq!((answers.len(), messages.get("HybsterViewChange")), (10, None));
         assert!(messages[withheld] > 0 && messages[votes] < 10 * 18 * 5, "{messages:?}");
     }
 }

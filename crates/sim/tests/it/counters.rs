@@ -91,7 +91,7 @@ fn a_twin_forks_the_log_only_with_a_copy_of_the_counters_memory() {
         runs.filter(|all| all.iter().any(|it| it.violation.check == Check::Agreement)).count()
     };
     assert_eq!(forks(false), 0);
-    assert!(forks(true) > 0, "the checks miss what is trusted");
+    assert!(forks(true) > 0, "the checks missed the fork");
 }
 
 /// In these seeds a slot is certified, and then all replicas that executed it lose power or a disk.

@@ -34,7 +34,7 @@ fn faulty_instances_stop_nothing_and_no_wrong_answer_is_certified() {
     // rare, so only large swarms reach them.
     let behaviours = [Behaviour::ReportTwice, Behaviour::ReportFalsely].map(Behaviour::name);
     for name in faults.iter().chain(&behaviours).chain(&["copy-restored"]) {
-        assert!(sum.injected.contains_key(name), "nobody did {name}: {:?}", sum.injected);
+        assert!(sum.injected.contains_key(name), "no seed injected {name}: {:?}", sum.injected);
     }
     for name in ["copies-that-agree", "copies-that-differ", "copies-that-are-silent"] {
         assert!(sum.checked.contains_key(name), "{name}: {:?}", sum.checked);
@@ -51,7 +51,7 @@ fn one_instance_with_wrong_answers_is_detected_and_outvoted() {
         assert_eq!(trace.tolerance, Tolerance::default());
         assert!(outcome.checked.contains_key("copies-that-differ"), "{:?}", outcome.checked);
         assert!(!outcome.checked.contains_key("copies-that-are-silent"), "{:?}", outcome.checked);
-        assert!(outcome.accusations.is_empty(), "an instance convicts nobody");
+        assert!(outcome.accusations.is_empty(), "a faulty instance leads to no accusation");
     }
 }
 

@@ -212,7 +212,7 @@ fn failing_and_corrupting_disks_violate_nothing() {
     let others =
         ["disk-full", "disk-read-only", "disk-torn", "disk-rot", "disk-slow", "fsync-ignored"];
     for name in operation_faults.into_iter().chain(others) {
-        assert!(sum.injected.contains_key(name), "no disk did {name}: {sum:?}");
+        assert!(sum.injected.contains_key(name), "no seed injected {name}: {sum:?}");
     }
     let led_to = ["halted-by-disk", "refused-to-start", "emptied-by-operator"];
     for name in led_to {
@@ -257,7 +257,7 @@ fn each_byzantine_behaviour_alone_violates_nothing() {
             assert_eq!(outcome.failures, Vec::new(), "{behaviour:?}, seed {seed}");
             outcome.injected.contains_key(behaviour.name())
         });
-        assert!(done, "{behaviour:?} was not done");
+        assert!(done, "{behaviour:?} never occurred");
     }
 }
 
@@ -272,7 +272,7 @@ fn an_old_answer_to_a_request_without_a_key_is_not_accepted() {
         // The old answer verifies. Only its lack of freshness distinguishes it from the right one.
         outcome.checked.contains_key("replayed-answers-not-fresh")
     });
-    assert!(fitted, "no old answer fitted");
+    assert!(fitted, "no old answer matched a request");
 }
 
 #[test]

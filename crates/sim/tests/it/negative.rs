@@ -19,7 +19,7 @@ fn assert_fails_with(text: &str, plan: impl Fn(u64) -> Plan) {
     let mentions = |outcome: &Outcome| {
         outcome.failures.iter().any(|failure| failure.to_string().contains(text))
     };
-    assert!(outcomes.iter().any(mentions), "nobody complained of {text}: {outcomes:?}");
+    assert!(outcomes.iter().any(mentions), "no failure mentions {text}: {outcomes:?}");
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn two_roots_for_one_size_by_one_replica_are_noticed() {
     let mut witness = Witness::default();
     assert_eq!(witness.check_sent(ReplicaId(1), &cosign(1)), Ok(()));
     assert_eq!(witness.check_sent(ReplicaId(2), &cosign(2)), Ok(()), "another replica");
-    assert_eq!(witness.check_sent(ReplicaId(1), &cosign(1)), Ok(()), "said again");
+    assert_eq!(witness.check_sent(ReplicaId(1), &cosign(1)), Ok(()), "a retransmission");
     assert!(witness.check_sent(ReplicaId(1), &cosign(2)).is_err());
 }
 
@@ -169,7 +169,7 @@ fn false_accusations_and_invalid_evidence_are_noticed() {
     let accusation = |charge, evidence| Accusation { replica: ReplicaId(1), charge, evidence };
     let bare = accusation("malformed", Vec::new());
     assert_eq!(check_accusation(&cluster, &verifier, &bare, true), Ok(false));
-    assert!(check_accusation(&cluster, &verifier, &bare, false).is_err(), "it did nothing");
+    assert!(check_accusation(&cluster, &verifier, &bare, false).is_err(), "the replica is correct");
     for charge in ["wrong-result", "double-vote"] {
         let invalid = accusation(charge, vec![vec![1; 64], vec![2; 64]]);
         assert!(check_accusation(&cluster, &verifier, &invalid, true).is_err(), "{charge}");

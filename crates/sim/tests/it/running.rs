@@ -53,12 +53,12 @@ fn correct_replicas_must_append_the_same_entries() {
     let trace = calm();
     let (mut reference_log, log) = (reference_log(&trace), &trace.logs[0]);
     assert_eq!(append(&mut reference_log, 0, log), Ok(()));
-    assert_eq!(append(&mut reference_log, 0, &log[..3]), Ok(()), "somebody else, less far");
-    assert_eq!(append(&mut reference_log, 2, &log[2..]), Ok(()), "and again, after it was cut");
+    assert_eq!(append(&mut reference_log, 0, &log[..3]), Ok(()), "a lagging replica");
+    assert_eq!(append(&mut reference_log, 2, &log[2..]), Ok(()), "again, after truncation");
     let violation = append(&mut reference_log, 1, &log[2..3]).unwrap_err();
     assert_eq!(violation.check, Check::Agreement);
     let violation = append(&mut reference_log, log.len() as u64 + 1, &log[2..3]).unwrap_err();
-    assert_eq!(violation.check, Check::Agreement, "a hole");
+    assert_eq!(violation.check, Check::Agreement, "a gap");
 }
 
 #[test]
