@@ -53,18 +53,16 @@ const INFLATION_MAX: u64 = u64::MAX;
 
 /// A message to one replica.
 #[derive(Debug)]
-pub struct Outgoing {
-    /// The receiver.
-    pub to: ReplicaId,
-    /// The message.
-    pub message: Arc<Sent>,
+pub(crate) struct Outgoing {
+    pub(crate) to: ReplicaId,
+    pub(crate) message: Arc<Sent>,
     /// How long it is held back.
-    pub after: Duration,
+    pub(crate) after: Duration,
 }
 
 /// The filter between a Byzantine replica and the network.
 #[derive(Debug)]
-pub struct Adversary {
+pub(crate) struct Adversary {
     me: ReplicaId,
     cluster: Arc<Cluster>,
     behaviours: BTreeSet<Behaviour>,
@@ -93,8 +91,7 @@ pub struct Adversary {
 
 impl Adversary {
     /// Creates the adversary of `me`. All adversaries of a run deceive the same replicas.
-    #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         me: ReplicaId,
         cluster: Arc<Cluster>,
         behaviours: BTreeSet<Behaviour>,
@@ -124,43 +121,37 @@ impl Adversary {
     }
 
     /// Returns how often each behaviour occurred.
-    #[must_use]
-    pub fn injected(&self) -> &BTreeMap<&'static str, u64> {
+    pub(crate) fn injected(&self) -> &BTreeMap<&'static str, u64> {
         &self.injected
     }
 
     /// Returns the requests that it invented. They may be ordered, because it may act as a client.
-    #[must_use]
-    pub fn invented(&self) -> &[Request] {
+    pub(crate) fn invented(&self) -> &[Request] {
         &self.invented
     }
 
     /// Records an incoming message, to use it later.
-    pub fn observe(&mut self, message: &Arc<Sent>) {
+    pub(crate) fn observe(&mut self, message: &Arc<Sent>) {
         self.learn(message);
-        self.pending_payloads.extend(
-            reports::invented_payload(message)
-                .filter(|_| self.pending_payloads.len() < HISTORY_MAX),
-        );
-        self.received.push_back(message.clone());
-        if self.received.len() > HISTORY_MAX {
-            self.received.pop_front();
+        if self.pending_payloads.len() < HISTORY_MAX {
+            self.pending_payloads.extend(reports::invented_payload(message));
         }
+        remember(&mut self.received, message.clone());
     }
 
     /// Keeps the first snapshot's certificate, to offer it forever.
-    pub fn saved(&mut self, certificate: Arc<StableCertificate>) {
+    pub(crate) fn saved(&mut self, certificate: Arc<StableCertificate>) {
         self.oldest.get_or_insert(certificate);
     }
 
     /// Decides whether to forge its gateway's next answer.
-    pub fn forges_answer(&mut self) -> bool {
+    pub(crate) fn forges_answer(&mut self) -> bool {
         self.decides_to(Behaviour::ForgeAnswers, 600)
     }
 
     /// May return an old answer to replace the gateway's next one. For a request without a key, it
     /// is an answer to an equal request. Otherwise it is an answer to a different request.
-    pub fn replays_answer(
+    pub(crate) fn replays_answer(
         &mut self,
         request: &Request,
         answer: &ReceivedResponse,
@@ -174,15 +165,17 @@ impl Adversary {
         };
         let old: Vec<_> = self.answers.iter().filter(fits).map(|(_, old)| old.clone()).collect();
         let old = self.rng.pick(&old).cloned();
-        self.answers.push_back((request.clone(), answer.clone()));
-        if self.answers.len() > HISTORY_MAX {
-            self.answers.pop_front();
-        }
+        remember(&mut self.answers, (request.clone(), answer.clone()));
         old.filter(|_| self.decides_to(Behaviour::ReplayAnswers, 600))
     }
 
     /// Returns the messages that actually leave when the replica sends `message`.
-    pub fn send(&mut self, engine: &Engine, to: &[ReplicaId], message: Sent) -> Vec<Outgoing> {
+    pub(crate) fn send(
+        &mut self,
+        engine: &Engine,
+        to: &[ReplicaId],
+        message: Sent,
+    ) -> Vec<Outgoing> {
         self.learn(&message);
         let mut outgoing = Vec::new();
         for message in self.pending_payloads.drain(..).map(Arc::new) {
@@ -229,13 +222,13 @@ impl Adversary {
     fn learn(&mut self, message: &Sent) {
         self.track_progress(message);
         match message {
-            Message::Forward(asked) => {
-                asked.iter().for_each(|it| self.remember_request(&it.request))
+            Message::Forward(all) => {
+                all.iter().for_each(|it| remember(&mut self.requests, it.request.clone()))
             }
             Message::Engine(EngineMessage { body: Body::PrePrepare(proposal), .. }) => {
                 for item in proposal.command.iter().flat_map(|batch| &batch.items) {
                     if let Item::Request(asked) = item {
-                        self.remember_request(&asked.request);
+                        remember(&mut self.requests, asked.request.clone());
                     }
                 }
             }
@@ -248,13 +241,6 @@ impl Adversary {
                 }
             }
             _ => {}
-        }
-    }
-
-    fn remember_request(&mut self, request: &Arc<Request>) {
-        self.requests.push_back(request.clone());
-        if self.requests.len() > HISTORY_MAX {
-            self.requests.pop_front();
         }
     }
 
@@ -479,15 +465,15 @@ impl Adversary {
 
     fn alter_engine_message(&mut self, message: EngineMessage<Batch>) -> EngineMessage<Batch> {
         let instance = message.instance;
-        match message.body {
-            Body::PrePrepare(_) => self.propose_oddly(message),
+        let body = match message.body {
+            Body::PrePrepare(_) => return self.propose_oddly(message),
             Body::Status(mut status) if self.decides_to(Behaviour::Boast, 500) => {
                 self.boast(&mut status);
-                EngineMessage { instance, body: Body::Status(status) }
+                Body::Status(status)
             }
             Body::Statuses(mut all) if self.decides_to(Behaviour::Boast, 500) => {
                 Arc::make_mut(&mut all).iter_mut().for_each(|(_, status)| self.boast(status));
-                EngineMessage { instance, body: Body::Statuses(all) }
+                Body::Statuses(all)
             }
             Body::ViewChange(mut view_change)
                 if view_change.signer == self.me
@@ -497,26 +483,22 @@ impl Adversary {
                 view_change.prepared.clear();
                 let statement = view_change.statement(&self.cluster.domain, instance);
                 view_change.signature = self.key().sign(&statement);
-                EngineMessage { instance, body: Body::ViewChange(view_change) }
+                Body::ViewChange(view_change)
             }
             Body::ViewChange(mut view_change)
                 if view_change.signer == self.me
                     && self.decides_to(Behaviour::InventPrepared, 800) =>
             {
                 self.invent_prepared(instance, &mut view_change);
-                EngineMessage { instance, body: Body::ViewChange(view_change) }
+                Body::ViewChange(view_change)
             }
             Body::HybsterViewChange(view_change) if view_change.signer == self.me => {
-                EngineMessage {
-                    instance,
-                    body: Body::HybsterViewChange(self.falsify_view_change(instance, view_change)),
-                }
+                Body::HybsterViewChange(self.falsify_view_change(instance, view_change))
             }
-            Body::Stable(certificate) => {
-                EngineMessage { instance, body: Body::Stable(self.forged_certificate(certificate)) }
-            }
-            body => EngineMessage { instance, body: self.swap_command(body) },
-        }
+            Body::Stable(certificate) => Body::Stable(self.forged_certificate(certificate)),
+            body => self.swap_command(body),
+        };
+        EngineMessage { instance, body }
     }
 
     fn key(&self) -> VoteSigner {
@@ -662,6 +644,14 @@ impl Adversary {
             salt: Salt(self.rng.draw_bytes()),
             signature: None,
         }
+    }
+}
+
+/// Adds an item to a history, and drops the oldest one if the history is full.
+fn remember<T>(history: &mut VecDeque<T>, item: T) {
+    history.push_back(item);
+    if history.len() > HISTORY_MAX {
+        history.pop_front();
     }
 }
 

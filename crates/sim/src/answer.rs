@@ -5,6 +5,7 @@ use crate::{cluster::Cluster, process::Process};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use quorate_crypto::Verifier;
+use quorate_ledger::LogError;
 use quorate_proof::{
     Entry, ReceivedResponse, SentRequest, Verdict, VerifyError, checkpoint_text, content_digest,
     digest_value, head_text, proof_text, response_content, salt_value, verify,
@@ -15,8 +16,11 @@ use quorate_types::{
 };
 
 /// Writes a new answer.
-#[must_use]
-pub fn certified(cluster: &Cluster, replica: ReplicaId, certified: &Certified) -> ReceivedResponse {
+pub(crate) fn certified(
+    cluster: &Cluster,
+    replica: ReplicaId,
+    certified: &Certified,
+) -> ReceivedResponse {
     let proof = Proof {
         facts: *certified.facts(),
         path: certified.path(),
@@ -28,22 +32,22 @@ pub fn certified(cluster: &Cluster, replica: ReplicaId, certified: &Certified) -
 
 /// Writes an earlier answer from the gateway's own log. An error names what the log lacks. That is
 /// a defect, because the pipeline said that the entry is stored and certified.
-pub fn earlier(
+pub(crate) fn earlier(
     cluster: &Cluster,
     replica: ReplicaId,
     process: &Process,
     index: Index,
 ) -> Result<ReceivedResponse, String> {
     let log = process.log();
-    let text = |error: &dyn std::fmt::Display| error.to_string();
-    let item = log.item(index).map_err(|e| text(&e))?.ok_or("no such entry")?;
-    let entry = Entry::parse(&item.entry).map_err(|e| text(&e))?;
+    let text = |error: LogError| error.to_string();
+    let item = log.item(index).map_err(text)?.ok_or("no such entry")?;
+    let entry = Entry::parse(&item.entry).map_err(|error| error.to_string())?;
     let exchange = item.exchange.ok_or("the entry answers no request")?;
-    let covering = log.certificate_covering(index).map_err(|e| text(&e))?;
+    let covering = log.certificate_covering(index).map_err(text)?;
     let certificate = covering.ok_or("no certificate covers the entry")?;
     let path = log
         .path_to(index, &certificate.head)
-        .map_err(|e| text(&e))?
+        .map_err(text)?
         .ok_or("the log has no inclusion path")?;
     let head = head_text(cluster.policy.origin_text(), &certificate.head);
     let log_signature = cluster.keys.cosigner(replica).log_sign(head.as_bytes());
@@ -54,7 +58,7 @@ pub fn earlier(
 }
 
 /// Checks an answer as a client does that knows only its request and the policy.
-pub fn check(
+pub(crate) fn check(
     cluster: &Cluster,
     verifier: &Verifier,
     request: &Request,
@@ -71,7 +75,7 @@ pub fn check(
 }
 
 /// Changes an answer's status, and with `forge_body` also its body and digest header.
-pub fn forge(received: &mut ReceivedResponse, forge_body: bool) {
+pub(crate) fn forge(received: &mut ReceivedResponse, forge_body: bool) {
     if forge_body {
         received.body = Bytes::from_static(b"forged");
         received.fields.retain(|(name, _)| name != "content-digest");

@@ -49,8 +49,7 @@ pub fn check(usage: &[QueueUsage], peaks: &mut Peaks) -> Result<(), Violation> {
 }
 
 /// Returns the usage of all queues and tables of a process.
-#[must_use]
-pub fn usage(process: &Process) -> Vec<QueueUsage> {
+pub(crate) fn usage(process: &Process) -> Vec<QueueUsage> {
     let replica = process.replica();
     let mut usage = replica.held();
     usage.extend(replica.engine().held());

@@ -11,17 +11,11 @@ use quorate_replica::Message;
 use quorate_types::{ReplicaId, Request};
 
 /// Returns the work to decode a message and, if the replica wants it, to verify its new signatures.
-pub fn read(
-    cpu: &mut Cpu,
-    process: &Process,
-    domain: &Domain,
-    from: ReplicaId,
-    message: &Sent,
-) -> Work {
+pub(crate) fn read(cpu: &mut Cpu, process: &Process, from: ReplicaId, message: &Sent) -> Work {
     let (mut work, mut claims) = (Work::default(), Vec::new());
     work.add(Operation::DecodeByte, length(message));
     if process.replica().wants(from, message) {
-        message.claims(domain, &mut claims);
+        message.claims(process.domain(), &mut claims);
     }
     if !claims.is_empty() {
         work.add(Operation::HashCall, 1);
@@ -33,7 +27,11 @@ pub fn read(
 
 /// Returns the work to verify the messages of one round together, as the node's driver does. Other
 /// threads have already decoded them.
-pub fn round<'a>(cpu: &mut Cpu, domain: &Domain, messages: impl Iterator<Item = &'a Sent>) -> Work {
+pub(crate) fn round<'a>(
+    cpu: &mut Cpu,
+    domain: &Domain,
+    messages: impl Iterator<Item = &'a Sent>,
+) -> Work {
     let (mut work, mut claims) = (Work::default(), Vec::new());
     for message in messages {
         message.claims(domain, &mut claims);
@@ -44,7 +42,7 @@ pub fn round<'a>(cpu: &mut Cpu, domain: &Domain, messages: impl Iterator<Item = 
 }
 
 /// Returns the work to verify a client's request.
-pub fn take(cpu: &mut Cpu, domain: &Domain, request: &Request) -> Work {
+pub(crate) fn take(cpu: &mut Cpu, domain: &Domain, request: &Request) -> Work {
     let (mut work, mut claims) = (Work::default(), Vec::new());
     request.claims(domain, &mut claims);
     verify(cpu, &claims, &mut work);
@@ -72,8 +70,7 @@ fn verify(cpu: &mut Cpu, claims: &[Claim], work: &mut Work) {
 }
 
 /// Returns the work to handle an input, excluding its actions. `message` is set for a delivery.
-#[must_use]
-pub fn step(message: Option<&Sent>) -> Work {
+pub(crate) fn step(message: Option<&Sent>) -> Work {
     let mut work = Work::default();
     work.add(Operation::Step, 1);
     let cosignatures = match message {
@@ -86,7 +83,7 @@ pub fn step(message: Option<&Sent>) -> Work {
 }
 
 /// Adds the protocol thread's work for one action.
-pub fn act(me: ReplicaId, add_action: &Act, work: &mut Work) {
+pub(crate) fn act(me: ReplicaId, add_action: &Act, work: &mut Work) {
     let message = match add_action {
         Act::Appended { items, .. } => {
             return work.add(Operation::Execute, items.len() as u64);
@@ -104,7 +101,6 @@ pub fn act(me: ReplicaId, add_action: &Act, work: &mut Work) {
 }
 
 /// Returns a message's length on the wire, in bytes, without encoding it.
-#[must_use]
-pub fn length(message: &Sent) -> u64 {
+pub(crate) fn length(message: &Sent) -> u64 {
     borsh::object_length(message).map_or(0, |length| length as u64)
 }

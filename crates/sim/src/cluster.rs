@@ -3,12 +3,12 @@
 use crate::{
     keys::{Keys, Signatures},
     rng::Rng,
-    wrong_service::{WrongService, Wrongs},
+    wrong_service::WrongService,
 };
 use quorate_crypto::{Counter, CounterKeys, Domain, Membership, Verifier};
 use quorate_ledger::Owner;
 use quorate_proof::{ChainRules, Coverage, Origin, Policy};
-use quorate_protocol::{Engine, EngineKind};
+use quorate_protocol::{Engine, EngineKind, To};
 use quorate_replica::{Config, EngineOptions, Limits, Replica, assemble};
 use quorate_service::{Elsewhere, Kv, Service};
 use quorate_types::{
@@ -17,7 +17,7 @@ use quorate_types::{
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::AtomicU64},
     time::Duration,
 };
 
@@ -128,18 +128,14 @@ pub struct Cluster {
     pub chain: Chain,
     /// The pipeline's limits.
     pub limits: Limits,
-    /// The engine's window.
-    pub window: u64,
-    /// See [`Tuning::kept`].
-    pub kept: Option<u64>,
+    /// The limits that the plan chose.
+    pub tuning: Tuning,
     /// Whether a service instance runs beside each replica.
     pub instances: bool,
     /// The replicas whose service gives wrong results.
     pub executes_wrongly: BTreeSet<ReplicaId>,
     /// The number of wrong results so far.
-    pub wrong_results: Wrongs,
-    /// The engine's initial view timeout.
-    pub view_timeout: Duration,
+    pub wrong_results: Arc<AtomicU64>,
     /// The ordering engine.
     pub engine: EngineKind,
 }
@@ -172,18 +168,15 @@ impl Cluster {
             ..Limits::default()
         };
         let domain = Domain::new(policy.origin_text());
-        let (window, view_timeout) = (tuning.window, tuning.view_timeout);
-        let (executes_wrongly, wrong_results) = (BTreeSet::new(), Wrongs::default());
+        let (executes_wrongly, wrong_results) = (BTreeSet::new(), Arc::default());
         Some(Self {
             committee,
             keys,
             policy,
             domain,
             chain,
-            kept: tuning.kept,
             limits,
-            window,
-            view_timeout,
+            tuning,
             engine,
             instances: false,
             executes_wrongly,
@@ -195,6 +188,17 @@ impl Cluster {
     #[must_use]
     pub fn leader(&self, instance: u32, view: View) -> ReplicaId {
         self.committee.led_first_by(owner_of(instance).unwrap_or_default()).primary(view)
+    }
+
+    /// Returns the receivers of a message, which never include its sender.
+    pub(crate) fn receivers(&self, from: ReplicaId, to: &To) -> Vec<ReplicaId> {
+        let mut receivers = match to {
+            To::All => self.committee.replicas().collect(),
+            To::Group(group) => group.to_vec(),
+            To::One(one) => vec![*one],
+        };
+        receivers.retain(|&receiver| receiver != from);
+        receivers
     }
 
     /// Returns the domain for one process. Each process learns the counters' keys by itself.
@@ -229,19 +233,19 @@ impl Cluster {
             lanes: self.engine.has_lanes(),
             collects: self.engine.collects_cosignatures(self.committee.n()),
             bootstrap: false,
-            window: self.window,
+            window: self.tuning.window,
             limits: self.limits.clone(),
         };
         let options = EngineOptions {
             kind: self.engine,
-            view_timeout: self.view_timeout,
+            view_timeout: self.tuning.view_timeout,
             domain,
             counter: (self.engine.fault_model() == FaultModel::Hybrid).then_some(counter),
             endorsement: None,
         };
         let service: Box<dyn Service> = match self.executes_wrongly.contains(&me) {
             _ if self.instances => Box::new(Elsewhere::default()),
-            true => Box::new(WrongService::new(Kv, self.wrong_results.clone())),
+            true => Box::new(WrongService { wrong_results: self.wrong_results.clone() }),
             false => Box::new(Kv),
         };
         let (signer, cosigner) = (self.keys.vote_signer(me), self.keys.cosigner(me).clone());

@@ -219,12 +219,6 @@ impl Work {
         self.0[operation as usize] += times;
     }
 
-    /// Returns an operation's count.
-    #[must_use]
-    pub fn times(&self, operation: Operation) -> u64 {
-        self.0[operation as usize]
-    }
-
     /// Adds ZIP-215 signature checks. Three or more are verified as a batch.
     pub fn add_claims(&mut self, claims: u64) {
         match claims {
@@ -267,12 +261,6 @@ impl Cpu {
     /// Queues work on the protocol thread, and returns when it finishes.
     pub fn handle(&mut self, now: Time, work: &Work) -> Time {
         self.thread = now.max(self.thread).plus(self.costs.of(work));
-        self.thread
-    }
-
-    /// Returns when the protocol thread is free.
-    #[must_use]
-    pub fn free_at(&self) -> Time {
         self.thread
     }
 
@@ -353,10 +341,10 @@ mod tests {
     fn three_signatures_and_more_are_checked_in_a_batch() {
         let mut few = Work::default();
         few.add_claims(2);
-        assert_eq!((few.times(Operation::Verify), few.times(Operation::VerifyBatched)), (2, 0));
+        assert_eq!(few, work(Operation::Verify, 2));
         let mut many = Work::default();
         many.add_claims(3);
-        assert_eq!((many.times(Operation::Verify), many.times(Operation::VerifyBatched)), (0, 3));
+        assert_eq!(many, work(Operation::VerifyBatched, 3));
     }
 
     #[test]
@@ -366,7 +354,7 @@ mod tests {
         let (step, verify) = (work(Operation::Step, 1), work(Operation::Verify, 1));
         assert_eq!([0, 0, 5].map(|now| cpu.handle(at(now), &step)), [at(1), at(2), at(6)]);
         assert_eq!([0, 1, 2, 30].map(|now| cpu.verify(at(now), &verify)), [10, 11, 20, 40].map(at));
-        assert_eq!(cpu.free_at(), at(6), "the thread did not verify");
+        assert_eq!(cpu.thread, at(6), "the thread did not verify");
         let seen = [1, 2, 1].map(|byte| cpu.is_new_signature(&Signature([byte; 64])));
         assert_eq!(seen, [true, true, false]);
         cpu.reset();

@@ -266,9 +266,9 @@ impl<'a> Drawing<'a> {
             What::StateChanged { at, before, after, .. } => {
                 self.state_changed(y, *at, before.as_ref(), after.as_ref())
             }
-            What::Asked { client, at, request, accepted: taken } => {
+            What::Asked { client, at, request, accepted } => {
                 let (from, to) = (Lifeline::Client(*client), Lifeline::Machine(*at));
-                let text = if *taken { request.clone() } else { format!("{request} (refused)") };
+                let text = if *accepted { request.clone() } else { format!("{request} (refused)") };
                 self.client_arrow(y, from, to, &text, "asks");
             }
             What::Answered { client, at, answer, accepted } => {

@@ -96,9 +96,7 @@ impl DiskFault {
             Self::Full { .. } | Self::ReadOnly | Self::Slow => false,
         }
     }
-}
 
-impl DiskFault {
     /// Returns whether the fault lasts for a while.
     #[must_use]
     pub fn lasts(self) -> bool {

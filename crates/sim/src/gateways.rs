@@ -118,7 +118,7 @@ impl World {
             Err(_) if self.disk_failed(id) => return self.outcome.count_checked("answers-unread"),
             // Production keeps a signed request's answer for as long as its signature is
             // remembered. A short run prunes sooner, so the client gives up.
-            Err(_) if self.cluster.kept.is_some() => {
+            Err(_) if self.cluster.tuning.kept.is_some() => {
                 let operation = &mut self.history[operation];
                 if operation.request.signature.is_some() {
                     operation.retry_mode = RetryMode::Once;

@@ -4,11 +4,10 @@ use quorate_ledger::{DiskError, LogError, SnapshotError, WalError};
 
 /// Why a process stopped by itself, or did not start.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Halt {
+pub(crate) struct Halt {
     /// The stable error code.
-    pub code: &'static str,
-    /// The error message.
-    pub reason: String,
+    pub(crate) code: &'static str,
+    pub(crate) reason: String,
 }
 
 impl Halt {
@@ -17,8 +16,7 @@ impl Halt {
     }
 
     /// Returns whether the disk reported an I/O error, rather than holding invalid data.
-    #[must_use]
-    pub fn is_disk_error(&self) -> bool {
+    pub(crate) fn is_disk_error(&self) -> bool {
         ["fsync-failed", "disk-failed", "disk-full", "read-only"].contains(&self.code)
     }
 }
@@ -44,14 +42,6 @@ impl StorageFailure {
         match disk {
             Some(error) if error.is_passing() => Self::NoSpace,
             _ => Self::Fatal(Halt::new(code, error.to_string())),
-        }
-    }
-
-    /// Makes a lack of space fatal, for an operation that is never retried.
-    pub(crate) fn at_once(self, error: Halt) -> Self {
-        match self {
-            Self::NoSpace => Self::Fatal(error),
-            other => other,
         }
     }
 }

@@ -218,13 +218,6 @@ pub struct SimulatedInstance {
     phase: (Phase, u64),
 }
 
-impl std::fmt::Debug for SimulatedInstance {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { fault, next, in_sync, pending_slot, .. } = self;
-        write!(f, "ServiceCopy({fault:?}, next {next}, in step {in_sync}, given {pending_slot:?})")
-    }
-}
-
 impl SimulatedInstance {
     /// Creates an instance that has not started yet.
     #[must_use]

@@ -2,6 +2,7 @@
 
 use crate::{
     instance::LogLookup,
+    machine::Input,
     machine_id::MachineId,
     violation::Check,
     world::{Event, World},
@@ -33,8 +34,8 @@ impl World {
             self.instance_health.mark_unrestored(self.layout.replica_of(id));
             self.reference_log.set_tolerance(self.instance_health.tolerance());
         }
-        let answers = result.answers;
-        self.schedule(result.at, Event::Answered { id, incarnation, slot, answers });
+        let input = Input::Answered { slot, answers: result.answers };
+        self.schedule(result.at, Event::Input { id, incarnation, input });
     }
 
     /// Tells the machine's instance whether it matched a slot's outcome.

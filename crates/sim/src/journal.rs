@@ -258,7 +258,9 @@ impl World {
             Event::Call { client } | Event::Retry { client, .. } => {
                 format!("a request of c{client}")
             }
-            Event::Answered { slot, .. } => format!("its instance's answers for s{slot}"),
+            Event::Input { input: Input::Answered { slot, .. }, .. } => {
+                format!("its instance's answers for s{slot}")
+            }
             Event::Abandon { .. } => "a client that gave up".to_owned(),
             _ => "its disk".to_owned(),
         };
@@ -301,7 +303,12 @@ impl World {
     }
 
     /// Notes which versions of a message reach which machines, and when.
-    pub(crate) fn note_sent(&mut self, from: MachineId, intent: &Meant, deliveries: Vec<Delivery>) {
+    pub(crate) fn note_sent(
+        &mut self,
+        from: MachineId,
+        intent: &Option<Intent>,
+        deliveries: Vec<Delivery>,
+    ) {
         let Some(intent) = intent else { return };
         let mut groups: Vec<(Description, Vec<Arrivals>)> = Vec::new();
         let mut known: BTreeMap<*const Sent, Description> = BTreeMap::new();
@@ -330,7 +337,7 @@ impl World {
     }
 
     /// Describes a message before an adversary can alter it.
-    pub(crate) fn intent(&self, message: &Sent, to: &[ReplicaId]) -> Meant {
+    pub(crate) fn intent(&self, message: &Sent, to: &[ReplicaId]) -> Option<Intent> {
         self.journal.as_ref().map(|_| {
             let message = describe(message);
             Intent { message, to: to.to_vec() }
@@ -375,9 +382,6 @@ pub(crate) struct Intent {
     message: Description,
     to: Vec<ReplicaId>,
 }
-
-/// The intent, if the run is recorded.
-pub(crate) type Meant = Option<Intent>;
 
 /// A receiver, the version of a message that it gets, and the arrival times.
 pub(crate) type Delivery = (MachineId, Arc<Sent>, Vec<Time>);

@@ -21,7 +21,7 @@ pub enum Signatures {
 /// The keys of all replicas and clients, derived from a seed.
 #[derive(Clone, Debug)]
 pub struct Keys {
-    signatures: Signatures,
+    pub(crate) signatures: Signatures,
     seed: u64,
     /// Each replica's signers. They are cached, because a public key costs a few hundred MACs.
     replicas: Vec<(VoteSigner, Cosigner)>,
@@ -44,12 +44,6 @@ impl Keys {
             }
         };
         Self { signatures, seed, replicas: (0..n).map(ReplicaId).map(replica).collect() }
-    }
-
-    /// Returns the signature scheme.
-    #[must_use]
-    pub fn signatures(&self) -> Signatures {
-        self.signatures
     }
 
     /// Returns the signer of a replica's votes.

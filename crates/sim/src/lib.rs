@@ -36,18 +36,18 @@
 //! | [`model`] | a model of the service and of at-most-once execution |
 //! | [`violation`], [`outcome`] | the result of a run |
 //! | [`journal`], [`describe`], [`diagram`] | traces and sequence diagrams |
-//! | [`scenario`], [`plain`] | named plans, and plans as text |
+//! | [`scenario`], `plain` | named plans, and plans as text |
 //! | [`minimise`] | shrinking a failing plan |
 //! | [`swarm`] | running many seeds |
 //! | `bugs` | searching for seeded bugs (feature `seeded-bugs`) |
 
-pub mod adversary;
-pub mod answer;
+mod adversary;
+mod answer;
 pub mod bounds;
 #[cfg(feature = "seeded-bugs")]
 pub mod bugs;
 pub mod calibrate;
-pub mod charge;
+mod charge;
 pub mod check;
 pub mod client;
 pub mod cluster;
@@ -59,7 +59,7 @@ pub mod diagram;
 pub mod disks;
 pub mod fleet;
 mod gateways;
-pub mod halt;
+mod halt;
 pub mod instance;
 mod instance_calls;
 pub mod journal;
@@ -72,9 +72,9 @@ pub mod minimise;
 pub mod model;
 pub mod network;
 pub mod outcome;
-pub mod plain;
+mod plain;
 pub mod plan;
-pub mod process;
+mod process;
 mod recovery;
 pub mod reference_log;
 pub mod regions;
@@ -82,13 +82,13 @@ pub mod rng;
 pub mod roles;
 pub mod scenario;
 pub mod swarm;
-pub mod transport;
+mod transport;
 mod verdict;
 pub mod violation;
 pub mod watch;
 pub mod witness;
 pub mod world;
-pub mod wrong_service;
+mod wrong_service;
 
 pub use adversary::Behaviour;
 pub use keys::Signatures;

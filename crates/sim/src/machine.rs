@@ -18,9 +18,8 @@ use crate::{
     watch::CrashWatch,
     world::{Event, World},
 };
-use quorate_crypto::Domain;
 use quorate_ledger::MemoryDisk;
-use quorate_replica::Ticket;
+use quorate_replica::{Input as ReplicaInput, Ticket};
 use quorate_types::{ReplicaId, Request, Response, Slot};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -147,7 +146,7 @@ impl World {
             self.actions = actions;
             return;
         };
-        let work = verification_work(cpu, process, process.domain(), &input);
+        let work = verification_work(cpu, process, &input);
         let verified = cpu.verify(self.now, &work);
         if verified > self.now {
             self.schedule(verified, Event::Verified { id, incarnation, input });
@@ -222,7 +221,7 @@ impl World {
                 // An earlier input may have cancelled or reset the timer.
                 if machine.armed.get(&timer) == Some(&armed) {
                     machine.armed.remove(&timer);
-                    process.fire(now, timer, actions);
+                    process.handle(now, ReplicaInput::Timer(timer), actions);
                 }
             }
             Input::DiskDone => process.worked(actions),
@@ -230,7 +229,7 @@ impl World {
             Input::Page(page) => process.serve_page(page, actions),
             Input::Link { peer, up } => {
                 self.outcome.count_injected(if up { "link-up" } else { "link-down" });
-                process.link(now, peer, up, actions);
+                process.handle(now, ReplicaInput::Link { peer, up }, actions);
             }
             Input::Submit { ticket, request, operation } => {
                 let accepted = process.submit(now, ticket, *request, actions);
@@ -239,26 +238,22 @@ impl World {
                 }
                 self.note_request(operation, id, accepted);
             }
-            Input::Answered { slot, answers } => process.answered(now, slot, answers, actions),
+            Input::Answered { slot, answers } => {
+                process.handle(now, ReplicaInput::Answered { slot, answers }, actions)
+            }
             Input::Abandon { ticket } => {
                 self.outcome.count_injected("client-abandons");
-                process.abandon(now, ticket, actions);
+                process.handle(now, ReplicaInput::Abandon(ticket), actions);
             }
         }
     }
 }
 
 /// Returns the worker pool's work for an input.
-fn verification_work(cpu: &mut Cpu, process: &Process, domain: &Domain, input: &Input) -> Work {
+fn verification_work(cpu: &mut Cpu, process: &Process, input: &Input) -> Work {
     match input {
-        Input::Deliver { from, message } => charge::read(cpu, process, domain, *from, message),
-        Input::Submit { request, .. } => charge::take(cpu, domain, request),
-        Input::Timer { .. }
-        | Input::DiskDone
-        | Input::Saved
-        | Input::Page(_)
-        | Input::Link { .. }
-        | Input::Answered { .. }
-        | Input::Abandon { .. } => Work::default(),
+        Input::Deliver { from, message } => charge::read(cpu, process, *from, message),
+        Input::Submit { request, .. } => charge::take(cpu, process.domain(), request),
+        _ => Work::default(),
     }
 }

@@ -50,9 +50,9 @@ impl MachineLayout {
 
     /// Returns the replica of a machine, which must be one of [`MachineLayout::all`].
     #[must_use]
-    pub fn replica_of(&self, machine_id: MachineId) -> ReplicaId {
-        match machine_id.0.checked_sub(self.n) {
-            None => ReplicaId(machine_id.0),
+    pub fn replica_of(&self, id: MachineId) -> ReplicaId {
+        match id.0.checked_sub(self.n) {
+            None => ReplicaId(id.0),
             Some(twin) => self.twins.get(usize::from(twin)).copied().unwrap_or_default(),
         }
     }
@@ -67,13 +67,9 @@ impl MachineLayout {
 
     /// Returns the replica's name, with a prime for the second machine of a twinned replica.
     #[must_use]
-    pub fn name(&self, machine_id: MachineId) -> String {
-        let replica = self.replica_of(machine_id);
-        if MachineId::first(replica) == machine_id {
-            replica.to_string()
-        } else {
-            format!("{replica}'")
-        }
+    pub fn name(&self, id: MachineId) -> String {
+        let replica = self.replica_of(id);
+        if MachineId::first(replica) == id { replica.to_string() } else { format!("{replica}'") }
     }
 }
 

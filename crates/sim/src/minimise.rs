@@ -12,9 +12,8 @@ use crate::{
     machine_id::{MachineId, MachineLayout},
     network::Network,
     plan::{Fault, Plan},
-    swarm::catch_panic,
-    violation::{Check, Failure},
-    world::run,
+    swarm::run_catching,
+    violation::Failure,
 };
 use quorate_types::{ReplicaId, Time};
 use std::time::Duration;
@@ -77,13 +76,7 @@ const PASSES: [Pass; 8] = [
 /// Runs a plan, and returns its first failure, if any.
 #[must_use]
 pub fn failure(plan: &Plan) -> Option<Failure> {
-    match catch_panic(|| run(plan.clone())) {
-        Ok(outcome) => outcome.failures.into_iter().next(),
-        Err(panic) => {
-            let violation = Check::Panic.broken(panic);
-            Some(Failure { at: Time::default(), violation })
-        }
-    }
+    run_catching(plan.clone()).failures.into_iter().next()
 }
 
 /// Shrinks a plan while the same check fails, in at most `runs_max` runs. Returns `None` if the
@@ -151,11 +144,9 @@ fn without_faults(plan: &Plan) -> Vec<Candidate> {
 fn without_faulty_behaviour(plan: &Plan) -> Vec<Candidate> {
     let roles = &plan.roles;
     let mut all = Vec::new();
-    for &replica in roles.byzantine.keys() {
-        all.push((
-            "a Byzantine replica",
-            edited(plan, |plan| plan.roles.byzantine.remove(&replica)),
-        ));
+    for replica in roles.byzantine.keys() {
+        let reduced = edited(plan, |plan| plan.roles.byzantine.remove(replica));
+        all.push(("a Byzantine replica", reduced));
     }
     for (&replica, behaviours) in &roles.byzantine {
         for behaviour in behaviours.iter().filter(|_| behaviours.len() > 1) {
@@ -231,11 +222,7 @@ fn without_last_replica(plan: &Plan) -> Vec<Candidate> {
         if let Some(instances) = &mut plan.instances {
             instances.faults.remove(&last);
         }
-        renumber_machines(plan, |at| match at.0.cmp(&last.0) {
-            std::cmp::Ordering::Less => Some(at),
-            std::cmp::Ordering::Equal => None,
-            std::cmp::Ordering::Greater => Some(MachineId(at.0 - 1)),
-        });
+        remove_machine(plan, MachineId::first(last));
     });
     let fits = reduced.n >= REPLICAS_MIN && excess(&reduced) <= excess(plan);
     if fits { vec![("a replica", reduced)] } else { Vec::new() }
@@ -345,16 +332,13 @@ fn without_twin(plan: &Plan, twin: ReplicaId) -> Plan {
     };
     edited(plan, |plan| {
         plan.roles.twins.remove(&twin);
-        renumber_machines(plan, |at| match at.cmp(&gone) {
-            std::cmp::Ordering::Less => Some(at),
-            std::cmp::Ordering::Equal => None,
-            std::cmp::Ordering::Greater => Some(MachineId(at.0 - 1)),
-        });
+        remove_machine(plan, gone);
     })
 }
 
-/// Renumbers the machines in all faults. Drops the machines for which `number` returns `None`.
-fn renumber_machines(plan: &mut Plan, number: impl Fn(MachineId) -> Option<MachineId>) {
+/// Removes a machine from all faults, and renumbers the machines after it.
+fn remove_machine(plan: &mut Plan, gone: MachineId) {
+    let number = |at: MachineId| (at != gone).then(|| MachineId(at.0 - u16::from(at > gone)));
     plan.faults.retain_mut(|(_, fault)| match fault {
         Fault::Crash { machines, .. } => {
             *machines = machines.iter().filter_map(|&at| number(at)).collect();
@@ -400,7 +384,7 @@ fn duration_mut(fault: &mut Fault) -> &mut Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Behaviour, scenario::Scenario};
+    use crate::{Behaviour, Check, scenario::Scenario};
     use std::collections::BTreeSet;
 
     /// Returns a plan with two mute replicas of four, and many unrelated faults.
@@ -412,7 +396,8 @@ mod tests {
         plan.roles.twins.clear();
         // A replica with a wrong clock would act as another Byzantine replica.
         plan.roles.clocks.clear();
-        renumber_machines(&mut plan, |at| (at.0 < 4).then_some(at));
+        // With f = 1 there is at most one twin.
+        remove_machine(&mut plan, MachineId(4));
         plan.end = plan.healed.plus(Duration::from_secs(30));
         plan
     }

@@ -8,6 +8,7 @@ use crate::{
     rng::Rng,
 };
 use quorate_ledger::memory_disk;
+use quorate_protocol::EngineKind;
 use quorate_types::{ReplicaId, Time};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 use std::{
@@ -16,7 +17,7 @@ use std::{
 };
 
 /// A value that has a different form in plan files.
-pub trait Plain: Sized {
+pub(crate) trait Plain: Sized {
     /// The type of that form.
     type Form: Serialize + for<'de> Deserialize<'de>;
 
@@ -24,25 +25,16 @@ pub trait Plain: Sized {
     fn to_plain(&self) -> Self::Form;
 
     /// Converts that form back.
-    ///
-    /// # Errors
-    /// A description of what is malformed.
     fn from_plain(plain: Self::Form) -> Result<Self, String>;
 }
 
 /// Serialises a field with `#[serde(with = "plain")]`.
-///
-/// # Errors
-/// The serialiser's errors.
-pub fn serialize<T: Plain, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
+pub(crate) fn serialize<T: Plain, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
     value.to_plain().serialize(to)
 }
 
 /// Deserialises a field with `#[serde(with = "plain")]`.
-///
-/// # Errors
-/// The deserialiser's errors, or a malformed value.
-pub fn deserialize<'de, T: Plain, D: Deserializer<'de>>(from: D) -> Result<T, D::Error> {
+pub(crate) fn deserialize<'de, T: Plain, D: Deserializer<'de>>(from: D) -> Result<T, D::Error> {
     T::from_plain(T::Form::deserialize(from)?).map_err(D::Error::custom)
 }
 
@@ -85,8 +77,7 @@ impl Plain for MachineId {
 }
 
 /// Formats nanoseconds as milliseconds, without trailing zeros.
-#[must_use]
-pub fn millis(nanos: u64) -> String {
+pub(crate) fn millis(nanos: u64) -> String {
     let (whole, rest) = (nanos / 1_000_000, nanos % 1_000_000);
     if rest == 0 {
         return format!("{whole}ms");
@@ -239,40 +230,24 @@ where
     }
 
     fn from_plain(plain: Self::Form) -> Result<Self, String> {
-        plain
-            .into_iter()
-            .map(|(key, value)| Ok((K::from_plain(key)?, V::from_plain(value)?)))
-            .collect()
+        plain.into_iter().map(<(K, V)>::from_plain).collect()
     }
 }
 
-/// Writes an engine as its name.
-pub mod engine {
-    use super::{Deserialize as _, Deserializer, Serializer};
-    use quorate_protocol::EngineKind;
-    use serde::de::Error as _;
+impl Plain for EngineKind {
+    type Form = String;
 
-    /// Serialises a field with `#[serde(with = "engine")]`.
-    ///
-    /// # Errors
-    /// The serialiser's errors.
-    pub fn serialize<S: Serializer>(engine: &EngineKind, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(engine.name())
+    fn to_plain(&self) -> String {
+        self.name().to_owned()
     }
 
-    /// Deserialises a field with `#[serde(with = "engine")]`.
-    ///
-    /// # Errors
-    /// The deserialiser's errors, or an unknown engine.
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<EngineKind, D::Error> {
-        let name = String::deserialize(from)?;
-        EngineKind::simulated(&name)
-            .ok_or_else(|| D::Error::custom(format!("{name:?} is not a simulated engine")))
+    fn from_plain(plain: String) -> Result<Self, String> {
+        Self::simulated(&plain).ok_or_else(|| format!("{plain:?} is not a simulated engine"))
     }
 }
 
 /// Writes each fault and its time as one table.
-pub mod dated {
+pub(crate) mod dated {
     use super::{Deserialize, Deserializer, Fault, Serialize, Serializer, Time};
 
     #[derive(Deserialize, Serialize)]
@@ -284,18 +259,17 @@ pub mod dated {
     }
 
     /// Serialises a field with `#[serde(with = "dated")]`.
-    ///
-    /// # Errors
-    /// The serialiser's errors.
-    pub fn serialize<S: Serializer>(faults: &[(Time, Fault)], to: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(
+        faults: &[(Time, Fault)],
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
         to.collect_seq(faults.iter().map(|(at, fault)| Dated { at: *at, fault: fault.clone() }))
     }
 
     /// Deserialises a field with `#[serde(with = "dated")]`.
-    ///
-    /// # Errors
-    /// The deserialiser's errors.
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<(Time, Fault)>, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Vec<(Time, Fault)>, D::Error> {
         let dated = Vec::<Dated>::deserialize(from)?;
         Ok(dated.into_iter().map(|Dated { at, fault }| (at, fault)).collect())
     }

@@ -108,7 +108,7 @@ pub struct Plan {
     /// The number of replicas.
     pub n: u16,
     /// The ordering engine.
-    #[serde(default, with = "crate::plain::engine", skip_serializing_if = "is_default_engine")]
+    #[serde(default, with = "crate::plain", skip_serializing_if = "is_default_engine")]
     pub engine: EngineKind,
     /// The signature scheme.
     pub signatures: Signatures,
@@ -215,13 +215,8 @@ impl Plan {
         has_laggard: bool,
     ) -> Self {
         let byzantine = if has_laggard { 850 } else { 600 };
-        Self::draw_shares(
-            seed,
-            size.into(),
-            behaviours,
-            has_laggard,
-            FaultShares { byzantine, twins: 250 },
-        )
+        let shares = FaultShares { byzantine, twins: 250 };
+        Self::draw_shares(seed, size.into(), behaviours, has_laggard, shares)
     }
 
     /// Draws a plan in which every faulty replica has a twin, and none misbehaves otherwise.
@@ -356,12 +351,8 @@ impl Plan {
     ) -> Self {
         let mut plan = Self::calm(seed, n);
         plan.roles.faulty = byzantine.iter().copied().map(ReplicaId).collect();
-        plan.roles.byzantine = plan
-            .roles
-            .faulty
-            .iter()
-            .map(|&replica| (replica, BTreeSet::from([behaviour])))
-            .collect();
+        plan.roles.byzantine =
+            plan.roles.faulty.iter().map(|&id| (id, [behaviour].into())).collect();
         plan.roles.deceived = deceived.iter().copied().map(ReplicaId).collect();
         plan
     }

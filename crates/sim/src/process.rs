@@ -16,15 +16,15 @@ use quorate_crypto::{
     counter::{Backend as _, Certified, CounterError, Request},
     verify_one,
 };
-use quorate_ledger::{Log, LogReader, MemoryDisk, Seal, Snapshots, Wal};
+use quorate_ledger::{Log, LogError, LogReader, MemoryDisk, Seal, Snapshots, Wal};
 use quorate_protocol::To;
 use quorate_replica::{
     Effect, Heard, Input, Message, Replica, Reply, Signatures, Snapshot, Submission, Ticket, Timer,
     entries::{Question, answer},
 };
 use quorate_types::{
-    Call, Digest, Index, LogItem, ReplicaId, Request as HttpRequest, Response, Slot,
-    StableCertificate, Time, Wire,
+    Call, Digest, Index, LogItem, ReplicaId, Request as HttpRequest, Slot, StableCertificate, Time,
+    Wire,
 };
 use std::{
     collections::VecDeque,
@@ -32,11 +32,11 @@ use std::{
 };
 
 /// The engine under test.
-pub type Engine = quorate_protocol::Engine;
+pub(crate) type Engine = quorate_protocol::Engine;
 /// A message between simulated replicas.
-pub type Sent = Message<<Engine as quorate_protocol::Protocol>::Message>;
+pub(crate) type Sent = Message<<Engine as quorate_protocol::Protocol>::Message>;
 /// Identifies a timer.
-pub type TimerName = Timer<<Engine as quorate_protocol::Protocol>::Timer>;
+pub(crate) type TimerName = Timer<<Engine as quorate_protocol::Protocol>::Timer>;
 
 /// How many snapshots may wait while another is being saved. A later one replaces a skipped one.
 const SAVES_WAITING_MAX: usize = 1;
@@ -52,21 +52,11 @@ const FRONT_WRITES: u64 = 24;
 
 /// An action that a process asks the simulator to perform.
 #[derive(Debug)]
-pub enum Act {
+pub(crate) enum Act {
     /// Deliver a message.
-    Send {
-        /// The receivers.
-        to: To,
-        /// The message.
-        message: Box<Sent>,
-    },
+    Send { to: To, message: Box<Sent> },
     /// Set a timer, or cancel it if `after` is `None`.
-    Timer {
-        /// The timer.
-        timer: TimerName,
-        /// The delay.
-        after: Option<std::time::Duration>,
-    },
+    Timer { timer: TimerName, after: Option<std::time::Duration> },
     /// Start a disk operation, and call [`Process::on_disk_done`] when it ends.
     Work(Work),
     /// Start saving a snapshot, and call [`Process::on_snapshot_saved`] when that ends.
@@ -74,42 +64,15 @@ pub enum Act {
     /// Start reading a page of the log, and call [`Process::serve_page`] when that ends.
     Page(PageRequest),
     /// Answer a client.
-    Reply {
-        /// The request's ticket.
-        ticket: Ticket,
-        /// The answer.
-        reply: Reply,
-    },
+    Reply { ticket: Ticket, reply: Reply },
     /// Have the service instance execute these calls, in order.
-    Call {
-        /// The slot.
-        slot: Slot,
-        /// The calls.
-        calls: Arc<Vec<Call>>,
-    },
+    Call { slot: Slot, calls: Arc<Vec<Call>> },
     /// A slot's outcome is agreed. `kept_up` says for each call whether the instance matched it.
-    Agreed {
-        /// The slot.
-        slot: Slot,
-        /// One flag per call.
-        kept_up: Vec<bool>,
-    },
+    Agreed { slot: Slot, kept_up: Vec<bool> },
     /// The replica learned how the instance of `replica` compares with a slot's outcome.
-    Heard {
-        /// The slot.
-        slot: Slot,
-        /// The instance's replica.
-        replica: ReplicaId,
-        /// The comparison.
-        heard: Heard,
-    },
+    Heard { slot: Slot, replica: ReplicaId, heard: Heard },
     /// Items were appended to the log.
-    Appended {
-        /// The index of the first item.
-        from: Index,
-        /// The items.
-        items: Arc<Vec<LogItem>>,
-    },
+    Appended { from: Index, items: Arc<Vec<LogItem>> },
     /// A certificate was stored.
     Certified(Arc<StableCertificate>),
     /// The snapshot of this certificate was saved.
@@ -128,8 +91,7 @@ pub enum Act {
 
 /// A disk operation that takes time.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Work {
-    /// A write.
+pub(crate) enum Work {
     Write,
     /// A write and an fsync.
     Sync,
@@ -139,30 +101,25 @@ pub enum Work {
 
 /// A peer's request for a page of the log.
 #[derive(Clone, Copy, Debug)]
-pub struct PageRequest {
-    /// The peer.
-    pub to: ReplicaId,
-    /// The request.
-    pub question: Question,
+pub(crate) struct PageRequest {
+    pub(crate) to: ReplicaId,
+    pub(crate) question: Question,
 }
 
-/// The inputs for starting a process.
 #[derive(Debug)]
-pub struct StartOptions {
-    /// The disk.
-    pub disk: MemoryDisk,
+pub(crate) struct StartOptions {
+    pub(crate) disk: MemoryDisk,
     /// Distinguishes this start from all others.
-    pub nonce: u64,
+    pub(crate) nonce: u64,
     /// The wall clock's error, in milliseconds.
-    pub skew_ms: i64,
-    /// The machine's trusted counter.
-    pub counter: SharedCounter,
+    pub(crate) skew_ms: i64,
+    pub(crate) counter: SharedCounter,
     /// Counts the process's crash points, if it is watched.
-    pub watch: Option<Box<CrashWatch>>,
+    pub(crate) watch: Option<Box<CrashWatch>>,
 }
 
 /// A running process.
-pub struct Process {
+pub(crate) struct Process {
     me: ReplicaId,
     cluster: Arc<Cluster>,
     verifier: Verifier,
@@ -214,13 +171,17 @@ pub(crate) fn locked(counter: &Mutex<Counter>) -> MutexGuard<'_, Counter> {
 
 impl Process {
     /// Creates the files of a new replica.
-    pub fn format(cluster: &Cluster, me: ReplicaId, disk: &MemoryDisk) -> Result<(), String> {
+    pub(crate) fn format(
+        cluster: &Cluster,
+        me: ReplicaId,
+        disk: &MemoryDisk,
+    ) -> Result<(), String> {
         Wal::create(disk.clone(), cluster.owner(me)).map(|_| ()).map_err(|e| e.to_string())
     }
 
     /// Starts a process from the contents of a disk. On failure, returns the reason that production
     /// would give (`None` if the process crashed while starting), and the crash watch.
-    pub fn start(
+    pub(crate) fn start(
         cluster: &Arc<Cluster>,
         me: ReplicaId,
         options: StartOptions,
@@ -275,38 +236,37 @@ impl Process {
         Ok(process)
     }
 
-    /// Returns the pipeline.
-    #[must_use]
-    pub fn replica(&self) -> &Replica<Engine> {
+    pub(crate) fn replica(&self) -> &Replica<Engine> {
         &self.replica
     }
 
     /// Returns the domain in which this process verifies votes.
-    #[must_use]
-    pub fn domain(&self) -> &Domain {
+    pub(crate) fn domain(&self) -> &Domain {
         &self.domain
     }
 
     /// Returns how many effects wait behind an fsync.
-    #[must_use]
-    pub fn queued(&self) -> usize {
+    pub(crate) fn queued(&self) -> usize {
         self.queue.len()
     }
 
-    /// Returns a reader of the log.
-    #[must_use]
-    pub fn log(&self) -> LogReader<MemoryDisk> {
+    pub(crate) fn log(&self) -> LogReader<MemoryDisk> {
         self.log.reader()
     }
 
     /// Returns the disk, which outlives the process.
-    #[must_use]
-    pub fn disk(&self) -> &MemoryDisk {
+    pub(crate) fn disk(&self) -> &MemoryDisk {
         &self.disk
     }
 
     /// Verifies and handles a message, if the replica wants it.
-    pub fn deliver(&mut self, now: Time, from: ReplicaId, message: Sent, actions: &mut Vec<Act>) {
+    pub(crate) fn deliver(
+        &mut self,
+        now: Time,
+        from: ReplicaId,
+        message: Sent,
+        actions: &mut Vec<Act>,
+    ) {
         if !self.replica.wants(from, &message) {
             return;
         }
@@ -319,7 +279,7 @@ impl Process {
 
     /// Submits a client's request at this gateway. Returns `false` if its signature is wrong. A
     /// real gateway answers such a request with 401, and does not submit it.
-    pub fn submit(
+    pub(crate) fn submit(
         &mut self,
         now: Time,
         ticket: Ticket,
@@ -334,49 +294,23 @@ impl Process {
         true
     }
 
-    /// Reports that a client no longer waits.
-    pub fn abandon(&mut self, now: Time, ticket: Ticket, actions: &mut Vec<Act>) {
-        self.handle(now, Input::Abandon(ticket), actions);
-    }
-
-    /// Passes on the service instance's answers to a slot's calls.
-    pub fn answered(
-        &mut self,
-        now: Time,
-        slot: Slot,
-        answers: Vec<Option<Response>>,
-        actions: &mut Vec<Act>,
-    ) {
-        self.handle(now, Input::Answered { slot, answers }, actions);
-    }
-
-    /// Reports that the link to a peer went down or came up.
-    pub fn link(&mut self, now: Time, peer: ReplicaId, up: bool, actions: &mut Vec<Act>) {
-        self.handle(now, Input::Link { peer, up }, actions);
-    }
-
     /// Sets the wall clock's error.
-    pub fn set_skew(&mut self, skew_ms: i64) {
+    pub(crate) fn set_skew(&mut self, skew_ms: i64) {
         self.skew_ms = skew_ms;
     }
 
-    /// Fires a timer.
-    pub fn fire(&mut self, now: Time, timer: TimerName, actions: &mut Vec<Act>) {
-        self.handle(now, Input::Timer(timer), actions);
-    }
-
     /// Sets whether unsynced writes also take time.
-    pub fn set_slow_disk(&mut self, slow: bool) {
+    pub(crate) fn set_slow_disk(&mut self, slow: bool) {
         self.slow = slow;
     }
 
     /// Stops storing writes. This is for long runs of many replicas that never restart.
-    pub fn discard_writes(&mut self) {
+    pub(crate) fn discard_writes(&mut self) {
         self.discards = true;
     }
 
     /// Finishes or retries the running disk operation.
-    pub fn worked(&mut self, actions: &mut Vec<Act>) {
+    pub(crate) fn worked(&mut self, actions: &mut Vec<Act>) {
         match self.busy.take() {
             Some(Busy::Group(covered)) => {
                 let synced = self.watched(Place::Persist, |it| Ok(it.wal.sync()?));
@@ -392,7 +326,7 @@ impl Process {
     }
 
     /// Saves the next snapshot. Production does this on a separate thread.
-    pub fn saved(&mut self, actions: &mut Vec<Act>) {
+    pub(crate) fn saved(&mut self, actions: &mut Vec<Act>) {
         let Some(snapshot) = self.saving.pop_front() else { return };
         match self.save(&snapshot) {
             Ok(()) => actions.push(Act::Saved(snapshot.certificate.clone())),
@@ -418,7 +352,7 @@ impl Process {
     /// Prunes the exchanges that neither the previous snapshot nor a retry needs.
     fn prune(&mut self, saved: u64) -> Result<(), StorageFailure> {
         let older = std::mem::replace(&mut self.saved, saved);
-        if let Some(kept) = self.cluster.kept {
+        if let Some(kept) = self.cluster.tuning.kept {
             let up_to = older.min(self.log.size().saturating_sub(kept));
             self.log.pruning().prune(up_to)?;
             while self.log.room().free()? {}
@@ -427,7 +361,7 @@ impl Process {
     }
 
     /// Sends a page of the log to the peer that asked, if the page can be read.
-    pub fn serve_page(&mut self, request: PageRequest, actions: &mut Vec<Act>) {
+    pub(crate) fn serve_page(&mut self, request: PageRequest, actions: &mut Vec<Act>) {
         let reader = self.log.reader();
         let item = |index| reader.item(index).ok().flatten();
         let path = |index, size| reader.path(index, size).ok().flatten();
@@ -440,14 +374,13 @@ impl Process {
         }
     }
 
-    /// Takes the crash watch.
-    pub fn take_watch(&mut self) -> Option<Box<CrashWatch>> {
+    pub(crate) fn take_watch(&mut self) -> Option<Box<CrashWatch>> {
         self.watch.take()
     }
 
     /// Crashes with disk operations in flight. The two random numbers decide how many of their
     /// writes still reach the disk.
-    pub fn die(&mut self, snapshot_writes: u64, front_writes: u64) {
+    pub(crate) fn die(&mut self, snapshot_writes: u64, front_writes: u64) {
         self.watch = None;
         if let Some(snapshot) = self.saving.pop_front() {
             self.disk.stop_after(snapshot_writes % SNAPSHOT_WRITES);
@@ -467,7 +400,8 @@ impl Process {
         self.ended = true;
     }
 
-    fn handle(&mut self, now: Time, input: Input<Engine>, actions: &mut Vec<Act>) {
+    /// Passes an input to the replica, and performs its effects.
+    pub(crate) fn handle(&mut self, now: Time, input: Input<Engine>, actions: &mut Vec<Act>) {
         if self.ended {
             return;
         }
@@ -620,10 +554,9 @@ impl Process {
                 self.watched(Place::Append, |it| Ok(it.log.append(items)?))
             }
             Effect::Truncate { size } => self.watched(Place::Truncate, |it| {
-                it.log.truncate_to(*size).map_err(|error| {
-                    let halt = Halt::new(error.code(), &error);
-                    StorageFailure::from(error).at_once(halt)
-                })
+                // A truncation is never retried, so a lack of space is fatal too.
+                let fatal = |error: LogError| StorageFailure::Fatal(Halt::new(error.code(), error));
+                it.log.truncate_to(*size).map_err(fatal)
             }),
             Effect::Certify(certificate) => self.watched(Place::Certify, |it| {
                 match it.log.put_certificate(certificate) {
@@ -632,7 +565,7 @@ impl Process {
                     _ => Ok(()),
                 }
             }),
-            Effect::Seal { size, signatures } if self.cluster.kept.is_some() => {
+            Effect::Seal { size, signatures } if self.cluster.tuning.kept.is_some() => {
                 let seal = Seal { size: *size, signatures: signatures.digest() };
                 Ok(self.log.put_seal(seal)?)
             }
@@ -681,13 +614,7 @@ impl Process {
         let Some(watch) = &mut self.watch else {
             return actions.push(Act::Send { to, message });
         };
-        let me = self.me;
-        let mut receivers: Vec<ReplicaId> = match &to {
-            To::All => self.cluster.committee.replicas().collect(),
-            To::Group(group) => group.to_vec(),
-            To::One(one) => vec![*one],
-        };
-        receivers.retain(|&receiver| receiver != me);
+        let mut receivers = self.cluster.receivers(self.me, &to);
         let (reached, dies) = watch.pass(Place::Send, receivers.len() as u64);
         receivers.truncate(usize::try_from(reached).unwrap_or(usize::MAX));
         actions.push(Act::Send { to: To::Group(receivers.into()), message });
@@ -698,13 +625,8 @@ impl Process {
 
     /// Passes a crash point.
     fn pass(&mut self, site: Place) -> Result<(), StorageFailure> {
-        match &mut self.watch {
-            Some(watch) => match watch.pass(site, 1).1 {
-                true => Err(StorageFailure::Dies),
-                false => Ok(()),
-            },
-            None => Ok(()),
-        }
+        let dies = self.watch.as_mut().is_some_and(|watch| watch.pass(site, 1).1);
+        if dies { Err(StorageFailure::Dies) } else { Ok(()) }
     }
 
     /// Performs disk operations, each of which is a crash point.
@@ -722,8 +644,7 @@ impl Process {
     }
 
     /// Returns the slot and digest of the replicated state, for comparing replicas.
-    #[must_use]
-    pub fn state(&self) -> Option<(quorate_types::Slot, Digest)> {
+    pub(crate) fn state(&self) -> Option<(quorate_types::Slot, Digest)> {
         let record = self.replica.execution()?.record();
         Some((record.slot, quorate_proof::state_digest(record)))
     }

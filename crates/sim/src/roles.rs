@@ -61,8 +61,8 @@ impl Roles {
         for &replica in &roles.faulty {
             if rng.permille(shares.byzantine) {
                 let max = rng.range(1, 5);
-                let behaviours = (0..max).map(|_| Behaviour::draw(rng, behaviours)).collect();
-                roles.byzantine.insert(replica, behaviours);
+                let pick = |_| *rng.pick(behaviours).unwrap_or(&Behaviour::Mute);
+                roles.byzantine.insert(replica, (0..max).map(pick).collect());
             } else if rng.permille(shares.twins) {
                 roles.twins.insert(replica);
             }

@@ -23,44 +23,57 @@ pub struct Scenario {
     pub name: &'static str,
     /// A short description.
     pub about: &'static str,
-    plan: fn(u64, Option<u16>) -> Plan,
+    source: Source,
+}
+
+/// Builds a plan from a seed and the number of replicas, if that is given.
+type Builder = fn(u64, Option<u16>) -> Plan;
+
+#[derive(Clone, Copy, Debug)]
+enum Source {
+    Swarm(Mix),
+    Fixed(Builder),
 }
 
 impl Scenario {
     /// All scenarios.
     pub const ALL: &[Self] = &[
-        Self { name: "swarm", about: "one seed of the default swarm", plan: of_swarm },
-        Self { name: "swarm-twins", about: "one seed with twinned replicas", plan: of_twins },
-        Self { name: "swarm-disks", about: "one seed with faulty disks", plan: of_disks },
-        Self { name: "swarm-copies", about: "one seed with faulty instances", plan: instances_of },
-        Self { name: "swarm-counters", about: "one seed with faulty counters", plan: of_counters },
-        Self { name: "swarm-leaders", about: "one seed with Byzantine leaders", plan: of_leaders },
-        Self { name: "calm", about: "nothing fails", plan: calm },
-        Self { name: "view-change", about: "the primary is down for a while", plan: view_change },
-        Self { name: "partition", about: "the primary is cut off", plan: partition },
-        Self { name: "state-transfer", about: "a replica falls far behind", plan: state_transfer },
-        Self { name: "lost-disk", about: "a replica rejoins without its disk", plan: lost_disk },
-        Self { name: "pruned", about: "a replica rejoins after others pruned", plan: pruned },
-        Self { name: "equivocation", about: "the primary equivocates", plan: equivocation },
-        Self {
-            name: "lane-equivocation",
-            about: "a lane's owner equivocates",
-            plan: lane_equivocation,
-        },
-        Self {
-            name: "selective-sender",
-            about: "a lane's owner sends its batches only to the primary",
-            plan: selective_sender,
-        },
-        Self { name: "ignored-lane", about: "the primary leaves a lane out", plan: ignored_lane },
-        Self {
-            name: "colluding-pair",
-            about: "a lane's owner and the primary hide a batch",
-            plan: colluding_pair,
-        },
-        Self { name: "twins", about: "two processes run with one key", plan: twins },
-        Self { name: "copies", about: "a service instance invents answers", plan: instances },
+        Self::swarm(Mix::Swarm, "one seed of the default swarm"),
+        Self::swarm(Mix::Twins, "one seed with twinned replicas"),
+        Self::swarm(Mix::Disks, "one seed with faulty disks"),
+        Self::swarm(Mix::Instances, "one seed with faulty instances"),
+        Self::swarm(Mix::Counters, "one seed with faulty counters"),
+        Self::swarm(Mix::Leaders, "one seed with Byzantine leaders"),
+        Self::fixed("calm", "nothing fails", calm),
+        Self::fixed("view-change", "the primary is down for a while", view_change),
+        Self::fixed("partition", "the primary is cut off", partition),
+        Self::fixed("state-transfer", "a replica falls far behind", state_transfer),
+        Self::fixed("lost-disk", "a replica rejoins without its disk", lost_disk),
+        Self::fixed("pruned", "a replica rejoins after others pruned", pruned),
+        Self::fixed("equivocation", "the primary equivocates", equivocation),
+        Self::fixed("lane-equivocation", "a lane's owner equivocates", lane_equivocation),
+        Self::fixed(
+            "selective-sender",
+            "a lane's owner sends its batches only to the primary",
+            selective_sender,
+        ),
+        Self::fixed("ignored-lane", "the primary leaves a lane out", ignored_lane),
+        Self::fixed(
+            "colluding-pair",
+            "a lane's owner and the primary hide a batch",
+            colluding_pair,
+        ),
+        Self::fixed("twins", "two processes run with one key", twins),
+        Self::fixed("copies", "a service instance invents answers", instances),
     ];
+
+    const fn swarm(mix: Mix, about: &'static str) -> Self {
+        Self { name: mix.scenario(), about, source: Source::Swarm(mix) }
+    }
+
+    const fn fixed(name: &'static str, about: &'static str, build: Builder) -> Self {
+        Self { name, about, source: Source::Fixed(build) }
+    }
 
     /// Finds a scenario by its name.
     #[must_use]
@@ -71,7 +84,10 @@ impl Scenario {
     /// Returns the plan for a seed.
     #[must_use]
     pub fn plan(self, seed: u64, replicas: Option<u16>) -> Plan {
-        (self.plan)(seed, replicas)
+        match self.source {
+            Source::Swarm(_) => self.plan_under(EngineKind::Pbft, seed, replicas),
+            Source::Fixed(build) => build(seed, replicas),
+        }
     }
 
     /// Returns the scenario's default engine.
@@ -83,35 +99,13 @@ impl Scenario {
     /// Returns the plan for an engine. A swarm's plan depends on the engine's fault tolerance.
     #[must_use]
     pub fn plan_under(self, engine: EngineKind, seed: u64, replicas: Option<u16>) -> Plan {
-        match Mix::ALL.into_iter().find(|mix| mix.scenario() == self.name) {
-            Some(mix) => Options { mix, engine, replicas, ..Options::new(seed, 1) }.plan(seed),
-            None => self.plan(seed, replicas).with_engine(engine),
+        match self.source {
+            Source::Swarm(mix) => {
+                Options { mix, engine, replicas, ..Options::new(seed, 1) }.plan(seed)
+            }
+            Source::Fixed(build) => build(seed, replicas).with_engine(engine),
         }
     }
-}
-
-fn of_swarm(seed: u64, replicas: Option<u16>) -> Plan {
-    Options { replicas, ..Options::new(seed, 1) }.plan(seed)
-}
-
-fn of_twins(seed: u64, replicas: Option<u16>) -> Plan {
-    Options { mix: Mix::Twins, replicas, ..Options::new(seed, 1) }.plan(seed)
-}
-
-fn of_disks(seed: u64, replicas: Option<u16>) -> Plan {
-    Options { mix: Mix::Disks, replicas, ..Options::new(seed, 1) }.plan(seed)
-}
-
-fn of_counters(seed: u64, replicas: Option<u16>) -> Plan {
-    Options { mix: Mix::Counters, replicas, ..Options::new(seed, 1) }.plan(seed)
-}
-
-fn of_leaders(seed: u64, replicas: Option<u16>) -> Plan {
-    Options { mix: Mix::Leaders, replicas, ..Options::new(seed, 1) }.plan(seed)
-}
-
-fn instances_of(seed: u64, replicas: Option<u16>) -> Plan {
-    Options { mix: Mix::Instances, replicas, ..Options::new(seed, 1) }.plan(seed)
 }
 
 /// No faults: a quiet network, correct clocks, and two clients with three requests each.

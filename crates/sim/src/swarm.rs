@@ -80,7 +80,7 @@ impl Mix {
 
     /// Returns the name of the scenario that runs one seed of this mix.
     #[must_use]
-    pub fn scenario(self) -> &'static str {
+    pub const fn scenario(self) -> &'static str {
         match self {
             Self::Swarm => "swarm",
             Self::Twins => "swarm-twins",
@@ -344,10 +344,7 @@ fn work(options: &Options, next: &AtomicU64, stop: &AtomicBool, report: &SyncSen
         let plan = options.plan(seed);
         let (n, signatures) = (plan.n, plan.signatures);
         let Options { mix, commands, engine, .. } = *options;
-        let mut outcome = catch_panic(|| run(plan)).unwrap_or_else(|panic| {
-            let failure = Failure { at: Time::default(), violation: Check::Panic.broken(panic) };
-            Outcome { failures: vec![failure], ..Outcome::default() }
-        });
+        let mut outcome = run_catching(plan);
         let failed = std::mem::take(&mut outcome.failures).into_iter().next();
         let failed = failed.map(|failure| FailedSeed {
             mix,
@@ -369,6 +366,14 @@ thread_local! {
     static CATCHES: Cell<bool> = const { Cell::new(false) };
     /// The message of the last caught panic.
     static CAUGHT: RefCell<Option<String>> = const { RefCell::new(None) };
+}
+
+/// Runs a plan, and turns a panic into a failure.
+pub(crate) fn run_catching(plan: Plan) -> Outcome {
+    catch_panic(|| run(plan)).unwrap_or_else(|panic| {
+        let failure = Failure { at: Time::default(), violation: Check::Panic.broken(panic) };
+        Outcome { failures: vec![failure], ..Outcome::default() }
+    })
 }
 
 /// Runs `work`, and catches a panic without printing it.

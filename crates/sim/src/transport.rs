@@ -33,12 +33,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 /// Where a message in flight is at its next event.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Stage {
+pub(crate) enum Stage {
     /// At the exit of its site. `delay` is the remaining travel time.
-    Exit {
-        /// The remaining travel time.
-        delay: Duration,
-    },
+    Exit { delay: Duration },
     /// At the end of its link.
     Arrival,
     /// At the end of a clog.
@@ -49,16 +46,14 @@ pub enum Stage {
 
 /// The time and stage of a message's next event.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Hop {
-    /// The time.
-    pub at: Time,
-    /// The stage.
-    pub stage: Stage,
+pub(crate) struct Hop {
+    pub(crate) at: Time,
+    pub(crate) stage: Stage,
 }
 
 /// All links between the nodes of a run. Nodes are identified by their indices.
 #[derive(Clone, Debug)]
-pub struct Transport {
+pub(crate) struct Transport {
     network: Network,
     nodes: Vec<Node>,
     /// Indexed by sender and receiver.
@@ -110,8 +105,7 @@ struct MessageDraw {
 
 impl Transport {
     /// Creates the links between `nodes` nodes.
-    #[must_use]
-    pub fn new(network: Network, nodes: usize, rng: &mut Rng) -> Self {
+    pub(crate) fn new(network: Network, nodes: usize, rng: &mut Rng) -> Self {
         let link = |_| Link {
             rng: rng.fork(),
             cuts: 0,
@@ -130,18 +124,21 @@ impl Transport {
     }
 
     /// Returns whether the length of messages matters.
-    #[must_use]
-    pub fn limits_bandwidth(&self) -> bool {
+    pub(crate) fn limits_bandwidth(&self) -> bool {
         self.network.bandwidth.is_some()
     }
 
     /// Sends a message. Returns its first hop, and that of its duplicate if it has one.
-    pub fn send(&mut self, now: Time, from: usize, to: usize, bytes: u64) -> [Option<Hop>; 2] {
+    pub(crate) fn send(
+        &mut self,
+        now: Time,
+        from: usize,
+        to: usize,
+        bytes: u64,
+    ) -> [Option<Hop>; 2] {
         let regions = (self.region(from), self.region(to));
         let index = self.link_index(from, to);
-        let (Some(link), network) = (self.links.get_mut(index), &self.network) else {
-            return [None, None];
-        };
+        let (link, network) = (&mut self.links[index], &self.network);
         let chance = link.draw(network, regions.0, regions.1);
         if link.cuts > 0 {
             self.counts.cut += 1;
@@ -186,7 +183,7 @@ impl Transport {
     }
 
     /// Handles a hop that is due. Returns the next hop, or `None` if the message is received.
-    pub fn hop(
+    pub(crate) fn hop(
         &mut self,
         now: Time,
         from: usize,
@@ -224,23 +221,19 @@ impl Transport {
     }
 
     /// Adds a cut to a directed link.
-    pub fn cut(&mut self, from: usize, to: usize) {
+    pub(crate) fn cut(&mut self, from: usize, to: usize) {
         let index = self.link_index(from, to);
-        if let Some(link) = self.links.get_mut(index) {
-            link.cuts += 1;
-        }
+        self.links[index].cuts += 1;
     }
 
     /// Removes one cut from a directed link.
-    pub fn restore(&mut self, from: usize, to: usize) {
+    pub(crate) fn restore(&mut self, from: usize, to: usize) {
         let index = self.link_index(from, to);
-        if let Some(link) = self.links.get_mut(index) {
-            link.cuts = link.cuts.saturating_sub(1);
-        }
+        self.links[index].cuts = self.links[index].cuts.saturating_sub(1);
     }
 
     /// Returns all directed links that are cut.
-    pub fn cuts(&self) -> impl Iterator<Item = (usize, usize)> {
+    pub(crate) fn cuts(&self) -> impl Iterator<Item = (usize, usize)> {
         let n = self.nodes.len().max(1);
         let cut = self.links.iter().enumerate().filter(|(_, link)| link.cuts > 0);
         cut.map(move |(index, _)| (index / n, index % n))
@@ -248,14 +241,14 @@ impl Transport {
 
     /// Ends cuts, loss, duplication and capacity limits. Existing clogs run out, and no new ones
     /// begin.
-    pub fn heal(&mut self) {
+    pub(crate) fn heal(&mut self) {
         self.network.heal();
         self.links.iter_mut().for_each(|link| link.cuts = 0);
     }
 
     /// Adds the fault counts to `injected`. `queue-wait` counts messages that waited for others at
     /// an exit or a receiver.
-    pub fn count(&self, injected: &mut Counts) {
+    pub(crate) fn count(&self, injected: &mut Counts) {
         let counts = self.counts;
         for (name, count) in [
             ("loss", counts.lost),

@@ -11,6 +11,7 @@ use crate::{
     world::World,
 };
 use quorate_types::{Index, ReplicaId};
+use std::sync::atomic::Ordering;
 
 impl World {
     /// Returns whether a replica must recover, catch up and answer in the end. It must if it is not
@@ -113,7 +114,7 @@ impl World {
             ends.extend(Process::state(process));
             states.extend(process.replica().certified_state());
         }
-        match self.cluster.wrong_results.count() {
+        match self.cluster.wrong_results.load(Ordering::Relaxed) {
             0 => {}
             count => _ = self.outcome.injected.insert(Behaviour::ExecuteWrongly.name(), count),
         }
@@ -170,10 +171,10 @@ impl World {
     /// Checks that every correct replica can restart after a power loss, and has the same log then.
     fn check_restart(&mut self, trace: &RunRecord) {
         let seed = self.rng.draw();
-        for machine_id in self.layout.all() {
-            let replica = self.replica_of(machine_id);
-            let Some(process) = &self.machines[machine_id.position()].process else { continue };
-            if !self.is_correct(machine_id) {
+        for id in self.layout.all() {
+            let replica = self.replica_of(id);
+            let Some(process) = &self.machines[id.position()].process else { continue };
+            if !self.is_correct(id) {
                 continue;
             }
             let (disk, mut actions) = (process.disk().crash(seed), Vec::new());

@@ -8,7 +8,7 @@ use std::fmt;
 pub enum Check {
     /// No two correct replicas have different entries at one index.
     Agreement,
-    /// Every ordered request was made by somebody.
+    /// Every ordered request came from a client or a Byzantine replica.
     Validity,
     /// Each idempotency key takes effect at most once.
     AtMostOnce,
@@ -41,26 +41,6 @@ pub enum Check {
 }
 
 impl Check {
-    /// All checks.
-    pub const ALL: [Self; 16] = [
-        Self::Agreement,
-        Self::Validity,
-        Self::AtMostOnce,
-        Self::Execution,
-        Self::Linearizability,
-        Self::Durability,
-        Self::Proofs,
-        Self::Signatures,
-        Self::Evidence,
-        Self::Instances,
-        Self::State,
-        Self::Bounds,
-        Self::Running,
-        Self::Progress,
-        Self::Blame,
-        Self::Panic,
-    ];
-
     /// Returns the name in reports.
     #[must_use]
     pub fn name(self) -> &'static str {

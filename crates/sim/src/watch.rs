@@ -1,7 +1,6 @@
 //! Counts the crash points of a process, and decides when it crashes.
 
 use quorate_ledger::MemoryDisk;
-use std::collections::BTreeMap;
 
 /// What a process is doing at a crash point.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -73,8 +72,6 @@ pub struct CrashWatch {
     pub passed: u64,
     /// The number of points after which the process crashes. With `None`, it only counts.
     pub limit: Option<u64>,
-    /// The number of points passed, by site.
-    pub regions: BTreeMap<Place, u64>,
     /// Where the process crashed.
     pub died: Option<Place>,
 }
@@ -97,7 +94,6 @@ impl CrashWatch {
     pub(crate) fn pass(&mut self, site: Place, count: u64) -> (u64, bool) {
         let (passed, remaining) = (count.min(self.remaining()), self.remaining());
         self.passed += passed;
-        *self.regions.entry(site).or_default() += passed;
         if remaining == u64::MAX || passed < remaining {
             return (passed, false);
         }

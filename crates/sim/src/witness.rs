@@ -145,7 +145,7 @@ fn verify_evidence(
     let messages: Result<Vec<_>, _> = in_file.map(|text| STANDARD.decode(text)).collect();
     let [first, second] = messages.ok()?.try_into().ok()?;
     let accused = accusation.replica;
-    match (accusation.charge, cluster.keys.signatures()) {
+    match (accusation.charge, cluster.keys.signatures) {
         ("wrong-result", Signatures::Macs) => {
             Some(wrong_result_holds(&policy, verifier, accused, &first, &second))
         }

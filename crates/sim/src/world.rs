@@ -8,13 +8,13 @@ use crate::{
     cluster::Cluster,
     disks::Disks,
     instance::InstanceHealth,
-    journal::{Journal, Meant},
+    journal::{Intent, Journal},
     machine::{Input, Machine},
     machine_id::{MachineId, MachineLayout},
     model::Tolerance,
     outcome::{Outcome, mix},
     plan::{Fault, Plan},
-    process::{Act, PageRequest, Process, Sent, StartOptions, TimerName, Work},
+    process::{Act, Process, Sent, StartOptions, TimerName, Work},
     reference_log::ReferenceLog,
     rng::Rng,
     transport::{Hop, Stage, Transport},
@@ -25,12 +25,9 @@ use crate::{
 use quorate_crypto::{Counter, Verifier};
 use quorate_protocol::{Accusation, To};
 use quorate_replica::{Message, Ticket, message::Sync};
-use quorate_types::{
-    FaultModel, Index, LogItem, ReplicaId, Response, Slot, StableCertificate, Time,
-};
+use quorate_types::{FaultModel, Index, LogItem, ReplicaId, StableCertificate, Time};
 use std::{
-    cmp::Ordering,
-    collections::{BTreeMap, BTreeSet, BinaryHeap},
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
 };
@@ -44,9 +41,7 @@ pub(crate) enum Event {
     Verified { id: MachineId, incarnation: u64, input: Input },
     Done { id: MachineId, incarnation: u64, actions: Vec<Act> },
     Timer { id: MachineId, incarnation: u64, timer: TimerName, armed: u64 },
-    DiskDone { id: MachineId, incarnation: u64 },
-    Saved { id: MachineId, incarnation: u64 },
-    Page { id: MachineId, incarnation: u64, page: PageRequest },
+    Input { id: MachineId, incarnation: u64, input: Input },
     EndDiskFault { id: MachineId },
     WipeDisk { id: MachineId },
     RollBackCounter { id: MachineId, memory: Box<Counter> },
@@ -58,36 +53,6 @@ pub(crate) enum Event {
     Call { client: usize },
     Retry { client: usize, operation: usize },
     Abandon { id: MachineId, ticket: Ticket },
-    Answered { id: MachineId, incarnation: u64, slot: Slot, answers: Vec<Option<Response>> },
-}
-
-/// An event and its time. Events with equal times keep the order in which they were scheduled.
-struct Scheduled {
-    at: Time,
-    sequence: u64,
-    /// Boxed, so that the heap moves few bytes.
-    event: Box<Event>,
-}
-
-impl Ord for Scheduled {
-    /// Reverses the order, because the heap pops its greatest element first.
-    fn cmp(&self, other: &Self) -> Ordering {
-        (other.at, other.sequence).cmp(&(self.at, self.sequence))
-    }
-}
-
-impl PartialOrd for Scheduled {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Eq for Scheduled {}
-
-impl PartialEq for Scheduled {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
-    }
 }
 
 /// A message in flight.
@@ -105,7 +70,8 @@ pub(crate) struct World {
     pub(crate) verifier: Verifier,
     pub(crate) plan: Plan,
     pub(crate) now: Time,
-    queue: BinaryHeap<Scheduled>,
+    /// Events by time, then in the order of scheduling. Boxing makes them cheap to move.
+    queue: BTreeMap<(Time, u64), Box<Event>>,
     sequence: u64,
     /// An empty buffer for a process's actions, kept to reuse its allocation.
     pub(crate) actions: Vec<Act>,
@@ -223,7 +189,7 @@ impl World {
             transport,
             plan,
             now: Time::default(),
-            queue: BinaryHeap::new(),
+            queue: BTreeMap::new(),
             sequence: 0,
             actions: Vec::new(),
             layout,
@@ -270,7 +236,7 @@ impl World {
 
     /// Handles events until the run has settled, fails, or reaches the plan's end.
     fn run_event_loop(&mut self) {
-        while let Some(Scheduled { at, sequence, event }) = self.queue.pop() {
+        while let Some(((at, sequence), event)) = self.queue.pop_first() {
             self.now = at;
             self.outcome.events += 1;
             self.outcome.hash = mix(self.outcome.hash, at.0 ^ sequence.rotate_left(32));
@@ -307,14 +273,10 @@ impl World {
                     self.submit_input(id, Input::Timer { timer, armed });
                 }
             }
-            Event::DiskDone { id, incarnation } => {
-                self.submit_if_current(id, incarnation, Input::DiskDone)
-            }
-            Event::Saved { id, incarnation } => {
-                self.submit_if_current(id, incarnation, Input::Saved)
-            }
-            Event::Page { id, incarnation, page } => {
-                self.submit_if_current(id, incarnation, Input::Page(page))
+            Event::Input { id, incarnation, input } => {
+                if self.machines[id.position()].incarnation == incarnation {
+                    self.submit_input(id, input);
+                }
             }
             Event::EndDiskFault { id } => self.end_disk_fault(id),
             Event::WipeDisk { id } => self.wipe_disk(id),
@@ -338,9 +300,6 @@ impl World {
             Event::Call { client } => self.call(client),
             Event::Retry { client, operation } => self.retry(client, operation),
             Event::Abandon { id, ticket } => self.abandon(id, ticket),
-            Event::Answered { id, incarnation, slot, answers } => {
-                self.submit_if_current(id, incarnation, Input::Answered { slot, answers });
-            }
         }
     }
 
@@ -429,13 +388,6 @@ impl World {
         }
     }
 
-    /// Submits an input, unless it was meant for an earlier process.
-    fn submit_if_current(&mut self, id: MachineId, incarnation: u64, input: Input) {
-        if self.machines[id.position()].incarnation == incarnation {
-            self.submit_input(id, input);
-        }
-    }
-
     /// Ends all faults that the plan allows to end.
     fn heal(&mut self) {
         self.heal_disks();
@@ -486,6 +438,7 @@ impl World {
 
     pub(crate) fn perform(&mut self, id: MachineId, actions: &mut Vec<Act>) {
         let incarnation = self.machines[id.position()].incarnation;
+        let input_event = |input| Event::Input { id, incarnation, input };
         self.count_recoveries(id);
         for action in actions.drain(..) {
             match action {
@@ -522,15 +475,15 @@ impl World {
                 }
                 Act::Work(work) => {
                     let duration = self.disk_time(id, work);
-                    self.schedule(self.now.plus(duration), Event::DiskDone { id, incarnation });
+                    self.schedule(self.now.plus(duration), input_event(Input::DiskDone));
                 }
                 Act::Save => {
                     let duration = self.disk_time(id, Work::Sync) + self.disk_time(id, Work::Sync);
-                    self.schedule(self.now.plus(duration), Event::Saved { id, incarnation });
+                    self.schedule(self.now.plus(duration), input_event(Input::Saved));
                 }
                 Act::Page(page) => {
                     let duration = self.read_time(id);
-                    self.schedule(self.now.plus(duration), Event::Page { id, incarnation, page });
+                    self.schedule(self.now.plus(duration), input_event(Input::Page(page)));
                 }
                 Act::Reply { ticket, reply } => self.reply(id, ticket, reply),
                 Act::Accuse(accusation) => self.check_accusation(id, &accusation),
@@ -648,11 +601,7 @@ impl World {
             Message::Sync(Sync::State { .. }) => self.outcome.pieces += 1,
             _ => {}
         }
-        let receivers: Vec<ReplicaId> = match to {
-            To::All => self.cluster.committee.replicas().filter(|&to| to != from).collect(),
-            To::Group(group) => group.iter().copied().filter(|&to| to != from).collect(),
-            To::One(one) => std::iter::once(*one).filter(|&to| to != from).collect(),
-        };
+        let receivers = self.cluster.receivers(from, to);
         let intent = self.intent(&message, &receivers);
         let misbehaves = self.is_adversary_active();
         let machine = &mut self.machines[id.position()];
@@ -684,7 +633,7 @@ impl World {
     }
 
     /// Puts messages on their links.
-    fn dispatch(&mut self, id: MachineId, intent: &Meant, outgoing: Vec<Outgoing>) {
+    fn dispatch(&mut self, id: MachineId, intent: &Option<Intent>, outgoing: Vec<Outgoing>) {
         let mut deliveries = Vec::new();
         let mut last_sized: Option<(Arc<Sent>, u64)> = None;
         for Outgoing { to, message, after } in outgoing {
@@ -732,7 +681,7 @@ impl World {
 
     pub(crate) fn schedule(&mut self, at: Time, event: Event) {
         self.sequence += 1;
-        self.queue.push(Scheduled { at, sequence: self.sequence, event: Box::new(event) });
+        self.queue.insert((at, self.sequence), Box::new(event));
     }
 }
 

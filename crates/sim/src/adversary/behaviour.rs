@@ -1,6 +1,5 @@
 //! The behaviours of Byzantine replicas.
 
-use crate::rng::Rng;
 use serde::{Deserialize, Serialize};
 
 /// A way in which a Byzantine replica misbehaves.
@@ -188,10 +187,4 @@ impl Behaviour {
         Self::IgnoreLanes,
         Self::ServeNothing,
     ];
-
-    /// Picks one of the behaviours.
-    #[must_use]
-    pub fn draw(rng: &mut Rng, of: &[Self]) -> Self {
-        *rng.pick(of).unwrap_or(&Self::Mute)
-    }
 }

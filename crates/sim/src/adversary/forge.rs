@@ -14,13 +14,8 @@ use std::sync::Arc;
 impl Adversary {
     /// Records the highest view and slot that replicas vote for.
     pub(super) fn track_progress(&mut self, message: &Sent) {
-        let Message::Engine(EngineMessage {
-            instance,
-            body: Body::Prepare(vote) | Body::Commit(vote),
-        }) = message
-        else {
-            return;
-        };
+        let Message::Engine(EngineMessage { instance, body }) = message else { return };
+        let (Body::Prepare(vote) | Body::Commit(vote)) = body else { return };
         if *instance == 0 || self.cluster.engine.has_lanes() {
             let newest = self.newest.entry(*instance).or_default();
             *newest = (vote.header.view, vote.header.slot).max(*newest);

@@ -9,7 +9,7 @@ use quorate_types::{ReplicaId, View, lanes::owner_of};
 
 impl Adversary {
     /// Decides whether to hide a message from the replica, which then never references its batch.
-    pub fn ignores(&mut self, engine: &Engine, message: &Sent) -> bool {
+    pub(crate) fn ignores(&mut self, engine: &Engine, message: &Sent) -> bool {
         let Message::Engine(EngineMessage { instance, .. }) = message else { return false };
         let is_victim = |owner| owner != self.me && self.deceived.contains(&owner);
         owner_of(*instance).is_some_and(is_victim)
@@ -26,10 +26,8 @@ impl Adversary {
         let lanes = self.newest.keys().rev().take(self.cluster.committee.n());
         let votes =
             lanes.map(|lane| ReinstateVote::sign((*lane, View(u64::MAX)), me, &key, domain));
-        Some(Message::Engine(EngineMessage {
-            instance: 0,
-            body: Body::ReinstateVotes(votes.collect()),
-        }))
+        let body = Body::ReinstateVotes(votes.collect());
+        Some(Message::Engine(EngineMessage { instance: 0, body }))
     }
 
     /// Decides whether to withhold a lane's batch from this receiver.

@@ -13,7 +13,7 @@ use crate::{
 };
 use quorate_ledger::MemoryDisk;
 use quorate_protocol::To;
-use quorate_replica::{Reply, Ticket};
+use quorate_replica::{Input as ReplicaInput, Reply, Ticket};
 use quorate_types::{ReplicaId, Request, Salt, Time};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -283,12 +283,8 @@ impl<'a> Fleet<'a> {
                 }
                 Act::Reply { ticket, reply: Reply::Certified(_) | Reply::Earlier(_) } => {
                     if let Some(sent_at) = self.sent_at.remove(&ticket) {
-                        let duration = self.now.since(sent_at);
-                        self.answers.push(Answer {
-                            at: self.now.since(BEGIN),
-                            took: duration,
-                            gateway: index,
-                        });
+                        let (at, took) = (self.now.since(BEGIN), self.now.since(sent_at));
+                        self.answers.push(Answer { at, took, gateway: index });
                         self.send_request(index);
                     }
                 }
@@ -357,11 +353,13 @@ impl Machine {
             Input::Timer { timer, armed } if self.armed.get(&timer) == Some(&armed) => {
                 *work += charge::step(None);
                 self.armed.remove(&timer);
-                self.process.fire(now, timer, &mut actions);
+                self.process.handle(now, ReplicaInput::Timer(timer), &mut actions);
             }
             Input::Deliver { .. } | Input::Timer { .. } => {}
             Input::DiskDone => self.process.worked(&mut actions),
-            Input::LinkDown(peer) => self.process.link(now, peer, false, &mut actions),
+            Input::LinkDown(peer) => {
+                self.process.handle(now, ReplicaInput::Link { peer, up: false }, &mut actions)
+            }
             Input::Submit { ticket, request } => {
                 *work += charge::step(None);
                 self.process.submit(now, ticket, *request, &mut actions);

@@ -142,7 +142,7 @@ fn a_pair_and_a_site_have_caps_of_their_own() {
     received.iter_mut().for_each(|(_, at)| *at -= far);
     received.sort_unstable();
     let mut expected = expected.to_vec();
-    expected[0].1 += 1_000; // Two arrive at 2 at once; one waits for the other.
+    expected[0].1 += 1_000; // Two reach node 2 at once, so one waits.
     expected.sort_unstable();
     assert_eq!(received, expected);
     // Both nodes share one exit, where each message takes 10 ms, in order of arrival.
