@@ -1,9 +1,7 @@
 #!/usr/bin/env bash
-# Memory and disk of a replica after a million writes; see `cargo xtask measure --help`. Nothing
-# else may run meanwhile.
+# Measures a replica's memory and disk use after a million writes.
+# `--help` lists the options. Run it on an idle machine.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-
-cargo build --profile dist --locked --package quorate-cli
 exec cargo xtask measure endurance "$@"

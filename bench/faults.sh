@@ -1,9 +1,7 @@
 #!/usr/bin/env bash
-# Requests a second while a backup is mute, a primary slow, a primary equivocates; see
-# `cargo xtask measure --help`. Nothing else may run meanwhile.
+# Measures throughput while one replica is faulty.
+# `--help` lists the options. Run it on an idle machine.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-
-cargo build --profile dist --locked --package quorate-cli
 exec cargo xtask measure faults "$@"

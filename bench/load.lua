@@ -4,8 +4,7 @@
 --   LOAD_TARGETS  HOST:PORT,..  one a thread, in turn
 --   LOAD_METHOD   the method
 --   LOAD_PATH     the request target; {n} stands for the number, of 16 digits
---   LOAD_BODY     the content, with {n} likewise; empty for none
---   LOAD_BODY_FILE a file with the content, where it is too long for the environment
+--   LOAD_BODY_FILE a file with the body, with {n} likewise; empty for none
 --   LOAD_TYPE     its media type
 --   LOAD_FIRST    the first number
 --   LOAD_KEYS     how many numbers there are, before the first comes again; 0: no end
@@ -63,12 +62,9 @@ function init(_)
       return
    end
    keys = tonumber(os.getenv("LOAD_KEYS"))
-   local method, body = os.getenv("LOAD_METHOD"), os.getenv("LOAD_BODY")
-   if not body then
-      local file = assert(io.open(os.getenv("LOAD_BODY_FILE"), "rb"))
-      body = file:read("*a")
-      file:close()
-   end
+   local body_file = assert(io.open(os.getenv("LOAD_BODY_FILE"), "rb"))
+   local method, body = os.getenv("LOAD_METHOD"), body_file:read("*a")
+   body_file:close()
    local digits = string.rep("0", 16)
    local fields = "\r\nHost: " .. host
    if body ~= "" then

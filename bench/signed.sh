@@ -1,10 +1,7 @@
 #!/usr/bin/env bash
-# Requests a second that clients sign, beside what four verifiers could do that do nothing else;
-# see `cargo xtask measure --help`. Nothing else may run meanwhile.
+# Compares the throughput of signed and unsigned requests.
+# `--help` lists the options. Run it on an idle machine.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-
-cargo build --profile dist --locked --package quorate-cli
-cargo build --profile dist --locked --package quorate-crypto --example verifiers
 exec cargo xtask measure signed "$@"

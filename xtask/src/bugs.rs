@@ -2,7 +2,7 @@
 //! one feature that can switch them on.
 
 use std::{
-    env, io,
+    io,
     process::{Command, ExitCode},
 };
 
@@ -21,7 +21,6 @@ pub(crate) fn run(arguments: &[String]) -> ExitCode {
 /// Checking the table reuses the build of the tests. Writing it runs many more seeds, which pays
 /// for an optimised build.
 fn search(arguments: &[String]) -> io::Result<bool> {
-    let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
     let (build, folder): (&[&str], _) = match arguments.iter().any(|it| it == "--write") {
         true => {
             (&["--release", "--package", "quorate-sim", "--features", "seeded-bugs"], "release")
@@ -30,6 +29,6 @@ fn search(arguments: &[String]) -> io::Result<bool> {
     };
     let example = ["build", "--quiet", "--example", "seeded_bugs"];
     let program = crate::target().join(folder).join("examples/seeded_bugs");
-    Ok(crate::cargo(&cargo).args(example).args(build).status()?.success()
+    Ok(crate::cargo().args(example).args(build).status()?.success()
         && Command::new(program).args(arguments).status()?.success())
 }

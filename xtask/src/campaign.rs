@@ -7,7 +7,7 @@
 
 use std::{
     collections::BTreeSet,
-    env, fs,
+    fs,
     io::Write as _,
     process::{Command, ExitCode, Stdio},
     time::{Duration, Instant},
@@ -110,23 +110,16 @@ impl Campaign {
         let changed = ["status", "--porcelain", "--untracked-files=no", "--", ".", &apart];
         let clean = crate::output("git", &changed)?.is_empty();
         let commit = if clean { commit } else { format!("{commit}+") };
-        let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-        let core = core_hash(&cargo)?;
-        succeed(crate::cargo(&cargo).args([
-            "build",
-            "--locked",
-            "--release",
-            "-p",
-            "quorate-cli",
-        ]))?;
+        let core = core_hash()?;
+        succeed(crate::cargo().args(["build", "--locked", "--release", "-p", "quorate-cli"]))?;
         let share = Duration::from_secs_f64(self.hours * 3600.0 / self.mix.len() as f64);
         let mut failures = 0;
         for kind in &self.mix {
             let began = Instant::now();
             let tally = match kind.as_str() {
-                "kill" => kills(&cargo, share)?,
+                "kill" => kills(share)?,
                 "fuzz" => fuzzing(share)?,
-                "model" => model(&cargo)?,
+                "model" => model()?,
                 _ => seeds((kind, &self.engine), &core, share, self.seeds)?,
             };
             if tally.count == 0 {
@@ -141,16 +134,22 @@ impl Campaign {
 
 /// A hash of the code that runs seeds: what git knows of the core rooms, their tests and examples
 /// aside, and the versions of the packages that they use.
-fn core_hash(cargo: &str) -> Result<String, String> {
+fn core_hash() -> Result<String, String> {
     let parts = |room: &str| ["src", "Cargo.toml"].map(|part| format!("crates/{room}/{part}"));
     let parts: Vec<String> = CORE.into_iter().flat_map(parts).collect();
     let mut arguments = vec!["ls-tree", "HEAD"];
     arguments.extend(parts.iter().map(String::as_str));
     let trees = crate::output("git", &arguments)?;
-    let packages = crate::output(
-        cargo,
-        &["tree", "--locked", "--package", "quorate-sim", "--edges", "normal", "--prefix", "none"],
-    )?;
+    let packages = crate::stdout_of(crate::cargo().args([
+        "tree",
+        "--locked",
+        "--package",
+        "quorate-sim",
+        "--edges",
+        "normal",
+        "--prefix",
+        "none",
+    ]))?;
     // A line is a name, a version, and where it comes from or what is left out below it.
     let versions: BTreeSet<&str> =
         packages.lines().map(|line| line.split(" (").next().unwrap_or(line)).collect();
@@ -219,10 +218,10 @@ fn seeds(kind: Kind, core: &str, share: Duration, most: u64) -> Result<Tally, St
 }
 
 /// The kill loop, again and again; it says how many processes it killed.
-fn kills(cargo: &str, share: Duration) -> Result<Tally, String> {
+fn kills(share: Duration) -> Result<Tally, String> {
     let (began, mut tally) = (Instant::now(), Tally::default());
     while began.elapsed() < share {
-        let mut command = crate::cargo(cargo);
+        let mut command = crate::cargo();
         command.args(["test", "--package", "quorate-cli", "--test", "it", "--", "--nocapture"]);
         command.args(["--include-ignored", "--test-threads=1", "kill_loop"]);
         // Two loops go on for so long.
@@ -239,8 +238,8 @@ fn kills(cargo: &str, share: Duration) -> Result<Tally, String> {
 
 /// The state spaces of the model that take minutes, once, however long the campaign is; the count
 /// is of tests.
-fn model(cargo: &str) -> Result<Tally, String> {
-    let mut command = crate::cargo(cargo);
+fn model() -> Result<Tally, String> {
+    let mut command = crate::cargo();
     command.args(["test", "--package", "quorate-protocol", "--lib", "--", "--ignored"]);
     command.args(["--nocapture", crate::slow::MODEL]);
     let done = command.stderr(Stdio::inherit()).output().map_err(|error| error.to_string())?;
@@ -260,7 +259,7 @@ fn fuzzing(share: Duration) -> Result<Tally, String> {
     for target in targets {
         println!("repeat: cargo +nightly fuzz run --fuzz-dir {FUZZ} {target} -- {limit}");
         // Through rustup: the cargo that started this has a toolchain of its own.
-        let mut command = crate::cargo("cargo");
+        let mut command = crate::without_package_variables(Command::new("cargo"));
         command.env_remove("RUSTUP_TOOLCHAIN").env_remove("CARGO");
         command.args(["+nightly", "fuzz", "run", "--fuzz-dir", FUZZ, target]);
         command.args(["--", &limit, "-print_final_stats=1"]);

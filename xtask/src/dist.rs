@@ -11,11 +11,11 @@
 //! The same binary gives the same archive, byte by byte: names in order, no owner, the commit's
 //! time.
 
-use crate::{musl, output, target};
+use crate::{cargo, musl, output, stdout_of, target};
 use serde_json::Value;
 use std::{
     collections::BTreeSet,
-    env, fs,
+    fs,
     path::{Path, PathBuf},
     process::ExitCode,
 };
@@ -87,8 +87,7 @@ fn build(triple: Option<&str>) -> Result<PathBuf, String> {
         let binary = target().join(musl::TARGET).join("dist/quorate");
         return built.then_some(binary).ok_or_else(|| "the static binary was not built".to_owned());
     }
-    let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-    let mut command = crate::cargo(&cargo);
+    let mut command = cargo();
     command.args(["build", "--locked", "--profile", "dist", "--package", "quorate-cli"]);
     if let Some(triple) = triple {
         command.args(["--target", triple]);
@@ -129,12 +128,11 @@ fn fill(folder: &Path, binary: &Path, triple: &str) -> Result<(), String> {
 
 /// The licences of all packages that are linked into the binary, as their authors ask for.
 fn licences(triple: &str) -> Result<String, String> {
-    let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
     let tree = ["tree", "--locked", "--package", "quorate-cli", "--edges", "normal", "--prefix"];
-    let linked = output(&cargo, &[&tree[..], &["none", "--target", triple]].concat())?;
+    let linked = stdout_of(cargo().args(tree).args(["none", "--target", triple]))?;
     let linked: BTreeSet<String> =
         linked.lines().map(|line| line.split(' ').take(2).collect::<Vec<_>>().join(" ")).collect();
-    let metadata = output(&cargo, &["metadata", "--locked", "--format-version", "1"])?;
+    let metadata = stdout_of(cargo().args(["metadata", "--locked", "--format-version", "1"]))?;
     let metadata: Value = serde_json::from_str(&metadata).map_err(|error| error.to_string())?;
     let mut text = "Quorate contains these packages.\n".to_owned();
     for package in metadata["packages"].as_array().into_iter().flatten() {

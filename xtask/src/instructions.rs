@@ -7,7 +7,7 @@
 
 use std::{
     collections::BTreeMap,
-    env, fs,
+    fs,
     process::{Command, ExitCode},
 };
 
@@ -48,7 +48,7 @@ pub(crate) fn run(arguments: &[String]) -> ExitCode {
 }
 
 fn compare(write: bool, is_built: bool) -> Result<ExitCode, String> {
-    if !crate::compare::system::is_on_path("valgrind") {
+    if crate::find_program("valgrind").is_none() {
         println!("instructions: valgrind is not installed (Debian: valgrind)");
         return Ok(ExitCode::from(2));
     }
@@ -109,12 +109,11 @@ fn read(text: &str) -> Option<(&str, BTreeMap<String, u64>)> {
 }
 
 fn build() -> Result<(), String> {
-    let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
     // With the binary's package, so that the dependencies have the features that it ships with.
     let build = ["build", "--release", "--locked", "--quiet"];
     let packages = ["--package", "quorate-cli", "--package", "quorate-sim"];
     let targets = ["--example", "stages"];
-    let built = crate::cargo(&cargo).args(build).args(packages).args(targets).status();
+    let built = crate::cargo().args(build).args(packages).args(targets).status();
     if !built.map_err(|error| error.to_string())?.success() {
         return Err("the stages do not build".to_owned());
     }

@@ -6,18 +6,18 @@
 
 mod bugs;
 mod campaign;
-mod compare;
 mod dist;
 mod instructions;
 mod measure;
 mod model;
 mod musl;
-mod profile;
 mod situations;
 mod slow;
 
+use serde_json::Value;
 use std::{
-    path::PathBuf,
+    env, io,
+    path::{self, Path, PathBuf},
     process::{Command, ExitCode},
 };
 
@@ -51,10 +51,9 @@ pub fn run() -> ExitCode {
         Some("musl") => musl::run(),
         Some("dist") => dist::run(&arguments.collect::<Vec<_>>()),
         Some("campaign") => campaign::run(&arguments.collect::<Vec<_>>()),
-        Some("compare") => compare::run(&arguments.collect::<Vec<_>>()),
+        Some("compare" | "profile") => measure::run(&env::args().skip(1).collect::<Vec<_>>()),
         Some("measure") => measure::run(&arguments.collect::<Vec<_>>()),
         Some("instructions") => instructions::run(&arguments.collect::<Vec<_>>()),
-        Some("profile") => profile::run(&arguments.collect::<Vec<_>>()),
         Some("bugs") => bugs::run(&arguments.collect::<Vec<_>>()),
         Some("help" | "--help" | "-h") => {
             println!("{HELP}");
@@ -71,29 +70,102 @@ pub fn run() -> ExitCode {
     }
 }
 
-/// A command that runs this cargo without the variables that `cargo run` set for this package.
-/// Build scripts watch them, so every chore would otherwise build half of the workspace again.
-fn cargo(program: &str) -> Command {
-    let mut command = Command::new(program);
-    let is_ours =
+fn asks_for_help(arguments: &[String]) -> bool {
+    arguments.iter().any(|argument| argument == "--help" || argument == "-h")
+}
+
+/// Prints an error in the arguments, followed by the help text, and returns exit code 2.
+fn usage_error(error: &str, help: &str) -> ExitCode {
+    eprintln!("{error}\n\n{help}");
+    ExitCode::from(2)
+}
+
+/// Prints the error of a task, if there is one, and returns the exit code.
+fn exit_code(task: &str, result: Result<(), String>) -> ExitCode {
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("{task}: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Returns a function that prefixes an I/O error with the path that caused it.
+fn path_error(path: &Path) -> impl Fn(io::Error) -> String {
+    move |error| format!("{}: {error}", path.display())
+}
+
+/// Returns a command for the cargo that started this process.
+fn cargo() -> Command {
+    without_package_variables(Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into())))
+}
+
+/// Removes the variables that `cargo run` set for this package. Build scripts watch them, so every
+/// task would otherwise rebuild half of the workspace.
+fn without_package_variables(mut command: Command) -> Command {
+    let is_package_variable =
         |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
-    for (name, _) in std::env::vars_os().filter(|(name, _)| is_ours(&name.to_string_lossy())) {
+    for (name, _) in env::vars_os().filter(|(name, _)| is_package_variable(&name.to_string_lossy()))
+    {
         command.env_remove(name);
     }
     command
 }
 
-/// Where cargo puts what it builds.
+/// Returns cargo's target directory.
 fn target() -> PathBuf {
-    std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| "target".into(), PathBuf::from)
+    env::var_os("CARGO_TARGET_DIR").map_or_else(|| "target".into(), PathBuf::from)
 }
 
-/// What a command that succeeds says.
-fn output(program: &str, arguments: &[&str]) -> Result<String, String> {
-    let done = Command::new(program).args(arguments).output();
-    let done = done.map_err(|error| format!("{program}: {error}"))?;
-    match done.status.success() {
-        true => Ok(String::from_utf8_lossy(&done.stdout).trim().to_owned()),
-        false => Err(String::from_utf8_lossy(&done.stderr).trim().to_owned()),
+/// Returns the absolute path of a program. A name without a slash is looked up where
+/// `bench/compare.sh --install` puts programs, on the `PATH`, and where Go installs programs.
+fn find_program(name: &str) -> Option<PathBuf> {
+    let variable = |name| env::var_os(name).map(PathBuf::from);
+    let go_path = variable("GOPATH").or_else(|| Some(variable("HOME")?.join("go")));
+    let mut dirs = vec![target().join("peers/bin")];
+    dirs.extend(env::split_paths(&env::var_os("PATH").unwrap_or_default()));
+    dirs.extend(go_path.map(|dir| dir.join("bin")));
+    let dirs = if name.contains('/') { vec![PathBuf::new()] } else { dirs };
+    // Symbolic links are not resolved, because Python finds its virtual environment through them.
+    path::absolute(dirs.iter().map(|dir| dir.join(name)).find(|path| path.is_file())?).ok()
+}
+
+/// Like [`find_program`], but a missing program is an error.
+fn require_program(name: &str) -> Result<PathBuf, String> {
+    find_program(name).ok_or(format!("cannot find the program `{name}`"))
+}
+
+/// Runs a command with this process's output, and fails if the command does.
+fn run_to_success(command: &mut Command) -> Result<(), String> {
+    let program = command.get_program().display().to_string();
+    let status = command.status().map_err(|error| format!("cannot start {program}: {error}"))?;
+    status.success().then_some(()).ok_or(format!("{program} failed with {status}"))
+}
+
+/// Runs a command, and returns its trimmed standard output. An error includes its standard error.
+fn stdout_of(command: &mut Command) -> Result<String, String> {
+    let program = command.get_program().display().to_string();
+    let output = command.output().map_err(|error| format!("cannot start {program}: {error}"))?;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+    match output.status.success() {
+        true => Ok(text(&output.stdout)),
+        false => Err(format!("{program} failed with {}: {}", output.status, text(&output.stderr))),
     }
+}
+
+/// Like [`stdout_of`], for a command that needs only arguments.
+fn output(program: &str, arguments: &[&str]) -> Result<String, String> {
+    stdout_of(Command::new(program).args(arguments))
+}
+
+/// Runs a command that prints a JSON object, and returns the numbers with these names.
+fn numbers_from<const N: usize>(
+    command: &mut Command,
+    names: [&str; N],
+) -> Result<[f64; N], String> {
+    let output = stdout_of(command)?;
+    let object: Value = serde_json::from_str(&output).unwrap_or_default();
+    let numbers: Vec<_> = names.iter().filter_map(|name| object[name].as_f64()).collect();
+    numbers.try_into().map_err(|_| format!("expected the numbers {names:?}, got `{output}`"))
 }

@@ -28,8 +28,7 @@ pub(crate) fn run() -> ExitCode {
             return ExitCode::from(NOT_INSTALLED);
         }
     };
-    let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-    let built = crate::cargo(&cargo)
+    let built = crate::cargo()
         .args(["build", "--locked", "--profile", "dist", "--package", "quorate-cli"])
         .args(["--target", TARGET])
         .env(COMPILER, compiler)

@@ -1,7 +1,6 @@
 //! Runs the tests that are too slow for every day, and fails if there was none.
 
 use std::{
-    env,
     io::{BufRead, BufReader},
     process::{ExitCode, Stdio},
 };
@@ -36,8 +35,7 @@ fn parted(arguments: Vec<String>) -> (Vec<String>, Vec<String>) {
 
 /// Runs `cargo test OPTIONS` and says how many tests passed; fails if there was none.
 pub(crate) fn passing(kind: &str, options: Vec<String>) -> ExitCode {
-    let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-    let child = crate::cargo(&cargo).arg("test").args(options).stdout(Stdio::piped()).spawn();
+    let child = crate::cargo().arg("test").args(options).stdout(Stdio::piped()).spawn();
     let mut child = match child {
         Ok(child) => child,
         Err(error) => {

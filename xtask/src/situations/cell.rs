@@ -3,7 +3,6 @@
 use super::options::Options;
 use serde_json::Value;
 use std::{
-    env,
     fs::{self, File},
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -135,8 +134,7 @@ impl Programs {
 /// Builds the integration tests of the command line, with the features that
 /// `cargo test --workspace` gives them, and returns their path.
 fn build() -> Result<PathBuf, String> {
-    let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-    let mut command = crate::cargo(&cargo);
+    let mut command = crate::cargo();
     command.args(["test", "--workspace", "--test", "it", "--no-run"]);
     command.arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit());
     let built = command.output().map_err(|error| format!("cargo does not start: {error}"))?;

@@ -1,0 +1,18 @@
+// A service that counts its requests, for bench/programs.sh.
+package main
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+)
+
+func main() {
+	count := 0
+	http.HandleFunc("/", func(response http.ResponseWriter, request *http.Request) {
+		count++
+		response.Header().Set("Content-Type", "text/plain")
+		fmt.Fprintf(response, "%d\n", count)
+	})
+	panic(http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), nil))
+}

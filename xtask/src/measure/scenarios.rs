@@ -1,0 +1,61 @@
+//! The table of scenarios. `docs/reference/performance.md` shows their results.
+
+mod compare;
+mod endurance;
+mod engines;
+mod faults;
+mod growth;
+mod latency;
+mod layer2;
+mod profile;
+mod programs;
+mod proofs;
+mod session;
+mod signed;
+
+use super::{
+    options::{Flag, Kind},
+    runner::{Report, Runner},
+};
+
+/// One benchmark.
+pub(super) struct Scenario {
+    /// Its name on the command line and in the names of its files.
+    pub(super) name: &'static str,
+    pub(super) about: &'static str,
+    pub(super) flags: &'static [Flag],
+    pub(super) run: fn(&mut Runner) -> Result<Report, String>,
+}
+
+pub(super) const SCENARIOS: [Scenario; 12] = [
+    compare::SCENARIO,
+    profile::SCENARIO,
+    faults::SCENARIO,
+    signed::SCENARIO,
+    growth::SCENARIO,
+    engines::SCENARIO,
+    programs::SCENARIO,
+    layer2::SCENARIO,
+    endurance::SCENARIO,
+    proofs::SCENARIO,
+    latency::SCENARIO,
+    session::SCENARIO,
+];
+
+const PAYLOAD: Flag = Flag::new("payload", Kind::AtLeast(0), "512", "bytes per request body");
+
+const fn rounds(default: &'static str) -> Flag {
+    Flag::new("rounds", Kind::AtLeast(1), default, "how often each row is measured")
+}
+
+const fn seconds(default: &'static str) -> Flag {
+    Flag::new("seconds", Kind::AtLeast(1), default, "the length of each measurement")
+}
+
+const fn connections(default: &'static str) -> Flag {
+    Flag::new("connections", Kind::AtLeast(1), default, "the number of connections")
+}
+
+const fn connection_rows(default: &'static str) -> Flag {
+    Flag::new("connections", Kind::Numbers, default, "the number of connections, for each row")
+}

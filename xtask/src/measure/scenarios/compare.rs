@@ -1,0 +1,187 @@
+//! Compares Quorate with other systems, and with another build of itself.
+
+use super::{PAYLOAD, Scenario, connection_rows, rounds, seconds};
+use crate::measure::{
+    chart::{self, Bar, Panel},
+    load::Sample,
+    machine::{MIB, dir_bytes, memory_mib},
+    options::{Flag, Kind},
+    peers::{Peer, PeerKind},
+    runner::{Report, Runner},
+    table::{Column, THROUGHPUT, Table},
+};
+use std::path::{Path, PathBuf};
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "compare",
+    about: "Quorate and its peers. The systems are quorate, cometbft-tuned, cometbft,\n\
+            cometbft-sync, etcd, etcd-client and plain; `bench/compare.sh --install` installs them",
+    flags: &[
+        Flag::new("only", Kind::Text, "", "these systems, instead of all that are installed"),
+        Flag::new("baseline", Kind::Text, "", "a second `quorate` binary to compare with"),
+        Flag::new("to", Kind::Text, "all,one", "connect to all nodes, or to one (etcd's leader)"),
+        connection_rows("1,100,200"),
+        PAYLOAD,
+        rounds("3"),
+        seconds("10"),
+    ],
+    run,
+};
+
+/// The systems that get the same HTTP request from the same generator, and return the result.
+const HEADLINE: [&str; 3] = ["quorate", "cometbft-tuned", "etcd"];
+
+/// One row of one round.
+#[derive(Debug)]
+struct Measurement {
+    peer: Peer,
+    /// `all` or `one`: the nodes that the clients connect to.
+    to: String,
+    connections: u64,
+    sample: Sample,
+}
+
+fn run(runner: &mut Runner) -> Result<Report, String> {
+    if let Some(to) = runner.options.list("to").iter().find(|to| *to != "all" && *to != "one") {
+        return Err(format!("--to takes `all` and `one`, not `{to}`"));
+    }
+    let mut peers = select_peers(runner)?;
+    let latencies = [Column::Median("p50 ms", 2), Column::Median("p99 ms", 2)];
+    let totals = [Column::Sum("errors"), Column::Ratio("Quorate / this")];
+    let columns = [&[THROUGHPUT][..], &latencies, &totals].concat();
+    let mut table = Table::new(&["system", "to", "connections"], &columns);
+    let columns = [Column::Median("peak memory MiB", 0), Column::Median("disk MiB", 0)];
+    let mut resources = Table::new(&["one node of"], &columns);
+    for _ in runner.rounds() {
+        let mut round = Vec::new();
+        for (peer, program) in &peers {
+            round.extend(measure_peer(runner, *peer, program, &mut resources)?);
+        }
+        for row @ Measurement { peer, to, connections, sample } in &round {
+            let Sample { per_second, p50_ms, p99_ms, errors, .. } = *sample;
+            let values = [per_second, p50_ms, p99_ms, errors as f64, ratio(row, &round)];
+            table.add(&[&peer.name, to, connections], &values);
+        }
+        // The two builds take turns to run first, so that neither profits from its position.
+        if peers.get(1).is_some_and(|(peer, _)| is_quorate(*peer)) {
+            peers.swap(0, 1);
+        }
+    }
+    let chart = Some(draw(&table, &runner.options.numbers("connections"))?);
+    let note = "The last column divides Quorate's row `all` with as many connections by this row, \
+                within each round. For `baseline`, it uses Quorate's row with the same `to`.";
+    Ok(Report { tables: vec![table, resources], notes: vec![note.to_owned()], chart })
+}
+
+fn is_quorate(peer: Peer) -> bool {
+    matches!(peer.kind, PeerKind::Quorate | PeerKind::Baseline)
+}
+
+/// Returns the systems to measure, each with its program. A system that was named must exist.
+fn select_peers(runner: &mut Runner) -> Result<Vec<(Peer, PathBuf)>, String> {
+    let only = runner.options.list("only");
+    if let Some(name) = only.iter().find(|name| Peer::ALL.iter().all(|peer| peer.name != *name)) {
+        return Err(format!("unknown system `{name}`; --help lists the systems"));
+    }
+    let mut peers = Vec::new();
+    for peer in Peer::ALL {
+        let is_named = only.iter().any(|name| name == peer.name)
+            || is_quorate(peer) && runner.options.text("baseline").is_some();
+        if is_named || only.is_empty() && peer.kind != PeerKind::Baseline {
+            match peer.locate(runner) {
+                Ok(program) => peers.push((peer, program)),
+                Err(error) if is_named => return Err(error),
+                Err(error) => eprintln!("skipped {}: {error}", peer.name),
+            }
+        }
+    }
+    Ok(peers)
+}
+
+/// Starts a system once, and measures it under every load.
+fn measure_peer(
+    runner: &mut Runner,
+    peer: Peer,
+    program: &Path,
+    resources: &mut Table,
+) -> Result<Vec<Measurement>, String> {
+    let system = peer.start(runner, program)?;
+    let mut rows = Vec::new();
+    for to in if system.nodes.len() > 1 { runner.options.list("to") } else { vec!["one".into()] } {
+        let targets = if to == "all" { &system.nodes } else { &system.nodes[system.leader..][..1] };
+        for connections in runner.options.numbers("connections") {
+            let load = peer.writes(targets, runner.options.number("payload"), connections);
+            let sample = peer.measure(runner, &load)?;
+            rows.push(Measurement { peer, to: to.clone(), connections, sample });
+        }
+    }
+    let peaks = system.pids.iter().map(|pid| memory_mib(*pid, "VmHWM"));
+    let peak_mib = peaks.collect::<Result<Vec<_>, _>>()?.into_iter().fold(0.0, f64::max);
+    let disk_mib = dir_bytes(&system.dir) / MIB / system.nodes.len() as f64;
+    resources.add(&[&peer.name], &[peak_mib, disk_mib]);
+    Ok(rows)
+}
+
+/// Divides Quorate's throughput in the same round by that of `row`.
+fn ratio(row: &Measurement, round: &[Measurement]) -> f64 {
+    let to = if row.peer.kind == PeerKind::Baseline { &row.to } else { "all" };
+    let quorate = round.iter().find(|other| {
+        other.peer.kind == PeerKind::Quorate
+            && other.to == to
+            && other.connections == row.connections
+    });
+    let quorate = quorate.filter(|_| row.peer.kind != PeerKind::Quorate);
+    quorate.map_or(f64::NAN, |quorate| quorate.sample.per_second / row.sample.per_second)
+}
+
+/// Draws one panel per number of connections. It omits `plain`, which would dwarf the other bars.
+fn draw(table: &Table, connections: &[u64]) -> Result<String, String> {
+    let panel = |connections: &u64| {
+        let rows = table.medians().filter(|(labels, _)| labels[2] == connections.to_string());
+        let bars = rows.filter_map(|(labels, medians)| {
+            let peer = Peer::ALL.into_iter().find(|peer| peer.name == labels[0])?;
+            let nodes = if labels[1] == "all" { "all nodes" } else { "one node" };
+            // Errors return at once, so they would look like a low latency.
+            let note = match medians[3] > 0.0 {
+                true => format!("{:.0} errors", medians[3]),
+                false => format!("{:.1} ms", medians[1]),
+            };
+            (peer.kind != PeerKind::Plain).then(|| Bar {
+                label: format!("{}, {nodes}", peer.title),
+                value: medians[0],
+                note,
+                is_quorate: is_quorate(peer),
+                is_bold: HEADLINE.contains(&peer.name),
+            })
+        });
+        let noun = if *connections == 1 { "connection" } else { "connections" };
+        let title = format!("{connections} {noun}: requests per second (median latency)");
+        Panel { title, bars: bars.collect() }
+    };
+    let panels: Vec<_> = connections.iter().map(panel).collect();
+    let footer = "Bold: the client sends an HTTP request, and the response contains the result.";
+    chart::draw(&panels, footer).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_baseline_is_compared_with_the_same_row_and_a_peer_with_all_gateways() {
+        let [quorate, baseline, cometbft, ..] = Peer::ALL;
+        let row = |peer, to: &str, connections, per_second| {
+            let sample = Sample { per_second, ..Sample::default() };
+            Measurement { peer, to: to.to_owned(), connections, sample }
+        };
+        let round = [
+            row(baseline, "one", 100, 300.0),
+            row(cometbft, "one", 100, 100.0),
+            row(cometbft, "one", 200, 100.0),
+            row(quorate, "all", 100, 800.0),
+            row(quorate, "one", 100, 600.0),
+        ];
+        let ratios = round.each_ref().map(|row| ratio(row, &round).to_string());
+        assert_eq!(ratios, ["2", "8", "NaN", "NaN", "NaN"]);
+    }
+}
