@@ -23,22 +23,22 @@ local threads = {}
 function setup(thread)
    local host, port = string.match(targets[#threads % #targets + 1], "^(.*):(%d+)$")
    thread.addr = wrk.lookup(host, port)[1]
-   thread:set("place", #threads)
-   thread:set("count", #targets)
+   thread:set("thread_index", #threads)
+   thread:set("target_count", #targets)
    thread:set("host", host .. ":" .. port)
    threads[#threads + 1] = thread
 end
 
 -- The requests of a file that are for the target at this place.
-local function saved(path)
-   local file, mine, position = assert(io.open(path, "rb")), {}, 0
+local function read_requests(path)
+   local file, selected, position = assert(io.open(path, "rb")), {}, 0
    for length in function() return file:read("*l") end do
-      local whole = file:read(tonumber(length))
-      if position % count == place then mine[#mine + 1] = whole end
+      local saved_request = file:read(tonumber(length))
+      if position % target_count == thread_index then selected[#selected + 1] = saved_request end
       position = position + 1
    end
    file:close()
-   return mine
+   return selected
 end
 
 -- The text before and after each {n}.
@@ -54,11 +54,11 @@ end
 
 function init(_)
    first = tonumber(os.getenv("LOAD_FIRST"))
-   number, step = first + place, count
-   wrong = 0
+   number, step = first + thread_index, target_count
+   failures = 0
    local file = os.getenv("LOAD_REQUESTS")
    if file then
-      requests, sent = saved(file), 0
+      requests, sent = read_requests(file), 0
       return
    end
    keys = tonumber(os.getenv("LOAD_KEYS"))
@@ -66,20 +66,20 @@ function init(_)
    local method, body = os.getenv("LOAD_METHOD"), body_file:read("*a")
    body_file:close()
    local digits = string.rep("0", 16)
-   local fields = "\r\nHost: " .. host
+   local headers = "\r\nHost: " .. host
    if body ~= "" then
       local bytes = #table.concat(split(body), digits)
-      fields = fields .. "\r\nContent-Type: " .. os.getenv("LOAD_TYPE")
+      headers = headers .. "\r\nContent-Type: " .. os.getenv("LOAD_TYPE")
          .. "\r\nContent-Length: " .. bytes
    end
    -- A request differs from the next by its number alone, so the rest is written once.
-   parts = split(method .. " " .. os.getenv("LOAD_PATH") .. " HTTP/1.1" .. fields
+   parts = split(method .. " " .. os.getenv("LOAD_PATH") .. " HTTP/1.1" .. headers
       .. "\r\n\r\n" .. body)
-   telltale = os.getenv("LOAD_WRONG")
-   if telltale ~= "" then
-      response = function(status, _, content)
-         if status == 200 and string.find(content, telltale, 1, true) then
-            wrong = wrong + 1
+   failure_marker = os.getenv("LOAD_WRONG")
+   if failure_marker ~= "" then
+      response = function(status, _, response_body)
+         if status == 200 and string.find(response_body, failure_marker, 1, true) then
+            failures = failures + 1
          end
       end
    end
@@ -89,20 +89,20 @@ function request()
    if requests then
       sent = sent + 1
       if sent > #requests then
-         wrong = wrong + 1
+         failures = failures + 1
          wrk.thread:stop()
       end
       return requests[(sent - 1) % #requests + 1]
    end
    number = number + step
-   local told = keys > 0 and first + (number - first) % keys or number
-   return table.concat(parts, string.format("%.0f", told))
+   local key = keys > 0 and first + (number - first) % keys or number
+   return table.concat(parts, string.format("%.0f", key))
 end
 
 function done(summary, latency, _)
    local errors, refused = summary.errors, 0
    for _, thread in ipairs(threads) do
-      refused = refused + thread:get("wrong")
+      refused = refused + thread:get("failures")
    end
    local failed = errors.connect + errors.read + errors.write + errors.timeout
    io.write(string.format(

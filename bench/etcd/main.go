@@ -19,12 +19,12 @@ import (
 )
 
 // Clients that share a connection, as in etcd's own benchmark.
-const sharing = 10
+const clientsPerConnection = 10
 
 // What one client saw: how long each answered write took, and how many writes failed.
-type seen struct {
-	took   []time.Duration
-	failed int
+type result struct {
+	latencies []time.Duration
+	failed    int
 }
 
 func main() {
@@ -41,7 +41,7 @@ func main() {
 
 func run(nodes []string, clients, payload int, duration time.Duration) error {
 	var connections []*clientv3.Client
-	for i := range (clients + sharing - 1) / sharing {
+	for i := range (clients + clientsPerConnection - 1) / clientsPerConnection {
 		config := clientv3.Config{
 			Endpoints:   []string{nodes[i%len(nodes)]},
 			DialTimeout: 5 * time.Second,
@@ -54,7 +54,7 @@ func run(nodes []string, clients, payload int, duration time.Duration) error {
 		connections = append(connections, connection)
 	}
 	value := strings.Repeat("q", payload)
-	all := make([]seen, clients)
+	results := make([]result, clients)
 	start := time.Now()
 	end := start.Add(duration)
 	var group sync.WaitGroup
@@ -64,45 +64,45 @@ func run(nodes []string, clients, payload int, duration time.Duration) error {
 			defer group.Done()
 			// A key of 16 characters, new each time.
 			prefix := fmt.Sprintf("%04x%04x", i, start.UnixMilli()&0xffff)
-			all[i] = write(connections[i%len(connections)], prefix, value, end)
+			results[i] = write(connections[i%len(connections)], prefix, value, end)
 		}()
 	}
 	group.Wait()
-	return report(all, time.Since(start))
+	return report(results, time.Since(start))
 }
 
-func write(client *clientv3.Client, prefix, value string, end time.Time) seen {
-	var seen seen
+func write(client *clientv3.Client, prefix, value string, end time.Time) result {
+	var result result
 	for n := 0; time.Now().Before(end); n++ {
-		began := time.Now()
-		limit, cancel := context.WithTimeout(context.Background(), 30*time.Second)
-		_, err := client.Put(limit, fmt.Sprintf("%s%0*x", prefix, 16-len(prefix), n), value)
+		start := time.Now()
+		ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+		_, err := client.Put(ctx, fmt.Sprintf("%s%0*x", prefix, 16-len(prefix), n), value)
 		cancel()
 		if err != nil {
-			seen.failed++
+			result.failed++
 			continue
 		}
-		seen.took = append(seen.took, time.Since(began))
+		result.latencies = append(result.latencies, time.Since(start))
 	}
-	return seen
+	return result
 }
 
-func report(all []seen, took time.Duration) error {
+func report(results []result, elapsed time.Duration) error {
 	var latencies []time.Duration
 	failed := 0
-	for _, one := range all {
-		latencies = append(latencies, one.took...)
-		failed += one.failed
+	for _, client := range results {
+		latencies = append(latencies, client.latencies...)
+		failed += client.failed
 	}
 	if len(latencies) == 0 {
 		return fmt.Errorf("no write was answered, %d failed", failed)
 	}
 	slices.Sort(latencies)
-	at := func(part float64) int64 {
-		return latencies[int(part*float64(len(latencies)-1))].Microseconds()
+	percentile := func(fraction float64) int64 {
+		return latencies[int(fraction*float64(len(latencies)-1))].Microseconds()
 	}
 	return json.NewEncoder(os.Stdout).Encode(map[string]any{
-		"answers": len(latencies), "seconds": took.Seconds(), "refused": 0, "failed": failed,
-		"p50_us": at(0.5), "p99_us": at(0.99),
+		"answers": len(latencies), "seconds": elapsed.Seconds(), "refused": 0, "failed": failed,
+		"p50_us": percentile(0.5), "p99_us": percentile(0.99),
 	})
 }

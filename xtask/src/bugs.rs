@@ -21,14 +21,14 @@ pub(crate) fn run(arguments: &[String]) -> ExitCode {
 /// Checking the table reuses the build of the tests. Writing it runs many more seeds, which pays
 /// for an optimised build.
 fn search(arguments: &[String]) -> io::Result<bool> {
-    let (build, folder): (&[&str], _) = match arguments.iter().any(|it| it == "--write") {
+    let (build, profile): (&[&str], _) = match arguments.iter().any(|it| it == "--write") {
         true => {
             (&["--release", "--package", "quorate-sim", "--features", "seeded-bugs"], "release")
         }
         false => (&["--workspace"], "debug"),
     };
     let example = ["build", "--quiet", "--example", "seeded_bugs"];
-    let program = crate::target().join(folder).join("examples/seeded_bugs");
+    let program = crate::target().join(profile).join("examples/seeded_bugs");
     Ok(crate::cargo().args(example).args(build).status()?.success()
         && Command::new(program).args(arguments).status()?.success())
 }

@@ -14,14 +14,14 @@ use std::{
 };
 
 /// Where campaigns are written down, from the repository's root.
-const LEDGER: &str = "docs/campaigns.tsv";
+const RECORD: &str = "docs/campaigns.tsv";
 
 /// The rooms whose code decides what a campaign shows.
-const CORE: [&str; 8] =
+const CORE_CRATES: [&str; 8] =
     ["types", "proof", "crypto", "protocol", "service", "replica", "ledger", "sim"];
 
 /// Seeds that one process of the simulator runs before the time is looked at again.
-const SEEDS_AT_ONCE: u64 = 5_000;
+const SEEDS_PER_PROCESS: u64 = 5_000;
 
 /// One seed in so many signs with Ed25519; the others authenticate by MAC, which behaves alike. At
 /// one in 30, as in a short swarm, signatures cost more time than all else.
@@ -29,7 +29,7 @@ const REAL_ONE_IN: &str = "300";
 
 /// Where fuzz targets lie: in a hidden folder, for they are programs, and `cargo install --git URL`
 /// would ask which one is meant.
-const FUZZ: &str = ".ci/fuzz";
+const FUZZ_DIR: &str = ".ci/fuzz";
 
 /// The names that `--mix` takes. `small` is `swarm` in the smallest cluster alone, which is two to
 /// three times as quick.
@@ -50,7 +50,7 @@ type Kind<'a> = (&'a str, &'a str);
 
 /// What one kind came to.
 #[derive(Debug, Default, PartialEq)]
-struct Tally {
+struct KindResult {
     /// Seeds, kills or executions.
     count: u64,
     first: u64,
@@ -61,19 +61,19 @@ struct Tally {
 pub(crate) fn run(arguments: &[String]) -> ExitCode {
     let campaign = match Campaign::parse(arguments) {
         Ok(campaign) => campaign,
-        Err(reason) => {
-            eprintln!("{reason}");
+        Err(error) => {
+            eprintln!("{error}");
             return ExitCode::from(2);
         }
     };
-    match campaign.carry_out() {
+    match campaign.execute() {
         Ok(0) => ExitCode::SUCCESS,
         Ok(failures) => {
             eprintln!("campaign: {failures} failures");
             ExitCode::FAILURE
         }
-        Err(reason) => {
-            eprintln!("campaign: {reason}");
+        Err(error) => {
+            eprintln!("campaign: {error}");
             ExitCode::FAILURE
         }
     }
@@ -104,29 +104,29 @@ impl Campaign {
         Ok(Self { hours, seeds, mix, engine })
     }
 
-    fn carry_out(&self) -> Result<u64, String> {
+    fn execute(&self) -> Result<u64, String> {
         let commit = crate::output("git", &["rev-parse", "--short=12", "HEAD"])?;
-        let apart = format!(":!{LEDGER}");
-        let changed = ["status", "--porcelain", "--untracked-files=no", "--", ".", &apart];
+        let not_record = format!(":!{RECORD}");
+        let changed = ["status", "--porcelain", "--untracked-files=no", "--", ".", &not_record];
         let clean = crate::output("git", &changed)?.is_empty();
         let commit = if clean { commit } else { format!("{commit}+") };
         let core = core_hash()?;
         succeed(crate::cargo().args(["build", "--locked", "--release", "-p", "quorate-cli"]))?;
-        let share = Duration::from_secs_f64(self.hours * 3600.0 / self.mix.len() as f64);
+        let budget = Duration::from_secs_f64(self.hours * 3600.0 / self.mix.len() as f64);
         let mut failures = 0;
         for kind in &self.mix {
-            let began = Instant::now();
-            let tally = match kind.as_str() {
-                "kill" => kills(share)?,
-                "fuzz" => fuzzing(share)?,
-                "model" => model()?,
-                _ => seeds((kind, &self.engine), &core, share, self.seeds)?,
+            let start = Instant::now();
+            let result = match kind.as_str() {
+                "kill" => run_kill_loop(budget)?,
+                "fuzz" => run_fuzzers(budget)?,
+                "model" => run_model()?,
+                _ => run_seeds((kind, &self.engine), &core, budget, self.seeds)?,
             };
-            if tally.count == 0 {
+            if result.count == 0 {
                 return Err(format!("{kind} ran nothing"));
             }
-            failures += tally.failures;
-            write_down(&commit, &core, (kind, &self.engine), &tally, began.elapsed())?;
+            failures += result.failures;
+            record_result(&commit, &core, (kind, &self.engine), &result, start.elapsed())?;
         }
         Ok(failures)
     }
@@ -135,8 +135,8 @@ impl Campaign {
 /// A hash of the code that runs seeds: what git knows of the core rooms, their tests and examples
 /// aside, and the versions of the packages that they use.
 fn core_hash() -> Result<String, String> {
-    let parts = |room: &str| ["src", "Cargo.toml"].map(|part| format!("crates/{room}/{part}"));
-    let parts: Vec<String> = CORE.into_iter().flat_map(parts).collect();
+    let parts = |name: &str| ["src", "Cargo.toml"].map(|part| format!("crates/{name}/{part}"));
+    let parts: Vec<String> = CORE_CRATES.into_iter().flat_map(parts).collect();
     let mut arguments = vec!["ls-tree", "HEAD"];
     arguments.extend(parts.iter().map(String::as_str));
     let trees = crate::output("git", &arguments)?;
@@ -170,19 +170,28 @@ fn core_hash() -> Result<String, String> {
 }
 
 /// Seeds of the simulator until the time is over.
-fn seeds(kind: Kind, core: &str, share: Duration, most: u64) -> Result<Tally, String> {
-    let began = Instant::now();
-    let first = next_seed(&fs::read_to_string(LEDGER).unwrap_or_default(), core, kind);
-    let mut tally = Tally { first, ..Tally::default() };
+fn run_seeds(
+    kind: Kind,
+    core: &str,
+    budget: Duration,
+    seeds_max: u64,
+) -> Result<KindResult, String> {
+    let start = Instant::now();
+    let first = next_seed(&fs::read_to_string(RECORD).unwrap_or_default(), core, kind);
+    let mut result = KindResult { first, ..KindResult::default() };
     let quorate = crate::target().join("release/quorate");
-    let mut pace = 0.0;
-    while began.elapsed() < share && tally.count < most {
+    let mut seeds_per_second = 0.0;
+    while start.elapsed() < budget && result.count < seeds_max {
         // What fits into the rest of the time, judged by what fitted before.
-        let left = share.saturating_sub(began.elapsed()).as_secs_f64();
-        let fits = if pace > 0.0 { (left * pace).ceil().max(1.0) as u64 } else { 200 };
-        let number = fits.min(SEEDS_AT_ONCE).min(most - tally.count);
+        let seconds_left = budget.saturating_sub(start.elapsed()).as_secs_f64();
+        let seeds_that_fit = if seeds_per_second > 0.0 {
+            (seconds_left * seeds_per_second).ceil().max(1.0) as u64
+        } else {
+            200
+        };
+        let number = seeds_that_fit.min(SEEDS_PER_PROCESS).min(seeds_max - result.count);
         let mut command = Command::new(&quorate);
-        let (from, number) = ((first + tally.count).to_string(), number.to_string());
+        let (from, number) = ((first + result.count).to_string(), number.to_string());
         command.args([
             "sim",
             "swarm",
@@ -202,84 +211,86 @@ fn seeds(kind: Kind, core: &str, share: Duration, most: u64) -> Result<Tally, St
             ("small", _) => ["--replicas", "3"],
             (mix, _) => ["--mix", mix],
         });
-        let done = command.stderr(Stdio::inherit()).output().map_err(|error| error.to_string())?;
-        let text = String::from_utf8_lossy(&done.stdout);
+        let output =
+            command.stderr(Stdio::inherit()).output().map_err(|error| error.to_string())?;
+        let text = String::from_utf8_lossy(&output.stdout);
         text.lines()
             .filter(|line| line.contains("\"failure\""))
             .for_each(|line| println!("{line}"));
         let last = text.lines().rfind(|line| line.contains("\"done\"")).ok_or("no last line")?;
         println!("{last}");
-        let number = |name| number_in(last, name).ok_or_else(|| format!("no {name} in {last}"));
-        tally.count += number("seeds")?;
-        tally.failures += number("violations")? + number("stuck")?;
-        pace = tally.count as f64 / began.elapsed().as_secs_f64();
+        let number = |name| parse_number(last, name).ok_or_else(|| format!("no {name} in {last}"));
+        result.count += number("seeds")?;
+        result.failures += number("violations")? + number("stuck")?;
+        seeds_per_second = result.count as f64 / start.elapsed().as_secs_f64();
     }
-    Ok(tally)
+    Ok(result)
 }
 
 /// The kill loop, again and again; it says how many processes it killed.
-fn kills(share: Duration) -> Result<Tally, String> {
-    let (began, mut tally) = (Instant::now(), Tally::default());
-    while began.elapsed() < share {
+fn run_kill_loop(budget: Duration) -> Result<KindResult, String> {
+    let (start, mut result) = (Instant::now(), KindResult::default());
+    while start.elapsed() < budget {
         let mut command = crate::cargo();
         command.args(["test", "--package", "quorate-cli", "--test", "it", "--", "--nocapture"]);
         command.args(["--include-ignored", "--test-threads=1", "kill_loop"]);
         // Two loops go on for so long.
-        let seconds = (share.as_secs() / 2).clamp(60, 480);
+        let seconds = (budget.as_secs() / 2).clamp(60, 480);
         command.env("QUORATE_KILL_SECONDS", seconds.to_string());
-        let done = command.stderr(Stdio::inherit()).output().map_err(|error| error.to_string())?;
-        let text = String::from_utf8_lossy(&done.stdout);
+        let output =
+            command.stderr(Stdio::inherit()).output().map_err(|error| error.to_string())?;
+        let text = String::from_utf8_lossy(&output.stdout);
         print!("{text}");
-        tally.count += text.lines().filter_map(killed_in).sum::<u64>();
-        tally.failures += u64::from(!done.status.success());
+        result.count += text.lines().filter_map(parse_killed).sum::<u64>();
+        result.failures += u64::from(!output.status.success());
     }
-    Ok(tally)
+    Ok(result)
 }
 
 /// The state spaces of the model that take minutes, once, however long the campaign is; the count
 /// is of tests.
-fn model() -> Result<Tally, String> {
+fn run_model() -> Result<KindResult, String> {
     let mut command = crate::cargo();
     command.args(["test", "--package", "quorate-protocol", "--lib", "--", "--ignored"]);
-    command.args(["--nocapture", crate::slow::MODEL]);
-    let done = command.stderr(Stdio::inherit()).output().map_err(|error| error.to_string())?;
-    let text = String::from_utf8_lossy(&done.stdout);
+    command.args(["--nocapture", crate::slow::MODEL_TESTS]);
+    let output = command.stderr(Stdio::inherit()).output().map_err(|error| error.to_string())?;
+    let text = String::from_utf8_lossy(&output.stdout);
     print!("{text}");
-    let passed = text.lines().filter_map(crate::slow::passed_in).sum::<usize>();
-    let failures = u64::from(!done.status.success());
-    Ok(Tally { count: passed as u64 + failures, failures, ..Tally::default() })
+    let passed = text.lines().filter_map(crate::slow::parse_passed).sum::<usize>();
+    let failures = u64::from(!output.status.success());
+    Ok(KindResult { count: passed as u64 + failures, failures, ..KindResult::default() })
 }
 
 /// Every target for an equal part of the time; the count is of executions.
-fn fuzzing(share: Duration) -> Result<Tally, String> {
-    let targets = crate::output("cargo", &["+nightly", "fuzz", "list", "--fuzz-dir", FUZZ])?;
+fn run_fuzzers(budget: Duration) -> Result<KindResult, String> {
+    let targets = crate::output("cargo", &["+nightly", "fuzz", "list", "--fuzz-dir", FUZZ_DIR])?;
     let targets: Vec<&str> = targets.lines().collect();
-    let seconds = (share.as_secs() / targets.len().max(1) as u64).max(1);
-    let (limit, mut tally) = (format!("-max_total_time={seconds}"), Tally::default());
+    let seconds = (budget.as_secs() / targets.len().max(1) as u64).max(1);
+    let (limit, mut result) = (format!("-max_total_time={seconds}"), KindResult::default());
     for target in targets {
-        println!("repeat: cargo +nightly fuzz run --fuzz-dir {FUZZ} {target} -- {limit}");
+        println!("repeat: cargo +nightly fuzz run --fuzz-dir {FUZZ_DIR} {target} -- {limit}");
         // Through rustup: the cargo that started this has a toolchain of its own.
         let mut command = crate::without_package_variables(Command::new("cargo"));
         command.env_remove("RUSTUP_TOOLCHAIN").env_remove("CARGO");
-        command.args(["+nightly", "fuzz", "run", "--fuzz-dir", FUZZ, target]);
+        command.args(["+nightly", "fuzz", "run", "--fuzz-dir", FUZZ_DIR, target]);
         command.args(["--", &limit, "-print_final_stats=1"]);
-        let done = command.output().map_err(|error| error.to_string())?;
-        let text = String::from_utf8_lossy(&done.stderr);
+        let output = command.output().map_err(|error| error.to_string())?;
+        let text = String::from_utf8_lossy(&output.stderr);
         let stat = "stat::number_of_executed_units:";
         let units =
             text.lines().filter_map(|line| line.strip_prefix(stat)?.trim().parse::<u64>().ok());
-        tally.count += units.sum::<u64>();
-        if !done.status.success() {
+        result.count += units.sum::<u64>();
+        if !output.status.success() {
             print!("{text}");
-            tally.failures += 1;
+            result.failures += 1;
         }
     }
-    Ok(tally)
+    Ok(result)
 }
 
 /// The seed after all that the ledger has of this kind on this code.
-fn next_seed(ledger: &str, core: &str, kind: Kind) -> u64 {
-    let rows = ledger.lines().map(|line| line.split('\t').collect::<Vec<_>>());
+fn next_seed(record: &str, core: &str, kind: Kind) -> u64 {
+    let rows = record.lines().map(|line| line.split('\t').collect::<Vec<_>>());
     rows.filter(|row| row.get(1) == Some(&core) && row.get(2..4) == Some(&[kind.0, kind.1]))
         .filter_map(|row| Some(row.get(4)?.parse::<u64>().ok()? + row.get(5)?.parse::<u64>().ok()?))
         .max()
@@ -287,18 +298,18 @@ fn next_seed(ledger: &str, core: &str, kind: Kind) -> u64 {
 }
 
 /// Adds a tally to the ledger.
-fn write_down(
+fn record_result(
     commit: &str,
     core: &str,
     kind: Kind,
-    tally: &Tally,
-    took: Duration,
+    result: &KindResult,
+    elapsed: Duration,
 ) -> Result<(), String> {
-    let row = Row { commit, core, kind, tally, seconds: took.as_secs() };
-    let ledger = added(&fs::read_to_string(LEDGER).unwrap_or_default(), &row);
-    print!("{}", ledger.lines().find(|line| kind_of(line) == Some(kind)).unwrap_or_default());
+    let row = Row { commit, core, kind, result, seconds: elapsed.as_secs() };
+    let record = merge_row(&fs::read_to_string(RECORD).unwrap_or_default(), &row);
+    print!("{}", record.lines().find(|line| kind_of(line) == Some(kind)).unwrap_or_default());
     println!();
-    fs::write(LEDGER, ledger).map_err(|error| format!("{LEDGER}: {error}"))
+    fs::write(RECORD, record).map_err(|error| format!("{RECORD}: {error}"))
 }
 
 /// What a campaign adds to the ledger.
@@ -306,7 +317,7 @@ struct Row<'a> {
     commit: &'a str,
     core: &'a str,
     kind: Kind<'a>,
-    tally: &'a Tally,
+    result: &'a KindResult,
     seconds: u64,
 }
 
@@ -316,35 +327,36 @@ fn kind_of(line: &str) -> Option<Kind<'_>> {
 }
 
 /// The ledger with a row added to the one of the same code and kind, and without other code's rows.
-fn added(ledger: &str, row: &Row) -> String {
-    let Row { commit, core, kind: (kind, engine), tally, seconds } = row;
-    let of_this_code = |line: &&str| line.split('\t').nth(1) == Some(core);
-    let rows: Vec<&str> = ledger.lines().filter(of_this_code).collect();
-    let (own, others): (Vec<&str>, Vec<&str>) =
+fn merge_row(record: &str, row: &Row) -> String {
+    let Row { commit, core, kind: (kind, engine), result, seconds } = row;
+    let is_same_core = |line: &&str| line.split('\t').nth(1) == Some(core);
+    let rows: Vec<&str> = record.lines().filter(is_same_core).collect();
+    let (matching, others): (Vec<&str>, Vec<&str>) =
         rows.into_iter().partition(|line| kind_of(line) == Some(row.kind));
-    let column = |at: usize| {
-        let cells = own.iter().filter_map(|line| line.split('\t').nth(at)?.parse::<u64>().ok());
+    let column = |index: usize| {
+        let cells =
+            matching.iter().filter_map(|line| line.split('\t').nth(index)?.parse::<u64>().ok());
         cells.collect::<Vec<_>>()
     };
-    let first = column(4).into_iter().min().unwrap_or(tally.first).min(tally.first);
-    let sum = |at: usize, more: u64| column(at).into_iter().sum::<u64>() + more;
+    let first = column(4).into_iter().min().unwrap_or(result.first).min(result.first);
+    let sum = |index: usize, more: u64| column(index).into_iter().sum::<u64>() + more;
     let (count, seconds, failures) =
-        (sum(5, tally.count), sum(6, *seconds), sum(7, tally.failures));
-    let head = "commit\tcore\tkind\tengine\tfirst\tcount\tseconds\tfailures";
+        (sum(5, result.count), sum(6, *seconds), sum(7, result.failures));
+    let header = "commit\tcore\tkind\tengine\tfirst\tcount\tseconds\tfailures";
     let new =
         format!("{commit}\t{core}\t{kind}\t{engine}\t{first}\t{count}\t{seconds}\t{failures}");
-    let lines = [head].into_iter().chain(others).chain([new.as_str()]);
+    let lines = [header].into_iter().chain(others).chain([new.as_str()]);
     lines.map(|line| format!("{line}\n")).collect()
 }
 
 /// A number in a line of JSON, by its name.
-fn number_in(line: &str, name: &str) -> Option<u64> {
+fn parse_number(line: &str, name: &str) -> Option<u64> {
     let rest = line.split_once(&format!("\"{name}\":"))?.1;
     rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 
 /// The number in a line of the kill loop, `N processes killed in ...`.
-fn killed_in(line: &str) -> Option<u64> {
+fn parse_killed(line: &str) -> Option<u64> {
     line.split_once(" processes killed")?.0.split(' ').next_back()?.parse().ok()
 }
 
@@ -361,49 +373,53 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seeds_go_on_where_the_same_code_and_kind_ended() {
-        let ledger = "commit\tcore\tkind\tengine\tfirst\tcount\tseconds\tfailures\n\
+    fn seeds_continue_after_the_last_run_of_the_same_code_and_kind() {
+        let record = "commit\tcore\tkind\tengine\tfirst\tcount\tseconds\tfailures\n\
                       a\tx\tswarm\tpbft\t0\t500\t9\t0\n\
                       b\tx\tswarm\tpbft\t500\t70\t9\t1\n\
                       c\ty\tswarm\tpbft\t0\t9000\t9\t0\n";
-        assert_eq!(next_seed(ledger, "x", ("swarm", "pbft")), 570);
-        assert_eq!(next_seed(ledger, "x", ("kill", "pbft")), 0);
-        assert_eq!(next_seed(ledger, "x", ("swarm", "dqpbft")), 0);
-        assert_eq!(next_seed(ledger, "z", ("swarm", "pbft")), 0);
+        assert_eq!(next_seed(record, "x", ("swarm", "pbft")), 570);
+        assert_eq!(next_seed(record, "x", ("kill", "pbft")), 0);
+        assert_eq!(next_seed(record, "x", ("swarm", "dqpbft")), 0);
+        assert_eq!(next_seed(record, "z", ("swarm", "pbft")), 0);
     }
 
     #[test]
-    fn a_campaign_adds_to_the_row_of_its_kind_and_drops_other_code() {
-        let ledger = "commit\tcore\tkind\tengine\tfirst\tcount\tseconds\tfailures\n\
+    fn a_campaign_adds_to_the_row_of_its_kind_and_drops_rows_of_other_code() {
+        let record = "commit\tcore\tkind\tengine\tfirst\tcount\tseconds\tfailures\n\
                       a\tx\tswarm\tpbft\t0\t500\t9\t1\n\
                       a\tx\tdisks\tpbft\t0\t40\t3\t0\n\
                       a\ty\tswarm\tpbft\t0\t9000\t9\t0\n";
-        let tally = Tally { count: 70, first: 500, failures: 0 };
+        let result = KindResult { count: 70, first: 500, failures: 0 };
         let row =
-            Row { commit: "b", core: "x", kind: ("swarm", "pbft"), tally: &tally, seconds: 2 };
-        let ledger = added(ledger, &row);
-        let rows: Vec<&str> = ledger.lines().skip(1).collect();
+            Row { commit: "b", core: "x", kind: ("swarm", "pbft"), result: &result, seconds: 2 };
+        let record = merge_row(record, &row);
+        let rows: Vec<&str> = record.lines().skip(1).collect();
         assert_eq!(rows, ["a\tx\tdisks\tpbft\t0\t40\t3\t0", "b\tx\tswarm\tpbft\t0\t570\t11\t1"]);
-        assert_eq!(next_seed(&ledger, "x", ("swarm", "pbft")), 570);
+        assert_eq!(next_seed(&record, "x", ("swarm", "pbft")), 570);
     }
 
     #[test]
-    fn numbers_are_found_where_the_tools_write_them() {
+    fn counts_are_parsed_from_the_output_of_the_tools() {
         let line = r#"{"event":"done","seeds":120,"violations":0,"stuck":3}"#;
-        assert_eq!((number_in(line, "seeds"), number_in(line, "stuck")), (Some(120), Some(3)));
-        assert_eq!(number_in(line, "views"), None);
-        assert_eq!(killed_in("in all 255 processes killed in 586 s"), Some(255));
+        assert_eq!(
+            (parse_number(line, "seeds"), parse_number(line, "stuck")),
+            (Some(120), Some(3))
+        );
+        assert_eq!(parse_number(line, "views"), None);
+        assert_eq!(parse_killed("in all 255 processes killed in 586 s"), Some(255));
     }
 
     #[test]
     fn a_campaign_needs_hours_and_kinds_that_exist() {
         let parse = |text: &str| {
-            let words: Vec<String> = text.split(' ').map(str::to_owned).collect();
-            Campaign::parse(&words).map(|campaign| (campaign.hours, campaign.mix.len()))
+            let arguments: Vec<String> = text.split(' ').map(str::to_owned).collect();
+            Campaign::parse(&arguments).map(|campaign| (campaign.hours, campaign.mix.len()))
         };
         assert_eq!(parse("--hours 0.5 --mix swarm,kill"), Ok((0.5, 2)));
-        for wrong in ["--mix swarm", "--hours 0", "--hours 1 --mix sworm", "--hour 1", "--hours"] {
-            assert!(parse(wrong).is_err(), "{wrong}");
+        for invalid in ["--mix swarm", "--hours 0", "--hours 1 --mix sworm", "--hour 1", "--hours"]
+        {
+            assert!(parse(invalid).is_err(), "{invalid}");
         }
     }
 }

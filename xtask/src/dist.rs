@@ -35,11 +35,11 @@ const COMPLETIONS: [(&str, &str); 3] =
     [("bash", "quorate.bash"), ("zsh", "_quorate"), ("fish", "quorate.fish")];
 
 /// How the files begin in which packages keep their licences.
-const LICENCES: [&str; 5] = ["license", "licence", "copying", "notice", "copyright"];
+const LICENCE_PREFIXES: [&str; 5] = ["license", "licence", "copying", "notice", "copyright"];
 
 /// Runs `cargo xtask dist`.
 pub(crate) fn run(arguments: &[String]) -> ExitCode {
-    match parse(arguments).and_then(|(target, binary)| make(target.as_deref(), binary)) {
+    match parse(arguments).and_then(|(target, binary)| make_archive(target.as_deref(), binary)) {
         Ok(archive) => {
             println!("dist: {}", archive.display());
             ExitCode::SUCCESS
@@ -65,18 +65,18 @@ fn parse(arguments: &[String]) -> Result<(Option<String>, Option<PathBuf>), Stri
     Ok((target, binary))
 }
 
-fn make(triple: Option<&str>, binary: Option<PathBuf>) -> Result<PathBuf, String> {
+fn make_archive(triple: Option<&str>, binary: Option<PathBuf>) -> Result<PathBuf, String> {
     let binary = binary.map_or_else(|| build(triple), Ok)?;
     let binary = binary.canonicalize().map_err(|error| format!("{}: {error}", binary.display()))?;
-    let said = output(&text(&binary)?, &["version"])?;
-    let version = said.strip_prefix("quorate ").ok_or("the binary is no quorate")?;
-    let triple = triple.map_or_else(host, |triple| Ok(triple.to_owned()))?;
+    let version_text = output(&utf8(&binary)?, &["version"])?;
+    let version = version_text.strip_prefix("quorate ").ok_or("the binary is no quorate")?;
+    let triple = triple.map_or_else(host_triple, |triple| Ok(triple.to_owned()))?;
     let name = format!("quorate-{version}-{triple}");
-    let (dist, folder) = (target().join("dist"), target().join("dist").join(&name));
-    if folder.exists() {
-        fs::remove_dir_all(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+    let (dist, dir) = (target().join("dist"), target().join("dist").join(&name));
+    if dir.exists() {
+        fs::remove_dir_all(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
     }
-    fill(&folder, &binary, &triple)?;
+    fill_dir(&dir, &binary, &triple)?;
     pack(&dist, &name)
 }
 
@@ -98,32 +98,32 @@ fn build(triple: Option<&str>) -> Result<PathBuf, String> {
 }
 
 /// This machine's target.
-fn host() -> Result<String, String> {
-    let said = output("rustc", &["-vV"])?;
-    let host = said.lines().find_map(|line| line.strip_prefix("host: "));
-    host.map(str::to_owned).ok_or_else(|| "rustc names no host".to_owned())
+fn host_triple() -> Result<String, String> {
+    let version_text = output("rustc", &["-vV"])?;
+    let host_triple = version_text.lines().find_map(|line| line.strip_prefix("host: "));
+    host_triple.map(str::to_owned).ok_or_else(|| "rustc names no host".to_owned())
 }
 
-fn fill(folder: &Path, binary: &Path, triple: &str) -> Result<(), String> {
-    let failed = |error: std::io::Error| format!("{}: {error}", folder.display());
-    fs::create_dir_all(folder.join("completions")).map_err(failed)?;
-    let packed = folder.join("quorate");
+fn fill_dir(dir: &Path, binary: &Path, triple: &str) -> Result<(), String> {
+    let failed = |error: std::io::Error| format!("{}: {error}", dir.display());
+    fs::create_dir_all(dir.join("completions")).map_err(failed)?;
+    let packed = dir.join("quorate");
     fs::copy(binary, &packed).map_err(failed)?;
     // Names of functions stay, for what a panic says; the lines of sources take most of the file.
-    if output("strip", &["--strip-debug", &text(&packed)?]).is_err() {
+    if output("strip", &["--strip-debug", &utf8(&packed)?]).is_err() {
         eprintln!("dist: there is no `strip` here for {triple}: the binary stays large");
     }
     for file in FILES {
-        fs::copy(file, folder.join(file)).map_err(|error| format!("{file}: {error}"))?;
+        fs::copy(file, dir.join(file)).map_err(|error| format!("{file}: {error}"))?;
     }
-    fs::write(folder.join("LICENCES-OF-OTHERS.txt"), licences(triple)?).map_err(failed)?;
-    output("cp", &["-R", "examples/deploy", &text(&folder.join("deploy"))?])?;
-    let binary = text(binary)?;
+    fs::write(dir.join("LICENCES-OF-OTHERS.txt"), licences(triple)?).map_err(failed)?;
+    output("cp", &["-R", "examples/deploy", &utf8(&dir.join("deploy"))?])?;
+    let binary = utf8(binary)?;
     for (shell, file) in COMPLETIONS {
         let script = output(&binary, &["completions", shell])?;
-        fs::write(folder.join("completions").join(file), script + "\n").map_err(failed)?;
+        fs::write(dir.join("completions").join(file), script + "\n").map_err(failed)?;
     }
-    output(&binary, &["man", "--dir", &text(&folder.join("man"))?]).map(|_| ())
+    output(&binary, &["man", "--dir", &utf8(&dir.join("man"))?]).map(|_| ())
 }
 
 /// The licences of all packages that are linked into the binary, as their authors ask for.
@@ -142,8 +142,8 @@ fn licences(triple: &str) -> Result<String, String> {
             continue;
         }
         text.push_str(&format!("\n=== {name}: {}, {}\n", part("license"), part("repository")));
-        let folder = Path::new(part("manifest_path")).parent().unwrap_or(Path::new("."));
-        for file in licence_files(folder) {
+        let dir = Path::new(part("manifest_path")).parent().unwrap_or(Path::new("."));
+        for file in licence_files(dir) {
             let licence =
                 fs::read(&file).map_err(|error| format!("{}: {error}", file.display()))?;
             text.push_str(&format!("\n{}\n", String::from_utf8_lossy(&licence).trim_end()));
@@ -152,22 +152,24 @@ fn licences(triple: &str) -> Result<String, String> {
     Ok(text)
 }
 
-fn licence_files(folder: &Path) -> BTreeSet<PathBuf> {
+fn licence_files(dir: &Path) -> BTreeSet<PathBuf> {
     let is_licence = |path: &PathBuf| {
         let name = path.file_name().map(|name| name.to_string_lossy().to_lowercase());
-        path.is_file() && name.is_some_and(|name| LICENCES.iter().any(|it| name.starts_with(it)))
+        path.is_file()
+            && name.is_some_and(|name| LICENCE_PREFIXES.iter().any(|it| name.starts_with(it)))
     };
-    let files = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let files = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     files.filter(is_licence).collect()
 }
 
 fn pack(dist: &Path, name: &str) -> Result<PathBuf, String> {
     let archive = dist.join(format!("{name}.tar.gz"));
     let time = output("git", &["log", "-1", "--format=@%ct"]).unwrap_or_else(|_| "@0".to_owned());
-    let (time, into, from) = (format!("--mtime={time}"), text(&archive)?, text(dist)?);
-    let same: [&str; 5] = ["--sort=name", "--owner=0", "--group=0", "--numeric-owner", &time];
+    let (time, into, from) = (format!("--mtime={time}"), utf8(&archive)?, utf8(dist)?);
+    let reproducible: [&str; 5] =
+        ["--sort=name", "--owner=0", "--group=0", "--numeric-owner", &time];
     let files: [&str; 6] = ["--use-compress-program=gzip -n", "-cf", &into, "-C", &from, name];
-    output("tar", &[&same[..], &files].concat())?;
+    output("tar", &[&reproducible[..], &files].concat())?;
     let sum = output("sha256sum", &[&into])?;
     let sum = format!("{}  {name}.tar.gz\n", sum.split(' ').next().unwrap_or_default());
     let file = dist.join(format!("{name}.tar.gz.sha256"));
@@ -175,6 +177,6 @@ fn pack(dist: &Path, name: &str) -> Result<PathBuf, String> {
     Ok(archive)
 }
 
-fn text(path: &Path) -> Result<String, String> {
+fn utf8(path: &Path) -> Result<String, String> {
     path.to_str().map(str::to_owned).ok_or_else(|| format!("{} is no text", path.display()))
 }

@@ -22,10 +22,10 @@ Ends with 2 where valgrind is missing.";
 const RECORD: &str = "docs/instructions.tsv";
 
 /// By how much a count may differ from the record, in percent.
-const TOLERANCE: f64 = 5.0;
+const TOLERANCE_PERCENT: f64 = 5.0;
 
 /// How often a stage is repeated, so that the difference counts.
-const REPEATED: [u64; 2] = [1, 4];
+const REPETITIONS: [u64; 2] = [1, 4];
 
 /// See [`HELP`].
 pub(crate) fn run(arguments: &[String]) -> ExitCode {
@@ -40,8 +40,8 @@ pub(crate) fn run(arguments: &[String]) -> ExitCode {
     };
     match compare(write, is_built) {
         Ok(code) => code,
-        Err(reason) => {
-            eprintln!("instructions: {reason}");
+        Err(error) => {
+            eprintln!("instructions: {error}");
             ExitCode::FAILURE
         }
     }
@@ -56,42 +56,43 @@ fn compare(write: bool, is_built: bool) -> Result<ExitCode, String> {
     if !is_built {
         build()?;
     }
-    let counts = count()?;
+    let counts = count_stages()?;
     if write {
         let rows = counts.iter().map(|(stage, count)| format!("{stage}\t{count}\n"));
         let text = format!("# {compiler}\n{}", rows.collect::<String>());
         fs::write(RECORD, text).map_err(|error| format!("{RECORD}: {error}"))?;
     }
     let text = fs::read_to_string(RECORD).map_err(|error| format!("{RECORD}: {error}"))?;
-    let (known, record) = read(&text).ok_or(format!("{RECORD} is malformed"))?;
-    same_compiler(known, &compiler)?;
+    let (recorded_compiler, record) =
+        parse_record(&text).ok_or(format!("{RECORD} is malformed"))?;
+    check_compiler(recorded_compiler, &compiler)?;
     println!("| stage | instructions | on record | % |\n|---|---:|---:|---:|");
-    let mut worse = Vec::new();
+    let mut regressions = Vec::new();
     for (stage, count) in &counts {
         let Some(recorded) = record.get(stage) else {
             println!("| {stage} | {count} | - | - |");
-            worse.push(format!("{stage} is not on record"));
+            regressions.push(format!("{stage} is not on record"));
             continue;
         };
         let percent = (*count as f64 / *recorded as f64 - 1.0) * 100.0;
         println!("| {stage} | {count} | {recorded} | {percent:+.1} |");
-        if percent > TOLERANCE {
-            worse.push(format!("{stage} takes {percent:.1} % more than on record"));
-        } else if percent < -TOLERANCE {
+        if percent > TOLERANCE_PERCENT {
+            regressions.push(format!("{stage} takes {percent:.1} % more than on record"));
+        } else if percent < -TOLERANCE_PERCENT {
             println!("{stage} became cheaper: put it on record with --write");
         }
     }
-    match worse.is_empty() {
+    match regressions.is_empty() {
         true => {
             println!("instructions: {} stages", counts.len());
             Ok(ExitCode::SUCCESS)
         }
-        false => Err(worse.join("; ")),
+        false => Err(regressions.join("; ")),
     }
 }
 
 /// Counts of different compilers cannot be compared.
-fn same_compiler(recorded: &str, installed: &str) -> Result<(), String> {
+fn check_compiler(recorded: &str, installed: &str) -> Result<(), String> {
     (recorded == installed).then_some(()).ok_or(format!(
         "{RECORD} was counted with {recorded}, and this is {installed}; run `cargo xtask \
          instructions --write` on an unchanged checkout, and commit the file"
@@ -99,7 +100,7 @@ fn same_compiler(recorded: &str, installed: &str) -> Result<(), String> {
 }
 
 /// The compiler of a record, and its counts.
-fn read(text: &str) -> Option<(&str, BTreeMap<String, u64>)> {
+fn parse_record(text: &str) -> Option<(&str, BTreeMap<String, u64>)> {
     let (first, rows) = text.split_once('\n')?;
     let row = |line: &str| {
         let (stage, count) = line.split_once('\t')?;
@@ -121,29 +122,29 @@ fn build() -> Result<(), String> {
 }
 
 /// Instructions of each stage, for one repetition.
-fn count() -> Result<BTreeMap<String, u64>, String> {
+fn count_stages() -> Result<BTreeMap<String, u64>, String> {
     let binary = crate::target().join("release/examples/stages");
     let binary = binary.to_string_lossy();
     let stages = crate::output(&binary, &[])?;
-    let one = |stage: &str| {
-        let few = instructions(&binary, stage, REPEATED[0])?;
-        let more = instructions(&binary, stage, REPEATED[1])?;
-        let each = more.saturating_sub(few) / (REPEATED[1] - REPEATED[0]);
-        Ok((stage.to_owned(), each))
+    let count_stage = |stage: &str| {
+        let few = count_instructions(&binary, stage, REPETITIONS[0])?;
+        let more = count_instructions(&binary, stage, REPETITIONS[1])?;
+        let per_repetition = more.saturating_sub(few) / (REPETITIONS[1] - REPETITIONS[0]);
+        Ok((stage.to_owned(), per_repetition))
     };
-    stages.lines().map(one).collect()
+    stages.lines().map(count_stage).collect()
 }
 
-fn instructions(binary: &str, stage: &str, times: u64) -> Result<u64, String> {
-    let done = Command::new("valgrind")
+fn count_instructions(binary: &str, stage: &str, times: u64) -> Result<u64, String> {
+    let output = Command::new("valgrind")
         .args(["--tool=callgrind", "--callgrind-out-file=/dev/null", binary, stage])
         .arg(times.to_string())
         .output()
         .map_err(|error| format!("valgrind: {error}"))?;
-    let said = String::from_utf8_lossy(&done.stderr);
-    let collected = said.lines().find_map(|line| line.split_once("Collected : "));
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let collected = stderr.lines().find_map(|line| line.split_once("Collected : "));
     let count = collected.and_then(|(_, count)| count.trim().parse().ok());
-    count.filter(|_| done.status.success()).ok_or(format!("{stage} was not counted: {said}"))
+    count.filter(|_| output.status.success()).ok_or(format!("{stage} was not counted: {stderr}"))
 }
 
 #[cfg(test)]
@@ -152,16 +153,16 @@ mod tests {
 
     #[test]
     fn a_record_of_another_compiler_fails_and_says_how_to_write_it_again() {
-        assert_eq!(same_compiler("rustc 1.0", "rustc 1.0"), Ok(()));
-        assert!(same_compiler("rustc 1.0", "rustc 1.1").unwrap_err().contains("--write"));
+        assert_eq!(check_compiler("rustc 1.0", "rustc 1.0"), Ok(()));
+        assert!(check_compiler("rustc 1.0", "rustc 1.1").unwrap_err().contains("--write"));
     }
 
     #[test]
     fn a_record_names_its_compiler() {
         let text = "# rustc 1.0\ncodec\t5\nroot\t7\n";
         let rows = BTreeMap::from([("codec".to_owned(), 5), ("root".to_owned(), 7)]);
-        assert_eq!(read(text), Some(("rustc 1.0", rows)));
-        assert_eq!(read("codec\t5\n"), None);
-        assert_eq!(read("# rustc 1.0\ncodec\tmany\n"), None);
+        assert_eq!(parse_record(text), Some(("rustc 1.0", rows)));
+        assert_eq!(parse_record("codec\t5\n"), None);
+        assert_eq!(parse_record("# rustc 1.0\ncodec\tmany\n"), None);
     }
 }

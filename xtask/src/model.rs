@@ -8,7 +8,7 @@ use std::process::ExitCode;
 pub(crate) fn run() -> ExitCode {
     // The workspace's tests are built with the seeded bugs, so this needs no build of its own.
     let build = ["--workspace", "--lib"];
-    let tests = ["--", "--include-ignored", "--skip", "_slow", "--nocapture", slow::MODEL];
+    let tests = ["--", "--include-ignored", "--skip", "_slow", "--nocapture", slow::MODEL_TESTS];
     let options = build.into_iter().chain(tests).map(str::to_owned).collect();
-    slow::passing("model", options)
+    slow::run_tests("model", options)
 }

@@ -11,7 +11,7 @@ use std::{
 pub(crate) const TARGET: &str = "x86_64-unknown-linux-musl";
 
 /// Where `cc` looks for a compiler of that target.
-const COMPILER: &str = "CC_x86_64_unknown_linux_musl";
+const COMPILER_VARIABLE: &str = "CC_x86_64_unknown_linux_musl";
 
 /// The names that such a compiler goes by.
 const COMPILERS: [&str; 2] = ["musl-gcc", "x86_64-linux-musl-gcc"];
@@ -21,7 +21,7 @@ const NOT_INSTALLED: u8 = 2;
 
 /// Builds it, and looks whether it is static.
 pub(crate) fn run() -> ExitCode {
-    let compiler = match prerequisites() {
+    let compiler = match check_prerequisites() {
         Ok(compiler) => compiler,
         Err(missing) => {
             eprintln!("musl: not built: {missing}");
@@ -31,7 +31,7 @@ pub(crate) fn run() -> ExitCode {
     let built = crate::cargo()
         .args(["build", "--locked", "--profile", "dist", "--package", "quorate-cli"])
         .args(["--target", TARGET])
-        .env(COMPILER, compiler)
+        .env(COMPILER_VARIABLE, compiler)
         .status();
     if !built.is_ok_and(|status| status.success()) {
         return ExitCode::FAILURE;
@@ -54,14 +54,14 @@ pub(crate) fn run() -> ExitCode {
 }
 
 /// The C compiler to use; else what is missing, and how it may be had.
-fn prerequisites() -> Result<String, String> {
-    let compiler = match env::var(COMPILER) {
+fn check_prerequisites() -> Result<String, String> {
+    let compiler = match env::var(COMPILER_VARIABLE) {
         Ok(named) => Some(named),
         Err(_) => COMPILERS.into_iter().find(|name| on_path(name)).map(str::to_owned),
     };
     let compiler = compiler.ok_or_else(|| {
         format!(
-            "there is no C compiler for {TARGET}: neither {} is on the path, nor is ${COMPILER} \
+            "there is no C compiler for {TARGET}: neither {} is on the path, nor is ${COMPILER_VARIABLE} \
              set (Debian: apt install musl-tools)",
             COMPILERS.join(" nor ")
         )
@@ -77,7 +77,7 @@ fn prerequisites() -> Result<String, String> {
 
 fn on_path(name: &str) -> bool {
     let path = env::var_os("PATH").unwrap_or_default();
-    env::split_paths(&path).any(|folder| folder.join(name).is_file())
+    env::split_paths(&path).any(|dir| dir.join(name).is_file())
 }
 
 /// Whether a binary needs no loader: no program header of its is PT_INTERP (ELF-64,
@@ -85,17 +85,17 @@ fn on_path(name: &str) -> bool {
 fn is_static(binary: &Path) -> Result<bool, String> {
     const INTERPRETER: u32 = 3;
     let bytes = fs::read(binary).map_err(|error| error.to_string())?;
-    let at = |offset: usize, length: usize| {
+    let read_number = |offset: usize, length: usize| {
         let part = bytes.get(offset..offset + length)?;
         Some(part.iter().rev().fold(0_u64, |number, byte| number << 8 | u64::from(*byte)))
     };
-    let number = |offset, length| at(offset, length).ok_or("it is cut short");
+    let number = |offset, length| read_number(offset, length).ok_or("it is cut short");
     if bytes.get(..6) != Some(b"\x7fELF\x02\x01") {
         return Err("it is no ELF binary of 64 bits".to_owned());
     }
     let (first, size, count) = (number(32, 8)?, number(54, 2)?, number(56, 2)?);
-    for place in 0..count {
-        let offset = usize::try_from(first + place * size).map_err(|error| error.to_string())?;
+    for index in 0..count {
+        let offset = usize::try_from(first + index * size).map_err(|error| error.to_string())?;
         if number(offset, 4)? == u64::from(INTERPRETER) {
             return Ok(false);
         }

@@ -19,7 +19,7 @@ use std::{
 };
 
 /// The file that names the cells that passed, for `--resume`.
-const PASSED: &str = "passed.txt";
+const PASSED_FILE: &str = "passed.txt";
 
 /// How many of the last lines of a failed cell's output are shown.
 const SHOWN_LINES: usize = 120;
@@ -46,7 +46,7 @@ pub(crate) fn run(arguments: &[String]) -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    match carry_out(&options) {
+    match execute(&options) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error}");
@@ -55,10 +55,10 @@ pub(crate) fn run(arguments: &[String]) -> ExitCode {
     }
 }
 
-fn carry_out(options: &Options) -> Result<(), String> {
+fn execute(options: &Options) -> Result<(), String> {
     let programs = Programs::prepare(options)?;
-    let cells = options.choose(programs.cells(options)?)?;
-    let record = options.folder.join(PASSED);
+    let cells = options.select(programs.cells(options)?)?;
+    let record = options.dir.join(PASSED_FILE);
     let earlier = options.resume.then(|| fs::read_to_string(&record).unwrap_or_default());
     let earlier: BTreeSet<_> = earlier.iter().flat_map(|text| text.lines()).collect();
     let (mut waiting, mut passed, mut skipped) = (Vec::new(), 0, 0);
@@ -67,9 +67,9 @@ fn carry_out(options: &Options) -> Result<(), String> {
             Plan::Run if options.list => println!("{}", cell.name()),
             Plan::Run => waiting.push(cell),
             Plan::PassedEarlier => passed += 1,
-            Plan::Inapplicable(why) => println!("{} does not apply: {why}", cell.name()),
-            Plan::Missing(what) => {
-                println!("{} is skipped: {what}", cell.name());
+            Plan::Inapplicable(reason) => println!("{} does not apply: {reason}", cell.name()),
+            Plan::Missing(requirement) => {
+                println!("{} is skipped: {requirement}", cell.name());
                 skipped += 1;
             }
         }
@@ -102,9 +102,9 @@ fn carry_out(options: &Options) -> Result<(), String> {
 
 fn plan<'a>(cell: &'a Cell, passed_earlier: &BTreeSet<&str>) -> Plan<'a> {
     match (&cell.inapplicable, &cell.missing) {
-        (Some(why), _) => Plan::Inapplicable(why),
+        (Some(reason), _) => Plan::Inapplicable(reason),
         _ if passed_earlier.contains(cell.name().as_str()) => Plan::PassedEarlier,
-        (None, Some(what)) => Plan::Missing(what),
+        (None, Some(requirement)) => Plan::Missing(requirement),
         (None, None) => Plan::Run,
     }
 }
@@ -115,14 +115,15 @@ fn run_all(cells: &[&Cell], programs: &Programs, options: &Options) -> Vec<Strin
     let next = || waiting.lock().ok()?.next();
     let work = |job: u16| {
         while let Some(cell) = next() {
-            let (began, name) = (Instant::now(), cell.name());
-            let outcome = programs.run(cell, options, job).and_then(|()| remember(&name, options));
-            let took = began.elapsed().as_secs();
+            let (start, name) = (Instant::now(), cell.name());
+            let outcome =
+                programs.run(cell, options, job).and_then(|()| record_pass(&name, options));
+            let seconds = start.elapsed().as_secs();
             match outcome {
-                Ok(()) => println!("{name} passed in {took} s"),
-                Err(said) => {
-                    println!("{name} FAILED after {took} s\n{}", excerpt(&said));
-                    println!("all output: {}", cell.log_in(&options.folder).display());
+                Ok(()) => println!("{name} passed in {seconds} s"),
+                Err(output) => {
+                    println!("{name} FAILED after {seconds} s\n{}", excerpt(&output));
+                    println!("all output: {}", cell.log_path(&options.dir).display());
                     let (mode, situation) = (&cell.mode, &cell.situation);
                     println!(
                         "repeat: cargo xtask situations --mode {mode} --situation {situation}"
@@ -136,10 +137,10 @@ fn run_all(cells: &[&Cell], programs: &Programs, options: &Options) -> Vec<Strin
     failed.into_inner().unwrap_or_default()
 }
 
-fn remember(name: &str, options: &Options) -> Result<(), String> {
-    let record = OpenOptions::new().create(true).append(true).open(options.folder.join(PASSED));
+fn record_pass(name: &str, options: &Options) -> Result<(), String> {
+    let record = OpenOptions::new().create(true).append(true).open(options.dir.join(PASSED_FILE));
     let written = record.and_then(|mut file| file.write_all(format!("{name}\n").as_bytes()));
-    written.map_err(|error| format!("{PASSED}: {error}"))
+    written.map_err(|error| format!("{PASSED_FILE}: {error}"))
 }
 
 fn excerpt(output: &str) -> String {
@@ -153,13 +154,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_resumed_run_leaves_out_what_passed_and_nothing_else() {
+    fn a_resumed_run_skips_only_the_cells_that_passed() {
         let passed = BTreeSet::from(["a/kill"]);
         assert_eq!(plan(&Cell::example("a", "kill"), &passed), Plan::PassedEarlier);
         assert_eq!(plan(&Cell::example("a", "pause"), &passed), Plan::Run);
-        let lacking = Cell { missing: Some("x".into()), ..Cell::example("b", "kill") };
-        assert_eq!(plan(&lacking, &passed), Plan::Missing("x"));
-        let never = Cell { inapplicable: Some("y".into()), ..lacking };
-        assert_eq!(plan(&never, &passed), Plan::Inapplicable("y"));
+        let missing_program = Cell { missing: Some("x".into()), ..Cell::example("b", "kill") };
+        assert_eq!(plan(&missing_program, &passed), Plan::Missing("x"));
+        let inapplicable = Cell { inapplicable: Some("y".into()), ..missing_program };
+        assert_eq!(plan(&inapplicable, &passed), Plan::Inapplicable("y"));
     }
 }

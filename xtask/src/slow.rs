@@ -6,35 +6,36 @@ use std::{
 };
 
 /// The tests of the model.
-pub(crate) const MODEL: &str = "pbft::tests::model";
+pub(crate) const MODEL_TESTS: &str = "pbft::tests::model";
 
 /// Runs `cargo test OPTIONS -- --ignored slow`, of the whole workspace unless told otherwise. The
 /// model's take longest, and are part of a campaign. `--without NAME` leaves out tests.
 pub(crate) fn run(arguments: Vec<String>) -> ExitCode {
-    let (options, without) = parted(arguments);
+    let (options, skipped) = split_arguments(arguments);
     let options = if options.is_empty() { vec!["--workspace".to_owned()] } else { options };
     // One at a time: most of them start processes or fill memory, and measure what happens.
-    let tail = ["--", "--ignored", "--test-threads=1", "--nocapture", "--skip", MODEL, "slow"];
-    let tail = tail.map(str::to_owned).into_iter().chain(without);
-    passing("slow", options.into_iter().chain(tail).collect())
+    let harness_options =
+        ["--", "--ignored", "--test-threads=1", "--nocapture", "--skip", MODEL_TESTS, "slow"];
+    let harness_options = harness_options.map(str::to_owned).into_iter().chain(skipped);
+    run_tests("slow", options.into_iter().chain(harness_options).collect())
 }
 
 /// What is cargo's, and what is for the tests.
-fn parted(arguments: Vec<String>) -> (Vec<String>, Vec<String>) {
-    let (mut options, mut without) = (Vec::new(), Vec::new());
+fn split_arguments(arguments: Vec<String>) -> (Vec<String>, Vec<String>) {
+    let (mut options, mut skipped) = (Vec::new(), Vec::new());
     let mut arguments = arguments.into_iter();
     while let Some(argument) = arguments.next() {
         if argument == "--without" {
-            without.extend(arguments.next().into_iter().flat_map(|it| ["--skip".to_owned(), it]));
+            skipped.extend(arguments.next().into_iter().flat_map(|it| ["--skip".to_owned(), it]));
         } else {
             options.push(argument);
         }
     }
-    (options, without)
+    (options, skipped)
 }
 
 /// Runs `cargo test OPTIONS` and says how many tests passed; fails if there was none.
-pub(crate) fn passing(kind: &str, options: Vec<String>) -> ExitCode {
+pub(crate) fn run_tests(kind: &str, options: Vec<String>) -> ExitCode {
     let child = crate::cargo().arg("test").args(options).stdout(Stdio::piped()).spawn();
     let mut child = match child {
         Ok(child) => child,
@@ -46,7 +47,7 @@ pub(crate) fn passing(kind: &str, options: Vec<String>) -> ExitCode {
     let mut passed = 0;
     for line in child.stdout.take().into_iter().flat_map(|out| BufReader::new(out).lines()) {
         let Ok(line) = line else { break };
-        passed += passed_in(&line).unwrap_or(0);
+        passed += parse_passed(&line).unwrap_or(0);
         println!("{line}");
     }
     let succeeded = child.wait().is_ok_and(|status| status.success());
@@ -64,7 +65,7 @@ pub(crate) fn passing(kind: &str, options: Vec<String>) -> ExitCode {
 }
 
 /// The number in `test result: ok. N passed; ...`.
-pub(crate) fn passed_in(line: &str) -> Option<usize> {
+pub(crate) fn parse_passed(line: &str) -> Option<usize> {
     let rest = line.strip_prefix("test result: ")?;
     rest.split_once(". ")?.1.split_once(" passed")?.0.parse().ok()
 }
@@ -74,17 +75,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tests_are_left_out_by_name() {
+    fn tests_are_skipped_by_name() {
         let text = |words: &str| words.split(' ').map(str::to_owned).collect::<Vec<_>>();
-        let parts = parted(text("-p quorate-proof --without bytes --without seeds"));
+        let parts = split_arguments(text("-p quorate-proof --without bytes --without seeds"));
         assert_eq!(parts, (text("-p quorate-proof"), text("--skip bytes --skip seeds")));
     }
 
     #[test]
     fn only_the_summary_of_a_test_run_is_counted() {
         let line = "test result: ok. 12 passed; 0 failed; 0 ignored; 0 measured; 9 filtered out";
-        assert_eq!(passed_in(line), Some(12));
-        assert_eq!(passed_in("test kv::a_test ... ok"), None);
-        assert_eq!(passed_in("12 passed"), None);
+        assert_eq!(parse_passed(line), Some(12));
+        assert_eq!(parse_passed("test kv::a_test ... ok"), None);
+        assert_eq!(parse_passed("12 passed"), None);
     }
 }

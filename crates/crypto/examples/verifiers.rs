@@ -27,14 +27,14 @@ const VERIFIERS: u16 = 4;
 const REQUESTS: u64 = 4_096;
 
 /// Requests in a batch.
-const BATCH: usize = 50;
+const BATCH_SIZE: usize = 50;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let seconds = std::env::args().nth(1).map_or(Ok(5.0), |text| text.parse())?;
     let duration = Duration::try_from_secs_f64(seconds)?;
-    let bench = Bench::new()?;
-    let one_by_one = bench.per_second(1, duration)?;
-    let in_batches = bench.per_second(BATCH, duration)?;
+    let workload = Workload::new()?;
+    let one_by_one = workload.per_second(1, duration)?;
+    let in_batches = workload.per_second(BATCH_SIZE, duration)?;
     println!(
         "{{\"verifiers\":{VERIFIERS},\"one_by_one_per_second\":{one_by_one:.0},\
          \"in_batches_per_second\":{in_batches:.0}}}"
@@ -43,34 +43,34 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// What is to be verified, for whom.
-struct Bench {
+struct Workload {
     origin: Origin,
     domain: Domain,
     requests: Vec<Request>,
 }
 
-impl Bench {
+impl Workload {
     fn new() -> Result<Self, Box<dyn Error>> {
         let chain = Chain::parse("0123456789abcdef")?;
         let name = "dev.localhost".to_owned();
         let origin = Origin { name, chain, model: FaultModel::Bft };
         let domain = Domain::new(&origin.to_string());
         let key = SecretKey::from_seed(Role::Client, &[7; 32]);
-        let requests = (0..REQUESTS).map(|number| signed(number, &key, domain.authority()));
+        let requests = (0..REQUESTS).map(|number| signed_request(number, &key, domain.authority()));
         let requests = requests.collect::<Result<_, _>>()?;
         Ok(Self { origin, domain, requests })
     }
 
     /// Requests a second that all verifiers have checked, so many at once.
-    fn per_second(&self, together: usize, duration: Duration) -> Result<f64, Box<dyn Error>> {
-        let begin = Barrier::new(VERIFIERS.into());
+    fn per_second(&self, batch_size: usize, duration: Duration) -> Result<f64, Box<dyn Error>> {
+        let barrier = Barrier::new(VERIFIERS.into());
         let verify = || -> Result<f64, String> {
-            begin.wait();
+            barrier.wait();
             let (start, mut checked) = (Instant::now(), 0);
             while start.elapsed() < duration {
                 let verifier = self.verifier()?;
-                for requests in self.requests.chunks(together) {
-                    let mut claims: Vec<Claim> = Vec::with_capacity(together);
+                for requests in self.requests.chunks(batch_size) {
+                    let mut claims: Vec<Claim> = Vec::with_capacity(batch_size);
                     requests.iter().for_each(|it| it.claims(&self.domain, &mut claims));
                     if claims.len() != requests.len() || !verifier.check(&claims) {
                         return Err("a request that was signed does not verify".to_owned());
@@ -91,8 +91,8 @@ impl Bench {
     }
 
     fn verifier(&self) -> Result<Verifier, String> {
-        let four = Committee::new(VERIFIERS, FaultModel::Bft);
-        let committee = four.map_err(|error| error.to_string())?;
+        let committee = Committee::new(VERIFIERS, FaultModel::Bft);
+        let committee = committee.map_err(|error| error.to_string())?;
         let policy = MacKeyring::new(0).policy(&self.origin, committee);
         let policy = policy.map_err(|error| error.to_string())?;
         let keys = committee
@@ -104,23 +104,27 @@ impl Bench {
 }
 
 /// A write of 512 bytes, signed as `quorate bench --sign` does.
-fn signed(number: u64, key: &SecretKey, authority: &str) -> Result<Request, Box<dyn Error>> {
-    let field = |name: &str, value: String| (name.to_owned(), value);
+fn signed_request(
+    number: u64,
+    key: &SecretKey,
+    authority: &str,
+) -> Result<Request, Box<dyn Error>> {
+    let header = |name: &str, value: String| (name.to_owned(), value);
     let mut request = Request {
         method: "PUT".to_owned(),
         path: format!("/kv/{number:016}"),
         query: "?".to_owned(),
         fields: vec![
-            field("content-type", "application/octet-stream".to_owned()),
-            field("idempotency-key", format!("\"{number:032x}\"")),
+            header("content-type", "application/octet-stream".to_owned()),
+            header("idempotency-key", format!("\"{number:032x}\"")),
         ],
         body: vec![b'q'; 512].into(),
         salt: Salt([7; 16]),
         signature: None,
     };
     let params = signature_params(1_700_000_000, &key.public());
-    let none = Signature([0; Signature::SIZE]);
-    let mut signature = ClientSignature { key: key.public(), params, signature: none };
+    let placeholder = Signature([0; Signature::SIZE]);
+    let mut signature = ClientSignature { key: key.public(), params, signature: placeholder };
     let base = signature_base(&request, authority, &signature)?;
     signature.signature = key.sign(base.as_bytes());
     request.signature = Some(signature);

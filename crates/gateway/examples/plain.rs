@@ -15,7 +15,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let listener = tokio::net::TcpListener::bind(&address).await?;
     println!("listening on {}", listener.local_addr()?);
     // It reads the content, as every other server must.
-    let created = |_content: Bytes| async { StatusCode::CREATED };
+    let created = |_body: Bytes| async { StatusCode::CREATED };
     axum::serve(listener, Router::new().fallback(created)).await?;
     Ok(())
 }

@@ -22,7 +22,7 @@ use std::{error::Error, fs, hint::black_box, time::Instant};
 const ROUNDS: usize = 5_000;
 
 /// Fields that the gateway adds by itself.
-const OWN: [&str; 6] =
+const GATEWAY_HEADERS: [&str; 6] =
     ["content-digest", "content-length", "date", "link", "server-timing", "access-control"];
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -63,7 +63,7 @@ impl Costs {
     ) -> Result<Self, Box<dyn Error>> {
         verify(policy, &Strict, request, response)?;
         let verify = median_us(|| (), |()| verify(policy, &Strict, request, response).is_ok());
-        let proven = proven(response)?;
+        let proven = reconstruct_proven(response)?;
         let proof = TlogProof::parse(&proven.proof)?;
         if proof.text() != proven.proof {
             return Err("the proof is not written as it was read".into());
@@ -97,14 +97,14 @@ impl std::fmt::Display for Costs {
 
 /// How long it takes, in the middle of many times; what it works on is made before, and what it
 /// says must be true.
-fn median_us<T>(make: impl Fn() -> T, work: impl Fn(T) -> bool) -> Result<f64, String> {
+fn median_us<T>(prepare: impl Fn() -> T, work: impl Fn(T) -> bool) -> Result<f64, String> {
     let mut times = Vec::with_capacity(ROUNDS);
     for _ in 0..ROUNDS {
-        let made = make();
-        let begin = Instant::now();
-        let right = work(black_box(made));
-        times.push(begin.elapsed());
-        if !black_box(right) {
+        let input = prepare();
+        let start = Instant::now();
+        let succeeded = work(black_box(input));
+        times.push(start.elapsed());
+        if !black_box(succeeded) {
             return Err("what was measured failed".to_owned());
         }
     }
@@ -113,21 +113,23 @@ fn median_us<T>(make: impl Fn() -> T, work: impl Fn(T) -> bool) -> Result<f64, S
 }
 
 /// What the replica had given to its gateway for this response.
-fn proven(response: &ReceivedResponse) -> Result<Proven, Box<dyn Error>> {
-    let field = |name: &str| {
-        let found = response.fields.iter().find(|(field, _)| field.eq_ignore_ascii_case(name));
+fn reconstruct_proven(response: &ReceivedResponse) -> Result<Proven, Box<dyn Error>> {
+    let header = |name: &str| {
+        let found = response.fields.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
         found.map(|(_, value)| value.as_str())
     };
-    let encoded = field("quorate-proof").ok_or("the response has no proof")?;
+    let encoded = header("quorate-proof").ok_or("the response has no proof")?;
     let proof = String::from_utf8(BASE64.decode(encoded.trim_matches(':'))?)?;
     let index = TlogProof::parse(&proof)?.index;
-    let own = |name: &str| OWN.iter().chain(&["quorate-"]).any(|own| name.starts_with(own));
+    let is_from_gateway = |name: &str| {
+        GATEWAY_HEADERS.iter().chain(&["quorate-"]).any(|prefix| name.starts_with(prefix))
+    };
     let fields =
         response.fields.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone()));
     Ok(Proven {
         response: Response {
             status: response.status,
-            fields: fields.filter(|(name, _)| !own(name)).collect(),
+            fields: fields.filter(|(name, _)| !is_from_gateway(name)).collect(),
             body: response.body.clone(),
         },
         // Beside the index their length alone matters.

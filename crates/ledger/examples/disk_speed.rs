@@ -13,27 +13,27 @@ use std::{
     time::{Duration, Instant},
 };
 
-const ENOUGH: Duration = Duration::from_secs(2);
+const DURATION: Duration = Duration::from_secs(2);
 
 fn main() -> Result<(), Box<dyn Error>> {
     let temporary = tempfile::tempdir_in(".")?;
-    let folder = std::env::args().nth(1).map_or(temporary.path().to_owned(), Into::into);
+    let dir = std::env::args().nth(1).map_or(temporary.path().to_owned(), Into::into);
     let chain = Chain::parse("5f2c9a17d0e84b63")?;
     let owner = Owner { chain, replica: ReplicaId(0) };
-    votes(&folder, owner)?;
-    entries(&folder, owner)?;
-    snapshots(&folder, owner)
+    measure_wal(&dir, owner)?;
+    measure_log(&dir, owner)?;
+    measure_snapshots(&dir, owner)
 }
 
-fn votes(folder: &Path, owner: Owner) -> Result<(), Box<dyn Error>> {
+fn measure_wal(dir: &Path, owner: Owner) -> Result<(), Box<dyn Error>> {
     println!("write-ahead log: one write and one fdatasync a group");
     for (records, bytes) in [(1, 200), (10, 200), (100, 200), (1, 110_000), (4, 110_000)] {
-        let disk = FileDisk::open(folder.join(format!("votes-{records}-{bytes}")))?;
+        let disk = FileDisk::open(dir.join(format!("votes-{records}-{bytes}")))?;
         let mut wal = Wal::create(disk, owner)?;
         let payload = vec![0xa5; bytes];
         let mut times = Vec::new();
         let start = Instant::now();
-        while start.elapsed() < ENOUGH {
+        while start.elapsed() < DURATION {
             let group = Instant::now();
             for _ in 0..records {
                 wal.append(Some(Slot(times.len() as u64)), &payload)?;
@@ -43,15 +43,15 @@ fn votes(folder: &Path, owner: Owner) -> Result<(), Box<dyn Error>> {
         }
         let seconds = start.elapsed().as_secs_f64();
         times.sort();
-        let at = |percent: usize| times[(times.len() - 1) * percent / 100].as_micros();
+        let percentile_us = |percent: usize| times[(times.len() - 1) * percent / 100].as_micros();
         println!(
             "  {records:>3} x {bytes:>6} B: {:>7.0} groups/s {:>8.0} records/s {:>6.1} MB/s, \
              p50 {} us, p99 {} us",
             times.len() as f64 / seconds,
             (times.len() * records) as f64 / seconds,
             (times.len() * records * bytes) as f64 / seconds / 1e6,
-            at(50),
-            at(99),
+            percentile_us(50),
+            percentile_us(99),
         );
     }
     Ok(())
@@ -76,13 +76,13 @@ fn item(index: u64) -> LogItem {
     LogItem { entry, exchange: Some(exchange), opening: None }
 }
 
-fn entries(folder: &Path, owner: Owner) -> Result<(), Box<dyn Error>> {
+fn measure_log(dir: &Path, owner: Owner) -> Result<(), Box<dyn Error>> {
     println!("log of entries, 512 B a request: no fsync");
     for batch in [1, 10, 200] {
-        let disk = FileDisk::open(folder.join(format!("log-{batch}")))?;
+        let disk = FileDisk::open(dir.join(format!("log-{batch}")))?;
         let mut log = Log::open(disk.clone(), owner)?.log;
         let mut spent = Duration::ZERO;
-        while spent < ENOUGH {
+        while spent < DURATION {
             let items: Vec<_> = (log.size()..log.size() + batch).map(item).collect();
             let start = Instant::now();
             log.append(&items)?;
@@ -111,8 +111,8 @@ fn entries(folder: &Path, owner: Owner) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-fn snapshots(folder: &Path, owner: Owner) -> Result<(), Box<dyn Error>> {
-    let mut snapshots = Snapshots::new(FileDisk::open(folder.join("snapshots"))?, owner);
+fn measure_snapshots(dir: &Path, owner: Owner) -> Result<(), Box<dyn Error>> {
+    let mut snapshots = Snapshots::new(FileDisk::open(dir.join("snapshots"))?, owner);
     let start = Instant::now();
     snapshots.save(Slot(1), b"manifest", (0..256).map(|_| vec![0x77; 400_000]))?;
     println!("snapshot of 100 MB: saved in {} ms", start.elapsed().as_millis());

@@ -25,14 +25,14 @@ const TABLE: &str = "docs/seeded-bugs.md";
 /// A bug of the table is given so many times the seeds that it took when the table was written, and
 /// no fewer than so many: each change of a plan deals anew. One that is not there may be elsewhere
 /// by now, and so many seeds of every deal are tried.
-const PATIENCE: u64 = 3;
-const SEEDS_LEAST: u64 = 50;
-const SEEDS_ELSEWHERE: u64 = 1_000;
+const SEEDS_FACTOR: u64 = 3;
+const SEEDS_MIN: u64 = 50;
+const SEEDS_FALLBACK: u64 = 1_000;
 
 /// How far all deals are tried before any is tried further.
 const STEPS: [u64; 7] = [25, 100, 300, 1_000, 3_000, 10_000, SEEDS_MAX];
 
-const ABOUT: &str = "# Seeded bugs
+const INTRODUCTION: &str = "# Seeded bugs
 
 A check that never failed shows nothing. So mistakes that \
                      implementations of such protocols really
@@ -69,7 +69,7 @@ One mistake is left to a story, since seeds do not find it: a report with a gap 
 
 /// What the command line asks for.
 #[derive(Debug)]
-struct Task {
+struct Options {
     only: Vec<String>,
     seeds: Option<u64>,
     deals: Vec<Deal>,
@@ -77,26 +77,26 @@ struct Task {
     write: bool,
 }
 
-impl Task {
-    fn parse(mut words: impl Iterator<Item = String>) -> Result<Self, String> {
+impl Options {
+    fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Self, String> {
         let threads = std::thread::available_parallelism().unwrap_or(NonZero::<usize>::MIN);
-        let mut task =
+        let mut options =
             Self { only: Vec::new(), seeds: None, deals: Deal::ALL.into(), threads, write: false };
-        while let Some(word) = words.next() {
-            let mut value = || words.next().ok_or(format!("{word} needs a value"));
-            match word.as_str() {
-                "--write" => task.write = true,
-                "--only" => task.only.push(value()?),
-                "--seeds" => task.seeds = Some(number(&value()?)?),
-                "--plans" => task.deals = vec![Deal::named(&value()?).ok_or("no such plans")?],
-                "--threads" => task.threads = number(&value()?)?,
-                _ => return Err(format!("there is no `{word}`")),
+        while let Some(argument) = arguments.next() {
+            let mut value = || arguments.next().ok_or(format!("{argument} needs a value"));
+            match argument.as_str() {
+                "--write" => options.write = true,
+                "--only" => options.only.push(value()?),
+                "--seeds" => options.seeds = Some(number(&value()?)?),
+                "--plans" => options.deals = vec![Deal::named(&value()?).ok_or("no such plans")?],
+                "--threads" => options.threads = number(&value()?)?,
+                _ => return Err(format!("there is no `{argument}`")),
             }
         }
         let unknown = |name: &&String| Bug::ALL.iter().all(|bug| bug.name() != **name);
-        match task.only.iter().find(unknown) {
+        match options.only.iter().find(unknown) {
             Some(name) => Err(format!("there is no bug `{name}`")),
-            None => Ok(task),
+            None => Ok(options),
         }
     }
 
@@ -108,22 +108,22 @@ impl Task {
 
     /// Looks for a bug where the table says that it is, then everywhere; if the table is to be
     /// written, at once everywhere.
-    fn hunt(&self, bug: Bug, tabled: Option<(Deal, u64)>) -> Option<Find> {
+    fn search(&self, bug: Bug, recorded: Option<(Deal, u64)>) -> Option<Find> {
         if self.write {
-            return self.hunt_everywhere(bug, self.seeds.unwrap_or(SEEDS_MAX));
+            return self.search_all_plans(bug, self.seeds.unwrap_or(SEEDS_MAX));
         }
-        let (deal, seeds) = tabled?;
-        let usual = seeds.saturating_mul(PATIENCE).clamp(SEEDS_LEAST, SEEDS_MAX);
+        let (deal, seeds) = recorded?;
+        let usual = seeds.saturating_mul(SEEDS_FACTOR).clamp(SEEDS_MIN, SEEDS_MAX);
         // The seed that found it last time usually does so again.
-        self.step(bug, deal, seeds.saturating_sub(1), seeds)
-            .or_else(|| self.step(bug, deal, 0, self.seeds.unwrap_or(usual)))
-            .or_else(|| self.hunt_everywhere(bug, self.seeds.unwrap_or(SEEDS_ELSEWHERE)))
+        self.search_seeds(bug, deal, seeds.saturating_sub(1), seeds)
+            .or_else(|| self.search_seeds(bug, deal, 0, self.seeds.unwrap_or(usual)))
+            .or_else(|| self.search_all_plans(bug, self.seeds.unwrap_or(SEEDS_FALLBACK)))
     }
 
-    fn hunt_everywhere(&self, bug: Bug, most: u64) -> Option<Find> {
+    fn search_all_plans(&self, bug: Bug, seeds_max: u64) -> Option<Find> {
         let mut first = 0;
-        for end in STEPS.map(|step| step.min(most)) {
-            let find = self.deals.iter().find_map(|&deal| self.step(bug, deal, first, end));
+        for end in STEPS.map(|step| step.min(seeds_max)) {
+            let find = self.deals.iter().find_map(|&deal| self.search_seeds(bug, deal, first, end));
             if find.is_some() {
                 return find;
             }
@@ -132,7 +132,7 @@ impl Task {
         None
     }
 
-    fn step(&self, bug: Bug, deal: Deal, first: u64, end: u64) -> Option<Find> {
+    fn search_seeds(&self, bug: Bug, deal: Deal, first: u64, end: u64) -> Option<Find> {
         let hunt = hunt(bug, deal, first..end, self.threads);
         for Find { deal, seed, failure, .. } in hunt.unsound {
             println!("without any bug, seed {seed} of {deal} fails: {failure}");
@@ -141,20 +141,20 @@ impl Task {
     }
 }
 
-fn number<N: std::str::FromStr>(word: &str) -> Result<N, String> {
-    word.parse().map_err(|_| format!("`{word}` is no number"))
+fn number<N: std::str::FromStr>(argument: &str) -> Result<N, String> {
+    argument.parse().map_err(|_| format!("`{argument}` is no number"))
 }
 
 fn main() -> ExitCode {
-    let task = match Task::parse(std::env::args().skip(1)) {
-        Ok(task) => task,
-        Err(reason) => {
+    let options = match Options::parse(std::env::args().skip(1)) {
+        Ok(options) => options,
+        Err(error) => {
             let usage = "--only NAME, --seeds MOST, --plans NAME, --threads COUNT, --write";
-            eprintln!("{reason}\n\n{usage}");
+            eprintln!("{error}\n\n{usage}");
             return ExitCode::from(2);
         }
     };
-    match carry_out(&task) {
+    match run(&options) {
         Ok(0) => ExitCode::SUCCESS,
         Ok(missed) => {
             eprintln!("{missed} bugs were not found");
@@ -168,24 +168,24 @@ fn main() -> ExitCode {
 }
 
 /// Looks for the bugs, and gives how many stay unfound.
-fn carry_out(task: &Task) -> io::Result<usize> {
+fn run(options: &Options) -> io::Result<usize> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut table = Table::read(&root.join(TABLE));
-    let (bugs, mut missed) = (task.bugs(), 0);
+    let (bugs, mut missed) = (options.bugs(), 0);
     for &bug in &bugs {
-        let Some(find) = task.hunt(bug, table.place(bug)) else {
+        let Some(find) = options.search(bug, table.last_find(bug)) else {
             missed += 1;
             println!("{bug}: not found");
             continue;
         };
         let Find { deal, seed, n, failure } = find;
-        let said: String = failure.to_string().chars().take(240).collect();
-        println!("{bug}: seed {seed} of {deal}, {n} replicas, {said}");
+        let message: String = failure.to_string().chars().take(240).collect();
+        println!("{bug}: seed {seed} of {deal}, {n} replicas, {message}");
         let (seeds, check, what) = (seed + 1, failure.violation.check, bug.what());
-        let place = places(&root, bug)?.join(" ");
-        let row = format!("| `{bug}` | {what} | {place} | {deal} | {seeds} ({n}) | {check} |");
+        let files = source_files(&root, bug)?.join(" ");
+        let row = format!("| `{bug}` | {what} | {files} | {deal} | {seeds} ({n}) | {check} |");
         table.rows.insert(bug.name().to_owned(), row);
-        if task.write {
+        if options.write {
             fs::write(root.join(TABLE), table.text())?;
         }
     }
@@ -210,7 +210,7 @@ impl Table {
     }
 
     /// What dealt the plans in which a bug was found, and how many seeds it took.
-    fn place(&self, bug: Bug) -> Option<(Deal, u64)> {
+    fn last_find(&self, bug: Bug) -> Option<(Deal, u64)> {
         let mut cells = self.rows.get(bug.name())?.split('|').skip(4).map(str::trim);
         let deal = Deal::named(cells.next()?)?;
         Some((deal, cells.next()?.split(' ').next()?.parse().ok()?))
@@ -218,34 +218,34 @@ impl Table {
 
     /// The document, in the order of the bugs.
     fn text(&self) -> String {
-        let head = "| bug | what is wrong | where | plans | seeds | found by |\n\
+        let header = "| bug | what is wrong | where | plans | seeds | found by |\n\
                     |---|---|---|---|---|---|\n";
         let rows = Bug::ALL.iter().filter_map(|bug| self.rows.get(bug.name()));
-        rows.fold(format!("{ABOUT}{head}"), |text, row| text + row + "\n")
+        rows.fold(format!("{INTRODUCTION}{header}"), |text, row| text + row + "\n")
     }
 }
 
 /// The files in which a bug is made.
-fn places(root: &Path, bug: Bug) -> io::Result<Vec<String>> {
-    let mut ahead: Vec<PathBuf> = vec![root.join("crates")];
-    let (mut places, word) = (Vec::new(), format!("seeded(Bug::{bug:?})"));
-    while let Some(folder) = ahead.pop() {
-        for entry in fs::read_dir(folder)? {
+fn source_files(root: &Path, bug: Bug) -> io::Result<Vec<String>> {
+    let mut pending: Vec<PathBuf> = vec![root.join("crates")];
+    let (mut files, call) = (Vec::new(), format!("seeded(Bug::{bug:?})"));
+    while let Some(dir) = pending.pop() {
+        for entry in fs::read_dir(dir)? {
             let path = entry?.path();
             if path.is_dir() {
-                ahead.push(path);
+                pending.push(path);
             } else if path.extension().is_some_and(|it| it == "rs")
-                && fs::read_to_string(&path)?.contains(&word)
+                && fs::read_to_string(&path)?.contains(&call)
             {
                 let name = path.strip_prefix(root).unwrap_or(&path).to_string_lossy();
                 let short = name.trim_start_matches("crates/").replace("/src/", "/");
-                places.push(format!("`{short}`"));
+                files.push(format!("`{short}`"));
             }
         }
     }
-    places.sort();
-    match places.is_empty() {
+    files.sort();
+    match files.is_empty() {
         true => Err(io::Error::other(format!("nothing makes {bug}"))),
-        false => Ok(places),
+        false => Ok(files),
     }
 }

@@ -24,7 +24,7 @@ type Stage = fn(u32) -> Result<(), Box<dyn Error>>;
 const STAGES: [(&str, Stage); 5] = [
     ("codec", codec),
     ("root", root),
-    ("verify", proof),
+    ("verify", verify_response),
     ("pipeline", |times| pipeline(times, Signatures::Macs)),
     ("pipeline-signed", |times| pipeline(times, Signatures::Real)),
 ];
@@ -72,7 +72,7 @@ fn root(times: u32) -> Result<(), Box<dyn Error>> {
 }
 
 /// What a client does with a response: the worked example, judged by its policy.
-fn proof(times: u32) -> Result<(), Box<dyn Error>> {
+fn verify_response(times: u32) -> Result<(), Box<dyn Error>> {
     let policy = Policy::parse(include_str!("../../proof/testdata/example/policy.txt"))?;
     let request = parse_request(include_bytes!("../../proof/testdata/example/request.http"))?;
     let response = include_bytes!("../../proof/testdata/example/response.http");

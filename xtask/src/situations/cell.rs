@@ -9,7 +9,7 @@ use std::{
 };
 
 /// What gives a process mounts that nobody else sees, and that end with it.
-const UNSHARE: [&str; 3] = ["--mount", "--propagation", "private"];
+const UNSHARE_ARGUMENTS: [&str; 3] = ["--mount", "--propagation", "private"];
 
 /// One situation in one mode.
 #[derive(Debug, Default)]
@@ -37,8 +37,8 @@ impl Cell {
         format!("{}/{}", self.mode, self.situation)
     }
 
-    pub(super) fn log_in(&self, folder: &Path) -> PathBuf {
-        folder.join(format!("{}.{}.log", self.mode, self.situation))
+    pub(super) fn log_path(&self, dir: &Path) -> PathBuf {
+        dir.join(format!("{}.{}.log", self.mode, self.situation))
     }
 
     fn parse(line: &str) -> Option<Self> {
@@ -63,19 +63,19 @@ impl Cell {
 impl Programs {
     /// Builds what the options do not name.
     pub(super) fn prepare(options: &Options) -> Result<Self, String> {
-        let failed = |error: std::io::Error| format!("{}: {error}", options.folder.display());
-        fs::create_dir_all(&options.folder).map_err(failed)?;
-        let folder = options.folder.canonicalize().map_err(failed)?;
-        let lock = File::create(folder.join("lock")).map_err(failed)?;
-        let busy = format!("another run uses {}; name another --dir and --port", folder.display());
+        let failed = |error: std::io::Error| format!("{}: {error}", options.dir.display());
+        fs::create_dir_all(&options.dir).map_err(failed)?;
+        let dir = options.dir.canonicalize().map_err(failed)?;
+        let lock = File::create(dir.join("lock")).map_err(failed)?;
+        let busy = format!("another run uses {}; name another --dir and --port", dir.display());
         lock.try_lock().map_err(|_| busy)?;
         let tests = options.tests.clone().map_or_else(build, Ok)?;
         // Cargo puts tests into `deps`, beside the binary.
         let binary = options.binary.clone().unwrap_or_else(|| tests.with_file_name("../quorate"));
         let copy = |from: &Path, name: &str| {
             // A trusted counter of an interrupted run may still execute the old file.
-            let _ = fs::remove_file(folder.join(name));
-            let copied = fs::copy(from, folder.join(name)).map(|_| folder.join(name));
+            let _ = fs::remove_file(dir.join(name));
+            let copied = fs::copy(from, dir.join(name)).map(|_| dir.join(name));
             copied.map_err(|error| format!("{}: {error}", from.display()))
         };
         Ok(Self { tests: copy(&tests, "tests")?, binary: copy(&binary, "quorate")?, _lock: lock })
@@ -84,7 +84,7 @@ impl Programs {
     /// All cells of the matrix.
     pub(super) fn cells(&self, options: &Options) -> Result<Vec<Cell>, String> {
         let mut command = Command::new(&self.tests);
-        let listed = self.test(&mut command, "the_cells_are_listed", options).output();
+        let listed = self.select_test(&mut command, "the_cells_are_listed", options).output();
         let listed = listed.map_err(|error| format!("the tests do not start: {error}"))?;
         let text = String::from_utf8_lossy(&listed.stdout);
         let mut cells: Vec<_> = text.lines().filter_map(Cell::parse).collect();
@@ -94,8 +94,8 @@ impl Programs {
                 String::from_utf8_lossy(&listed.stderr)
             ));
         }
-        let mount = ["mount", "-t", "tmpfs", "tmpfs", &options.folder.to_string_lossy()];
-        if let Err(error) = crate::output("unshare", &[&UNSHARE[..], &mount].concat()) {
+        let mount = ["mount", "-t", "tmpfs", "tmpfs", &options.dir.to_string_lossy()];
+        if let Err(error) = crate::output("unshare", &[&UNSHARE_ARGUMENTS[..], &mount].concat()) {
             for cell in cells.iter_mut().filter(|cell| cell.mounts) {
                 cell.missing = Some(format!("this user may not mount a small disk: {error}"));
             }
@@ -105,26 +105,31 @@ impl Programs {
 
     /// Runs a cell on the ports of a job. The error is the cell's output.
     pub(super) fn run(&self, cell: &Cell, options: &Options, job: u16) -> Result<(), String> {
-        let path = cell.log_in(&options.folder);
+        let path = cell.log_path(&options.dir);
         let failed = |error: std::io::Error| format!("{}: {error}", path.display());
         let log = File::create(&path).map_err(failed)?;
         let mut command =
             Command::new(if cell.mounts { Path::new("unshare") } else { &self.tests });
         if cell.mounts {
-            command.args(UNSHARE).arg(&self.tests);
+            command.args(UNSHARE_ARGUMENTS).arg(&self.tests);
         }
-        self.test(&mut command, "one_cell_holds", options)
+        self.select_test(&mut command, "one_cell_holds", options)
             .env("QUORATE_CELL", cell.name())
             .env("QUORATE_PORT", (options.port + 10 * job).to_string())
             .envs(options.store.then_some(("QUORATE_STORE", "1")));
         let status = command.stdout(log.try_clone().map_err(failed)?).stderr(log).status();
         let succeeded = status.map_err(failed)?.success();
         let output = String::from_utf8_lossy(&fs::read(&path).map_err(failed)?).into_owned();
-        let has_run = output.lines().any(|line| crate::slow::passed_in(line) == Some(1));
+        let has_run = output.lines().any(|line| crate::slow::parse_passed(line) == Some(1));
         if succeeded && has_run { Ok(()) } else { Err(output) }
     }
 
-    fn test<'a>(&self, command: &'a mut Command, name: &str, options: &Options) -> &'a mut Command {
+    fn select_test<'a>(
+        &self,
+        command: &'a mut Command,
+        name: &str,
+        options: &Options,
+    ) -> &'a mut Command {
         command.args(["--ignored", "--nocapture", "--exact", &format!("situations::{name}")]);
         command.envs(options.older.as_ref().map(|older| ("QUORATE_OLDER", older)));
         command.env("QUORATE_BINARY", &self.binary).stdin(Stdio::null())

@@ -40,19 +40,19 @@ pub(super) struct Options {
     pub(super) store: bool,
     pub(super) tests: Option<PathBuf>,
     pub(super) port: u16,
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
 }
 
 impl Options {
     pub(super) fn parse(arguments: &[String]) -> Result<Self, String> {
-        let folder = crate::target().join("situations");
-        let mut options = Self { jobs: 3, port: 26_000, folder, ..Self::default() };
+        let dir = crate::target().join("situations");
+        let mut options = Self { jobs: 3, port: 26_000, dir, ..Self::default() };
         let mut arguments = arguments.iter();
         while let Some(name) = arguments.next() {
             let mut value = || arguments.next().ok_or(format!("{name} needs a value"));
-            let number = |text: &String, least: u16, most: u16| {
-                let number = text.parse().ok().filter(|it| (least..=most).contains(it));
-                number.ok_or(format!("{name} needs a number from {least} to {most}"))
+            let number = |text: &String, min: u16, max: u16| {
+                let number = text.parse().ok().filter(|it| (min..=max).contains(it));
+                number.ok_or(format!("{name} needs a number from {min} to {max}"))
             };
             let file = |text: &String| {
                 let path = std::fs::canonicalize(text).ok().filter(|path| path.is_file());
@@ -71,7 +71,7 @@ impl Options {
                 "--store" => options.store = true,
                 "--tests" => options.tests = file(value()?)?,
                 "--port" => options.port = number(value()?, 1024, 65_000)?,
-                "--dir" => options.folder = value()?.into(),
+                "--dir" => options.dir = value()?.into(),
                 _ => return Err(format!("there is no option {name}")),
             }
         }
@@ -82,7 +82,7 @@ impl Options {
     }
 
     /// The cells that are asked for.
-    pub(super) fn choose(&self, mut cells: Vec<Cell>) -> Result<Vec<Cell>, String> {
+    pub(super) fn select(&self, mut cells: Vec<Cell>) -> Result<Vec<Cell>, String> {
         check_names("mode", &self.modes, cells.iter().map(|cell| &cell.mode))?;
         check_names("situation", &self.situations, cells.iter().map(|cell| &cell.situation))?;
         let is_sample = !self.all && self.modes.is_empty() && self.situations.is_empty();
@@ -97,41 +97,43 @@ impl Options {
 }
 
 fn check_names<'a>(
-    what: &str,
-    asked: &[String],
+    noun: &str,
+    requested: &[String],
     known: impl Iterator<Item = &'a String>,
 ) -> Result<(), String> {
     let known: std::collections::BTreeSet<_> = known.map(String::as_str).collect();
-    let Some(unknown) = asked.iter().find(|it| !known.contains(it.as_str())) else { return Ok(()) };
-    Err(format!("there is no {what} `{unknown}`; there are: {}", Vec::from_iter(known).join(", ")))
+    let Some(unknown) = requested.iter().find(|it| !known.contains(it.as_str())) else {
+        return Ok(());
+    };
+    Err(format!("there is no {noun} `{unknown}`; there are: {}", Vec::from_iter(known).join(", ")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn chosen(line: &str) -> Result<String, String> {
-        let words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
+    fn selected(line: &str) -> Result<String, String> {
+        let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
         let in_sample = Cell { sample: true, ..Cell::example("a", "kill") };
         let cells = vec![in_sample, Cell::example("a", "pause"), Cell::example("b", "kill")];
-        let cells = Options::parse(&words)?.choose(cells)?;
+        let cells = Options::parse(&arguments)?.select(cells)?;
         Ok(cells.iter().map(Cell::name).collect::<Vec<_>>().join(" "))
     }
 
     #[test]
-    fn options_choose_the_sample_a_row_a_column_or_all() {
-        assert_eq!(chosen("--jobs 2").unwrap(), "a/kill");
-        assert_eq!(chosen("--mode a").unwrap(), "a/kill a/pause");
-        assert_eq!(chosen("--situation kill").unwrap(), "a/kill b/kill");
-        assert_eq!(chosen("--mode a,b --situation pause").unwrap(), "a/pause");
-        assert_eq!(chosen("--all").unwrap(), "a/kill a/pause b/kill");
+    fn options_select_the_sample_a_row_a_column_or_all() {
+        assert_eq!(selected("--jobs 2").unwrap(), "a/kill");
+        assert_eq!(selected("--mode a").unwrap(), "a/kill a/pause");
+        assert_eq!(selected("--situation kill").unwrap(), "a/kill b/kill");
+        assert_eq!(selected("--mode a,b --situation pause").unwrap(), "a/pause");
+        assert_eq!(selected("--all").unwrap(), "a/kill a/pause b/kill");
     }
 
     #[test]
     fn a_mistyped_option_or_name_is_refused() {
-        assert_eq!(chosen("--mode c").unwrap_err(), "there is no mode `c`; there are: a, b");
+        assert_eq!(selected("--mode c").unwrap_err(), "there is no mode `c`; there are: a, b");
         for line in ["--al", "--mode", "--jobs 0", "--jobs 11", "--binary /no/such", "--store"] {
-            assert!(chosen(line).is_err(), "{line}");
+            assert!(selected(line).is_err(), "{line}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Which crate may use which.
 
-use crate::tree::{none, read, root};
+use crate::tree::{assert_none, read, root};
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,7 +9,7 @@ use std::{
 };
 
 /// What each crate may use; `types` may be used by all. ARCHITECTURE.md shows the same table.
-const ROOMS: [(&str, &[&str]); 20] = [
+const ALLOWED: [(&str, &[&str]); 20] = [
     ("types", &[]),
     ("proof", &[]),
     ("system", &[]),
@@ -37,15 +37,15 @@ const ROOMS: [(&str, &[&str]); 20] = [
             "service", "rollup", "proof", "crypto",
         ],
     ),
-    ("cli", EVERY),
+    ("cli", ALL_LIBRARIES),
     ("sim", &["replica", "protocol", "service", "ledger", "proof", "crypto"]),
     ("quorate", &["cli", "service"]),
     ("xtask", &[]),
-    ("fuzz", EVERY),
+    ("fuzz", ALL_LIBRARIES),
 ];
 
 /// All crates but the two at the top.
-const EVERY: &[&str] = &[
+const ALL_LIBRARIES: &[&str] = &[
     "proof", "crypto", "protocol", "service", "replica", "ledger", "gateway", "client", "rollup",
     "session", "system", "host", "config", "node", "sim",
 ];
@@ -85,29 +85,29 @@ fn members() -> impl Iterator<Item = &'static Value> {
 }
 
 /// The arrows between the workspace's crates, and whether each is for tests only.
-fn arrows() -> Vec<(&'static str, &'static str, bool)> {
-    let own: BTreeSet<&str> = members().map(|member| text(member, "name")).collect();
+fn edges() -> Vec<(&'static str, &'static str, bool)> {
+    let workspace: BTreeSet<&str> = members().map(|member| text(member, "name")).collect();
     members()
         .flat_map(|member| {
             let from = crate_name(text(member, "name"));
             let to = list(member, "dependencies").iter();
             to.map(move |to| (from, text(to, "name"), to["kind"] == "dev"))
         })
-        .filter(|(_, to, _)| own.contains(to))
+        .filter(|(_, to, _)| workspace.contains(to))
         .map(|(from, to, for_tests)| (from, crate_name(to), for_tests))
         .collect()
 }
 
 fn forbidden(from: &str, to: &str) -> bool {
     let allowed =
-        ROOMS.iter().find(|(crate_name, _)| *crate_name == from).map(|(_, allowed)| *allowed);
+        ALLOWED.iter().find(|(crate_name, _)| *crate_name == from).map(|(_, allowed)| *allowed);
     !allowed.is_some_and(|allowed| to == "types" || allowed.contains(&to))
 }
 
 /// Whether a crate may use another, or what it uses may: a test then adds nothing to what its crate
 /// already depends on.
 fn reaches(from: &str, to: &str) -> bool {
-    let below = ROOMS
+    let below = ALLOWED
         .iter()
         .find(|(crate_name, _)| *crate_name == from)
         .map_or(&[][..], |(_, below)| below);
@@ -115,19 +115,19 @@ fn reaches(from: &str, to: &str) -> bool {
 }
 
 #[test]
-fn every_arrow_between_rooms_is_in_the_table() {
-    let arrows = arrows();
-    assert!(arrows.len() > 20, "only {} arrows were seen", arrows.len());
-    let wrong = arrows.iter().filter(|(from, to, for_tests)| match for_tests {
+fn every_dependency_between_crates_is_allowed() {
+    let edges = edges();
+    assert!(edges.len() > 20, "only {} arrows were seen", edges.len());
+    let violations = edges.iter().filter(|(from, to, for_tests)| match for_tests {
         true => !reaches(from, to),
         false => forbidden(from, to),
     });
-    let wrong = wrong.map(|(from, to, _)| format!("{from} -> {to}"));
-    none(wrong.collect(), "arrows not in the table");
+    let violations = violations.map(|(from, to, _)| format!("{from} -> {to}"));
+    assert_none(violations.collect(), "arrows not in the table");
 }
 
 #[test]
-fn the_table_would_have_noticed() {
+fn the_table_forbids_upward_dependencies() {
     assert!(forbidden("protocol", "ledger"));
     assert!(forbidden("service", "proof"));
     assert!(forbidden("types", "proof"));
@@ -141,15 +141,15 @@ fn the_table_would_have_noticed() {
 }
 
 #[test]
-fn every_room_is_in_the_table_and_follows_the_workspaces_lints() {
-    let wrong = members().filter_map(|member| {
+fn every_crate_is_in_the_table_and_uses_the_workspace_lints() {
+    let violations = members().filter_map(|member| {
         let name = text(member, "name");
         let manifest = std::fs::read_to_string(text(member, "manifest_path")).unwrap();
-        let listed = ROOMS.iter().any(|(known, _)| *known == crate_name(name));
+        let listed = ALLOWED.iter().any(|(known, _)| *known == crate_name(name));
         let linted = manifest.contains("[lints]\nworkspace = true\n");
         (!listed || !linted).then(|| format!("{name}: listed {listed}, linted {linted}"))
     });
-    none(wrong.collect(), "crates that are not in the table or not linted");
+    assert_none(violations.collect(), "crates that are not in the table or not linted");
     assert!(members().count() >= 13);
 }
 
@@ -157,7 +157,7 @@ fn every_room_is_in_the_table_and_follows_the_workspaces_lints() {
 fn the_architecture_shows_the_same_table() {
     let shown = read("ARCHITECTURE.md");
     let built: BTreeSet<&str> = members().map(|member| crate_name(text(member, "name"))).collect();
-    let wrong = ROOMS
+    let violations = ALLOWED
         .iter()
         .filter(|(crate_name, _)| !["xtask", "fuzz"].contains(crate_name))
         .filter(|(crate_name, allowed)| {
@@ -165,16 +165,19 @@ fn the_architecture_shows_the_same_table() {
             let uses = row.and_then(|row| row.split('|').nth(3)).map(str::trim);
             let expected = match *allowed {
                 [] => "-".to_owned(),
-                EVERY => "all".to_owned(),
+                ALL_LIBRARIES => "all".to_owned(),
                 some => some.join(", "),
             };
             built.contains(crate_name) && uses != Some(expected.as_str())
         });
-    none(wrong.map(|(crate_name, _)| (*crate_name).to_owned()).collect(), "rows that differ");
+    assert_none(
+        violations.map(|(crate_name, _)| (*crate_name).to_owned()).collect(),
+        "rows that differ",
+    );
 }
 
 #[test]
-fn every_dependency_has_its_line_in_the_decisions() {
+fn the_decisions_mention_every_dependency() {
     let decisions = read("docs/decisions.md");
     let (_, table) = decisions.split_once("\n## Dependencies\n").unwrap();
     let used: BTreeSet<&str> = members()
@@ -183,8 +186,11 @@ fn every_dependency_has_its_line_in_the_decisions() {
         .map(|used| text(used, "name"))
         .collect();
     assert!(used.len() > 30, "only {} dependencies were seen", used.len());
-    let wrong = used.into_iter().filter(|name| !table.contains(&format!("`{name}`")));
-    none(wrong.map(str::to_owned).collect(), "dependencies without a line in docs/decisions.md");
+    let violations = used.into_iter().filter(|name| !table.contains(&format!("`{name}`")));
+    assert_none(
+        violations.map(str::to_owned).collect(),
+        "dependencies without a line in docs/decisions.md",
+    );
 }
 
 /// What each package of the graph needs when it is built for use, development aside.
@@ -198,49 +204,50 @@ fn graph() -> BTreeMap<&'static str, Vec<&'static str>> {
 }
 
 #[test]
-fn rooms_without_io_do_not_reach_a_socket_or_a_runtime() {
+fn crates_without_io_depend_on_no_socket_or_runtime() {
     let graph = graph();
     let packages = list(&METADATA, "packages").iter();
     let names: BTreeMap<&str, &str> =
         packages.map(|package| (text(package, "id"), text(package, "name"))).collect();
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for (id, name) in &names {
         if !name.starts_with("quorate-") || !WITHOUT_IO.contains(&crate_name(name)) {
             continue;
         }
-        let (mut reached, mut ahead) = (BTreeSet::from([*id]), vec![*id]);
-        while let Some(next) = ahead.pop() {
-            ahead.extend(graph[next].iter().filter(|&&to| reached.insert(to)));
+        let (mut reached, mut pending) = (BTreeSet::from([*id]), vec![*id]);
+        while let Some(next) = pending.pop() {
+            pending.extend(graph[next].iter().filter(|&&to| reached.insert(to)));
         }
         let found = reached.iter().map(|id| names[id]).filter(|name| IO.contains(name));
-        wrong.extend(found.map(|found| format!("{name} reaches {found}")));
+        violations.extend(found.map(|found| format!("{name} reaches {found}")));
     }
-    none(wrong, "crates without IO");
+    assert_none(violations, "crates without IO");
 }
 
 /// What makes bugs on purpose; see `quorate_types::bug`.
 const SEEDED: &str = "seeded-bugs";
 
 /// Every feature of a package that names the bugs, with what it names, as `package/feature: what`.
-fn seeding(package: &Value) -> Vec<String> {
+fn seeded_bug_features(package: &Value) -> Vec<String> {
     let features = package["features"].as_object().into_iter().flatten();
     let named = features.flat_map(|(feature, enables)| {
         let enables: Vec<&str> =
             enables.as_array().unwrap().iter().flat_map(|it| it.as_str()).collect();
-        let about = feature == SEEDED || enables.iter().any(|it| it.contains(SEEDED));
-        about.then(|| format!("{}/{feature}: {}", text(package, "name"), enables.join(" ")))
+        let mentions_bugs = feature == SEEDED || enables.iter().any(|it| it.contains(SEEDED));
+        mentions_bugs.then(|| format!("{}/{feature}: {}", text(package, "name"), enables.join(" ")))
     });
-    let asked = list(package, "dependencies")
+    let requested = list(package, "dependencies")
         .iter()
         .filter(|to| to["kind"] != "dev")
         .filter(|to| list(to, "features").iter().any(|feature| feature == SEEDED));
-    let asked = asked.map(|to| format!("{} -> {}", text(package, "name"), text(to, "name")));
-    named.chain(asked).collect()
+    let requested =
+        requested.map(|to| format!("{} -> {}", text(package, "name"), text(to, "name")));
+    named.chain(requested).collect()
 }
 
 #[test]
-fn only_builds_for_tests_can_switch_on_bugs() {
-    let mut found: Vec<String> = members().flat_map(seeding).collect();
+fn only_test_builds_can_enable_seeded_bugs() {
+    let mut found: Vec<String> = members().flat_map(seeded_bug_features).collect();
     found.sort();
     let forwards = ["quorate-protocol", "quorate-sim"]
         .map(|crate_name| format!("{crate_name}/seeded-bugs: quorate-types/seeded-bugs"));
@@ -254,27 +261,30 @@ fn only_builds_for_tests_can_switch_on_bugs() {
         let tree = String::from_utf8(tree.stdout).unwrap();
         tree.lines().filter(|line| line.contains(SEEDED)).map(str::to_owned).collect::<Vec<_>>()
     };
-    none(with_bugs("no-dev"), "packages with bugs");
+    assert_none(with_bugs("no-dev"), "packages with bugs");
     assert!(!with_bugs("normal,dev").is_empty(), "the tests are built without the bugs");
     // The names that this looks for are those that cargo says.
-    let sneaky = serde_json::json!({
+    let offender = serde_json::json!({
         "name": "sneaky",
         "features": {"default": ["quorate-types/seeded-bugs"]},
         "dependencies": [{"name": "quorate-sim", "features": ["seeded-bugs"]}],
     });
-    assert_eq!(seeding(&sneaky).len(), 2);
+    assert_eq!(seeded_bug_features(&offender).len(), 2);
 }
 
 /// Whether a licence expression can be met with these licences.
-fn met(expression: &str, allowed: &[String]) -> bool {
+fn is_satisfied(expression: &str, allowed: &[String]) -> bool {
     // Older manifests write `/` for `OR`. No expression here nests, so parentheses bind an `OR`
     // inside an `AND` and nothing else.
     let expression = expression.replace('/', " OR ");
     if let Some(start) = expression.find('(') {
         let end = start + expression[start..].find(')').unwrap_or(0);
-        let inner = met(&expression[start + 1..end], allowed);
+        let inner = is_satisfied(&expression[start + 1..end], allowed);
         let word = if inner { &allowed[0] } else { "none" };
-        return met(&format!("{}{word}{}", &expression[..start], &expression[end + 1..]), allowed);
+        return is_satisfied(
+            &format!("{}{word}{}", &expression[..start], &expression[end + 1..]),
+            allowed,
+        );
     }
     let all = |part: &str| part.split(" AND ").all(|name| allowed.iter().any(|a| a == name.trim()));
     expression.split(" OR ").any(all)
@@ -286,43 +296,47 @@ fn every_dependency_has_a_licence_that_we_allow() {
     let list_text = deny.split_once("\nallow = [").unwrap().1.split_once(']').unwrap().0;
     let allowed: Vec<String> = list_text.split('"').skip(1).step_by(2).map(str::to_owned).collect();
     assert!(allowed.contains(&"Apache-2.0".to_owned()), "{allowed:?}");
-    let foreign = list(&METADATA, "packages").iter().filter(|p| !p["source"].is_null());
-    let wrong: Vec<String> = foreign
-        .filter(|package| !met(text(package, "license"), &allowed))
+    let external = list(&METADATA, "packages").iter().filter(|p| !p["source"].is_null());
+    let violations: Vec<String> = external
+        .filter(|package| !is_satisfied(text(package, "license"), &allowed))
         .map(|package| format!("{}: {}", text(package, "name"), package["license"]))
         .collect();
-    none(wrong, "licences that deny.toml does not allow");
+    assert_none(violations, "licences that deny.toml does not allow");
 }
 
 #[test]
-fn a_licence_expression_is_read_right() {
+fn licence_expressions_are_evaluated_correctly() {
     let allowed = ["MIT".to_owned(), "Apache-2.0".to_owned()];
     for good in ["MIT", "GPL-3.0 OR MIT", "MIT/Unlicense", "(MIT OR BSD) AND Apache-2.0"] {
-        assert!(met(good, &allowed), "{good}");
+        assert!(is_satisfied(good, &allowed), "{good}");
     }
     for bad in ["", "GPL-3.0", "MIT AND GPL-3.0", "(GPL-3.0 OR BSD) AND MIT"] {
-        assert!(!met(bad, &allowed), "{bad}");
+        assert!(!is_satisfied(bad, &allowed), "{bad}");
     }
 }
 
 #[test]
-fn rooms_that_must_be_deterministic_ban_clocks_and_hash_maps() {
+fn deterministic_crates_ban_clocks_and_hash_maps() {
     let banned =
         ["collections::HashMap", "collections::HashSet", "Instant::now", "SystemTime::now"];
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for crate_name in ["protocol", "service", "replica", "sim"] {
         let rules = read(&format!("crates/{crate_name}/clippy.toml"));
         let missing = banned.iter().filter(|ban| !rules.contains(**ban));
-        wrong.extend(missing.map(|ban| format!("{crate_name}: {ban}")));
+        violations.extend(missing.map(|ban| format!("{crate_name}: {ban}")));
     }
-    none(wrong, "bans missing in a crate_name's clippy.toml");
+    assert_none(violations, "bans missing in a crate_name's clippy.toml");
 }
 
 #[test]
 fn every_clippy_file_bounds_functions_at_70_lines() {
     let files = crate::tree::files("clippy.toml");
     assert!(files.len() > 1);
-    let wrong = files.iter().filter(|file| !file.text.contains("too-many-lines-threshold = 70"));
-    none(wrong.map(|file| file.path.clone()).collect(), "clippy.toml without the bound");
+    let violations =
+        files.iter().filter(|file| !file.text.contains("too-many-lines-threshold = 70"));
+    assert_none(
+        violations.map(|file| file.path.clone()).collect(),
+        "clippy.toml without the bound",
+    );
     assert!(read("Cargo.toml").contains("too_many_lines = \"warn\""));
 }

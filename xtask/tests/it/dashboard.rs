@@ -5,7 +5,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 
 #[test]
-fn the_dashboard_shows_documented_metrics_alone() {
+fn the_dashboard_shows_only_documented_metrics() {
     let documented = read("docs/metrics.md");
     let known: BTreeSet<&str> =
         documented.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
@@ -16,9 +16,9 @@ fn the_dashboard_shows_documented_metrics_alone() {
     let expressions: Vec<&str> = targets.map(|target| target["expr"].as_str().unwrap()).collect();
     assert!(expressions.len() >= 10, "only {} expressions were seen", expressions.len());
     for expression in expressions {
-        let part = |c: char| !c.is_ascii_alphanumeric() && c != '_';
+        let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '_';
         let mut used =
-            expression.split(part).filter(|word| word.starts_with("quorate_")).peekable();
+            expression.split(is_separator).filter(|word| word.starts_with("quorate_")).peekable();
         assert!(used.peek().is_some(), "{expression}");
         for metric in used {
             assert!(known.contains(metric), "{metric} is not in docs/metrics.md");
@@ -30,12 +30,12 @@ fn the_dashboard_shows_documented_metrics_alone() {
 
 /// The names of our metrics in an expression.
 fn metrics_in(expression: &str) -> BTreeSet<&str> {
-    let part = |c: char| !c.is_ascii_alphanumeric() && c != '_';
-    expression.split(part).filter(|word| word.starts_with("quorate_")).collect()
+    let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '_';
+    expression.split(is_separator).filter(|word| word.starts_with("quorate_")).collect()
 }
 
 #[test]
-fn alerts_name_documented_metrics_and_need_no_other_organisation() {
+fn alerts_use_documented_metrics_of_a_single_replica() {
     let documented = read("docs/metrics.md");
     let known: BTreeSet<&str> =
         documented.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
@@ -52,7 +52,10 @@ fn alerts_name_documented_metrics_and_need_no_other_organisation() {
         for metric in used {
             assert!(known.contains(metric), "{metric} is not in docs/metrics.md");
         }
-        let joins = ["sum", "count", "avg", "min(", "max("];
-        assert!(!joins.iter().any(|join| expression.contains(join)), "{expression}: of one alone");
+        let aggregations = ["sum", "count", "avg", "min(", "max("];
+        assert!(
+            !aggregations.iter().any(|name| expression.contains(name)),
+            "{expression}: of one alone"
+        );
     }
 }

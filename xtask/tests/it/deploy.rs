@@ -15,10 +15,10 @@ const UNITS: [&str; 4] = [
 ];
 
 /// Sections with their `Key=Value` lines.
-fn unit(text: &str) -> Result<Vec<(String, String, String)>, String> {
+fn parse_unit(text: &str) -> Result<Vec<(String, String, String)>, String> {
     let mut section = String::new();
     let mut lines = Vec::new();
-    for (at, line) in text.lines().enumerate() {
+    for (index, line) in text.lines().enumerate() {
         let line = line.trim_end();
         if line.is_empty() || line.starts_with('#') {
             continue;
@@ -27,10 +27,10 @@ fn unit(text: &str) -> Result<Vec<(String, String, String)>, String> {
             section = name.to_owned();
             continue;
         }
-        let wrong = || format!("line {}: {line}", at + 1);
-        let (key, value) = line.split_once('=').ok_or_else(wrong)?;
+        let invalid = || format!("line {}: {line}", index + 1);
+        let (key, value) = line.split_once('=').ok_or_else(invalid)?;
         if section.is_empty() || !key.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
-            return Err(wrong());
+            return Err(invalid());
         }
         lines.push((section.clone(), key.to_owned(), value.to_owned()));
     }
@@ -38,9 +38,9 @@ fn unit(text: &str) -> Result<Vec<(String, String, String)>, String> {
 }
 
 #[test]
-fn units_have_the_form_of_units_and_start_what_there_is() {
+fn the_systemd_units_are_well_formed_and_run_existing_commands() {
     for name in UNITS {
-        let lines = unit(&read(&format!("examples/deploy/systemd/{name}"))).unwrap();
+        let lines = parse_unit(&read(&format!("examples/deploy/systemd/{name}"))).unwrap();
         let sections: BTreeSet<&str> = lines.iter().map(|(section, ..)| &section[..]).collect();
         let expected: &[&str] = match name {
             "quorate.service" | "quorate-counter.service" => &["Install", "Service", "Unit"],
@@ -58,19 +58,19 @@ fn units_have_the_form_of_units_and_start_what_there_is() {
             assert!(value.contains(command), "{name}: {value}");
         }
     }
-    assert!(unit("Key=before any section").is_err());
-    assert!(unit("[Service]\nno line of a unit").is_err());
+    assert!(parse_unit("Key=before any section").is_err());
+    assert!(parse_unit("[Service]\nno line of a unit").is_err());
 }
 
 /// The words of all lines with this key in a unit.
 fn words(name: &str, key: &str) -> Vec<String> {
-    let lines = unit(&read(&format!("examples/deploy/systemd/{name}"))).unwrap();
+    let lines = parse_unit(&read(&format!("examples/deploy/systemd/{name}"))).unwrap();
     let values = lines.iter().filter(|line| line.1 == key);
     values.flat_map(|line| line.2.split(' ').map(str::to_owned)).collect()
 }
 
 #[test]
-fn the_replicas_unit_allows_what_a_program_and_its_sandbox_need() {
+fn the_replica_unit_allows_what_a_program_and_its_sandbox_need() {
     let words = |key| words("quorate.service", key);
     let landlock = ["landlock_create_ruleset", "landlock_add_rule", "landlock_restrict_self"];
     for call in landlock.into_iter().chain(["seccomp", "@mount"]) {
@@ -82,11 +82,11 @@ fn the_replicas_unit_allows_what_a_program_and_its_sandbox_need() {
 }
 
 #[test]
-fn the_counters_unit_has_its_own_user_and_does_not_end_with_the_replica() {
+fn the_counter_unit_has_its_own_user_and_does_not_stop_with_the_replica() {
     let counter = |key| words("quorate-counter.service", key);
-    let (own, replica) = (counter("User").concat(), words("quorate.service", "User").concat());
-    assert_ne!(own, replica);
-    assert!(read("examples/deploy/systemd/quorate.sysusers.conf").contains(&format!("u {own} ")));
+    let (user, replica) = (counter("User").concat(), words("quorate.service", "User").concat());
+    assert_ne!(user, replica);
+    assert!(read("examples/deploy/systemd/quorate.sysusers.conf").contains(&format!("u {user} ")));
     let socket = format!("/run/{}/counter.sock", counter("RuntimeDirectory").concat());
     assert_eq!(counter("ExecStart")[2..], ["--socket", &socket, "--replica-user", &replica]);
     assert!(["PartOf", "BindsTo", "Requires"].into_iter().all(|key| counter(key).is_empty()));
@@ -97,7 +97,7 @@ type Line<'a> = (usize, &'a str);
 
 /// As much of YAML as the compose file uses: mappings, lists and plain or quoted words by
 /// indentation, lists and empty mappings in one line. Anything else is an error.
-fn yaml(text: &str) -> Result<Value, String> {
+fn parse_yaml(text: &str) -> Result<Value, String> {
     let kept = text.lines().filter(|line| {
         let line = line.trim_start();
         !line.is_empty() && !line.starts_with('#')
@@ -105,25 +105,25 @@ fn yaml(text: &str) -> Result<Value, String> {
     let lines: Vec<Line<'_>> =
         kept.map(|line| (line.len() - line.trim_start().len(), line.trim())).collect();
     let mut rest = &lines[..];
-    let value = block(&mut rest, 0)?;
+    let value = parse_block(&mut rest, 0)?;
     match rest.first() {
         None => Ok(value),
         Some((_, line)) => Err(format!("out of place: {line}")),
     }
 }
 
-fn block(rest: &mut &[Line<'_>], depth: usize) -> Result<Value, String> {
+fn parse_block(rest: &mut &[Line<'_>], depth: usize) -> Result<Value, String> {
     let is_list = rest.first().is_some_and(|(_, line)| line.starts_with("- "));
     let (mut list, mut map) = (Vec::new(), Map::new());
     while let Some((_, line)) = rest.first().filter(|(indent, _)| *indent == depth) {
         *rest = &rest[1..];
         match line.strip_prefix("- ") {
-            Some(item) if is_list => list.push(word(item)?),
+            Some(item) if is_list => list.push(parse_scalar(item)?),
             None if !is_list => {
                 let (key, value) = line.split_once(':').ok_or(format!("no key: {line}"))?;
                 let value = match (value.trim(), rest.first()) {
-                    ("", Some((deeper, _))) if *deeper > depth => block(rest, *deeper)?,
-                    (value, _) => word(value)?,
+                    ("", Some((deeper, _))) if *deeper > depth => parse_block(rest, *deeper)?,
+                    (value, _) => parse_scalar(value)?,
                 };
                 if map.insert(key.to_owned(), value).is_some() {
                     return Err(format!("twice: {key}"));
@@ -136,7 +136,7 @@ fn block(rest: &mut &[Line<'_>], depth: usize) -> Result<Value, String> {
 }
 
 /// A word, a quoted one, `{}`, or a list of quoted ones.
-fn word(text: &str) -> Result<Value, String> {
+fn parse_scalar(text: &str) -> Result<Value, String> {
     match text.bytes().next() {
         Some(b'"' | b'[' | b'{') => serde_json::from_str(text).map_err(|e| format!("{text}: {e}")),
         None => Err("a key without a value".to_owned()),
@@ -149,11 +149,11 @@ fn word(text: &str) -> Result<Value, String> {
 
 #[test]
 fn the_compose_file_runs_four_organisations_on_the_ports_of_init() {
-    let compose = yaml(&read("examples/deploy/compose.yaml")).unwrap();
+    let compose = parse_yaml(&read("examples/deploy/compose.yaml")).unwrap();
     let services = compose["services"].as_object().unwrap();
     let names: Vec<&str> = services.keys().map(String::as_str).collect();
     assert_eq!(names, ["client", "r0", "r1", "r2", "r3"]);
-    let mut own = BTreeSet::new();
+    let mut networks = BTreeSet::new();
     for i in 0..4 {
         let service = &services[&format!("r{i}")];
         assert_eq!(service["volumes"][0], format!("./cluster/r{i}:/replica"));
@@ -163,18 +163,21 @@ fn the_compose_file_runs_four_organisations_on_the_ports_of_init() {
         assert_eq!(service["healthcheck"]["test"][3], format!("http://127.0.0.1:{}", port + 100));
         assert_eq!(service["networks"][1], "between");
         let network = service["networks"][0].as_str().unwrap();
-        assert!(own.insert(network), "{network} is two organisations'");
+        assert!(networks.insert(network), "{network} is two organisations'");
         assert!(compose["networks"].get(network).is_some(), "{network} is not declared");
     }
     assert_eq!(compose["networks"]["between"]["internal"], "true");
 }
 
 #[test]
-fn what_is_no_such_yaml_is_noticed() {
-    assert_eq!(yaml("a:\n  - b\n  - \"c\"\n").unwrap(), serde_json::json!({ "a": ["b", "c"] }));
-    for wrong in
+fn unsupported_yaml_is_refused() {
+    assert_eq!(
+        parse_yaml("a:\n  - b\n  - \"c\"\n").unwrap(),
+        serde_json::json!({ "a": ["b", "c"] })
+    );
+    for invalid in
         ["a", "a:\n", "a: b\n   c: d\n", "a: b\na: c\n", "a:\n  - b\n  c: d\n", "a: &b c\n"]
     {
-        assert!(yaml(wrong).is_err(), "{wrong}");
+        assert!(parse_yaml(invalid).is_err(), "{invalid}");
     }
 }

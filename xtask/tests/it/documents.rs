@@ -1,6 +1,6 @@
 //! The documents: that they are there, and that they point at what is there.
 
-use crate::tree::{files, none, read, root};
+use crate::tree::{assert_none, files, read, root};
 use std::path::Path;
 
 #[test]
@@ -20,7 +20,7 @@ fn the_repository_has_its_documents() {
         "docs/operations.md",
     ];
     let missing = expected.iter().filter(|path| !root().join(path).is_file());
-    none(missing.map(|path| (*path).to_owned()).collect(), "documents that are missing");
+    assert_none(missing.map(|path| (*path).to_owned()).collect(), "documents that are missing");
 }
 
 /// The targets of `[text](target)`.
@@ -29,59 +29,59 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn links_between_documents_lead_somewhere() {
+fn links_between_documents_have_a_target() {
     let mut broken = Vec::new();
     let mut seen = 0;
     for document in files(".md") {
-        let folder = Path::new(&document.path).parent().unwrap().to_owned();
+        let dir = Path::new(&document.path).parent().unwrap().to_owned();
         for link in links(&document.text) {
             let path = link.split('#').next().unwrap_or_default();
             if path.is_empty() || link.contains("://") || link.starts_with("mailto:") {
                 continue;
             }
             seen += 1;
-            if !root().join(&folder).join(path).exists() {
+            if !root().join(&dir).join(path).exists() {
                 broken.push(format!("{}: {link}", document.path));
             }
         }
     }
-    none(broken, "links that lead nowhere");
+    assert_none(broken, "links that lead nowhere");
     assert!(seen > 5, "only {seen} links were seen");
 }
 
 /// Folders whose files the documents name by their path.
-const FOLDERS: [&str; 6] = ["crates/", "docs/", "examples/", "bench/", "xtask/", ".ci/"];
+const TOP_DIRS: [&str; 6] = ["crates/", "docs/", "examples/", "bench/", "xtask/", ".ci/"];
 
 #[test]
-fn files_that_documents_name_are_there() {
-    let mut gone = Vec::new();
+fn files_that_documents_name_exist() {
+    let mut missing = Vec::new();
     let mut seen = 0;
     for document in files(".md") {
         // Code is every second part between backquotes, in a text with an even number of them.
         for name in document.text.split('`').skip(1).step_by(2) {
-            let is_path = FOLDERS.iter().any(|folder| name.starts_with(folder));
+            let is_path = TOP_DIRS.iter().any(|dir| name.starts_with(dir));
             if !is_path || name.contains([' ', '\n', '*', '<', '{']) {
                 continue;
             }
             seen += 1;
             if !root().join(name).exists() {
-                gone.push(format!("{}: {name}", document.path));
+                missing.push(format!("{}: {name}", document.path));
             }
         }
     }
-    none(gone, "files that documents name and that are gone");
+    assert_none(missing, "files that documents name and that are gone");
     assert!(seen > 20, "only {seen} names were seen");
 }
 
 #[test]
-fn the_readme_leads_to_every_page() {
+fn the_readme_links_to_every_page() {
     let readme = read("README.md");
     let named: Vec<&str> = links(&readme).collect();
     let missing = files(".md").into_iter().filter(|page| {
         page.path != "README.md"
             && !named.iter().any(|link| link.split('#').next() == Some(&page.path))
     });
-    none(missing.map(|page| page.path).collect(), "pages that the README does not name");
+    assert_none(missing.map(|page| page.path).collect(), "pages that the README does not name");
 }
 
 #[test]
@@ -108,15 +108,15 @@ fn the_justfile_stays_short() {
 }
 
 #[test]
-fn every_room_says_what_it_is_in_one_line() {
+fn every_crate_has_a_description_and_a_module_comment() {
     let crates = files("Cargo.toml").into_iter().filter(|file| file.path.starts_with("crates/"));
-    let wrong = crates.filter_map(|manifest| {
-        let folder = manifest.path.strip_suffix("Cargo.toml").unwrap();
-        let entry = ["src/lib.rs", "src/main.rs"].map(|name| format!("{folder}{name}"));
+    let violations = crates.filter_map(|manifest| {
+        let dir = manifest.path.strip_suffix("Cargo.toml").unwrap();
+        let entry = ["src/lib.rs", "src/main.rs"].map(|name| format!("{dir}{name}"));
         let first = entry.iter().find_map(|path| std::fs::read_to_string(root().join(path)).ok());
         let documented = first.is_some_and(|text| text.starts_with("//! "));
         let described = manifest.text.contains("\ndescription = \"");
         (!documented || !described).then_some(manifest.path)
     });
-    none(wrong.collect(), "crates without a description");
+    assert_none(violations.collect(), "crates without a description");
 }

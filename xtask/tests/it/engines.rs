@@ -1,6 +1,6 @@
 //! The layers inside the crate `protocol`: engines are siblings, and only `engine` composes them.
 
-use crate::tree::{Text, files, none};
+use crate::tree::{TextFile, assert_none, files};
 
 const SOURCES: &str = "crates/protocol/src/";
 
@@ -11,14 +11,14 @@ const SHARED: [&str; 6] = ["adversary", "conformance", "orderer", "ordering", "p
 const COMPOSER: &str = "engine";
 
 /// The top-level module of a source file, unless the file holds tests or is the crate's root.
-fn module_of(source: &Text) -> Option<&str> {
+fn module_of(source: &TextFile) -> Option<&str> {
     let path = source.path.strip_prefix(SOURCES)?;
     let is_exempt = path.contains("/tests/") || path.ends_with("/tests.rs") || path == "lib.rs";
     path.split(['/', '.']).next().filter(|_| !is_exempt)
 }
 
 /// The words in a file's `use crate::` statements and other paths that leave its module.
-fn imported_words(source: &Text) -> Vec<String> {
+fn imported_words(source: &TextFile) -> Vec<String> {
     let lines = source.text.lines().take_while(|line| *line != "#[cfg(test)]");
     let code: Vec<_> = lines.map(|line| line.split("//").next().unwrap_or_default()).collect();
     let code = code.join(" ");
@@ -34,7 +34,7 @@ fn imported_words(source: &Text) -> Vec<String> {
     words.map(str::to_owned).collect()
 }
 
-fn forbidden_imports(sources: &[Text]) -> Vec<String> {
+fn forbidden_imports(sources: &[TextFile]) -> Vec<String> {
     let is_private = |word: &str| {
         let is_module = sources.iter().any(|source| module_of(source) == Some(word));
         // The crate's root re-exports these two from the composer.
@@ -56,14 +56,14 @@ fn no_module_but_engine_imports_an_engine() {
     for module in ["pbft", "hybster", "dqbft", "cometbft", "ordering", "wire", COMPOSER] {
         assert!(sources.iter().any(|it| module_of(it) == Some(module)), "{module} is missing");
     }
-    none(forbidden_imports(&sources), "only `engine` may import an engine");
+    assert_none(forbidden_imports(&sources), "only `engine` may import an engine");
 }
 
 #[test]
 fn an_import_of_an_engine_is_noticed_in_any_form() {
     let count = |path: &str, text: &str| {
         let source =
-            |path, text: &str| Text { path: format!("{SOURCES}{path}"), text: text.into() };
+            |path, text: &str| TextFile { path: format!("{SOURCES}{path}"), text: text.into() };
         forbidden_imports(&[source("pbft/mod.rs", ""), source(path, text)]).len()
     };
     assert_eq!(count("wire/a.rs", "use crate::{\n    To,\n    pbft::Pbft,\n};"), 1);

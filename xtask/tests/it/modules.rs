@@ -1,6 +1,6 @@
 //! Which module of a crate may use which.
 
-use crate::tree::{Text, files, none};
+use crate::tree::{TextFile, assert_none, files};
 
 /// The modules of `node`. Each may use only those after it.
 const NODE_LAYERS: [&str; 12] = [
@@ -16,21 +16,21 @@ struct Module {
 }
 
 fn modules(crate_name: &str) -> Vec<Module> {
-    let folder = format!("crates/{crate_name}/src/");
-    let found: Vec<_> = files(".rs").iter().filter_map(|it| Module::parse(it, &folder)).collect();
+    let dir = format!("crates/{crate_name}/src/");
+    let found: Vec<_> = files(".rs").iter().filter_map(|it| Module::parse(it, &dir)).collect();
     assert!(found.iter().filter(|module| !module.uses.is_empty()).count() > 30);
     found
 }
 
 impl Module {
-    fn parse(source: &Text, folder: &str) -> Option<Self> {
-        let name = source.path.strip_prefix(folder)?.strip_suffix(".rs")?;
+    fn parse(source: &TextFile, dir: &str) -> Option<Self> {
+        let name = source.path.strip_prefix(dir)?.strip_suffix(".rs")?;
         let parts = name.split('/').filter(|part| !["mod", "lib"].contains(part));
         let path: Vec<String> = parts.map(str::to_owned).collect();
         let lines = source.text.lines().filter(|line| !line.trim_start().starts_with("//"));
         let code = lines.collect::<Vec<_>>().join("\n");
-        let (own, tests) = code.split_once("mod tests {").unwrap_or((&code, ""));
-        let mut uses = named_paths(own, &path);
+        let (production, tests) = code.split_once("mod tests {").unwrap_or((&code, ""));
+        let mut uses = named_paths(production, &path);
         uses.extend(named_paths(tests, &[&path[..], &["tests".to_owned()]].concat()));
         Some(Self { file: source.path.clone(), path, uses })
     }
@@ -39,10 +39,10 @@ impl Module {
 /// Resolves every path in `code` that begins with `crate::` or `super::`.
 fn named_paths(code: &str, module: &[String]) -> Vec<Vec<String>> {
     let starts = code.match_indices("crate::").chain(code.match_indices("super::"));
-    let starts = starts.filter(|(at, _)| !code[..*at].ends_with("::"));
+    let starts = starts.filter(|(offset, _)| !code[..*offset].ends_with("::"));
     let mut found = Vec::new();
-    for (at, _) in starts {
-        expand(&code[at..], module.to_vec(), &mut found);
+    for (offset, _) in starts {
+        expand(&code[offset..], module.to_vec(), &mut found);
     }
     found
 }
@@ -77,8 +77,8 @@ fn expand<'a>(text: &'a str, mut base: Vec<String>, found: &mut Vec<Vec<String>>
 /// Lists the uses that `allowed` refuses.
 fn refused(modules: &[Module], allowed: impl Fn(&[String], &[String]) -> bool) -> Vec<String> {
     let uses = modules.iter().flat_map(|module| module.uses.iter().map(move |to| (module, to)));
-    let wrong = uses.filter(|(module, to)| !allowed(&module.path, to));
-    wrong.map(|(module, to)| format!("{}: {}", module.file, to.join("::"))).collect()
+    let violations = uses.filter(|(module, to)| !allowed(&module.path, to));
+    violations.map(|(module, to)| format!("{}: {}", module.file, to.join("::"))).collect()
 }
 
 /// A re-export of the crate's root is refused too, because it hides the item's layer.
@@ -91,13 +91,16 @@ fn points_down(from: &[String], to: &[String]) -> bool {
 
 #[test]
 fn a_module_of_node_uses_only_the_modules_below_it() {
-    none(refused(&modules("node"), points_down), "imports against the order of node's modules");
+    assert_none(
+        refused(&modules("node"), points_down),
+        "imports against the order of node's modules",
+    );
 }
 
 /// Outside `command/`, only the table of commands may name a command.
 fn keeps_commands_apart(from: &[String], to: &[String]) -> bool {
     match to {
-        [folder, name, ..] if folder == "command" && name != "Command" => {
+        [dir, name, ..] if dir == "command" && name != "Command" => {
             from == ["command"] || from.starts_with(&to[..2])
         }
         _ => true,
@@ -106,13 +109,13 @@ fn keeps_commands_apart(from: &[String], to: &[String]) -> bool {
 
 #[test]
 fn no_command_imports_another_command() {
-    none(refused(&modules("cli"), keeps_commands_apart), "imports of a command");
+    assert_none(refused(&modules("cli"), keeps_commands_apart), "imports of a command");
 }
 
 #[test]
 fn a_forbidden_import_is_found_in_every_spelling() {
     let module = |path: &str, text: &str| {
-        Module::parse(&Text { path: path.to_owned(), text: text.to_owned() }, "").unwrap()
+        Module::parse(&TextFile { path: path.to_owned(), text: text.to_owned() }, "").unwrap()
     };
     let text = "use crate::{\n    link::{self, A as B},\n    api::C,\n};\nuse super::super::run;\n\
                 // crate::api\nfn f() { crate::driver::g(super::H) }\nmod tests { use super::*; }";

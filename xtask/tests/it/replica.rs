@@ -1,6 +1,6 @@
 //! `Replica` only dispatches: its parts own the state and the decisions.
 
-use crate::tree::{files, none, read};
+use crate::tree::{assert_none, files, read};
 
 const DISPATCHER: &str = "crates/replica/src/replica.rs";
 
@@ -17,15 +17,15 @@ fn reaches_into_replica(line: &str) -> bool {
 
 #[test]
 fn only_the_dispatcher_implements_replica_or_borrows_it_mutably() {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for source in files(".rs") {
         let is_part = source.path.starts_with("crates/replica/src/")
             && source.path != DISPATCHER
             && !source.path.contains("/tests");
         let lines = source.text.lines().filter(|line| is_part && reaches_into_replica(line));
-        wrong.extend(lines.map(|line| format!("{}: {line}", source.path)));
+        violations.extend(lines.map(|line| format!("{}: {line}", source.path)));
     }
-    none(wrong, "parts that reach into `Replica`");
+    assert_none(violations, "parts that reach into `Replica`");
 }
 
 #[test]

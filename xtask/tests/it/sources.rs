@@ -1,6 +1,6 @@
 //! What a source file may look like, and what it may not contain.
 
-use crate::tree::{Text, files, none};
+use crate::tree::{TextFile, assert_none, files};
 
 /// Lines of a file, tests aside.
 const LINES_MAX: usize = 800;
@@ -9,12 +9,12 @@ const LINES_MAX: usize = 800;
 const WIDTH_MAX: usize = 100;
 
 /// How a line begins that cannot be broken: a row of a table, a literal.
-const WHOLE: [&str; 6] = ["//! |", "/// |", "\"", "r#\"", "br#\"", "b\""];
+const UNBREAKABLE: [&str; 6] = ["//! |", "/// |", "\"", "r#\"", "br#\"", "b\""];
 
 /// This folder spells out what it forbids.
-const RULES: &str = "xtask/tests/";
+const RULES_DIR: &str = "xtask/tests/";
 
-fn sources() -> Vec<Text> {
+fn sources() -> Vec<TextFile> {
     let sources = files(".rs");
     assert!(sources.len() > 50, "only {} sources were seen", sources.len());
     sources
@@ -25,10 +25,10 @@ fn is_test(path: &str) -> bool {
 }
 
 /// The lines of a file up to its tests, with their numbers.
-fn own_lines(source: &Text) -> impl Iterator<Item = (usize, &str)> {
-    let past = if is_test(&source.path) { 0 } else { usize::MAX };
-    let lines = source.text.lines().take(past).enumerate();
-    lines.take_while(|(_, line)| *line != "#[cfg(test)]").map(|(at, line)| (at + 1, line))
+fn production_lines(source: &TextFile) -> impl Iterator<Item = (usize, &str)> {
+    let limit = if is_test(&source.path) { 0 } else { usize::MAX };
+    let lines = source.text.lines().take(limit).enumerate();
+    lines.take_while(|(_, line)| *line != "#[cfg(test)]").map(|(index, line)| (index + 1, line))
 }
 
 /// A line without its comment; good enough where no string holds two slashes.
@@ -37,32 +37,34 @@ fn code(line: &str) -> &str {
 }
 
 /// The places where a line of the sources, tests aside, is wrong.
-fn wrong_lines(wrong: impl Fn(&str, &str) -> bool) -> Vec<String> {
+fn matching_lines(matches: impl Fn(&str, &str) -> bool) -> Vec<String> {
     let sources = sources();
-    let places =
-        sources.iter().filter(|source| !source.path.starts_with(RULES)).flat_map(|source| {
-            let lines = own_lines(source).filter(|(_, line)| wrong(&source.path, line));
+    let locations =
+        sources.iter().filter(|source| !source.path.starts_with(RULES_DIR)).flat_map(|source| {
+            let lines = production_lines(source).filter(|(_, line)| matches(&source.path, line));
             lines
-                .map(|(at, line)| format!("{}:{at}: {}", source.path, line.trim()))
+                .map(|(index, line)| format!("{}:{index}: {}", source.path, line.trim()))
                 .collect::<Vec<_>>()
         });
-    places.collect()
+    locations.collect()
 }
 
 /// Whether a line has this word, and not as a part of another.
 fn has_word(line: &str, word: &str) -> bool {
-    let part = |c: char| c.is_alphanumeric() || c == '_';
-    line.match_indices(word)
-        .any(|(at, _)| !line[..at].ends_with(part) && !line[at + word.len()..].starts_with(part))
+    let is_word_character = |c: char| c.is_alphanumeric() || c == '_';
+    line.match_indices(word).any(|(index, _)| {
+        !line[..index].ends_with(is_word_character)
+            && !line[index + word.len()..].starts_with(is_word_character)
+    })
 }
 
 #[test]
-fn a_file_has_at_most_800_lines_beside_its_tests() {
+fn a_file_has_at_most_800_lines_without_its_tests() {
     let sources = sources();
-    let long = sources.iter().map(|source| (source, own_lines(source).count()));
+    let long = sources.iter().map(|source| (source, production_lines(source).count()));
     let long = long.filter(|(_, lines)| *lines > LINES_MAX);
     let long = long.map(|(source, lines)| format!("{}: {lines} lines", source.path));
-    none(long.collect(), "files of more than 800 lines");
+    assert_none(long.collect(), "files of more than 800 lines");
 }
 
 #[test]
@@ -71,47 +73,50 @@ fn a_line_has_at_most_100_characters() {
     let wide = sources.iter().flat_map(|file| {
         let lines = file.text.lines().enumerate().filter(|(_, line)| {
             line.chars().count() > WIDTH_MAX
-                && !WHOLE.iter().any(|start| line.trim_start().starts_with(start))
+                && !UNBREAKABLE.iter().any(|start| line.trim_start().starts_with(start))
         });
-        lines.map(|(at, _)| format!("{}:{}", file.path, at + 1))
+        lines.map(|(index, _)| format!("{}:{}", file.path, index + 1))
     });
-    none(wide.collect(), "lines of more than 100 characters");
+    assert_none(wide.collect(), "lines of more than 100 characters");
 }
 
 #[test]
 fn no_source_is_a_placeholder() {
     let banned = ["todo!", "unimplemented!", "dbg!", "TODO", "FIXME", "XXX"];
-    none(wrong_lines(|_, line| banned.iter().any(|word| line.contains(word))), "placeholders");
+    assert_none(
+        matching_lines(|_, line| banned.iter().any(|word| line.contains(word))),
+        "placeholders",
+    );
 }
 
 #[test]
-fn nothing_escapes_the_bound_on_functions() {
+fn no_function_is_exempt_from_the_length_limit() {
     let escape = |_: &str, line: &str| line.contains("allow(clippy::too_many_lines");
-    none(wrong_lines(escape), "functions excused from the bound");
+    assert_none(matching_lines(escape), "functions excused from the bound");
 }
 
 #[test]
-fn names_say_what_a_thing_is() {
+fn no_name_is_vague() {
     let vague = ["Manager", "Helper", "Utils", "Impl"];
-    let wrong = |_: &str, line: &str| {
+    let is_violation = |_: &str, line: &str| {
         let line = code(line);
         let named = |kind: &str| line.split_once(kind).map(|(_, rest)| rest);
         let kinds = ["struct ", "enum ", "trait "];
-        let vaguely = kinds.iter().filter_map(|kind| named(kind)).any(|rest| {
+        let is_vague = kinds.iter().filter_map(|kind| named(kind)).any(|rest| {
             let end = rest.find(|c: char| !c.is_alphanumeric()).unwrap_or(rest.len());
             vague.iter().any(|word| rest[..end].ends_with(word))
         });
-        vaguely || named("fn ").is_some_and(|rest| rest.starts_with("get_"))
+        is_vague || named("fn ").is_some_and(|rest| rest.starts_with("get_"))
     };
-    none(wrong_lines(wrong), "names that say nothing");
+    assert_none(matching_lines(is_violation), "names that say nothing");
 }
 
 #[test]
-fn deterministic_rooms_touch_no_clock_file_socket_thread_or_hash_map() {
+fn deterministic_crates_use_no_clock_file_socket_thread_or_hash_map() {
     let crates = ["protocol", "replica", "service", "proof"];
     let words = ["HashMap", "HashSet", "Instant", "SystemTime", "tokio", "getrandom"];
     let modules = ["std::fs", "std::net", "std::thread", "std::process", "std::env"];
-    let wrong = |path: &str, line: &str| {
+    let is_violation = |path: &str, line: &str| {
         let crate_name = path.strip_prefix("crates/").and_then(|path| path.split('/').next());
         let has = |words: &[&str]| words.iter().any(|word| has_word(code(line), word));
         // The simulator writes files and reads arguments, but never the time.
@@ -120,61 +125,61 @@ fn deterministic_rooms_touch_no_clock_file_socket_thread_or_hash_map() {
                 (crates.contains(&crate_name) || crate_name == "sim") && has(&words)
             })
     };
-    none(wrong_lines(wrong), "crates that must not touch these");
+    assert_none(matching_lines(is_violation), "crates that must not touch these");
 }
 
 #[test]
 fn input_paths_of_the_engine_and_the_pipeline_do_not_panic() {
     let calls = [".unwrap()", ".expect(", "panic!(", "unreachable!("];
-    let wrong = |path: &str, line: &str| {
-        let ours = ["crates/protocol/src/", "crates/replica/src/"];
+    let is_violation = |path: &str, line: &str| {
+        let dirs = ["crates/protocol/src/", "crates/replica/src/"];
         // The suite that every engine runs in its tests; it panics to say what is wrong.
         let suite = "crates/protocol/src/conformance/";
-        ours.iter().any(|crate_name| path.starts_with(crate_name))
+        dirs.iter().any(|dir| path.starts_with(dir))
             && !path.starts_with(suite)
             && calls.iter().any(|call| code(line).contains(call))
     };
-    none(wrong_lines(wrong), "calls that can panic");
+    assert_none(matching_lines(is_violation), "calls that can panic");
 }
 
 #[test]
-fn slow_tests_are_named_and_marked_alike() {
-    let mut wrong = Vec::new();
-    for source in sources().iter().filter(|source| !source.path.starts_with(RULES)) {
+fn slow_tests_have_both_the_suffix_and_the_attribute() {
+    let mut violations = Vec::new();
+    for source in sources().iter().filter(|source| !source.path.starts_with(RULES_DIR)) {
         let mut marked = false;
-        for (at, line) in source.text.lines().map(str::trim).enumerate() {
-            let place = format!("{}:{}: {line}", source.path, at + 1);
+        for (index, line) in source.text.lines().map(str::trim).enumerate() {
+            let location = format!("{}:{}: {line}", source.path, index + 1);
             if line.starts_with("#[ignore") {
                 marked = line == "#[ignore = \"slow\"]";
                 // Others say who runs them: another test, or a person with a seed.
                 if !line.starts_with("#[ignore = \"") {
-                    wrong.push(place);
+                    violations.push(location);
                 }
             } else if let Some((_, rest)) = line.split_once("fn ") {
                 let name = rest.split(['(', '<']).next().unwrap_or_default();
                 if marked != name.ends_with("_slow") {
-                    wrong.push(place);
+                    violations.push(location);
                 }
                 marked = false;
             }
         }
     }
-    none(wrong, "slow tests are called `.._slow` and marked #[ignore = \"slow\"]");
+    assert_none(violations, "slow tests are called `.._slow` and marked #[ignore = \"slow\"]");
 }
 
 #[test]
 fn names_of_tests_are_sentences() {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for source in sources() {
         let lines = source.text.lines().enumerate();
         let named = lines.filter(|(_, line)| line.trim_start().starts_with("fn test_"));
-        wrong.extend(named.map(|(at, _)| format!("{}:{}", source.path, at + 1)));
+        violations.extend(named.map(|(index, _)| format!("{}:{}", source.path, index + 1)));
     }
-    none(wrong, "test names that begin with test_");
+    assert_none(violations, "test names that begin with test_");
 }
 
 #[test]
-fn the_rules_know_a_word_from_a_part_of_one() {
+fn has_word_matches_only_whole_words() {
     assert!(has_word("let map: HashMap<u8, u8>;", "HashMap"));
     assert!(!has_word("let InstantCoffee = 1;", "Instant"));
     assert!(!has_word("std::network", "std::net"));

@@ -6,7 +6,7 @@ use std::{
 };
 
 /// A file with its text.
-pub(crate) struct Text {
+pub(crate) struct TextFile {
     /// From the root of the repository, with `/`.
     pub(crate) path: String,
     pub(crate) text: String,
@@ -21,21 +21,21 @@ pub(crate) fn read(path: &str) -> String {
 }
 
 /// All files whose name ends so, hidden folders, build output and others' packages aside.
-pub(crate) fn files(ending: &str) -> Vec<Text> {
+pub(crate) fn files(suffix: &str) -> Vec<TextFile> {
     let mut found = Vec::new();
     visit(&root(), &mut found);
     let path = |path: &Path| path.strip_prefix(root()).unwrap().to_str().unwrap().to_owned();
-    let mut texts: Vec<Text> = found
+    let mut texts: Vec<TextFile> = found
         .iter()
-        .filter(|found| found.to_str().is_some_and(|name| name.ends_with(ending)))
-        .map(|found| Text { path: path(found), text: fs::read_to_string(found).unwrap() })
+        .filter(|found| found.to_str().is_some_and(|name| name.ends_with(suffix)))
+        .map(|found| TextFile { path: path(found), text: fs::read_to_string(found).unwrap() })
         .collect();
     texts.sort_by(|one, other| one.path.cmp(&other.path));
     texts
 }
 
-fn visit(folder: &Path, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).unwrap() {
+fn visit(dir: &Path, found: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_str().unwrap_or(".");
         match path.is_dir() {
@@ -48,6 +48,6 @@ fn visit(folder: &Path, found: &mut Vec<PathBuf>) {
 }
 
 /// Fails with one line for each broken rule.
-pub(crate) fn none(broken: Vec<String>, rule: &str) {
-    assert!(broken.is_empty(), "{rule}:\n  {}", broken.join("\n  "));
+pub(crate) fn assert_none(violations: Vec<String>, rule: &str) {
+    assert!(violations.is_empty(), "{rule}:\n  {}", violations.join("\n  "));
 }
