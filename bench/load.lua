@@ -1,18 +1,17 @@
--- The load of bench/compare.sh, for wrk: every request has a number of its own.
+-- The wrk script of all benchmarks. It gives every request a new number of 16 digits, and prints a
+-- summary as one line of JSON.
 --
--- From the environment, since wrk hands arguments to threads only:
---   LOAD_TARGETS  HOST:PORT,..  one a thread, in turn
---   LOAD_METHOD   the method
---   LOAD_PATH     the request target; {n} stands for the number, of 16 digits
---   LOAD_BODY_FILE a file with the body, with {n} likewise; empty for none
---   LOAD_TYPE     its media type
---   LOAD_FIRST    the first number
---   LOAD_KEYS     how many numbers there are, before the first comes again; 0: no end
---   LOAD_WRONG    text that in an answer of status 200 tells of a failure; empty for none
---   LOAD_REQUESTS a file of whole requests instead, of `quorate bench --save-requests` for the same
---                 targets: each is sent once, and one more than there are counts as refused
---
--- Ends with one line of JSON.
+-- It reads its settings from the environment, because wrk passes arguments only to the threads:
+--   LOAD_TARGETS    HOST:PORT,.. of the nodes; each thread connects to one of them
+--   LOAD_METHOD     the method
+--   LOAD_PATH       the request target, in which the number replaces {n}
+--   LOAD_BODY_FILE  a file with the body, in which the number replaces {n}; it may be empty
+--   LOAD_TYPE       the body's media type
+--   LOAD_FIRST      the first number
+--   LOAD_KEYS       how many numbers are used before the first repeats; 0 for no limit
+--   LOAD_WRONG      the text that marks a response with status 200 as a failure; it may be empty
+--   LOAD_REQUESTS   a file from `quorate bench --save-requests` for the same targets. If it is set,
+--                   each saved request is sent once, and running out of them counts as a failure.
 
 local targets = {}
 for target in string.gmatch(os.getenv("LOAD_TARGETS"), "[^,]+") do
@@ -29,7 +28,7 @@ function setup(thread)
    threads[#threads + 1] = thread
 end
 
--- The requests of a file that are for the target at this place.
+-- Returns the requests in a file that are meant for this thread's target.
 local function read_requests(path)
    local file, selected, position = assert(io.open(path, "rb")), {}, 0
    for length in function() return file:read("*l") end do
@@ -41,7 +40,7 @@ local function read_requests(path)
    return selected
 end
 
--- The text before and after each {n}.
+-- Splits a template at each {n}.
 local function split(template)
    local parts, from = {}, 1
    while true do
@@ -72,7 +71,7 @@ function init(_)
       headers = headers .. "\r\nContent-Type: " .. os.getenv("LOAD_TYPE")
          .. "\r\nContent-Length: " .. bytes
    end
-   -- A request differs from the next by its number alone, so the rest is written once.
+   -- Requests differ only in their number, so the rest is built once.
    parts = split(method .. " " .. os.getenv("LOAD_PATH") .. " HTTP/1.1" .. headers
       .. "\r\n\r\n" .. body)
    failure_marker = os.getenv("LOAD_WRONG")

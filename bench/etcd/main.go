@@ -1,5 +1,5 @@
-// Command etcd-load writes to etcd by etcd's own client, over gRPC, and prints one JSON object as
-// bench/load.lua does for programs that speak HTTP.
+// Command etcd-load writes to etcd through etcd's own gRPC client, and prints a summary in the
+// same JSON format as bench/load.lua.
 //
 //	etcd-load -endpoints 127.0.0.1:23790,127.0.0.1:23791 -clients 100 -payload 512 -duration 10s
 package main
@@ -18,10 +18,10 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// Clients that share a connection, as in etcd's own benchmark.
+// The number of clients that share a connection, as in etcd's own benchmark.
 const clientsPerConnection = 10
 
-// What one client saw: how long each answered write took, and how many writes failed.
+// The latencies of one client's successful writes, and the number of its failed writes.
 type result struct {
 	latencies []time.Duration
 	failed    int
@@ -62,7 +62,7 @@ func run(nodes []string, clients, payload int, duration time.Duration) error {
 		group.Add(1)
 		go func() {
 			defer group.Done()
-			// A key of 16 characters, new each time.
+			// Every write gets a new key of 16 characters that starts with this prefix.
 			prefix := fmt.Sprintf("%04x%04x", i, start.UnixMilli()&0xffff)
 			results[i] = write(connections[i%len(connections)], prefix, value, end)
 		}()

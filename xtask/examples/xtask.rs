@@ -1,5 +1,5 @@
-//! `cargo xtask`. An example and no program, for `cargo install --git URL` takes the one package of
-//! the repository that has a program.
+//! The entry point of `cargo xtask`. It is an example, because `cargo install --git URL` needs a
+//! package name if more than one package has a binary.
 
 use std::process::ExitCode;
 

@@ -1,5 +1,5 @@
-//! Looks for bugs that were made on purpose: the simulator's example `seeded_bugs`, built with the
-//! one feature that can switch them on.
+//! Searches for the seeded bugs. It runs the simulator's example `seeded_bugs`, built with the
+//! feature that enables them.
 
 use std::{
     io,

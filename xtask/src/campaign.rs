@@ -1,8 +1,9 @@
-//! Hours of seeds, kills and fuzzing on one commit, and a line in the ledger for each kind.
+//! Runs simulator seeds, kill loops and fuzzers on one commit for hours, and records one row for
+//! each kind of test.
 //!
-//! A kind has its share of the time. Seeds go on where the ledger's last campaign on the same code
-//! ended, so that hours add up in one line. Lines about other code are dropped: the ledger says
-//! what today's code went through. What fails is in the ledger and in the exit code, and its own
+//! Each kind gets an equal share of the time. Seeds continue where the last campaign on the same
+//! code ended, so the hours add up in one row. Rows about other code are dropped, so the record
+//! describes only the current code. A failure shows in the record and in the exit code, and its
 //! output says how to repeat it.
 
 use std::{
@@ -13,46 +14,47 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Where campaigns are written down, from the repository's root.
+/// The record of campaigns, relative to the repository's root.
 const RECORD: &str = "docs/campaigns.tsv";
 
-/// The rooms whose code decides what a campaign shows.
+/// The crates whose code decides the result of a campaign.
 const CORE_CRATES: [&str; 8] =
     ["types", "proof", "crypto", "protocol", "service", "replica", "ledger", "sim"];
 
-/// Seeds that one process of the simulator runs before the time is looked at again.
+/// The most seeds that one simulator process runs before the campaign checks the time again.
 const SEEDS_PER_PROCESS: u64 = 5_000;
 
-/// One seed in so many signs with Ed25519; the others authenticate by MAC, which behaves alike. At
-/// one in 30, as in a short swarm, signatures cost more time than all else.
+/// One in this many seeds signs with Ed25519. The others use MACs, which behave the same. At one in
+/// 30, as in a short swarm, signatures take more time than everything else.
 const REAL_ONE_IN: &str = "300";
 
-/// Where fuzz targets lie: in a hidden folder, for they are programs, and `cargo install --git URL`
-/// would ask which one is meant.
+/// The directory of the fuzz targets. It is hidden because they are binaries, which would make
+/// `cargo install --git URL` ask for a package name.
 const FUZZ_DIR: &str = ".ci/fuzz";
 
-/// The names that `--mix` takes. `small` is `swarm` in the smallest cluster alone, which is two to
-/// three times as quick.
+/// The names that `--mix` takes. `small` is `swarm` with only the smallest cluster, which runs two
+/// to three times as fast.
 const KINDS: [&str; 10] =
     ["swarm", "small", "twins", "disks", "copies", "counters", "leaders", "kill", "fuzz", "model"];
 
 struct Campaign {
     hours: f64,
-    /// After how many seeds a kind ends, if its time is not over before.
+    /// The most seeds per kind.
     seeds: u64,
     mix: Vec<String>,
-    /// Under which the simulator's seeds run.
+    /// The engine that the simulator runs.
     engine: String,
 }
 
 /// A name of [`KINDS`], and an engine.
 type Kind<'a> = (&'a str, &'a str);
 
-/// What one kind came to.
+/// The result of one kind of test.
 #[derive(Debug, Default, PartialEq)]
 struct KindResult {
-    /// Seeds, kills or executions.
+    /// The number of seeds, kills, fuzzer executions or model tests.
     count: u64,
+    /// The first seed.
     first: u64,
     failures: u64,
 }
@@ -132,8 +134,8 @@ impl Campaign {
     }
 }
 
-/// A hash of the code that runs seeds: what git knows of the core rooms, their tests and examples
-/// aside, and the versions of the packages that they use.
+/// Hashes the code that runs seeds: the committed sources and manifests of the core crates, without
+/// their integration tests and examples, and the versions of their dependencies.
 fn core_hash() -> Result<String, String> {
     let parts = |name: &str| ["src", "Cargo.toml"].map(|part| format!("crates/{name}/{part}"));
     let parts: Vec<String> = CORE_CRATES.into_iter().flat_map(parts).collect();
@@ -150,7 +152,7 @@ fn core_hash() -> Result<String, String> {
         "--prefix",
         "none",
     ]))?;
-    // A line is a name, a version, and where it comes from or what is left out below it.
+    // A line has a name and a version, and may end with a source or a marker in parentheses.
     let versions: BTreeSet<&str> =
         packages.lines().map(|line| line.split(" (").next().unwrap_or(line)).collect();
     let mut child = Command::new("git")
@@ -169,7 +171,7 @@ fn core_hash() -> Result<String, String> {
     Ok(String::from_utf8_lossy(&hash.stdout).trim().chars().take(12).collect())
 }
 
-/// Seeds of the simulator until the time is over.
+/// Runs simulator seeds until the time is up.
 fn run_seeds(
     kind: Kind,
     core: &str,
@@ -182,7 +184,7 @@ fn run_seeds(
     let quorate = crate::target().join("release/quorate");
     let mut seeds_per_second = 0.0;
     while start.elapsed() < budget && result.count < seeds_max {
-        // What fits into the rest of the time, judged by what fitted before.
+        // The speed so far predicts how many seeds fit into the remaining time.
         let seconds_left = budget.saturating_sub(start.elapsed()).as_secs_f64();
         let seeds_that_fit = if seeds_per_second > 0.0 {
             (seconds_left * seeds_per_second).ceil().max(1.0) as u64
@@ -227,14 +229,14 @@ fn run_seeds(
     Ok(result)
 }
 
-/// The kill loop, again and again; it says how many processes it killed.
+/// Repeats the kill loop, and counts the processes that it killed.
 fn run_kill_loop(budget: Duration) -> Result<KindResult, String> {
     let (start, mut result) = (Instant::now(), KindResult::default());
     while start.elapsed() < budget {
         let mut command = crate::cargo();
         command.args(["test", "--package", "quorate-cli", "--test", "it", "--", "--nocapture"]);
         command.args(["--include-ignored", "--test-threads=1", "kill_loop"]);
-        // Two loops go on for so long.
+        // The filter selects two loops, and each runs for this long.
         let seconds = (budget.as_secs() / 2).clamp(60, 480);
         command.env("QUORATE_KILL_SECONDS", seconds.to_string());
         let output =
@@ -247,8 +249,8 @@ fn run_kill_loop(budget: Duration) -> Result<KindResult, String> {
     Ok(result)
 }
 
-/// The state spaces of the model that take minutes, once, however long the campaign is; the count
-/// is of tests.
+/// Runs the model's tests that take minutes, once, whatever the campaign's length. Counts the
+/// tests.
 fn run_model() -> Result<KindResult, String> {
     let mut command = crate::cargo();
     command.args(["test", "--package", "quorate-protocol", "--lib", "--", "--ignored"]);
@@ -261,7 +263,7 @@ fn run_model() -> Result<KindResult, String> {
     Ok(KindResult { count: passed as u64 + failures, failures, ..KindResult::default() })
 }
 
-/// Every target for an equal part of the time; the count is of executions.
+/// Runs each fuzz target for an equal share of the time. Counts the executions.
 fn run_fuzzers(budget: Duration) -> Result<KindResult, String> {
     let targets = crate::output("cargo", &["+nightly", "fuzz", "list", "--fuzz-dir", FUZZ_DIR])?;
     let targets: Vec<&str> = targets.lines().collect();
@@ -269,7 +271,7 @@ fn run_fuzzers(budget: Duration) -> Result<KindResult, String> {
     let (limit, mut result) = (format!("-max_total_time={seconds}"), KindResult::default());
     for target in targets {
         println!("repeat: cargo +nightly fuzz run --fuzz-dir {FUZZ_DIR} {target} -- {limit}");
-        // Through rustup: the cargo that started this has a toolchain of its own.
+        // This goes through rustup, because the cargo that started xtask has a fixed toolchain.
         let mut command = crate::without_package_variables(Command::new("cargo"));
         command.env_remove("RUSTUP_TOOLCHAIN").env_remove("CARGO");
         command.args(["+nightly", "fuzz", "run", "--fuzz-dir", FUZZ_DIR, target]);
@@ -288,7 +290,7 @@ fn run_fuzzers(budget: Duration) -> Result<KindResult, String> {
     Ok(result)
 }
 
-/// The seed after all that the ledger has of this kind on this code.
+/// Returns the first seed that the record does not cover for this kind and code.
 fn next_seed(record: &str, core: &str, kind: Kind) -> u64 {
     let rows = record.lines().map(|line| line.split('\t').collect::<Vec<_>>());
     rows.filter(|row| row.get(1) == Some(&core) && row.get(2..4) == Some(&[kind.0, kind.1]))
@@ -297,7 +299,7 @@ fn next_seed(record: &str, core: &str, kind: Kind) -> u64 {
         .unwrap_or(0)
 }
 
-/// Adds a tally to the ledger.
+/// Adds a result to the record, and prints the updated row.
 fn record_result(
     commit: &str,
     core: &str,
@@ -312,7 +314,7 @@ fn record_result(
     fs::write(RECORD, record).map_err(|error| format!("{RECORD}: {error}"))
 }
 
-/// What a campaign adds to the ledger.
+/// The data that one run adds to the record.
 struct Row<'a> {
     commit: &'a str,
     core: &'a str,
@@ -326,7 +328,7 @@ fn kind_of(line: &str) -> Option<Kind<'_>> {
     cells.next().zip(cells.next())
 }
 
-/// The ledger with a row added to the one of the same code and kind, and without other code's rows.
+/// Adds `row` to the row of the same code and kind, and drops the rows of other code.
 fn merge_row(record: &str, row: &Row) -> String {
     let Row { commit, core, kind: (kind, engine), result, seconds } = row;
     let is_same_core = |line: &&str| line.split('\t').nth(1) == Some(core);
@@ -349,13 +351,13 @@ fn merge_row(record: &str, row: &Row) -> String {
     lines.map(|line| format!("{line}\n")).collect()
 }
 
-/// A number in a line of JSON, by its name.
+/// Returns the number with this name in a line of JSON.
 fn parse_number(line: &str, name: &str) -> Option<u64> {
     let rest = line.split_once(&format!("\"{name}\":"))?.1;
     rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 
-/// The number in a line of the kill loop, `N processes killed in ...`.
+/// Parses the N in the kill loop's line `N processes killed in ...`.
 fn parse_killed(line: &str) -> Option<u64> {
     line.split_once(" processes killed")?.0.split(' ').next_back()?.parse().ok()
 }

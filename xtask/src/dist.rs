@@ -1,4 +1,4 @@
-//! Makes the archive that people install from: `quorate-VERSION-TARGET.tar.gz`.
+//! Builds the release archive, `quorate-VERSION-TARGET.tar.gz`.
 //!
 //! ```text
 //! quorate-VERSION-TARGET/
@@ -8,8 +8,7 @@
 //!   deploy/                    examples: systemd, containers, a dashboard
 //! ```
 //!
-//! The same binary gives the same archive, byte by byte: names in order, no owner, the commit's
-//! time.
+//! The archive is reproducible: its entries are sorted, have no owner, and carry the commit's time.
 
 use crate::{cargo, musl, output, stdout_of, target};
 use serde_json::Value;
@@ -27,14 +26,14 @@ cargo xtask dist [--target TRIPLE] [--binary FILE]
                     x86_64-unknown-linux-musl for the static binary
   --binary FILE     pack this one, which was built already";
 
-/// What goes into the archive as it is.
+/// The files that are copied into the archive unchanged.
 const FILES: [&str; 5] = ["README.md", "CHANGELOG.md", "LICENSE", "LICENSE-APACHE", "LICENSE-MIT"];
 
-/// The completion scripts, by the names that shells look for.
+/// Each shell, and the name under which it looks for its completion script.
 const COMPLETIONS: [(&str, &str); 3] =
     [("bash", "quorate.bash"), ("zsh", "_quorate"), ("fish", "quorate.fish")];
 
-/// How the files begin in which packages keep their licences.
+/// The prefixes of the files in which packages keep their licences.
 const LICENCE_PREFIXES: [&str; 5] = ["license", "licence", "copying", "notice", "copyright"];
 
 /// Runs `cargo xtask dist`.
@@ -80,7 +79,7 @@ fn make_archive(triple: Option<&str>, binary: Option<PathBuf>) -> Result<PathBuf
     pack(&dist, &name)
 }
 
-/// Builds the binary, and says where it is.
+/// Builds the binary, and returns its path.
 fn build(triple: Option<&str>) -> Result<PathBuf, String> {
     if triple == Some(musl::TARGET) {
         let built = musl::run() == ExitCode::SUCCESS;
@@ -97,7 +96,6 @@ fn build(triple: Option<&str>) -> Result<PathBuf, String> {
     status.success().then_some(binary).ok_or_else(|| "the binary was not built".to_owned())
 }
 
-/// This machine's target.
 fn host_triple() -> Result<String, String> {
     let version_text = output("rustc", &["-vV"])?;
     let host_triple = version_text.lines().find_map(|line| line.strip_prefix("host: "));
@@ -109,7 +107,7 @@ fn fill_dir(dir: &Path, binary: &Path, triple: &str) -> Result<(), String> {
     fs::create_dir_all(dir.join("completions")).map_err(failed)?;
     let packed = dir.join("quorate");
     fs::copy(binary, &packed).map_err(failed)?;
-    // Names of functions stay, for what a panic says; the lines of sources take most of the file.
+    // Symbols stay, so that a panic names its functions. Line tables are most of the file.
     if output("strip", &["--strip-debug", &utf8(&packed)?]).is_err() {
         eprintln!("dist: there is no `strip` here for {triple}: the binary stays large");
     }
@@ -126,7 +124,7 @@ fn fill_dir(dir: &Path, binary: &Path, triple: &str) -> Result<(), String> {
     output(&binary, &["man", "--dir", &utf8(&dir.join("man"))?]).map(|_| ())
 }
 
-/// The licences of all packages that are linked into the binary, as their authors ask for.
+/// Collects the licences of all packages in the binary, as those licences require.
 fn licences(triple: &str) -> Result<String, String> {
     let tree = ["tree", "--locked", "--package", "quorate-cli", "--edges", "normal", "--prefix"];
     let linked = stdout_of(cargo().args(tree).args(["none", "--target", triple]))?;

@@ -1,9 +1,9 @@
-//! `cargo xtask instructions`: how many instructions the hot stages take, beside what is on record.
+//! Counts the instructions of the hot stages, and compares them with the recorded counts.
 //!
-//! Time is noise on a machine that others use too; instructions are not. Each stage of the
-//! simulator's example `stages` runs twice under `valgrind --tool=callgrind`, with few and with
-//! more repetitions, so that starting the process does not count. Counts depend on the compiler, so
-//! the record names it, and a record of another one fails until it is written again.
+//! On a shared machine, time is noisy but instruction counts are not. Each stage of the simulator's
+//! example `stages` runs twice under `valgrind --tool=callgrind`, with different numbers of
+//! repetitions, so that the start of the process cancels out. Counts depend on the compiler, so the
+//! record names it, and a record from another compiler must be written again.
 
 use std::{
     collections::BTreeMap,
@@ -21,10 +21,10 @@ Ends with 2 where valgrind is missing.";
 
 const RECORD: &str = "docs/instructions.tsv";
 
-/// By how much a count may differ from the record, in percent.
+/// The most that a count may differ from the record.
 const TOLERANCE_PERCENT: f64 = 5.0;
 
-/// How often a stage is repeated, so that the difference counts.
+/// The repetitions of the two runs of each stage.
 const REPETITIONS: [u64; 2] = [1, 4];
 
 /// See [`HELP`].
@@ -99,7 +99,7 @@ fn check_compiler(recorded: &str, installed: &str) -> Result<(), String> {
     ))
 }
 
-/// The compiler of a record, and its counts.
+/// Returns a record's compiler and counts.
 fn parse_record(text: &str) -> Option<(&str, BTreeMap<String, u64>)> {
     let (first, rows) = text.split_once('\n')?;
     let row = |line: &str| {
@@ -110,7 +110,7 @@ fn parse_record(text: &str) -> Option<(&str, BTreeMap<String, u64>)> {
 }
 
 fn build() -> Result<(), String> {
-    // With the binary's package, so that the dependencies have the features that it ships with.
+    // Building the binary's package too gives the dependencies the features that are shipped.
     let build = ["build", "--release", "--locked", "--quiet"];
     let packages = ["--package", "quorate-cli", "--package", "quorate-sim"];
     let targets = ["--example", "stages"];
@@ -121,7 +121,7 @@ fn build() -> Result<(), String> {
     Ok(())
 }
 
-/// Instructions of each stage, for one repetition.
+/// Returns the instructions of one repetition of each stage.
 fn count_stages() -> Result<BTreeMap<String, u64>, String> {
     let binary = crate::target().join("release/examples/stages");
     let binary = binary.to_string_lossy();

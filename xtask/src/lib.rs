@@ -1,8 +1,7 @@
-//! Chores of the repository: `cargo xtask slow`, `situations`, `model`, `campaign`, `bugs`,
-//! `compare`, `measure`, `profile`, `instructions`, `musl`, `dist`.
+//! The repository's maintenance tasks. `cargo xtask help` lists them.
 //!
-//! Its tests (`xtask/tests/it/`) hold the rules that a compiler does not know: which crate may use
-//! which, how long a file may be, what no source may contain.
+//! The tests in `xtask/tests/it/` check the rules that the compiler cannot: which crate may use
+//! which, how long a file may be, and what no source may contain.
 
 mod bugs;
 mod campaign;
@@ -39,7 +38,7 @@ cargo xtask musl                        build the static binary; ends with 2 whe
 
 By default of the whole workspace; `cargo xtask slow --package quorate-node` of one crate.";
 
-/// Does the chore that the process's arguments name.
+/// Runs the task that the process's arguments name.
 #[must_use]
 pub fn run() -> ExitCode {
     let mut arguments = std::env::args().skip(1);

@@ -1,10 +1,10 @@
-//! Checks the model of PBFT, state by state, and fails if nothing was checked.
+//! Runs the model checker on PBFT, and fails if no check ran.
 
 use crate::slow;
 use std::process::ExitCode;
 
-/// Runs the model's tests, slow ones aside, with the bugs that they switch on; they print how many
-/// states they saw.
+/// Runs the model's tests except the slow ones, including those with seeded bugs. Each test prints
+/// how many states it visited.
 pub(crate) fn run() -> ExitCode {
     // The workspace's tests are built with the seeded bugs, so this needs no build of its own.
     let build = ["--workspace", "--lib"];

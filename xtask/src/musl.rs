@@ -1,6 +1,6 @@
-//! Builds the static binary, where a target and a C compiler for it are installed.
+//! Builds the static binary, if the Rust target and a C compiler for musl are installed.
 //!
-//! Two dependencies hold C (`ring`, `mimalloc`), so a Rust target alone is not enough.
+//! The Rust target is not enough, because `ring` and `mimalloc` contain C code.
 
 use std::{
     env, fs,
@@ -10,16 +10,16 @@ use std::{
 
 pub(crate) const TARGET: &str = "x86_64-unknown-linux-musl";
 
-/// Where `cc` looks for a compiler of that target.
+/// The variable from which the crate `cc` reads the compiler for this target.
 const COMPILER_VARIABLE: &str = "CC_x86_64_unknown_linux_musl";
 
-/// The names that such a compiler goes by.
+/// The usual names of that compiler.
 const COMPILERS: [&str; 2] = ["musl-gcc", "x86_64-linux-musl-gcc"];
 
-/// How a build ends that cannot be tried: not as one that failed.
+/// The exit code for a missing prerequisite, which differs from that of a failed build.
 const NOT_INSTALLED: u8 = 2;
 
-/// Builds it, and looks whether it is static.
+/// Builds the binary, and checks that it is static.
 pub(crate) fn run() -> ExitCode {
     let compiler = match check_prerequisites() {
         Ok(compiler) => compiler,
@@ -53,7 +53,7 @@ pub(crate) fn run() -> ExitCode {
     }
 }
 
-/// The C compiler to use; else what is missing, and how it may be had.
+/// Returns the C compiler. An error says what is missing, and how to install it.
 fn check_prerequisites() -> Result<String, String> {
     let compiler = match env::var(COMPILER_VARIABLE) {
         Ok(named) => Some(named),
@@ -80,8 +80,7 @@ fn on_path(name: &str) -> bool {
     env::split_paths(&path).any(|dir| dir.join(name).is_file())
 }
 
-/// Whether a binary needs no loader: no program header of its is PT_INTERP (ELF-64,
-/// little-endian).
+/// Whether a little-endian ELF-64 binary needs no loader, that is, has no PT_INTERP header.
 fn is_static(binary: &Path) -> Result<bool, String> {
     const INTERPRETER: u32 = 3;
     let bytes = fs::read(binary).map_err(|error| error.to_string())?;

@@ -1,7 +1,8 @@
-//! Runs the matrix of situations and modes, each cell in a process of its own.
+//! Runs the matrix of situations and modes, each cell in its own process.
 //!
-//! The tables, the steps and the judge are tests of the command line
-//! (`crates/cli/tests/it/situations.rs`). This module asks them for the cells, and schedules those.
+//! The tables, the steps and the checks are integration tests of the command line
+//! (`crates/cli/tests/it/situations.rs`). This module asks them for the cells, and schedules the
+//! cells.
 
 mod cell;
 mod options;
@@ -21,10 +22,10 @@ use std::{
 /// The file that names the cells that passed, for `--resume`.
 const PASSED_FILE: &str = "passed.txt";
 
-/// How many of the last lines of a failed cell's output are shown.
+/// The number of lines shown from the end of a failed cell's output.
 const SHOWN_LINES: usize = 120;
 
-/// What is to be done about a cell.
+/// Whether a cell runs, or why it does not.
 #[derive(Debug, Eq, PartialEq)]
 enum Plan<'a> {
     Run,

@@ -1,26 +1,26 @@
-//! Runs the tests that are too slow for every day, and fails if there was none.
+//! Runs the tests that are too slow for daily use, and fails if none ran.
 
 use std::{
     io::{BufRead, BufReader},
     process::{ExitCode, Stdio},
 };
 
-/// The tests of the model.
+/// The filter that selects the model checker's tests.
 pub(crate) const MODEL_TESTS: &str = "pbft::tests::model";
 
-/// Runs `cargo test OPTIONS -- --ignored slow`, of the whole workspace unless told otherwise. The
-/// model's take longest, and are part of a campaign. `--without NAME` leaves out tests.
+/// Runs `cargo test OPTIONS -- --ignored slow`, by default on the whole workspace. It skips the
+/// model's tests, which take longest and are part of a campaign. `--without NAME` skips more.
 pub(crate) fn run(arguments: Vec<String>) -> ExitCode {
     let (options, skipped) = split_arguments(arguments);
     let options = if options.is_empty() { vec!["--workspace".to_owned()] } else { options };
-    // One at a time: most of them start processes or fill memory, and measure what happens.
+    // The tests run one at a time, because most start processes or fill memory, and measure.
     let harness_options =
         ["--", "--ignored", "--test-threads=1", "--nocapture", "--skip", MODEL_TESTS, "slow"];
     let harness_options = harness_options.map(str::to_owned).into_iter().chain(skipped);
     run_tests("slow", options.into_iter().chain(harness_options).collect())
 }
 
-/// What is cargo's, and what is for the tests.
+/// Splits the arguments into those for cargo and those for the test harness.
 fn split_arguments(arguments: Vec<String>) -> (Vec<String>, Vec<String>) {
     let (mut options, mut skipped) = (Vec::new(), Vec::new());
     let mut arguments = arguments.into_iter();
@@ -34,7 +34,7 @@ fn split_arguments(arguments: Vec<String>) -> (Vec<String>, Vec<String>) {
     (options, skipped)
 }
 
-/// Runs `cargo test OPTIONS` and says how many tests passed; fails if there was none.
+/// Runs `cargo test OPTIONS`, and prints how many tests passed. Fails if none ran.
 pub(crate) fn run_tests(kind: &str, options: Vec<String>) -> ExitCode {
     let child = crate::cargo().arg("test").args(options).stdout(Stdio::piped()).spawn();
     let mut child = match child {
@@ -64,7 +64,7 @@ pub(crate) fn run_tests(kind: &str, options: Vec<String>) -> ExitCode {
     }
 }
 
-/// The number in `test result: ok. N passed; ...`.
+/// Parses the N in `test result: ok. N passed; ...`.
 pub(crate) fn parse_passed(line: &str) -> Option<usize> {
     let rest = line.strip_prefix("test result: ")?;
     rest.split_once(". ")?.1.split_once(" passed")?.0.parse().ok()

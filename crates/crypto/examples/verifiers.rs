@@ -1,14 +1,14 @@
-//! How many signed requests a second four single-threaded verifiers take on, each of which checks
-//! every signature, as four replicas would that share nothing.
+//! Measures how many signed requests per second four single-threaded verifiers can check. Each
+//! verifier checks every signature, as four independent replicas would.
 //!
 //! ```text
 //! cargo run --release -p quorate-crypto --example verifiers -- 5
 //! {"verifiers":4,"one_by_one_per_second":6507,"in_batches_per_second":17806}
 //! ```
 //!
-//! All verifiers have the same requests, and run at once on whatever cores there are. A request
-//! counts when each of them has checked it: the base of its signature made, the signature verified
-//! by the verifier of production. One by one, and in batches as large as a replica's under load.
+//! The verifiers run in parallel on the same requests. A request counts once each of them has built
+//! its signature base and checked its signature with the production code. They check the requests
+//! first one by one, and then in batches as large as those of a replica under load.
 
 use quorate_crypto::{Claim, Claims as _, Domain, MacKeyring, Role, SecretKey, Verifier};
 use quorate_proof::{Origin, signature_base, signature_params};
@@ -22,11 +22,10 @@ use std::{
 
 const VERIFIERS: u16 = 4;
 
-/// Requests, each with a signature of its own. A verifier forgets all between two rounds, since it
-/// would know them again.
+/// The number of distinct requests. Each pass over them uses a new verifier, because a verifier
+/// caches the signatures that it has checked.
 const REQUESTS: u64 = 4_096;
 
-/// Requests in a batch.
 const BATCH_SIZE: usize = 50;
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -42,7 +41,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// What is to be verified, for whom.
+/// The requests to verify, and the cluster that they are signed for.
 struct Workload {
     origin: Origin,
     domain: Domain,
@@ -61,7 +60,7 @@ impl Workload {
         Ok(Self { origin, domain, requests })
     }
 
-    /// Requests a second that all verifiers have checked, so many at once.
+    /// Returns the requests per second that all verifiers check, in batches of `batch_size`.
     fn per_second(&self, batch_size: usize, duration: Duration) -> Result<f64, Box<dyn Error>> {
         let barrier = Barrier::new(VERIFIERS.into());
         let verify = || -> Result<f64, String> {
@@ -103,7 +102,7 @@ impl Workload {
     }
 }
 
-/// A write of 512 bytes, signed as `quorate bench --sign` does.
+/// Returns a write of 512 bytes, signed in the same way as by `quorate bench --sign`.
 fn signed_request(
     number: u64,
     key: &SecretKey,

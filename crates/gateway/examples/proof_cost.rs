@@ -1,15 +1,15 @@
-//! What the proof of one response costs those who make, send and check it, in microseconds of one
-//! core: medians of many.
+//! Measures the median time to write, send and verify the proof of one response, in microseconds on
+//! one core.
 //!
 //! ```text
 //! cargo run --release -p quorate-gateway --example proof_cost -- POLICY request.http response.http
 //! {"verify_us":..,"text_us":..,"answer_us":..,"bare_us":..,"path":17,"proof_bytes":1700}
 //! ```
 //!
-//! The files are a policy and what `quorate curl --save` saves; without them it is the worked
-//! example of the specification, whose log is small. `verify` is all that a client does with the
-//! response. `text` is writing the proof, `answer` what the gateway makes of it and of the
-//! service's response, `bare` the response alone.
+//! The arguments are a policy and the files that `quorate curl --save` writes. The default is the
+//! specification's worked example, whose log is small. `verify` is a client's whole check, and
+//! `text` is the formatting of the proof. `answer` is the time in which the gateway builds a
+//! response with the proof, and `bare` is that time without it.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use quorate_gateway::{GatewayConfig, Submitted, Timing, cost::Answers};
@@ -21,7 +21,7 @@ use std::{error::Error, fs, hint::black_box, time::Instant};
 
 const ROUNDS: usize = 5_000;
 
-/// Fields that the gateway adds by itself.
+/// The prefixes of the headers that the gateway adds, besides `quorate-`.
 const GATEWAY_HEADERS: [&str; 6] =
     ["content-digest", "content-length", "date", "link", "server-timing", "access-control"];
 
@@ -46,7 +46,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// In microseconds.
+/// The measured times in microseconds, and the proof that they are for.
 struct Costs {
     verify: f64,
     text: f64,
@@ -95,8 +95,7 @@ impl std::fmt::Display for Costs {
     }
 }
 
-/// How long it takes, in the middle of many times; what it works on is made before, and what it
-/// says must be true.
+/// Returns the median time of `work`, which must return true. `prepare` is not timed.
 fn median_us<T>(prepare: impl Fn() -> T, work: impl Fn(T) -> bool) -> Result<f64, String> {
     let mut times = Vec::with_capacity(ROUNDS);
     for _ in 0..ROUNDS {
@@ -112,7 +111,7 @@ fn median_us<T>(prepare: impl Fn() -> T, work: impl Fn(T) -> bool) -> Result<f64
     Ok(times[ROUNDS / 2].as_secs_f64() * 1e6)
 }
 
-/// What the replica had given to its gateway for this response.
+/// Reconstructs the value that the replica passed to its gateway for this response.
 fn reconstruct_proven(response: &ReceivedResponse) -> Result<Proven, Box<dyn Error>> {
     let header = |name: &str| {
         let found = response.fields.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
@@ -132,7 +131,7 @@ fn reconstruct_proven(response: &ReceivedResponse) -> Result<Proven, Box<dyn Err
             fields: fields.filter(|(name, _)| !is_from_gateway(name)).collect(),
             body: response.body.clone(),
         },
-        // Beside the index their length alone matters.
+        // Except for the index, only the length of these values matters.
         facts: EntryFacts {
             index,
             epoch: Epoch(0),

@@ -1,8 +1,8 @@
-//! How fast this machine's disk takes votes and entries.
+//! Measures how fast this machine's disk stores votes, log entries and snapshots.
 //!
-//! `cargo run --release -p quorate-ledger --example disk_speed -- [FOLDER]`, by default a temporary
-//! folder below the current one. Prints, for several group sizes, groups and records a second of
-//! the write-ahead log, and items a second of the log of entries.
+//! Run `cargo run --release -p quorate-ledger --example disk_speed -- [DIR]`. The default is a
+//! temporary directory inside the current one. For several group sizes, it prints the groups and
+//! records per second of the write-ahead log, and the items per second of the Merkle log.
 
 use quorate_ledger::{FileDisk, Log, Owner, Snapshots, Wal};
 use quorate_types::{Chain, Exchange, Index, LogItem, ReplicaId, Request, Response, Salt, Slot};

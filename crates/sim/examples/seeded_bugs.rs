@@ -1,14 +1,14 @@
-//! The table of seeded bugs: which check finds which mistake, and after how many seeds.
+//! Searches for each seeded bug, and records which check finds it after how many seeds.
 //!
 //! ```text
-//! cargo xtask bugs                       looks for all bugs of the table
-//! cargo xtask bugs --only stale-read     looks for one
-//! cargo xtask bugs --write               looks for all anew, and writes docs/seeded-bugs.md
+//! cargo xtask bugs                       searches for all bugs in the table
+//! cargo xtask bugs --only stale-read     searches for one bug
+//! cargo xtask bugs --write               searches from scratch, and rewrites the table
 //! ```
 //!
-//! With `--write`, `--only` replaces the lines of the bugs that it looked for. `--seeds` says how
-//! many seeds are tried at most, `--plans` of which deal alone, `--threads` on how many threads.
-//! One line a bug is printed; the exit code is 1 if one stays unfound.
+//! With `--write`, `--only` replaces just the rows of the named bugs. `--seeds` limits the number
+//! of seeds, `--plans` selects one source of plans, and `--threads` sets the number of threads. It
+//! prints one line per bug, and exits with 1 if it misses a bug.
 
 use quorate_sim::bugs::{Deal, Find, SEEDS_MAX, hunt};
 use quorate_types::bug::Bug;
@@ -22,14 +22,14 @@ use std::{
 
 const TABLE: &str = "docs/seeded-bugs.md";
 
-/// A bug of the table is given so many times the seeds that it took when the table was written, and
-/// no fewer than so many: each change of a plan deals anew. One that is not there may be elsewhere
-/// by now, and so many seeds of every deal are tried.
+/// A bug gets `SEEDS_FACTOR` times the seeds that the table records for it, and at least
+/// `SEEDS_MIN`, because every change to the plans changes what each seed does. If that fails, every
+/// source of plans gets `SEEDS_FALLBACK` seeds.
 const SEEDS_FACTOR: u64 = 3;
 const SEEDS_MIN: u64 = 50;
 const SEEDS_FALLBACK: u64 = 1_000;
 
-/// How far all deals are tried before any is tried further.
+/// Every source of plans runs up to one step before any source runs up to the next.
 const STEPS: [u64; 7] = [25, 100, 300, 1_000, 3_000, 10_000, SEEDS_MAX];
 
 const INTRODUCTION: &str = "# Seeded bugs
@@ -67,7 +67,6 @@ One mistake is left to a story, since seeds do not find it: a report with a gap 
 
 ";
 
-/// What the command line asks for.
 #[derive(Debug)]
 struct Options {
     only: Vec<String>,
@@ -100,21 +99,21 @@ impl Options {
         }
     }
 
-    /// Which bugs, in the order of the table.
+    /// Returns the selected bugs in the order of the table.
     fn bugs(&self) -> Vec<Bug> {
         let named = |bug: &Bug| self.only.iter().any(|name| name == bug.name());
         Bug::ALL.iter().copied().filter(|bug| self.only.is_empty() || named(bug)).collect()
     }
 
-    /// Looks for a bug where the table says that it is, then everywhere; if the table is to be
-    /// written, at once everywhere.
+    /// Searches the source of plans that the table records, and then all sources. With `--write`,
+    /// it searches all sources from the start.
     fn search(&self, bug: Bug, recorded: Option<(Deal, u64)>) -> Option<Find> {
         if self.write {
             return self.search_all_plans(bug, self.seeds.unwrap_or(SEEDS_MAX));
         }
         let (deal, seeds) = recorded?;
         let usual = seeds.saturating_mul(SEEDS_FACTOR).clamp(SEEDS_MIN, SEEDS_MAX);
-        // The seed that found it last time usually does so again.
+        // The seed that found the bug last time usually finds it again.
         self.search_seeds(bug, deal, seeds.saturating_sub(1), seeds)
             .or_else(|| self.search_seeds(bug, deal, 0, self.seeds.unwrap_or(usual)))
             .or_else(|| self.search_all_plans(bug, self.seeds.unwrap_or(SEEDS_FALLBACK)))
@@ -167,7 +166,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Looks for the bugs, and gives how many stay unfound.
+/// Searches for the selected bugs, and returns how many it missed.
 fn run(options: &Options) -> io::Result<usize> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut table = Table::read(&root.join(TABLE));
@@ -193,13 +192,13 @@ fn run(options: &Options) -> io::Result<usize> {
     Ok(missed)
 }
 
-/// What was found before, a line a bug.
+/// The recorded results, with one row per bug.
 struct Table {
     rows: BTreeMap<String, String>,
 }
 
 impl Table {
-    /// The table as it was written; an empty one where there is none.
+    /// Reads the table, or returns an empty one if the file is missing.
     fn read(path: &Path) -> Self {
         let text = fs::read_to_string(path).unwrap_or_default();
         let row = |line: &str| {
@@ -209,14 +208,14 @@ impl Table {
         Self { rows: text.lines().filter_map(row).collect() }
     }
 
-    /// What dealt the plans in which a bug was found, and how many seeds it took.
+    /// Returns the source of plans that found a bug, and the number of seeds that it took.
     fn last_find(&self, bug: Bug) -> Option<(Deal, u64)> {
         let mut cells = self.rows.get(bug.name())?.split('|').skip(4).map(str::trim);
         let deal = Deal::named(cells.next()?)?;
         Some((deal, cells.next()?.split(' ').next()?.parse().ok()?))
     }
 
-    /// The document, in the order of the bugs.
+    /// Returns the page, with the rows in the order of `Bug::ALL`.
     fn text(&self) -> String {
         let header = "| bug | what is wrong | where | plans | seeds | found by |\n\
                     |---|---|---|---|---|---|\n";
@@ -225,7 +224,7 @@ impl Table {
     }
 }
 
-/// The files in which a bug is made.
+/// Returns the files that contain a bug's seeded code.
 fn source_files(root: &Path, bug: Bug) -> io::Result<Vec<String>> {
     let mut pending: Vec<PathBuf> = vec![root.join("crates")];
     let (mut files, call) = (Vec::new(), format!("seeded(Bug::{bug:?})"));

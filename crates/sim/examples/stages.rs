@@ -1,5 +1,5 @@
-//! The hot stages, each alone, for counting instructions: `cargo xtask instructions` runs them
-//! under a counter, once and several times, and takes the difference.
+//! Runs one hot stage in isolation. `cargo xtask instructions` runs each stage under valgrind, once
+//! and several times, and takes the difference of the instruction counts.
 //!
 //! ```text
 //! cargo run --release -p quorate-sim --example stages -- verify 3
@@ -12,15 +12,15 @@ use quorate_sim::{Signatures, run, scenario::Scenario};
 use quorate_types::{Asked, Batch, Index, Item, Request, Salt, UnixMillis, Wire};
 use std::{error::Error, hint::black_box, sync::Arc};
 
-/// Requests in a batch under load.
+/// The number of requests in a batch under load.
 const REQUESTS: u64 = 50;
 
-/// Keys that a service holds.
+/// The number of keys in the service's state.
 const KEYS: u64 = 10_000;
 
 type Stage = fn(u32) -> Result<(), Box<dyn Error>>;
 
-/// Each repeats its work so many times as it is told.
+/// Each stage takes the number of repetitions.
 const STAGES: [(&str, Stage); 5] = [
     ("codec", codec),
     ("root", root),
@@ -44,7 +44,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// A batch, written and read.
+/// Encodes and decodes a batch.
 fn codec(times: u32) -> Result<(), Box<dyn Error>> {
     let batch = batch();
     for _ in 0..times {
@@ -54,7 +54,7 @@ fn codec(times: u32) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The root of a service's state, after the writes of a batch.
+/// Applies the writes of a batch to a service's state, and computes the new root.
 fn root(times: u32) -> Result<(), Box<dyn Error>> {
     let mut state = State::new();
     for key in 0..KEYS {
@@ -71,7 +71,7 @@ fn root(times: u32) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// What a client does with a response: the worked example, judged by its policy.
+/// Verifies the worked example's response against its policy, as a client does.
 fn verify_response(times: u32) -> Result<(), Box<dyn Error>> {
     let policy = Policy::parse(include_str!("../../proof/testdata/example/policy.txt"))?;
     let request = parse_request(include_bytes!("../../proof/testdata/example/request.http"))?;
@@ -83,8 +83,8 @@ fn verify_response(times: u32) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Everything that four replicas do with a hundred requests, from admission to the certificate,
-/// with the log and the write-ahead log in memory, and the checkers of the simulator.
+/// Takes 100 requests through four replicas, from admission to the certificate. Both logs are in
+/// memory, and the simulator's checks run too.
 fn pipeline(times: u32, signatures: Signatures) -> Result<(), Box<dyn Error>> {
     let calm = Scenario::named("calm").ok_or("no such scenario")?;
     for seed in 0..u64::from(times) {

@@ -8,7 +8,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// What gives a process mounts that nobody else sees, and that end with it.
+/// The arguments that give a process private mounts, which end with it.
 const UNSHARE_ARGUMENTS: [&str; 3] = ["--mount", "--propagation", "private"];
 
 /// One situation in one mode.
@@ -18,17 +18,17 @@ pub(super) struct Cell {
     pub(super) situation: String,
     pub(super) sample: bool,
     pub(super) mounts: bool,
-    /// Why this situation cannot happen in this mode.
+    /// The reason why this situation cannot happen in this mode.
     pub(super) inapplicable: Option<String>,
-    /// What this machine lacks for it.
+    /// The program or permission that the cell needs and this machine lacks.
     pub(super) missing: Option<String>,
 }
 
-/// Copies of the tests and of `quorate`, so that a build during a run exchanges neither.
+/// Copies of the test binary and of `quorate`, so that a build during a run replaces neither.
 pub(super) struct Programs {
     tests: PathBuf,
     binary: PathBuf,
-    /// Held for the whole run, because a second one would use the same files.
+    /// The lock keeps a second run from using the same files.
     _lock: File,
 }
 
@@ -61,7 +61,7 @@ impl Cell {
 }
 
 impl Programs {
-    /// Builds what the options do not name.
+    /// Builds the programs that the options do not name, and copies both.
     pub(super) fn prepare(options: &Options) -> Result<Self, String> {
         let failed = |error: std::io::Error| format!("{}: {error}", options.dir.display());
         fs::create_dir_all(&options.dir).map_err(failed)?;
@@ -70,7 +70,7 @@ impl Programs {
         let busy = format!("another run uses {}; name another --dir and --port", dir.display());
         lock.try_lock().map_err(|_| busy)?;
         let tests = options.tests.clone().map_or_else(build, Ok)?;
-        // Cargo puts tests into `deps`, beside the binary.
+        // Cargo puts test binaries into `deps`, which is next to `quorate`.
         let binary = options.binary.clone().unwrap_or_else(|| tests.with_file_name("../quorate"));
         let copy = |from: &Path, name: &str| {
             // A trusted counter of an interrupted run may still execute the old file.
@@ -81,7 +81,7 @@ impl Programs {
         Ok(Self { tests: copy(&tests, "tests")?, binary: copy(&binary, "quorate")?, _lock: lock })
     }
 
-    /// All cells of the matrix.
+    /// Returns all cells of the matrix.
     pub(super) fn cells(&self, options: &Options) -> Result<Vec<Cell>, String> {
         let mut command = Command::new(&self.tests);
         let listed = self.select_test(&mut command, "the_cells_are_listed", options).output();

@@ -1,4 +1,4 @@
-//! The command line, and the cells that it chooses.
+//! Parses the command line, and selects the cells to run.
 
 use super::cell::Cell;
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ options it runs a sample that touches every mode and every situation.
   --port N           the first of 400 free ports [default: 26000]
   --dir DIR          where results and output go [default: target/situations]";
 
-/// Each job has ten ports, and the next kind of listener begins a hundred above.
+/// Each job has ten ports, and the next kind of listener starts 100 ports higher.
 const JOBS_MAX: u16 = 10;
 
 #[derive(Debug, Default)]
@@ -81,7 +81,7 @@ impl Options {
         Ok(options)
     }
 
-    /// The cells that are asked for.
+    /// Returns the cells that the options select.
     pub(super) fn select(&self, mut cells: Vec<Cell>) -> Result<Vec<Cell>, String> {
         check_names("mode", &self.modes, cells.iter().map(|cell| &cell.mode))?;
         check_names("situation", &self.situations, cells.iter().map(|cell| &cell.situation))?;

@@ -1,9 +1,9 @@
-//! The table of seeded bugs: it names those that the code can make, and where.
+//! Checks that the table of seeded bugs lists the bugs in the code, each with its files.
 
 use crate::tree::{TextFile, assert_none, files, read};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The bugs of the code, by their names: how the code calls them.
+/// Maps each bug's name to its enum variant.
 fn bugs(code: &str) -> BTreeMap<&str, &str> {
     let pairs = code.lines().filter_map(|line| {
         let (bug, name) = line.trim().strip_suffix("\",")?.split_once(" = \"")?;
@@ -12,7 +12,7 @@ fn bugs(code: &str) -> BTreeMap<&str, &str> {
     pairs.collect()
 }
 
-/// The rows of the table: name, and the files where the bug is made.
+/// Maps the name in each row to the files that the row lists.
 fn rows(table: &str) -> BTreeMap<&str, BTreeSet<&str>> {
     let rows = table.lines().filter_map(|line| {
         let mut cells = line.strip_prefix("| `")?.split(" | ");
@@ -22,7 +22,7 @@ fn rows(table: &str) -> BTreeMap<&str, BTreeSet<&str>> {
     rows.collect()
 }
 
-/// The files in which a bug is made, as the table calls them.
+/// Returns the files that seed a bug, with paths shortened as in the table.
 fn files_seeding(bug: &str, sources: &[TextFile]) -> BTreeSet<String> {
     let call = format!("seeded(Bug::{bug})");
     let actual = sources.iter().filter(|source| source.text.contains(&call));
@@ -31,7 +31,7 @@ fn files_seeding(bug: &str, sources: &[TextFile]) -> BTreeSet<String> {
         .collect()
 }
 
-/// What the table and the code do not agree about.
+/// Lists the differences between the table and the code.
 fn mismatches(table: &str, code: &str, sources: &[TextFile]) -> Vec<String> {
     let (bugs, rows) = (bugs(code), rows(table));
     let stale = rows.keys().filter(|name| !bugs.contains_key(**name));

@@ -1,4 +1,4 @@
-//! Which crate may use which.
+//! Checks which crate may use which, and the rules for external dependencies.
 
 use crate::tree::{assert_none, read, root};
 use serde_json::Value;
@@ -8,7 +8,7 @@ use std::{
     sync::LazyLock,
 };
 
-/// What each crate may use; `types` may be used by all. ARCHITECTURE.md shows the same table.
+/// The crates that each crate may use, besides `types`. ARCHITECTURE.md shows the same table.
 const ALLOWED: [(&str, &[&str]); 20] = [
     ("types", &[]),
     ("proof", &[]),
@@ -44,19 +44,19 @@ const ALLOWED: [(&str, &[&str]); 20] = [
     ("fuzz", ALL_LIBRARIES),
 ];
 
-/// All crates but the two at the top.
+/// All crates except `cli` and `quorate`.
 const ALL_LIBRARIES: &[&str] = &[
     "proof", "crypto", "protocol", "service", "replica", "ledger", "gateway", "client", "rollup",
     "session", "system", "host", "config", "node", "sim",
 ];
 
-/// What touches sockets, threads or clocks; these crates do not reach it, through whatever crate.
+/// These crates must not depend on any package in [`IO`], not even indirectly.
 const WITHOUT_IO: [&str; 8] =
     ["types", "proof", "crypto", "protocol", "service", "replica", "ledger", "sim"];
 const IO: [&str; 8] =
     ["tokio", "mio", "socket2", "hyper", "axum", "rustls", "async-std", "crossbeam-channel"];
 
-/// What `cargo metadata` says of this machine's target.
+/// The output of `cargo metadata` for this machine's target.
 static METADATA: LazyLock<Value> = LazyLock::new(|| {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
     let version = Command::new("rustc").arg("-vV").current_dir(root()).output().unwrap();
@@ -84,7 +84,7 @@ fn members() -> impl Iterator<Item = &'static Value> {
     list(&METADATA, "packages").iter().filter(|package| package["source"].is_null())
 }
 
-/// The arrows between the workspace's crates, and whether each is for tests only.
+/// Returns the dependencies between the workspace's crates, and whether each is only for tests.
 fn edges() -> Vec<(&'static str, &'static str, bool)> {
     let workspace: BTreeSet<&str> = members().map(|member| text(member, "name")).collect();
     members()
@@ -104,8 +104,8 @@ fn forbidden(from: &str, to: &str) -> bool {
     !allowed.is_some_and(|allowed| to == "types" || allowed.contains(&to))
 }
 
-/// Whether a crate may use another, or what it uses may: a test then adds nothing to what its crate
-/// already depends on.
+/// Whether a crate may depend on another, directly or indirectly. Its tests may use such a crate,
+/// because that adds no dependency.
 fn reaches(from: &str, to: &str) -> bool {
     let below = ALLOWED
         .iter()
@@ -193,7 +193,7 @@ fn the_decisions_mention_every_dependency() {
     );
 }
 
-/// What each package of the graph needs when it is built for use, development aside.
+/// Maps each package to its normal dependencies.
 fn graph() -> BTreeMap<&'static str, Vec<&'static str>> {
     let normal = |to: &&Value| list(to, "dep_kinds").iter().any(|kind| kind["kind"].is_null());
     let needs = |node: &'static Value| {
@@ -224,10 +224,10 @@ fn crates_without_io_depend_on_no_socket_or_runtime() {
     assert_none(violations, "crates without IO");
 }
 
-/// What makes bugs on purpose; see `quorate_types::bug`.
+/// The feature that enables seeded bugs; see `quorate_types::bug`.
 const SEEDED: &str = "seeded-bugs";
 
-/// Every feature of a package that names the bugs, with what it names, as `package/feature: what`.
+/// Lists the features and dependencies by which a package enables seeded bugs outside its tests.
 fn seeded_bug_features(package: &Value) -> Vec<String> {
     let features = package["features"].as_object().into_iter().flatten();
     let named = features.flat_map(|(feature, enables)| {
@@ -252,7 +252,7 @@ fn only_test_builds_can_enable_seeded_bugs() {
     let forwards = ["quorate-protocol", "quorate-sim"]
         .map(|crate_name| format!("{crate_name}/seeded-bugs: quorate-types/seeded-bugs"));
     assert_eq!(found, [forwards.as_slice(), &["quorate-types/seeded-bugs: ".to_owned()]].concat());
-    // What is built for use. The workspace's tests get the feature from a dev-dependency.
+    // A normal build has no seeded bugs. The tests get the feature from a dev-dependency.
     let with_bugs = |edges: &str| {
         let tree = ["tree", "--locked", "--workspace", "--prefix", "none", "--format", "{p} {f}"];
         let mut cargo = Command::new(env!("CARGO"));
@@ -263,7 +263,7 @@ fn only_test_builds_can_enable_seeded_bugs() {
     };
     assert_none(with_bugs("no-dev"), "packages with bugs");
     assert!(!with_bugs("normal,dev").is_empty(), "the tests are built without the bugs");
-    // The names that this looks for are those that cargo says.
+    // The check recognises both ways to enable the feature.
     let offender = serde_json::json!({
         "name": "sneaky",
         "features": {"default": ["quorate-types/seeded-bugs"]},
@@ -272,10 +272,10 @@ fn only_test_builds_can_enable_seeded_bugs() {
     assert_eq!(seeded_bug_features(&offender).len(), 2);
 }
 
-/// Whether a licence expression can be met with these licences.
+/// Whether the allowed licences satisfy an SPDX expression.
 fn is_satisfied(expression: &str, allowed: &[String]) -> bool {
-    // Older manifests write `/` for `OR`. No expression here nests, so parentheses bind an `OR`
-    // inside an `AND` and nothing else.
+    // Older manifests write `/` for `OR`. No dependency nests parentheses, so they only enclose an
+    // `OR` inside an `AND`.
     let expression = expression.replace('/', " OR ");
     if let Some(start) = expression.find('(') {
         let end = start + expression[start..].find(')').unwrap_or(0);

@@ -1,4 +1,4 @@
-//! The Grafana dashboard: what it shows is documented.
+//! Checks that the Grafana dashboard and the alerts use only documented metrics.
 
 use crate::tree::read;
 use serde_json::Value;
@@ -28,7 +28,7 @@ fn the_dashboard_shows_only_documented_metrics() {
     assert_eq!(ids.len(), panels.len(), "ids of panels are not distinct");
 }
 
-/// The names of our metrics in an expression.
+/// Returns the names of Quorate's metrics in an expression.
 fn metrics_in(expression: &str) -> BTreeSet<&str> {
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '_';
     expression.split(is_separator).filter(|word| word.starts_with("quorate_")).collect()

@@ -1,7 +1,7 @@
-//! The examples of deployment: their form, and that they fit what `quorate init` makes.
+//! Checks that the deployment examples are well formed, and match what `quorate init` creates.
 //!
-//! Where the validators of systemd and Docker are installed, `.ci/run --stage deploy` asks them
-//! too; what is here needs nothing but the files.
+//! These tests need only the files. `.ci/run --stage deploy` also runs the validators of systemd
+//! and Docker, if they are installed.
 
 use crate::tree::read;
 use serde_json::{Map, Value};
@@ -14,7 +14,7 @@ const UNITS: [&str; 4] = [
     "quorate-backup.timer",
 ];
 
-/// Sections with their `Key=Value` lines.
+/// Returns the section, key and value of each setting in a systemd unit.
 fn parse_unit(text: &str) -> Result<Vec<(String, String, String)>, String> {
     let mut section = String::new();
     let mut lines = Vec::new();
@@ -62,7 +62,7 @@ fn the_systemd_units_are_well_formed_and_run_existing_commands() {
     assert!(parse_unit("[Service]\nno line of a unit").is_err());
 }
 
-/// The words of all lines with this key in a unit.
+/// Returns the words in all values of `key` in a unit.
 fn words(name: &str, key: &str) -> Vec<String> {
     let lines = parse_unit(&read(&format!("examples/deploy/systemd/{name}"))).unwrap();
     let values = lines.iter().filter(|line| line.1 == key);
@@ -92,11 +92,11 @@ fn the_counter_unit_has_its_own_user_and_does_not_stop_with_the_replica() {
     assert!(["PartOf", "BindsTo", "Requires"].into_iter().all(|key| counter(key).is_empty()));
 }
 
-/// One line of YAML: how deep it stands, and what it says.
+/// The indentation and the text of a line of YAML.
 type Line<'a> = (usize, &'a str);
 
-/// As much of YAML as the compose file uses: mappings, lists and plain or quoted words by
-/// indentation, lists and empty mappings in one line. Anything else is an error.
+/// Parses the subset of YAML that the compose file uses: indented mappings and lists, plain and
+/// quoted scalars, one-line lists, and `{}`. Anything else is an error.
 fn parse_yaml(text: &str) -> Result<Value, String> {
     let kept = text.lines().filter(|line| {
         let line = line.trim_start();
@@ -135,7 +135,7 @@ fn parse_block(rest: &mut &[Line<'_>], depth: usize) -> Result<Value, String> {
     Ok(if is_list { list.into() } else { map.into() })
 }
 
-/// A word, a quoted one, `{}`, or a list of quoted ones.
+/// Parses a plain or quoted scalar, `{}`, or a list of quoted scalars.
 fn parse_scalar(text: &str) -> Result<Value, String> {
     match text.bytes().next() {
         Some(b'"' | b'[' | b'{') => serde_json::from_str(text).map_err(|e| format!("{text}: {e}")),

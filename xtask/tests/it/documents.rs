@@ -1,4 +1,4 @@
-//! The documents: that they are there, and that they point at what is there.
+//! Checks that the documents exist, and that everything they refer to exists.
 
 use crate::tree::{assert_none, files, read, root};
 use std::path::Path;
@@ -23,7 +23,7 @@ fn the_repository_has_its_documents() {
     assert_none(missing.map(|path| (*path).to_owned()).collect(), "documents that are missing");
 }
 
-/// The targets of `[text](target)`.
+/// Returns the target of each `[text](target)`.
 fn links(text: &str) -> impl Iterator<Item = &str> {
     text.split("](").skip(1).filter_map(|rest| rest.split([')', ' ']).next())
 }
@@ -49,7 +49,7 @@ fn links_between_documents_have_a_target() {
     assert!(seen > 5, "only {seen} links were seen");
 }
 
-/// Folders whose files the documents name by their path.
+/// The directories whose files the documents name by their path.
 const TOP_DIRS: [&str; 6] = ["crates/", "docs/", "examples/", "bench/", "xtask/", ".ci/"];
 
 #[test]
@@ -57,7 +57,7 @@ fn files_that_documents_name_exist() {
     let mut missing = Vec::new();
     let mut seen = 0;
     for document in files(".md") {
-        // Code is every second part between backquotes, in a text with an even number of them.
+        // Splitting at backquotes puts the code spans at the odd positions.
         for name in document.text.split('`').skip(1).step_by(2) {
             let is_path = TOP_DIRS.iter().any(|dir| name.starts_with(dir));
             if !is_path || name.contains([' ', '\n', '*', '<', '{']) {

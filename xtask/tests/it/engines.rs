@@ -1,4 +1,5 @@
-//! The layers inside the crate `protocol`: engines are siblings, and only `engine` composes them.
+//! Checks that the engines in the crate `protocol` are siblings, and that only `engine` composes
+//! them.
 
 use crate::tree::{TextFile, assert_none, files};
 
@@ -10,14 +11,14 @@ const SHARED: [&str; 6] = ["adversary", "conformance", "orderer", "ordering", "p
 /// The module that may use all engines.
 const COMPOSER: &str = "engine";
 
-/// The top-level module of a source file, unless the file holds tests or is the crate's root.
+/// Returns a source file's top-level module, unless the file holds tests or is the crate's root.
 fn module_of(source: &TextFile) -> Option<&str> {
     let path = source.path.strip_prefix(SOURCES)?;
     let is_exempt = path.contains("/tests/") || path.ends_with("/tests.rs") || path == "lib.rs";
     path.split(['/', '.']).next().filter(|_| !is_exempt)
 }
 
-/// The words in a file's `use crate::` statements and other paths that leave its module.
+/// Returns the words in a file's `use crate::` statements and in other paths that leave its module.
 fn imported_words(source: &TextFile) -> Vec<String> {
     let lines = source.text.lines().take_while(|line| *line != "#[cfg(test)]");
     let code: Vec<_> = lines.map(|line| line.split("//").next().unwrap_or_default()).collect();

@@ -1,12 +1,12 @@
-//! The table of faults: every test that it names is there.
+//! Checks that every test named in the table of faults exists.
 
 use crate::tree::{TextFile, assert_none, files, read};
 use std::collections::BTreeSet;
 
-/// How far above its `fn` a test may say that it is one.
+/// The most lines between a test's attribute and its `fn`.
 const ATTRIBUTE_LINES: usize = 4;
 
-/// The rows of all tables in a text: first and second cell.
+/// Returns the first two cells of each table row in a text.
 fn rows(text: &str) -> impl Iterator<Item = (&str, &str)> {
     let cells = text.lines().filter_map(|line| {
         let mut cells = line.strip_prefix("| ")?.strip_suffix(" |")?.split(" | ");
@@ -15,12 +15,12 @@ fn rows(text: &str) -> impl Iterator<Item = (&str, &str)> {
     cells.filter(|(fault, _)| *fault != "fault")
 }
 
-/// The tests that a cell names, as `room::function`.
+/// Returns the tests that a cell names, as `crate::function`.
 fn test_names(cell: &str) -> impl Iterator<Item = &str> {
     cell.split('`').skip(1).step_by(2)
 }
 
-/// All tests of these sources, as `room::function`.
+/// Returns all tests in these sources, as `crate::function`.
 fn tests(sources: &[TextFile]) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for source in sources {
@@ -39,7 +39,7 @@ fn tests(sources: &[TextFile]) -> BTreeSet<String> {
     found
 }
 
-/// What of a table is named and not there, and the faults for which nothing is named.
+/// Lists the faults that name no test, and the named tests that do not exist.
 fn missing(table: &str, tests: &BTreeSet<String>) -> Vec<String> {
     let mut violations = Vec::new();
     for (fault, cell) in rows(table) {

@@ -1,4 +1,4 @@
-//! The rules of the house that a compiler does not know.
+//! Checks the repository's rules that the compiler cannot check.
 
 mod bugs;
 mod crates;

@@ -1,4 +1,4 @@
-//! Which module of a crate may use which.
+//! Checks which module of a crate may use which.
 
 use crate::tree::{TextFile, assert_none, files};
 
@@ -8,7 +8,8 @@ const NODE_LAYERS: [&str; 12] = [
     "error", "codes",
 ];
 
-/// A source file's module and the paths in its own crate that it names, from the crate's root.
+/// A source file's module, and the paths in the same crate that it uses. All paths start at the
+/// crate's root.
 struct Module {
     file: String,
     path: Vec<String>,

@@ -1,4 +1,4 @@
-//! `Replica` only dispatches: its parts own the state and the decisions.
+//! Checks that `Replica` only dispatches, and that its parts own the state and the decisions.
 
 use crate::tree::{assert_none, files, read};
 

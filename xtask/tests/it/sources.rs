@@ -1,17 +1,17 @@
-//! What a source file may look like, and what it may not contain.
+//! Checks the size of the source files, and what they may contain.
 
 use crate::tree::{TextFile, assert_none, files};
 
-/// Lines of a file, tests aside.
+/// The most lines in a file, without its tests.
 const LINES_MAX: usize = 800;
 
-/// Characters of a line.
+/// The most characters in a line.
 const WIDTH_MAX: usize = 100;
 
-/// How a line begins that cannot be broken: a row of a table, a literal.
+/// The prefixes of lines that cannot be wrapped: table rows and literals.
 const UNBREAKABLE: [&str; 6] = ["//! |", "/// |", "\"", "r#\"", "br#\"", "b\""];
 
-/// This folder spells out what it forbids.
+/// This directory is exempt, because its tests contain the words that they forbid.
 const RULES_DIR: &str = "xtask/tests/";
 
 fn sources() -> Vec<TextFile> {
@@ -24,19 +24,19 @@ fn is_test(path: &str) -> bool {
     path.contains("/tests/") || path.ends_with("/tests.rs")
 }
 
-/// The lines of a file up to its tests, with their numbers.
+/// Returns the numbered lines of a file up to its tests.
 fn production_lines(source: &TextFile) -> impl Iterator<Item = (usize, &str)> {
     let limit = if is_test(&source.path) { 0 } else { usize::MAX };
     let lines = source.text.lines().take(limit).enumerate();
     lines.take_while(|(_, line)| *line != "#[cfg(test)]").map(|(index, line)| (index + 1, line))
 }
 
-/// A line without its comment; good enough where no string holds two slashes.
+/// Removes a line's comment. It also cuts a string that contains two slashes.
 fn code(line: &str) -> &str {
     line.split("//").next().unwrap_or_default()
 }
 
-/// The places where a line of the sources, tests aside, is wrong.
+/// Returns the location and text of each line outside tests that `matches` accepts.
 fn matching_lines(matches: impl Fn(&str, &str) -> bool) -> Vec<String> {
     let sources = sources();
     let locations =
@@ -49,7 +49,7 @@ fn matching_lines(matches: impl Fn(&str, &str) -> bool) -> Vec<String> {
     locations.collect()
 }
 
-/// Whether a line has this word, and not as a part of another.
+/// Whether a line contains `word` as a whole word.
 fn has_word(line: &str, word: &str) -> bool {
     let is_word_character = |c: char| c.is_alphanumeric() || c == '_';
     line.match_indices(word).any(|(index, _)| {
@@ -133,7 +133,7 @@ fn input_paths_of_the_engine_and_the_pipeline_do_not_panic() {
     let calls = [".unwrap()", ".expect(", "panic!(", "unreachable!("];
     let is_violation = |path: &str, line: &str| {
         let dirs = ["crates/protocol/src/", "crates/replica/src/"];
-        // The suite that every engine runs in its tests; it panics to say what is wrong.
+        // The conformance suite runs only in tests, and reports a failure by a panic.
         let suite = "crates/protocol/src/conformance/";
         dirs.iter().any(|dir| path.starts_with(dir))
             && !path.starts_with(suite)
@@ -151,7 +151,7 @@ fn slow_tests_have_both_the_suffix_and_the_attribute() {
             let location = format!("{}:{}: {line}", source.path, index + 1);
             if line.starts_with("#[ignore") {
                 marked = line == "#[ignore = \"slow\"]";
-                // Others say who runs them: another test, or a person with a seed.
+                // Any other ignored test must say who runs it: another test, or a person.
                 if !line.starts_with("#[ignore = \"") {
                     violations.push(location);
                 }

@@ -1,4 +1,4 @@
-//! The files of the repository.
+//! Reads the files of the repository.
 
 use std::{
     fs,
@@ -7,7 +7,7 @@ use std::{
 
 /// A file with its text.
 pub(crate) struct TextFile {
-    /// From the root of the repository, with `/`.
+    /// The path from the repository's root, separated by `/`.
     pub(crate) path: String,
     pub(crate) text: String,
 }
@@ -20,7 +20,8 @@ pub(crate) fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// All files whose name ends so, hidden folders, build output and others' packages aside.
+/// Returns all files whose name ends in `suffix`. It skips hidden directories, build output and
+/// installed packages.
 pub(crate) fn files(suffix: &str) -> Vec<TextFile> {
     let mut found = Vec::new();
     visit(&root(), &mut found);
@@ -47,7 +48,7 @@ fn visit(dir: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// Fails with one line for each broken rule.
+/// Fails with one line for each violation of a rule.
 pub(crate) fn assert_none(violations: Vec<String>, rule: &str) {
     assert!(violations.is_empty(), "{rule}:\n  {}", violations.join("\n  "));
 }
