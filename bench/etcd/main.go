@@ -29,9 +29,9 @@ type result struct {
 
 func main() {
 	endpoints := flag.String("endpoints", "127.0.0.1:2379", "HOST:PORT,.. of the nodes")
-	clients := flag.Int("clients", 1, "how many write at a time, each one write after the other")
-	payload := flag.Int("payload", 512, "bytes of a value")
-	duration := flag.Duration("duration", 10*time.Second, "how long")
+	clients := flag.Int("clients", 1, "the number of clients, each with one write in progress")
+	payload := flag.Int("payload", 512, "bytes per value")
+	duration := flag.Duration("duration", 10*time.Second, "the length of the run")
 	flag.Parse()
 	if err := run(strings.Split(*endpoints, ","), *clients, *payload, *duration); err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -95,7 +95,7 @@ func report(results []result, elapsed time.Duration) error {
 		failed += client.failed
 	}
 	if len(latencies) == 0 {
-		return fmt.Errorf("no write was answered, %d failed", failed)
+		return fmt.Errorf("no write succeeded, and %d failed", failed)
 	}
 	slices.Sort(latencies)
 	percentile := func(fraction float64) int64 {

@@ -93,15 +93,15 @@ impl Campaign {
                 "--seeds" => seeds = value.parse().map_err(|_| "--seeds needs a number")?,
                 "--mix" => mix = value.split(',').map(str::to_owned).collect(),
                 "--engine" => engine.clone_from(value),
-                other => return Err(format!("there is no option {other}")),
+                other => return Err(format!("unknown option {other}")),
             }
         }
         if let Some(unknown) = mix.iter().find(|kind| !KINDS.contains(&kind.as_str())) {
-            return Err(format!("there is no kind {unknown}; there are {}", KINDS.join(", ")));
+            return Err(format!("unknown kind {unknown}; choose from {}", KINDS.join(", ")));
         }
         let hours = hours.ok_or("--hours needs a positive number")?;
         if engine != "pbft" && mix.iter().any(|kind| ["kill", "fuzz", "model"].contains(&&**kind)) {
-            return Err("--engine is for the simulator's kinds alone".to_owned());
+            return Err("--engine cannot be used with kill, fuzz or model".to_owned());
         }
         Ok(Self { hours, seeds, mix, engine })
     }
@@ -164,7 +164,7 @@ fn core_hash() -> Result<String, String> {
     child
         .stdin
         .take()
-        .ok_or("git takes no input")?
+        .ok_or("cannot write to git")?
         .write_all(format!("{trees}{versions:?}").as_bytes())
         .map_err(|error| error.to_string())?;
     let hash = child.wait_with_output().map_err(|error| error.to_string())?;
@@ -219,9 +219,14 @@ fn run_seeds(
         text.lines()
             .filter(|line| line.contains("\"failure\""))
             .for_each(|line| println!("{line}"));
-        let last = text.lines().rfind(|line| line.contains("\"done\"")).ok_or("no last line")?;
+        let last = text
+            .lines()
+            .rfind(|line| line.contains("\"done\""))
+            .ok_or("the simulator printed no summary")?;
         println!("{last}");
-        let number = |name| parse_number(last, name).ok_or_else(|| format!("no {name} in {last}"));
+        let number = |name| {
+            parse_number(last, name).ok_or_else(|| format!("the summary lacks `{name}`: {last}"))
+        };
         result.count += number("seeds")?;
         result.failures += number("violations")? + number("stuck")?;
         seeds_per_second = result.count as f64 / start.elapsed().as_secs_f64();

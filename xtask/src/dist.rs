@@ -22,9 +22,9 @@ use std::{
 const HELP: &str = "\
 cargo xtask dist [--target TRIPLE] [--binary FILE]
 
-  --target TRIPLE   build for another target than this machine's, such as
+  --target TRIPLE   build for another target, such as
                     x86_64-unknown-linux-musl for the static binary
-  --binary FILE     pack this one, which was built already";
+  --binary FILE     pack this binary instead of building one";
 
 /// The files that are copied into the archive unchanged.
 const FILES: [&str; 5] = ["README.md", "CHANGELOG.md", "LICENSE", "LICENSE-APACHE", "LICENSE-MIT"];
@@ -68,7 +68,7 @@ fn make_archive(triple: Option<&str>, binary: Option<PathBuf>) -> Result<PathBuf
     let binary = binary.map_or_else(|| build(triple), Ok)?;
     let binary = binary.canonicalize().map_err(|error| format!("{}: {error}", binary.display()))?;
     let version_text = output(&utf8(&binary)?, &["version"])?;
-    let version = version_text.strip_prefix("quorate ").ok_or("the binary is no quorate")?;
+    let version = version_text.strip_prefix("quorate ").ok_or("the binary is not quorate")?;
     let triple = triple.map_or_else(host_triple, |triple| Ok(triple.to_owned()))?;
     let name = format!("quorate-{version}-{triple}");
     let (dist, dir) = (target().join("dist"), target().join("dist").join(&name));
@@ -91,7 +91,7 @@ fn build(triple: Option<&str>) -> Result<PathBuf, String> {
     if let Some(triple) = triple {
         command.args(["--target", triple]);
     }
-    let status = command.status().map_err(|error| format!("cargo does not start: {error}"))?;
+    let status = command.status().map_err(|error| format!("cannot start cargo: {error}"))?;
     let binary = target().join(triple.unwrap_or_default()).join("dist/quorate");
     status.success().then_some(binary).ok_or_else(|| "the binary was not built".to_owned())
 }
@@ -99,7 +99,7 @@ fn build(triple: Option<&str>) -> Result<PathBuf, String> {
 fn host_triple() -> Result<String, String> {
     let version_text = output("rustc", &["-vV"])?;
     let host_triple = version_text.lines().find_map(|line| line.strip_prefix("host: "));
-    host_triple.map(str::to_owned).ok_or_else(|| "rustc names no host".to_owned())
+    host_triple.map(str::to_owned).ok_or_else(|| "rustc did not print its host target".to_owned())
 }
 
 fn fill_dir(dir: &Path, binary: &Path, triple: &str) -> Result<(), String> {
@@ -109,7 +109,7 @@ fn fill_dir(dir: &Path, binary: &Path, triple: &str) -> Result<(), String> {
     fs::copy(binary, &packed).map_err(failed)?;
     // Symbols stay, so that a panic names its functions. Line tables are most of the file.
     if output("strip", &["--strip-debug", &utf8(&packed)?]).is_err() {
-        eprintln!("dist: there is no `strip` here for {triple}: the binary stays large");
+        eprintln!("dist: `strip` is missing or failed for {triple}, so the binary stays large");
     }
     for file in FILES {
         fs::copy(file, dir.join(file)).map_err(|error| format!("{file}: {error}"))?;
@@ -176,5 +176,5 @@ fn pack(dist: &Path, name: &str) -> Result<PathBuf, String> {
 }
 
 fn utf8(path: &Path) -> Result<String, String> {
-    path.to_str().map(str::to_owned).ok_or_else(|| format!("{} is no text", path.display()))
+    path.to_str().map(str::to_owned).ok_or_else(|| format!("{} is not valid UTF-8", path.display()))
 }

@@ -14,10 +14,12 @@ use std::{
 const HELP: &str = "\
 cargo xtask instructions [--write | --built]
 
-Counts instructions of the hot stages with valgrind, and fails where one takes 5 % more than on
-record (docs/instructions.tsv); --write puts what was counted on record. Fails also where another
-compiler made the record. --built uses the example `stages` of the last release build as it is.
-Ends with 2 where valgrind is missing.";
+Counts the instructions of the hot stages with valgrind. Fails if a count exceeds the record in
+docs/instructions.tsv by more than 5 %, or if the record is from another compiler. Exits with 2 if
+valgrind is missing.
+
+  --write   record the new counts
+  --built   use the example `stages` from the last release build, instead of building it";
 
 const RECORD: &str = "docs/instructions.tsv";
 
@@ -66,20 +68,20 @@ fn compare(write: bool, is_built: bool) -> Result<ExitCode, String> {
     let (recorded_compiler, record) =
         parse_record(&text).ok_or(format!("{RECORD} is malformed"))?;
     check_compiler(recorded_compiler, &compiler)?;
-    println!("| stage | instructions | on record | % |\n|---|---:|---:|---:|");
+    println!("| stage | instructions | recorded | % |\n|---|---:|---:|---:|");
     let mut regressions = Vec::new();
     for (stage, count) in &counts {
         let Some(recorded) = record.get(stage) else {
             println!("| {stage} | {count} | - | - |");
-            regressions.push(format!("{stage} is not on record"));
+            regressions.push(format!("{stage} has no recorded count"));
             continue;
         };
         let percent = (*count as f64 / *recorded as f64 - 1.0) * 100.0;
         println!("| {stage} | {count} | {recorded} | {percent:+.1} |");
         if percent > TOLERANCE_PERCENT {
-            regressions.push(format!("{stage} takes {percent:.1} % more than on record"));
+            regressions.push(format!("{stage} exceeds its recorded count by {percent:.1} %"));
         } else if percent < -TOLERANCE_PERCENT {
-            println!("{stage} became cheaper: put it on record with --write");
+            println!("{stage} became cheaper; record its count with --write");
         }
     }
     match regressions.is_empty() {
@@ -116,7 +118,7 @@ fn build() -> Result<(), String> {
     let targets = ["--example", "stages"];
     let built = crate::cargo().args(build).args(packages).args(targets).status();
     if !built.map_err(|error| error.to_string())?.success() {
-        return Err("the stages do not build".to_owned());
+        return Err("cannot build the example `stages`".to_owned());
     }
     Ok(())
 }
@@ -144,7 +146,9 @@ fn count_instructions(binary: &str, stage: &str, times: u64) -> Result<u64, Stri
     let stderr = String::from_utf8_lossy(&output.stderr);
     let collected = stderr.lines().find_map(|line| line.split_once("Collected : "));
     let count = collected.and_then(|(_, count)| count.trim().parse().ok());
-    count.filter(|_| output.status.success()).ok_or(format!("{stage} was not counted: {stderr}"))
+    count
+        .filter(|_| output.status.success())
+        .ok_or(format!("valgrind could not count {stage}: {stderr}"))
 }
 
 #[cfg(test)]

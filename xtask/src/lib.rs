@@ -21,22 +21,20 @@ use std::{
 };
 
 const HELP: &str = "\
-cargo xtask slow [CARGO TEST OPTIONS]   run every test that is ignored as slow
+cargo xtask slow [CARGO TEST OPTIONS]   run the slow tests, by default those of the whole workspace
 cargo xtask situations [--help]         restart, kill and pause real processes, in every mode
-cargo xtask model                       check the model of PBFT, and that it finds bugs
+cargo xtask model                       check the model of PBFT, with and without seeded bugs
 cargo xtask campaign --hours H [--seeds N] [--engine E]
         [--mix swarm,small,twins,disks,copies,counters,leaders,kill,fuzz,model]
-                                        run seeds, kills and fuzzing, and write them down
+                                        run seeds, kill loops and fuzzers, and record the results
 cargo xtask bugs [--only NAME | --write]
-                                        make bugs on purpose, and see which check finds them
-cargo xtask compare [--help]            measure beside CometBFT and etcd; see bench/compare.sh
-cargo xtask measure [--help]            measure Quorate alone: under faults, signed, for long, ..
-cargo xtask profile [--help]            where the CPU time of a request goes
-cargo xtask instructions [--write]      count those of the hot stages, beside what is on record
-cargo xtask dist [--target T]            make the archive that people install from
-cargo xtask musl                        build the static binary; ends with 2 where that cannot be
-
-By default of the whole workspace; `cargo xtask slow --package quorate-node` of one crate.";
+                                        enable each seeded bug, and show which check finds it
+cargo xtask measure [SCENARIO] [--help] run a benchmark
+cargo xtask compare [--help]            compare with CometBFT, etcd, or another build of Quorate
+cargo xtask profile [--help]            show where the processor time of a request goes
+cargo xtask instructions [--write]      compare the hot stages' instruction counts with the record
+cargo xtask dist [--target T]           build the release archive
+cargo xtask musl                        build the static binary; exits with 2 if a tool is missing";
 
 /// Runs the task that the process's arguments name.
 #[must_use]
@@ -59,7 +57,7 @@ pub fn run() -> ExitCode {
             ExitCode::SUCCESS
         }
         Some(other) => {
-            eprintln!("there is no chore `{other}`\n\n{HELP}");
+            eprintln!("unknown task `{other}`\n\n{HELP}");
             ExitCode::from(2)
         }
         None => {

@@ -43,7 +43,7 @@ pub(crate) fn run() -> ExitCode {
             ExitCode::SUCCESS
         }
         Ok(false) => {
-            eprintln!("musl: {} asks for a dynamic loader", binary.display());
+            eprintln!("musl: {} needs a dynamic loader", binary.display());
             ExitCode::FAILURE
         }
         Err(error) => {
@@ -61,13 +61,13 @@ fn check_prerequisites() -> Result<String, String> {
     };
     let compiler = compiler.ok_or_else(|| {
         format!(
-            "there is no C compiler for {TARGET}: neither {} is on the path, nor is ${COMPILER_VARIABLE} \
-             set (Debian: apt install musl-tools)",
-            COMPILERS.join(" nor ")
+            "no C compiler for {TARGET} was found; install {} (Debian: musl-tools), or set \
+             ${COMPILER_VARIABLE}",
+            COMPILERS.join(" or ")
         )
     })?;
     let sysroot = Command::new("rustc").args(["--print", "sysroot"]).output();
-    let sysroot = sysroot.map_err(|error| format!("rustc does not start: {error}"))?;
+    let sysroot = sysroot.map_err(|error| format!("cannot start rustc: {error}"))?;
     let sysroot = PathBuf::from(String::from_utf8_lossy(&sysroot.stdout).trim());
     if sysroot.join("lib/rustlib").join(TARGET).join("lib").is_dir() {
         return Ok(compiler);
@@ -88,9 +88,9 @@ fn is_static(binary: &Path) -> Result<bool, String> {
         let part = bytes.get(offset..offset + length)?;
         Some(part.iter().rev().fold(0_u64, |number, byte| number << 8 | u64::from(*byte)))
     };
-    let number = |offset, length| read_number(offset, length).ok_or("it is cut short");
+    let number = |offset, length| read_number(offset, length).ok_or("the file is truncated");
     if bytes.get(..6) != Some(b"\x7fELF\x02\x01") {
-        return Err("it is no ELF binary of 64 bits".to_owned());
+        return Err("the file is not a 64-bit ELF binary".to_owned());
     }
     let (first, size, count) = (number(32, 8)?, number(54, 2)?, number(56, 2)?);
     for index in 0..count {
@@ -122,7 +122,7 @@ mod tests {
         fs::write(&file, &header).unwrap();
         assert_eq!(is_static(&file), Ok(false));
         fs::write(&file, &header[..60]).unwrap();
-        assert_eq!(is_static(&file), Err("it is cut short".to_owned()));
+        assert_eq!(is_static(&file), Err("the file is truncated".to_owned()));
         fs::write(&file, "#!/bin/sh").unwrap();
         assert!(is_static(&file).is_err());
         fs::remove_dir_all(dir).unwrap();

@@ -82,7 +82,7 @@ fn execute(options: &Options) -> Result<(), String> {
         return Err(format!("{skipped} cells cannot run here, and --required was given"));
     }
     if options.resume {
-        println!("{passed} cells passed in the run that is resumed");
+        println!("{passed} cells passed in the earlier run");
     } else {
         fs::write(&record, "").map_err(|error| format!("{}: {error}", record.display()))?;
     }

@@ -40,7 +40,7 @@ pub(crate) fn run_tests(kind: &str, options: Vec<String>) -> ExitCode {
     let mut child = match child {
         Ok(child) => child,
         Err(error) => {
-            eprintln!("cargo does not start: {error}");
+            eprintln!("cannot start cargo: {error}");
             return ExitCode::FAILURE;
         }
     };

@@ -72,7 +72,7 @@ impl Workload {
                     let mut claims: Vec<Claim> = Vec::with_capacity(batch_size);
                     requests.iter().for_each(|it| it.claims(&self.domain, &mut claims));
                     if claims.len() != requests.len() || !verifier.check(&claims) {
-                        return Err("a request that was signed does not verify".to_owned());
+                        return Err("a correctly signed request failed verification".to_owned());
                     }
                 }
                 checked += REQUESTS;

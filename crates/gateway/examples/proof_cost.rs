@@ -36,7 +36,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             include_bytes!("../../proof/testdata/example/request.http").to_vec(),
             include_bytes!("../../proof/testdata/example/response.http").to_vec(),
         ),
-        _ => return Err("POLICY REQUEST RESPONSE, or nothing".into()),
+        _ => return Err("usage: proof_cost [POLICY REQUEST RESPONSE]".into()),
     };
     let policy = Policy::parse(&policy)?;
     let request = parse_request(&request)?;
@@ -66,7 +66,7 @@ impl Costs {
         let proven = reconstruct_proven(response)?;
         let proof = TlogProof::parse(&proven.proof)?;
         if proof.text() != proven.proof {
-            return Err("the proof is not written as it was read".into());
+            return Err("formatting the parsed proof changes its text".into());
         }
         let text = median_us(|| (), |()| proof.text().len() == proven.proof.len());
         let answers = Answers::new(&GatewayConfig::new(&policy.origin().name));
@@ -104,7 +104,7 @@ fn median_us<T>(prepare: impl Fn() -> T, work: impl Fn(T) -> bool) -> Result<f64
         let succeeded = work(black_box(input));
         times.push(start.elapsed());
         if !black_box(succeeded) {
-            return Err("what was measured failed".to_owned());
+            return Err("the measured operation failed".to_owned());
         }
     }
     times.sort();

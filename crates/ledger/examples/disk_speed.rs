@@ -26,7 +26,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 fn measure_wal(dir: &Path, owner: Owner) -> Result<(), Box<dyn Error>> {
-    println!("write-ahead log: one write and one fdatasync a group");
+    println!("write-ahead log: one write and one fdatasync per group");
     for (records, bytes) in [(1, 200), (10, 200), (100, 200), (1, 110_000), (4, 110_000)] {
         let disk = FileDisk::open(dir.join(format!("votes-{records}-{bytes}")))?;
         let mut wal = Wal::create(disk, owner)?;
@@ -77,7 +77,7 @@ fn item(index: u64) -> LogItem {
 }
 
 fn measure_log(dir: &Path, owner: Owner) -> Result<(), Box<dyn Error>> {
-    println!("log of entries, 512 B a request: no fsync");
+    println!("Merkle log: 512 B per request, no fsync");
     for batch in [1, 10, 200] {
         let disk = FileDisk::open(dir.join(format!("log-{batch}")))?;
         let mut log = Log::open(disk.clone(), owner)?.log;
@@ -89,7 +89,7 @@ fn measure_log(dir: &Path, owner: Owner) -> Result<(), Box<dyn Error>> {
             spent += start.elapsed();
         }
         let size = log.size();
-        println!("  {batch:>3} a batch: {:>8.0} items/s", size as f64 / spent.as_secs_f64());
+        println!("  {batch:>3} per batch: {:>8.0} items/s", size as f64 / spent.as_secs_f64());
         let start = Instant::now();
         log.sync()?;
         println!("      sync of {size} items: {} ms", start.elapsed().as_millis());

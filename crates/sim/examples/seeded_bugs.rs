@@ -87,14 +87,16 @@ impl Options {
                 "--write" => options.write = true,
                 "--only" => options.only.push(value()?),
                 "--seeds" => options.seeds = Some(number(&value()?)?),
-                "--plans" => options.deals = vec![Deal::named(&value()?).ok_or("no such plans")?],
+                "--plans" => {
+                    options.deals = vec![Deal::named(&value()?).ok_or("unknown value for --plans")?]
+                }
                 "--threads" => options.threads = number(&value()?)?,
-                _ => return Err(format!("there is no `{argument}`")),
+                _ => return Err(format!("unknown option `{argument}`")),
             }
         }
         let unknown = |name: &&String| Bug::ALL.iter().all(|bug| bug.name() != **name);
         match options.only.iter().find(unknown) {
-            Some(name) => Err(format!("there is no bug `{name}`")),
+            Some(name) => Err(format!("unknown bug `{name}`")),
             None => Ok(options),
         }
     }
@@ -141,14 +143,14 @@ impl Options {
 }
 
 fn number<N: std::str::FromStr>(argument: &str) -> Result<N, String> {
-    argument.parse().map_err(|_| format!("`{argument}` is no number"))
+    argument.parse().map_err(|_| format!("`{argument}` is not a number"))
 }
 
 fn main() -> ExitCode {
     let options = match Options::parse(std::env::args().skip(1)) {
         Ok(options) => options,
         Err(error) => {
-            let usage = "--only NAME, --seeds MOST, --plans NAME, --threads COUNT, --write";
+            let usage = "--only NAME, --seeds MAX, --plans NAME, --threads COUNT, --write";
             eprintln!("{error}\n\n{usage}");
             return ExitCode::from(2);
         }
@@ -244,7 +246,7 @@ fn source_files(root: &Path, bug: Bug) -> io::Result<Vec<String>> {
     }
     files.sort();
     match files.is_empty() {
-        true => Err(io::Error::other(format!("nothing makes {bug}"))),
+        true => Err(io::Error::other(format!("no source file seeds {bug}"))),
         false => Ok(files),
     }
 }

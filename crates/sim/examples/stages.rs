@@ -38,7 +38,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         return Ok(());
     };
     let found = STAGES.iter().find(|(stage, _)| stage == name);
-    let (_, stage) = found.ok_or_else(|| format!("there is no stage `{name}`"))?;
+    let (_, stage) = found.ok_or_else(|| format!("unknown stage `{name}`"))?;
     stage(times.parse()?)?;
     println!("{name} {times}");
     Ok(())
@@ -86,7 +86,7 @@ fn verify_response(times: u32) -> Result<(), Box<dyn Error>> {
 /// Takes 100 requests through four replicas, from admission to the certificate. Both logs are in
 /// memory, and the simulator's checks run too.
 fn pipeline(times: u32, signatures: Signatures) -> Result<(), Box<dyn Error>> {
-    let calm = Scenario::named("calm").ok_or("no such scenario")?;
+    let calm = Scenario::named("calm").ok_or("the scenario `calm` does not exist")?;
     for seed in 0..u64::from(times) {
         let mut plan = calm.plan(seed, Some(4));
         plan.signatures = signatures;

@@ -67,7 +67,7 @@ impl Programs {
         fs::create_dir_all(&options.dir).map_err(failed)?;
         let dir = options.dir.canonicalize().map_err(failed)?;
         let lock = File::create(dir.join("lock")).map_err(failed)?;
-        let busy = format!("another run uses {}; name another --dir and --port", dir.display());
+        let busy = format!("another run uses {}; choose another --dir and --port", dir.display());
         lock.try_lock().map_err(|_| busy)?;
         let tests = options.tests.clone().map_or_else(build, Ok)?;
         // Cargo puts test binaries into `deps`, which is next to `quorate`.
@@ -85,12 +85,12 @@ impl Programs {
     pub(super) fn cells(&self, options: &Options) -> Result<Vec<Cell>, String> {
         let mut command = Command::new(&self.tests);
         let listed = self.select_test(&mut command, "the_cells_are_listed", options).output();
-        let listed = listed.map_err(|error| format!("the tests do not start: {error}"))?;
+        let listed = listed.map_err(|error| format!("cannot start the tests: {error}"))?;
         let text = String::from_utf8_lossy(&listed.stdout);
         let mut cells: Vec<_> = text.lines().filter_map(Cell::parse).collect();
         if !listed.status.success() || cells.is_empty() {
             return Err(format!(
-                "no cells are listed: {}",
+                "the tests listed no cells: {}",
                 String::from_utf8_lossy(&listed.stderr)
             ));
         }
@@ -142,7 +142,7 @@ fn build() -> Result<PathBuf, String> {
     let mut command = crate::cargo();
     command.args(["test", "--workspace", "--test", "it", "--no-run"]);
     command.arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit());
-    let built = command.output().map_err(|error| format!("cargo does not start: {error}"))?;
+    let built = command.output().map_err(|error| format!("cannot start cargo: {error}"))?;
     let text = String::from_utf8_lossy(&built.stdout);
     let mut artifacts = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     let tests = artifacts.find_map(|artifact| {

@@ -6,22 +6,22 @@ use std::path::PathBuf;
 pub(super) const HELP: &str = "\
 cargo xtask situations [OPTIONS]
 
-Runs real processes through situations in every mode; docs/faults.md describes them. Without
-options it runs a sample that touches every mode and every situation.
+Takes real processes through situations in every mode; docs/internals/testing.md describes them.
+Without options, it runs a sample that covers every mode and every situation.
 
   --all              the whole matrix
   --mode NAME,..     all cells of these modes
   --situation NAME,..  all cells of these situations
-  --resume           leave out the cells that passed in the last run
-  --list             name the chosen cells, and run none
+  --resume           skip the cells that passed in the last run
+  --list             list the selected cells without running them
   --jobs N           how many cells run at a time, up to 10 [default: 3]
-  --required         fail where a program or the right to mount is missing, instead of skipping
+  --required         fail instead of skipping if a program or the permission to mount is missing
   --binary PATH      the `quorate` to test [default: the one that is built with the tests]
   --older PATH       an earlier release, which writes the data for `upgrade` in every mode
   --store            with --older: keep that data in crates/cli/testdata/stored
-  --tests PATH       the integration tests of quorate-cli, where they are built already
+  --tests PATH       the integration tests of quorate-cli, if they are already built
   --port N           the first of 400 free ports [default: 26000]
-  --dir DIR          where results and output go [default: target/situations]";
+  --dir DIR          the directory for results and output [default: target/situations]";
 
 /// Each job has ten ports, and the next kind of listener starts 100 ports higher.
 const JOBS_MAX: u16 = 10;
@@ -56,7 +56,7 @@ impl Options {
             };
             let file = |text: &String| {
                 let path = std::fs::canonicalize(text).ok().filter(|path| path.is_file());
-                path.map(Some).ok_or(format!("{name}: there is no file {text}"))
+                path.map(Some).ok_or(format!("{name}: {text} is not a file"))
             };
             match name.as_str() {
                 "--all" => options.all = true,
@@ -72,7 +72,7 @@ impl Options {
                 "--tests" => options.tests = file(value()?)?,
                 "--port" => options.port = number(value()?, 1024, 65_000)?,
                 "--dir" => options.dir = value()?.into(),
-                _ => return Err(format!("there is no option {name}")),
+                _ => return Err(format!("unknown option {name}")),
             }
         }
         if options.store && options.older.is_none() {
@@ -105,7 +105,7 @@ fn check_names<'a>(
     let Some(unknown) = requested.iter().find(|it| !known.contains(it.as_str())) else {
         return Ok(());
     };
-    Err(format!("there is no {noun} `{unknown}`; there are: {}", Vec::from_iter(known).join(", ")))
+    Err(format!("unknown {noun} `{unknown}`; choose from {}", Vec::from_iter(known).join(", ")))
 }
 
 #[cfg(test)]
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn a_mistyped_option_or_name_is_refused() {
-        assert_eq!(selected("--mode c").unwrap_err(), "there is no mode `c`; there are: a, b");
+        assert_eq!(selected("--mode c").unwrap_err(), "unknown mode `c`; choose from a, b");
         for line in ["--al", "--mode", "--jobs 0", "--jobs 11", "--binary /no/such", "--store"] {
             assert!(selected(line).is_err(), "{line}");
         }

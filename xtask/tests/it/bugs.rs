@@ -41,9 +41,12 @@ fn mismatches(table: &str, code: &str, sources: &[TextFile]) -> Vec<String> {
         let actual = files_seeding(bug, sources);
         match rows.get(name) {
             None => mismatches.push(format!("{name}: not in the table")),
-            Some(_) if actual.is_empty() => mismatches.push(format!("{name}: nothing makes it")),
+            Some(_) if actual.is_empty() => {
+                mismatches.push(format!("{name}: no source file seeds it"))
+            }
             Some(listed) if !listed.iter().copied().eq(actual.iter().map(String::as_str)) => {
-                mismatches.push(format!("{name}: made in {actual:?}, the table says {listed:?}"));
+                mismatches
+                    .push(format!("{name}: seeded in {actual:?}, but the table says {listed:?}"));
             }
             Some(_) => {}
         }
@@ -55,7 +58,10 @@ fn mismatches(table: &str, code: &str, sources: &[TextFile]) -> Vec<String> {
 fn the_table_of_seeded_bugs_matches_the_code() {
     let (table, code) = (read("docs/seeded-bugs.md"), read("crates/types/src/bug.rs"));
     assert!(bugs(&code).len() >= 40, "only {} bugs were seen", bugs(&code).len());
-    assert_none(mismatches(&table, &code, &files(".rs")), "`cargo xtask bugs --write` was not run");
+    assert_none(
+        mismatches(&table, &code, &files(".rs")),
+        "the table is outdated; run `cargo xtask bugs --write`",
+    );
 }
 
 #[test]

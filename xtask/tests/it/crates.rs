@@ -117,13 +117,13 @@ fn reaches(from: &str, to: &str) -> bool {
 #[test]
 fn every_dependency_between_crates_is_allowed() {
     let edges = edges();
-    assert!(edges.len() > 20, "only {} arrows were seen", edges.len());
+    assert!(edges.len() > 20, "only {} dependencies were seen", edges.len());
     let violations = edges.iter().filter(|(from, to, for_tests)| match for_tests {
         true => !reaches(from, to),
         false => forbidden(from, to),
     });
     let violations = violations.map(|(from, to, _)| format!("{from} -> {to}"));
-    assert_none(violations.collect(), "arrows not in the table");
+    assert_none(violations.collect(), "dependencies that the table does not allow");
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn the_architecture_shows_the_same_table() {
         });
     assert_none(
         violations.map(|(crate_name, _)| (*crate_name).to_owned()).collect(),
-        "rows that differ",
+        "rows of ARCHITECTURE.md that differ from the table",
     );
 }
 
@@ -221,7 +221,7 @@ fn crates_without_io_depend_on_no_socket_or_runtime() {
         let found = reached.iter().map(|id| names[id]).filter(|name| IO.contains(name));
         violations.extend(found.map(|found| format!("{name} reaches {found}")));
     }
-    assert_none(violations, "crates without IO");
+    assert_none(violations, "crates that must not depend on I/O");
 }
 
 /// The feature that enables seeded bugs; see `quorate_types::bug`.
@@ -261,8 +261,8 @@ fn only_test_builds_can_enable_seeded_bugs() {
         let tree = String::from_utf8(tree.stdout).unwrap();
         tree.lines().filter(|line| line.contains(SEEDED)).map(str::to_owned).collect::<Vec<_>>()
     };
-    assert_none(with_bugs("no-dev"), "packages with bugs");
-    assert!(!with_bugs("normal,dev").is_empty(), "the tests are built without the bugs");
+    assert_none(with_bugs("no-dev"), "packages built with seeded bugs");
+    assert!(!with_bugs("normal,dev").is_empty(), "the tests are built without seeded bugs");
     // The check recognises both ways to enable the feature.
     let offender = serde_json::json!({
         "name": "sneaky",
@@ -325,7 +325,7 @@ fn deterministic_crates_ban_clocks_and_hash_maps() {
         let missing = banned.iter().filter(|ban| !rules.contains(**ban));
         violations.extend(missing.map(|ban| format!("{crate_name}: {ban}")));
     }
-    assert_none(violations, "bans missing in a crate_name's clippy.toml");
+    assert_none(violations, "bans missing from a crate's clippy.toml");
 }
 
 #[test]
@@ -336,7 +336,7 @@ fn every_clippy_file_bounds_functions_at_70_lines() {
         files.iter().filter(|file| !file.text.contains("too-many-lines-threshold = 70"));
     assert_none(
         violations.map(|file| file.path.clone()).collect(),
-        "clippy.toml without the bound",
+        "clippy.toml files without the limit",
     );
     assert!(read("Cargo.toml").contains("too_many_lines = \"warn\""));
 }

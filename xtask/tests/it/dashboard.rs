@@ -25,7 +25,7 @@ fn the_dashboard_shows_only_documented_metrics() {
         }
     }
     let ids: BTreeSet<_> = panels.iter().map(|panel| panel["id"].as_u64().unwrap()).collect();
-    assert_eq!(ids.len(), panels.len(), "ids of panels are not distinct");
+    assert_eq!(ids.len(), panels.len(), "two panels have the same id");
 }
 
 /// Returns the names of Quorate's metrics in an expression.
@@ -45,7 +45,7 @@ fn alerts_use_documented_metrics_of_a_single_replica() {
     };
     let (alerts, expressions) = (values("- alert: "), values("expr: "));
     assert!(alerts.len() >= 10 && alerts.len() == expressions.len(), "{alerts:?}");
-    assert_eq!(alerts.len(), values("summary: ").len(), "an alert without a sentence");
+    assert_eq!(alerts.len(), values("summary: ").len(), "an alert has no summary");
     for expression in expressions {
         let used = metrics_in(expression);
         assert!(!used.is_empty() || expression.starts_with("up{"), "{expression}");
@@ -55,7 +55,7 @@ fn alerts_use_documented_metrics_of_a_single_replica() {
         let aggregations = ["sum", "count", "avg", "min(", "max("];
         assert!(
             !aggregations.iter().any(|name| expression.contains(name)),
-            "{expression}: of one alone"
+            "{expression} combines several replicas"
         );
     }
 }

@@ -78,7 +78,7 @@ fn the_replica_unit_allows_what_a_program_and_its_sandbox_need() {
     }
     assert_eq!(words("RestrictNamespaces"), ["user", "mnt", "ipc", "pid"]);
     assert_eq!(words("SystemCallErrorNumber"), ["EPERM"]);
-    assert!(words("MemoryDenyWriteExecute").is_empty(), "it ends JIT compilers");
+    assert!(words("MemoryDenyWriteExecute").is_empty(), "it breaks JIT compilers");
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn parse_yaml(text: &str) -> Result<Value, String> {
     let value = parse_block(&mut rest, 0)?;
     match rest.first() {
         None => Ok(value),
-        Some((_, line)) => Err(format!("out of place: {line}")),
+        Some((_, line)) => Err(format!("unexpected indentation: {line}")),
     }
 }
 
@@ -126,10 +126,10 @@ fn parse_block(rest: &mut &[Line<'_>], depth: usize) -> Result<Value, String> {
                     (value, _) => parse_scalar(value)?,
                 };
                 if map.insert(key.to_owned(), value).is_some() {
-                    return Err(format!("twice: {key}"));
+                    return Err(format!("duplicate key: {key}"));
                 }
             }
-            _ => return Err(format!("a list and a mapping in one: {line}")),
+            _ => return Err(format!("a block mixes list items and keys: {line}")),
         }
     }
     Ok(if is_list { list.into() } else { map.into() })
@@ -141,7 +141,7 @@ fn parse_scalar(text: &str) -> Result<Value, String> {
         Some(b'"' | b'[' | b'{') => serde_json::from_str(text).map_err(|e| format!("{text}: {e}")),
         None => Err("a key without a value".to_owned()),
         Some(_) if text.contains(": ") || text.contains(['\t', '&', '*', '|', '>', '\'']) => {
-            Err(format!("not a plain word: {text}"))
+            Err(format!("not a plain scalar: {text}"))
         }
         Some(_) => Ok(text.into()),
     }
@@ -163,7 +163,7 @@ fn the_compose_file_runs_four_organisations_on_the_ports_of_init() {
         assert_eq!(service["healthcheck"]["test"][3], format!("http://127.0.0.1:{}", port + 100));
         assert_eq!(service["networks"][1], "between");
         let network = service["networks"][0].as_str().unwrap();
-        assert!(networks.insert(network), "{network} is two organisations'");
+        assert!(networks.insert(network), "{network} belongs to two organisations");
         assert!(compose["networks"].get(network).is_some(), "{network} is not declared");
     }
     assert_eq!(compose["networks"]["between"]["internal"], "true");

@@ -45,7 +45,7 @@ fn links_between_documents_have_a_target() {
             }
         }
     }
-    assert_none(broken, "links that lead nowhere");
+    assert_none(broken, "broken links");
     assert!(seen > 5, "only {seen} links were seen");
 }
 
@@ -69,7 +69,7 @@ fn files_that_documents_name_exist() {
             }
         }
     }
-    assert_none(missing, "files that documents name and that are gone");
+    assert_none(missing, "files that a document names but that do not exist");
     assert!(seen > 20, "only {seen} names were seen");
 }
 
@@ -81,7 +81,7 @@ fn the_readme_links_to_every_page() {
         page.path != "README.md"
             && !named.iter().any(|link| link.split('#').next() == Some(&page.path))
     });
-    assert_none(missing.map(|page| page.path).collect(), "pages that the README does not name");
+    assert_none(missing.map(|page| page.path).collect(), "pages that the README does not link to");
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn the_javascript_client_can_be_copied_with_its_verifier() {
     assert!(read(ours) == read(copied), "they differ: cp {ours} {copied}");
     let client = read("examples/clients/javascript/client.mjs")
         + &read("examples/clients/javascript/fetch.mjs");
-    assert!(!client.contains("\"../"), "the client imports what lies outside of its folder");
+    assert!(!client.contains("\"../"), "the client imports a file outside its directory");
 }
 
 #[test]

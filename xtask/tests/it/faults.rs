@@ -58,7 +58,7 @@ fn every_fault_has_tests_and_every_test_named_for_one_exists() {
     let tests = tests(&files(".rs"));
     assert!(tests.len() > 400, "only {} tests were seen", tests.len());
     assert!(rows(&table).count() > 30, "only {} faults were seen", rows(&table).count());
-    assert_none(missing(&table, &tests), "the table of faults");
+    assert_none(missing(&table, &tests), "errors in the table of faults");
 }
 
 #[test]

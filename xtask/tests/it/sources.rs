@@ -92,7 +92,7 @@ fn no_source_is_a_placeholder() {
 #[test]
 fn no_function_is_exempt_from_the_length_limit() {
     let escape = |_: &str, line: &str| line.contains("allow(clippy::too_many_lines");
-    assert_none(matching_lines(escape), "functions excused from the bound");
+    assert_none(matching_lines(escape), "functions that are exempt from the length limit");
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn no_name_is_vague() {
         });
         is_vague || named("fn ").is_some_and(|rest| rest.starts_with("get_"))
     };
-    assert_none(matching_lines(is_violation), "names that say nothing");
+    assert_none(matching_lines(is_violation), "vague names");
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn deterministic_crates_use_no_clock_file_socket_thread_or_hash_map() {
                 (crates.contains(&crate_name) || crate_name == "sim") && has(&words)
             })
     };
-    assert_none(matching_lines(is_violation), "crates that must not touch these");
+    assert_none(matching_lines(is_violation), "sources of nondeterminism in deterministic crates");
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn slow_tests_have_both_the_suffix_and_the_attribute() {
             }
         }
     }
-    assert_none(violations, "slow tests are called `.._slow` and marked #[ignore = \"slow\"]");
+    assert_none(violations, "a slow test must end in `_slow` and have #[ignore = \"slow\"]");
 }
 
 #[test]
