@@ -6,6 +6,7 @@
 //! describes only the current code. A failure shows in the record and in the exit code, and its
 //! output says how to repeat it.
 
+use serde_json::Value;
 use std::{
     collections::BTreeSet,
     fs,
@@ -61,23 +62,9 @@ struct KindResult {
 
 /// Runs `cargo xtask campaign --hours H [--seeds N] [--engine E] [--mix swarm,twins,..]`.
 pub(crate) fn run(arguments: &[String]) -> ExitCode {
-    let campaign = match Campaign::parse(arguments) {
-        Ok(campaign) => campaign,
-        Err(error) => {
-            eprintln!("{error}");
-            return ExitCode::from(2);
-        }
-    };
-    match campaign.execute() {
-        Ok(0) => ExitCode::SUCCESS,
-        Ok(failures) => {
-            eprintln!("campaign: {failures} failures");
-            ExitCode::FAILURE
-        }
-        Err(error) => {
-            eprintln!("campaign: {error}");
-            ExitCode::FAILURE
-        }
+    match Campaign::parse(arguments) {
+        Ok(campaign) => crate::exit_code("campaign", campaign.execute()),
+        Err(error) => crate::usage_error(&error, crate::HELP),
     }
 }
 
@@ -106,14 +93,15 @@ impl Campaign {
         Ok(Self { hours, seeds, mix, engine })
     }
 
-    fn execute(&self) -> Result<u64, String> {
+    fn execute(&self) -> Result<(), String> {
         let commit = crate::output("git", &["rev-parse", "--short=12", "HEAD"])?;
         let not_record = format!(":!{RECORD}");
         let changed = ["status", "--porcelain", "--untracked-files=no", "--", ".", &not_record];
         let clean = crate::output("git", &changed)?.is_empty();
         let commit = if clean { commit } else { format!("{commit}+") };
         let core = core_hash()?;
-        succeed(crate::cargo().args(["build", "--locked", "--release", "-p", "quorate-cli"]))?;
+        let build = ["build", "--locked", "--release", "--package", "quorate-cli"];
+        crate::run_to_success(crate::cargo().args(build))?;
         let budget = Duration::from_secs_f64(self.hours * 3600.0 / self.mix.len() as f64);
         let mut failures = 0;
         for kind in &self.mix {
@@ -130,7 +118,7 @@ impl Campaign {
             failures += result.failures;
             record_result(&commit, &core, (kind, &self.engine), &result, start.elapsed())?;
         }
-        Ok(failures)
+        if failures == 0 { Ok(()) } else { Err(format!("{failures} failures")) }
     }
 }
 
@@ -142,16 +130,8 @@ fn core_hash() -> Result<String, String> {
     let mut arguments = vec!["ls-tree", "HEAD"];
     arguments.extend(parts.iter().map(String::as_str));
     let trees = crate::output("git", &arguments)?;
-    let packages = crate::stdout_of(crate::cargo().args([
-        "tree",
-        "--locked",
-        "--package",
-        "quorate-sim",
-        "--edges",
-        "normal",
-        "--prefix",
-        "none",
-    ]))?;
+    let tree = ["tree", "--locked", "--edges", "normal", "--prefix", "none"];
+    let packages = crate::stdout_of(crate::cargo().args(tree).args(["--package", "quorate-sim"]))?;
     // A line has a name and a version, and may end with a source or a marker in parentheses.
     let versions: BTreeSet<&str> =
         packages.lines().map(|line| line.split(" (").next().unwrap_or(line)).collect();
@@ -186,47 +166,26 @@ fn run_seeds(
     while start.elapsed() < budget && result.count < seeds_max {
         // The speed so far predicts how many seeds fit into the remaining time.
         let seconds_left = budget.saturating_sub(start.elapsed()).as_secs_f64();
-        let seeds_that_fit = if seeds_per_second > 0.0 {
-            (seconds_left * seeds_per_second).ceil().max(1.0) as u64
-        } else {
-            200
-        };
-        let number = seeds_that_fit.min(SEEDS_PER_PROCESS).min(seeds_max - result.count);
+        let predicted = (seconds_left * seeds_per_second).ceil().max(1.0) as u64;
+        let count = if seeds_per_second > 0.0 { predicted } else { 200 };
+        let count = count.min(SEEDS_PER_PROCESS).min(seeds_max - result.count);
         let mut command = Command::new(&quorate);
-        let (from, number) = ((first + result.count).to_string(), number.to_string());
-        command.args([
-            "sim",
-            "swarm",
-            "--output",
-            "json",
-            "--engine",
-            kind.1,
-            "--first-seed",
-            &from,
-            "--seeds",
-            &number,
-            "--real-one-in",
-            REAL_ONE_IN,
-        ]);
+        command.args(["sim", "swarm", "--output", "json", "--engine", kind.1]);
+        command.args(["--first-seed", &(first + result.count).to_string()]);
+        command.args(["--seeds", &count.to_string(), "--real-one-in", REAL_ONE_IN]);
         command.args(match kind {
             ("small", "pbft" | "dqpbft") => ["--replicas", "4"],
             ("small", _) => ["--replicas", "3"],
             (mix, _) => ["--mix", mix],
         });
-        let output =
-            command.stderr(Stdio::inherit()).output().map_err(|error| error.to_string())?;
-        let text = String::from_utf8_lossy(&output.stdout);
-        text.lines()
-            .filter(|line| line.contains("\"failure\""))
-            .for_each(|line| println!("{line}"));
-        let last = text
-            .lines()
-            .rfind(|line| line.contains("\"done\""))
-            .ok_or("the simulator printed no summary")?;
+        let (text, _) = capture(&mut command)?;
+        let failures = text.lines().filter(|line| line.contains("\"failure\""));
+        failures.for_each(|line| println!("{line}"));
+        let last = text.lines().rfind(|line| line.contains("\"done\""));
+        let last = last.ok_or("the simulator printed no summary")?;
         println!("{last}");
-        let number = |name| {
-            parse_number(last, name).ok_or_else(|| format!("the summary lacks `{name}`: {last}"))
-        };
+        let summary: Value = serde_json::from_str(last).unwrap_or_default();
+        let number = |name| summary[name].as_u64().ok_or(format!("the summary lacks `{name}`"));
         result.count += number("seeds")?;
         result.failures += number("violations")? + number("stuck")?;
         seeds_per_second = result.count as f64 / start.elapsed().as_secs_f64();
@@ -244,12 +203,10 @@ fn run_kill_loop(budget: Duration) -> Result<KindResult, String> {
         // The filter selects two loops, and each runs for this long.
         let seconds = (budget.as_secs() / 2).clamp(60, 480);
         command.env("QUORATE_KILL_SECONDS", seconds.to_string());
-        let output =
-            command.stderr(Stdio::inherit()).output().map_err(|error| error.to_string())?;
-        let text = String::from_utf8_lossy(&output.stdout);
+        let (text, succeeded) = capture(&mut command)?;
         print!("{text}");
         result.count += text.lines().filter_map(parse_killed).sum::<u64>();
-        result.failures += u64::from(!output.status.success());
+        result.failures += u64::from(!succeeded);
     }
     Ok(result)
 }
@@ -260,11 +217,10 @@ fn run_model() -> Result<KindResult, String> {
     let mut command = crate::cargo();
     command.args(["test", "--package", "quorate-protocol", "--lib", "--", "--ignored"]);
     command.args(["--nocapture", crate::slow::MODEL_TESTS]);
-    let output = command.stderr(Stdio::inherit()).output().map_err(|error| error.to_string())?;
-    let text = String::from_utf8_lossy(&output.stdout);
+    let (text, succeeded) = capture(&mut command)?;
     print!("{text}");
     let passed = text.lines().filter_map(crate::slow::parse_passed).sum::<usize>();
-    let failures = u64::from(!output.status.success());
+    let failures = u64::from(!succeeded);
     Ok(KindResult { count: passed as u64 + failures, failures, ..KindResult::default() })
 }
 
@@ -314,8 +270,7 @@ fn record_result(
 ) -> Result<(), String> {
     let row = Row { commit, core, kind, result, seconds: elapsed.as_secs() };
     let record = merge_row(&fs::read_to_string(RECORD).unwrap_or_default(), &row);
-    print!("{}", record.lines().find(|line| kind_of(line) == Some(kind)).unwrap_or_default());
-    println!();
+    println!("{}", record.lines().find(|line| kind_of(line) == Some(kind)).unwrap_or_default());
     fs::write(RECORD, record).map_err(|error| format!("{RECORD}: {error}"))
 }
 
@@ -356,23 +311,15 @@ fn merge_row(record: &str, row: &Row) -> String {
     lines.map(|line| format!("{line}\n")).collect()
 }
 
-/// Returns the number with this name in a line of JSON.
-fn parse_number(line: &str, name: &str) -> Option<u64> {
-    let rest = line.split_once(&format!("\"{name}\":"))?.1;
-    rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
-}
-
 /// Parses the N in the kill loop's line `N processes killed in ...`.
 fn parse_killed(line: &str) -> Option<u64> {
     line.split_once(" processes killed")?.0.split(' ').next_back()?.parse().ok()
 }
 
-fn succeed(command: &mut Command) -> Result<(), String> {
-    match command.status() {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(format!("{command:?} ended with {status}")),
-        Err(error) => Err(format!("{command:?}: {error}")),
-    }
+/// Runs a command that may fail. Returns its standard output, and whether it succeeded.
+fn capture(command: &mut Command) -> Result<(String, bool), String> {
+    let output = command.stderr(Stdio::inherit()).output().map_err(|error| error.to_string())?;
+    Ok((String::from_utf8_lossy(&output.stdout).into_owned(), output.status.success()))
 }
 
 #[cfg(test)]
@@ -407,13 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_are_parsed_from_the_output_of_the_tools() {
-        let line = r#"{"event":"done","seeds":120,"violations":0,"stuck":3}"#;
-        assert_eq!(
-            (parse_number(line, "seeds"), parse_number(line, "stuck")),
-            (Some(120), Some(3))
-        );
-        assert_eq!(parse_number(line, "views"), None);
+    fn the_number_of_kills_is_parsed_from_the_output_of_the_kill_loop() {
         assert_eq!(parse_killed("in all 255 processes killed in 586 s"), Some(255));
     }
 

@@ -10,7 +10,7 @@
 //!
 //! The archive is reproducible: its entries are sorted, have no owner, and carry the commit's time.
 
-use crate::{cargo, musl, output, stdout_of, target};
+use crate::{cargo, musl, output, path_error, run_to_success, stdout_of, target};
 use serde_json::Value;
 use std::{
     collections::BTreeSet,
@@ -37,17 +37,10 @@ const COMPLETIONS: [(&str, &str); 3] =
 const LICENCE_PREFIXES: [&str; 5] = ["license", "licence", "copying", "notice", "copyright"];
 
 /// Runs `cargo xtask dist`.
-pub(crate) fn run(arguments: &[String]) -> ExitCode {
-    match parse(arguments).and_then(|(target, binary)| make_archive(target.as_deref(), binary)) {
-        Ok(archive) => {
-            println!("dist: {}", archive.display());
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            eprintln!("dist: {error}");
-            ExitCode::FAILURE
-        }
-    }
+pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
+    let (triple, binary) = parse(arguments)?;
+    println!("dist: {}", make_archive(triple.as_deref(), binary)?.display());
+    Ok(())
 }
 
 fn parse(arguments: &[String]) -> Result<(Option<String>, Option<PathBuf>), String> {
@@ -66,14 +59,14 @@ fn parse(arguments: &[String]) -> Result<(Option<String>, Option<PathBuf>), Stri
 
 fn make_archive(triple: Option<&str>, binary: Option<PathBuf>) -> Result<PathBuf, String> {
     let binary = binary.map_or_else(|| build(triple), Ok)?;
-    let binary = binary.canonicalize().map_err(|error| format!("{}: {error}", binary.display()))?;
+    let binary = binary.canonicalize().map_err(path_error(&binary))?;
     let version_text = output(&utf8(&binary)?, &["version"])?;
     let version = version_text.strip_prefix("quorate ").ok_or("the binary is not quorate")?;
     let triple = triple.map_or_else(host_triple, |triple| Ok(triple.to_owned()))?;
     let name = format!("quorate-{version}-{triple}");
     let (dist, dir) = (target().join("dist"), target().join("dist").join(&name));
     if dir.exists() {
-        fs::remove_dir_all(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+        fs::remove_dir_all(&dir).map_err(path_error(&dir))?;
     }
     fill_dir(&dir, &binary, &triple)?;
     pack(&dist, &name)
@@ -86,14 +79,9 @@ fn build(triple: Option<&str>) -> Result<PathBuf, String> {
         let binary = target().join(musl::TARGET).join("dist/quorate");
         return built.then_some(binary).ok_or_else(|| "the static binary was not built".to_owned());
     }
-    let mut command = cargo();
-    command.args(["build", "--locked", "--profile", "dist", "--package", "quorate-cli"]);
-    if let Some(triple) = triple {
-        command.args(["--target", triple]);
-    }
-    let status = command.status().map_err(|error| format!("cannot start cargo: {error}"))?;
-    let binary = target().join(triple.unwrap_or_default()).join("dist/quorate");
-    status.success().then_some(binary).ok_or_else(|| "the binary was not built".to_owned())
+    let build = ["build", "--locked", "--profile", "dist", "--package", "quorate-cli"];
+    run_to_success(cargo().args(build).args(triple.map(|triple| format!("--target={triple}"))))?;
+    Ok(target().join(triple.unwrap_or_default()).join("dist/quorate"))
 }
 
 fn host_triple() -> Result<String, String> {
@@ -142,8 +130,7 @@ fn licences(triple: &str) -> Result<String, String> {
         text.push_str(&format!("\n=== {name}: {}, {}\n", part("license"), part("repository")));
         let dir = Path::new(part("manifest_path")).parent().unwrap_or(Path::new("."));
         for file in licence_files(dir) {
-            let licence =
-                fs::read(&file).map_err(|error| format!("{}: {error}", file.display()))?;
+            let licence = fs::read(&file).map_err(path_error(&file))?;
             text.push_str(&format!("\n{}\n", String::from_utf8_lossy(&licence).trim_end()));
         }
     }
@@ -171,7 +158,7 @@ fn pack(dist: &Path, name: &str) -> Result<PathBuf, String> {
     let sum = output("sha256sum", &[&into])?;
     let sum = format!("{}  {name}.tar.gz\n", sum.split(' ').next().unwrap_or_default());
     let file = dist.join(format!("{name}.tar.gz.sha256"));
-    fs::write(&file, sum).map_err(|error| format!("{}: {error}", file.display()))?;
+    fs::write(&file, sum).map_err(path_error(&file))?;
     Ok(archive)
 }
 

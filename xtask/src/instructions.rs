@@ -29,7 +29,7 @@ const TOLERANCE_PERCENT: f64 = 5.0;
 /// The repetitions of the two runs of each stage.
 const REPETITIONS: [u64; 2] = [1, 4];
 
-/// See [`HELP`].
+/// Runs `cargo xtask instructions`.
 pub(crate) fn run(arguments: &[String]) -> ExitCode {
     let (write, is_built) = match arguments {
         [] => (false, false),
@@ -40,20 +40,14 @@ pub(crate) fn run(arguments: &[String]) -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    match compare(write, is_built) {
-        Ok(code) => code,
-        Err(error) => {
-            eprintln!("instructions: {error}");
-            ExitCode::FAILURE
-        }
-    }
-}
-
-fn compare(write: bool, is_built: bool) -> Result<ExitCode, String> {
     if crate::find_program("valgrind").is_none() {
         println!("instructions: valgrind is not installed (Debian: valgrind)");
-        return Ok(ExitCode::from(2));
+        return ExitCode::from(2);
     }
+    crate::exit_code("instructions", compare(write, is_built))
+}
+
+fn compare(write: bool, is_built: bool) -> Result<(), String> {
     let compiler = crate::output("rustc", &["--version"])?;
     if !is_built {
         build()?;
@@ -84,13 +78,11 @@ fn compare(write: bool, is_built: bool) -> Result<ExitCode, String> {
             println!("{stage} became cheaper; record its count with --write");
         }
     }
-    match regressions.is_empty() {
-        true => {
-            println!("instructions: {} stages", counts.len());
-            Ok(ExitCode::SUCCESS)
-        }
-        false => Err(regressions.join("; ")),
+    if !regressions.is_empty() {
+        return Err(regressions.join("; "));
     }
+    println!("instructions: {} stages", counts.len());
+    Ok(())
 }
 
 /// Counts of different compilers cannot be compared.
@@ -115,12 +107,7 @@ fn build() -> Result<(), String> {
     // Building the binary's package too gives the dependencies the features that are shipped.
     let build = ["build", "--release", "--locked", "--quiet"];
     let packages = ["--package", "quorate-cli", "--package", "quorate-sim"];
-    let targets = ["--example", "stages"];
-    let built = crate::cargo().args(build).args(packages).args(targets).status();
-    if !built.map_err(|error| error.to_string())?.success() {
-        return Err("cannot build the example `stages`".to_owned());
-    }
-    Ok(())
+    crate::run_to_success(crate::cargo().args(build).args(packages).args(["--example", "stages"]))
 }
 
 /// Returns the instructions of one repetition of each stage.

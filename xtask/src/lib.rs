@@ -39,31 +39,26 @@ cargo xtask musl                        build the static binary; exits with 2 if
 /// Runs the task that the process's arguments name.
 #[must_use]
 pub fn run() -> ExitCode {
-    let mut arguments = std::env::args().skip(1);
-    let command = arguments.next();
-    match command.as_deref() {
-        Some("slow") => slow::run(arguments.collect()),
-        Some("situations") => situations::run(&arguments.collect::<Vec<_>>()),
-        Some("model") => model::run(),
-        Some("musl") => musl::run(),
-        Some("dist") => dist::run(&arguments.collect::<Vec<_>>()),
-        Some("campaign") => campaign::run(&arguments.collect::<Vec<_>>()),
-        Some("compare" | "profile") => measure::run(&env::args().skip(1).collect::<Vec<_>>()),
-        Some("measure") => measure::run(&arguments.collect::<Vec<_>>()),
-        Some("instructions") => instructions::run(&arguments.collect::<Vec<_>>()),
-        Some("bugs") => bugs::run(&arguments.collect::<Vec<_>>()),
-        Some("help" | "--help" | "-h") => {
+    let all: Vec<String> = env::args().skip(1).collect();
+    let Some((task, arguments)) = all.split_first() else {
+        return usage_error("no task was given", HELP);
+    };
+    match task.as_str() {
+        "slow" => exit_code(task, slow::run(arguments)),
+        "situations" => situations::run(arguments),
+        "model" => exit_code(task, model::run()),
+        "musl" => musl::run(),
+        "dist" => exit_code(task, dist::run(arguments)),
+        "campaign" => campaign::run(arguments),
+        "measure" => measure::run(arguments),
+        "compare" | "profile" => measure::run(&all),
+        "instructions" => instructions::run(arguments),
+        "bugs" => exit_code(task, bugs::run(arguments)),
+        "help" | "--help" | "-h" => {
             println!("{HELP}");
             ExitCode::SUCCESS
         }
-        Some(other) => {
-            eprintln!("unknown task `{other}`\n\n{HELP}");
-            ExitCode::from(2)
-        }
-        None => {
-            eprintln!("{HELP}");
-            ExitCode::from(2)
-        }
+        _ => usage_error(&format!("unknown task `{task}`"), HELP),
     }
 }
 

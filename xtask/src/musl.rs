@@ -5,7 +5,7 @@
 use std::{
     env, fs,
     path::{Path, PathBuf},
-    process::{Command, ExitCode},
+    process::ExitCode,
 };
 
 pub(crate) const TARGET: &str = "x86_64-unknown-linux-musl";
@@ -28,37 +28,25 @@ pub(crate) fn run() -> ExitCode {
             return ExitCode::from(NOT_INSTALLED);
         }
     };
-    let built = crate::cargo()
-        .args(["build", "--locked", "--profile", "dist", "--package", "quorate-cli"])
-        .args(["--target", TARGET])
-        .env(COMPILER_VARIABLE, compiler)
-        .status();
-    if !built.is_ok_and(|status| status.success()) {
-        return ExitCode::FAILURE;
-    }
+    crate::exit_code("musl", build(&compiler))
+}
+
+fn build(compiler: &Path) -> Result<(), String> {
+    let mut command = crate::cargo();
+    command.args(["build", "--locked", "--profile", "dist", "--package", "quorate-cli"]);
+    crate::run_to_success(command.args(["--target", TARGET]).env(COMPILER_VARIABLE, compiler))?;
     let binary = crate::target().join(TARGET).join("dist/quorate");
-    match is_static(&binary) {
-        Ok(true) => {
-            println!("musl: {} is static", binary.display());
-            ExitCode::SUCCESS
-        }
-        Ok(false) => {
-            eprintln!("musl: {} needs a dynamic loader", binary.display());
-            ExitCode::FAILURE
-        }
-        Err(error) => {
-            eprintln!("musl: {}: {error}", binary.display());
-            ExitCode::FAILURE
-        }
+    if !is_static(&binary).map_err(|error| format!("{}: {error}", binary.display()))? {
+        return Err(format!("{} needs a dynamic loader", binary.display()));
     }
+    println!("musl: {} is static", binary.display());
+    Ok(())
 }
 
 /// Returns the C compiler. An error says what is missing, and how to install it.
-fn check_prerequisites() -> Result<String, String> {
-    let compiler = match env::var(COMPILER_VARIABLE) {
-        Ok(named) => Some(named),
-        Err(_) => COMPILERS.into_iter().find(|name| on_path(name)).map(str::to_owned),
-    };
+fn check_prerequisites() -> Result<PathBuf, String> {
+    let installed = || COMPILERS.into_iter().find_map(crate::find_program);
+    let compiler = env::var_os(COMPILER_VARIABLE).map(PathBuf::from).or_else(installed);
     let compiler = compiler.ok_or_else(|| {
         format!(
             "no C compiler for {TARGET} was found; install {} (Debian: musl-tools), or set \
@@ -66,18 +54,11 @@ fn check_prerequisites() -> Result<String, String> {
             COMPILERS.join(" or ")
         )
     })?;
-    let sysroot = Command::new("rustc").args(["--print", "sysroot"]).output();
-    let sysroot = sysroot.map_err(|error| format!("cannot start rustc: {error}"))?;
-    let sysroot = PathBuf::from(String::from_utf8_lossy(&sysroot.stdout).trim());
+    let sysroot = PathBuf::from(crate::output("rustc", &["--print", "sysroot"])?);
     if sysroot.join("lib/rustlib").join(TARGET).join("lib").is_dir() {
         return Ok(compiler);
     }
     Err(format!("the target is not installed: rustup target add {TARGET}"))
-}
-
-fn on_path(name: &str) -> bool {
-    let path = env::var_os("PATH").unwrap_or_default();
-    env::split_paths(&path).any(|dir| dir.join(name).is_file())
 }
 
 /// Whether a little-endian ELF-64 binary needs no loader, that is, has no PT_INTERP header.

@@ -36,23 +36,13 @@ enum Plan<'a> {
 
 /// Runs `cargo xtask situations`.
 pub(crate) fn run(arguments: &[String]) -> ExitCode {
-    if arguments.iter().any(|it| it == "--help" || it == "-h") {
+    if crate::asks_for_help(arguments) {
         println!("{HELP}");
         return ExitCode::SUCCESS;
     }
-    let options = match Options::parse(arguments) {
-        Ok(options) => options,
-        Err(error) => {
-            eprintln!("{error}\n\n{HELP}");
-            return ExitCode::from(2);
-        }
-    };
-    match execute(&options) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("{error}");
-            ExitCode::FAILURE
-        }
+    match Options::parse(arguments) {
+        Ok(options) => crate::exit_code("situations", execute(&options)),
+        Err(error) => crate::usage_error(&error, HELP),
     }
 }
 
@@ -84,7 +74,7 @@ fn execute(options: &Options) -> Result<(), String> {
     if options.resume {
         println!("{passed} cells passed in the earlier run");
     } else {
-        fs::write(&record, "").map_err(|error| format!("{}: {error}", record.display()))?;
+        fs::write(&record, "").map_err(crate::path_error(&record))?;
     }
     let failed = run_all(&waiting, &programs, options);
     passed += waiting.len() - failed.len();
@@ -97,7 +87,7 @@ fn execute(options: &Options) -> Result<(), String> {
             println!("situations: {passed} passed");
             Ok(())
         }
-        _ => Err(format!("situations: {} failed: {}", failed.len(), failed.join(" "))),
+        _ => Err(format!("{} failed: {}", failed.len(), failed.join(" "))),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{
     io::{BufRead, BufReader},
-    process::{ExitCode, Stdio},
+    process::Stdio,
 };
 
 /// The filter that selects the model checker's tests.
@@ -10,8 +10,8 @@ pub(crate) const MODEL_TESTS: &str = "pbft::tests::model";
 
 /// Runs `cargo test OPTIONS -- --ignored slow`, by default on the whole workspace. It skips the
 /// model's tests, which take longest and are part of a campaign. `--without NAME` skips more.
-pub(crate) fn run(arguments: Vec<String>) -> ExitCode {
-    let (options, skipped) = split_arguments(arguments);
+pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
+    let (options, skipped) = split_arguments(arguments.to_vec());
     let options = if options.is_empty() { vec!["--workspace".to_owned()] } else { options };
     // The tests run one at a time, because most start processes or fill memory, and measure.
     let harness_options =
@@ -35,33 +35,23 @@ fn split_arguments(arguments: Vec<String>) -> (Vec<String>, Vec<String>) {
 }
 
 /// Runs `cargo test OPTIONS`, and prints how many tests passed. Fails if none ran.
-pub(crate) fn run_tests(kind: &str, options: Vec<String>) -> ExitCode {
+pub(crate) fn run_tests(kind: &str, options: Vec<String>) -> Result<(), String> {
     let child = crate::cargo().arg("test").args(options).stdout(Stdio::piped()).spawn();
-    let mut child = match child {
-        Ok(child) => child,
-        Err(error) => {
-            eprintln!("cannot start cargo: {error}");
-            return ExitCode::FAILURE;
-        }
-    };
+    let mut child = child.map_err(|error| format!("cannot start cargo: {error}"))?;
     let mut passed = 0;
     for line in child.stdout.take().into_iter().flat_map(|out| BufReader::new(out).lines()) {
         let Ok(line) = line else { break };
         passed += parse_passed(&line).unwrap_or(0);
         println!("{line}");
     }
-    let succeeded = child.wait().is_ok_and(|status| status.success());
-    match (succeeded, passed) {
-        (false, _) => ExitCode::FAILURE,
-        (true, 0) => {
-            eprintln!("no {kind} test was run");
-            ExitCode::FAILURE
-        }
-        (true, passed) => {
-            println!("{kind}: {passed} passed");
-            ExitCode::SUCCESS
-        }
+    if !child.wait().is_ok_and(|status| status.success()) {
+        return Err("cargo test failed".to_owned());
     }
+    if passed == 0 {
+        return Err("no test was run".to_owned());
+    }
+    println!("{kind}: {passed} passed");
+    Ok(())
 }
 
 /// Parses the N in `test result: ok. N passed; ...`.

@@ -32,41 +32,6 @@ const SEEDS_FALLBACK: u64 = 1_000;
 /// Every source of plans runs up to one step before any source runs up to the next.
 const STEPS: [u64; 7] = [25, 100, 300, 1_000, 3_000, 10_000, SEEDS_MAX];
 
-const INTRODUCTION: &str = "# Seeded bugs
-
-A check that never failed shows nothing. So mistakes that \
-                     implementations of such protocols really
-make stand in the code on purpose \
-                     (`crates/types/src/bug.rs`), each at the line where it would be
-made, behind \
-                     a switch that only test builds have (the feature `seeded-bugs`): in \
-                     everything else it is
-the constant `false`. Each is switched on alone, and seeds run \
-                     until a check fails that does not
-fail without the bug.
-
-Written by `cargo \
-                     xtask bugs --write`; `cargo xtask bugs --only NAME` repeats a line. *Plans* \
-                     says
-what deals them: `swarm` as `quorate sim swarm` does, `laggards` with \
-                     somebody who is away for long
-and Byzantine replicas who wait for it, `twins` \
-                     with two machines for each faulty key, `disks` with disks that
-make trouble, \
-                     `copies` with bad instances of a service that runs outside, `crash-points` \
-                     with a death
-right after a write, a message or an answer, `lanes` as `swarm` under `dqpbft`,
-`leaders` with Byzantine leaders under `dqpbft`,
-`reports` with lies in changes of view under `hybster`.
-*Seeds* is how many \
-                     of them it took, with so many
-replicas in the last. `.ci/run --stage bugs` \
-                     looks for all of them.
-
-One mistake is left to a story, since seeds do not find it: a report with a gap under `hybster`.
-
-";
-
 #[derive(Debug)]
 struct Options {
     only: Vec<String>,
@@ -171,7 +136,7 @@ fn main() -> ExitCode {
 /// Searches for the selected bugs, and returns how many it missed.
 fn run(options: &Options) -> io::Result<usize> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let mut table = Table::read(&root.join(TABLE));
+    let mut table = Table::read(&root.join(TABLE))?;
     let (bugs, mut missed) = (options.bugs(), 0);
     for &bug in &bugs {
         let Some(find) = options.search(bug, table.last_find(bug)) else {
@@ -194,20 +159,24 @@ fn run(options: &Options) -> io::Result<usize> {
     Ok(missed)
 }
 
-/// The recorded results, with one row per bug.
+/// The page with the recorded results, which ends in a table with one row per bug.
 struct Table {
+    /// The text up to the table's first row. It is written by hand.
+    introduction: String,
     rows: BTreeMap<String, String>,
 }
 
 impl Table {
-    /// Reads the table, or returns an empty one if the file is missing.
-    fn read(path: &Path) -> Self {
-        let text = fs::read_to_string(path).unwrap_or_default();
+    fn read(path: &Path) -> io::Result<Self> {
+        let text = fs::read_to_string(path)
+            .map_err(|error| io::Error::other(format!("{TABLE}: {error}")))?;
+        let lines = text.split_inclusive('\n');
+        let introduction = lines.take_while(|line| !line.starts_with("| `")).collect();
         let row = |line: &str| {
             let name = line.strip_prefix("| `")?.split_once('`')?.0;
             Some((name.to_owned(), line.to_owned()))
         };
-        Self { rows: text.lines().filter_map(row).collect() }
+        Ok(Self { introduction, rows: text.lines().filter_map(row).collect() })
     }
 
     /// Returns the source of plans that found a bug, and the number of seeds that it took.
@@ -219,10 +188,8 @@ impl Table {
 
     /// Returns the page, with the rows in the order of `Bug::ALL`.
     fn text(&self) -> String {
-        let header = "| bug | what is wrong | where | plans | seeds | found by |\n\
-                    |---|---|---|---|---|---|\n";
         let rows = Bug::ALL.iter().filter_map(|bug| self.rows.get(bug.name()));
-        rows.fold(format!("{INTRODUCTION}{header}"), |text, row| text + row + "\n")
+        rows.fold(self.introduction.clone(), |text, row| text + row + "\n")
     }
 }
 

@@ -1,6 +1,7 @@
 //! One cell of the matrix, and the programs that list and run cells.
 
 use super::options::Options;
+use crate::path_error;
 use serde_json::Value;
 use std::{
     fs::{self, File},
@@ -76,7 +77,7 @@ impl Programs {
             // A trusted counter of an interrupted run may still execute the old file.
             let _ = fs::remove_file(dir.join(name));
             let copied = fs::copy(from, dir.join(name)).map(|_| dir.join(name));
-            copied.map_err(|error| format!("{}: {error}", from.display()))
+            copied.map_err(path_error(from))
         };
         Ok(Self { tests: copy(&tests, "tests")?, binary: copy(&binary, "quorate")?, _lock: lock })
     }

@@ -4,11 +4,14 @@ use crate::tree::read;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
+fn documented_metrics() -> BTreeSet<String> {
+    let name = |line: &str| Some(line.strip_prefix("| `")?.split('`').next()?.to_owned());
+    read("docs/metrics.md").lines().filter_map(name).collect()
+}
+
 #[test]
 fn the_dashboard_shows_only_documented_metrics() {
-    let documented = read("docs/metrics.md");
-    let known: BTreeSet<&str> =
-        documented.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
+    let known = documented_metrics();
     let dashboard: Value =
         serde_json::from_str(&read("examples/deploy/grafana/quorate.json")).unwrap();
     let panels = dashboard["panels"].as_array().unwrap();
@@ -16,10 +19,8 @@ fn the_dashboard_shows_only_documented_metrics() {
     let expressions: Vec<&str> = targets.map(|target| target["expr"].as_str().unwrap()).collect();
     assert!(expressions.len() >= 10, "only {} expressions were seen", expressions.len());
     for expression in expressions {
-        let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '_';
-        let mut used =
-            expression.split(is_separator).filter(|word| word.starts_with("quorate_")).peekable();
-        assert!(used.peek().is_some(), "{expression}");
+        let used = metrics_in(expression);
+        assert!(!used.is_empty(), "{expression}");
         for metric in used {
             assert!(known.contains(metric), "{metric} is not in docs/metrics.md");
         }
@@ -36,9 +37,7 @@ fn metrics_in(expression: &str) -> BTreeSet<&str> {
 
 #[test]
 fn alerts_use_documented_metrics_of_a_single_replica() {
-    let documented = read("docs/metrics.md");
-    let known: BTreeSet<&str> =
-        documented.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
+    let known = documented_metrics();
     let rules = read("examples/deploy/prometheus/quorate.rules.yaml");
     let values = |key: &str| -> Vec<&str> {
         rules.lines().filter_map(|line| line.trim_start().strip_prefix(key)).collect()
