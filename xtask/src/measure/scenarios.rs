@@ -57,5 +57,5 @@ const fn connections(default: &'static str) -> Flag {
 }
 
 const fn connection_rows(default: &'static str) -> Flag {
-    Flag::new("connections", Kind::Numbers, default, "the number of connections, for each row")
+    Flag::new("connections", Kind::Numbers, default, "the connections of each row")
 }
