@@ -1,6 +1,6 @@
 //! Checks that the documents exist, and that everything they refer to exists.
 
-use crate::tree::{assert_none, files, read, root};
+use crate::tree::{assert_none, files, grep, read, root};
 use std::path::Path;
 
 #[test]
@@ -47,6 +47,73 @@ fn links_between_documents_have_a_target() {
     }
     assert_none(broken, "broken links");
     assert!(seen > 5, "only {seen} links were seen");
+}
+
+/// Returns the anchor of each heading in a page, as GitHub derives it.
+fn anchors(page: &str) -> Vec<String> {
+    let (mut anchors, mut is_code) = (Vec::new(), false);
+    for line in page.lines() {
+        is_code ^= line.trim_start().starts_with("```");
+        let heading = line.strip_prefix('#').map(|rest| rest.trim_start_matches('#').trim());
+        let Some(heading) = heading.filter(|_| !is_code) else { continue };
+        let mut name = heading.to_lowercase().replace(' ', "-");
+        name.retain(|c| c.is_alphanumeric() || c == '-' || c == '_');
+        let numbered = (1..).map(|number| format!("{name}-{number}"));
+        let mut candidates = std::iter::once(name.clone()).chain(numbered);
+        anchors.extend(candidates.find(|candidate| !anchors.contains(candidate)));
+    }
+    anchors
+}
+
+#[test]
+fn every_anchor_in_a_link_names_a_heading_of_its_page() {
+    let mut broken = Vec::new();
+    for document in files(".md") {
+        let own_path = root().join(&document.path);
+        for link in links(&document.text).filter(|link| !link.contains("://")) {
+            let Some((path, anchor)) = link.split_once('#') else { continue };
+            let page = match path {
+                "" => document.text.clone(),
+                _ if path.ends_with(".md") => {
+                    std::fs::read_to_string(own_path.with_file_name(path)).unwrap_or_default()
+                }
+                _ => continue,
+            };
+            if !anchors(&page).iter().any(|name| name == anchor) {
+                broken.push(format!("{}: {link}", document.path));
+            }
+        }
+    }
+    assert_none(broken, "links to a heading that does not exist");
+}
+
+#[test]
+fn anchors_are_derived_from_headings_outside_code() {
+    let page = "# The `quorate dev` command, v0.2\n```sh\n# comment\n```\n## Limits\n### Limits\n";
+    assert_eq!(anchors(page), ["the-quorate-dev-command-v02", "limits", "limits-1"]);
+}
+
+/// Returns the paths of the manual's pages in a line. It ignores URLs, which name other projects.
+fn page_paths(line: &str) -> impl Iterator<Item = &str> {
+    let words = line.split(|c: char| !c.is_ascii_alphanumeric() && !"/._-".contains(c));
+    let paths = words.filter(|word| !word.starts_with("//"));
+    let paths = paths.filter_map(|word| Some(word[word.find("docs/")?..].trim_end_matches('.')));
+    paths.filter(|path| path.ends_with(".md"))
+}
+
+#[test]
+fn every_page_that_code_names_exists() {
+    let lines = grep("docs/", &["*.rs", "*.sh", "*.py", "*.mjs", "*.service", "*.yml", "*.yaml"]);
+    assert!(lines.len() > 20, "only {} lines were seen", lines.len());
+    let is_broken = |line: &String| page_paths(line).any(|path| !root().join(path).is_file());
+    assert_none(lines.into_iter().filter(is_broken).collect(), "pages that do not exist");
+}
+
+#[test]
+fn a_page_is_recognised_in_a_sentence_and_in_a_relative_path() {
+    let line = "See @/a.md. `../@/b/c.md#d` https://e.org/@/f.md @/g.tsv".replace('@', "docs");
+    let pages: Vec<_> = page_paths(&line).map(|path| path.replace("docs", "@")).collect();
+    assert_eq!(pages, ["@/a.md", "@/b/c.md"]);
 }
 
 /// The directories whose files the documents name by their path.

@@ -16,7 +16,7 @@ fn rows(text: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// Returns the tests that a cell names, as `crate::function`.
-fn test_names(cell: &str) -> impl Iterator<Item = &str> {
+fn named_tests(cell: &str) -> impl Iterator<Item = &str> {
     cell.split('`').skip(1).step_by(2)
 }
 
@@ -43,10 +43,10 @@ fn tests(sources: &[TextFile]) -> BTreeSet<String> {
 fn missing(table: &str, tests: &BTreeSet<String>) -> Vec<String> {
     let mut violations = Vec::new();
     for (fault, cell) in rows(table) {
-        if test_names(cell).next().is_none() {
+        if named_tests(cell).next().is_none() {
             violations.push(format!("{fault}: no test"));
         }
-        let unknown = test_names(cell).filter(|name| !tests.contains(*name));
+        let unknown = named_tests(cell).filter(|name| !tests.contains(*name));
         violations.extend(unknown.map(|name| format!("{fault}: there is no test {name}")));
     }
     violations

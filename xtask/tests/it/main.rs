@@ -11,3 +11,4 @@ mod modules;
 mod replica;
 mod sources;
 mod tree;
+mod words;

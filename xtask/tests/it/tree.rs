@@ -3,6 +3,7 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    process::Command,
 };
 
 /// A file with its text.
@@ -46,6 +47,20 @@ fn visit(dir: &Path, found: &mut Vec<PathBuf>) {
             false => found.push(path),
         }
     }
+}
+
+/// Runs `git grep` with an extended regular expression on the tracked text files that `pathspecs`
+/// select. Returns the matching lines as `PATH:LINE:TEXT`.
+pub(crate) fn grep(pattern: &str, pathspecs: &[&str]) -> Vec<String> {
+    let mut git = Command::new("git");
+    git.args(["grep", "--no-color", "-I", "-n", "-E"]).current_dir(root()).env("LC_ALL", "C");
+    if !root().join(".git").exists() {
+        git.args(["--no-index", "--exclude-standard"]);
+    }
+    let output = git.args(["-e", pattern, "--"]).args(pathspecs).output().unwrap();
+    // Exit code 1 means that nothing matched.
+    assert!(matches!(output.status.code(), Some(0 | 1)), "{output:?}");
+    String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect()
 }
 
 /// Fails with one line for each violation of a rule.
