@@ -87,10 +87,8 @@ impl FromStr for BlockPosition {
 
     /// Reads what [`fmt::Display`] writes, and nothing else.
     fn from_str(text: &str) -> Result<Self, BlockPositionError> {
-        let (block, commands) = text
-            .strip_prefix("cometbft ")
-            .and_then(|it| it.split_once(' '))
-            .ok_or(BlockPositionError)?;
+        let numbers = text.strip_prefix("cometbft ").and_then(|it| it.split_once(' '));
+        let (block, commands) = numbers.ok_or(BlockPositionError)?;
         let block = block.parse().map_err(|_| BlockPositionError)?;
         let position = Self { block, commands: commands.parse().map_err(|_| BlockPositionError)? };
         if position.to_string() == text { Ok(position) } else { Err(BlockPositionError) }
@@ -305,16 +303,8 @@ impl CometBft {
             let batch = Batch { time: open.block.time, items: command.get().items.clone() };
             let batch = Arc::new(batch);
             self.judged = Some((digest, batch.clone()));
-            let (slot, view) = (self.slot.next(), self.view);
-            let proposal = Some(batch);
-            return out.push(Effect::Judge {
-                instance: 0,
-                slot,
-                view,
-                digest,
-                proposal,
-                fresh: false,
-            });
+            let (slot, view, proposal, fresh) = (self.slot.next(), self.view, Some(batch), false);
+            return out.push(Effect::Judge { instance: 0, slot, view, digest, proposal, fresh });
         }
         self.passed = open.block.number;
         self.open = None;

@@ -5,20 +5,20 @@ use crate::{
     Input, Outbox, Protocol,
     adversary::Equivocates,
     cometbft::{self, CometBft, CometBftConfig},
-    dqbft::{Dqbft, DqbftConfig, LaneStatus, Order, Timer},
-    hybster::{Hybster, VoteRoute},
+    dqbft::{Dqbft, DqbftConfig, LaneStatus, Timer},
+    hybster::{CounterVoting, Hybster, TrustedCounter, VoteRoute},
     ordering::{self, OrderingConfig, SlotEngine, Voting},
-    pbft::Pbft,
+    pbft::{Pbft, PbftVoting},
     protocol::delegate,
     wire::{self, Tagged},
 };
 use quorate_crypto::VoteSigner;
-use quorate_types::{Batch, FaultModel, Moment, QueueUsage, ReplicaId, Slot, View};
+use quorate_types::{Batch, FaultModel, Moment, QueueUsage, ReplicaId, Slot, View, bug};
 
 /// PBFT in lanes: every replica proposes.
-pub type DqPbft = Dqbft<Pbft<Batch>, Pbft<Order>>;
+pub type DqPbft = Dqbft<PbftVoting>;
 /// Hybster in lanes.
-pub type DqHybster = Dqbft<Hybster<Batch>, Hybster<Order>>;
+pub type DqHybster = Dqbft<CounterVoting>;
 
 /// The engine of one replica.
 #[derive(Debug)]
@@ -152,27 +152,26 @@ impl EngineKind {
 
 impl Engine {
     /// Builds an engine of this kind from the parts of the two configurations that it needs.
-    /// Returns `None` if it needs a trusted counter and `order` names none.
+    /// Returns `None` if it needs a trusted counter and `counter` is `None`.
     #[must_use]
     pub fn new(
         kind: EngineKind,
         order: OrderingConfig,
         lanes: DqbftConfig,
         key: VoteSigner,
+        counter: Option<TrustedCounter>,
     ) -> Option<Self> {
-        let OrderingConfig { me, committee, window, counter, .. } = order;
+        let OrderingConfig { me, committee, window, .. } = order;
         let route = if kind.is_linear() { VoteRoute::Collector } else { VoteRoute::All };
         Some(match kind {
             EngineKind::Pbft => Self::Pbft(Pbft::new(order, key).into()),
-            EngineKind::DqPbft => {
-                Self::DqPbft(Dqbft::from_engine(lanes, Pbft::new(order, key)).into())
-            }
+            EngineKind::DqPbft => Self::DqPbft(Dqbft::new(lanes, Pbft::new(order, key)).into()),
             EngineKind::Hybster | EngineKind::LinearHybster => {
                 Self::Hybster(Hybster::new(order, key, counter?, route).into())
             }
             EngineKind::DqHybster | EngineKind::Destiny => {
                 let hybster = Hybster::new(order, key, counter?, route);
-                Self::DqHybster(Dqbft::from_engine(lanes, hybster).into())
+                Self::DqHybster(Dqbft::new(lanes, hybster).into())
             }
             EngineKind::CometBft => {
                 Self::CometBft(CometBft::new(CometBftConfig { me, committee, window }).into())
@@ -215,7 +214,7 @@ impl Engine {
     }
 
     /// Checks the engine's invariants. It allocates nothing and verifies no signature, so it is
-    /// cheap enough to follow every input.
+    /// cheap enough to follow every input, which it does in a build with debug assertions.
     ///
     /// # Panics
     /// If an invariant is broken.
@@ -242,6 +241,10 @@ impl Protocol for Engine {
             lanes: delegate(&mut **it, at, input, out),
             program: handle_cometbft(it, at, input, out)
         );
+        // A seeded bug must reach the harm that it does, so that the outer checks are tested.
+        if cfg!(debug_assertions) && !bug::is_any_seeded() {
+            self.check_invariants();
+        }
     }
 }
 

@@ -10,7 +10,7 @@
 //! | [`dqbft`] | DQBFT: every replica proposes, in its own instance of another engine |
 //! | [`cometbft`], [`orderer`] | CometBFT, a program beside each replica, as an engine |
 //! | [`engine`] | the configured engine, as one type |
-//! | [`adversary`] | a wrapper that makes an engine Byzantine |
+//! | [`adversary`] | conflicting messages, for a simulated Byzantine replica |
 //! | `conformance` | the test suite that every engine passes |
 //!
 //! `wire` and `ordering` import no engine. Engines do not import each other; only `engine` composes

@@ -146,7 +146,7 @@ pub enum Verdict {
 }
 
 /// A slot at which a quorum's state is certified. Genesis, slot 0, is stable by definition.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Stable {
     /// The slot.
     pub slot: Slot,

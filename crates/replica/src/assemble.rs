@@ -2,7 +2,9 @@
 
 use crate::{config::Config, replica::Replica};
 use quorate_crypto::{Cosigner, Domain, Membership, VerifierError, VoteSigner};
-use quorate_protocol::{Engine, EngineKind, dqbft::DqbftConfig, ordering::OrderingConfig};
+use quorate_protocol::{
+    Engine, EngineKind, dqbft::DqbftConfig, hybster::TrustedCounter, ordering::OrderingConfig,
+};
 use quorate_service::Service;
 use quorate_types::{PublicKey, Signature};
 use std::{fmt, time::Duration};
@@ -67,12 +69,13 @@ pub fn assemble(
         ..config
     };
     let order = OrderingConfig::new(me, committee, domain);
-    let order =
-        OrderingConfig { window: config.window, view_timeout, counter, endorsement, ..order };
+    let order = OrderingConfig { window: config.window, view_timeout, ..order };
+    let counter = counter.map(|key| TrustedCounter { key, endorsement });
     let (items, bytes) = (config.limits.batch_items_max, config.limits.batch_bytes_max);
     let lanes = DqbftConfig { view_timeout, ..DqbftConfig::new(me, committee) };
     let lanes = lanes.with_batches(items, bytes, config.instances);
-    let engine = Engine::new(kind, order, lanes, signer.clone()).ok_or(AssembleError::NoCounter)?;
+    let engine = Engine::new(kind, order, lanes, signer.clone(), counter);
+    let engine = engine.ok_or(AssembleError::NoCounter)?;
     let verifier = membership.verifier().map_err(AssembleError::Keys)?;
     Ok(Replica::new(config, engine, service, signer, cosigner, verifier))
 }

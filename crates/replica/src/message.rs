@@ -88,7 +88,7 @@ pub struct Cosign {
 }
 
 /// A replica's claim about its progress. It is unproven, so it only leads to a request for proof.
-#[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Progress {
     /// The last slot it executed.
     pub executed: Slot,

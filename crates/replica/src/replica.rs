@@ -9,24 +9,22 @@ use crate::{
     outcomes::Outcomes,
     pipeline::{
         Facts,
-        certify::Stabilised,
+        certify::{Certification, Stabilised},
         collect::Collectors,
         demand::{Demand, FORWARD_MAX, Overdue},
         execute::Execution,
         judge::Judge,
-        log::{Certification, Log},
+        log::Log,
         order::{Ordered, Voter},
         record::Recorded,
     },
     port::{Effect, Effects, Input, Record, Recovered, Timer},
     quota::Quota,
-    recovery::{Recovery, StartAction, catch_up::TransferAction, snapshot::Snapshot},
+    recovery::{Recovery, StartAction, snapshot::Snapshot, sync::Step},
     status::ReplicaStatus,
 };
 use quorate_crypto::{Cosigner, Delivery, Verifier, VoteSigner};
-use quorate_protocol::{
-    self as protocol, Accusation, Outbox, Protocol, Stable, To, orderer::ToOrderer,
-};
+use quorate_protocol::{self as protocol, Outbox, Protocol, Stable, To, orderer::ToOrderer};
 use quorate_service::Service;
 use quorate_types::{
     Batch, Index, Item, LogItem, Moment, QueueUsage, ReplicaId, Request, Slot, StableCertificate,
@@ -36,6 +34,10 @@ use std::{
     collections::{BTreeSet, VecDeque},
     sync::Arc,
 };
+
+const LOG_CORRUPT: &str = "own log corrupt: the certified log holds other entries";
+const ROLLED_BACK: &str = "rolled back: others hold votes of this replica that its own vote log \
+                           does not; remove its data folder, and it will rejoin";
 
 /// The pipeline around one engine.
 pub struct Replica<P: Protocol<Command = Batch>> {
@@ -94,7 +96,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     /// Whether a state transfer is running.
     #[must_use]
     pub fn is_transferring(&self) -> bool {
-        self.recovery.is_transferring()
+        self.recovery.syncer().is_running()
     }
 
     /// The engine, for checkers.
@@ -219,7 +221,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         self.demand.check_invariants();
         self.judge.check_invariants(self.log.stable_slot());
         self.outcomes.check_invariants(self.log.progress());
-        self.log.check_invariants(self.recovery.replaces_state());
+        self.log.check_invariants(self.recovery.syncer().replaces_state());
         self.collectors.check_invariants();
         self.recovery.check_invariants(self.voter.votes());
     }
@@ -244,7 +246,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             }
             Input::FromOrderer(it) => self.drive(at, protocol::Input::FromOrderer(it), out),
             Input::Timer(Timer::Engine(it)) => self.drive(at, protocol::Input::Timer(it), out),
-            Input::Timer(Timer::Batch) => self.demand.on_batch_timer(),
+            Input::Timer(Timer::Batch) => self.demand.batcher_mut().end_pause(),
             Input::Timer(Timer::Request) => {
                 let overdue = self.demand.check_timeouts(at.now, &self.outcomes, facts!(self), out);
                 self.suspect(at, overdue, out);
@@ -253,7 +255,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             // `check_outcome_due` runs after every input, so this timer only has to cause one.
             Input::Timer(Timer::Reports) => {}
             Input::Timer(Timer::Sync) => {
-                self.recovery.on_transfer_timeout();
+                self.recovery.syncer_mut().retry();
                 self.request_next_page(at, out);
             }
             Input::Link { peer, up: true } => {
@@ -343,7 +345,8 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         if let Err(reason) = restored {
             return self.halt(reason, out);
         }
-        self.recovery.start(snapshot, out);
+        snapshot.into_iter().for_each(|it| self.recovery.snapshots_mut().keep(it));
+        self.recovery.arm_tick(out);
         let (mut votes, mut disks) = (Vec::with_capacity(records.len()), None);
         for record in records {
             match record {
@@ -378,10 +381,10 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     }
 
     /// Stops this replica, because it cannot mask what happened.
-    fn halt(&mut self, reason: String, out: &mut Effects<P>) {
+    fn halt(&mut self, reason: impl Into<String>, out: &mut Effects<P>) {
         self.voter.halt();
         self.demand.stop();
-        out.push(Effect::Halt(reason));
+        out.push(Effect::Halt(reason.into()));
     }
 
     // --- ordering ------------------------------------------------------------------------------
@@ -457,11 +460,10 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             }
             Engine::Commit { slot, command, state, own, .. } => {
                 if own {
-                    self.demand.on_own_batch_decided(at.now);
+                    self.demand.batcher_mut().on_decided(at.now);
                 }
-                let stable =
-                    self.commit(Ordered::new(slot, command.clone()).with_state(state), out);
-                inputs.extend(stable.map(protocol::Input::Stable));
+                let ordered = Ordered::new(slot, command.clone()).with_state(state);
+                inputs.extend(self.commit(ordered, out).map(protocol::Input::Stable));
                 let to = self.demand.on_rejoins_ordered(command.as_deref());
                 inputs.extend(to.map(|to| protocol::Input::Change { to }));
                 inputs.extend(self.fill_input());
@@ -477,39 +479,31 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
                 inputs.extend(self.fill_input());
             }
             Engine::Leave { to, proposer } => self.demand.leave(to, proposer, out),
-            Engine::Room(room) => self.demand.set_room(room),
+            Engine::Room(room) => self.demand.batcher_mut().set_room(room),
             Engine::Returned(batch) if self.config.lanes && self.outcomes.take_back(&batch) => {}
-            Engine::Returned(batch) => self.demand.take_back(batch),
+            Engine::Returned(batch) => self.demand.batcher_mut().take_back(batch),
             Engine::Behind { stable } => {
                 let stable =
                     stable.certificate.and_then(|it| self.adopt_certificate(it, true, out));
                 inputs.extend(stable.map(protocol::Input::Stable));
             }
-            Engine::Accuse(accusation) => self.accuse(accusation, out),
+            Engine::Accuse(it) if it.replica == self.config.me => self.halt(ROLLED_BACK, out),
+            Engine::Accuse(accusation) => out.push(Effect::Accuse(accusation)),
             Engine::ToOrderer(request) => {
                 // The external orderer alone orders this batch, until the engine returns it.
                 if let ToOrderer::Order(batch) = &request {
-                    self.demand.on_ordered(batch);
+                    self.demand.batcher_mut().on_ordered(batch);
                 }
                 out.push(Effect::ToOrderer(request));
             }
         }
     }
 
-    fn accuse(&mut self, accusation: Accusation, out: &mut Effects<P>) {
-        if accusation.replica != self.config.me {
-            return out.push(Effect::Accuse(accusation));
-        }
-        let reason = "rolled back: others hold votes of this replica that its own vote log does \
-                      not; remove its data folder, and it will rejoin";
-        self.halt(reason.to_owned(), out);
-    }
-
     fn propose(&mut self, at: Moment, out: &mut Effects<P>) {
         self.demand.follow_outcomes(&self.outcomes, &self.log);
         while self.demand.is_proposer(self.voter.votes())
             && let is_crowded = self.judge.is_crowded(self.demand.view(), &self.log)
-            && let Some(batch) = self.demand.next_batch(at, is_crowded)
+            && let Some(batch) = self.demand.batcher_mut().next(at, is_crowded)
         {
             self.drive(at, protocol::Input::Propose(batch), out);
         }
@@ -557,7 +551,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             let batch = Batch { time: at.clock, items: vec![Item::Outcome(outcome)] };
             self.drive(at, protocol::Input::Propose(batch), out);
         } else {
-            self.demand.enqueue_outcome(outcome);
+            self.demand.batcher_mut().enqueue_outcome(outcome);
             self.propose(at, out);
         }
     }
@@ -571,13 +565,13 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         if slot <= self.log.executed() {
             // State transfer or a restart executed this slot from the log. The log lacks the
             // engine's state, which a certificate needs.
-            let result = self.log.add_engine_state(&ordered);
+            let result = self.log.certifier_mut().complete(slot, ordered.state());
             return self.on_certification(result, out);
         }
         if self.config.instances
             && let Some(batch) = ordered.batch()
         {
-            self.demand.on_ordered(batch);
+            self.demand.batcher_mut().on_ordered(batch);
             self.outcomes.on_decided(slot, batch, self.log.stable_slot());
         }
         self.log.insert_decided(ordered);
@@ -589,13 +583,13 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     fn execute_decided(&mut self, out: &mut Effects<P>) -> Option<Stable> {
         let mut stable = None;
         self.log.drop_executed();
-        while !self.recovery.replaces_state()
+        while !self.recovery.syncer().replaces_state()
             && let Some(slot) = self.log.next_executable()
             && let votes = self.voter.votes()
             && let Some(answers) = self.outcomes.answers(slot, || self.log.calls(slot), votes, out)
         {
             if answers.is_new {
-                self.demand.on_answers(&answers.responses);
+                self.demand.batcher_mut().on_answers(&answers.responses);
             }
             let recorded = self.log.execute(slot, answers.responses)?;
             stable = self.publish(recorded, out).or(stable);
@@ -635,16 +629,16 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     fn publish(&mut self, recorded: Recorded, out: &mut Effects<P>) -> Option<Stable> {
         let engine = recorded.engine.clone();
         let tickets = self.demand.on_executed(&recorded, out);
-        self.recovery.on_executed(&recorded, &self.log);
+        self.recovery.snapshots_mut().on_executed(&recorded, &self.log);
         out.push(Effect::Append { from: recorded.from, items: recorded.items.clone() });
-        let (cosign, early) = self.log.cosign(recorded, tickets);
+        let cosign = self.log.certifier_mut().open(recorded, tickets);
         self.collectors.send(cosign, engine.as_deref(), self.demand.primary(), facts!(self), out);
         let mut stable = None;
-        for (replica, cosign) in early {
+        for (replica, cosign) in self.log.certifier_mut().take_early(cosign.slot) {
             let result = self.log.add_cosign(replica, cosign, out);
             stable = self.on_certification(result, out).or(stable);
         }
-        let result = self.log.apply_early_proof();
+        let result = self.log.certifier_mut().take_proof();
         self.on_certification(result, out).or(stable)
     }
 
@@ -663,7 +657,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         self.collectors.broadcast_proof(&certificate, out);
         self.forget_through(certificate.slot());
         out.extend(answers.into_iter().map(|(ticket, reply)| Effect::Reply { ticket, reply }));
-        self.recovery.on_certified(&certificate, out);
+        self.recovery.snapshots_mut().on_certified(&certificate, out);
         Some(Stable::certified(certificate))
     }
 
@@ -683,30 +677,34 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         out: &mut Effects<P>,
     ) -> Option<Stable> {
         let executed = self.recovery.on_certificate(certificate, may_transfer, &self.log, out)?;
-        let result = self.log.adopt(executed);
+        let result = self.log.certifier_mut().adopt(executed);
         self.on_certification(result, out)
     }
 
     fn on_sync(&mut self, at: Moment, from: ReplicaId, message: Sync, out: &mut Effects<P>) {
         match self.recovery.on_sync(from, message, &self.log, &mut self.quota, out) {
-            TransferAction::Wait => return,
-            TransferAction::Adopt(certificate) => {
+            Step::Idle => return,
+            Step::Adopt(certificate) => {
                 let may_transfer = self.recovery.peers().is_stalled() || !self.voter.votes();
                 let stable = self.adopt_certificate(certificate, may_transfer, out);
                 return self.drive_stable(at, stable, out);
             }
-            TransferAction::Halt(reason) => return self.halt(reason, out),
-            TransferAction::Continue => {}
-            TransferAction::Execute(slots) => self.execute_fetched(at, from, slots, out),
-            TransferAction::Store { items, seal } => self.log.store(items, seal, out),
-            TransferAction::Install(snapshot) => self.install(at, *snapshot, out),
+            Step::OwnLogWrong => return self.halt(LOG_CORRUPT, out),
+            Step::Ask => {}
+            Step::Invalid { peer, charge } => out.push(Effect::accuse_unproven(peer, charge)),
+            Step::Repeat(slots) => self.execute_fetched(at, from, slots, out),
+            Step::Store(slots) => self.log.store(slots.concat(), None, out),
+            Step::StoreEntries(items, end) => {
+                self.log.store(items, end.map(|it| it.signatures), out)
+            }
+            Step::Install(snapshot) => self.install(at, *snapshot, out),
         }
         self.request_next_page(at, out);
     }
 
     /// Continues the state transfer, or looks for another target if no peer can serve this one.
     fn request_next_page(&mut self, at: Moment, out: &mut Effects<P>) {
-        if self.recovery.is_transfer_hopeless() {
+        if self.recovery.syncer().is_hopeless() {
             self.abort_transfer(at, out);
             self.recovery.request_certificate(&self.log, out);
         }
@@ -734,7 +732,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             out.push(Effect::Append { from: recorded.from, items: recorded.items });
         }
         self.demand.recheck_ordered(&self.log);
-        if let Some(target) = self.recovery.fetched_target() {
+        if let Some(target) = self.recovery.syncer().fetched_target() {
             self.finish_transfer(at, target, out);
         }
     }
@@ -744,13 +742,13 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             return self.halt(format!("a transferred state is wrong: {reason}"), out);
         }
         let target = snapshot.certificate.clone();
-        self.recovery.on_installed(snapshot, out);
+        self.recovery.snapshots_mut().save(snapshot, out);
         self.finish_transfer(at, target, out);
     }
 
     /// Cuts the log back to the executed slots. A later tick starts another transfer if needed.
     fn abort_transfer(&mut self, at: Moment, out: &mut Effects<P>) {
-        self.recovery.abort_transfer();
+        self.recovery.syncer_mut().finish();
         self.log.discard_stored(out);
         self.execute_and_drive(at, out);
     }
@@ -774,7 +772,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
                 .halt(format!("slot {slot}: the certified log leads to another state"), out);
         }
         if slot > self.log.stable_slot() {
-            self.demand.defer_replies(self.log.skip_to(target.clone()));
+            self.demand.defer_replies(self.log.certifier_mut().restart(target.clone()));
             self.forget_through(slot);
             out.push(Effect::Certify(target.clone()));
             self.drive(at, protocol::Input::Installed(Stable::certified(target)), out);
@@ -785,9 +783,9 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     }
 
     fn continue_rejoin(&mut self, at: Moment, out: &mut Effects<P>) {
-        if let Some(rejoined) = self.recovery.continue_rejoin(&self.log, out) {
-            self.outcomes.stay_silent_through(rejoined.bound);
-            self.start_without_votes(at, Some(rejoined.view), out);
+        if let Some((bound, view)) = self.recovery.continue_rejoin(&self.log, out) {
+            self.outcomes.stay_silent_through(bound);
+            self.start_without_votes(at, Some(view), out);
         }
     }
 }

@@ -54,7 +54,7 @@ impl ReplicaStatus {
             behind: recovery.peers().slots_ahead_of(executed),
             waiting: demand.batcher().waiting().len(),
             votes: facts.votes,
-            syncing: recovery.is_transferring(),
+            syncing: recovery.syncer().is_running(),
             first_start: recovery.missing_at_first_start(facts.votes),
             deployments: execution.map(|it| Deployments::of(it.state())).unwrap_or_default(),
         }

@@ -19,10 +19,12 @@
     reason = "test code: a panic is how it says no"
 )]
 
+mod byzantine;
 pub mod network;
 mod storm;
 mod suite;
 
+pub use byzantine::{Behaviour, Byzantine};
 pub use network::{Conditions, Network, Node};
 pub use storm::{outlives_storms, serves_beside};
 pub use suite::{

@@ -1,10 +1,7 @@
 //! Random sequences of faults.
 
-use super::{Conditions, Network, Random, Subject};
-use crate::{
-    Input,
-    adversary::{Behaviour, Byzantine, Equivocates},
-};
+use super::{Behaviour, Byzantine, Conditions, Network, Random, Subject};
+use crate::{Input, adversary::Equivocates};
 use quorate_types::{ReplicaId, View};
 use std::{fmt::Debug, time::Duration};
 

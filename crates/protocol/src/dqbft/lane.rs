@@ -1,19 +1,19 @@
 //! Tracks one lane: its decisions, its leader, and which of its records are still needed.
 
 use super::{
-    Dqbft, LaneEngine, OrderEngine, Out, Tagged, order::references, reinstate::ReinstateVotes,
-    tag_effect,
+    Dqbft, Inputs, LaneEffect, LaneEngine, Message, Out, Tagged, order::references,
+    reinstate::ReinstateVotes, tag_effect,
 };
-use crate::{Effect, Input, Stable, Verdict, ordering::padding};
+use crate::{
+    Effect, Input, Stable, Verdict,
+    ordering::{Voting, padding},
+    wire::{Body, Header, PrePrepare},
+};
 use quorate_types::{
     Batch, Digest, Reference, ReplicaId, Slot, Time, View,
     bug::{Bug, seeded},
 };
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// Records are kept for this many windows below the lane's position. Lagging replicas may not have
 /// executed those slots, and a power loss may undo their execution here.
@@ -57,9 +57,8 @@ pub struct LaneStatus {
 }
 
 /// A lane's engine, and what DQBFT has learned from its effects.
-#[derive(Debug)]
-pub(super) struct Lane<D> {
-    pub(super) engine: D,
+pub(super) struct Lane<V: Voting> {
+    pub(super) engine: LaneEngine<V>,
     pub(super) owner: ReplicaId,
     /// The view that it is in or waits for, and that view's leader.
     pub(super) view: View,
@@ -84,8 +83,8 @@ pub(super) struct Lane<D> {
     earlier: Slot,
 }
 
-impl<D> Lane<D> {
-    pub(super) fn new(engine: D, owner: ReplicaId) -> Self {
+impl<V: Voting> Lane<V> {
+    pub(super) fn new(engine: LaneEngine<V>, owner: ReplicaId) -> Self {
         Self {
             engine,
             owner,
@@ -111,12 +110,8 @@ impl<D> Lane<D> {
     }
 
     /// Notes a proposal that the replica is asked about.
-    fn keep_proposal(
-        &mut self,
-        now: Time,
-        (number, view, digest): (Slot, View, Digest),
-        batch: Arc<Batch>,
-    ) {
+    fn keep_proposal(&mut self, now: Time, header: Header, batch: Arc<Batch>) {
+        let Header { view, slot: number, digest } = header;
         self.large = Some((now, batch.bytes())).filter(|it| padding(it.1) > 0).or(self.large);
         let kept = self.proposed.entry(number).or_default();
         if let Some(known) = kept.iter_mut().find(|it| it.digest == digest) {
@@ -129,12 +124,8 @@ impl<D> Lane<D> {
         }
     }
 
-    fn lacks(&self, referenced: &Reference) -> bool {
-        self.proposed
-            .get(&referenced.number)
-            .into_iter()
-            .flatten()
-            .all(|it| it.digest != referenced.digest)
+    fn lacks(&self, number: Slot, digest: Digest) -> bool {
+        self.proposed.get(&number).into_iter().flatten().all(|it| it.digest != digest)
     }
 
     /// Notes that the replica has accepted a proposal.
@@ -190,50 +181,55 @@ impl<D> Lane<D> {
         let numbered = self.numbered.values().min().copied();
         numbered.map_or(self.slotless, |slot| slot.min(self.slotless))
     }
-}
 
-impl<D: LaneEngine> Lane<D> {
+    /// Whether the lane has ever entered a view. With trusted counters that takes every replica.
+    pub(super) fn has_entered_view(&self) -> bool {
+        self.engine.voting().has_entered_view()
+    }
+
+    /// The first view in which a leader proposes, if nothing fails.
+    pub(super) fn first_view(&self) -> View {
+        V::first_view(&self.engine.state().config)
+    }
+
     fn enter(&mut self, now: Time, view: View, primary: ReplicaId) {
         (self.view, self.primary) = (view, Some(primary));
-        if view > self.engine.first_view() {
+        if view > self.first_view() {
             self.changed = (view, now);
         }
     }
 
     /// Notes that the lane started from records of unknown age.
     pub(super) fn started(&mut self) {
-        let high = self.engine.high().max(self.engine.assigned());
-        let further = self.engine.window().saturating_mul(EARLIER_WINDOWS);
+        let high = self.engine.window().high().max(self.engine.state().assigned());
+        let further = self.engine.window().size().saturating_mul(EARLIER_WINDOWS);
         self.earlier = Slot(high.0.saturating_add(further));
     }
 }
 
-impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
+impl<V: Voting> Dqbft<V> {
     /// The status of each lane.
     #[must_use]
     pub fn lanes(&self) -> Vec<LaneStatus> {
-        let status = |(lane, &position): (&Lane<D>, &Slot)| {
-            let probation =
-                self.state.probation_of(lane.owner).through.0.saturating_sub(position.0);
-            LaneStatus {
-                owner: lane.owner,
-                view: lane.view,
-                leader: lane.primary,
-                position,
-                probation,
-            }
+        let status = |(&Lane { owner, view, primary, .. }, &position): (&Lane<V>, &Slot)| {
+            let probation = self.state.probation_of(owner).through.0.saturating_sub(position.0);
+            LaneStatus { owner, view, leader: primary, position, probation }
         };
         self.lanes.iter().zip(&self.state.positions).map(status).collect()
     }
 
-    /// The proposal in a message, if a pending verdict waits for it.
-    pub(super) fn awaited_in(&self, message: &D::Message) -> Option<(Reference, View, Arc<Batch>)> {
+    /// The proposal in a message, if a pending verdict waits for it and its signer led the lane.
+    pub(super) fn awaited_in(&self, message: &Message) -> Option<(u32, Header, Arc<Batch>)> {
         let pending = self.pending_verdicts.values().next()?;
-        let lane = self.lanes.get(self.state.owner(D::instance_of(message))?.position())?;
-        lane.engine.proposal_in(message).filter(|(reference, ..)| {
-            references(Some(&pending.batch)).any(|(referenced, _)| referenced == reference)
-                && lane.lacks(reference)
-        })
+        let Body::PrePrepare(PrePrepare { vote, command }) = &message.body else { return None };
+        let (instance, Header { view, slot, digest }) = (message.instance, vote.header);
+        let (lane, reference) =
+            (self.lane(instance)?, Reference { instance, number: slot, digest });
+        let is_awaited = vote.signer == lane.engine.state().primary(view)
+            && V::can_verify(&lane.engine.state().config, vote)
+            && references(Some(&pending.batch)).any(|(it, _)| *it == reference)
+            && lane.lacks(slot, digest);
+        Some((instance, vote.header, command.clone().filter(|_| is_awaited)?))
     }
 
     /// R6: the proposal counts even if its lane ignored it, because the lane holds another proposal
@@ -241,15 +237,16 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     pub(super) fn take_awaited(
         &mut self,
         now: Time,
-        (reference, view, batch): (Reference, View, Arc<Batch>),
-        out: &mut Out<D, O>,
+        instance: u32,
+        header: Header,
+        batch: Arc<Batch>,
+        out: &mut Out<V>,
     ) {
-        let Reference { instance, number: slot, digest } = reference;
-        let lane = self.state.owner(instance).and_then(|it| self.lanes.get_mut(it.position()));
+        let Header { view, slot, digest } = header;
         let next = self.state.position(instance).unwrap_or_default().next();
-        let is_open = |lane: &Lane<D>| (next..=lane.engine.high()).contains(&slot);
-        if let Some(lane) = lane.filter(|lane| lane.lacks(&reference) && is_open(lane)) {
-            lane.keep_proposal(now, (slot, view, digest), Arc::clone(&batch));
+        let Some(lane) = self.lane_mut(instance) else { return };
+        if lane.lacks(slot, digest) && (next..=lane.engine.window().high()).contains(&slot) {
+            lane.keep_proposal(now, header, Arc::clone(&batch));
             let (proposal, fresh) = (Some(batch), false);
             out.push(Effect::Judge { instance, slot, view, digest, proposal, fresh });
         }
@@ -258,9 +255,10 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     pub(super) fn on_lane_effect(
         &mut self,
         now: Time,
-        (instance, effect): (u32, Effect<D>),
-        inputs: &mut VecDeque<(u32, Input<D>)>,
-        out: &mut Out<D, O>,
+        instance: u32,
+        effect: LaneEffect<V>,
+        inputs: &mut Inputs<V>,
+        out: &mut Out<V>,
     ) {
         let Some(owner) = self.state.owner(instance) else { return };
         let (me, committed) = (self.config.me, self.committed);
@@ -279,7 +277,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
             }
             Effect::Forget { below } => {
                 let position = self.state.positions.get(owner.position()).copied();
-                let far = self.order.window().saturating_mul(EXECUTED_WINDOWS);
+                let far = self.order.window().size().saturating_mul(EXECUTED_WINDOWS);
                 let executed = position.unwrap_or_default().0.saturating_sub(far);
                 let below = below.min(Slot(executed).next());
                 lane.numbered = lane.numbered.split_off(&below);
@@ -296,9 +294,8 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
                     Some(_) if fresh && is_substitute => Verdict::Refused,
                     // A lane's batch gets its time from the order.
                     Some(batch) => {
-                        lane.keep_proposal(now, (slot, view, digest), batch.clone());
-                        let proposal = Some(batch);
-                        let fresh = false;
+                        lane.keep_proposal(now, Header { view, slot, digest }, batch.clone());
+                        let (proposal, fresh) = (Some(batch), false);
                         let judge = Effect::Judge { instance, slot, view, digest, proposal, fresh };
                         return out.push(judge);
                     }
@@ -332,12 +329,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
 
     /// Handles the order's `Forget`. The log keeps the records that lanes still need, and idle
     /// lanes write their old records again.
-    pub(super) fn forget(
-        &mut self,
-        below: Slot,
-        inputs: &mut VecDeque<(u32, Input<D>)>,
-        out: &mut Out<D, O>,
-    ) {
+    pub(super) fn forget(&mut self, below: Slot, inputs: &mut Inputs<V>, out: &mut Out<V>) {
         if self.lanes.is_empty() {
             // The order starts first, before the lanes have said which records they need.
             return;
@@ -347,8 +339,8 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         }
         let past = self.past.front().filter(|(slot, _)| *slot < below).cloned();
         self.past.push_back((self.committed, self.state.positions.clone()));
-        let far = self.order.window().saturating_mul(RECORDS_WINDOWS);
-        let executed = self.order.window().saturating_mul(EXECUTED_WINDOWS);
+        let far = self.order.window().size().saturating_mul(RECORDS_WINDOWS);
+        let executed = self.order.window().size().saturating_mul(EXECUTED_WINDOWS);
         let mut oldest = below.min(Slot(self.committed.0.saturating_sub(executed)).next());
         for lane in &mut self.lanes {
             let since = lane.oldest_record();

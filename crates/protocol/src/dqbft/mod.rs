@@ -67,7 +67,6 @@
 //! | file | holds |
 //! |---|---|
 //! | `mod` | [`Dqbft`], which routes inputs to the instances |
-//! | `lane_engine` | what DQBFT needs from the inner engines |
 //! | `lane` | one lane: its decisions, its leader and its records |
 //! | `order` | proposing references, judging them, and assembling slots |
 //! | `watch` | suspecting a leader that delays others |
@@ -75,7 +74,6 @@
 //! | `status` | one `Status` message for all instances |
 
 mod lane;
-mod lane_engine;
 mod order;
 mod reinstate;
 mod status;
@@ -84,14 +82,12 @@ mod tests;
 mod watch;
 
 pub use lane::LaneStatus;
-pub use lane_engine::{LaneEngine, Order, OrderEngine};
 
 use crate::{
     Effect, Input, Outbox, Protocol, Stable, Verdict,
     adversary::Equivocates,
-    ordering::{ViewTimeout, padding},
-    protocol::delegate,
-    wire::Tagged,
+    ordering::{self, SlotEngine, ViewTimeout, Voting, padding},
+    wire::{self, Body, Tagged},
 };
 use lane::Lane;
 use order::{Decided, PendingVerdict, is_outcome};
@@ -181,7 +177,21 @@ pub enum Timer<T> {
     Gather,
 }
 
-type Out<D, O> = Outbox<Dqbft<D, O>>;
+/// The engine of one instance: a lane, or the order. The order's commands have the form of batches
+/// with references as their items, so that one kind of message and of record serves all instances.
+pub type LaneEngine<V> = SlotEngine<Batch, V>;
+
+type Message = wire::Message<Batch>;
+type Record = wire::Record<Batch>;
+type LaneInput<V> = Input<LaneEngine<V>>;
+type LaneEffect<V> = Effect<LaneEngine<V>>;
+/// The inputs that wait for their instances.
+type Inputs<V> = VecDeque<(u32, LaneInput<V>)>;
+type Out<V> = Outbox<Dqbft<V>>;
+
+/// How many statuses one message may bundle per replica: a few for each lane, including retired
+/// lanes.
+const STATUSES_PER_REPLICA_MAX: usize = 16;
 
 /// A cluster cannot survive a lost disk until every lane has entered a view, so it does not report
 /// readiness before that. This bounds the wait, because a Byzantine replica can hold a lane back.
@@ -191,31 +201,29 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(15);
 const RETIRED_MAX: usize = 4;
 
 /// The lanes of an earlier generation. They only answer replicas that lack their decisions.
-struct Retired<D> {
+struct Retired<V: Voting> {
     /// The last slot that refers to any of them.
     last: Slot,
-    engines: Vec<(u32, D)>,
+    engines: BTreeMap<u32, LaneEngine<V>>,
 }
 
-/// One replica's engine: `D` spreads batches in each lane, and `O` orders them.
-pub struct Dqbft<D: LaneEngine, O> {
+/// One replica's engine: each lane spreads batches, and the order orders them. All vote by `V`.
+pub struct Dqbft<V: Voting> {
     config: DqbftConfig,
-    order: O,
-    /// The template for the lanes' engines. It is never started.
-    template: D,
+    order: LaneEngine<V>,
     /// Indexed by owner. Empty before the start.
-    lanes: Vec<Lane<D>>,
+    lanes: Vec<Lane<V>>,
     /// Lanes of earlier generations, for lagging replicas.
-    retired: VecDeque<Retired<D>>,
+    retired: VecDeque<Retired<V>>,
     /// Records of lanes whose generation the log has not reached yet.
-    saved: BTreeMap<u32, Vec<D::Record>>,
+    saved: BTreeMap<u32, Vec<Record>>,
 
     /// The lanes' positions after the last committed slot.
     state: Lanes,
     committed: Slot,
     committed_at: Time,
     /// Decided slots that wait for lanes.
-    decided: BTreeMap<Slot, Decided<D::Message>>,
+    decided: BTreeMap<Slot, Decided>,
     /// The proposals in the order's current view.
     proposed: BTreeMap<Slot, Option<Arc<Batch>>>,
     /// When this replica last proposed references.
@@ -245,21 +253,20 @@ pub struct Dqbft<D: LaneEngine, O> {
     must_repropose: bool,
     /// For a new cluster: the end of the wait for every lane to enter a view.
     bootstrap_deadline: Option<Time>,
-    statuses: Statuses<D::Message>,
+    statuses: Statuses,
     /// Whether the current message caused any effect. Most votes cause none.
     had_effects: bool,
     /// The instance that got the last input.
     last_instance: u32,
 }
 
-impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
-    /// An engine that waits for [`Input::Start`]. Each lane gets an engine like `template`.
+impl<V: Voting> Dqbft<V> {
+    /// An engine that waits for [`Input::Start`]. Each lane gets an engine like `order`.
     #[must_use]
-    pub fn new(config: DqbftConfig, template: D, order: O) -> Self {
+    pub fn new(config: DqbftConfig, order: LaneEngine<V>) -> Self {
         let (committee, view_timeout) = (config.committee, ViewTimeout::new(config.view_timeout));
         Self {
             order,
-            template,
             lanes: Vec::new(),
             retired: VecDeque::new(),
             saved: BTreeMap::new(),
@@ -293,7 +300,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
 
     /// The instance that orders.
     #[must_use]
-    pub fn order(&self) -> &O {
+    pub fn order(&self) -> &LaneEngine<V> {
         &self.order
     }
 
@@ -333,30 +340,34 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
             return self.order.check_invariants();
         };
         if let (Some(lane), Some(position)) = (self.lanes.get(at), self.state.positions.get(at)) {
-            let first = lane.decided.first_key_value();
-            assert!(
-                first.is_none_or(|it| it.0 > position),
-                "a committed lane position still waits"
-            );
+            let is_ahead = lane.decided.first_key_value().is_none_or(|it| it.0 > position);
+            assert!(is_ahead, "a committed lane position still waits");
             lane.engine.check_invariants();
         }
     }
 
-    /// The engine of a current or retired lane.
-    fn engine(&self, instance: u32) -> Option<&D> {
-        if let Some(owner) = self.state.owner(instance) {
-            return Some(&self.lanes.get(owner.position())?.engine);
-        }
-        let mut retired = self.retired.iter().flat_map(|it| &it.engines);
-        retired.find(|(name, _)| *name == instance).map(|(_, engine)| engine)
+    /// The current lane with this instance number.
+    fn lane(&self, instance: u32) -> Option<&Lane<V>> {
+        self.lanes.get(self.state.owner(instance)?.position())
     }
 
-    fn engine_mut(&mut self, instance: u32) -> Option<&mut D> {
-        if let Some(owner) = self.state.owner(instance) {
-            return Some(&mut self.lanes.get_mut(owner.position())?.engine);
+    fn lane_mut(&mut self, instance: u32) -> Option<&mut Lane<V>> {
+        self.lanes.get_mut(self.state.owner(instance)?.position())
+    }
+
+    /// The engine of the order, or of a current or retired lane.
+    fn engine(&self, instance: u32) -> Option<&LaneEngine<V>> {
+        let current = self.lane(instance).map(|lane| &lane.engine);
+        let retired = || self.retired.iter().find_map(|it| it.engines.get(&instance));
+        if instance == 0 { Some(&self.order) } else { current.or_else(retired) }
+    }
+
+    fn engine_mut(&mut self, instance: u32) -> Option<&mut LaneEngine<V>> {
+        match self.state.owner(instance) {
+            _ if instance == 0 => Some(&mut self.order),
+            Some(owner) => Some(&mut self.lanes.get_mut(owner.position())?.engine),
+            None => self.retired.iter_mut().find_map(|it| it.engines.get_mut(&instance)),
         }
-        let mut retired = self.retired.iter_mut().flat_map(|it| &mut it.engines);
-        retired.find(|(name, _)| *name == instance).map(|(_, engine)| engine)
     }
 
     /// This replica's lane, if it leads that lane.
@@ -367,25 +378,23 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     }
 
     /// Passes an input to an instance and handles its effects, until they cause no further input.
-    fn dispatch(&mut self, at: Moment, instance: u32, input: Input<D>, out: &mut Out<D, O>) {
+    fn dispatch(&mut self, at: Moment, instance: u32, input: LaneInput<V>, out: &mut Out<V>) {
         let (mut inputs, mut next) = (VecDeque::new(), Some((instance, input)));
         let mut outbox = Outbox::new();
         self.last_instance = instance;
         while let Some((instance, input)) = next {
-            if instance == 0 {
-                delegate(&mut self.order, at, input, &mut outbox);
-            } else if let Some(engine) = self.engine_mut(instance) {
+            if let Some(engine) = self.engine_mut(instance) {
                 engine.handle(at, input, &mut outbox);
             }
             for effect in outbox.drain() {
-                let Some(effect) = self.intercept_status(at.now, (instance, effect), out) else {
+                let Some(effect) = self.intercept_status(at.now, instance, effect, out) else {
                     continue;
                 };
                 self.had_effects = true;
                 match effect {
                     effect if instance == 0 => self.on_order_effect(at, effect, &mut inputs, out),
                     effect if self.state.owner(instance).is_some() => {
-                        self.on_lane_effect(at.now, (instance, effect), &mut inputs, out);
+                        self.on_lane_effect(at.now, instance, effect, &mut inputs, out);
                     }
                     Effect::Send { to, message } => out.push(Effect::Send { to, message }),
                     Effect::Attest(request) => out.push(Effect::Attest(request)),
@@ -397,11 +406,11 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     }
 
     /// Proposes in this replica's lane, with the no-ops that follow a large request.
-    fn propose(&mut self, at: Moment, instance: u32, batch: Batch, out: &mut Out<D, O>) {
+    fn propose(&mut self, at: Moment, instance: u32, batch: Batch, out: &mut Out<V>) {
         let noops: u64 = batch.items.iter().map(|item| padding(item.bytes())).sum();
         self.dispatch(at, instance, Input::Propose(batch), out);
         if let Some(lane) = self.engine(instance).filter(|_| noops > 0) {
-            let through = Slot(lane.assigned().0.saturating_add(noops));
+            let through = Slot(lane.state().assigned().0.saturating_add(noops));
             self.dispatch(at, instance, Input::Fill { through }, out);
         }
     }
@@ -410,38 +419,43 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     fn on_message(
         &mut self,
         at: Moment,
-        (signer, via): (ReplicaId, ReplicaId),
-        message: Verified<D::Message>,
-        out: &mut Out<D, O>,
+        signer: ReplicaId,
+        via: ReplicaId,
+        message: Verified<Message>,
+        out: &mut Out<V>,
     ) -> bool {
         self.note_heard(at.now, via);
         self.had_effects = false;
-        let high = self.order.high();
-        D::reinstate_votes_in(message.get())
-            .iter()
-            .for_each(|vote| self.on_reinstate_vote(at, *vote, out));
+        let high = self.order.window().high();
+        if let Body::ReinstateVotes(votes) = &message.get().body {
+            votes.iter().for_each(|vote| self.on_reinstate_vote(at, *vote, out));
+        }
         let awaited = self.awaited_in(message.get());
-        let mut dispatch = |message: Verified<D::Message>| {
-            let instance = D::instance_of(message.get());
-            self.dispatch(at, instance, Input::Message { signer, via, message }, out);
+        let mut dispatch = |message: Verified<Message>| {
+            self.dispatch(at, message.get().instance, Input::Message { signer, via, message }, out);
         };
-        match D::unbundle(&message) {
-            Some(statuses) => statuses.into_iter().for_each(dispatch),
-            None => dispatch(message),
+        if let Body::Statuses(all) = &message.get().body {
+            for (instance, status) in all.iter().cloned() {
+                dispatch(message.clone().map(|_| Message { instance, body: Body::Status(status) }));
+            }
+        } else {
+            dispatch(message);
         }
-        if let Some(awaited) = awaited.filter(|_| !seeded(Bug::ReferenceNeedsLaneVote)) {
-            self.take_awaited(at.now, awaited, out);
+        if let Some((instance, header, batch)) = awaited
+            && !seeded(Bug::ReferenceNeedsLaneVote)
+        {
+            self.take_awaited(at.now, instance, header, batch, out);
         }
-        self.had_effects || high != self.order.high()
+        self.had_effects || high != self.order.window().high()
     }
 
     /// Starts all instances from their records, at the replica's own state.
     fn start(
         &mut self,
         at: Moment,
-        records: Vec<Tagged<D::Record>>,
+        records: Vec<Tagged<Record>>,
         stable: Stable,
-        out: &mut Out<D, O>,
+        out: &mut Out<V>,
     ) {
         for Tagged { instance, record } in records {
             self.saved.entry(instance).or_default().push(record);
@@ -463,21 +477,17 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     }
 
     /// Starts the lanes of the generation that the state names.
-    fn start_lanes(&mut self, at: Moment, stable: &Stable, out: &mut Out<D, O>) {
-        let names =
-            self.config.committee.replicas().map(|owner| (self.state.instance(owner), owner));
-        let names: Vec<_> = names.collect();
-        let lane = |&(instance, owner)| Lane::new(self.template.for_lane(instance, owner), owner);
-        self.lanes = names.iter().map(lane).collect();
+    fn start_lanes(&mut self, at: Moment, stable: &Stable, out: &mut Out<V>) {
+        let owners = self.config.committee.replicas();
+        let lane = |owner| Lane::new(self.order.new_lane(self.state.instance(owner), owner), owner);
+        self.lanes = owners.map(lane).collect();
         let of_lane = lane_positions(stable);
-        for (instance, _) in names {
+        for owner in self.config.committee.replicas() {
+            let instance = self.state.instance(owner);
             let records = self.saved.remove(&instance).unwrap_or_default();
-            let stable = of_lane(instance);
             let had_records = !records.is_empty();
-            self.dispatch(at, instance, Input::Start { records, stable }, out);
-            let owner = self.state.owner(instance).map(ReplicaId::position);
-            if let Some(lane) = owner.and_then(|at| self.lanes.get_mut(at)).filter(|_| had_records)
-            {
+            self.dispatch(at, instance, Input::Start { records, stable: of_lane(instance) }, out);
+            if had_records && let Some(lane) = self.lane_mut(instance) {
                 lane.started();
             }
         }
@@ -488,7 +498,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     }
 
     /// A slot is certified, or the replica's state was replaced by that of a certified one.
-    fn on_stable(&mut self, at: Moment, stable: &Stable, installed: bool, out: &mut Out<D, O>) {
+    fn on_stable(&mut self, at: Moment, stable: &Stable, installed: bool, out: &mut Out<V>) {
         let input = |stable| match installed {
             true => Input::Installed(stable),
             false => Input::Stable(stable),
@@ -517,12 +527,9 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     }
 
     /// Tells the replica who takes its requests, and who leads the order.
-    fn announce(&mut self, out: &mut Out<D, O>) {
-        let now =
-            match (self.primary.filter(|_| self.bootstrap_deadline.is_none()), self.proposer()) {
-                (Some(primary), Some(proposer)) => Some((self.view, primary, proposer)),
-                _ => None,
-            };
+    fn announce(&mut self, out: &mut Out<V>) {
+        let primary = self.primary.filter(|_| self.bootstrap_deadline.is_none());
+        let now = primary.and_then(|primary| Some((self.view, primary, self.proposer()?)));
         let must_repropose = now.is_some() && std::mem::take(&mut self.must_repropose);
         if now == self.announced && !must_repropose {
             return;
@@ -554,14 +561,14 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         able.get(turn).copied()
     }
 
-    fn settle(&mut self, at: Moment, out: &mut Out<D, O>) {
+    fn settle(&mut self, at: Moment, out: &mut Out<V>) {
         while self.commit_next(at, out)
             || self.give_next_verdict(at, out)
             || self.propose_references(at, out)
         {}
         self.fill_referenced(at, out);
         self.arm_watch_timer(out);
-        let has_entered_view = |lane: &Lane<D>| lane.engine.has_entered_view();
+        let has_entered_view = |lane: &Lane<V>| lane.has_entered_view();
         self.bootstrap_deadline
             .take_if(|until| at.now >= *until || self.lanes.iter().all(has_entered_view));
         self.announce(out);
@@ -569,15 +576,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     }
 }
 
-impl<D: LaneEngine + Clone> Dqbft<D, D> {
-    /// Like [`Self::new`], with the same kind of engine for the lanes and the order.
-    #[must_use]
-    pub fn from_engine(config: DqbftConfig, order: D) -> Self {
-        Self::new(config, order.clone(), order)
-    }
-}
-
-impl<D: LaneEngine + fmt::Debug, O: fmt::Debug> fmt::Debug for Dqbft<D, O> {
+impl<V: Voting> fmt::Debug for Dqbft<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let lanes = self.lanes.iter().map(|lane| &lane.engine);
         f.debug_struct("Dqbft")
@@ -591,10 +590,7 @@ impl<D: LaneEngine + fmt::Debug, O: fmt::Debug> fmt::Debug for Dqbft<D, O> {
 }
 
 /// Converts an instance's effect to an effect of the whole engine.
-fn tag_effect<D: LaneEngine, O: OrderEngine<D>>(
-    instance: u32,
-    effect: Effect<D>,
-) -> Effect<Dqbft<D, O>> {
+fn tag_effect<V: Voting>(instance: u32, effect: LaneEffect<V>) -> Effect<Dqbft<V>> {
     effect.map(|record| Tagged { instance, record }, |timer| Timer::Of(instance, timer))
 }
 
@@ -607,24 +603,24 @@ fn lane_positions(stable: &Stable) -> impl Fn(u32) -> Stable {
     }
 }
 
-impl<D: LaneEngine, O: OrderEngine<D>> Protocol for Dqbft<D, O> {
+impl<V: Voting> Protocol for Dqbft<V> {
     type Command = Batch;
-    type Message = D::Message;
-    type Record = Tagged<D::Record>;
-    type Timer = Timer<D::Timer>;
+    type Message = Message;
+    type Record = Tagged<Record>;
+    type Timer = Timer<ordering::Timer>;
 
-    fn wants(&self, from: ReplicaId, message: &D::Message) -> bool {
-        match D::instance_of(message) {
-            0 => {
-                let votes = D::reinstate_votes_in(message);
-                self.order.wants(from, message)
-                    && (votes.is_empty() || votes.iter().any(|vote| self.is_new(vote)))
+    fn wants(&self, from: ReplicaId, message: &Message) -> bool {
+        let Some(engine) = self.engine(message.instance) else { return false };
+        let n = self.config.committee.n();
+        let is_useful = match &message.body {
+            Body::Statuses(all) => all.len() <= n.saturating_mul(STATUSES_PER_REPLICA_MAX),
+            Body::ReinstateVotes(votes) => {
+                let is_new = || votes.is_empty() || votes.iter().any(|vote| self.is_new(vote));
+                votes.len() <= n && (message.instance != 0 || is_new())
             }
-            lane => {
-                self.engine(lane).is_some_and(|engine| engine.wants(from, message))
-                    || self.awaited_in(message).is_some()
-            }
-        }
+            _ => return engine.wants(from, message) || self.awaited_in(message).is_some(),
+        };
+        is_useful && engine.listens_to(from, message)
     }
 
     fn handle(&mut self, at: Moment, input: Input<Self>, out: &mut Outbox<Self>) {
@@ -638,16 +634,16 @@ impl<D: LaneEngine, O: OrderEngine<D>> Protocol for Dqbft<D, O> {
             _ if self.lanes.is_empty() => return,
             Input::Start { .. } | Input::Renew { .. } | Input::FromOrderer(_) => {}
             Input::Message { signer, via, message } => {
-                if !self.on_message(at, (signer, via), message, out) {
+                if !self.on_message(at, signer, via, message, out) {
                     return self.send_statuses(out);
                 }
             }
             Input::Timer(Timer::Of(instance, timer)) => {
                 let transfer_time = self.transfer_time(at.now);
-                self.order.extend_timeout(transfer_time);
-                self.engine_mut(instance)
-                    .into_iter()
-                    .for_each(|engine| engine.extend_timeout(transfer_time));
+                self.order.set_timeout_extension(transfer_time);
+                if let Some(engine) = self.engine_mut(instance) {
+                    engine.set_timeout_extension(transfer_time);
+                }
                 self.dispatch(at, instance, Input::Timer(timer), out);
             }
             Input::Timer(Timer::Status) => self.on_status_timer(at, out),
@@ -664,8 +660,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Protocol for Dqbft<D, O> {
                 None => out.push(Effect::Returned(batch)),
             },
             Input::Verdict { instance, slot, view, digest, verdict } => {
-                let owner = self.state.owner(instance).map(ReplicaId::position);
-                if let Some(lane) = owner.and_then(|at| self.lanes.get_mut(at))
+                if let Some(lane) = self.lane_mut(instance)
                     && verdict == Verdict::Accepted
                 {
                     lane.approve(slot, view, digest);
@@ -691,11 +686,11 @@ impl<D: LaneEngine, O: OrderEngine<D>> Protocol for Dqbft<D, O> {
     }
 }
 
-impl<D: LaneEngine + Equivocates, O: OrderEngine<D> + Equivocates> Equivocates for Dqbft<D, O> {
-    fn contradiction(&self, message: &D::Message) -> Option<D::Message> {
-        match D::instance_of(message) {
-            0 => self.order.contradiction(message),
-            lane => self.engine(lane)?.contradiction(message),
-        }
+impl<V: Voting> Equivocates for Dqbft<V>
+where
+    LaneEngine<V>: Equivocates<Message = Message>,
+{
+    fn contradiction(&self, message: &Message) -> Option<Message> {
+        self.engine(message.instance)?.contradiction(message)
     }
 }

@@ -1,24 +1,21 @@
 //! Proposes references, judges them, and assembles decided slots from the lanes' batches.
 
-use super::{Dqbft, LaneEngine, OrderEngine, Out, RETIRED_MAX, Retired, Timer, tag_effect};
-use crate::{Effect, Input, Stable, Verdict};
+use super::{Dqbft, Inputs, LaneEffect, Message, Out, RETIRED_MAX, Retired, Timer, tag_effect};
+use crate::{Effect, Input, Stable, Verdict, ordering::Voting};
 use quorate_types::{
     Batch, Digest, FaultModel, Item, Lanes, Moment, Reference, ReplicaId, Slot, Time, UnixMillis,
     View,
     bug::{Bug, seeded},
     lanes::generation_of,
 };
-use std::{
-    collections::{BTreeSet, VecDeque},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 /// A decided slot of the order.
 #[derive(Debug)]
-pub(super) struct Decided<M> {
+pub(super) struct Decided {
     pub(super) digest: Digest,
     pub(super) command: Option<Arc<Batch>>,
-    pub(super) proof: M,
+    pub(super) proof: Message,
 }
 
 /// A proposal of the order that waits for its verdict.
@@ -39,13 +36,13 @@ pub(super) struct AssembledSlot {
     skips_own_batch: bool,
 }
 
-impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
+impl<V: Voting> Dqbft<V> {
     pub(super) fn on_order_effect(
         &mut self,
         at: Moment,
-        effect: Effect<D>,
-        inputs: &mut VecDeque<(u32, Input<D>)>,
-        out: &mut Out<D, O>,
+        effect: LaneEffect<V>,
+        inputs: &mut Inputs<V>,
+        out: &mut Out<V>,
     ) {
         let instance = 0;
         match effect {
@@ -99,14 +96,11 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     }
 
     /// Commits the next slot once all its batches are decided. Returns whether it did.
-    pub(super) fn commit_next(&mut self, at: Moment, out: &mut Out<D, O>) -> bool {
+    pub(super) fn commit_next(&mut self, at: Moment, out: &mut Out<V>) -> bool {
         let slot = self.committed.next();
         let Some(decided) = self.decided.get(&slot) else { return false };
-        let Some(AssembledSlot { command, lanes, skips_own_batch }) =
-            self.assemble(decided.command.as_deref())
-        else {
-            return false;
-        };
+        let Some(assembled) = self.assemble(decided.command.as_deref()) else { return false };
+        let AssembledSlot { command, lanes, skips_own_batch } = assembled;
         let Some(Decided { digest, proof, .. }) = self.decided.remove(&slot) else { return false };
         let state = Arc::from(lanes.to_string());
         let me = self.config.me.position();
@@ -174,7 +168,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         items.retain(|item| match item {
             Item::Rejoin(rejoin) if lanes.knows(rejoin.replica, &rejoin.nonce) => false,
             Item::Rejoin(rejoin) => {
-                match self.template.survives_disk_loss() || seeded(Bug::LanesOutliveLostDisk) {
+                match V::SURVIVES_DISK_LOSS || seeded(Bug::LanesOutliveLostDisk) {
                     true => lanes.let_in(rejoin.replica, &rejoin.nonce),
                     false => lanes.begin_anew(rejoin.replica, &rejoin.nonce),
                 }
@@ -199,11 +193,11 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     }
 
     /// R7: a lane's leader makes the lane decide every position that a decided slot refers to.
-    pub(super) fn fill_referenced(&mut self, at: Moment, out: &mut Out<D, O>) {
+    pub(super) fn fill_referenced(&mut self, at: Moment, out: &mut Out<V>) {
         let Some((owner, through)) = self.waits_for() else { return };
         let Some(lane) = self.lanes.get(owner.position()) else { return };
         let leads = lane.primary == Some(self.config.me);
-        if leads && lane.engine.assigned() < through && !seeded(Bug::NamedPlaceNotFilled) {
+        if leads && lane.engine.state().assigned() < through && !seeded(Bug::NamedPlaceNotFilled) {
             self.dispatch(at, self.state.instance(owner), Input::Fill { through }, out);
         }
     }
@@ -222,15 +216,10 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     }
 
     /// Gives the lowest pending verdict that is ready. Returns whether there was one.
-    pub(super) fn give_next_verdict(&mut self, at: Moment, out: &mut Out<D, O>) -> bool {
-        let answers = self
-            .pending_verdicts
-            .iter()
-            .map(|(slot, pending)| (*slot, self.verdict(*slot, pending)));
-        let Some((slot, verdict)) = answers.filter_map(|(slot, it)| Some((slot, it?))).next()
-        else {
-            return false;
-        };
+    pub(super) fn give_next_verdict(&mut self, at: Moment, out: &mut Out<V>) -> bool {
+        let mut pending = self.pending_verdicts.iter();
+        let ready = pending.find_map(|(slot, it)| Some((*slot, self.verdict(*slot, it)?)));
+        let Some((slot, verdict)) = ready else { return false };
         if let Some(PendingVerdict { view, digest, .. }) = self.pending_verdicts.remove(&slot) {
             let input = Input::Verdict { instance: 0, slot, view, digest, verdict };
             self.dispatch(at, 0, input, out);
@@ -268,7 +257,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
             // R6: the lane need not decide this batch, but its leader must have proposed it.
             let lane = self.lanes.get(owner.position())?;
             let batch = lane.known(reference.number, &reference.digest)?;
-            if view > View(0) && view <= lane.engine.first_view() {
+            if view > View(0) && view <= lane.first_view() {
                 return Some(Verdict::Refused);
             }
             // R8: a primary can neither invent a change of the lane's view, nor hide one for long.
@@ -306,16 +295,15 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         let is_crowded = self.config.external_service && slot > self.last_for_references();
         let turn = u64::try_from(self.lanes.len()).unwrap_or(u64::MAX);
         let is_invented = references(Some(batch)).any(|(it, view)| {
-            let lane = self.state.owner(it.instance).and_then(|it| self.lanes.get(it.position()));
-            lane.is_some_and(|lane| view.0 > lane.view.0.saturating_add(turn))
+            self.lane(it.instance).is_some_and(|lane| view.0 > lane.view.0.saturating_add(turn))
         });
         if is_early || is_crowded || is_invented { Verdict::Untimely } else { Verdict::Accepted }
     }
 
     /// As the order's primary, proposes references to the lanes' next batches. Returns `false` if
     /// there are none, or if there is no room.
-    pub(super) fn propose_references(&mut self, at: Moment, out: &mut Out<D, O>) -> bool {
-        let assigned = self.order.assigned();
+    pub(super) fn propose_references(&mut self, at: Moment, out: &mut Out<V>) -> bool {
+        let assigned = self.order.state().assigned();
         let decided = self.decided.last_key_value().map_or(self.committed, |(slot, _)| *slot);
         let open = assigned.0.saturating_sub(decided.0);
         let crowded = assigned.next() > self.last_for_references();
@@ -345,8 +333,9 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     /// The last slot that may hold references. The slots above are kept for outcomes, without which
     /// nothing executes and the window never moves.
     pub(super) fn last_for_references(&self) -> Slot {
-        let high = self.order.high();
-        let for_outcomes = if self.config.external_service { self.order.window() / 2 } else { 0 };
+        let high = self.order.window().high();
+        let for_outcomes =
+            if self.config.external_service { self.order.window().size() / 2 } else { 0 };
         Slot(high.0.saturating_sub(for_outcomes))
     }
 
@@ -384,10 +373,8 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         let last = self.proposed.last_key_value().map_or(decided, |(slot, _)| decided.max(*slot));
         let lanes = self.lanes_before(last.next())?;
         let next = lanes.positions.iter().map(|position| position.next());
-        let lane_positions = self.lanes.iter().zip(next);
-        Some(
-            lane_positions.map(|(lane, it)| lane.decided.contains_key(&it).then_some(it)).collect(),
-        )
+        let pairs = self.lanes.iter().zip(next);
+        Some(pairs.map(|(lane, it)| lane.decided.contains_key(&it).then_some(it)).collect())
     }
 }
 

@@ -12,8 +12,12 @@
 //! trusted counters, where the rest of its quorum may be Byzantine and tell nobody else. The
 //! owner's vote counts too, because only f others of 2f + 1 replicas may be alive.
 
-use super::{Dqbft, Lane, LaneEngine, OrderEngine, Out};
-use crate::{Input, To, wire::ReinstateVote};
+use super::{Dqbft, Lane, LaneEngine, Message, Out};
+use crate::{
+    Input, To,
+    ordering::{OrderingConfig, Voting, ballots::tally},
+    wire::{Body, ReinstateVote},
+};
 use quorate_types::{Committee, Moment, ReplicaId, Tally, Time, View};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -54,13 +58,11 @@ impl ReinstateVotes {
     }
 
     fn tally(&self, committee: Committee, view: View) -> Tally {
-        let mut tally = Tally::new(committee);
-        tally.extend(self.from(view).map(|vote| vote.signer));
-        tally
+        tally(committee, self.from(view).map(|vote| vote.signer))
     }
 }
 
-impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
+impl<V: Voting> Dqbft<V> {
     pub(super) fn note_heard(&mut self, now: Time, peer: ReplicaId) {
         if let Some((last, since)) = self.heard.get_mut(peer.position()) {
             if now.since(*last) > ABSENT_AFTER {
@@ -72,18 +74,13 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
 
     /// Whether a vote is new, and for a view above the lane's.
     pub(super) fn is_new(&self, vote: &ReinstateVote) -> bool {
-        let lane = self.state.owner(vote.instance).and_then(|it| self.lanes.get(it.position()));
+        let lane = self.lane(vote.instance);
         lane.is_some_and(|lane| vote.view > lane.view && !lane.votes.has(vote.signer, vote.view))
     }
 
-    pub(super) fn on_reinstate_vote(
-        &mut self,
-        at: Moment,
-        vote: ReinstateVote,
-        out: &mut Out<D, O>,
-    ) {
-        let owner = self.state.owner(vote.instance).filter(|_| self.is_new(&vote));
-        let Some(lane) = owner.and_then(|it| self.lanes.get_mut(it.position())) else { return };
+    pub(super) fn on_reinstate_vote(&mut self, at: Moment, vote: ReinstateVote, out: &mut Out<V>) {
+        let is_new = self.is_new(&vote);
+        let Some(lane) = self.lane_mut(vote.instance).filter(|_| is_new) else { return };
         lane.votes.highest.insert(vote.signer, vote);
         let owner = lane.owner;
         self.try_reinstate(at, owner, out);
@@ -91,7 +88,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
 
     /// Votes to reinstate the owner when that is due, and leaves for the owner's view once a quorum
     /// has voted.
-    pub(super) fn try_reinstate(&mut self, at: Moment, owner: ReplicaId, out: &mut Out<D, O>) {
+    pub(super) fn try_reinstate(&mut self, at: Moment, owner: ReplicaId, out: &mut Out<V>) {
         let (me, committee) = (self.config.me, self.config.committee);
         let is_due =
             self.lanes.get(owner.position()).is_some_and(|it| self.owner_has_returned(at.now, it));
@@ -101,23 +98,23 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         let (instance, votes) = (self.state.instance(owner), &mut lane.votes);
         if (is_due || votes.tally(committee, to).has_one_correct()) && !votes.has(me, to) {
             (votes.times, votes.last) = (votes.times(at.now).saturating_add(1), at.now);
-            let vote = lane.engine.sign_reinstate_vote(to);
+            let vote = sign(&lane.engine, to);
             votes.highest.insert(me, vote);
             votes.checks = 0;
-            out.send(To::All, D::bundle_reinstate_votes(vec![vote]));
+            out.send(To::All, bundle(vec![vote]));
         }
         if votes.tally(committee, to).is_quorum() {
             votes.checks = 0;
-            out.send(To::All, D::bundle_reinstate_votes(votes.from(to).collect()));
+            out.send(To::All, bundle(votes.from(to).collect()));
             self.dispatch(at, instance, Input::Change { to }, out);
         }
     }
 
     /// Sends this replica's vote again and, while it waits for the owner's view, the others' votes
     /// too. After a restart it still waits for that view, but has no votes.
-    pub(super) fn resend_reinstate_votes(&mut self, out: &mut Out<D, O>) {
+    pub(super) fn resend_reinstate_votes(&mut self, out: &mut Out<V>) {
         let (me, committee) = (self.config.me, self.config.committee);
-        for lane in self.lanes.iter_mut().filter(|lane| lane.engine.has_entered_view()) {
+        for lane in self.lanes.iter_mut().filter(|lane| lane.has_entered_view()) {
             let checks = lane.votes.checks.wrapping_add(1);
             lane.votes.checks = checks;
             if !checks.is_power_of_two() && !checks.is_multiple_of(RESEND_CHECKS_MAX) {
@@ -126,20 +123,20 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
             let leader = committee.led_first_by(lane.owner).primary(lane.view);
             let votes: Vec<ReinstateVote> = if lane.primary.is_none() && leader == lane.owner {
                 if !lane.votes.has(me, lane.view) {
-                    lane.votes.highest.insert(me, lane.engine.sign_reinstate_vote(lane.view));
+                    lane.votes.highest.insert(me, sign(&lane.engine, lane.view));
                 }
                 lane.votes.from(lane.view).collect()
             } else {
                 lane.votes.from(lane.view.next()).filter(|vote| vote.signer == me).collect()
             };
             if !votes.is_empty() {
-                out.send(To::All, D::bundle_reinstate_votes(votes));
+                out.send(To::All, bundle(votes));
             }
         }
     }
 
     /// Whether another replica leads a lane whose owner has been reachable for long enough.
-    fn owner_has_returned(&self, now: Time, lane: &Lane<D>) -> bool {
+    fn owner_has_returned(&self, now: Time, lane: &Lane<V>) -> bool {
         if lane.primary.is_none_or(|primary| primary == lane.owner) {
             return false;
         }
@@ -154,4 +151,15 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         let is_there = now.since(last) <= ABSENT_AFTER && now.since(since) >= wait;
         (is_there || lane.owner == self.config.me) && now.since(lane.votes.last) >= wait
     }
+}
+
+/// Signs this replica's vote to move a lane to a view.
+fn sign<V: Voting>(lane: &LaneEngine<V>, view: View) -> ReinstateVote {
+    let OrderingConfig { me, domain, instance, .. } = &lane.state().config;
+    ReinstateVote::sign((*instance, view), *me, &lane.state().key, domain)
+}
+
+/// Bundles votes into one message of the order.
+pub(super) fn bundle(votes: Vec<ReinstateVote>) -> Message {
+    Message { instance: 0, body: Body::ReinstateVotes(votes.into()) }
 }

@@ -4,34 +4,34 @@
 //! bundles the statuses for the same recipients. That takes n(n-1) messages per beat instead of
 //! n(n-1)(n+1).
 
-use super::{Dqbft, LaneEngine, OrderEngine, Out, Timer};
-use crate::{Effect, Input, To};
+use super::{Dqbft, LaneEffect, Message, Out, Timer};
+use crate::{
+    Effect, Input, To,
+    ordering::{self, Voting},
+    wire::{Body, Status},
+};
 use quorate_types::{Moment, Time};
 use std::{collections::BTreeMap, time::Duration};
 
 /// The instances' statuses that are due, and those that wait for the end of an input.
-pub(super) struct Statuses<M> {
+#[derive(Default)]
+pub(super) struct Statuses {
     due: BTreeMap<u32, Time>,
     armed: Option<Time>,
-    outgoing: Vec<(To, Vec<M>)>,
+    outgoing: Vec<(To, Vec<(u32, Status)>)>,
 }
 
-impl<M> Default for Statuses<M> {
-    fn default() -> Self {
-        Self { due: BTreeMap::new(), armed: None, outgoing: Vec::new() }
-    }
-}
-
-impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
+impl<V: Voting> Dqbft<V> {
     /// Holds back an instance's status or status timer, and returns any other effect.
     pub(super) fn intercept_status(
         &mut self,
         now: Time,
-        (instance, effect): (u32, Effect<D>),
-        out: &mut Out<D, O>,
-    ) -> Option<Effect<D>> {
+        instance: u32,
+        effect: LaneEffect<V>,
+        out: &mut Out<V>,
+    ) -> Option<LaneEffect<V>> {
         match effect {
-            Effect::Timer { timer, after: Some(after) } if timer == D::STATUS => {
+            Effect::Timer { timer: ordering::Timer::Status, after: Some(after) } => {
                 // Retired lanes only answer.
                 if instance == 0 || self.state.owner(instance).is_some() {
                     let due = next_beat(now, after);
@@ -39,10 +39,10 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
                     self.arm_status(now, due, out);
                 }
             }
-            Effect::Send { to, message } if D::is_status(&message) => {
+            Effect::Send { to, message: Message { instance, body: Body::Status(status) } } => {
                 match self.statuses.outgoing.iter_mut().find(|(known, _)| *known == to) {
-                    Some((_, statuses)) => statuses.push(message),
-                    None => self.statuses.outgoing.push((to, vec![message])),
+                    Some((_, statuses)) => statuses.push((instance, status)),
+                    None => self.statuses.outgoing.push((to, vec![(instance, status)])),
                 }
             }
             other => return Some(other),
@@ -50,7 +50,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         None
     }
 
-    fn arm_status(&mut self, now: Time, due: Time, out: &mut Out<D, O>) {
+    fn arm_status(&mut self, now: Time, due: Time, out: &mut Out<V>) {
         if self.statuses.armed.is_none_or(|armed| armed > due) {
             self.statuses.armed = Some(due);
             out.push(Effect::Timer { timer: Timer::Status, after: Some(due.since(now)) });
@@ -58,7 +58,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     }
 
     /// Fires the status timer of every instance that is due.
-    pub(super) fn on_status_timer(&mut self, at: Moment, out: &mut Out<D, O>) {
+    pub(super) fn on_status_timer(&mut self, at: Moment, out: &mut Out<V>) {
         let beat = self.statuses.armed.take().map_or(at.now, |armed| armed.max(at.now));
         let all = std::mem::take(&mut self.statuses.due).into_iter();
         let (due, later): (BTreeMap<_, _>, _) = all.partition(|(_, due)| *due <= beat);
@@ -67,14 +67,14 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
             self.arm_status(at.now, next, out);
         }
         for instance in due.into_keys() {
-            self.dispatch(at, instance, Input::Timer(D::STATUS), out);
+            self.dispatch(at, instance, Input::Timer(ordering::Timer::Status), out);
         }
     }
 
     /// Sends the statuses that were held back during one input.
-    pub(super) fn send_statuses(&mut self, out: &mut Out<D, O>) {
+    pub(super) fn send_statuses(&mut self, out: &mut Out<V>) {
         for (to, statuses) in std::mem::take(&mut self.statuses.outgoing) {
-            out.send(to, D::bundle(statuses));
+            out.send(to, Message { instance: 0, body: Body::Statuses(statuses.into()) });
         }
     }
 }

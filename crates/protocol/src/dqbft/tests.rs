@@ -3,8 +3,9 @@
 use super::*;
 use crate::{
     Verdict,
-    adversary::{Behaviour, Byzantine},
-    conformance::{self, Conditions, Network, Random, Subject, certificate_with},
+    conformance::{
+        self, Behaviour, Byzantine, Conditions, Network, Random, Subject, certificate_with,
+    },
     engine::DqPbft,
     ordering::OrderingConfig,
     pbft::Pbft,
@@ -85,7 +86,7 @@ impl Cluster {
             external_service: false,
             view_timeout: Duration::from_secs(1),
         };
-        Dqbft::from_engine(config, Pbft::new(order, self.key(me)))
+        Dqbft::new(config, Pbft::new(order, self.key(me)))
     }
 
     fn holds(&self, claims: &[Claim]) -> bool {
@@ -188,10 +189,7 @@ impl Subject for Cluster {
                     &self.key(from),
                     &self.domain,
                 );
-                return Pbft::bundle_reinstate_votes(vec![
-                    vote;
-                    usize::try_from(random.below(9)).unwrap()
-                ]);
+                return reinstate::bundle(vec![vote; usize::try_from(random.below(9)).unwrap()]);
             }
             0 => Body::PrePrepare(PrePrepare {
                 vote: vote(Phase::PrePrepare),

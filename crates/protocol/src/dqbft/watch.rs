@@ -1,14 +1,18 @@
 //! Suspects a lane's leader or the order's primary when it delays the others.
 
-use super::{Dqbft, LaneEngine, OrderEngine, Out, Timer, order::references};
-use crate::{Effect, Input, To, ordering::transfer_time};
+use super::{Dqbft, Out, Timer, order::references};
+use crate::{
+    Effect, Input, To,
+    ordering::{Voting, transfer_time},
+    wire::{Body, Fetch},
+};
 use quorate_types::{
-    Moment, ReplicaId, Slot, Time,
+    Moment, Reference, Slot, Time,
     bug::{Bug, seeded},
 };
 use std::time::Duration;
 
-impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
+impl<V: Voting> Dqbft<V> {
     /// The extra time that the lanes' recent large proposals may take.
     pub(super) fn transfer_time(&self, now: Time) -> Duration {
         transfer_time(self.lanes.iter().filter_map(|lane| lane.large(now)))
@@ -16,13 +20,13 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
 
     /// Whether anything is open that the watch timer must check.
     fn is_due(&self) -> bool {
-        let is_open = |lane: &super::Lane<D>| lane.has_any() || lane.primary != Some(lane.owner);
+        let is_open = |lane: &super::Lane<V>| lane.has_any() || lane.primary != Some(lane.owner);
         !self.pending_verdicts.is_empty()
             || !self.decided.is_empty()
             || self.lanes.iter().any(is_open)
     }
 
-    pub(super) fn arm_watch_timer(&mut self, out: &mut Out<D, O>) {
+    pub(super) fn arm_watch_timer(&mut self, out: &mut Out<V>) {
         if !self.watch_is_armed && self.is_due() {
             self.watch_is_armed = true;
             let after = self.config.view_timeout.checked_div(4);
@@ -30,7 +34,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         }
     }
 
-    pub(super) fn on_watch_timer(&mut self, at: Moment, out: &mut Out<D, O>) {
+    pub(super) fn on_watch_timer(&mut self, at: Moment, out: &mut Out<V>) {
         self.watch_is_armed = false;
         if self.is_order_ignored(at.now) && !seeded(Bug::IgnoredLaneUnnoticed) {
             self.dispatch(at, 0, Input::Suspect, out);
@@ -45,7 +49,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     }
 
     /// Suspects a lane's leader when a slot has waited too long for the lane.
-    fn suspect_blocking_lane(&mut self, at: Moment, out: &mut Out<D, O>) {
+    fn suspect_blocking_lane(&mut self, at: Moment, out: &mut Out<V>) {
         let known = self.blocked.take();
         let Some((owner, number)) = self.waits_for() else { return };
         let known = known.filter(|it| (it.0, it.1) == (owner, number));
@@ -63,12 +67,11 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
     /// A slot that arrives long after a lane's view change waits for the lane's decision (R8). The
     /// lane's leader fills that position, so that a lost message does not depose the order's
     /// primary.
-    fn fill_proposed(&mut self, at: Moment, out: &mut Out<D, O>) {
+    fn fill_proposed(&mut self, at: Moment, out: &mut Out<V>) {
         let referenced = self.proposed.values().flat_map(|it| references(it.as_deref()));
         let free = referenced.map(|(reference, _)| *reference).filter(|it| {
-            let lane = self.state.owner(it.instance).and_then(|it| self.lanes.get(it.position()));
-            lane.is_some_and(|lane| {
-                lane.engine.assigned() < it.number
+            self.lane(it.instance).is_some_and(|lane| {
+                lane.engine.state().assigned() < it.number
                     && lane.primary == Some(self.config.me)
                     && lane.known(it.number, &it.digest).is_some()
                     && !seeded(Bug::NamedPlaceNotFilled)
@@ -81,21 +84,20 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
 
     /// R5: asks the order's primary for missing proposals, because a lane's leader may have sent
     /// them to nobody else.
-    fn ask_for_proposals(&self, out: &mut Out<D, O>) {
+    fn ask_for_proposals(&self, out: &mut Out<V>) {
         let Some(primary) = self.primary.filter(|primary| *primary != self.config.me) else {
             return;
         };
         let Some(pending) = self.pending_verdicts.values().next() else { return };
-        for (reference, view) in references(Some(&pending.batch)) {
-            let owner = self.state.owner(reference.instance).map(ReplicaId::position);
-            let Some(lane) = owner.and_then(|at| self.lanes.get(at)) else { continue };
+        for (&Reference { instance, number, digest }, view) in references(Some(&pending.batch)) {
+            let Some(lane) = self.lane(instance) else { continue };
+            let mut send = |body| out.send(To::One(primary), lane.engine.state().message(body));
             let probation = self.state.probation_of(lane.owner);
-            if reference.number <= probation.through || view.max(lane.changed.0) > probation.view {
-                out.send(To::One(primary), lane.engine.pull_message());
+            if number <= probation.through || view.max(lane.changed.0) > probation.view {
+                send(Body::Status(lane.engine.status(true)));
             }
-            if lane.known(reference.number, &reference.digest).is_none() {
-                let message = lane.engine.fetch_message(reference.number, reference.digest);
-                out.push(Effect::Send { to: To::One(primary), message });
+            if lane.known(number, &digest).is_none() {
+                send(Body::Fetch(Fetch { slot: number, digest }));
             }
         }
     }
@@ -113,11 +115,7 @@ impl<D: LaneEngine, O: OrderEngine<D>> Dqbft<D, O> {
         let idle = now.since(self.committed_at) >= timeout;
         let mut ignored = false;
         for (at, lane) in self.lanes.iter_mut().enumerate() {
-            let next: Option<Slot> = unreferenced
-                .as_ref()
-                .and_then(|unreferenced| unreferenced.get(at))
-                .copied()
-                .flatten();
+            let next = unreferenced.as_ref().and_then(|all| *all.get(at)?);
             lane.unreferenced_since = next.map(|next| match lane.unreferenced_since {
                 Some(unreferenced_since) if unreferenced_since.0 == next => unreferenced_since,
                 _ => (next, now, committed),

@@ -1,20 +1,28 @@
 //! Tracks this replica's trusted counter, and asks it for votes and moves.
 
-use super::{Out, State};
+use super::State;
 use crate::{
     Effect,
     wire::{
-        Ballot, Command, CounterMove, Header, PrePrepare, Prepared, ViewSummary, Vote,
-        move_request, vote_request,
+        Command, CounterMove, Header, PrePrepare, Prepared, ViewSummary, Vote, move_request,
+        vote_request,
     },
 };
 use quorate_crypto::counter::{Certified, Value};
-use quorate_types::{PublicKey, Slot, View};
+use quorate_types::{PublicKey, Signature, Slot, View};
+
+/// Identifies this replica's trusted counter.
+#[derive(Clone, Copy, Debug)]
+pub struct TrustedCounter {
+    /// The counter's key.
+    pub key: PublicKey,
+    /// The signature of the counter's identity over that key, if the counter has an identity.
+    pub endorsement: Option<Signature>,
+}
 
 /// What this replica has asked of its counter.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct OwnCounter {
-    pub(super) key: PublicKey,
     /// The value of the last request.
     value: Value,
     /// The last slot of the view that has a requested vote, or that needs none.
@@ -26,11 +34,6 @@ pub(super) struct OwnCounter {
 }
 
 impl OwnCounter {
-    pub(super) fn new(key: PublicKey) -> Self {
-        let value = Value::default();
-        Self { key, value, voted: Slot(0), moves: Vec::new(), pending_moves: Vec::new() }
-    }
-
     pub(super) fn voted(&self) -> Slot {
         self.voted
     }
@@ -49,11 +52,11 @@ impl OwnCounter {
 
     /// Moves the counter to the beginning of an entered view, unless it is already there. The next
     /// view-change message starts from that value, even if this replica never votes in the view.
-    pub(super) fn begin<C: Command>(&mut self, instance: u32, view: View, out: &mut Out<C>) {
+    pub(super) fn begin<C: Command>(&mut self, state: &mut State<C>, view: View) {
         let begin = Value::begin(view);
         if self.value < begin {
             self.value = begin;
-            out.push(Effect::Attest(move_request(instance, begin)));
+            state.out.push(Effect::Attest(move_request(state.config.instance, begin)));
         }
     }
 
@@ -72,18 +75,13 @@ impl OwnCounter {
 
     /// Votes for the accepted proposals in slot order, and stops at the first gap. A view-change
     /// message must hold an entry for every slot up to the counter's value.
-    pub(super) fn vote_in_order<C: Command>(
-        &mut self,
-        state: &mut State<C>,
-        base: &ViewSummary,
-        out: &mut Out<C>,
-    ) {
+    pub(super) fn vote_in_order<C: Command>(&mut self, state: &mut State<C>, base: &ViewSummary) {
         loop {
             let number = self.voted.max(state.window().low()).next();
             let slot = state.slots.get(&number).filter(|_| state.window().is_open(number));
             let Some(slot) = slot else { return };
             if let Some(proposal) = slot.accepted(&state.noop) {
-                self.vote(state, proposal, out);
+                self.vote(state, proposal);
                 continue;
             }
             // In a view-change message, a decision replaces a proposal that never arrived.
@@ -91,49 +89,39 @@ impl OwnCounter {
             if !decided.is_some_and(|(header, _)| (base.since..=base.view).contains(&header.view)) {
                 return;
             }
-            state.persist_decision(number, out);
+            state.persist_decision(number);
             self.voted = number;
         }
     }
 
     /// Persists the proposal, which is the slot's first barrier, and then asks for the vote.
-    fn vote<C: Command>(
-        &mut self,
-        state: &mut State<C>,
-        proposal: PrePrepare<C>,
-        out: &mut Out<C>,
-    ) {
+    fn vote<C: Command>(&mut self, state: &mut State<C>, proposal: PrePrepare<C>) {
         let header = proposal.vote.header;
         state.slot(header.slot).prepared = Some(entry_for(&proposal.vote));
         if self.value.slot.next() != header.slot {
             // In a view-change message, this certificate covers the slots that the counter skips.
-            state.persist_stable(out);
+            state.persist_stable();
         }
-        state.persist_proposal(proposal, out);
-        self.request_vote(state.config.instance, header, out);
+        state.persist_proposal(proposal);
+        self.request_vote(state, header);
     }
 
     /// Asks the counter to certify the vote with this header.
-    pub(super) fn request_vote<C: Command>(
-        &mut self,
-        instance: u32,
-        header: Header,
-        out: &mut Out<C>,
-    ) {
+    pub(super) fn request_vote<C: Command>(&mut self, state: &mut State<C>, header: Header) {
+        let instance = state.config.instance;
         let value = Value { view: header.view, slot: header.slot };
         let before = Value { slot: Slot(header.slot.0.saturating_sub(1)), ..value };
         if self.value != before {
             // The counter skips the slots that were decided without this replica.
-            out.push(Effect::Attest(move_request(instance, before)));
+            state.out.push(Effect::Attest(move_request(instance, before)));
         }
         self.value = value;
         self.skip_through(header.slot);
-        out.push(Effect::Attest(vote_request(instance, header)));
+        state.out.push(Effect::Attest(vote_request(instance, header)));
     }
 }
 
 /// A proposal as an entry of a view-change message.
 pub(super) fn entry_for(proposal: &Vote) -> Prepared {
-    let ballot = Ballot { signer: proposal.signer, signature: proposal.signature };
-    Prepared { header: proposal.header, proposal: ballot, prepares: Vec::new() }
+    Prepared { header: proposal.header, proposal: proposal.ballot(), prepares: Vec::new() }
 }

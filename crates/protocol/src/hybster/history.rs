@@ -1,7 +1,7 @@
 //! Computes what view-change messages prove, and how a view starts. Every replica does this itself.
 
 use crate::{
-    ordering::VIEW_CHANGE_WINDOWS,
+    ordering::{VIEW_CHANGE_WINDOWS, ballots::distinct_signers},
     wire::{
         Established, HybsterNewView, HybsterViewChange, KeyAnnouncement, Prepared, ViewSummary,
         is_uncertified,
@@ -58,13 +58,11 @@ impl HistoryRules {
     /// keys need all replicas, so that no view can have two tables of keys.
     pub(super) fn is_established(&self, established: &Established) -> bool {
         let Established { summary, certificate, acks } = established;
-        let mut tally = Tally::new(self.committee);
-        let distinct = acks.iter().all(|ack| tally.add(ack.signer));
+        let Some(tally) = distinct_signers(self.committee, acks) else { return false };
         let enough =
             if summary.all { tally.count() == self.committee.n() } else { tally.is_quorum() };
         let implied = u64::try_from(summary.implied.len()).unwrap_or(u64::MAX);
-        distinct
-            && enough
+        enough
             && summary.keys.len() == self.committee.n()
             && summary.since <= summary.view
             && summary.stable.0.saturating_add(implied) <= self.far(summary.stable)
@@ -106,11 +104,9 @@ impl HistoryRules {
             && entry.prepares.is_empty()
             && base.implied_at(header.slot).is_none_or(|implied| implied == header.digest);
         is_proposal || {
-            let mut tally = Tally::new(self.committee);
             let votes = std::iter::once(&entry.proposal).chain(&entry.prepares);
             (base.since..=base.view).contains(&header.view)
-                && votes.map(|vote| vote.signer).all(|signer| tally.add(signer))
-                && tally.is_quorum()
+                && distinct_signers(self.committee, votes).is_some_and(|it| it.is_quorum())
         }
     }
 

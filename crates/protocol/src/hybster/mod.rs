@@ -83,30 +83,29 @@ mod vetting;
 mod view_change;
 mod voting;
 
+pub use counter::TrustedCounter;
 pub use voting::{CounterVoting, VoteRoute};
 
 use crate::{
-    adversary::Equivocates,
-    ordering::{self, OrderingConfig, OrderingState, SlotEngine},
-    wire::{Command, Message},
+    ordering::{OrderingConfig, OrderingState, SlotEngine},
+    wire::Command,
 };
 use quorate_crypto::VoteSigner;
-use quorate_types::{PublicKey, ReplicaId};
+use quorate_types::ReplicaId;
 
 /// One replica's Hybster engine.
 pub type Hybster<C> = SlotEngine<C, CounterVoting>;
 
 type State<C> = OrderingState<C, CounterVoting>;
-type Out<C> = ordering::Out<C, CounterVoting>;
 
 impl<C: Command> Hybster<C> {
-    /// An engine that waits for [`Input::Start`](crate::Input::Start). `counter` is the key of this
-    /// replica's trusted counter. All replicas must use the same `route`.
+    /// An engine that waits for [`Input::Start`](crate::Input::Start). All replicas must use the
+    /// same `route`.
     #[must_use]
     pub fn new(
         config: OrderingConfig,
         key: VoteSigner,
-        counter: PublicKey,
+        counter: TrustedCounter,
         route: VoteRoute,
     ) -> Self {
         debug_assert!(config.domain.counters().is_some(), "votes could not be checked");
@@ -118,13 +117,6 @@ impl<C: Command> Hybster<C> {
     /// far as this replica knows.
     #[must_use]
     pub fn restarted_counters(&self) -> Vec<ReplicaId> {
-        self.voting().restarted_counters(&self.state().config)
-    }
-}
-
-impl<C: Command> Equivocates for Hybster<C> {
-    /// Always `None`: the counter certifies no second vote.
-    fn contradiction(&self, _: &Message<C>) -> Option<Message<C>> {
-        None
+        self.voting().views.restarted_counters(&self.state().config)
     }
 }

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::{
-    adversary::Byzantine,
-    conformance::{self, Conditions, Network, Random, Subject, certificate},
+    adversary::Equivocates,
+    conformance::{self, Byzantine, Conditions, Network, Random, Subject, certificate},
     pbft::tests::TestCommand,
     wire::*,
 };
@@ -14,7 +14,7 @@ use quorate_crypto::{
     verify_batch,
 };
 use quorate_proof::Origin;
-use quorate_types::{Committee, Digest, FaultModel, Signature, Slot, View, Wire as _};
+use quorate_types::{Committee, Digest, FaultModel, PublicKey, Signature, Slot, View, Wire as _};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex},
@@ -100,7 +100,7 @@ impl Counters {
             ..OrderingConfig::new(me, self.committee, self.domain.clone())
         };
         let route = if self.linear { VoteRoute::Collector } else { VoteRoute::All };
-        Hybster::new(config, self.key(me), key, route)
+        Hybster::new(config, self.key(me), TrustedCounter { key, endorsement: None }, route)
     }
 
     fn holds(&self, claims: &[Claim]) -> bool {
@@ -114,6 +114,13 @@ impl Counters {
             Claim::Stable(held) => **held == certificate(held.slot()),
             Claim::Client { .. } | Claim::Broken(_) => false,
         })
+    }
+}
+
+impl Equivocates for Hybster<TestCommand> {
+    /// Always `None`: the counter certifies no second vote.
+    fn contradiction(&self, _: &Message<TestCommand>) -> Option<Message<TestCommand>> {
+        None
     }
 }
 
@@ -233,7 +240,7 @@ fn garbage(world: &Counters, from: ReplicaId, random: &mut Random) -> Body<TestC
             new_view.signature = world.key(from).sign(&bytes);
             Body::HybsterNewView(Arc::new(new_view))
         }
-        5 => Body::Ack(Ack::sign((&world.domain, 0), (view, digest), from, &world.key(from))),
+        5 => Body::Ack(Ack::sign(&world.domain, 0, view, digest, from, &world.key(from))),
         6 => Body::Fetch(Fetch { slot, digest }),
         _ => Body::Payload(Payload { slot, digest, command }),
     }

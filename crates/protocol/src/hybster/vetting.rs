@@ -5,7 +5,7 @@
 //! replica votes for, every later view would inherit it. So the new primary leaves such a message
 //! out, and no correct replica acknowledges a new view that takes the command over.
 
-use super::{Out, State, history::candidates};
+use super::{State, history::candidates};
 use crate::{
     Effect,
     wire::{Command, HybsterViewChange},
@@ -60,16 +60,15 @@ impl Vetting {
         &mut self,
         state: &mut State<C>,
         commands: BTreeSet<(Slot, Digest)>,
-        out: &mut Out<C>,
     ) {
         let (instance, view, noop) = (state.config.instance, state.view(), state.noop);
         for &(slot, digest) in &commands {
             if !state.has_command(slot, &digest) {
-                state.fetch(slot, digest, out);
+                state.fetch(slot, digest);
             } else if let Entry::Vacant(verdict) = self.verdicts.entry((slot, digest)) {
                 verdict.insert(false);
                 let proposal = state.slots.get(&slot).and_then(|it| it.command(&digest, &noop)?);
-                out.push(Effect::Vet { instance, slot, view, digest, proposal });
+                state.out.push(Effect::Vet { instance, slot, view, digest, proposal });
             }
         }
         self.wanted = commands;

@@ -4,21 +4,21 @@
 //! a correct replica's message must be complete as long as its counter lives, wherever it crashed.
 
 use super::{
-    Out, State,
-    counter::OwnCounter,
+    State,
+    counter::{OwnCounter, TrustedCounter},
     history::{HistoryRules, MOVES_PER_MESSAGE_MAX, OpenedView},
     vetting::Vetting,
 };
 use crate::{
     Effect, Stable, To, Verdict,
-    ordering::{OrderingConfig, Step, ViewChanges, ViewStart},
+    ordering::{OrderingConfig, Step, ViewChanges, ViewStart, ballots::tally},
     wire::{
         Ack, Ballot, Body, Command, Established, Header, HybsterNewView, HybsterViewChange,
         KeyAnnouncement, Prepared, Record, UNSIGNED, ViewSummary, move_request,
     },
 };
 use quorate_crypto::counter::{Certified, Value};
-use quorate_types::{Committee, Digest, PublicKey, QueueUsage, ReplicaId, Slot, Tally, View};
+use quorate_types::{Committee, Digest, QueueUsage, ReplicaId, Slot, View};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -30,7 +30,7 @@ const MOVES_MAX: u64 = 1 << 20;
 
 /// A replica's view-change message.
 #[derive(Clone, Debug)]
-struct Received {
+pub(super) struct Received {
     message: Arc<HybsterViewChange>,
     is_complete: bool,
 }
@@ -38,6 +38,7 @@ struct Received {
 /// The last established view, and the progress towards the next one.
 #[derive(Clone, Debug)]
 pub(super) struct Views {
+    pub(super) trusted: TrustedCounter,
     pub(super) counter: OwnCounter,
     pub(super) vetting: Vetting,
     /// The last established view that this replica entered or adopted.
@@ -46,7 +47,7 @@ pub(super) struct Views {
     pending_keys: Vec<KeyAnnouncement>,
     /// This replica's last view-change message since the base. Its record holds the moves.
     own: Option<Arc<HybsterViewChange>>,
-    view_changes: ViewChanges<Received>,
+    pub(super) view_changes: ViewChanges<Received>,
     /// The new-view message of the awaited view, until that view is established.
     opened: Option<(OpenedView, Arc<HybsterNewView>)>,
     /// The view and summary that this replica acknowledged last.
@@ -59,9 +60,10 @@ pub(super) struct Views {
 }
 
 impl Views {
-    pub(super) fn new(committee: Committee, counter: PublicKey) -> Self {
+    pub(super) fn new(committee: Committee, trusted: TrustedCounter) -> Self {
         Self {
-            counter: OwnCounter::new(counter),
+            trusted,
+            counter: OwnCounter::default(),
             vetting: Vetting::default(),
             base: None,
             pending_keys: Vec::new(),
@@ -81,22 +83,17 @@ impl Views {
 
     /// Whether the base lists this replica's counter, so that its votes count.
     pub(super) fn may_vote(&self, me: ReplicaId) -> bool {
-        self.base.as_ref().and_then(|base| base.summary.key(me)) == Some(self.counter.key)
+        self.base.as_ref().and_then(|base| base.summary.key(me)) == Some(self.trusted.key)
     }
 
     /// Votes for the accepted proposals that are next, if this replica may vote now.
-    pub(super) fn vote_in_order<C: Command>(&mut self, state: &mut State<C>, out: &mut Out<C>) {
+    pub(super) fn vote_in_order<C: Command>(&mut self, state: &mut State<C>) {
         if state.is_active()
             && self.may_vote(state.config.me)
             && let Some(base) = &self.base
         {
-            self.counter.vote_in_order(state, &base.summary, out);
+            self.counter.vote_in_order(state, &base.summary);
         }
-    }
-
-    /// The replicas that have left for a view above this one.
-    pub(super) fn above(&self, view: View) -> impl Iterator<Item = ReplicaId> {
-        self.view_changes.above(view)
     }
 
     /// Whether the records must hold all of this replica's votes in `view`. A replica that lost its
@@ -109,7 +106,7 @@ impl Views {
         let Some(base) = &self.base else { return Vec::new() };
         let is_restarted = |replica: &ReplicaId| {
             let announced = match *replica == config.me {
-                true => Some(self.counter.key),
+                true => Some(self.trusted.key),
                 false => self.view_changes.of(*replica).map(|it| it.message.key),
             };
             let agreed = base.summary.key(*replica);
@@ -146,35 +143,31 @@ impl Views {
 
     /// Leaves for a higher view. The counter moves there first, which ends this replica's part in
     /// all lower views. The view-change message follows in [`Self::on_moved`].
-    pub(super) fn leave<C: Command>(&mut self, state: &mut State<C>, to: View, out: &mut Out<C>) {
+    pub(super) fn leave<C: Command>(&mut self, state: &mut State<C>, to: View) {
         if to <= state.view() {
             return;
         }
-        state.leave_view(to, out);
+        state.leave_view(to);
         self.opened = None;
         self.vetting.forget_verdicts();
         self.counter.pending_moves.push(to);
-        out.push(Effect::Persist { slot: None, record: Record::Leaving(to) });
-        out.push(Effect::Attest(move_request(state.config.instance, Value::begin(to))));
+        state.persist(Record::Leaving(to));
+        state.out.push(Effect::Attest(move_request(state.config.instance, Value::begin(to))));
     }
 
     /// Leaves a view that does not list this replica's counter, to get the new key accepted.
-    pub(super) fn leave_if_unlisted<C: Command>(&mut self, state: &mut State<C>, out: &mut Out<C>) {
+    pub(super) fn leave_if_unlisted<C: Command>(&mut self, state: &mut State<C>) {
         if state.is_active() && !self.may_vote(state.config.me) {
-            self.leave(state, state.view().next(), out);
+            self.leave(state, state.view().next());
         }
     }
 
     /// Leaves for the next view if this replica has learned what its view-change message lacked. A
     /// replica sends only one such message per view.
-    pub(super) fn leave_if_now_complete<C: Command>(
-        &mut self,
-        state: &mut State<C>,
-        out: &mut Out<C>,
-    ) {
+    pub(super) fn leave_if_now_complete<C: Command>(&mut self, state: &mut State<C>) {
         let lacked = self.view_changes.of(state.config.me).is_some_and(|own| !own.is_complete);
         if lacked && self.unsigned_view_change(state).is_complete() {
-            self.leave(state, state.view().next(), out);
+            self.leave(state, state.view().next());
         }
     }
 
@@ -184,7 +177,6 @@ impl Views {
         state: &mut State<C>,
         to: View,
         certified: Certified,
-        out: &mut Out<C>,
     ) -> Option<Step> {
         self.counter.on_moved(to, certified);
         if state.is_active() || state.view() != to || self.has_sent_view_change(to) {
@@ -195,13 +187,12 @@ impl Views {
         message.signature = state.key.sign(&message.statement(domain, *instance));
         let message = Arc::new(message);
         debug_assert!(rules(state).is_valid(&message), "invalid own view change: {message:?}");
-        let record = Record::HybsterViewChange(Arc::clone(&message));
-        out.push(Effect::Persist { slot: None, record });
+        state.persist(Record::HybsterViewChange(Arc::clone(&message)));
         self.own = Some(Arc::clone(&message));
         self.counter.pending_moves.clear();
         self.keep(Arc::clone(&message));
-        state.send(To::All, Body::HybsterViewChange(message), out);
-        self.try_new_view(state, out)
+        state.send(To::All, Body::HybsterViewChange(message));
+        self.try_new_view(state)
     }
 
     fn has_sent_view_change(&self, view: View) -> bool {
@@ -222,8 +213,8 @@ impl Views {
             stable: Slot(0),
             certificate: None,
             entries: Vec::new(),
-            key: self.counter.key,
-            endorsement: state.config.endorsement,
+            key: self.trusted.key,
+            endorsement: self.trusted.endorsement,
             base: self.base.clone(),
             moves: self.counter.moves.iter().take(MOVES_PER_MESSAGE_MAX).copied().collect(),
             pending_keys: self.pending_keys.iter().filter(|it| it.view < view).copied().collect(),
@@ -267,34 +258,32 @@ impl Views {
         &mut self,
         state: &mut State<C>,
         message: Arc<HybsterViewChange>,
-        out: &mut Out<C>,
     ) -> Option<Step> {
         if !rules(state).is_valid(&message) {
-            state.accuse_malformed(message.signer, out);
+            state.accuse_malformed(message.signer);
             return None;
         }
         if !state.is_ahead(message.view) || !self.keep(message) {
             return None;
         }
         if let Some(to) = self.view_changes.join(state.view()) {
-            self.leave(state, to, out);
+            self.leave(state, to);
         }
-        self.try_new_view(state, out)
+        self.try_new_view(state)
     }
 
     pub(super) fn awaits_new_view(&self, committee: Committee, view: View) -> bool {
-        let mut complete = Tally::new(committee);
-        complete.extend(self.view_changes.from(view).filter(|it| it.1.is_complete).map(|it| it.0));
+        let complete = self.view_changes.from(view).filter(|(_, it)| it.is_complete);
         // A replica may have followed a new-view message without any view-change message.
         self.opened.is_some()
-            || complete.is_quorum()
+            || tally(committee, complete.map(|(signer, _)| signer)).is_quorum()
             || self.view_changes.from(view).count() == committee.n()
     }
 
     /// Forwards the complete view-change messages if no new-view message arrives. Their senders may
     /// be Byzantine and may have told nobody else. The messages are large, so this happens once per
     /// view, and they go only to the next primary and to the replicas that have not left.
-    pub(super) fn forward_view_changes<C: Command>(&mut self, state: &State<C>, out: &mut Out<C>) {
+    pub(super) fn forward_view_changes<C: Command>(&mut self, state: &mut State<C>) {
         let (view, committee) = (state.view(), state.config.committee);
         if state.is_active()
             || !state.progress.has_waited_part(state.now, 3)
@@ -308,7 +297,7 @@ impl Views {
         let to = To::Group(committee.replicas().filter(lags).collect());
         let complete = self.view_changes.from(view).filter(|(_, it)| it.is_complete);
         for (_, it) in complete.take(committee.quorum()) {
-            state.send(to.clone(), Body::HybsterViewChange(Arc::clone(&it.message)), out);
+            state.send(to.clone(), Body::HybsterViewChange(Arc::clone(&it.message)));
         }
     }
 
@@ -317,11 +306,7 @@ impl Views {
     /// Complete messages of a quorum are enough. But the replica of a restarted counter can vote
     /// only after all replicas have sent a message, so the primary waits a while for them. It does
     /// not wait twice in a row, because a Byzantine replica may ask for that and then stop.
-    pub(super) fn try_new_view<C: Command>(
-        &mut self,
-        state: &mut State<C>,
-        out: &mut Out<C>,
-    ) -> Option<Step> {
+    pub(super) fn try_new_view<C: Command>(&mut self, state: &mut State<C>) -> Option<Step> {
         if !state.is_next_primary() || self.opened.is_some() {
             return None;
         }
@@ -331,15 +316,13 @@ impl Views {
         let unchecked = |it: &Arc<HybsterViewChange>| self.vetting.unchecked(state, it, stable);
         let checked: Vec<_> = all.iter().filter(|it| unchecked(it).is_empty()).cloned().collect();
         let missing = all.iter().flat_map(unchecked).collect();
-        self.vetting.request(state, missing, out);
+        self.vetting.request(state, missing);
         let complete = rules.complete_among(&checked);
-        let mut signers = Tally::new(committee);
-        signers.extend(complete.iter().map(|it| it.signer));
         // The primary does not wait for missing payloads, because their sender may withhold them.
         let waits_for_all = all.len() > rules.complete_among(&all).len()
             && !self.tried_new_keys
             && !state.progress.has_waited_part(state.now, 2);
-        let has_quorum = signers.is_quorum();
+        let has_quorum = tally(committee, complete.iter().map(|it| it.signer)).is_quorum();
         let view_changes = if checked.len() == committee.n() && !(self.tried_new_keys && has_quorum)
         {
             checked
@@ -352,8 +335,8 @@ impl Views {
         let mut message = HybsterNewView { view, view_changes, signer: *me, signature: UNSIGNED };
         message.signature = state.key.sign(&message.statement(domain, *instance));
         let message = Arc::new(message);
-        state.send(To::All, Body::HybsterNewView(Arc::clone(&message)), out);
-        self.on_new_view(state, message, out)
+        state.send(To::All, Body::HybsterNewView(Arc::clone(&message)));
+        self.on_new_view(state, message)
     }
 
     // Acknowledging and entering a view.
@@ -366,26 +349,25 @@ impl Views {
         &mut self,
         state: &mut State<C>,
         message: Arc<HybsterNewView>,
-        out: &mut Out<C>,
     ) -> Option<Step> {
         if !self.wants_new_view(state, message.view) {
             return None;
         }
         let Some(opened) = rules(state).open(&message) else {
-            state.accuse_malformed(message.signer, out);
+            state.accuse_malformed(message.signer);
             return None;
         };
         if message.view > state.view() {
             let has_own = message.view_changes.iter().any(|it| it.signer == state.config.me);
             if has_own && self.has_records_of(state, message.view) {
-                state.halt_rolled_back(out);
+                state.halt_rolled_back();
                 return None;
             }
-            state.leave_view(message.view, out);
+            state.leave_view(message.view);
         }
         self.tried_new_keys |= opened.summary.all;
         self.opened = Some((opened, message));
-        self.acknowledge(state, out)
+        self.acknowledge(state)
     }
 
     /// Continues the view change if the replica has accepted a command that it was asked to vet.
@@ -394,22 +376,17 @@ impl Views {
         state: &mut State<C>,
         Header { view, slot, digest }: Header,
         verdict: Verdict,
-        out: &mut Out<C>,
     ) -> Option<Step> {
         let is_accepted = verdict == Verdict::Accepted && view == state.view();
         if !is_accepted || !self.vetting.accept(slot, digest) {
             return None;
         }
-        self.try_new_view(state, out).or_else(|| self.acknowledge(state, out))
+        self.try_new_view(state).or_else(|| self.acknowledge(state))
     }
 
     /// Acknowledges the new-view message once all commands that it implies are on this replica's
     /// disk. So at least one correct replica holds them.
-    pub(super) fn acknowledge<C: Command>(
-        &mut self,
-        state: &mut State<C>,
-        out: &mut Out<C>,
-    ) -> Option<Step> {
+    pub(super) fn acknowledge<C: Command>(&mut self, state: &mut State<C>) -> Option<Step> {
         let (OpenedView { summary, .. }, message) = self.opened.clone()?;
         let (me, view, digest) = (state.config.me, summary.view, summary.digest());
         let has_sent = self.acks.get(&me).is_some_and(|ack| ack.view >= view);
@@ -417,18 +394,18 @@ impl Views {
         let acked_other =
             self.acked.is_some_and(|acked| acked.0 >= view && acked != (view, digest));
         if has_sent || acked_other {
-            return self.try_establish(state, out);
+            return self.try_establish(state);
         }
         let messages = message.view_changes.iter();
         let unchecked = messages.flat_map(|it| self.vetting.unchecked(state, it, summary.stable));
         let missing: BTreeSet<_> =
             unchecked.filter(|(slot, digest)| summary.implied_at(*slot) == Some(*digest)).collect();
         if !missing.is_empty() {
-            self.vetting.request(state, missing, out);
+            self.vetting.request(state, missing);
             return None;
         }
         for (slot, digest) in summary.slots() {
-            state.persist_payload(slot, digest, out);
+            state.persist_payload(slot, digest);
         }
         if summary.all {
             for view_change in &message.view_changes {
@@ -436,45 +413,35 @@ impl Views {
             }
         }
         let OrderingConfig { domain, instance, .. } = &state.config;
-        let ack = Ack::sign((domain, *instance), (view, digest), me, &state.key);
+        let ack = Ack::sign(domain, *instance, view, digest, me, &state.key);
         self.acked = Some((view, digest));
         self.acks.insert(me, ack);
-        let record = Record::Acked(view, digest, self.pending_keys.clone());
-        out.push(Effect::Persist { slot: None, record });
-        state.send(To::All, Body::Ack(ack), out);
-        self.try_establish(state, out)
+        state.persist(Record::Acked(view, digest, self.pending_keys.clone()));
+        state.send(To::All, Body::Ack(ack));
+        self.try_establish(state)
     }
 
     pub(super) fn wants_ack<C: Command>(&self, state: &State<C>, ack: &Ack) -> bool {
         state.is_ahead(ack.view) && self.acks.get(&ack.signer).is_none_or(|it| it.view < ack.view)
     }
 
-    pub(super) fn on_ack<C: Command>(
-        &mut self,
-        state: &mut State<C>,
-        ack: Ack,
-        out: &mut Out<C>,
-    ) -> Option<Step> {
+    pub(super) fn on_ack<C: Command>(&mut self, state: &mut State<C>, ack: Ack) -> Option<Step> {
         if !self.wants_ack(state, &ack) {
             return None;
         }
         self.acks.insert(ack.signer, ack);
-        self.try_establish(state, out)
+        self.try_establish(state)
     }
 
     /// Enters the view once enough replicas have acknowledged the same summary.
-    fn try_establish<C: Command>(
-        &mut self,
-        state: &mut State<C>,
-        out: &mut Out<C>,
-    ) -> Option<Step> {
+    fn try_establish<C: Command>(&mut self, state: &mut State<C>) -> Option<Step> {
         let OpenedView { summary, certificate } = self.opened.as_ref()?.0.clone();
         let expected = (summary.view, summary.digest());
         let acks = self.acks.values().filter(|ack| (ack.view, ack.digest) == expected);
         let acks = acks.map(|ack| Ballot { signer: ack.signer, signature: ack.signature });
         let established = Established { summary, certificate, acks: acks.collect() };
         let is_established = rules(state).is_established(&established);
-        is_established.then(|| self.enter(state, Arc::new(established), out))
+        is_established.then(|| self.enter(state, Arc::new(established)))
     }
 
     pub(super) fn wants_established<C: Command>(&self, state: &State<C>, view: View) -> bool {
@@ -489,51 +456,44 @@ impl Views {
         &mut self,
         state: &mut State<C>,
         established: Arc<Established>,
-        out: &mut Out<C>,
     ) -> Option<Step> {
         let view = established.summary.view;
         if !self.wants_established(state, view) || !rules(state).is_established(&established) {
             return None;
         }
         if state.is_ahead(view) {
-            return Some(self.enter(state, established, out));
+            return Some(self.enter(state, established));
         }
         // With these keys, a replica that waits in a higher view can verify that view's decisions.
         publish_keys(&state.config, &established.summary);
-        self.adopt_base(state, established, out)
+        self.adopt_base(state, established)
     }
 
     /// Takes a view that this replica skipped as its base, if its last view-change message was
     /// incomplete. The next message can start from there.
     fn adopt_base<C: Command>(
         &mut self,
-        state: &State<C>,
+        state: &mut State<C>,
         base: Arc<Established>,
-        out: &mut Out<C>,
     ) -> Option<Step> {
         let (me, view) = (state.config.me, base.summary.view);
         let is_complete = self.view_changes.of(me).is_some_and(|own| own.is_complete);
         let is_useful = !state.is_active() && !is_complete && self.base_view() < Some(view);
-        if !is_useful || base.summary.key(me) != Some(self.counter.key) {
+        if !is_useful || base.summary.key(me) != Some(self.trusted.key) {
             return None;
         }
         self.pending_keys.retain(|it| it.view > view);
         self.counter.moves.retain(|it| it.to > view);
         self.base = Some(Arc::clone(&base));
         let stable = start_of(&base).stable;
-        out.push(Effect::Persist { slot: None, record: Record::Established(base) });
+        state.persist(Record::Established(base));
         Some(Step::Stable(stable))
     }
 
-    fn enter<C: Command>(
-        &mut self,
-        state: &mut State<C>,
-        base: Arc<Established>,
-        out: &mut Out<C>,
-    ) -> Step {
+    fn enter<C: Command>(&mut self, state: &mut State<C>, base: Arc<Established>) -> Step {
         let view = base.summary.view;
         if view > state.view() {
-            state.leave_view(view, out);
+            state.leave_view(view);
         }
         self.counter.enter_view();
         self.vetting = Vetting::default();
@@ -546,9 +506,9 @@ impl Views {
         state.enter_view(may_vote);
         publish_keys(&state.config, &base.summary);
         let start = start_of(&base);
-        out.push(Effect::Persist { slot: None, record: Record::Established(base) });
+        state.persist(Record::Established(base));
         if may_vote {
-            self.counter.begin(state.config.instance, view, out);
+            self.counter.begin(state, view);
         }
         Step::Enter(start)
     }
@@ -622,9 +582,9 @@ impl Views {
         records.into_iter().for_each(|record| self.read(&state.config, record));
         let entered = self.base_view().unwrap_or_default();
         let sent = self.own.as_ref().map_or(entered, |own| own.view.max(entered));
-        let OwnCounter { key, moves, pending_moves, .. } = &mut self.counter;
+        let OwnCounter { moves, pending_moves, .. } = &mut self.counter;
         // The message is obsolete, or the counter that certified its moves is gone.
-        if self.own.take_if(|own| own.view <= entered || own.key != *key).is_some() {
+        if self.own.take_if(|own| own.view <= entered || own.key != self.trusted.key).is_some() {
             moves.clear();
         }
         moves.retain(|it| it.to > entered);
@@ -645,25 +605,26 @@ impl Views {
 
     /// Repeats every request that the counter may have certified, and continues the view change. At
     /// the very first start, the replica leaves for the view in which all agree on the keys.
-    pub(super) fn resume<C: Command>(&mut self, state: &mut State<C>, out: &mut Out<C>) {
+    pub(super) fn resume<C: Command>(&mut self, state: &mut State<C>) {
         let OrderingConfig { me, committee, instance, .. } = state.config;
         if let Some(base) = self.base_view().filter(|_| self.may_vote(me)) {
-            self.counter.begin(instance, base, out);
+            self.counter.begin(state, base);
             let voted = state.slots.values().filter_map(|slot| slot.prepared.as_ref());
-            for vote in voted.filter(|it| it.header.view == base) {
-                self.counter.request_vote(instance, vote.header, out);
+            let headers: Vec<_> = voted.map(|it| it.header).filter(|it| it.view == base).collect();
+            for header in headers {
+                self.counter.request_vote(state, header);
             }
         }
         for to in &self.counter.pending_moves {
-            out.push(Effect::Attest(move_request(instance, Value::begin(*to))));
+            state.out.push(Effect::Attest(move_request(instance, Value::begin(*to))));
         }
         let view = state.view();
         let has_left =
             self.has_sent_view_change(view) || self.counter.pending_moves.contains(&view);
         if !state.is_active() && !has_left {
-            self.leave(state, view.next().max(first_view(committee)), out);
+            self.leave(state, view.next().max(first_view(committee)));
         }
-        self.leave_if_unlisted(state, out);
+        self.leave_if_unlisted(state);
     }
 }
 
@@ -697,14 +658,10 @@ fn entries<C: Command>(state: &State<C>, stable: Slot, base: &ViewSummary) -> Ve
         let voted = slot.prepared.clone().filter(|it| it.header.view == base.view);
         let certified = voted.clone().filter(|it| it.proposal.signature != UNSIGNED);
         let decided = || {
-            let (header, votes) = slot.decided.as_ref()?;
-            let (first, rest) = votes.split_first()?;
+            let &(header, ref votes) = slot.decided.as_ref()?;
+            let (&proposal, rest) = votes.split_first()?;
             let has_keys = (base.since..=base.view).contains(&header.view);
-            has_keys.then(|| Prepared {
-                header: *header,
-                proposal: *first,
-                prepares: rest.to_vec(),
-            })
+            has_keys.then(|| Prepared { header, proposal, prepares: rest.to_vec() })
         };
         certified.or_else(decided).or(voted)
     });

@@ -1,23 +1,21 @@
 //! Hybster's single phase: the proposal is the primary's vote, and a quorum of votes decides.
 
 use super::{
-    Out, State,
-    counter::entry_for,
+    State,
+    counter::{TrustedCounter, entry_for},
     view_change::{self, Views},
 };
 use crate::{
     Accusation, To,
     ordering::{
         Counted, Event, OrderingConfig, SlotState, SlotVotes, Step, ViewStart, Voting,
-        ballots::{Ballots, distinct_signers, rotating_group},
+        ballots::{Ballots, count_vote, distinct_signers},
         collector,
     },
     wire::{Ballot, Body, Command, Header, Phase, Record, Stage, Status, UNSIGNED, Vote},
 };
 use quorate_crypto::counter::{Certified, CounterError, Operation, Request, Value};
-use quorate_types::{
-    Committee, Digest, PublicKey, QueueUsage, ReplicaId, Signature, Slot, Tally, View,
-};
+use quorate_types::{Committee, Digest, QueueUsage, ReplicaId, Signature, Slot, Tally, View};
 
 /// Where a backup sends its vote.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -32,7 +30,7 @@ pub enum VoteRoute {
 #[derive(Clone, Debug)]
 pub struct CounterVoting {
     route: VoteRoute,
-    views: Views,
+    pub(super) views: Views,
 }
 
 /// The votes on one slot in one view.
@@ -75,12 +73,8 @@ impl SlotVotes for CounterVotes {
 }
 
 impl CounterVoting {
-    pub(super) fn new(committee: Committee, counter: PublicKey, route: VoteRoute) -> Self {
+    pub(super) fn new(committee: Committee, counter: TrustedCounter, route: VoteRoute) -> Self {
         Self { route, views: Views::new(committee, counter) }
-    }
-
-    pub(super) fn restarted_counters(&self, config: &OrderingConfig) -> Vec<ReplicaId> {
-        self.views.restarted_counters(config)
     }
 
     fn on_attested<C: Command>(
@@ -88,18 +82,17 @@ impl CounterVoting {
         state: &mut State<C>,
         request: &Request,
         answer: Result<Certified, CounterError>,
-        out: &mut Out<C>,
     ) -> Option<Step> {
         let (is_move, view) = (request.operation == Operation::Continuing, request.new.view);
         match answer {
             // Such a move only leads up to the next vote. After a restart it may be refused.
             _ if is_move && Some(view) <= self.views.base_view() => None,
-            Ok(certified) if is_move => self.views.on_moved(state, view, certified, out),
-            Ok(certified) => self.send_vote(state, request.new, certified.signature, out),
+            Ok(certified) if is_move => self.views.on_moved(state, view, certified),
+            Ok(certified) => self.send_vote(state, request.new, certified.signature),
             // The counter has certified something that the records lack, so the disk was lost. This
             // replica cannot tell what that was. It votes again in a view that others establish.
             Err(CounterError::Refused { at }) => {
-                self.views.leave(state, at.view.max(view).next(), out);
+                self.views.leave(state, at.view.max(view).next());
                 None
             }
             Err(CounterError::Gone(_)) => None,
@@ -112,7 +105,6 @@ impl CounterVoting {
         state: &mut State<C>,
         at: Value,
         signature: Signature,
-        out: &mut Out<C>,
     ) -> Option<Step> {
         let (me, leads, is_current) = (state.config.me, state.leads(), state.is_current(at.view));
         let slot = state.slots.get_mut(&at.slot)?;
@@ -134,35 +126,11 @@ impl CounterVoting {
             (None, VoteRoute::Collector) => (To::One(state.primary(at.view)), Body::Commit(vote)),
             (None, VoteRoute::All) => (To::All, Body::Commit(vote)),
         };
-        state.send(to, body, out);
-        self.try_decide(state, at.slot, out)
+        state.send(to, body);
+        self.try_decide(state, at.slot)
     }
 
-    fn on_commit<C: Command>(
-        &self,
-        state: &mut State<C>,
-        vote: Vote,
-        out: &mut Out<C>,
-    ) -> Option<Step> {
-        if !state.admit_vote(&vote, || Body::Commit(vote)) {
-            return None;
-        }
-        match state.slot(vote.header.slot).votes.commits.count(&vote) {
-            Counted::New => return self.try_decide(state, vote.header.slot, out),
-            Counted::Repeated => {}
-            Counted::Conflict(first) => {
-                state.accuse_double_vote(Phase::Commit, first, vote, out);
-            }
-        }
-        None
-    }
-
-    fn try_decide<C: Command>(
-        &self,
-        state: &mut State<C>,
-        number: Slot,
-        out: &mut Out<C>,
-    ) -> Option<Step> {
+    fn try_decide<C: Command>(&self, state: &mut State<C>, number: Slot) -> Option<Step> {
         let view = state.view();
         let slot = state.slot(number);
         let digest = slot.votes.commits.find(Tally::is_quorum)?;
@@ -172,7 +140,7 @@ impl CounterVoting {
             && slot.decided.is_none()
             && let Some(certificate) = collector::certificate(state, header, &votes)
         {
-            state.send(To::All, Body::Collected(certificate), out);
+            state.send(To::All, Body::Collected(certificate));
         }
         Some(Step::Decided(header, votes))
     }
@@ -187,19 +155,7 @@ impl Voting for CounterVoting {
     const SURVIVES_DISK_LOSS: bool = true;
 
     fn for_instance(&self, config: &OrderingConfig) -> Self {
-        Self::new(config.committee, self.views.counter.key, self.route)
-    }
-
-    fn broadcast(_: &OrderingConfig) -> To {
-        To::All
-    }
-
-    fn payload_sources(config: &OrderingConfig, round: u32) -> To {
-        rotating_group(config, round)
-    }
-
-    fn includes_correct(replicas: &Tally) -> bool {
-        replicas.has_one_correct()
+        Self::new(config.committee, self.views.trusted, self.route)
     }
 
     fn proves_decision(config: &OrderingConfig, _: Header, votes: &[Ballot]) -> bool {
@@ -222,13 +178,8 @@ impl Voting for CounterVoting {
         Vote { header, signer: state.config.me, signature: UNSIGNED }
     }
 
-    fn vote<C: Command>(
-        &mut self,
-        state: &mut State<C>,
-        _: Slot,
-        out: &mut Out<C>,
-    ) -> Option<Step> {
-        self.views.vote_in_order(state, out);
+    fn vote<C: Command>(&mut self, state: &mut State<C>, _: Slot) -> Option<Step> {
+        self.views.vote_in_order(state);
         None
     }
 
@@ -256,47 +207,42 @@ impl Voting for CounterVoting {
         state: &mut State<C>,
         via: ReplicaId,
         body: Body<C>,
-        out: &mut Out<C>,
     ) -> Option<Step> {
         match body {
-            Body::Commit(vote) => self.on_commit(state, vote, out),
-            Body::Collected(collected) => collector::on_collected(state, via, &collected, out),
-            Body::HybsterViewChange(message) => self.views.on_view_change(state, message, out),
-            Body::HybsterNewView(message) => self.views.on_new_view(state, message, out),
-            Body::Ack(ack) => self.views.on_ack(state, ack, out),
-            Body::Established(it) => self.views.on_established(state, it, out),
+            Body::Commit(vote) => count_vote(state, Phase::Commit, vote, |it| &mut it.commits)
+                .then(|| self.try_decide(state, vote.header.slot))?,
+            Body::Collected(collected) => collector::on_collected(state, via, &collected),
+            Body::HybsterViewChange(message) => self.views.on_view_change(state, message),
+            Body::HybsterNewView(message) => self.views.on_new_view(state, message),
+            Body::Ack(ack) => self.views.on_ack(state, ack),
+            Body::Established(it) => self.views.on_established(state, it),
             _ => None,
         }
     }
 
-    fn on_event<C: Command>(
-        &mut self,
-        state: &mut State<C>,
-        event: Event,
-        out: &mut Out<C>,
-    ) -> Option<Step> {
+    fn on_event<C: Command>(&mut self, state: &mut State<C>, event: Event) -> Option<Step> {
         let views = &mut self.views;
         match event {
-            Event::Resuming => {}
-            Event::Resumed => views.resume(state, out),
-            Event::WindowMoved => views.vote_in_order(state, out),
-            Event::Entered => views.leave_if_unlisted(state, out),
-            Event::StableRaised => views.leave_if_now_complete(state, out),
+            Event::Resuming | Event::Timer(_) => {}
+            Event::Resumed => views.resume(state),
+            Event::WindowMoved => views.vote_in_order(state),
+            Event::Entered => views.leave_if_unlisted(state),
+            Event::StableRaised => views.leave_if_now_complete(state),
             // The proposal is the primary's vote, and may complete a quorum.
-            Event::Proposal(slot) => return self.try_decide(state, slot, out),
+            Event::Proposal(slot) => return self.try_decide(state, slot),
             Event::Attested(request, answer) => {
-                return self.on_attested(state, &request, answer, out);
+                return self.on_attested(state, &request, answer);
             }
-            Event::Vetted(header, verdict) => return views.on_vetted(state, header, verdict, out),
+            Event::Vetted(header, verdict) => return views.on_vetted(state, header, verdict),
             Event::Payload => {
-                return views.try_new_view(state, out).or_else(|| views.acknowledge(state, out));
+                return views.try_new_view(state).or_else(|| views.acknowledge(state));
             }
             Event::StatusTimer => {
-                views.leave_if_now_complete(state, out);
+                views.leave_if_now_complete(state);
                 views.vetting.retry_refused();
-                return views.try_new_view(state, out).or_else(|| {
-                    views.forward_view_changes(state, out);
-                    views.acknowledge(state, out)
+                return views.try_new_view(state).or_else(|| {
+                    views.forward_view_changes(state);
+                    views.acknowledge(state)
                 });
             }
         }
@@ -331,18 +277,12 @@ impl Voting for CounterVoting {
         self.views.base_view().is_some()
     }
 
-    fn should_leave(&self, view: View, mut suspecting: Tally) -> bool {
-        suspecting.extend(self.views.above(view));
-        suspecting.has_one_correct()
+    fn should_leave(&self, view: View, suspecting: Tally) -> bool {
+        self.views.view_changes.should_leave(view, suspecting)
     }
 
-    fn leave<C: Command>(
-        &mut self,
-        state: &mut State<C>,
-        to: View,
-        out: &mut Out<C>,
-    ) -> Option<Step> {
-        self.views.leave(state, to, out);
+    fn leave<C: Command>(&mut self, state: &mut State<C>, to: View) -> Option<Step> {
+        self.views.leave(state, to);
         None
     }
 

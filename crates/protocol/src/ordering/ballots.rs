@@ -1,10 +1,7 @@
 //! Counts the votes of one phase.
 
-use super::{Counted, OrderingConfig};
-use crate::{
-    To,
-    wire::{Ballot, Header, Vote},
-};
+use super::{Counted, OrderingState, Voting};
+use crate::wire::{Ballot, Body, Command, Header, Phase, Vote};
 use quorate_types::{
     Committee, Digest, ReplicaId, Signature, Slot, Tally, View,
     bug::{Bug, seeded},
@@ -106,12 +103,7 @@ impl Ballots {
     /// The votes for other digests than this header's.
     pub(crate) fn against(&self, header: Header) -> Vec<Vote> {
         let others = self.all().filter(|(_, voted, _)| *voted != header.digest);
-        let vote = |(signer, digest, signature)| Vote {
-            header: Header { digest, ..header },
-            signer,
-            signature,
-        };
-        others.map(vote).collect()
+        others.filter_map(|(signer, ..)| self.vote_of(signer, header.view, header.slot)).collect()
     }
 
     /// The votes for this digest, sorted by replica.
@@ -135,11 +127,28 @@ pub(crate) fn distinct_signers<'a>(
     ballots.into_iter().all(|ballot| tally.add(ballot.signer)).then_some(tally)
 }
 
-/// A group of f + 1 peers, so one of them is correct. Each round picks the next group.
-pub(crate) fn rotating_group(config: &OrderingConfig, round: u32) -> To {
-    let others: Vec<_> = config.committee.replicas().filter(|it| *it != config.me).collect();
-    let size = config.committee.one_correct();
-    let skip = usize::try_from(round).unwrap_or(0).saturating_mul(size);
-    let first = skip.checked_rem(others.len()).unwrap_or(0);
-    To::Group(others.into_iter().cycle().skip(first).take(size).collect())
+/// The tally of these replicas.
+pub(crate) fn tally(committee: Committee, replicas: impl IntoIterator<Item = ReplicaId>) -> Tally {
+    let mut tally = Tally::new(committee);
+    tally.extend(replicas);
+    tally
+}
+
+/// Counts a peer's `Prepare` or `Commit` in the ballots that `select` returns, and accuses a peer
+/// that votes twice. Returns whether the vote is new.
+pub(crate) fn count_vote<C: Command, V: Voting>(
+    state: &mut OrderingState<C, V>,
+    phase: Phase,
+    vote: Vote,
+    select: impl FnOnce(&mut V::Votes) -> &mut Ballots,
+) -> bool {
+    let body = if phase == Phase::Prepare { Body::Prepare } else { Body::Commit };
+    if !state.admit_vote(&vote, || body(vote)) {
+        return false;
+    }
+    let counted = select(&mut state.slot(vote.header.slot).votes).count(&vote);
+    if let Counted::Conflict(first) = counted {
+        state.accuse_double_vote(phase, first, vote);
+    }
+    counted == Counted::New
 }

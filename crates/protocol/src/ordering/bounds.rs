@@ -13,10 +13,6 @@ pub(super) const SLOTS_WINDOWS: u64 = 7;
 /// two windows above that slot, and a power loss can take one and a half windows from its log.
 pub const VIEW_CHANGE_WINDOWS: u64 = 4;
 
-/// How many statuses one message may bundle per replica: a few for each lane, including retired
-/// lanes.
-pub(super) const STATUSES_PER_REPLICA_MAX: usize = 16;
-
 /// The size of each collection in the state, with its bound.
 pub(super) fn held<C: Command, V: Voting>(state: &OrderingState<C, V>) -> Vec<QueueUsage> {
     let wide = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);

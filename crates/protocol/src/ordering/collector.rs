@@ -21,7 +21,7 @@
 //! Deviation from the paper: these are individual signatures, not threshold signatures. They need
 //! no dealer and identify the signers, but a decision grows by 64 bytes per voter.
 
-use super::{OrderingState, Out, Step, Voting};
+use super::{OrderingState, Step, Voting};
 use crate::wire::{Ballot, Collected, Command, Header};
 use quorate_types::ReplicaId;
 use std::time::Duration;
@@ -72,17 +72,16 @@ pub(crate) fn wants<C: Command, V: Voting>(
 
 /// Turns a collector's certificate into a decision.
 pub(crate) fn on_collected<C: Command, V: Voting>(
-    state: &OrderingState<C, V>,
+    state: &mut OrderingState<C, V>,
     via: ReplicaId,
     collected: &Collected,
-    out: &mut Out<C, V>,
 ) -> Option<Step> {
     if !wants(state, collected) {
         return None;
     }
     let votes: Vec<Ballot> = collected.ballots().collect();
     if !V::proves_decision(&state.config, collected.header, &votes) {
-        state.accuse_malformed(via, out);
+        state.accuse_malformed(via);
         return None;
     }
     Some(Step::Decided(collected.header, votes))

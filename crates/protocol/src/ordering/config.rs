@@ -1,7 +1,7 @@
 //! The configuration of one protocol instance on one replica.
 
 use quorate_crypto::Domain;
-use quorate_types::{Committee, PublicKey, ReplicaId, Signature};
+use quorate_types::{Committee, ReplicaId};
 use std::time::Duration;
 
 /// The configuration of a [`SlotEngine`](super::SlotEngine).
@@ -24,11 +24,6 @@ pub struct OrderingConfig {
     pub status_busy: Duration,
     /// The interval between two `Status` messages otherwise.
     pub status_idle: Duration,
-    /// The key of this replica's trusted counter. Only [`Engine::new`](crate::Engine::new) reads
-    /// it, to build an engine that needs one.
-    pub counter: Option<PublicKey>,
-    /// The signature of the counter's identity over that key, if the counter has an identity.
-    pub endorsement: Option<Signature>,
 }
 
 impl OrderingConfig {
@@ -45,17 +40,7 @@ impl OrderingConfig {
             view_timeout: Duration::from_secs(1),
             status_busy: Duration::from_millis(200),
             status_idle: Duration::from_secs(1),
-            counter: None,
-            endorsement: None,
         }
-    }
-
-    /// Adds the key of this replica's trusted counter. The domain must have a table for the keys of
-    /// all counters, which the engine fills.
-    #[must_use]
-    pub fn trusting(self, counter: PublicKey) -> Self {
-        debug_assert!(self.domain.counters().is_some(), "votes could not be checked");
-        Self { counter: Some(counter), ..self }
     }
 
     /// The configuration of a lane, whose first primary is its owner.

@@ -1,16 +1,18 @@
 //! The engine that fills slots: it proposes, has proposals judged, and emits decisions in order.
 
 use super::{
-    Counted, Event, OrderingConfig, OrderingState, Out, SlotVotes, Step, Timer, ViewStart, Voting,
+    Counted, Event, OrderingConfig, OrderingState, SlotVotes, Step, Timer, ViewStart, Voting,
+    ballots::tally,
     bounds, invariants, padding,
     progress::Expiry,
     restart, retransmission,
     slot::{Judgement, Proposal},
     status::{self, StatusExchange},
     transfer_time,
+    window::Window,
 };
 use crate::{
-    Effect, Input, Protocol, Stable, Verdict,
+    Effect, Input, Outbox, Protocol, Stable, Verdict,
     wire::{
         Body, Command, Decided, Header, Message, Payload, Phase, PrePrepare, Record, Status,
         digest_of,
@@ -18,7 +20,7 @@ use crate::{
 };
 use quorate_crypto::{Claims, VoteSigner};
 use quorate_types::{
-    Digest, Moment, QueueUsage, ReplicaId, Slot, Tally, View,
+    Digest, Moment, QueueUsage, ReplicaId, Slot, View,
     bug::{Bug, seeded},
 };
 use std::{fmt, sync::Arc, time::Duration};
@@ -28,7 +30,7 @@ const OPEN_MEBIBYTES_MAX: u64 = 96;
 
 /// One replica's engine. It orders commands of type `C`, and `V` decides how replicas vote.
 #[derive(Clone)]
-pub struct SlotEngine<C: Clone, V: Voting> {
+pub struct SlotEngine<C: Command, V: Voting> {
     state: OrderingState<C, V>,
     voting: V,
     status: StatusExchange,
@@ -48,12 +50,6 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
     #[must_use]
     pub fn view(&self) -> View {
         self.state.view
-    }
-
-    /// Whether this replica has entered that view.
-    #[must_use]
-    pub fn is_active(&self) -> bool {
-        self.state.active
     }
 
     /// The last slot that this replica committed.
@@ -87,6 +83,10 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
         &self.state
     }
 
+    pub(crate) fn window(&self) -> &Window {
+        &self.state.window
+    }
+
     pub(crate) fn voting(&self) -> &V {
         &self.voting
     }
@@ -108,8 +108,43 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
         self.state.progress.extend_timeout(extension);
     }
 
+    fn on_input(&mut self, at: Moment, input: Input<Self>) {
+        self.state.now = self.state.now.max(at.now);
+        let (started, own_instance) = (self.state.started, self.state.config.instance);
+        match input {
+            Input::Start { records, stable } if !started => self.start(records, stable),
+            Input::Propose(command) if !started => {
+                return self.state.out.push(Effect::Returned(command));
+            }
+            _ if !started => return,
+            Input::Start { .. } | Input::FromOrderer(_) => {}
+            Input::Message { via, message, .. } => self.on_message(via, message.into_inner()),
+            Input::Attested { request, .. } if request.instance != own_instance => return,
+            Input::Attested { request, answer } => {
+                self.notify(Event::Attested(request, answer));
+            }
+            Input::Timer(Timer::Progress) => self.on_progress_timer(),
+            Input::Timer(Timer::Status) => self.on_status_timer(),
+            Input::Timer(Timer::Voting(number)) => self.notify(Event::Timer(number)),
+            Input::Propose(command) => self.on_propose(command),
+            Input::Verdict { instance, .. } if instance != own_instance => return,
+            Input::Verdict { slot, view, digest, verdict, .. } => {
+                self.on_verdict(Header { view, slot, digest }, verdict);
+            }
+            Input::Stable(stable) => self.raise_stable(stable),
+            Input::Installed(stable) => self.on_installed(stable),
+            Input::Suspect | Input::SuspectPrimary => self.suspect(),
+            Input::Change { to } => self.leave(to),
+            Input::Fill { through } => self.on_fill(through),
+            Input::Renew { below } => restart::renew(&mut self.state, &self.voting, below),
+        }
+        self.settle();
+        #[cfg(test)]
+        self.check_all_slots();
+    }
+
     /// Carries out what the voting has returned.
-    fn apply(&mut self, step: Option<Step>, out: &mut Out<C, V>) {
+    fn apply(&mut self, step: Option<Step>) {
         match step {
             None => {}
             Some(Step::Decided(header, votes)) => {
@@ -117,20 +152,25 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
                 if self.state.is_current(header.view) {
                     self.state.progress.on_decision();
                 }
-                self.fetch_decided(header.slot, out);
-                self.advance(out);
+                self.fetch_decided(header.slot);
+                self.advance();
             }
-            Some(Step::Enter(start)) => self.enter(start, out),
+            Some(Step::Enter(start)) => self.enter(start),
             Some(Step::Stable(stable)) => {
-                self.raise_stable(stable, out);
-                self.notify(Event::StableRaised, out);
+                self.raise_stable(stable);
+                self.notify(Event::StableRaised);
             }
         }
     }
 
-    fn notify(&mut self, event: Event, out: &mut Out<C, V>) {
-        let step = self.voting.on_event(&mut self.state, event, out);
-        self.apply(step, out);
+    fn notify(&mut self, event: Event) {
+        let step = self.voting.on_event(&mut self.state, event);
+        self.apply(step);
+    }
+
+    /// Whether the engine runs, and the message is a peer's message for this instance.
+    pub(crate) fn listens_to(&self, via: ReplicaId, message: &Message<C>) -> bool {
+        self.state.started && self.is_from_peer(via, message)
     }
 
     /// Whether a message is for this instance, and both its signer and its sender are members.
@@ -143,59 +183,59 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
             && committee.contains(via)
     }
 
-    fn on_message(&mut self, via: ReplicaId, message: Message<C>, out: &mut Out<C, V>) {
+    fn on_message(&mut self, via: ReplicaId, message: Message<C>) {
         if !self.is_from_peer(via, &message) || via == self.state.config.me {
             return;
         }
         match message.body {
-            Body::PrePrepare(proposal) => self.on_proposal(proposal, out),
-            Body::Decided(decided) => self.on_decided(via, decided, out),
-            Body::Status(status) => self.on_status(via, &status, out),
-            Body::Fetch(fetch) => retransmission::on_fetch(&mut self.state, via, fetch, out),
-            Body::Payload(payload) => self.on_payload(payload, out),
+            Body::PrePrepare(proposal) => self.on_proposal(proposal),
+            Body::Decided(decided) => self.on_decided(via, decided),
+            Body::Status(status) => self.on_status(via, &status),
+            Body::Fetch(fetch) => retransmission::on_fetch(&mut self.state, via, fetch),
+            Body::Payload(payload) => self.on_payload(payload),
             Body::Stable(certificate) => {
                 if let Some(stable) = Stable::of(certificate, self.state.config.instance) {
-                    self.raise_stable(stable, out);
+                    self.raise_stable(stable);
                 }
             }
             body => {
-                let step = self.voting.on_message(&mut self.state, via, body, out);
-                self.apply(step, out);
+                let step = self.voting.on_message(&mut self.state, via, body);
+                self.apply(step);
             }
         }
     }
 
     // Proposals.
 
-    fn on_propose(&mut self, command: C, out: &mut Out<C, V>) {
+    fn on_propose(&mut self, command: C) {
         if self.state.room() == 0 {
-            return out.push(Effect::Returned(command));
+            return self.state.out.push(Effect::Returned(command));
         }
-        self.propose_next(Some(Arc::new(command)), out);
+        self.propose_next(Some(Arc::new(command)));
     }
 
-    fn on_fill(&mut self, through: Slot, out: &mut Out<C, V>) {
+    fn on_fill(&mut self, through: Slot) {
         if self.state.leads() {
             self.state.fill = self.state.fill.max(through);
-            self.fill_window(out);
+            self.fill_window();
         }
     }
 
-    fn fill_window(&mut self, out: &mut Out<C, V>) {
+    fn fill_window(&mut self) {
         let end = self.state.fill.min(self.state.window.high());
         while self.state.leads() && self.state.assigned < end {
-            self.propose_next(None, out);
+            self.propose_next(None);
         }
     }
 
-    fn propose_next(&mut self, command: Option<Arc<C>>, out: &mut Out<C, V>) {
+    fn propose_next(&mut self, command: Option<Arc<C>>) {
         self.state.assigned = self.state.assigned.next();
-        self.propose_at(self.state.assigned, command, out);
+        self.propose_at(self.state.assigned, command);
     }
 
     /// Proposes in every assigned slot that has no proposal: what the view's start implies, or a
     /// no-op where a restart left a hole.
-    fn propose_again(&mut self, out: &mut Out<C, V>) {
+    fn propose_again(&mut self) {
         let first = self.state.window.low().next();
         let last = self.state.assigned.min(self.state.window.high());
         let noop = self.state.noop;
@@ -209,23 +249,23 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
                 continue;
             }
             match slot.command(&digest, &noop) {
-                Some(command) => self.propose_at(number, command, out),
-                None if seeded(Bug::NoopForMissingPayload) => self.propose_at(number, None, out),
-                None => self.state.fetch(number, digest, out),
+                Some(command) => self.propose_at(number, command),
+                None if seeded(Bug::NoopForMissingPayload) => self.propose_at(number, None),
+                None => self.state.fetch(number, digest),
             }
         }
     }
 
     /// Makes this replica's proposal. The voting sends it once it is judged and persisted.
-    fn propose_at(&mut self, slot: Slot, command: Option<Arc<C>>, out: &mut Out<C, V>) {
+    fn propose_at(&mut self, slot: Slot, command: Option<Arc<C>>) {
         let header = Header { view: self.state.view, slot, digest: digest_of(command.as_deref()) };
         let vote = V::sign_proposal(&self.state, header);
         if self.state.slot(slot).votes.count_proposal(vote.signer, &vote) == Counted::New {
-            self.store_proposal(PrePrepare { vote, command }, out);
+            self.store_proposal(PrePrepare { vote, command });
         }
     }
 
-    fn store_proposal(&mut self, proposal: PrePrepare<C>, out: &mut Out<C, V>) {
+    fn store_proposal(&mut self, proposal: PrePrepare<C>) {
         let PrePrepare { vote, command } = proposal;
         let slot = self.state.slot(vote.header.slot);
         if let Some(command) = command {
@@ -233,8 +273,8 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
         }
         slot.proposal = Some(Proposal { vote, judgement: Judgement::Waits });
         // The decision may have arrived before its payload.
-        self.advance(out);
-        self.judge(vote.header.slot, out);
+        self.advance();
+        self.judge(vote.header.slot);
     }
 
     fn is_from_primary(&self, proposal: &PrePrepare<C>) -> bool {
@@ -250,7 +290,7 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
             && self.state.wants_vote(vote, |slot| slot.votes.is_new_proposal(vote))
     }
 
-    fn on_proposal(&mut self, proposal: PrePrepare<C>, out: &mut Out<C, V>) {
+    fn on_proposal(&mut self, proposal: PrePrepare<C>) {
         let (me, vote) = (self.state.config.me, proposal.vote);
         let Header { slot, digest, .. } = vote.header;
         if !self.is_from_primary(&proposal)
@@ -263,20 +303,20 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
             Counted::Repeated => return,
             Counted::Conflict(_) if seeded(Bug::SecondProposalOverwrites) => {}
             Counted::Conflict(first) => {
-                if self.state.accuse_double_vote(Phase::PrePrepare, first, vote, out) {
-                    self.expose_equivocation(proposal, out);
+                if self.state.accuse_double_vote(Phase::PrePrepare, first, vote) {
+                    self.expose_equivocation(proposal);
                 }
-                return self.suspect(out);
+                return self.suspect();
             }
             Counted::New => {}
         }
         if self.state.implied.get(&slot).is_some_and(|implied| *implied != digest) {
             // PBFT, section 4.4: a new primary must propose what the view's start implies.
-            self.state.accuse_malformed(vote.signer, out);
-            return self.suspect(out);
+            self.state.accuse_malformed(vote.signer);
+            return self.suspect();
         }
-        self.store_proposal(proposal, out);
-        self.notify(Event::Proposal(slot), out);
+        self.store_proposal(proposal);
+        self.notify(Event::Proposal(slot));
     }
 
     /// Whether to keep a proposal now; the primary sends a dropped one again. Large proposals are
@@ -288,16 +328,16 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
     }
 
     /// Forwards both of a primary's proposals for one slot, so that all replicas suspect it.
-    fn expose_equivocation(&mut self, second: PrePrepare<C>, out: &mut Out<C, V>) {
+    fn expose_equivocation(&mut self, second: PrePrepare<C>) {
         let noop = self.state.noop;
         let first = self.state.slot(second.vote.header.slot).preprepare(&noop);
         for proposal in first.into_iter().chain([second]) {
-            self.state.send(V::broadcast(&self.state.config), Body::PrePrepare(proposal), out);
+            self.state.send(V::broadcast(&self.state.config), Body::PrePrepare(proposal));
         }
     }
 
     /// Asks the replica whether it may vote for the slot's proposal, once the window reaches it.
-    fn judge(&mut self, slot: Slot, out: &mut Out<C, V>) {
+    fn judge(&mut self, slot: Slot) {
         if !self.state.active || !self.state.window.is_open(slot) {
             return;
         }
@@ -314,25 +354,32 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
             // A decided command needs no verdict, but peers may still need the vote.
             Some(decided) if decided == digest => {
                 proposal.judgement = Judgement::Accepted;
-                self.vote(slot, out);
+                self.vote(slot);
             }
             // This takes more than f faulty replicas.
             Some(_) => {
                 proposal.judgement = Judgement::Refused;
-                self.suspect(out);
+                self.suspect();
             }
             None => {
                 proposal.judgement = Judgement::Asked;
                 let Some(proposal) = known.command(&digest, &noop) else { return };
-                out.push(Effect::Judge { instance, slot, view, digest, proposal, fresh });
+                self.state.out.push(Effect::Judge {
+                    instance,
+                    slot,
+                    view,
+                    digest,
+                    proposal,
+                    fresh,
+                });
             }
         }
     }
 
-    fn on_verdict(&mut self, header: Header, verdict: Verdict, out: &mut Out<C, V>) {
+    fn on_verdict(&mut self, header: Header, verdict: Verdict) {
         let Header { view, slot, digest } = header;
         if !self.state.is_current(view) {
-            return self.notify(Event::Vetted(header, verdict), out);
+            return self.notify(Event::Vetted(header, verdict));
         }
         let is_own = self.state.leads() && !self.state.implied.contains_key(&slot);
         let Some(known) = self.state.slots.get_mut(&slot) else { return };
@@ -344,25 +391,25 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
         }
         if verdict == Verdict::Accepted || is_decided {
             proposal.judgement = Judgement::Accepted;
-            return self.vote(slot, out);
+            return self.vote(slot);
         }
         proposal.judgement = Judgement::Refused;
         match known.payload(&digest) {
             // A primary that refuses its own command proposes a no-op, so that no hole remains.
             Some(command) if is_own => {
-                out.push(Effect::Returned(C::clone(command)));
+                self.state.out.push(Effect::Returned(C::clone(command)));
                 known.leave_view(self.state.config.committee);
-                self.propose_at(slot, None, out);
+                self.propose_at(slot, None);
             }
             // The cause may be the primary's clock or a slow link. The progress timer decides.
             _ if verdict == Verdict::Untimely => {}
-            _ => self.suspect(out),
+            _ => self.suspect(),
         }
     }
 
-    fn vote(&mut self, slot: Slot, out: &mut Out<C, V>) {
-        let step = self.voting.vote(&mut self.state, slot, out);
-        self.apply(step, out);
+    fn vote(&mut self, slot: Slot) {
+        let step = self.voting.vote(&mut self.state, slot);
+        self.apply(step);
     }
 
     // Decisions and payloads.
@@ -376,13 +423,13 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
             && state.slots.get(&header.slot).is_none_or(|slot| !slot.is_complete(&state.noop))
     }
 
-    fn on_decided(&mut self, via: ReplicaId, decided: Decided<C>, out: &mut Out<C, V>) {
+    fn on_decided(&mut self, via: ReplicaId, decided: Decided<C>) {
         if !self.wants_decided(&decided) {
             return;
         }
         let (state, Decided { header, command, commits }) = (&mut self.state, decided);
         if !V::proves_decision(&state.config, header, &commits) && !seeded(Bug::DecisionUnchecked) {
-            return state.accuse_malformed(via, out);
+            return state.accuse_malformed(via);
         }
         let voted = state.slots.get(&header.slot).and_then(|slot| slot.prepared.as_ref());
         let knows_vote = voted.is_some_and(|prepared| prepared.header.view >= header.view);
@@ -390,18 +437,18 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
         let must_know = header.slot > state.window.stable().slot
             && self.voting.has_records_of(state, header.view);
         if must_know && !knows_vote && commits.iter().any(|it| it.signer == state.config.me) {
-            return state.halt_rolled_back(out);
+            return state.halt_rolled_back();
         }
         let slot = state.slot(header.slot);
         if let Some(command) = command {
             slot.keep_payload(header.digest, command);
         }
         slot.decided.get_or_insert((header, commits));
-        self.advance(out);
+        self.advance();
     }
 
     /// Emits the decisions that are next in slot order, each after it is on this replica's disk.
-    fn advance(&mut self, out: &mut Out<C, V>) {
+    fn advance(&mut self) {
         let state = &mut self.state;
         loop {
             let mut slot = state.window.committed().next();
@@ -413,20 +460,20 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
             let Some(decision) = known.decision(&state.noop) else { break };
             let (digest, command) = (decision.header.digest, decision.command.clone());
             if V::must_persist_decision(known) {
-                state.persist_payload(slot, digest, out);
-                state.persist_decision(slot, out);
+                state.persist_payload(slot, digest);
+                state.persist_decision(slot);
             } else if let Some(record) = known.record_decision() {
                 // This replica's vote is durable, so nothing waits for this record. It is needed
                 // when all replicas lose power before any has synced the entries of a stable slot.
-                out.push(Effect::Note { slot: Some(slot), record });
+                state.out.push(Effect::Note { slot: Some(slot), record });
             }
             state.window.raise_committed(slot);
             state.progress.on_commit(state.now);
             let decided = state.message(Body::Decided(decision));
-            let state = Arc::from("");
+            let (out, state) = (&mut state.out, Arc::from(""));
             out.push(Effect::Commit { slot, digest, command, state, own: true, decided });
         }
-        self.move_window(out);
+        self.move_window();
     }
 
     /// Whether this replica needs the command with this digest for the slot, and lacks it.
@@ -442,67 +489,67 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
     }
 
     /// Fetches the slot's decided command if it is missing.
-    fn fetch_decided(&mut self, slot: Slot, out: &mut Out<C, V>) {
+    fn fetch_decided(&mut self, slot: Slot) {
         let decided = self.state.slot(slot).decided_digest();
         if let Some(digest) = decided.filter(|digest| !self.state.has_command(slot, digest)) {
-            self.state.fetch(slot, digest, out);
+            self.state.fetch(slot, digest);
         }
     }
 
-    fn fetch_again(&mut self, out: &mut Out<C, V>) {
+    fn fetch_again(&mut self) {
         let slots = self.state.slots.iter();
         let decided = slots.filter_map(|(slot, it)| Some((*slot, it.decided_digest()?)));
         let implied = self.state.implied.iter().map(|(slot, digest)| (*slot, *digest));
         let missing: Vec<_> =
             decided.chain(implied).filter(|(slot, digest)| self.lacks(*slot, *digest)).collect();
         for (slot, digest) in missing {
-            self.state.fetch(slot, digest, out);
+            self.state.fetch(slot, digest);
         }
     }
 
-    fn on_payload(&mut self, payload: Payload<C>, out: &mut Out<C, V>) {
+    fn on_payload(&mut self, payload: Payload<C>) {
         let Payload { slot, command, digest } = payload;
         if !self.lacks(slot, digest) {
             return;
         }
         self.state.slot(slot).keep_payload(digest, command);
-        self.advance(out);
-        self.propose_again(out);
-        self.notify(Event::Payload, out);
+        self.advance();
+        self.propose_again();
+        self.notify(Event::Payload);
     }
 
     // The window.
 
     /// Learns that a slot is certified.
-    fn raise_stable(&mut self, stable: Stable, out: &mut Out<C, V>) {
+    fn raise_stable(&mut self, stable: Stable) {
         if !self.state.window.learn(stable) {
             return;
         }
         self.state.assigned = self.state.assigned.max(self.state.window.known().slot);
-        self.request_state_if_behind(out);
-        self.move_window(out);
+        self.request_state_if_behind();
+        self.move_window();
     }
 
-    fn request_state_if_behind(&self, out: &mut Out<C, V>) {
+    fn request_state_if_behind(&mut self) {
         let window = &self.state.window;
         if window.needs_state_transfer(window.committed(), window.known().slot) {
-            out.push(Effect::Behind { stable: window.known().clone() });
+            self.state.out.push(Effect::Behind { stable: window.known().clone() });
         }
     }
 
-    fn on_installed(&mut self, stable: Stable, out: &mut Out<C, V>) {
+    fn on_installed(&mut self, stable: Stable) {
         // The slot needs a certificate, either with this input or from earlier.
         if stable.certificate.is_none() && stable.slot > self.state.window.known().slot {
             return;
         }
         self.state.window.raise_committed(stable.slot);
         self.state.progress.on_state_transfer(self.state.now);
-        self.raise_stable(stable, out);
-        self.advance(out);
+        self.raise_stable(stable);
+        self.advance();
     }
 
     /// Moves the window up as far as the certified and the committed slots allow.
-    fn move_window(&mut self, out: &mut Out<C, V>) {
+    fn move_window(&mut self) {
         let state = &mut self.state;
         if !state.window.settle() {
             return;
@@ -516,67 +563,66 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
         }
         if let Some(below) = state.window.forget() {
             // The certificate goes first: it tells a restart from which slot on records are whole.
-            state.persist_stable(out);
-            restart::forget(state, &self.voting, below, out);
+            state.persist_stable();
+            restart::forget(state, &self.voting, below);
         }
         let waiting: Vec<Slot> = state.slots.range(stable.next()..).map(|(it, _)| *it).collect();
         for slot in waiting {
-            self.judge(slot, out);
+            self.judge(slot);
         }
-        self.notify(Event::WindowMoved, out);
-        self.propose_again(out);
-        self.fill_window(out);
+        self.notify(Event::WindowMoved);
+        self.propose_again();
+        self.fill_window();
     }
 
     // Views.
 
     /// Suspects the primary for a reason of this replica's own.
-    fn suspect(&mut self, out: &mut Out<C, V>) {
+    fn suspect(&mut self) {
         if self.state.active {
             self.state.progress.complain();
         }
-        self.ask_to_leave(out);
+        self.ask_to_leave();
     }
 
     /// Tells the peers that this replica wants another view. It keeps voting meanwhile.
-    fn ask_to_leave(&mut self, out: &mut Out<C, V>) {
+    fn ask_to_leave(&mut self) {
         if self.state.active && self.state.progress.suspect(self.state.now) {
-            status::broadcast(&self.state, out);
+            status::broadcast(&mut self.state);
         }
-        self.leave_if_suspected(out);
+        self.leave_if_suspected();
     }
 
-    fn leave_if_suspected(&mut self, out: &mut Out<C, V>) {
+    fn leave_if_suspected(&mut self) {
         let OrderingState { active, now, view, ref config, ref progress, ref peers, .. } =
             self.state;
         if !active {
             return;
         }
-        let mut suspecting = Tally::new(config.committee);
-        suspecting.extend(progress.suspects(now).then_some(config.me));
+        let mut suspecting = tally(config.committee, progress.suspects(now).then_some(config.me));
         suspecting.extend(peers.suspecting(now, view, progress.suspicion_period()));
         if self.voting.should_leave(view, suspecting) {
-            self.leave(view.next(), out);
+            self.leave(view.next());
         }
     }
 
-    fn leave(&mut self, to: View, out: &mut Out<C, V>) {
-        let step = self.voting.leave(&mut self.state, to, out);
-        self.apply(step, out);
+    fn leave(&mut self, to: View) {
+        let step = self.voting.leave(&mut self.state, to);
+        self.apply(step);
     }
 
     /// Starts to work in the view that the voting has entered.
-    fn enter(&mut self, start: ViewStart, out: &mut Out<C, V>) {
+    fn enter(&mut self, start: ViewStart) {
         let view = self.state.view;
         let primary = self.state.primary(view);
-        out.push(Effect::Enter { view, primary, proposer: primary });
+        self.state.out.push(Effect::Enter { view, primary, proposer: primary });
         let stable = self.adopt(start);
-        self.raise_stable(stable, out);
-        self.propose_again(out);
+        self.raise_stable(stable);
+        self.propose_again();
         for (signer, body) in self.state.early.take(view) {
-            self.on_message(signer, self.state.message(body), out);
+            self.on_message(signer, self.state.message(body));
         }
-        self.notify(Event::Entered, out);
+        self.notify(Event::Entered);
     }
 
     /// Takes over what a view's start implies, and returns the slot above which the view begins.
@@ -593,49 +639,49 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
 
     // Statuses and timers.
 
-    fn on_status(&mut self, from: ReplicaId, status: &Status, out: &mut Out<C, V>) {
+    fn on_status(&mut self, from: ReplicaId, status: &Status) {
         let state = &mut self.state;
         let stages_max = state.window.size().saturating_mul(2).saturating_add(1);
         if u64::try_from(status.stages.len()).is_ok_and(|stages| stages > stages_max) {
-            return state.accuse_malformed(from, out);
+            return state.accuse_malformed(from);
         }
         let is_alone = state.peer_is_alone(status);
         state.peers.record(state.now, from, status, is_alone);
-        retransmission::on_status(state, &self.voting, from, status, out);
-        self.status.catch_up(state, from, status, out);
-        self.leave_if_suspected(out);
+        retransmission::on_status(state, &self.voting, from, status);
+        self.status.catch_up(state, from, status);
+        self.leave_if_suspected();
     }
 
-    fn on_status_timer(&mut self, out: &mut Out<C, V>) {
-        self.status.on_timer(&mut self.state, out);
+    fn on_status_timer(&mut self) {
+        self.status.on_timer(&mut self.state);
         if status::is_state_lost(&self.state) {
-            self.suspect(out);
+            self.suspect();
         }
-        self.notify(Event::StatusTimer, out);
-        self.fetch_again(out);
+        self.notify(Event::StatusTimer);
+        self.fetch_again();
         if self.state.peers.follow_alone(self.state.now, V::PURSUIT_VIEWS) {
-            self.ask_to_leave(out);
+            self.ask_to_leave();
         }
     }
 
     /// PBFT, section 4.5.2: suspects or skips a primary that has run out of time.
-    fn on_progress_timer(&mut self, out: &mut Out<C, V>) {
+    fn on_progress_timer(&mut self) {
         let transfer_time = transfer_time(self.state.open_sizes());
         match self.state.progress.on_timer(self.state.now, transfer_time) {
             Expiry::Idle => {}
             Expiry::Rearm(after) => {
-                out.push(Effect::Timer { timer: Timer::Progress, after: Some(after) });
+                self.state.out.push(Effect::Timer { timer: Timer::Progress, after: Some(after) });
             }
             Expiry::TimedOut if self.state.active => {
                 self.state.progress.stop_waiting();
-                self.suspect(out);
+                self.suspect();
             }
-            Expiry::TimedOut => self.leave(self.state.view.next(), out),
+            Expiry::TimedOut => self.leave(self.state.view.next()),
         }
     }
 
     /// Arms the timers and reports the room, after each input.
-    fn settle(&mut self, out: &mut Out<C, V>) {
+    fn settle(&mut self) {
         let state = &mut self.state;
         let has_open_slot = state.has_open_slot();
         let waits = match state.active {
@@ -644,56 +690,56 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
             false => self.voting.awaits_new_view(&state.config, state.view),
         };
         if let Some(after) = state.progress.set_waiting(state.now, waits) {
-            out.push(Effect::Timer { timer: Timer::Progress, after: Some(after) });
+            state.out.push(Effect::Timer { timer: Timer::Progress, after: Some(after) });
         }
-        self.status.arm(state, has_open_slot, out);
+        self.status.arm(state, has_open_slot);
         let room = state.room();
         if self.room.replace(room) != Some(room) {
-            out.push(Effect::Room(room));
+            state.out.push(Effect::Room(room));
         }
     }
 
     // Restart.
 
-    fn start(&mut self, records: Vec<Record<C>>, stable: Stable, out: &mut Out<C, V>) {
+    fn start(&mut self, records: Vec<Record<C>>, stable: Stable) {
         self.state.started = true;
         self.state.window.raise_committed(stable.slot);
         self.state.window.learn(stable);
         self.state.window.settle();
-        let records = restart::read(&mut self.state, records);
-        if let Some(start) = self.voting.restore_view(&mut self.state, records.others) {
+        let (proposals, others) = restart::read(&mut self.state, records);
+        if let Some(start) = self.voting.restore_view(&mut self.state, others) {
             let stable = self.adopt(start);
             self.state.window.learn(stable);
         }
         self.state.window.settle();
-        for proposal in records.proposals {
+        for proposal in proposals {
             self.voting.restore_votes(&mut self.state, proposal);
         }
         if !self.state.active {
             self.state.implied.clear();
         }
         self.state.slots = self.state.slots.split_off(&self.state.window.lowest_kept());
-        self.resume(out);
+        self.resume();
     }
 
     /// Tells the replica again what it must know, and asks the peers for what is new.
-    fn resume(&mut self, out: &mut Out<C, V>) {
+    fn resume(&mut self) {
         let view = self.state.view;
         let primary = self.state.primary(view);
-        out.push(match self.state.active {
+        self.state.out.push(match self.state.active {
             true => Effect::Enter { view, primary, proposer: primary },
             false => Effect::Leave { to: view, proposer: None },
         });
-        self.advance(out);
-        self.request_state_if_behind(out);
-        restart::judge_again(&self.state, out);
-        self.notify(Event::Resuming, out);
-        status::broadcast(&self.state, out);
-        self.propose_again(out);
+        self.advance();
+        self.request_state_if_behind();
+        restart::judge_again(&mut self.state);
+        self.notify(Event::Resuming);
+        status::broadcast(&mut self.state);
+        self.propose_again();
         for slot in self.state.slots.keys().copied().collect::<Vec<_>>() {
-            self.fetch_decided(slot, out);
+            self.fetch_decided(slot);
         }
-        self.notify(Event::Resumed, out);
+        self.notify(Event::Resumed);
     }
 }
 
@@ -705,10 +751,9 @@ impl<C: Command, V: Voting> Protocol for SlotEngine<C, V> {
 
     fn wants(&self, from: ReplicaId, message: &Message<C>) -> bool {
         let state = &self.state;
-        if !state.started || !self.is_from_peer(from, message) {
+        if !self.listens_to(from, message) {
             return false;
         }
-        let n = state.config.committee.n();
         match &message.body {
             Body::PrePrepare(proposal) => self.wants_proposal(proposal),
             Body::Decided(decided) => self.wants_decided(decided),
@@ -717,43 +762,14 @@ impl<C: Command, V: Voting> Protocol for SlotEngine<C, V> {
                 certificate.position(state.config.instance) > Some(state.window.known().slot)
             }
             Body::Status(_) | Body::Fetch(_) => true,
-            // The owner of several instances unpacks these two before it calls `handle`.
-            Body::Statuses(all) => all.len() <= n.saturating_mul(bounds::STATUSES_PER_REPLICA_MAX),
-            Body::ReinstateVotes(votes) => votes.len() <= n,
             body => self.voting.wants(state, body),
         }
     }
 
-    fn handle(&mut self, at: Moment, input: Input<Self>, out: &mut Out<C, V>) {
-        self.state.now = self.state.now.max(at.now);
-        let (started, own_instance) = (self.state.started, self.state.config.instance);
-        match input {
-            Input::Start { records, stable } if !started => self.start(records, stable, out),
-            Input::Propose(command) if !started => return out.push(Effect::Returned(command)),
-            _ if !started => return,
-            Input::Start { .. } | Input::FromOrderer(_) => {}
-            Input::Message { via, message, .. } => self.on_message(via, message.into_inner(), out),
-            Input::Attested { request, .. } if request.instance != own_instance => return,
-            Input::Attested { request, answer } => {
-                self.notify(Event::Attested(request, answer), out);
-            }
-            Input::Timer(Timer::Progress) => self.on_progress_timer(out),
-            Input::Timer(Timer::Status) => self.on_status_timer(out),
-            Input::Propose(command) => self.on_propose(command, out),
-            Input::Verdict { instance, .. } if instance != own_instance => return,
-            Input::Verdict { slot, view, digest, verdict, .. } => {
-                self.on_verdict(Header { view, slot, digest }, verdict, out);
-            }
-            Input::Stable(stable) => self.raise_stable(stable, out),
-            Input::Installed(stable) => self.on_installed(stable, out),
-            Input::Suspect | Input::SuspectPrimary => self.suspect(out),
-            Input::Change { to } => self.leave(to, out),
-            Input::Fill { through } => self.on_fill(through, out),
-            Input::Renew { below } => restart::renew(&self.state, &self.voting, below, out),
-        }
-        self.settle(out);
-        #[cfg(test)]
-        self.check_all_slots();
+    fn handle(&mut self, at: Moment, input: Input<Self>, out: &mut Outbox<Self>) {
+        std::mem::swap(&mut self.state.out, out);
+        self.on_input(at, input);
+        std::mem::swap(&mut self.state.out, out);
     }
 }
 

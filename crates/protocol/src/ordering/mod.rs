@@ -76,7 +76,7 @@ pub use engine::SlotEngine;
 pub use slot::SlotState;
 pub use state::OrderingState;
 pub use timeout::transfer_time;
-pub use voting::{Counted, Event, Out, SlotVotes, Step, ViewStart, Voting};
+pub use voting::{Counted, Event, SlotVotes, Step, ViewStart, Voting};
 pub use window::padding;
 
 pub(crate) use timeout::ViewTimeout;
@@ -89,4 +89,6 @@ pub enum Timer {
     Progress,
     /// The next `Status` is due.
     Status,
+    /// A timer of the [`Voting`], which numbers and arms its timers itself.
+    Voting(u8),
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 const SUSPICION_TIMEOUTS: u32 = 4;
 
 /// The state behind the progress timer.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Progress {
     timeout: ViewTimeout,
     /// Extra time for the primary, because other instances on the same disk write large proposals.
@@ -35,16 +35,7 @@ pub(super) enum Expiry {
 
 impl Progress {
     pub(super) fn new(view_timeout: Duration) -> Self {
-        Self {
-            timeout: ViewTimeout::new(view_timeout),
-            extension: Duration::ZERO,
-            waiting_since: None,
-            is_armed: false,
-            suspects_until: None,
-            has_complained: false,
-            committed_at: Time(0),
-            failed_transfers: 0,
-        }
+        Self { timeout: ViewTimeout::new(view_timeout), ..Self::default() }
     }
 
     /// The current view timeout.

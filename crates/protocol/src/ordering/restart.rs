@@ -1,26 +1,19 @@
 //! Reads and rewrites records, so that a restarted replica never contradicts its earlier messages.
 
-use super::{OrderingState, Out, Voting};
+use super::{OrderingState, Voting};
 use crate::{
     Effect, Stable,
     wire::{Command, PrePrepare, Record, Vote},
 };
 use quorate_types::Slot;
 
-/// The records that the voting must interpret, oldest first.
-pub(super) struct VotingRecords<C: Clone> {
-    /// The proposals that this replica voted for.
-    pub(super) proposals: Vec<Vote>,
-    /// The records of kinds that only the voting knows.
-    pub(super) others: Vec<Record<C>>,
-}
-
-/// Restores payloads, certificates and decisions, and returns the remaining records.
+/// Restores payloads, certificates and decisions, and returns what the voting must interpret: the
+/// proposals that this replica voted for, and the voting's own records, each oldest first.
 pub(super) fn read<C: Command, V: Voting>(
     state: &mut OrderingState<C, V>,
     records: Vec<Record<C>>,
-) -> VotingRecords<C> {
-    let mut rest = VotingRecords { proposals: Vec::new(), others: Vec::new() };
+) -> (Vec<Vote>, Vec<Record<C>>) {
+    let (mut proposals, mut others) = (Vec::new(), Vec::new());
     for record in records {
         match record {
             Record::Proposal(PrePrepare { vote, command }) => {
@@ -29,7 +22,7 @@ pub(super) fn read<C: Command, V: Voting>(
                     slot.keep_payload(vote.header.digest, command);
                 }
                 let _ = slot.record_payload(vote.header.digest);
-                rest.proposals.push(vote);
+                proposals.push(vote);
             }
             Record::Payload(payload) => {
                 let slot = state.slot(payload.slot);
@@ -52,17 +45,17 @@ pub(super) fn read<C: Command, V: Voting>(
                     state.window.learn(stable);
                 }
             }
-            other => rest.others.push(other),
+            other => others.push(other),
         }
     }
-    rest
+    (proposals, others)
 }
 
 /// Asks the replica to judge again each uncommitted proposal that it had accepted.
-pub(super) fn judge_again<C: Command, V: Voting>(state: &OrderingState<C, V>, out: &mut Out<C, V>) {
+pub(super) fn judge_again<C: Command, V: Voting>(state: &mut OrderingState<C, V>) {
     for (number, slot) in state.slots.range(state.window.committed().next()..) {
         let Some(proposal) = slot.accepted(&state.noop) else { continue };
-        out.push(Effect::Judge {
+        state.out.push(Effect::Judge {
             instance: state.config.instance,
             slot: *number,
             view: state.view,
@@ -75,28 +68,26 @@ pub(super) fn judge_again<C: Command, V: Voting>(state: &OrderingState<C, V>, ou
 
 /// Writes the records of the slots from `below` on again, and forgets all others.
 pub(super) fn renew<C: Command, V: Voting>(
-    state: &OrderingState<C, V>,
+    state: &mut OrderingState<C, V>,
     voting: &V,
     below: Slot,
-    out: &mut Out<C, V>,
 ) {
     for (number, slot) in state.slots.range(below..) {
         let voted = slot.accepted(&state.noop).filter(|it| V::has_voted(slot, it.vote.header.view));
         for record in slot.records(*number, voted) {
-            out.push(Effect::Persist { slot: Some(*number), record });
+            state.out.push(Effect::Persist { slot: Some(*number), record });
         }
     }
-    forget(state, voting, below, out);
+    forget(state, voting, below);
 }
 
 /// Forgets the records below a slot. That includes those without a slot, so it writes them again.
 pub(super) fn forget<C: Command, V: Voting>(
-    state: &OrderingState<C, V>,
+    state: &mut OrderingState<C, V>,
     voting: &V,
     below: Slot,
-    out: &mut Out<C, V>,
 ) {
-    out.push(Effect::Forget { below });
-    state.persist_stable(out);
-    out.extend(voting.records().into_iter().map(|record| Effect::Persist { slot: None, record }));
+    state.out.push(Effect::Forget { below });
+    state.persist_stable();
+    voting.records().into_iter().for_each(|record| state.persist(record));
 }

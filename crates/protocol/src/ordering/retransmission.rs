@@ -1,6 +1,6 @@
 //! Sends a peer what its `Status` or `Fetch` shows it to lack. No other message is ever repeated.
 
-use super::{OrderingState, Out, SlotVotes, Voting, status};
+use super::{OrderingState, SlotVotes, Voting, status};
 use crate::{
     To,
     wire::{Body, Command, Fetch, Payload, Stage, Status},
@@ -13,16 +13,15 @@ pub(super) fn on_status<C: Command, V: Voting>(
     voting: &V,
     from: ReplicaId,
     status: &Status,
-    out: &mut Out<C, V>,
 ) {
-    update_lagging_peer(state, voting, from, status, out);
+    update_lagging_peer(state, voting, from, status);
     if status.pull {
-        send_decisions(state, from, status, out);
+        send_decisions(state, from, status);
     }
     if status.active && state.is_current(status.view) {
         for body in missing_votes(state, voting, from, status) {
             if state.may_answer(from) {
-                answer(state, from, body, out);
+                answer(state, from, body);
             }
         }
     }
@@ -33,7 +32,6 @@ pub(super) fn on_fetch<C: Command, V: Voting>(
     state: &mut OrderingState<C, V>,
     from: ReplicaId,
     Fetch { slot, digest }: Fetch,
-    out: &mut Out<C, V>,
 ) {
     let Some(known) = state.slots.get(&slot) else { return };
     let Some(command) = known.payload(&digest).cloned() else { return };
@@ -43,9 +41,9 @@ pub(super) fn on_fetch<C: Command, V: Voting>(
     }
     // A replica votes to order a lane's batch only after it has seen the lane's signed proposal.
     if let Some(proposal) = proposal.filter(|_| state.config.instance != 0) {
-        state.send(To::One(from), Body::PrePrepare(proposal), out);
+        state.send(To::One(from), Body::PrePrepare(proposal));
     }
-    answer(state, from, Body::Payload(Payload { slot, command, digest }), out);
+    answer(state, from, Body::Payload(Payload { slot, command, digest }));
 }
 
 /// Sends what a peer needs first: the messages of the view change, the stable certificate, and the
@@ -55,7 +53,6 @@ fn update_lagging_peer<C: Command, V: Voting>(
     voting: &V,
     from: ReplicaId,
     status: &Status,
-    out: &mut Out<C, V>,
 ) {
     let needs_view = V::needs_view_messages(state, status);
     // The certificate goes to a peer below its slot, or to one whose window is far behind.
@@ -70,14 +67,14 @@ fn update_lagging_peer<C: Command, V: Voting>(
     }
     if needs_view && state.peers.may_resend_view(state.now, from, state.view) {
         for body in voting.view_messages(state, from, status.view) {
-            state.send(To::One(from), body, out);
+            state.send(To::One(from), body);
         }
     }
     if let Some(certificate) = certificate {
-        state.send(To::One(from), Body::Stable(certificate), out);
+        state.send(To::One(from), Body::Stable(certificate));
     }
     if is_ahead {
-        state.send(To::One(from), Body::Status(status::current(state, false)), out);
+        state.send(To::One(from), Body::Status(status::current(state, false)));
     }
 }
 
@@ -86,7 +83,6 @@ fn send_decisions<C: Command, V: Voting>(
     state: &mut OrderingState<C, V>,
     from: ReplicaId,
     status: &Status,
-    out: &mut Out<C, V>,
 ) {
     let far = Slot(status.committed.0.saturating_add(state.window.size()));
     let slots = state.slots.range(status.committed.next()..=far);
@@ -95,10 +91,10 @@ fn send_decisions<C: Command, V: Voting>(
         if !state.may_answer(from) {
             return;
         }
-        answer(state, from, Body::Decided(decision), out);
+        answer(state, from, Body::Decided(decision));
     }
     if state.may_answer(from) {
-        state.send(To::One(from), Body::Status(status::current(state, false)), out);
+        state.send(To::One(from), Body::Status(status::current(state, false)));
     }
 }
 
@@ -138,12 +134,7 @@ fn missing_votes<C: Command, V: Voting>(
 }
 
 /// Sends an answer that the peer's quota has allowed. A large one counts as many.
-fn answer<C: Command, V: Voting>(
-    state: &mut OrderingState<C, V>,
-    to: ReplicaId,
-    body: Body<C>,
-    out: &mut Out<C, V>,
-) {
+fn answer<C: Command, V: Voting>(state: &mut OrderingState<C, V>, to: ReplicaId, body: Body<C>) {
     state.peers.charge_bytes(to, borsh::object_length(&body).unwrap_or(0));
-    state.send(To::One(to), body, out);
+    state.send(To::One(to), body);
 }

@@ -1,7 +1,7 @@
-//! The state that a [`SlotEngine`](super::SlotEngine) shares with its [`Voting`].
+//! The state that a [`SlotEngine`] shares with its [`Voting`].
 
 use super::{
-    OrderingConfig, Out, SlotState, SlotVotes, Voting,
+    OrderingConfig, SlotEngine, SlotState, SlotVotes, Voting,
     early::EarlyVotes,
     peers::Peers,
     progress::Progress,
@@ -9,7 +9,7 @@ use super::{
     window::Window,
 };
 use crate::{
-    Accusation, Effect, To,
+    Accusation, Effect, Outbox, To,
     wire::{
         Body, Command, Fetch, Header, Message, Payload, Phase, PrePrepare, Prepared, Record,
         Status, Vote, digest_of,
@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The view, the window and the slots of one replica. No method here advances a slot or calls back
 /// into the voting's state.
 #[derive(Clone)]
-pub struct OrderingState<C: Clone, V: Voting> {
+pub struct OrderingState<C: Command, V: Voting> {
     pub(crate) config: OrderingConfig,
     pub(crate) key: VoteSigner,
     /// The digest of the no-op.
@@ -34,6 +34,8 @@ pub struct OrderingState<C: Clone, V: Voting> {
     /// Boxed, so that moving the window moves only pointers.
     pub(crate) slots: BTreeMap<Slot, Box<SlotState<C, V::Votes>>>,
     pub(crate) progress: Progress,
+    /// The caller's outbox, while the engine handles an input.
+    pub(crate) out: Outbox<SlotEngine<C, V>>,
 
     /// `false` before the start, and after the replica has found its records rolled back.
     pub(super) started: bool,
@@ -66,6 +68,7 @@ impl<C: Command, V: Voting> OrderingState<C, V> {
             now: Time(0),
             slots: BTreeMap::new(),
             progress: Progress::new(config.view_timeout),
+            out: Outbox::new(),
             started: false,
             view: View(0),
             active: true,
@@ -171,12 +174,12 @@ impl<C: Command, V: Voting> OrderingState<C, V> {
         Message { instance: self.config.instance, body }
     }
 
-    pub(crate) fn send(&self, to: To, body: Body<C>, out: &mut Out<C, V>) {
-        out.send(to, self.message(body));
+    pub(crate) fn send(&mut self, to: To, body: Body<C>) {
+        self.out.send(to, self.message(body));
     }
 
     /// Asks peers for the command with this digest, unless this replica has just asked.
-    pub(crate) fn fetch(&mut self, slot: Slot, digest: Digest, out: &mut Out<C, V>) {
+    pub(crate) fn fetch(&mut self, slot: Slot, digest: Digest) {
         let (now, resend_after) = (self.now, self.config.resend_after());
         let fetched = &mut self.slot(slot).fetched;
         fetched.retain(|(_, at)| now.since(*at) < resend_after);
@@ -185,7 +188,7 @@ impl<C: Command, V: Voting> OrderingState<C, V> {
         }
         fetched.push((digest, now));
         let sources = V::payload_sources(&self.config, self.round);
-        self.send(sources, Body::Fetch(Fetch { slot, digest }), out);
+        self.send(sources, Body::Fetch(Fetch { slot, digest }));
     }
 
     /// Whether a vote is worth verifying. For a known slot of the current view, `is_wanted`
@@ -219,59 +222,64 @@ impl<C: Command, V: Voting> OrderingState<C, V> {
         self.peers.may_answer(self.now, peer)
     }
 
+    /// Persists a record about views, which belongs to no slot.
+    pub(crate) fn persist(&mut self, record: Record<C>) {
+        self.out.push(Effect::Persist { slot: None, record });
+    }
+
     /// Persists a proposal with its payload, before this replica votes for it.
-    pub(crate) fn persist_proposal(&mut self, proposal: PrePrepare<C>, out: &mut Out<C, V>) {
+    pub(crate) fn persist_proposal(&mut self, proposal: PrePrepare<C>) {
         let Header { slot, digest, .. } = proposal.vote.header;
         // This record holds the payload, even if an earlier record does too.
         let _ = self.slot(slot).record_payload(digest);
         let (slot, record) = (Some(slot), Record::Proposal(proposal));
-        out.push(match seeded(Bug::PrepareBeforeFsync) {
+        self.out.push(match seeded(Bug::PrepareBeforeFsync) {
             true => Effect::Note { slot, record },
             false => Effect::Persist { slot, record },
         });
     }
 
     /// Marks a slot as prepared and persists its certificate, before this replica votes to commit.
-    pub(crate) fn persist_prepared(&mut self, prepared: Prepared, out: &mut Out<C, V>) {
+    pub(crate) fn persist_prepared(&mut self, prepared: Prepared) {
         let slot = prepared.header.slot;
         self.slot(slot).prepared = Some(prepared.clone());
         let (slot, record) = (Some(slot), Record::Prepared(prepared));
-        out.push(match seeded(Bug::CommitBeforeFsync) {
+        self.out.push(match seeded(Bug::CommitBeforeFsync) {
             true => Effect::Note { slot, record },
             false => Effect::Persist { slot, record },
         });
     }
 
     /// Persists a payload of the slot, unless it is already recorded.
-    pub(crate) fn persist_payload(&mut self, slot: Slot, digest: Digest, out: &mut Out<C, V>) {
+    pub(crate) fn persist_payload(&mut self, slot: Slot, digest: Digest) {
         if let Some(command) = self.slots.get_mut(&slot).and_then(|it| it.record_payload(digest)) {
             let record = Record::Payload(Payload { slot, command, digest });
-            out.push(Effect::Persist { slot: Some(slot), record });
+            self.out.push(Effect::Persist { slot: Some(slot), record });
         }
     }
 
     /// Persists the slot's decision, unless it is already recorded.
-    pub(crate) fn persist_decision(&mut self, slot: Slot, out: &mut Out<C, V>) {
+    pub(crate) fn persist_decision(&mut self, slot: Slot) {
         if let Some(record) = self.slots.get_mut(&slot).and_then(|it| it.record_decision()) {
-            out.push(Effect::Persist { slot: Some(slot), record });
+            self.out.push(Effect::Persist { slot: Some(slot), record });
         }
     }
 
     /// Persists the newest stable certificate, if there is one.
-    pub(crate) fn persist_stable(&self, out: &mut Out<C, V>) {
+    pub(crate) fn persist_stable(&mut self) {
         if let Some(certificate) = self.window.known().certificate.clone() {
-            out.push(Effect::Persist { slot: None, record: Record::Stable(certificate) });
+            self.persist(Record::Stable(certificate));
         }
     }
 
     /// Leaves the current view and waits for the view `to`.
-    pub(crate) fn leave_view(&mut self, to: View, out: &mut Out<C, V>) {
-        out.push(Effect::Leave { to, proposer: None });
+    pub(crate) fn leave_view(&mut self, to: View) {
+        self.out.push(Effect::Leave { to, proposer: None });
         if self.leads() {
             // Commands that this primary never sent go back to the replica.
             let fresh = self.slots.iter().filter(|(slot, _)| !self.implied.contains_key(slot));
             let unsent = fresh.filter_map(|(_, slot)| slot.unsent());
-            out.extend(unsent.map(|command| Effect::Returned(C::clone(command))));
+            self.out.extend(unsent.map(|command| Effect::Returned(C::clone(command))));
         }
         let for_peer = self.active && self.peers.any_waits_alone(self.now) && !self.has_open_slot();
         self.progress.leave_view(for_peer);
@@ -306,31 +314,29 @@ impl<C: Command, V: Voting> OrderingState<C, V> {
     }
 
     /// Accuses the signer of two conflicting votes. Returns `true` the first time in a view.
-    pub(crate) fn accuse_double_vote(
-        &mut self,
-        phase: Phase,
-        first: Vote,
-        second: Vote,
-        out: &mut Out<C, V>,
-    ) -> bool {
+    pub(crate) fn accuse_double_vote(&mut self, phase: Phase, first: Vote, second: Vote) -> bool {
         let is_new = self.accused.insert((second.signer, phase));
         if is_new {
-            out.push(Effect::Accuse(V::accusation(&self.config, phase, first, second)));
+            self.out.push(Effect::Accuse(V::accusation(&self.config, phase, first, second)));
         }
         is_new
     }
 
     /// Accuses a replica of a message that no correct replica sends. This proves nothing to others.
-    pub(crate) fn accuse_malformed(&self, replica: ReplicaId, out: &mut Out<C, V>) {
-        out.push(Effect::Accuse(Accusation { replica, charge: "malformed", evidence: Vec::new() }));
+    pub(crate) fn accuse_malformed(&mut self, replica: ReplicaId) {
+        self.out.push(Effect::Accuse(Accusation {
+            replica,
+            charge: "malformed",
+            evidence: Vec::new(),
+        }));
     }
 
     /// Stops the engine, because peers hold a vote of this replica that its records lack. Somebody
     /// has rolled the records back.
-    pub(crate) fn halt_rolled_back(&mut self, out: &mut Out<C, V>) {
+    pub(crate) fn halt_rolled_back(&mut self) {
         self.started = false;
         let (replica, evidence) = (self.config.me, Vec::new());
-        out.push(Effect::Accuse(Accusation { replica, charge: "forgot-own-vote", evidence }));
+        self.out.push(Effect::Accuse(Accusation { replica, charge: "forgot-own-vote", evidence }));
     }
 }
 

@@ -1,11 +1,11 @@
 //! Sends this replica's `Status`, and pulls the decisions that it lacks.
 
-use super::{OrderingState, Out, Timer, Voting};
+use super::{OrderingState, Timer, Voting, ballots::tally};
 use crate::{
     Effect, To,
     wire::{Body, Command, Stage, Status},
 };
-use quorate_types::{ReplicaId, Slot, Tally};
+use quorate_types::{ReplicaId, Slot};
 use std::time::Duration;
 
 /// A replica below a certified slot asks for a state transfer when it has committed nothing for
@@ -28,41 +28,36 @@ impl StatusExchange {
     /// Arms the timer, unless it already fires soon enough.
     pub(super) fn arm<C: Command, V: Voting>(
         &mut self,
-        state: &OrderingState<C, V>,
+        state: &mut OrderingState<C, V>,
         has_open_slot: bool,
-        out: &mut Out<C, V>,
     ) {
         let is_busy =
             has_open_slot || !state.active || state.progress.suspects(state.now) || lags(state);
         let interval = if is_busy { state.config.status_busy } else { state.config.status_idle };
         if self.armed.is_none_or(|armed| armed > interval) {
             self.armed = Some(interval);
-            out.push(Effect::Timer { timer: Timer::Status, after: Some(interval) });
+            state.out.push(Effect::Timer { timer: Timer::Status, after: Some(interval) });
         }
     }
 
     /// Sends a status, and asks for decisions or for a state transfer if this replica lags.
-    pub(super) fn on_timer<C: Command, V: Voting>(
-        &mut self,
-        state: &mut OrderingState<C, V>,
-        out: &mut Out<C, V>,
-    ) {
+    pub(super) fn on_timer<C: Command, V: Voting>(&mut self, state: &mut OrderingState<C, V>) {
         state.round = state.round.wrapping_add(1);
         (self.armed, self.pull) = (None, None);
-        broadcast(state, out);
+        broadcast(state);
         if lags(state) && misses_decisions(state) {
             // Peers take turns, so one that lies about its position cannot block this replica.
             let ahead: Vec<ReplicaId> = state.peers.ahead_of(state.window.committed()).collect();
             let turn = usize::try_from(state.round).unwrap_or(0).checked_rem(ahead.len());
             if let Some(peer) = turn.and_then(|turn| ahead.get(turn)) {
-                self.pull_from(state, *peer, out);
+                self.pull_from(state, *peer);
             }
         }
         let known = state.window.known();
         let limit = state.config.status_busy.saturating_mul(STALLED_INTERVALS);
         if state.window.committed() < known.slot && state.progress.has_stalled_for(state.now, limit)
         {
-            out.push(Effect::Behind { stable: known.clone() });
+            state.out.push(Effect::Behind { stable: known.clone() });
             state.progress.on_transfer_request(state.now);
         }
     }
@@ -70,10 +65,9 @@ impl StatusExchange {
     /// Pulls from a peer that is ahead, and pulls again at once while its answers bring progress.
     pub(super) fn catch_up<C: Command, V: Voting>(
         &mut self,
-        state: &OrderingState<C, V>,
+        state: &mut OrderingState<C, V>,
         from: ReplicaId,
         status: &Status,
-        out: &mut Out<C, V>,
     ) {
         let committed = state.window.committed();
         if status.committed <= committed {
@@ -84,18 +78,17 @@ impl StatusExchange {
             Some((peer, before)) => peer == from && !status.pull && committed > before,
         };
         if should_pull {
-            self.pull_from(state, from, out);
+            self.pull_from(state, from);
         }
     }
 
     fn pull_from<C: Command, V: Voting>(
         &mut self,
-        state: &OrderingState<C, V>,
+        state: &mut OrderingState<C, V>,
         peer: ReplicaId,
-        out: &mut Out<C, V>,
     ) {
         self.pull = Some((peer, state.window.committed()));
-        state.send(To::One(peer), Body::Status(current(state, true)), out);
+        state.send(To::One(peer), Body::Status(current(state, true)));
     }
 }
 
@@ -122,17 +115,15 @@ pub(super) fn current<C: Command, V: Voting>(state: &OrderingState<C, V>, pull: 
 }
 
 /// Sends this replica's status to the recipients that the voting names.
-pub(super) fn broadcast<C: Command, V: Voting>(state: &OrderingState<C, V>, out: &mut Out<C, V>) {
-    state.send(V::broadcast(&state.config), Body::Status(current(state, false)), out);
+pub(super) fn broadcast<C: Command, V: Voting>(state: &mut OrderingState<C, V>) {
+    state.send(V::broadcast(&state.config), Body::Status(current(state, false)));
 }
 
 /// Whether state transfers keep failing, and no correct replica is known to hold the state.
 pub(super) fn is_state_lost<C: Command, V: Voting>(state: &OrderingState<C, V>) -> bool {
-    state.progress.failed_transfers() > FAILED_TRANSFERS_MAX && {
-        let mut holders = Tally::new(state.config.committee);
-        holders.extend(state.peers.holding(state.window.known().slot));
-        !V::includes_correct(&holders)
-    }
+    let holders = state.peers.holding(state.window.known().slot);
+    state.progress.failed_transfers() > FAILED_TRANSFERS_MAX
+        && !V::includes_correct(&tally(state.config.committee, holders))
 }
 
 fn lags<C: Command, V: Voting>(state: &OrderingState<C, V>) -> bool {

@@ -3,9 +3,9 @@
 //! A [`Voting`] that uses them supplies the quorum tests and the recipients in a [`ThreePhase`].
 
 use super::{
-    Counted, OrderingConfig, OrderingState, Out, SlotVotes, Step, VIEW_CHANGE_WINDOWS, ViewStart,
+    Counted, OrderingConfig, OrderingState, SlotVotes, Step, VIEW_CHANGE_WINDOWS, ViewStart,
     Voting,
-    ballots::{Ballots, distinct_signers},
+    ballots::{Ballots, count_vote, distinct_signers},
     slot::{Judgement, Proposal},
 };
 use crate::{
@@ -78,7 +78,6 @@ impl ThreePhase {
         &self,
         state: &mut OrderingState<C, V>,
         number: Slot,
-        out: &mut Out<C, V>,
     ) -> Option<Step> {
         let (noop, view, now) = (state.noop, state.view, state.now);
         let is_open = state.window.is_open(number);
@@ -86,19 +85,19 @@ impl ThreePhase {
         let proposal = slot.preprepare(&noop).filter(|_| is_open && !slot.is_decided_in(view))?;
         slot.sent_at = now;
         let header = proposal.vote.header;
-        state.persist_proposal(proposal.clone(), out);
+        state.persist_proposal(proposal.clone());
         if state.leads() {
             let to = (self.recipients)(&state.config, Phase::PrePrepare);
-            state.send(to, Body::PrePrepare(proposal), out);
+            state.send(to, Body::PrePrepare(proposal));
         } else {
             let vote = sign(state, Phase::Prepare, header);
             state.slot(number).votes.prepares.count(&vote);
-            state.send((self.recipients)(&state.config, Phase::Prepare), Body::Prepare(vote), out);
+            state.send((self.recipients)(&state.config, Phase::Prepare), Body::Prepare(vote));
             for vote in state.slot(number).votes.prepares.against(header) {
-                show_proposal(state, vote, out);
+                show_proposal(state, vote);
             }
         }
-        self.try_commit(state, number, out)
+        self.try_commit(state, number)
     }
 
     pub(crate) fn wants_commit<C: Command, V: Voting<Votes = PhaseVotes>>(
@@ -118,42 +117,23 @@ impl ThreePhase {
         &self,
         state: &mut OrderingState<C, V>,
         vote: Vote,
-        out: &mut Out<C, V>,
     ) -> Option<Step> {
         let Header { view, slot, .. } = vote.header;
-        if vote.signer == state.primary(view) || !state.admit_vote(&vote, || Body::Prepare(vote)) {
+        let is_backup = vote.signer != state.primary(view);
+        if !is_backup || !count_vote(state, Phase::Prepare, vote, |it| &mut it.prepares) {
             return None;
         }
-        match state.slot(slot).votes.prepares.count(&vote) {
-            Counted::New => {
-                show_proposal(state, vote, out);
-                return self.try_commit(state, slot, out);
-            }
-            Counted::Repeated => {}
-            Counted::Conflict(first) => {
-                state.accuse_double_vote(Phase::Prepare, first, vote, out);
-            }
-        }
-        None
+        show_proposal(state, vote);
+        self.try_commit(state, slot)
     }
 
     pub(crate) fn on_commit<C: Command, V: Voting<Votes = PhaseVotes>>(
         &self,
         state: &mut OrderingState<C, V>,
         vote: Vote,
-        out: &mut Out<C, V>,
     ) -> Option<Step> {
-        if !state.admit_vote(&vote, || Body::Commit(vote)) {
-            return None;
-        }
-        match state.slot(vote.header.slot).votes.commits.count(&vote) {
-            Counted::New => return self.try_decide(state, vote.header.slot),
-            Counted::Repeated => {}
-            Counted::Conflict(first) => {
-                state.accuse_double_vote(Phase::Commit, first, vote, out);
-            }
-        }
-        None
+        let is_new = count_vote(state, Phase::Commit, vote, |it| &mut it.commits);
+        is_new.then(|| self.try_decide(state, vote.header.slot))?
     }
 
     /// Persists the certificate and sends a `Commit` once the slot is prepared. This is the second
@@ -162,7 +142,6 @@ impl ThreePhase {
         &self,
         state: &mut OrderingState<C, V>,
         number: Slot,
-        out: &mut Out<C, V>,
     ) -> Option<Step> {
         let (view, now) = (state.view, state.now);
         if !state.active || !state.window.is_open(number) {
@@ -181,14 +160,14 @@ impl ThreePhase {
         }
         let prepared = Prepared {
             header,
-            proposal: Ballot { signer: vote.signer, signature: vote.signature },
+            proposal: vote.ballot(),
             prepares: prepares.of(header.digest).filter(|it| it.signer != vote.signer).collect(),
         };
         slot.sent_at = now;
-        state.persist_prepared(prepared, out);
+        state.persist_prepared(prepared);
         let commit = sign(state, Phase::Commit, header);
         state.slot(number).votes.commits.count(&commit);
-        state.send((self.recipients)(&state.config, Phase::Commit), Body::Commit(commit), out);
+        state.send((self.recipients)(&state.config, Phase::Commit), Body::Commit(commit));
         self.try_decide(state, number)
     }
 
@@ -279,15 +258,11 @@ pub(crate) fn wants_prepare<C: Command, V: Voting<Votes = PhaseVotes>>(
 
 /// Sends this replica's proposal to a backup that prepared another one. That backup then holds two
 /// proposals, which convict the primary.
-fn show_proposal<C: Command, V: Voting>(
-    state: &mut OrderingState<C, V>,
-    vote: Vote,
-    out: &mut Out<C, V>,
-) {
+fn show_proposal<C: Command, V: Voting>(state: &mut OrderingState<C, V>, vote: Vote) {
     let noop = state.noop;
     let Some(own) = state.slot(vote.header.slot).preprepare(&noop) else { return };
     if own.vote.header.digest != vote.header.digest && state.may_answer(vote.signer) {
-        state.send(To::One(vote.signer), Body::PrePrepare(own), out);
+        state.send(To::One(vote.signer), Body::PrePrepare(own));
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// How long to wait for a primary. The timeout doubles with each failed view, and returns to the
 /// base after a view that decides a slot.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ViewTimeout {
     base: Duration,
     failed: u32,

@@ -1,5 +1,6 @@
 //! Collects view-change messages.
 
+use super::ballots::tally;
 use quorate_types::{Committee, ReplicaId, Tally, View};
 use std::collections::BTreeMap;
 
@@ -55,8 +56,14 @@ impl<R> ViewChanges<R> {
     }
 
     /// The replicas that have left for a view above this one.
-    pub(crate) fn above(&self, view: View) -> impl Iterator<Item = ReplicaId> {
+    fn above(&self, view: View) -> impl Iterator<Item = ReplicaId> {
         self.newest.iter().filter(move |(_, (to, _))| *to > view).map(|(replica, _)| *replica)
+    }
+
+    /// Whether f + 1 replicas suspect the primary of this view, or have left for a higher one.
+    pub(crate) fn should_leave(&self, view: View, mut suspecting: Tally) -> bool {
+        suspecting.extend(self.above(view));
+        suspecting.has_one_correct()
     }
 
     /// The highest view above `current` that f + 1 replicas have left for or passed (PBFT, section
@@ -65,7 +72,7 @@ impl<R> ViewChanges<R> {
         let mut target = None;
         loop {
             let from = target.unwrap_or(current);
-            if !self.tally(self.above(from)).has_one_correct() {
+            if !tally(self.committee, self.above(from)).has_one_correct() {
                 return target;
             }
             target = self.newest.values().map(|(view, _)| *view).filter(|it| *it > from).min();
@@ -74,26 +81,19 @@ impl<R> ViewChanges<R> {
 
     /// Whether a quorum has left for this view or a higher one.
     pub(crate) fn quorum_reached(&self, view: View) -> bool {
-        let there = self.newest.iter().filter(|(_, (to, _))| *to >= view);
-        self.tally(there.map(|(replica, _)| *replica)).is_quorum()
+        tally(self.committee, self.from(view).map(|(replica, _)| replica)).is_quorum()
     }
 
     /// The messages for exactly this view, sorted by replica, if they come from a quorum.
     pub(crate) fn quorum_for(&self, view: View) -> Option<Vec<&R>> {
         let exact = || self.newest.iter().filter(move |(_, (to, _))| *to == view);
-        let quorum = self.tally(exact().map(|(replica, _)| *replica)).is_quorum();
+        let quorum = tally(self.committee, exact().map(|(replica, _)| *replica)).is_quorum();
         quorum.then(|| exact().map(|(_, (_, view_change))| view_change).collect())
     }
 
     /// Drops the messages for this view and lower ones.
     pub(crate) fn drop_through(&mut self, view: View) {
         self.newest.retain(|_, (to, _)| *to > view);
-    }
-
-    fn tally(&self, replicas: impl Iterator<Item = ReplicaId>) -> Tally {
-        let mut tally = Tally::new(self.committee);
-        tally.extend(replicas);
-        tally
     }
 }
 

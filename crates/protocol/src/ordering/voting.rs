@@ -1,24 +1,22 @@
-//! The interface between a [`SlotEngine`] and the rules by which its replicas vote.
+//! The interface between a [`SlotEngine`](super::SlotEngine) and the rules by which replicas vote.
 
-use super::{OrderingConfig, OrderingState, SlotEngine, SlotState};
+use super::{OrderingConfig, OrderingState, SlotState};
 use crate::{
-    Accusation, Outbox, Stable, To, Verdict,
+    Accusation, Stable, To, Verdict,
     wire::{Ballot, Body, Command, Header, Phase, Record, Stage, Status, Vote},
 };
 use quorate_crypto::counter::{Certified, CounterError, Request};
 use quorate_types::{Committee, Digest, QueueUsage, ReplicaId, Slot, Tally, View};
 use std::{collections::BTreeMap, fmt::Debug};
 
-/// The outbox of an engine that votes by `V`.
-pub type Out<C, V> = Outbox<SlotEngine<C, V>>;
-
 /// Decides how a proposal becomes a decision, and how a view changes.
 ///
-/// A `Voting` has its own state, and never calls the engine. It reads the [`OrderingState`], pushes
-/// its own records and messages, and returns a [`Step`] when a slot or a view advances. The engine
-/// carries out that step before it does anything else.
+/// A `Voting` has its own state, and never calls the engine. It reads the [`OrderingState`], emits
+/// its own records and messages through it, and returns a [`Step`] when a slot or a view advances.
+/// The engine carries out that step before it does anything else.
 ///
-/// The engine passes on every message and record that it does not handle itself.
+/// The engine passes on every message, record and timer that it does not handle itself. The
+/// provided methods suit replicas that sign their own votes and all talk to each other.
 pub trait Voting: Clone + Debug {
     /// The votes that a slot collects in the current view.
     type Votes: SlotVotes;
@@ -39,19 +37,32 @@ pub trait Voting: Clone + Debug {
     // Recipients and quorums.
 
     /// The recipients of a `Status`, and of the evidence against an equivocating primary.
-    fn broadcast(config: &OrderingConfig) -> To;
+    fn broadcast(_config: &OrderingConfig) -> To {
+        To::All
+    }
 
-    /// The replicas to ask for a missing payload. `round` rises with each attempt.
-    fn payload_sources(config: &OrderingConfig, round: u32) -> To;
+    /// The replicas to ask for a missing payload. By default these are f + 1 peers, so one of them
+    /// is correct, and each `round` picks the next group.
+    fn payload_sources(config: &OrderingConfig, round: u32) -> To {
+        let others: Vec<_> = config.committee.replicas().filter(|it| *it != config.me).collect();
+        let size = config.committee.one_correct();
+        let skip = usize::try_from(round).unwrap_or(0).saturating_mul(size);
+        let first = skip.checked_rem(others.len()).unwrap_or(0);
+        To::Group(others.into_iter().cycle().skip(first).take(size).collect())
+    }
 
     /// Whether at least one of these replicas is correct.
-    fn includes_correct(replicas: &Tally) -> bool;
+    fn includes_correct(replicas: &Tally) -> bool {
+        replicas.has_one_correct()
+    }
 
     /// Whether these votes prove a decision to any replica.
     fn proves_decision(config: &OrderingConfig, header: Header, votes: &[Ballot]) -> bool;
 
     /// Whether this replica has the key that checks this vote.
-    fn can_verify(config: &OrderingConfig, vote: &Vote) -> bool;
+    fn can_verify(_config: &OrderingConfig, _vote: &Vote) -> bool {
+        true
+    }
 
     /// The accusation for two votes of one replica for different digests.
     fn accusation(config: &OrderingConfig, phase: Phase, first: Vote, second: Vote) -> Accusation;
@@ -62,12 +73,7 @@ pub trait Voting: Clone + Debug {
     fn sign_proposal<C: Command>(state: &OrderingState<C, Self>, header: Header) -> Vote;
 
     /// Votes for the slot's proposal, which the replica has accepted.
-    fn vote<C: Command>(
-        &mut self,
-        state: &mut OrderingState<C, Self>,
-        slot: Slot,
-        out: &mut Out<C, Self>,
-    ) -> Option<Step>;
+    fn vote<C: Command>(&mut self, state: &mut OrderingState<C, Self>, slot: Slot) -> Option<Step>;
 
     /// Whether a message of this voting is worth verifying.
     fn wants<C: Command>(&self, state: &OrderingState<C, Self>, body: &Body<C>) -> bool;
@@ -78,7 +84,6 @@ pub trait Voting: Clone + Debug {
         state: &mut OrderingState<C, Self>,
         via: ReplicaId,
         body: Body<C>,
-        out: &mut Out<C, Self>,
     ) -> Option<Step>;
 
     /// Reacts to something that happened in the engine.
@@ -86,7 +91,6 @@ pub trait Voting: Clone + Debug {
         &mut self,
         state: &mut OrderingState<C, Self>,
         event: Event,
-        out: &mut Out<C, Self>,
     ) -> Option<Step>;
 
     /// This replica's votes to send again to a peer that has reached `stage` in the slot.
@@ -99,26 +103,27 @@ pub trait Voting: Clone + Debug {
     ) -> Vec<Body<C>>;
 
     /// Whether this voting needs the payload for a view change.
-    fn wants_payload(&self, slot: Slot, digest: Digest) -> bool;
+    fn wants_payload(&self, _slot: Slot, _digest: Digest) -> bool {
+        false
+    }
 
     // View changes.
 
     /// The first view in which a primary proposes, if nothing fails.
-    fn first_view(config: &OrderingConfig) -> View;
+    fn first_view(_config: &OrderingConfig) -> View {
+        View(0)
+    }
 
     /// Whether this replica has ever entered a view.
-    fn has_entered_view(&self) -> bool;
+    fn has_entered_view(&self) -> bool {
+        true
+    }
 
     /// Whether to leave `view`, given the replicas that suspect its primary.
     fn should_leave(&self, view: View, suspecting: Tally) -> bool;
 
     /// Leaves for the view `to`, if that is higher than the current one.
-    fn leave<C: Command>(
-        &mut self,
-        state: &mut OrderingState<C, Self>,
-        to: View,
-        out: &mut Out<C, Self>,
-    ) -> Option<Step>;
+    fn leave<C: Command>(&mut self, state: &mut OrderingState<C, Self>, to: View) -> Option<Step>;
 
     /// Whether enough replicas have left for this view that its primary's timeout runs.
     fn awaits_new_view(&self, config: &OrderingConfig, view: View) -> bool;
@@ -137,14 +142,18 @@ pub trait Voting: Clone + Debug {
     // Records and restarts.
 
     /// Whether this replica has voted for the slot's accepted proposal, which is of `view`.
-    fn has_voted<C: Command>(slot: &SlotState<C, Self::Votes>, view: View) -> bool;
+    fn has_voted<C: Command>(_slot: &SlotState<C, Self::Votes>, _view: View) -> bool {
+        true
+    }
 
     /// Whether the slot's decision must be durable before the engine emits it.
     fn must_persist_decision<C: Command>(slot: &SlotState<C, Self::Votes>) -> bool;
 
     /// Whether the records must hold all of this replica's votes in `view`. If so, an own vote that
     /// they lack proves a rollback.
-    fn has_records_of<C: Command>(&self, state: &OrderingState<C, Self>, view: View) -> bool;
+    fn has_records_of<C: Command>(&self, _state: &OrderingState<C, Self>, _view: View) -> bool {
+        true
+    }
 
     /// The records about views that a restart needs.
     fn records<C: Command>(&self) -> Vec<Record<C>>;
@@ -245,6 +254,8 @@ pub enum Event {
     WindowMoved,
     /// The status timer has fired.
     StatusTimer,
+    /// The voting's own timer with this number has fired.
+    Timer(u8),
     /// The engine has carried out a [`Step::Enter`].
     Entered,
     /// The engine has carried out a [`Step::Stable`].

@@ -20,7 +20,7 @@ use quorate_types::Slot;
 /// It jumps ahead only when it is more than a window below a slot `known` to be certified, because
 /// peers keep no older records. It moves back if the replica then gets the state of a certified
 /// slot within a window of `known`. In that case `low` stays where it is for the rest of the view.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Window {
     size: u64,
     stable: Stable,
@@ -35,15 +35,7 @@ pub(crate) struct Window {
 impl Window {
     /// A window of `size` slots (at least 1) right above genesis.
     pub(crate) fn new(size: u64) -> Self {
-        Self {
-            size: size.max(1),
-            stable: Stable::genesis(),
-            known: Stable::genesis(),
-            next: None,
-            opened_at: Slot(0),
-            committed: Slot(0),
-            forgotten: Slot(0),
-        }
+        Self { size: size.max(1), ..Self::default() }
     }
 
     /// How many slots it spans.

@@ -3,8 +3,7 @@
 use super::{voting::PHASES, *};
 use crate::{
     Effect, Input, Outbox, Protocol, To,
-    adversary::{Behaviour, Byzantine},
-    conformance::{self, Conditions, Network, Random, Subject, certificate},
+    conformance::{self, Behaviour, Byzantine, Conditions, Network, Random, Subject, certificate},
     ordering::{
         SlotState, Timer,
         three_phase::{PhaseVotes, choose},

@@ -2,11 +2,9 @@
 
 use super::evidence;
 use crate::{
-    Accusation, Effect, To,
+    Accusation, To,
     ordering::{
-        self, Event, OrderingConfig, OrderingState, SlotState, Step, ViewChanges, ViewStart,
-        Voting,
-        ballots::rotating_group,
+        Event, OrderingConfig, OrderingState, SlotState, Step, ViewChanges, ViewStart, Voting,
         three_phase::{self, PhaseVotes, ThreePhase, choose},
     },
     wire::{
@@ -15,13 +13,12 @@ use crate::{
     },
 };
 use quorate_types::{
-    Committee, Digest, QueueUsage, ReplicaId, Slot, Tally, View,
+    Committee, QueueUsage, ReplicaId, Slot, Tally, View,
     bug::{Bug, seeded},
 };
 use std::sync::Arc;
 
 type State<C> = OrderingState<C, PbftVoting>;
-type Out<C> = ordering::Out<C, PbftVoting>;
 
 /// Every step takes a quorum, and every vote goes to all replicas.
 pub(super) const PHASES: ThreePhase = ThreePhase {
@@ -55,11 +52,10 @@ impl PbftVoting {
         &mut self,
         state: &mut State<C>,
         message: ViewChange,
-        out: &mut Out<C>,
     ) -> Option<Step> {
         let (signer, view) = (message.signer, message.view);
         if !PHASES.is_valid_view_change(&state.config, &message) {
-            state.accuse_malformed(signer, out);
+            state.accuse_malformed(signer);
             return None;
         }
         if !state.is_ahead(view) || !self.view_changes.insert(signer, view, message) {
@@ -67,8 +63,8 @@ impl PbftVoting {
         }
         match self.view_changes.join(state.view()) {
             // Section 4.5.2: f + 1 replicas have left for higher views, so a correct one has.
-            Some(to) => self.leave(state, to, out),
-            None => self.try_new_view(state, out),
+            Some(to) => self.leave(state, to),
+            None => self.try_new_view(state),
         }
     }
 
@@ -78,7 +74,7 @@ impl PbftVoting {
     /// holds, and then the view proposes nothing below that slot. So a primary whose state
     /// transfers fail waits up to half a view timeout for more messages, and takes those that begin
     /// lowest.
-    fn try_new_view<C: Command>(&mut self, state: &mut State<C>, out: &mut Out<C>) -> Option<Step> {
+    fn try_new_view<C: Command>(&mut self, state: &mut State<C>) -> Option<Step> {
         if !state.is_next_primary() {
             return None;
         }
@@ -94,17 +90,12 @@ impl PbftVoting {
         let (view, view_changes) = (state.view(), chosen.into_iter().cloned().collect());
         let mut message = NewView { view, view_changes, signer: me, signature: UNSIGNED };
         message.signature = state.key.sign(&message.statement(domain, instance));
-        Some(self.enter(state, message, out))
+        Some(self.enter(state, message))
     }
 
-    fn on_new_view<C: Command>(
-        &mut self,
-        state: &mut State<C>,
-        message: NewView,
-        out: &mut Out<C>,
-    ) -> Option<Step> {
+    fn on_new_view<C: Command>(&mut self, state: &mut State<C>, message: NewView) -> Option<Step> {
         if !PHASES.is_valid_new_view(&state.config, &message) {
-            state.accuse_malformed(message.signer, out);
+            state.accuse_malformed(message.signer);
             return None;
         }
         if !state.is_ahead(message.view) {
@@ -112,27 +103,22 @@ impl PbftVoting {
         }
         if message.view > state.view() {
             if message.view_changes.iter().any(|it| it.signer == state.config.me) {
-                state.halt_rolled_back(out);
+                state.halt_rolled_back();
                 return None;
             }
-            state.leave_view(message.view, out);
+            state.leave_view(message.view);
         }
-        Some(self.enter(state, message, out))
+        Some(self.enter(state, message))
     }
 
     /// Enters the view that this replica waits for, by its valid new-view message.
-    fn enter<C: Command>(
-        &mut self,
-        state: &mut State<C>,
-        message: NewView,
-        out: &mut Out<C>,
-    ) -> Step {
+    fn enter<C: Command>(&mut self, state: &mut State<C>, message: NewView) -> Step {
         state.enter_view(true);
         self.own_view_change = None;
         self.view_changes.drop_through(message.view);
-        out.push(Effect::Persist { slot: None, record: Record::NewView(message.clone()) });
+        state.persist(Record::NewView(message.clone()));
         if state.leads() {
-            state.send(To::All, Body::NewView(message.clone()), out);
+            state.send(To::All, Body::NewView(message.clone()));
         }
         let start = choose(&message.view_changes, state.noop);
         self.new_view = Some(Arc::new(message));
@@ -151,24 +137,8 @@ impl Voting for PbftVoting {
         Self::new(config.committee)
     }
 
-    fn broadcast(_: &OrderingConfig) -> To {
-        To::All
-    }
-
-    fn payload_sources(config: &OrderingConfig, round: u32) -> To {
-        rotating_group(config, round)
-    }
-
-    fn includes_correct(replicas: &Tally) -> bool {
-        replicas.has_one_correct()
-    }
-
     fn proves_decision(config: &OrderingConfig, header: Header, votes: &[Ballot]) -> bool {
         PHASES.proves_decision(config.committee, header.view, votes)
-    }
-
-    fn can_verify(_: &OrderingConfig, _: &Vote) -> bool {
-        true
     }
 
     fn accusation(config: &OrderingConfig, phase: Phase, first: Vote, second: Vote) -> Accusation {
@@ -179,13 +149,8 @@ impl Voting for PbftVoting {
         three_phase::sign(state, Phase::PrePrepare, header)
     }
 
-    fn vote<C: Command>(
-        &mut self,
-        state: &mut State<C>,
-        slot: Slot,
-        out: &mut Out<C>,
-    ) -> Option<Step> {
-        PHASES.vote(state, slot, out)
+    fn vote<C: Command>(&mut self, state: &mut State<C>, slot: Slot) -> Option<Step> {
+        PHASES.vote(state, slot)
     }
 
     fn wants<C: Command>(&self, state: &State<C>, body: &Body<C>) -> bool {
@@ -209,29 +174,23 @@ impl Voting for PbftVoting {
         state: &mut State<C>,
         _via: ReplicaId,
         body: Body<C>,
-        out: &mut Out<C>,
     ) -> Option<Step> {
         match body {
             // Section 4.2.
-            Body::Prepare(vote) => PHASES.on_prepare(state, vote, out),
-            Body::Commit(vote) => PHASES.on_commit(state, vote, out),
+            Body::Prepare(vote) => PHASES.on_prepare(state, vote),
+            Body::Commit(vote) => PHASES.on_commit(state, vote),
             // Section 4.4.
-            Body::ViewChange(message) => self.on_view_change(state, message, out),
-            Body::NewView(message) => self.on_new_view(state, message, out),
+            Body::ViewChange(message) => self.on_view_change(state, message),
+            Body::NewView(message) => self.on_new_view(state, message),
             _ => None,
         }
     }
 
-    fn on_event<C: Command>(
-        &mut self,
-        state: &mut State<C>,
-        event: Event,
-        out: &mut Out<C>,
-    ) -> Option<Step> {
+    fn on_event<C: Command>(&mut self, state: &mut State<C>, event: Event) -> Option<Step> {
         match event {
-            Event::StatusTimer => self.try_new_view(state, out),
+            Event::StatusTimer => self.try_new_view(state),
             Event::Resuming => {
-                state.send(To::All, Body::ViewChange(self.own_view_change.clone()?), out);
+                state.send(To::All, Body::ViewChange(self.own_view_change.clone()?));
                 None
             }
             _ => None,
@@ -248,40 +207,22 @@ impl Voting for PbftVoting {
         three_phase::own_votes(state, slot, stage)
     }
 
-    fn wants_payload(&self, _: Slot, _: Digest) -> bool {
-        false
+    fn should_leave(&self, view: View, suspecting: Tally) -> bool {
+        self.view_changes.should_leave(view, suspecting)
     }
 
-    fn first_view(_: &OrderingConfig) -> View {
-        View(0)
-    }
-
-    fn has_entered_view(&self) -> bool {
-        true
-    }
-
-    fn should_leave(&self, view: View, mut suspecting: Tally) -> bool {
-        suspecting.extend(self.view_changes.above(view));
-        suspecting.has_one_correct()
-    }
-
-    fn leave<C: Command>(
-        &mut self,
-        state: &mut State<C>,
-        to: View,
-        out: &mut Out<C>,
-    ) -> Option<Step> {
+    fn leave<C: Command>(&mut self, state: &mut State<C>, to: View) -> Option<Step> {
         if to <= state.view() {
             return None;
         }
-        state.leave_view(to, out);
+        state.leave_view(to);
         let message = three_phase::view_change(state);
         self.keep_own(message.clone());
         if !seeded(Bug::ViewChangeNotPersisted) {
-            out.push(Effect::Persist { slot: None, record: Record::ViewChange(message.clone()) });
+            state.persist(Record::ViewChange(message.clone()));
         }
-        state.send(To::All, Body::ViewChange(message), out);
-        self.try_new_view(state, out)
+        state.send(To::All, Body::ViewChange(message));
+        self.try_new_view(state)
     }
 
     fn awaits_new_view(&self, _: &OrderingConfig, view: View) -> bool {
@@ -300,16 +241,8 @@ impl Voting for PbftVoting {
         })
     }
 
-    fn has_voted<C: Command>(_: &SlotState<C, PhaseVotes>, _: View) -> bool {
-        true
-    }
-
     fn must_persist_decision<C: Command>(slot: &SlotState<C, PhaseVotes>) -> bool {
         !slot.is_durable()
-    }
-
-    fn has_records_of<C: Command>(&self, _: &State<C>, _: View) -> bool {
-        true
     }
 
     fn records<C: Command>(&self) -> Vec<Record<C>> {

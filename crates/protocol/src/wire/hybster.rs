@@ -1,6 +1,9 @@
 //! Hybster's messages, the statements that they sign, and the requests to a trusted counter.
 
-use super::{Ballot, Header, Prepared, UNSIGNED};
+use super::{
+    Ballot, Header, Prepared, UNSIGNED,
+    message::{hash_of, stable_claim},
+};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{
     Claim, Domain, VoteSigner,
@@ -10,7 +13,6 @@ use quorate_types::{
     Digest, Multisignature, PublicKey, ReplicaId, Signature, Slot, StableCertificate, View,
     Wire as _,
 };
-use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
 
 /// A move of a counter from its last value to the beginning of a view.
@@ -45,7 +47,7 @@ impl ViewSummary {
     /// The digest that an acknowledgement signs.
     #[must_use]
     pub fn digest(&self) -> Digest {
-        Digest(Sha256::digest(self.to_wire()).into())
+        hash_of(self)
     }
 
     /// The digests that the primary must propose again, with their slots.
@@ -210,27 +212,12 @@ pub fn vote_claim(
     domain: &Domain,
     instance: u32,
     header: Header,
-    (signer, key): (ReplicaId, Option<PublicKey>),
-    signature: Signature,
+    Ballot { signer, signature }: Ballot,
+    key: Option<PublicKey>,
 ) -> Claim {
     let Some(key) = key else { return Claim::Broken("a vote of a counter that nobody knows") };
     let bytes = statement(domain.origin(), &vote_request(instance, header), Value::default());
     Claim::Counter { signer, key, bytes, signature }
-}
-
-fn stable_claim(
-    instance: u32,
-    stable: Slot,
-    certificate: Option<&Arc<StableCertificate>>,
-    out: &mut Vec<Claim>,
-) {
-    match certificate {
-        None if stable == Slot(0) => {}
-        Some(certificate) if certificate.position(instance) == Some(stable) => {
-            out.push(Claim::Stable(Arc::clone(certificate)));
-        }
-        _ => out.push(Claim::Broken("a stable slot without its certificate")),
-    }
 }
 
 impl Ack {
@@ -241,8 +228,10 @@ impl Ack {
     /// Signs an acknowledgement.
     #[must_use]
     pub fn sign(
-        (domain, instance): (&Domain, u32),
-        (view, digest): (View, Digest),
+        domain: &Domain,
+        instance: u32,
+        view: View,
+        digest: Digest,
         signer: ReplicaId,
         key: &VoteSigner,
     ) -> Self {
@@ -281,11 +270,7 @@ impl HybsterViewChange {
         let Self { view, key, signer, signature, .. } = *self;
         let fields = (&self.stable, &self.certificate, &self.entries, &self.base);
         let rest = (&self.endorsement, &self.moves, &self.pending_keys, &self.signer);
-        let mut bytes = Vec::new();
-        // Appending to a Vec cannot fail; see `Wire::to_wire`.
-        let _ = (fields, rest).serialize(&mut bytes);
-        let digest = Digest(Sha256::digest(&bytes).into());
-        KeyAnnouncement { view, key, digest, signer, signature }
+        KeyAnnouncement { view, key, digest: hash_of(&(fields, rest)), signer, signature }
     }
 
     /// The signatures and certificates to verify.
@@ -304,10 +289,8 @@ impl HybsterViewChange {
         base.claims(domain, instance, out);
         for entry in self.entries.iter().filter(|entry| !is_uncertified(entry, self.signer)) {
             let votes = std::iter::once(&entry.proposal).chain(&entry.prepares);
-            out.extend(votes.map(|vote| {
-                let voter = (vote.signer, base.summary.key(vote.signer));
-                vote_claim(domain, instance, entry.header, voter, vote.signature)
-            }));
+            let key = |vote: &Ballot| base.summary.key(vote.signer);
+            out.extend(votes.map(|it| vote_claim(domain, instance, entry.header, *it, key(it))));
         }
     }
 }
@@ -316,10 +299,7 @@ impl HybsterNewView {
     /// What the primary signs: the view, and the hash of the view-change messages.
     #[must_use]
     pub fn statement(&self, domain: &Domain, instance: u32) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        // Appending to a Vec cannot fail; see `Wire::to_wire`.
-        let _ = (&self.view_changes, &self.signer).serialize(&mut bytes);
-        let digest = Digest(Sha256::digest(&bytes).into());
+        let digest = hash_of(&(&self.view_changes, &self.signer));
         domain.statement("quorate-hybster-opening/1", &(instance, self.view, digest))
     }
 

@@ -11,7 +11,7 @@ use quorate_types::{
     bug::{Bug, seeded},
 };
 use sha2::{Digest as _, Sha256};
-use std::{collections::BTreeSet, io::BufWriter, sync::Arc};
+use std::{collections::BTreeSet, io::BufWriter, slice, sync::Arc};
 
 /// A message of one protocol instance.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
@@ -132,11 +132,14 @@ impl Vote {
         Self { header, signer: me, signature }
     }
 
+    pub(crate) fn ballot(&self) -> Ballot {
+        Ballot { signer: self.signer, signature: self.signature }
+    }
+
     pub(crate) fn claim(&self, domain: &Domain, instance: u32, phase: Phase) -> Claim {
         if let Some(counters) = domain.counters() {
             let key = counters.key(instance, self.header.view, self.signer);
-            let who = (self.signer, key);
-            return vote_claim(domain, instance, self.header, who, self.signature);
+            return vote_claim(domain, instance, self.header, self.ballot(), key);
         }
         let bytes = self.header.statement(domain, instance, phase);
         Claim::Vote { signer: self.signer, bytes, signature: self.signature }
@@ -234,30 +237,11 @@ pub struct ViewChange {
 }
 
 impl ViewChange {
-    /// The statement's kind.
-    pub const KIND: &'static str = "quorate-pbft-view-change/1";
-
     /// What the sender signs: the view, and the hash of the rest.
     #[must_use]
     pub fn statement(&self, domain: &Domain, instance: u32) -> Vec<u8> {
         let fields = (&self.stable, &self.certificate, &self.prepared, &self.signer);
-        domain.statement(Self::KIND, &(instance, self.view, hash_of(&fields)))
-    }
-
-    fn votes(&self, votes: &mut BTreeSet<(Phase, Vote)>) {
-        votes.extend(self.prepared.iter().flat_map(Prepared::votes));
-    }
-
-    fn own_claims(&self, domain: &Domain, instance: u32, out: &mut Vec<Claim>) {
-        let bytes = self.statement(domain, instance);
-        out.push(Claim::Vote { signer: self.signer, bytes, signature: self.signature });
-        match &self.certificate {
-            None if self.stable == Slot(0) => {}
-            Some(certificate) if certificate.position(instance) == Some(self.stable) => {
-                out.push(Claim::Stable(Arc::clone(certificate)));
-            }
-            _ => out.push(Claim::Broken("a stable slot without its certificate")),
-        }
+        domain.statement("quorate-pbft-view-change/1", &(instance, self.view, hash_of(&fields)))
     }
 }
 
@@ -275,14 +259,11 @@ pub struct NewView {
 }
 
 impl NewView {
-    /// The statement's kind.
-    pub const KIND: &'static str = "quorate-pbft-new-view/1";
-
     /// What the primary signs: the view, and the hash of the view-change messages.
     #[must_use]
     pub fn statement(&self, domain: &Domain, instance: u32) -> Vec<u8> {
         let fields = (&self.view_changes, &self.signer);
-        domain.statement(Self::KIND, &(instance, self.view, hash_of(&fields)))
+        domain.statement("quorate-pbft-new-view/1", &(instance, self.view, hash_of(&fields)))
     }
 }
 
@@ -340,11 +321,39 @@ pub struct Payload<C: Clone> {
     pub digest: Digest,
 }
 
-fn hash_of(fields: &impl BorshSerialize) -> Digest {
+pub(super) fn hash_of(fields: &impl BorshSerialize) -> Digest {
     let mut bytes = Vec::new();
     // Appending to a Vec cannot fail; see `Wire::to_wire`.
     let _ = fields.serialize(&mut bytes);
     Digest(Sha256::digest(&bytes).into())
+}
+
+/// Claims that the certificate proves the stable slot. Only genesis needs none.
+pub(super) fn stable_claim(
+    instance: u32,
+    stable: Slot,
+    certificate: Option<&Arc<StableCertificate>>,
+    out: &mut Vec<Claim>,
+) {
+    match certificate {
+        None if stable == Slot(0) => {}
+        Some(certificate) if certificate.position(instance) == Some(stable) => {
+            out.push(Claim::Stable(Arc::clone(certificate)));
+        }
+        _ => out.push(Claim::Broken("a stable slot without its certificate")),
+    }
+}
+
+fn claim_view_changes(domain: &Domain, instance: u32, all: &[ViewChange], out: &mut Vec<Claim>) {
+    for message in all {
+        let bytes = message.statement(domain, instance);
+        out.push(Claim::Vote { signer: message.signer, bytes, signature: message.signature });
+        stable_claim(instance, message.stable, message.certificate.as_ref(), out);
+    }
+    // View-change messages share most of their votes, so each vote is checked once.
+    let votes: BTreeSet<_> =
+        all.iter().flat_map(|it| &it.prepared).flat_map(Prepared::votes).collect();
+    out.extend(votes.iter().map(|(phase, vote)| vote.claim(domain, instance, *phase)));
 }
 
 fn claim_digest_matches<C: Wire>(command: Option<&C>, digest: Digest, out: &mut Vec<Claim>) {
@@ -387,26 +396,11 @@ impl<C: Command> Claims for Message<C> {
                 let votes = commits.iter().map(|ballot| ballot.vote(*header));
                 out.extend(votes.map(|vote| vote.claim(domain, instance, Phase::Commit)));
             }
-            Body::ViewChange(view_change) => {
-                view_change.own_claims(domain, instance, out);
-                let mut votes = BTreeSet::new();
-                view_change.votes(&mut votes);
-                out.extend(votes.iter().map(|(phase, vote)| vote.claim(domain, instance, *phase)));
-            }
-            Body::NewView(new_view) => {
+            Body::ViewChange(it) => claim_view_changes(domain, instance, slice::from_ref(it), out),
+            Body::NewView(new_view @ NewView { signer, signature, .. }) => {
                 let bytes = new_view.statement(domain, instance);
-                out.push(Claim::Vote {
-                    signer: new_view.signer,
-                    bytes,
-                    signature: new_view.signature,
-                });
-                // View-change messages share most of their votes, so each vote is checked once.
-                let mut votes = BTreeSet::new();
-                for view_change in &new_view.view_changes {
-                    view_change.own_claims(domain, instance, out);
-                    view_change.votes(&mut votes);
-                }
-                out.extend(votes.iter().map(|(phase, vote)| vote.claim(domain, instance, *phase)));
+                out.push(Claim::Vote { signer: *signer, bytes, signature: *signature });
+                claim_view_changes(domain, instance, &new_view.view_changes, out);
             }
             Body::HybsterViewChange(view_change) => view_change.claims(domain, instance, out),
             Body::HybsterNewView(new_view) => new_view.claims(domain, instance, out),
@@ -424,9 +418,7 @@ impl<C: Command> Claims for Message<C> {
                     command.claims(domain, out);
                 }
             }
-            Body::Stable(certificate) => {
-                out.push(Claim::Stable(Arc::clone(certificate)));
-            }
+            Body::Stable(certificate) => out.push(Claim::Stable(Arc::clone(certificate))),
             Body::ReinstateVotes(votes) => out.extend(votes.iter().map(|vote| vote.claim(domain))),
             Body::Status(_) | Body::Statuses(..) | Body::Fetch(_) => {}
         }

@@ -32,8 +32,7 @@ pub(crate) fn digest(answer: &Response) -> Digest {
 
 /// Reduces an instance's answer to what a proof covers. Returns a 502 if no proof can cover it.
 #[must_use]
-pub fn admit(rules: &Rules, request: &Request, answer: Response) -> Response {
-    let mut answer = answer;
+pub fn admit(rules: &Rules, request: &Request, mut answer: Response) -> Response {
     answer.fields.retain(|(name, _)| !name.eq_ignore_ascii_case(FIRST_ANSWER));
     let mut answer = rules.headers().response(request, answer);
     if response_content(&request.method, &answer).is_empty() {
@@ -68,11 +67,8 @@ pub(crate) fn admitted(
         }
         let answer = admit(rules, request, given?);
         bytes = bytes.saturating_add(answer.body.len());
-        Some(if bytes > slot_bytes_max(rules.version) {
-            TOO_LARGE.covered(rules, request)
-        } else {
-            answer
-        })
+        let fits = bytes <= slot_bytes_max(rules.version);
+        Some(if fits { answer } else { TOO_LARGE.covered(rules, request) })
     };
     calls.iter().map(one).collect()
 }
@@ -111,7 +107,8 @@ pub fn was_called(chain: ChainRules, exchange: &Exchange) -> bool {
     if answer.field(FIRST_ANSWER).is_some() {
         return false;
     }
-    !(problem && RESERVED.not_executed().any(|own| equals_error(&exchange.request, answer, own)))
+    let mut not_executed = RESERVED.iter().take(NOT_EXECUTED);
+    !(problem && not_executed.any(|own| equals_error(&exchange.request, answer, own)))
 }
 
 /// Whether a logged answer says that too few instances answered.
@@ -119,7 +116,7 @@ pub fn was_called(chain: ChainRules, exchange: &Exchange) -> bool {
 pub fn is_unanswered(answer: &Response) -> bool {
     // The answer to a `HEAD` keeps only the length of its body.
     let length = || answer.field("content-length").and_then(|length| length.parse().ok());
-    let silent = RESERVED.silent();
+    let [silent, ..] = &*RESERVED;
     answer.status == silent.status
         && (answer.body == silent.body
             || answer.body.is_empty() && length() == Some(silent.body.len()))
@@ -127,29 +124,20 @@ pub fn is_unanswered(answer: &Response) -> bool {
 
 /// Whether an answer equals one of the errors that only the replicas may give.
 pub(crate) fn is_reserved(request: &Request, answer: &Response) -> bool {
-    RESERVED.0.iter().any(|own| equals_error(request, answer, own))
+    RESERVED.iter().any(|own| equals_error(request, answer, own))
 }
 
 /// The errors that only the replicas may give. They are built once, because every answer is
-/// compared with them. The first four mean that no instance executed the request.
-struct Reserved([Response; 7]);
-
-static RESERVED: LazyLock<Reserved> = LazyLock::new(|| {
+/// compared with them.
+static RESERVED: LazyLock<[Response; 7]> = LazyLock::new(|| {
     let [disagree, silent, too_large, uncoverable] =
         [DISAGREE, SILENT, TOO_LARGE, UNCOVERABLE].map(Substitute::problem);
     let (key, signature, table) = (key_reused(), signature_outside_window(), replay_table_full());
-    Reserved([key, signature, table, silent, disagree, too_large, uncoverable])
+    [silent, key, signature, table, disagree, too_large, uncoverable]
 });
 
-impl Reserved {
-    fn silent(&self) -> &Response {
-        &self.0[3]
-    }
-
-    fn not_executed(&self) -> impl Iterator<Item = &Response> {
-        self.0.iter().take(4)
-    }
-}
+/// This many errors at the start of [`RESERVED`] mean that no instance executed the request.
+const NOT_EXECUTED: usize = 4;
 
 /// Whether an answer equals one of the replicas' errors. For `HEAD`, only its length is left.
 pub(crate) fn equals_error(request: &Request, answer: &Response, own: &Response) -> bool {

@@ -309,11 +309,7 @@ impl Outcomes {
         let replicas = self.config.committee.replicas();
         self.absent = replicas.filter(|it| !known.reports.contains_key(it)).collect();
         for report in known.reports.values() {
-            out.push(Effect::Heard {
-                slot,
-                replica: report.reporter,
-                heard: known.compare(report),
-            });
+            out.push(known.compare(slot, report));
         }
         let answers = known.answers_of_others();
         // The reports prove the answers to a peer that asks after a power loss, when no instance
@@ -428,11 +424,7 @@ impl Outcomes {
             Some(_) => {}
             None => {
                 if !known.agreed.is_empty() {
-                    out.push(Effect::Heard {
-                        slot,
-                        replica: reporter,
-                        heard: known.compare(&report),
-                    });
+                    out.push(known.compare(slot, &report));
                 }
                 known.reports.insert(reporter, report);
             }

@@ -86,20 +86,21 @@ impl SlotReports {
         self.agreed.iter().enumerate().map(matches).collect()
     }
 
-    /// Compares a report with the agreed results.
-    pub(super) fn compare(&self, report: &Report) -> Heard {
+    /// Tells the driver how a report on this slot compares with the agreed results.
+    pub(super) fn compare<P: Protocol>(&self, slot: Slot, report: &Report) -> Effect<P> {
         let mut pairs = self.agreed.iter().zip(&report.answers);
         let differs = |(agreed, answer): (&Agreed, &Option<Digest>)| {
             agreed.digest().zip(*answer).is_some_and(|(agreed, answer)| agreed != answer)
         };
-        if report.answers.len() != self.agreed.len() || pairs.any(differs) {
+        let heard = if report.answers.len() != self.agreed.len() || pairs.any(differs) {
             Heard::Differs
         } else if report.answers.contains(&None) {
             // This also names the silent instances when too few answered for any agreement.
             Heard::Silent
         } else {
             Heard::Agrees
-        }
+        };
+        Effect::Heard { slot, replica: report.reporter, heard }
     }
 
     pub(super) fn find_answer(&self, digest: Digest) -> Option<&Response> {
@@ -123,7 +124,7 @@ impl SlotReports {
 }
 
 /// The slot whose answers execution waits for.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Awaited {
     pub(super) slot: Slot,
     pub(super) calls: Arc<Vec<Call>>,
@@ -145,17 +146,7 @@ pub(super) struct Awaited {
 
 impl Awaited {
     pub(super) fn new(slot: Slot, calls: Arc<Vec<Call>>) -> Self {
-        Self {
-            slot,
-            calls,
-            agreed: None,
-            fetched: BTreeMap::new(),
-            requests: BTreeMap::new(),
-            inconclusive_since: None,
-            has_waited: false,
-            owed_since: None,
-            proposed_in: None,
-        }
+        Self { slot, calls, ..Self::default() }
     }
 
     pub(super) fn check_invariants(&self) {

@@ -4,15 +4,15 @@
 //! correct replica admits a request, every correct replica accepts it in a proposal.
 
 use crate::{
-    config::Config,
+    config::{Config, Limits},
     outcomes::{deploy, outcome},
     recovery::rejoin,
 };
 use quorate_crypto::Verified;
-use quorate_proof::{ChainRules, FieldRules, client_signature::rules_of_signature};
+use quorate_proof::{FieldRules, client_signature::rules_of_signature};
 use quorate_protocol::Verdict;
-use quorate_types::{Acceptance, Batch, Committee, Item, Refusal, Rejoin, Request, UnixMillis};
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use quorate_types::{Acceptance, Batch, Item, Refusal, Rejoin, Request, UnixMillis};
+use std::{collections::BTreeSet, sync::Arc};
 
 /// A request whose signatures are verified, but which is not admitted yet.
 #[derive(Clone, Debug)]
@@ -67,30 +67,14 @@ fn once_each(batch: &Batch) -> bool {
 /// The rules of admission.
 #[derive(Clone, Debug)]
 pub struct Admission {
-    coverage: quorate_proof::Coverage,
-    committee: Committee,
-    body_max: usize,
-    items_max: usize,
-    bytes_max: usize,
-    clock_skew_max: Duration,
-    instances: bool,
-    rules: ChainRules,
+    config: Config,
 }
 
 impl Admission {
     /// Takes the rules from a configuration.
     #[must_use]
     pub fn new(config: &Config) -> Self {
-        Self {
-            coverage: config.coverage.clone(),
-            committee: config.committee,
-            body_max: config.limits.body_max,
-            items_max: config.limits.batch_items_max,
-            bytes_max: config.limits.batch_bytes_max,
-            clock_skew_max: config.limits.clock_skew_max,
-            instances: config.instances,
-            rules: config.rules,
-        }
+        Self { config: config.clone() }
     }
 
     /// Admits one request.
@@ -98,22 +82,21 @@ impl Admission {
     /// # Errors
     /// The refusal to answer with.
     pub fn admit(&self, proposal: Proposal) -> Result<Admitted, Refusal> {
-        let request = &proposal.0;
-        if request.body.len() > self.body_max {
-            let detail = format!("a content of at most {} bytes is taken", self.body_max);
+        let (request, Config { rules, coverage, limits, .. }) = (&proposal.0, &self.config);
+        if request.body.len() > limits.body_max {
+            let detail = format!("a content of at most {} bytes is taken", limits.body_max);
             return Err(Refusal::new(413, "body-too-large", detail));
         }
-        let fields = FieldRules { chain: self.rules, coverage: &self.coverage };
-        fields
+        FieldRules { chain: *rules, coverage }
             .check_request(request)
             .map_err(|fault| Refusal::new(fault.status(), fault.code(), fault.to_string()))?;
-        let is_deployment = self.instances && deploy::is_deployment(self.rules, request);
+        let is_deployment = self.config.instances && deploy::is_deployment(*rules, request);
         if is_deployment && Acceptance::in_request(request).is_none() {
             let detail = "only an operator's word for a version of the program is taken here";
             return Err(Refusal::new(400, "deploy-malformed", detail));
         }
         // A chain with rules V1 may include replicas of older releases, which cannot read this.
-        let newer = |signature| rules_of_signature(signature) > self.rules;
+        let newer = |signature| rules_of_signature(signature) > *rules;
         if request.signature.as_ref().is_some_and(newer) {
             let detail = "this chain's rules need the signature's parameter `alg`, and know no \
                           `expires`";
@@ -128,9 +111,10 @@ impl Admission {
     /// repeats keeps its time, so its time is not checked.
     #[must_use]
     pub fn judge(&self, batch: &Batch, clock: Option<UnixMillis>) -> Verdict {
-        let timely = clock.is_none_or(|clock| batch.time.distance(clock) <= self.clock_skew_max);
-        let fits = batch.bytes() <= self.bytes_max || batch.items.len() == 1;
-        let sized = !batch.items.is_empty() && batch.items.len() <= self.items_max && fits;
+        let Limits { batch_items_max, batch_bytes_max, clock_skew_max, .. } = self.config.limits;
+        let timely = clock.is_none_or(|clock| batch.time.distance(clock) <= clock_skew_max);
+        let fits = batch.bytes() <= batch_bytes_max || batch.items.len() == 1;
+        let sized = !batch.items.is_empty() && batch.items.len() <= batch_items_max && fits;
         match sized && once_each(batch) && batch.items.iter().all(|item| self.may_order(item)) {
             false => Verdict::Refused,
             true if timely => Verdict::Accepted,
@@ -141,7 +125,7 @@ impl Admission {
     /// Whether a rejoin holds plausible reports from a quorum of other replicas.
     #[must_use]
     pub fn may_rejoin(&self, rejoin: &Rejoin) -> bool {
-        rejoin::is_valid(rejoin, self.committee)
+        rejoin::is_valid(rejoin, self.config.committee)
     }
 
     fn may_order(&self, item: &Item) -> bool {
@@ -151,7 +135,8 @@ impl Admission {
             // Only the engine creates and reads these items. A lane never orders them.
             Item::Reference(_) | Item::Strike(..) => false,
             Item::Outcome(it) => {
-                self.instances && outcome::is_valid(it, self.committee, self.items_max)
+                let Config { committee, limits, .. } = &self.config;
+                self.config.instances && outcome::is_valid(it, *committee, limits.batch_items_max)
             }
         }
     }

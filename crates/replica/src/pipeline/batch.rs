@@ -97,9 +97,10 @@ enum Pause {
 }
 
 /// When the queued requests get their turn, relative to the service instances' backlog.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 enum Turn {
     /// No decided slot has been ahead of them yet.
+    #[default]
     Open,
     /// They are proposed when the instances begin this slot.
     After(Slot),
@@ -154,7 +155,7 @@ impl Load {
 }
 
 /// The waiting requests, and the order in which this replica would propose them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Batcher {
     waiting: BTreeMap<Salt, Waiting>,
     running: BTreeMap<ReplayKey, Salt>,
@@ -189,28 +190,7 @@ pub(crate) struct Batcher {
 impl Batcher {
     /// Creates an empty batcher.
     pub(crate) fn new(limits: Limits) -> Self {
-        Self {
-            waiting: BTreeMap::new(),
-            running: BTreeMap::new(),
-            tickets: BTreeMap::new(),
-            load: Load::default(),
-            per_peer: BTreeMap::new(),
-            queue: VecDeque::new(),
-            rejoins: VecDeque::new(),
-            outcome: None,
-            room: 0,
-            in_flight: 0,
-            backlog: None,
-            turn: Turn::Open,
-            last: 0,
-            last_bytes: 0,
-            proposed: Time::default(),
-            took: Duration::ZERO,
-            answer_bytes: 0,
-            paused: None,
-            over: None,
-            limits,
-        }
+        Self { limits, ..Self::default() }
     }
 
     /// Keeps a request until it is executed.
@@ -255,15 +235,14 @@ impl Batcher {
         self.load.add(weight);
         self.running.entry(key).or_insert(salt);
         self.tickets.extend(ticket.map(|ticket| (ticket, salt)));
-        let (is_escalated, ordered, excused) = (false, false, None);
         let waiting = Waiting {
             admitted,
             ticket,
             asked,
             since: now,
-            is_escalated,
-            ordered,
-            excused,
+            is_escalated: false,
+            ordered: false,
+            excused: None,
             views: 0,
             peer,
         };

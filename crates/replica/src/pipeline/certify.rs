@@ -5,6 +5,7 @@
 //! certified head is also the engine's stable checkpoint.
 
 use crate::{
+    config::Config,
     message::{Cosign, ExecProof},
     pipeline::record::Recorded,
     port::{Reply, Ticket},
@@ -113,11 +114,15 @@ impl Stabilised {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct OwnHeadWrong(pub(crate) Slot);
 
+/// The result of a step that may complete a certificate.
+pub(crate) type Certification = Result<Option<Stabilised>, OwnHeadWrong>;
+
 /// Collects cosignatures.
 pub(crate) struct Certifier {
     me: ReplicaId,
     committee: Committee,
     cosigner: Cosigner,
+    verifier: Verifier,
     origin: String,
     /// The uncertified slots. They are boxed, so that changing the map moves only pointers.
     open: BTreeMap<Slot, Box<Open>>,
@@ -134,18 +139,13 @@ pub(crate) struct Certifier {
 }
 
 impl Certifier {
-    pub(crate) fn new(
-        me: ReplicaId,
-        committee: Committee,
-        cosigner: Cosigner,
-        origin: String,
-        window: u64,
-    ) -> Self {
+    pub(crate) fn new(config: &Config, cosigner: Cosigner, verifier: Verifier) -> Self {
         Self {
-            me,
-            committee,
+            me: config.me,
+            committee: config.committee,
             cosigner,
-            origin,
+            verifier,
+            origin: config.domain.origin().to_owned(),
             open: BTreeMap::new(),
             early: BTreeMap::new(),
             proven: BTreeMap::new(),
@@ -153,8 +153,12 @@ impl Certifier {
             stable: None,
             recent: BTreeMap::new(),
             accused: BTreeSet::new(),
-            window,
+            window: config.window,
         }
+    }
+
+    pub(crate) fn verifier(&self) -> &Verifier {
+        &self.verifier
     }
 
     /// The newest stable slot, or 0 before the first.
@@ -185,11 +189,7 @@ impl Certifier {
         let open = self.recovered_max() as u64;
         let early = self.window.saturating_mul(EARLY_WINDOWS).saturating_mul(others);
         let tickets = self.open.values().map(|open| open.tickets.len()).sum();
-        let signed = self
-            .open
-            .values()
-            .map(|open| open.signed.len().saturating_add(open.different.len()))
-            .max();
+        let signed = self.open.values().map(|it| it.signed.len() + it.different.len()).max();
         let early_held = self.early.values().map(BTreeMap::len).sum();
         [
             QueueUsage::new("certify.open", self.open.len(), open),
@@ -263,17 +263,12 @@ impl Certifier {
 
     /// Counts a peer's cosignature. [`Self::take_invalid_signer`] then tells whether it was
     /// invalid.
-    pub(crate) fn add(
-        &mut self,
-        verifier: &Verifier,
-        from: ReplicaId,
-        cosign: Cosign,
-    ) -> Result<Option<Stabilised>, OwnHeadWrong> {
+    pub(crate) fn add(&mut self, from: ReplicaId, cosign: Cosign) -> Certification {
         if !self.wants(from, &cosign) {
             return Ok(None);
         }
         if cosign.slot <= self.stable_slot() {
-            return Ok(self.convict(verifier, from, cosign));
+            return Ok(self.convict(from, cosign));
         }
         let Some(open) = self.open.get_mut(&cosign.slot) else {
             self.early.entry(cosign.slot).or_default().insert(from, cosign);
@@ -281,15 +276,14 @@ impl Certifier {
         };
         if cosign.head != open.recorded.head || cosign.time != open.recorded.record.time {
             open.different.insert(from, cosign);
-            return self.check_own(verifier, cosign.slot);
+            return self.check_own(cosign.slot);
         }
-        let Some(key) = verifier.policy().witnesses().get(from.position()) else { return Ok(None) };
-        if SignatureCheck::check(verifier, &key.key, &open.message, &cosign.signature) {
+        if is_signed_by(&self.verifier, from, &open.message, &cosign.signature) {
             open.signed.insert(from, cosign.signature);
         } else {
             self.invalid_signer = Some(from);
         }
-        self.stabilise(verifier, cosign.slot)
+        self.stabilise(cosign.slot)
     }
 
     /// The peer that just sent an invalid cosignature. Only its link identifies it, which proves
@@ -309,14 +303,11 @@ impl Certifier {
 
     /// Keeps a collector's proof for [`Self::take_proof`]. Returns `false` if a signature is
     /// invalid.
-    pub(crate) fn keep_proof(&mut self, verifier: &Verifier, proof: Arc<ExecProof>) -> bool {
+    pub(crate) fn keep_proof(&mut self, proof: Arc<ExecProof>) -> bool {
         debug_assert!(self.wants_proof(&proof));
-        let (message, keys) =
-            (self.message(&proof.head, proof.time), verifier.policy().witnesses());
-        let holds = |(replica, signature): (ReplicaId, Signature)| {
-            let key = keys.get(replica.position());
-            key.is_some_and(|key| SignatureCheck::check(verifier, &key.key, &message, &signature))
-        };
+        let message = self.message(&proof.head, proof.time);
+        let holds =
+            |(signer, signature)| is_signed_by(&self.verifier, signer, &message, &signature);
         if !proof.signatures.iter().all(holds) && !seeded(Bug::ExecProofUnchecked) {
             return false;
         }
@@ -328,10 +319,7 @@ impl Certifier {
     }
 
     /// Certifies the first executed slot that has a kept proof.
-    pub(crate) fn take_proof(
-        &mut self,
-        verifier: &Verifier,
-    ) -> Result<Option<Stabilised>, OwnHeadWrong> {
+    pub(crate) fn take_proof(&mut self) -> Certification {
         let executed = self.open.last_key_value().map_or(0, |(_, open)| open.recorded.head.size);
         while let Some(first) = self.proven.first_entry().filter(|it| *it.key() <= executed) {
             let (size, proof) = first.remove_entry();
@@ -343,7 +331,7 @@ impl Certifier {
             }
             open.signed.extend(proof.signatures.iter());
             open.different.retain(|replica, _| !open.signed.contains_key(replica));
-            return self.stabilise(verifier, slot);
+            return self.stabilise(slot);
         }
         Ok(None)
     }
@@ -355,27 +343,18 @@ impl Certifier {
     }
 
     /// Adds the engine's state to a slot that was executed from the log.
-    pub(crate) fn complete(
-        &mut self,
-        verifier: &Verifier,
-        slot: Slot,
-        engine: &Arc<str>,
-    ) -> Result<Option<Stabilised>, OwnHeadWrong> {
+    pub(crate) fn complete(&mut self, slot: Slot, engine: &Arc<str>) -> Certification {
         match self.open.get_mut(&slot) {
             Some(open) if open.recorded.engine.is_none() => {
                 open.recorded.engine = Some(engine.clone());
-                self.stabilise(verifier, slot)
+                self.stabilise(slot)
             }
             _ => Ok(None),
         }
     }
 
     /// Adopts a peer's verified certificate for an executed slot.
-    pub(crate) fn adopt(
-        &mut self,
-        verifier: &Verifier,
-        certificate: Arc<StableCertificate>,
-    ) -> Result<Option<Stabilised>, OwnHeadWrong> {
+    pub(crate) fn adopt(&mut self, certificate: Arc<StableCertificate>) -> Certification {
         let slot = certificate.slot();
         if slot <= self.stable_slot() {
             return Ok(None);
@@ -385,16 +364,13 @@ impl Certifier {
         {
             return Err(OwnHeadWrong(slot));
         }
-        Ok(Some(self.settle(verifier, certificate)))
+        Ok(Some(self.settle(certificate)))
     }
 
     /// Continues from a certified slot whose state was installed or restored. Returns the gateways
     /// that wait for entries up to that slot.
-    pub(crate) fn restart(
-        &mut self,
-        stable: Option<Arc<StableCertificate>>,
-    ) -> Vec<(Ticket, Index)> {
-        self.stable = stable;
+    pub(crate) fn restart(&mut self, stable: Arc<StableCertificate>) -> Vec<(Ticket, Index)> {
+        self.stable = Some(stable);
         let above = self.stable_slot().next();
         let later = self.open.split_off(&above);
         let settled = std::mem::replace(&mut self.open, later);
@@ -420,14 +396,9 @@ impl Certifier {
     }
 
     /// Verifies a late cosignature that contradicts a certified head.
-    fn convict(
-        &mut self,
-        verifier: &Verifier,
-        from: ReplicaId,
-        cosign: Cosign,
-    ) -> Option<Stabilised> {
+    fn convict(&mut self, from: ReplicaId, cosign: Cosign) -> Option<Stabilised> {
         let certificate = self.recent.get(&cosign.slot)?.clone();
-        if !self.signature_holds(verifier, from, &cosign) {
+        if !self.signature_holds(from, &cosign) {
             return None;
         }
         self.accused.insert(from);
@@ -440,17 +411,13 @@ impl Certifier {
     }
 
     /// Fails if f + 1 peers validly signed one head that differs from this replica's.
-    fn check_own(
-        &self,
-        verifier: &Verifier,
-        slot: Slot,
-    ) -> Result<Option<Stabilised>, OwnHeadWrong> {
+    fn check_own(&self, slot: Slot) -> Certification {
         let Some(open) = self.open.get(&slot) else { return Ok(None) };
         for cosign in open.different.values() {
             let mut same = Tally::new(self.committee);
             for (replica, other) in &open.different {
                 let equal = other.head == cosign.head && other.time == cosign.time;
-                if equal && self.signature_holds(verifier, *replica, other) {
+                if equal && self.signature_holds(*replica, other) {
                     same.add(*replica);
                 }
             }
@@ -461,19 +428,12 @@ impl Certifier {
         Ok(None)
     }
 
-    fn signature_holds(&self, verifier: &Verifier, replica: ReplicaId, cosign: &Cosign) -> bool {
+    fn signature_holds(&self, replica: ReplicaId, cosign: &Cosign) -> bool {
         let message = self.message(&cosign.head, cosign.time);
-        let key = verifier.policy().witnesses().get(replica.position());
-        key.is_some_and(|key| {
-            SignatureCheck::check(verifier, &key.key, &message, &cosign.signature)
-        })
+        is_signed_by(&self.verifier, replica, &message, &cosign.signature)
     }
 
-    fn stabilise(
-        &mut self,
-        verifier: &Verifier,
-        slot: Slot,
-    ) -> Result<Option<Stabilised>, OwnHeadWrong> {
+    fn stabilise(&mut self, slot: Slot) -> Certification {
         let Some(open) = self.open.get(&slot) else { return Ok(None) };
         let mut signers = Tally::new(self.committee);
         signers.extend(open.signed.keys().copied());
@@ -481,18 +441,14 @@ impl Certifier {
         if !signers.is_quorum() && !early {
             return Ok(None);
         }
-        let cosignatures = open
-            .signed
-            .iter()
-            .take(self.committee.quorum())
-            .map(|(&replica, &signature)| Cosignature { replica, signature })
-            .collect();
-        let certificate = open.recorded.certificate(cosignatures).map(Arc::new);
-        Ok(certificate.map(|certificate| self.settle(verifier, certificate)))
+        let quorum = open.signed.iter().take(self.committee.quorum());
+        let cosignatures = quorum.map(|(&replica, &signature)| Cosignature { replica, signature });
+        let certificate = open.recorded.certificate(cosignatures.collect()).map(Arc::new);
+        Ok(certificate.map(|certificate| self.settle(certificate)))
     }
 
     /// Makes all slots up to the certificate's stable, and builds the replies that waited for them.
-    fn settle(&mut self, verifier: &Verifier, certificate: Arc<StableCertificate>) -> Stabilised {
+    fn settle(&mut self, certificate: Arc<StableCertificate>) -> Stabilised {
         self.stable = Some(certificate.clone());
         self.recent.insert(certificate.slot(), certificate.clone());
         while self.recent.len() as u64 > self.window {
@@ -523,12 +479,18 @@ impl Certifier {
                 exact
                     && cosign.head.size == certificate.head.size
                     && cosign.head.root != certificate.head.root
-                    && self.signature_holds(verifier, *replica, cosign)
+                    && self.signature_holds(*replica, cosign)
             }));
         }
         wrong.retain(|(replica, _)| self.accused.insert(*replica));
         Stabilised { certificate, new: true, answers, wrong }
     }
+}
+
+/// Whether a signature over a cosignature message is valid under a replica's key.
+fn is_signed_by(verifier: &Verifier, by: ReplicaId, message: &[u8], signature: &Signature) -> bool {
+    let key = verifier.policy().witnesses().get(by.position());
+    key.is_some_and(|key| SignatureCheck::check(verifier, &key.key, message, signature))
 }
 
 /// The evidence for `wrong-result`: a cosignature, and the certificate that it contradicts.

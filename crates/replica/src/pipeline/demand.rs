@@ -24,8 +24,7 @@ use crate::{
 use quorate_proof::EntryKind;
 use quorate_protocol::{Protocol, To};
 use quorate_types::{
-    Asked, Batch, Digest, Index, Item, Moment, Outcome, QueueUsage, Refusal, Rejoin, ReplicaId,
-    Response, Slot, Time, View,
+    Asked, Batch, Digest, Index, Item, QueueUsage, Refusal, Rejoin, ReplicaId, Slot, Time, View,
     bug::{Bug, seeded},
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -106,6 +105,10 @@ impl Demand {
 
     pub(crate) fn batcher(&self) -> &Batcher {
         &self.batcher
+    }
+
+    pub(crate) fn batcher_mut(&mut self) -> &mut Batcher {
+        &mut self.batcher
     }
 
     pub(crate) fn held(&self) -> impl Iterator<Item = QueueUsage> {
@@ -308,11 +311,6 @@ impl Demand {
         self.deferred.retain(|(waiting, _)| *waiting != ticket);
     }
 
-    /// Notes that a batch is ordered, so that its requests no longer time out.
-    pub(crate) fn on_ordered(&mut self, batch: &Batch) {
-        self.batcher.on_ordered(batch);
-    }
-
     /// Marks exactly the requests in decided slots as ordered, after some such slots were dropped.
     pub(crate) fn recheck_ordered(&mut self, log: &Log) {
         if self.config.instances {
@@ -364,39 +362,10 @@ impl Demand {
         self.batcher.set_backlog(outcomes.backlog(log));
     }
 
-    /// The next batch to propose. If the window `is_crowded`, it holds only an outcome.
-    pub(crate) fn next_batch(&mut self, at: Moment, is_crowded: bool) -> Option<Batch> {
-        self.batcher.next(at, is_crowded)
-    }
-
-    pub(crate) fn enqueue_outcome(&mut self, outcome: Outcome) {
-        self.batcher.enqueue_outcome(outcome);
-    }
-
-    pub(crate) fn set_room(&mut self, room: u32) {
-        self.batcher.set_room(room);
-    }
-
-    pub(crate) fn take_back(&mut self, batch: Batch) {
-        self.batcher.take_back(batch);
-    }
-
-    pub(crate) fn on_own_batch_decided(&mut self, now: Time) {
-        self.batcher.on_decided(now);
-    }
-
-    pub(crate) fn on_answers(&mut self, answers: &[Response]) {
-        self.batcher.on_answers(answers);
-    }
-
     pub(crate) fn arm_batch_timer<P: Protocol>(&mut self, out: &mut Effects<P>) {
         if let Some(after) = self.batcher.pause_timer() {
             out.push(Effect::Timer { timer: Timer::Batch, after });
         }
-    }
-
-    pub(crate) fn on_batch_timer(&mut self) {
-        self.batcher.end_pause();
     }
 
     // --- rejoins and no-ops --------------------------------------------------------------------

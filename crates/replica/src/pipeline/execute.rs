@@ -222,8 +222,9 @@ impl Execution {
         signatures: Signatures,
     ) -> Result<Self, &'static str> {
         let (window, signed_max) = (rules.replay_window, rules.replay_signed_max);
-        let at = (record.next_index, record.time);
-        let mut replay = ReplayTable::restore(rules.version, replay, at, window, signed_max)?;
+        let StateRecord { next_index, time, .. } = record;
+        let mut replay =
+            ReplayTable::restore(rules.version, replay, next_index, time, window, signed_max)?;
         let sealed = signatures.seal(&replay.root());
         if state.root() != record.service || sealed != record.replay {
             return Err("a snapshot's maps do not have the roots that its certificate names");
@@ -295,12 +296,7 @@ impl Execution {
         calls
     }
 
-    /// Executes the next slot.
-    pub fn execute(&mut self, ordered: Ordered) -> Executed {
-        self.run(&ordered, &mut Answers::Service)
-    }
-
-    /// Executes the next slot with the instances' agreed answers to its calls.
+    /// Executes the next slot. `answers` are the agreed answers to its calls, if it makes any.
     pub(crate) fn execute_answered(
         &mut self,
         ordered: &Ordered,
@@ -329,8 +325,7 @@ impl Execution {
                 // These items do not change the state.
                 Item::Outcome(_) | Item::Reference(_) | Item::Strike(..) => {}
                 Item::Rejoin(rejoin) => {
-                    fresh.push(Fresh { kind: EntryKind::Rejoin(rejoin.replica), exchange: None });
-                    self.record.next_index = self.record.next_index.next();
+                    self.add_entry(EntryKind::Rejoin(rejoin.replica), &mut fresh)
                 }
             }
         }
@@ -404,14 +399,10 @@ impl Execution {
     ) -> Result<Executed, Diverged> {
         let start = self.record.next_index;
         let fail = |at: Index, reason: &str| Diverged { index: at, reason: reason.to_owned() };
-        let entries = items
-            .iter()
-            .enumerate()
-            .map(|(i, item)| {
-                Entry::parse(&item.entry)
-                    .map_err(|error| fail(Index(start.0 + i as u64), &error.to_string()))
-            })
-            .collect::<Result<Vec<_>, _>>()?;
+        let parse = |(index, item): (u64, &LogItem)| {
+            Entry::parse(&item.entry).map_err(|error| fail(Index(index), &error.to_string()))
+        };
+        let entries = (start.0..).zip(items).map(parse).collect::<Result<Vec<_>, _>>()?;
         let time = entries.first().ok_or_else(|| fail(start, "a slot has an entry"))?.time;
         if time <= self.record.time {
             return Err(fail(start, "its time is not after that of the slot before"));
@@ -436,10 +427,7 @@ impl Execution {
                     let request = &exchange.request;
                     results.push(self.apply(request, time, &mut answers, &mut fresh));
                 }
-                (EntryKind::Rejoin(replica), None) => {
-                    fresh.push(Fresh { kind: EntryKind::Rejoin(*replica), exchange: None });
-                    self.record.next_index = at.next();
-                }
+                (EntryKind::Rejoin(_), None) => self.add_entry(entry.kind, &mut fresh),
                 (EntryKind::Mark, None) if items.len() == 1 => {}
                 _ => return Err(fail(at, "its kind does not go with what the log holds of it")),
             }
@@ -474,6 +462,12 @@ impl Execution {
         Entry { index, epoch: self.record.epoch, time: self.record.time, state, kind }
     }
 
+    /// Adds an entry without an exchange to the slot.
+    fn add_entry(&mut self, kind: EntryKind, fresh: &mut Vec<Fresh>) {
+        fresh.push(Fresh { kind, exchange: None });
+        self.record.next_index = self.record.next_index.next();
+    }
+
     fn finish(
         &mut self,
         time: UnixMillis,
@@ -481,8 +475,7 @@ impl Execution {
         mut fresh: Vec<Fresh>,
     ) -> Executed {
         if fresh.is_empty() {
-            fresh.push(Fresh { kind: EntryKind::Mark, exchange: None });
-            self.record.next_index = self.record.next_index.next();
+            self.add_entry(EntryKind::Mark, &mut fresh);
         }
         self.record.slot = self.record.slot.next();
         self.record.time = time;

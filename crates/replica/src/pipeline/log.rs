@@ -7,7 +7,7 @@
 //! snapshot stores entries ahead of execution. It then installs the snapshot, or discards them.
 
 use super::{
-    certify::{Certifier, OwnHeadWrong, Stabilised},
+    certify::{Certification, Certifier},
     execute::{Diverged, Executed, Execution, Rules},
     order::Ordered,
     record::{Recorded, Recorder},
@@ -16,7 +16,7 @@ use super::{
 use crate::{
     config::Config,
     message::{Cosign, ExecProof, Progress},
-    port::{Effect, Effects, Ticket},
+    port::{Effect, Effects},
     recovery::{snapshot::Snapshot, sync::by_slot},
 };
 use quorate_crypto::{Cosigner, Verifier};
@@ -33,13 +33,9 @@ use std::{collections::BTreeMap, sync::Arc};
 const REPLAYS_DIFFERENTLY: &str =
     "the log replays differently (was `service`, its code or another setting changed?)";
 
-/// The result of a step that may complete a certificate.
-pub(crate) type Certification = Result<Option<Stabilised>, OwnHeadWrong>;
-
 /// Executes, records and certifies slots in order.
 pub(crate) struct Log {
     config: Arc<Config>,
-    verifier: Verifier,
     /// The decided slots that wait to be executed.
     decided: BTreeMap<Slot, Ordered>,
     /// `None` after a snapshot failed to install, which halts the replica.
@@ -57,20 +53,14 @@ impl Log {
         cosigner: Cosigner,
         verifier: Verifier,
     ) -> Self {
-        let origin = config.domain.origin().to_owned();
         Self {
-            verifier,
             decided: BTreeMap::new(),
             execution: Some(Execution::genesis(service, Rules::from(&*config))),
             recorder: Recorder::new(Frontier::new()),
             before_store: None,
-            certifier: Certifier::new(config.me, config.committee, cosigner, origin, config.window),
+            certifier: Certifier::new(&config, cosigner, verifier),
             config,
         }
-    }
-
-    pub(crate) fn verifier(&self) -> &Verifier {
-        &self.verifier
     }
 
     pub(crate) fn execution(&self) -> Option<&Execution> {
@@ -79,6 +69,18 @@ impl Log {
 
     pub(crate) fn certifier(&self) -> &Certifier {
         &self.certifier
+    }
+
+    pub(crate) fn certifier_mut(&mut self) -> &mut Certifier {
+        &mut self.certifier
+    }
+
+    /// Verifies a certificate's cosignatures, and its path to the state record.
+    pub(crate) fn verify(&self, certificate: &StableCertificate) -> Result<(), String> {
+        let verifier = self.certifier.verifier();
+        verify_stable(verifier.policy(), verifier, certificate)
+            .map(drop)
+            .map_err(|it| it.to_string())
     }
 
     /// The right edge of the Merkle log.
@@ -212,16 +214,6 @@ impl Log {
 
     // --- certificates --------------------------------------------------------------------------
 
-    /// Cosigns a recorded slot. Also returns the peers' cosignatures that came before it.
-    pub(crate) fn cosign(
-        &mut self,
-        recorded: Recorded,
-        tickets: Vec<(Ticket, Index, bool)>,
-    ) -> (Cosign, BTreeMap<ReplicaId, Cosign>) {
-        let cosign = self.certifier.open(recorded, tickets);
-        (cosign, self.certifier.take_early(cosign.slot))
-    }
-
     /// Counts a peer's cosignature, or accuses the peer if it is invalid.
     pub(crate) fn add_cosign<P: Protocol>(
         &mut self,
@@ -229,7 +221,7 @@ impl Log {
         cosign: Cosign,
         out: &mut Effects<P>,
     ) -> Certification {
-        let result = self.certifier.add(&self.verifier, from, cosign);
+        let result = self.certifier.add(from, cosign);
         if let Some(replica) = self.certifier.take_invalid_signer() {
             out.push(Effect::accuse_unproven(replica, "malformed"));
         }
@@ -243,31 +235,11 @@ impl Log {
         proof: Arc<ExecProof>,
         out: &mut Effects<P>,
     ) -> Certification {
-        if !self.certifier.keep_proof(&self.verifier, proof) {
+        if !self.certifier.keep_proof(proof) {
             out.push(Effect::accuse_unproven(from, "malformed"));
             return Ok(None);
         }
-        self.apply_early_proof()
-    }
-
-    /// Certifies the first executed slot for which a collector's proof has arrived.
-    pub(crate) fn apply_early_proof(&mut self) -> Certification {
-        self.certifier.take_proof(&self.verifier)
-    }
-
-    /// Adds the engine's state to a slot that was executed from the log.
-    pub(crate) fn add_engine_state(&mut self, ordered: &Ordered) -> Certification {
-        self.certifier.complete(&self.verifier, ordered.slot(), ordered.state())
-    }
-
-    /// Adopts a verified certificate for an executed slot.
-    pub(crate) fn adopt(&mut self, certificate: Arc<StableCertificate>) -> Certification {
-        self.certifier.adopt(&self.verifier, certificate)
-    }
-
-    /// Makes a transfer's target stable. Returns the gateways that wait for entries up to it.
-    pub(crate) fn skip_to(&mut self, target: Arc<StableCertificate>) -> Vec<(Ticket, Index)> {
-        self.certifier.restart(Some(target))
+        self.certifier.take_proof()
     }
 
     // --- slots from the disk -------------------------------------------------------------------
@@ -283,10 +255,9 @@ impl Log {
         out: &mut Effects<P>,
     ) -> Result<(), String> {
         match snapshot {
-            Some(snapshot) => {
-                self.restore_snapshot(snapshot)
-                    .map_err(|why| format!("own snapshot wrong: {why}"))?;
-            }
+            Some(snapshot) => self
+                .restore_snapshot(snapshot)
+                .map_err(|error| format!("this replica's snapshot is invalid: {error}"))?,
             None => self.restore_genesis(log_size, out)?,
         }
         let certified = certificate.as_ref().map_or(0, |certificate| certificate.head.size);
@@ -319,10 +290,9 @@ impl Log {
         if certificate.head.size > self.frontier().size() {
             return Err("own log is shorter than its certified head".to_owned());
         }
-        verify_stable(self.verifier.policy(), &self.verifier, &certificate)
-            .map_err(|error| format!("own certificate wrong: {error}"))?;
+        self.verify(&certificate).map_err(|error| format!("own certificate wrong: {error}"))?;
         // No gateway waits yet.
-        self.skip_to(certificate);
+        self.certifier.restart(certificate);
         Ok(())
     }
 
@@ -343,8 +313,7 @@ impl Log {
     }
 
     fn restore_snapshot(&mut self, snapshot: &Snapshot) -> Result<(), String> {
-        verify_stable(self.verifier.policy(), &self.verifier, &snapshot.certificate)
-            .map_err(|error| error.to_string())?;
+        self.verify(&snapshot.certificate)?;
         let head = snapshot.certificate.head;
         if snapshot.frontier.size() != head.size || snapshot.frontier.root() != head.root {
             return Err("its frontier is not its head's".to_owned());

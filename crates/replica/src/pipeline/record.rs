@@ -73,18 +73,6 @@ impl Recorded {
         self.record.slot
     }
 
-    /// The log's head after the slot.
-    #[must_use]
-    pub fn head(&self) -> &Head {
-        &self.head
-    }
-
-    /// The slot's entries and exchanges, in order.
-    #[must_use]
-    pub fn items(&self) -> &Arc<Vec<LogItem>> {
-        &self.items
-    }
-
     /// The facts, the exchange and the inclusion path of one of this slot's entries.
     pub(crate) fn at(&self, index: Index) -> Option<(EntryFacts, &Exchange, &[Digest])> {
         let position = usize::try_from(index.0.checked_sub(self.from.0)?).ok()?;

@@ -178,7 +178,8 @@ impl ReplayTable {
     pub fn restore(
         chain: ChainRules,
         map: State,
-        (next, now): (Index, UnixMillis),
+        next: Index,
+        now: UnixMillis,
         window: u64,
         signed_max: usize,
     ) -> Result<Self, &'static str> {
@@ -324,9 +325,8 @@ impl Queue {
             Some(newest) if *newest == number => &self.newest[..],
             _ => map.get(self.key(number)).map_or(&[][..], |bytes| bytes),
         };
-        let block = (number, self.signed);
         // A block holds only valid records: `push` wrote them, or `restore_block` checked them.
-        std::iter::from_fn(move || Remembered::read(self.chain, block, &mut rest))
+        std::iter::from_fn(move || Remembered::read(self.chain, number, self.signed, &mut rest))
     }
 
     /// The key of a block in the map.
@@ -345,7 +345,7 @@ impl Queue {
         let mut records: Vec<Remembered> = Vec::with_capacity(BLOCK as usize);
         let mut rest = &bytes[..];
         while !rest.is_empty() {
-            let it = Remembered::read(self.chain, (number, self.signed), &mut rest);
+            let it = Remembered::read(self.chain, number, self.signed, &mut rest);
             let it = it.ok_or("a record is malformed")?;
             let follows = records.last().is_none_or(|last| last.seen.index < it.seen.index);
             if !follows || block_of(it.seen.index) != number || it.seen.signed != self.signed {
@@ -446,7 +446,7 @@ mod tests {
     }
 
     fn restored(table: &ReplayTable, at: (Index, UnixMillis)) -> ReplayTable {
-        ReplayTable::restore(table.chain, table.map().clone(), at, WINDOW, 100).unwrap()
+        ReplayTable::restore(table.chain, table.map().clone(), at.0, at.1, WINDOW, 100).unwrap()
     }
 
     /// Compares a table that never stops with a model, and with a table that is restored every few
@@ -509,7 +509,7 @@ mod tests {
         let restore = |key: &[u8], bytes: Bytes| {
             let mut map = State::new();
             map.put(key, bytes);
-            let restored = ReplayTable::restore(ChainRules::V1, map, at, WINDOW, 100);
+            let restored = ReplayTable::restore(ChainRules::V1, map, at.0, at.1, WINDOW, 100);
             restored.map(|table| table.keys.len())
         };
         assert_eq!(restore(&block, bytes.clone()), Ok(4));

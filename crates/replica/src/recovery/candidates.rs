@@ -31,7 +31,7 @@ struct Candidate {
 }
 
 /// The newest snapshots and candidates, oldest first.
-pub(super) struct Snapshots {
+pub(crate) struct Snapshots {
     /// The fewest bytes of exchanges between two candidates.
     interval_bytes: u64,
     bytes_since_candidate: u64,
@@ -67,7 +67,7 @@ impl Snapshots {
     }
 
     /// Sets the state aside if enough was written since the last candidate.
-    pub(super) fn on_executed(&mut self, recorded: &Recorded, log: &Log) {
+    pub(crate) fn on_executed(&mut self, recorded: &Recorded, log: &Log) {
         let exchanges = recorded.items.iter().filter_map(|item| item.exchange.as_ref());
         let bytes: usize =
             exchanges.map(|it| it.request.body.len() + it.response.body.len() + 256).sum();
@@ -92,7 +92,7 @@ impl Snapshots {
     }
 
     /// Turns the candidate of the certified slot into a snapshot, and drops older candidates.
-    pub(super) fn on_certified<P: Protocol>(
+    pub(crate) fn on_certified<P: Protocol>(
         &mut self,
         certificate: &Arc<StableCertificate>,
         out: &mut Effects<P>,
@@ -115,14 +115,14 @@ impl Snapshots {
     }
 
     /// Keeps a new snapshot, and has the driver write it.
-    pub(super) fn save<P: Protocol>(&mut self, snapshot: Snapshot, out: &mut Effects<P>) {
+    pub(crate) fn save<P: Protocol>(&mut self, snapshot: Snapshot, out: &mut Effects<P>) {
         let snapshot = Arc::new(snapshot);
         self.keep(snapshot.clone());
         out.push(Effect::Seal { size: snapshot.frontier.size(), signatures: snapshot.signatures });
         out.push(Effect::Snapshot(snapshot));
     }
 
-    pub(super) fn keep(&mut self, snapshot: Arc<Snapshot>) {
+    pub(crate) fn keep(&mut self, snapshot: Arc<Snapshot>) {
         self.kept.push_back(snapshot);
         if self.kept.len() > SNAPSHOTS_MAX {
             self.kept.pop_front();

@@ -41,7 +41,7 @@ pub fn answer(
     if !entries && is_kept(from, size, &mut item)? {
         // Later exchanges may be missing, if this replica itself received only entries.
         let is_wanted = |item: &LogItem| !lacks_exchange(item);
-        return sync::page_while(from, (size, size), item, is_wanted, path).map(Sync::Page);
+        return sync::read_page(from, size, size, item, is_wanted, path).map(Sync::Page);
     }
     let seal = seal(from.0).filter(|(end, _)| *end <= size);
     let end = seal.map_or(size, |(end, _)| end);
@@ -50,7 +50,7 @@ pub fn answer(
         let opening = opening.filter(|_| index.0 + 1 == end);
         Some(LogItem { entry, exchange: None, opening })
     };
-    let page = sync::page_while(from, (end, size), alone, |_| true, path)?;
+    let page = sync::read_page(from, end, size, alone, |_| true, path)?;
     let reached = page.from.0 + page.items.len() as u64 == end;
     let is_open = page.items.last().is_some_and(|last| last.opening.is_some());
     let signatures = seal.map(|(_, signatures)| signatures).filter(|_| reached && is_open);

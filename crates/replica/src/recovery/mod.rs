@@ -10,7 +10,7 @@
 
 pub mod bootstrap;
 mod candidates;
-pub(crate) mod catch_up;
+mod catch_up;
 pub mod entries;
 mod progress;
 pub mod rejoin;
@@ -20,34 +20,23 @@ pub mod sync;
 use crate::{
     config::Config,
     message::{Message, Progress, Sync},
-    pipeline::{Facts, execute::Diverged, log::Log, record::Recorded},
+    pipeline::{Facts, execute::Diverged, log::Log},
     port::{Effect, Effects, Record, Timer},
     quota::Quota,
 };
 pub(crate) use bootstrap::StartAction;
 use bootstrap::{Bootstrap, Disks, Greeting};
 use candidates::Snapshots;
-use catch_up::TransferAction;
 use progress::PeerProgress;
 use quorate_crypto::VoteSigner;
-use quorate_proof::verify_stable;
 use quorate_protocol::{Protocol, To, ordering::transfer_time};
 use quorate_types::{
     Digest, QueueUsage, RejoinReport, ReplicaId, Slot, StableCertificate, Time, View,
     bug::{Bug, seeded},
 };
 use rejoin::Rejoining;
-use snapshot::Snapshot;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
-use sync::Syncer;
-
-/// A finished rejoin.
-pub(crate) struct Rejoined {
-    /// The highest slot in which the replica may have voted with its lost disk.
-    pub(crate) bound: Slot,
-    /// The view in which it resumes.
-    pub(crate) view: View,
-}
+use sync::{Step, Syncer};
 
 /// Runs state transfer, snapshots, rejoin and bootstrap.
 pub(crate) struct Recovery {
@@ -102,11 +91,23 @@ impl Recovery {
     pub(crate) fn check_invariants(&self, votes: bool) {
         assert!(!(votes && self.is_rejoining()), "a rejoining replica does not vote");
         assert!(!self.is_ready || votes, "a ready replica votes");
-        assert!(!(self.is_ready && self.is_transferring()), "a ready replica has its state");
+        assert!(!(self.is_ready && self.syncer.is_running()), "a ready replica has its state");
         self.peers.check_invariants();
         self.syncer.check_invariants();
         self.snapshots.check_invariants();
         self.rejoining.iter().for_each(|it| it.check_invariants(&self.config));
+    }
+
+    pub(crate) fn snapshots_mut(&mut self) -> &mut Snapshots {
+        &mut self.snapshots
+    }
+
+    pub(crate) fn syncer(&self) -> &Syncer {
+        &self.syncer
+    }
+
+    pub(crate) fn syncer_mut(&mut self) -> &mut Syncer {
+        &mut self.syncer
     }
 
     // --- progress ------------------------------------------------------------------------------
@@ -115,23 +116,9 @@ impl Recovery {
         &self.peers
     }
 
-    /// Keeps the snapshot from which the replica started, and arms the first tick.
-    pub(crate) fn start<P: Protocol>(
-        &mut self,
-        snapshot: Option<Arc<Snapshot>>,
-        out: &mut Effects<P>,
-    ) {
-        if let Some(snapshot) = snapshot {
-            self.snapshots.keep(snapshot);
-        }
-        self.arm_tick(out);
-    }
-
-    fn arm_tick<P: Protocol>(&self, out: &mut Effects<P>) {
-        out.push(Effect::Timer {
-            timer: Timer::Progress,
-            after: Some(self.config.limits.progress),
-        });
+    pub(crate) fn arm_tick<P: Protocol>(&self, out: &mut Effects<P>) {
+        let after = Some(self.config.limits.progress);
+        out.push(Effect::Timer { timer: Timer::Progress, after });
     }
 
     /// Sends this replica's progress to all. Returns whether it has changed since the last tick.
@@ -176,44 +163,7 @@ impl Recovery {
         }
     }
 
-    // --- snapshots -----------------------------------------------------------------------------
-
-    pub(crate) fn on_executed(&mut self, recorded: &Recorded, log: &Log) {
-        self.snapshots.on_executed(recorded, log);
-    }
-
-    pub(crate) fn on_certified<P: Protocol>(
-        &mut self,
-        certificate: &Arc<StableCertificate>,
-        out: &mut Effects<P>,
-    ) {
-        self.snapshots.on_certified(certificate, out);
-    }
-
-    pub(crate) fn on_installed<P: Protocol>(&mut self, snapshot: Snapshot, out: &mut Effects<P>) {
-        self.snapshots.save(snapshot, out);
-    }
-
     // --- state transfer ------------------------------------------------------------------------
-
-    pub(crate) fn is_transferring(&self) -> bool {
-        self.syncer.is_running()
-    }
-
-    /// Whether execution must wait, because a transfer is about to replace the state.
-    pub(crate) fn replaces_state(&self) -> bool {
-        self.syncer.replaces_state()
-    }
-
-    /// Whether every peer has failed to serve the running transfer.
-    pub(crate) fn is_transfer_hopeless(&self) -> bool {
-        self.syncer.is_hopeless()
-    }
-
-    /// The transfer's target, once the log has been fetched up to it.
-    pub(crate) fn fetched_target(&self) -> Option<Arc<StableCertificate>> {
-        self.syncer.target().filter(|_| self.syncer.is_fetched()).cloned()
-    }
 
     /// Asks one of the peers that claim to be ahead for its certificate.
     ///
@@ -222,10 +172,8 @@ impl Recovery {
     pub(crate) fn request_certificate<P: Protocol>(&self, log: &Log, out: &mut Effects<P>) {
         let through = if self.syncer.is_running() { log.executed() } else { Slot(u64::MAX) };
         if let Some(peer) = self.peers.pick(log.stable_slot(), through) {
-            out.push(Effect::Send {
-                to: To::One(peer),
-                message: Message::Sync(Sync::AskCertificate),
-            });
+            let message = Message::Sync(Sync::AskCertificate);
+            out.push(Effect::Send { to: To::One(peer), message });
         }
     }
 
@@ -238,11 +186,8 @@ impl Recovery {
         log: &Log,
         out: &mut Effects<P>,
     ) -> Option<Arc<StableCertificate>> {
-        let verifier = log.verifier();
-        let is_valid = || verify_stable(verifier.policy(), verifier, &certificate).is_ok();
-        if certificate.slot() <= log.stable_slot()
-            || !(seeded(Bug::CertificateUnchecked) || is_valid())
-        {
+        let is_valid = || seeded(Bug::CertificateUnchecked) || log.verify(&certificate).is_ok();
+        if certificate.slot() <= log.stable_slot() || !is_valid() {
             return None;
         }
         if certificate.slot() <= log.executed() {
@@ -274,21 +219,17 @@ impl Recovery {
         log: &Log,
         quota: &mut Quota,
         out: &mut Effects<P>,
-    ) -> TransferAction {
+    ) -> Step {
         // A large answer counts even if it comes too late, because the next one would be late too.
         let transfer_time = transfer_time(borsh::object_length(&message).into_iter());
         self.extra_timeout = self.extra_timeout.max(transfer_time);
         if !catch_up::is_request(&message) {
-            return catch_up::receive(from, message, &mut self.syncer, &self.config, log, out);
+            return catch_up::receive(from, message, &mut self.syncer, &self.config, log);
         }
         if quota.take(from) {
             catch_up::serve(from, &message, &self.syncer, &self.snapshots, log, out);
         }
-        TransferAction::Wait
-    }
-
-    pub(crate) fn on_transfer_timeout(&mut self) {
-        self.syncer.retry();
+        Step::Idle
     }
 
     /// Accuses a peer whose exchanges do not lead to the certified entries. If f + 1 peers seem to
@@ -306,10 +247,6 @@ impl Recovery {
         }
         self.syncer.rewind(log.frontier());
         None
-    }
-
-    pub(crate) fn abort_transfer(&mut self) {
-        self.syncer.finish();
     }
 
     pub(crate) fn finish_transfer(&mut self) {
@@ -339,18 +276,19 @@ impl Recovery {
         out: &mut Effects<P>,
     ) {
         let Some(rejoining) = &mut self.rejoining else { return };
-        rejoining.add(&self.config, log.verifier(), nonce, report);
+        rejoining.add(&self.config, log.certifier().verifier(), nonce, report);
         if let Some(rejoin) = rejoining.offer().cloned() {
             out.push(Effect::Send { to: To::All, message: Message::RejoinOffer(rejoin) });
         }
     }
 
-    /// Asks for reports, or repeats the offer, until this replica may vote again.
+    /// Asks for reports, or repeats the offer, until this replica may vote again. Then returns the
+    /// highest slot that it may have voted in with its lost disk, and the view in which it resumes.
     pub(crate) fn continue_rejoin<P: Protocol>(
         &mut self,
         log: &Log,
         out: &mut Effects<P>,
-    ) -> Option<Rejoined> {
+    ) -> Option<(Slot, View)> {
         let rejoining = self.rejoining.as_ref()?;
         let Some(rejoin) = rejoining.offer().cloned() else {
             let message = Message::RejoinAsk { nonce: rejoining.nonce };
@@ -369,7 +307,7 @@ impl Recovery {
             return None;
         }
         self.rejoining = None;
-        Some(Rejoined { bound, view: rejoin::view(&rejoin, committee) })
+        Some((bound, rejoin::view(&rejoin, committee)))
     }
 
     /// Pushes the engine's first effects after a start without a vote log. Its records go first:

@@ -19,14 +19,8 @@ pub(crate) struct PeerProgress {
 
 impl PeerProgress {
     pub(super) fn new(committee: Committee) -> Self {
-        let at_last_tick = Progress { executed: Slot(0), stable: Slot(0) };
-        Self {
-            committee,
-            claims: BTreeMap::new(),
-            at_last_tick,
-            stalled_ticks: 0,
-            lagging_ticks: 0,
-        }
+        let (claims, at_last_tick) = (BTreeMap::new(), Progress::default());
+        Self { committee, claims, at_last_tick, stalled_ticks: 0, lagging_ticks: 0 }
     }
 
     /// The highest stable slot that any peer claims.

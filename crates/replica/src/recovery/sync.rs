@@ -33,21 +33,13 @@ pub const PAGE_ITEMS_MAX: usize = 256;
 /// A page ends once its items have this many bytes.
 pub const PAGE_BYTES_MAX: usize = 1 << 20;
 
-/// Reads a page for a peer. `item` returns the item at an index, and `path` an inclusion path in
-/// the log of a given size. Returns `None` if the log is too short.
-pub fn page(
+/// Reads a page of the log of `size` for a peer. `item` returns the item at an index, and `path` an
+/// inclusion path in the log of a given size. The page ends before `end`, and before the slot of
+/// the first unwanted item. Returns `None` if the log is too short.
+pub(crate) fn read_page(
     from: Index,
+    end: u64,
     size: u64,
-    item: impl FnMut(Index) -> Option<LogItem>,
-    path: impl FnOnce(Index, u64) -> Option<Vec<Digest>>,
-) -> Option<Page> {
-    page_while(from, (size, size), item, |_| true, path)
-}
-
-/// Like [`page`], but the page ends before `end`, and before the slot of the first unwanted item.
-pub(crate) fn page_while(
-    from: Index,
-    (end, size): (u64, u64),
     mut item: impl FnMut(Index) -> Option<LogItem>,
     is_wanted: impl Fn(&LogItem) -> bool,
     path: impl FnOnce(Index, u64) -> Option<Vec<Digest>>,
@@ -179,6 +171,11 @@ impl Session {
         fetched
     }
 
+    /// Whether the log was fetched up to the target.
+    fn is_fetched(&self) -> bool {
+        self.frontier.size() >= self.target.head.size
+    }
+
     /// The next index to fetch.
     fn next(&self) -> Index {
         Index(self.frontier.size().saturating_add(self.pending.len() as u64))
@@ -190,6 +187,8 @@ impl Session {
 pub(crate) enum Step {
     /// Do nothing.
     Idle,
+    /// Check this certificate, then adopt it or transfer its state.
+    Adopt(Arc<StableCertificate>),
     /// Ask for the next piece.
     Ask,
     /// Execute these whole slots.
@@ -250,11 +249,6 @@ impl Syncer {
         })
     }
 
-    /// The certificate that the running transfer leads to.
-    pub(crate) fn target(&self) -> Option<&Arc<StableCertificate>> {
-        self.session.as_ref().map(|session| &session.target)
-    }
-
     /// Begins a transfer to a verified certificate. Returns `false` if one is running or none is
     /// needed.
     pub(crate) fn begin(&mut self, target: Arc<StableCertificate>, own: &Frontier) -> bool {
@@ -289,13 +283,7 @@ impl Syncer {
     /// Ends the session if the engine has reached its target in the meantime. No peer would have
     /// anything left to send.
     fn end_if_overtaken(&mut self) {
-        let overtaken = self.session.as_ref().is_some_and(|session| {
-            let repeats = matches!(session.phase, Phase::Repeat);
-            repeats && session.frontier.size() >= session.target.head.size
-        });
-        if overtaken {
-            self.finish();
-        }
+        self.session.take_if(|it| matches!(it.phase, Phase::Repeat) && it.is_fetched());
     }
 
     /// Notes that a peer's slot cannot be executed. Returns `true` once a correct peer is among the
@@ -368,7 +356,7 @@ impl Syncer {
 
     /// Takes a page, and returns the slots that it completes.
     pub(crate) fn page(&mut self, from: ReplicaId, page: Page) -> Step {
-        let Some(session) = self.session.as_mut().filter(|session| session.peer == from) else {
+        let Some(session) = self.session_with(from) else {
             return Step::Idle;
         };
         // A page for another size answers an earlier request, perhaps from before a restart.
@@ -404,7 +392,7 @@ impl Syncer {
     /// Takes entries whose exchanges the peer has pruned.
     pub(crate) fn entries(&mut self, from: ReplicaId, entries: Entries) -> Step {
         let Entries { mut page, signatures } = entries;
-        let Some(session) = self.session.as_mut().filter(|session| session.peer == from) else {
+        let Some(session) = self.session_with(from) else {
             return Step::Idle;
         };
         if page.from != session.next() || page.size != session.target.head.size {
@@ -454,12 +442,13 @@ impl Syncer {
         for item in &items {
             session.frontier.push(leaf_hash(item.entry.as_bytes()));
         }
+        self.stored(opened.map_or(Stored::Entries, Stored::Opened));
         Step::StoreEntries(items, opened)
     }
 
-    /// Whether the log was fetched up to the target.
-    pub(crate) fn is_fetched(&self) -> bool {
-        self.session.as_ref().is_some_and(|s| s.frontier.size() >= s.target.head.size)
+    /// The transfer's target, once the log has been fetched up to it.
+    pub(crate) fn fetched_target(&self) -> Option<Arc<StableCertificate>> {
+        self.session.as_ref().filter(|it| it.is_fetched()).map(|it| it.target.clone())
     }
 
     /// Takes a peer's offer of a snapshot. If it is useful, the replica stores the log up to it.
@@ -470,9 +459,7 @@ impl Syncer {
         verifier: &Verifier,
         own: &Frontier,
     ) -> Step {
-        let Some(session) = self.session.as_mut().filter(|s| s.peer == from) else {
-            return Step::Idle;
-        };
+        let Some(session) = self.session_with(from) else { return Step::Idle };
         if !matches!(session.phase, Phase::Manifest) {
             return Step::Idle;
         }
@@ -508,10 +495,7 @@ impl Syncer {
 
     /// Turns to the next peer at once, because this one has no snapshot.
     pub(crate) fn no_snapshot(&mut self, from: ReplicaId) -> Step {
-        let asked = self.session.as_ref().is_some_and(|session| {
-            session.peer == from && matches!(session.phase, Phase::Manifest)
-        });
-        if !asked {
+        if !self.session_with(from).is_some_and(|it| matches!(it.phase, Phase::Manifest)) {
             return Step::Idle;
         }
         self.retry();
@@ -531,7 +515,7 @@ impl Syncer {
         let Some(session) = &mut self.session else { return };
         session.stored = Some(stored);
         if let Stored::Opened(known) = stored
-            && session.frontier.size() >= session.target.head.size
+            && session.is_fetched()
         {
             let (service, replay) = (Assembly::default(), Assembly::default());
             session.phase = Phase::State { known, service, replay };
@@ -539,8 +523,15 @@ impl Syncer {
     }
 
     /// Takes a piece of the state. The last piece completes the snapshot.
-    pub(crate) fn state(&mut self, from: ReplicaId, piece: Piece) -> Step {
-        let Some(session) = self.session.as_mut().filter(|s| s.peer == from) else {
+    pub(crate) fn state(
+        &mut self,
+        from: ReplicaId,
+        slot: Slot,
+        map: StateMap,
+        cursor: Cursor,
+        page: quorate_service::Page,
+    ) -> Step {
+        let Some(session) = self.session_with(from) else {
             return Step::Idle;
         };
         let target = session.target.clone();
@@ -548,14 +539,14 @@ impl Syncer {
             return Step::Idle;
         };
         let Opened { signatures, table } = *known;
-        let (assembly, root) = match piece.map {
+        let (assembly, root) = match map {
             StateMap::Service => (service, &target.record.service),
             StateMap::Replay => (replay, &table),
         };
-        if piece.slot != target.slot() || Some(piece.from) != assembly.next() {
+        if slot != target.slot() || Some(cursor) != assembly.next() {
             return Step::Idle;
         }
-        if !assembly.push(piece.from, piece.page, root) {
+        if !assembly.push(cursor, page, root) {
             return self.reject(from, "wrong-state");
         }
         session.unanswered = 0;
@@ -572,6 +563,11 @@ impl Syncer {
         }))
     }
 
+    /// The running session, if it waits for an answer from this peer.
+    fn session_with(&mut self, peer: ReplicaId) -> Option<&mut Session> {
+        self.session.as_mut().filter(|session| session.peer == peer)
+    }
+
     fn reject(&mut self, peer: ReplicaId, charge: &'static str) -> Step {
         self.retry();
         Step::Invalid { peer, charge }
@@ -586,15 +582,6 @@ impl Syncer {
         }
         ReplicaId(self.next_peer)
     }
-}
-
-/// An answer to [`Sync::AskState`].
-#[derive(Debug)]
-pub(crate) struct Piece {
-    pub(crate) slot: Slot,
-    pub(crate) map: StateMap,
-    pub(crate) from: Cursor,
-    pub(crate) page: quorate_service::Page,
 }
 
 /// Groups a range of the log by slot. The entries of a slot have the same time, and no two slots

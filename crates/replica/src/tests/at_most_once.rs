@@ -71,7 +71,7 @@ fn a_key_identifies_a_request_after_its_credentials_were_refreshed() {
     let mut run = |execution: &mut Execution, after_ms, request: Request| {
         let executed = slot(execution, after_ms, &[request]);
         let exchange = executed.fresh[0].exchange.clone();
-        log.extend(recorder.record(executed).items().iter().cloned());
+        log.extend(recorder.record(executed).items.iter().cloned());
         exchange.map(|exchange| exchange.response)
     };
     let first = run(&mut execution, 1, by("Bearer old", 1, put(1, "a", "v"))).unwrap();
@@ -104,11 +104,11 @@ fn every_response_to_head_can_be_replayed() {
         };
         let requests = [put(2, "a", "hello"), head("a", 1), head("b", 3)];
         let recorded = recorder.record(slot(&mut execution, 1, &requests));
-        let answer = |at: usize| recorded.items()[at].exchange.as_ref().unwrap().response.clone();
+        let answer = |at: usize| recorded.items[at].exchange.as_ref().unwrap().response.clone();
         assert_eq!((answer(1).status, answer(2).status), (200, 422));
         let length = (version == ChainRules::V2).then_some("5");
         assert_eq!(answer(1).field("content-length"), length);
-        assert!(under(version).repeat(recorded.items()).is_ok(), "{version:?}");
+        assert!(under(version).repeat(&recorded.items).is_ok(), "{version:?}");
     }
 }
 
@@ -181,7 +181,7 @@ fn agreed_time_is_strictly_increasing_whatever_primaries_propose() {
     slot(&mut execution, 50, &[put(2, "a", "v")]);
     assert_eq!(execution.record().time, UnixMillis(GENESIS.0 + 101));
     let next = execution.record().slot.next();
-    execution.execute(Ordered::new(next, None));
+    execute(&mut execution, &Ordered::new(next, None));
     assert_eq!(execution.record().time, UnixMillis(GENESIS.0 + 102));
 }
 
@@ -240,7 +240,7 @@ fn a_request_that_outlives_the_table_takes_effect_at_most_once() {
         }
         let late = Request { salt: Salt([9; 16]), ..put(1, "a", "v") };
         let ordered = ordered(&execution, 100, since, &late);
-        let executed = execution.execute(ordered);
+        let executed = execute(&mut execution, &ordered);
         assert!(executed.fresh[0].exchange.is_none(), "again after {between} entries");
         // The table remembers the other gateway's request within its window. Later this one
         // expires.
@@ -262,9 +262,9 @@ fn a_request_that_was_never_executed_expires_too_and_a_log_repeats_without_it() 
         let time = UnixMillis(GENESIS.0 + u64::from(n));
         let next = execution.record().slot.next();
         let batch = Some(Arc::new(Batch { time, items }));
-        let executed = execution.execute(Ordered::new(next, batch));
+        let executed = execute(&mut execution, &Ordered::new(next, batch));
         assert_eq!(executed.expired.is_empty(), expected, "{n} entries after it was taken in");
-        log.extend(recorder.record(executed).items().iter().cloned());
+        log.extend(recorder.record(executed).items.iter().cloned());
     }
     let mut again = super::execution();
     for slot in crate::recovery::sync::by_slot(log) {
@@ -280,7 +280,7 @@ fn a_signed_request_does_not_expire_by_entries() {
     let filler: Vec<_> = (10..40).map(|n| put(n, "b", "w")).collect();
     slot(&mut execution, 1, &filler);
     let ordered = ordered(&execution, 2, Index(1), &signed(1, GENESIS.seconds()));
-    assert_eq!(status(&execution.execute(ordered), 0), 201);
+    assert_eq!(status(&execute(&mut execution, &ordered), 0), 201);
 }
 
 #[test]

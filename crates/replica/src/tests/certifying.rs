@@ -8,8 +8,7 @@ use quorate_proof::{SignatureCheck, cosignature_message, head_text, verify_stabl
 use quorate_types::{Head, Index};
 
 fn certifier() -> Certifier {
-    let origin = policy().origin_text().to_owned();
-    Certifier::new(ReplicaId(0), committee(), cosigner(0), origin, 16)
+    Certifier::new(&config(), cosigner(0), verifier())
 }
 
 /// The cosignature of a replica over a head, as that replica would make it.
@@ -32,7 +31,7 @@ fn add(
     from: u16,
     cosign: Cosign,
 ) -> Result<Option<Stabilised>, OwnHeadWrong> {
-    certifier.add(&verifier(), ReplicaId(from), cosign)
+    certifier.add(ReplicaId(from), cosign)
 }
 
 fn forged(head: Head) -> Head {
@@ -164,12 +163,12 @@ fn proof_by(signers: &[u16], like: &Cosign, head: Head) -> Arc<ExecProof> {
 fn a_collectors_proof_also_certifies_if_it_comes_before_the_slot() {
     let (mut early, (mut late, own)) = (certifier(), opened());
     let proof = proof_by(&[1, 2, 3], &own, own.head);
-    assert!(early.keep_proof(&verifier(), proof.clone()));
-    assert!(early.take_proof(&verifier()).unwrap().is_none());
+    assert!(early.keep_proof(proof.clone()));
+    assert!(early.take_proof().unwrap().is_none());
     early.open(written(1).1, Vec::new());
-    assert!(late.keep_proof(&verifier(), proof.clone()));
+    assert!(late.keep_proof(proof.clone()));
     for certifier in [&mut early, &mut late] {
-        let stabilised = certifier.take_proof(&verifier()).unwrap().unwrap();
+        let stabilised = certifier.take_proof().unwrap().unwrap();
         verify_stable(&policy(), &verifier(), &stabilised.certificate).unwrap();
         assert!(!certifier.wants_proof(&proof));
     }
@@ -182,9 +181,9 @@ fn a_collector_proves_nothing_without_a_quorum_of_valid_signatures() {
     assert!(!certifier.wants_proof(&proof_by(&[1, 2, 4], &own, own.head)));
     let other = proof_by(&[1, 2, 3], &own, forged(own.head));
     let relabelled = Arc::new(ExecProof { head: own.head, ..(*other).clone() });
-    assert!(!certifier.keep_proof(&verifier(), relabelled));
-    assert!(certifier.take_proof(&verifier()).unwrap().is_none());
+    assert!(!certifier.keep_proof(relabelled));
+    assert!(certifier.take_proof().unwrap().is_none());
     // A quorum that really signed another head shows this replica to be wrong.
-    assert!(certifier.keep_proof(&verifier(), other));
-    assert_eq!(certifier.take_proof(&verifier()).unwrap_err(), OwnHeadWrong(own.slot));
+    assert!(certifier.keep_proof(other));
+    assert_eq!(certifier.take_proof().unwrap_err(), OwnHeadWrong(own.slot));
 }

@@ -116,7 +116,12 @@ fn slot(execution: &mut Execution, after_ms: u64, requests: &[Request]) -> Execu
     let items = requests.iter().map(|request| item(request.clone()));
     let batch = Batch { time: UnixMillis(GENESIS.0 + after_ms), items: items.collect() };
     let next = execution.record().slot.next();
-    execution.execute(Ordered::new(next, Some(Arc::new(batch))))
+    execute(execution, &Ordered::new(next, Some(Arc::new(batch))))
+}
+
+/// Executes a slot with the service that runs in this process.
+fn execute(execution: &mut Execution, ordered: &Ordered) -> Executed {
+    execution.execute_answered(ordered, Vec::new())
 }
 
 /// A log that begins with the genesis entry.
@@ -137,7 +142,7 @@ fn written(slots: u8) -> (Vec<LogItem>, Recorded, Execution) {
     for n in 0..slots {
         let requests = [put(2 * n, "a", "1"), put(2 * n + 1, "b", "2")];
         let recorded = recorder.record(slot(&mut execution, 10 + u64::from(n), &requests));
-        log.extend(recorded.items().iter().cloned());
+        log.extend(recorded.items.iter().cloned());
         last = Some(recorded);
     }
     (log, last.unwrap(), execution)

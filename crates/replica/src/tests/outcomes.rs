@@ -312,7 +312,7 @@ fn a_log_of_agreed_answers_leads_to_the_same_state_and_no_other_answers_do() {
     let slot = ordered(&execution, &[put(1, "a", "1"), put(2, "b", "2")]);
     let answers = vec![Response::new(201), Response::new(204)];
     let recorded = recorder.record(execution.execute_answered(&slot, answers));
-    let mut items = recorded.items().to_vec();
+    let mut items = recorded.items.to_vec();
     let mut replayed = with_instances();
     replayed.repeat(&items).unwrap();
     assert_eq!(replayed.record(), execution.record());

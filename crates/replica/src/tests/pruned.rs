@@ -46,7 +46,7 @@ fn log() -> (Vec<LogItem>, Arc<StableCertificate>) {
         let second = if n % 2 == 0 { signed(2 * n + 1, created) } else { put(2 * n + 1, "b", "2") };
         let requests = [put(2 * n, "a", "1"), second];
         let recorded = recorder.record(slot(&mut execution, 1000 + u64::from(n), &requests));
-        log.extend(recorded.items().iter().cloned());
+        log.extend(recorded.items.iter().cloned());
         last = Some(certified(&recorded));
     }
     (log, last.unwrap())
@@ -99,10 +99,7 @@ impl Fetching {
                 self.stored.extend(slots.concat());
                 self.syncer.stored(Stored::Opened(opened.unwrap()));
             }
-            Step::StoreEntries(items, opened) => {
-                self.stored.extend(items);
-                self.syncer.stored(opened.map_or(Stored::Entries, Stored::Opened));
-            }
+            Step::StoreEntries(items, _) => self.stored.extend(items),
             Step::Ask => {}
             other => panic!("{other:?}"),
         }
@@ -143,7 +140,6 @@ fn a_peer_that_pruned_less_continues_with_exchanges_after_its_next_seal() {
     let Step::StoreEntries(items, None) = fetching.syncer.entries(peer, entries) else { panic!() };
     assert_eq!(items.len(), 4, "the last slot may not be whole");
     fetching.stored.extend(items);
-    fetching.syncer.stored(Stored::Entries);
     fetching.syncer.retry();
     let (_, question) = fetching.syncer.next_request().unwrap();
     assert_eq!(question, Sync::AskEntries { from: Index(5), size: log.len() as u64 });

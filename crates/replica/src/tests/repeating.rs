@@ -22,15 +22,15 @@ fn no_ops_rejoins_and_retries_are_repeated_too() {
     let mut execution = execution();
     let (mut recorder, genesis) = recorder(&execution);
     let mut log = vec![genesis];
-    let mut keep = |executed| log.extend(recorder.record(executed).items().iter().cloned());
+    let mut keep = |executed| log.extend(recorder.record(executed).items.iter().cloned());
     keep(slot(&mut execution, 1, &[put(1, "a", "v")]));
     keep(slot(&mut execution, 2, &[put(1, "a", "v")]));
     let next = execution.record().slot.next();
-    keep(execution.execute(Ordered::new(next, None)));
+    keep(execute(&mut execution, &Ordered::new(next, None)));
     let rejoin = quorate_types::Rejoin { replica: ReplicaId(2), nonce: digest(1), reports: vec![] };
     let items = vec![Item::Rejoin(rejoin), item(put(2, "b", "w"))];
     let batch = Batch { time: UnixMillis(GENESIS.0 + 9), items };
-    keep(execution.execute(Ordered::new(next.next(), Some(Arc::new(batch)))));
+    keep(execute(&mut execution, &Ordered::new(next.next(), Some(Arc::new(batch)))));
     assert_eq!(repeat(&log).unwrap().record(), execution.record());
 }
 
@@ -77,7 +77,7 @@ fn an_uncovered_header_is_refused_although_it_changes_nothing() {
 fn a_restored_snapshot_continues_like_the_original() {
     let (_, recorded, mut original) = written(6);
     let certificate = Arc::new(recorded.certificate(Vec::new()).unwrap());
-    let (_, frontier) = (recorded.head(), Frontier::new());
+    let frontier = Frontier::new();
     let snapshot = Snapshot {
         certificate,
         frontier,

@@ -21,7 +21,7 @@ fn written_by_some_who_sign() -> (Vec<Vec<LogItem>>, Execution) {
     let mut log = Vec::new();
     for (after_ms, requests) in (1..).zip(slots) {
         let recorded = recorder.record(slot(&mut execution, after_ms, &requests));
-        log.extend(recorded.items().iter().cloned());
+        log.extend(recorded.items.iter().cloned());
     }
     (by_slot(log), execution)
 }

@@ -5,7 +5,7 @@ use crate::{
     pipeline::signatures::{Opened, Signatures, open},
     recovery::{
         snapshot::Snapshot,
-        sync::{PageFault, Piece, Step, Stored, Syncer, by_slot, check_page, page},
+        sync::{PageFault, Step, Stored, Syncer, by_slot, check_page, read_page},
     },
 };
 use quorate_crypto::{Inbound, verify_batch};
@@ -33,9 +33,18 @@ pub(super) fn frontier(log: &[LogItem]) -> Frontier {
     frontier
 }
 
+/// A page without its inclusion path.
+fn page(
+    from: Index,
+    size: u64,
+    item: impl Fn(Index) -> Option<LogItem>,
+) -> Option<crate::message::Page> {
+    read_page(from, size, size, item, |_| true, |_, _| Some(Vec::new()))
+}
+
 fn page_of(log: &[LogItem], from: u64, to: u64) -> crate::message::Page {
     let item = |index: Index| log.get(usize::try_from(index.0).unwrap()).cloned();
-    let mut page = page(Index(from), log.len() as u64, item, |_, _| Some(Vec::new())).unwrap();
+    let mut page = page(Index(from), log.len() as u64, item).unwrap();
     page.items.truncate(usize::try_from(to - from).unwrap());
     page.path = path(log, to - 1, log.len() as u64);
     page
@@ -95,12 +104,12 @@ fn a_receiver_whose_own_log_is_wrong_learns_so_from_a_page_of_one() {
 fn a_page_is_bounded_and_ends_with_the_log() {
     let (log, _, _) = written(3);
     let item = |index: Index| log.get(usize::try_from(index.0).unwrap()).cloned();
-    let all = page(Index(1), log.len() as u64, item, |_, _| Some(Vec::new())).unwrap();
+    let all = page(Index(1), log.len() as u64, item).unwrap();
     assert_eq!(all.items.len(), log.len() - 1);
-    assert!(page(Index(1), 1_000, item, |_, _| Some(Vec::new())).is_none());
-    assert!(page(Index(7), 7, item, |_, _| Some(Vec::new())).is_none());
+    assert!(page(Index(1), 1_000, item).is_none());
+    assert!(page(Index(7), 7, item).is_none());
     let long = |index: Index| item(Index(index.0 % 7));
-    let bounded = page(Index(0), 1_000_000, long, |_, _| Some(Vec::new())).unwrap();
+    let bounded = page(Index(0), 1_000_000, long).unwrap();
     assert_eq!(bounded.items.len(), crate::recovery::sync::PAGE_ITEMS_MAX);
 }
 
@@ -113,7 +122,7 @@ fn entries_are_grouped_by_slot() {
 
 /// The certificate of a recorded slot, by three of four replicas.
 pub(super) fn certified(recorded: &Recorded) -> Arc<StableCertificate> {
-    let text = head_text(policy().origin_text(), recorded.head());
+    let text = head_text(policy().origin_text(), &recorded.head);
     let message = cosignature_message(&text, recorded.record.time.seconds());
     let sign = |replica| {
         let signature = cosigner(replica).cosign(&message);
@@ -158,7 +167,7 @@ fn the_next_peer_in_a_transfer_begins_with_a_whole_slot() {
     assert_eq!(question, Sync::AskPage { from: Index(5), size });
     let Step::Repeat(slots) = syncer.page(second, page_of(&log, 5, size)) else { panic!() };
     assert_eq!(slots.concat(), log[5..]);
-    assert!(syncer.is_fetched());
+    assert!(syncer.fetched_target().is_some());
 }
 
 /// The last stored slot's opening proves the pieces of the replay table.
@@ -182,7 +191,7 @@ fn a_state_is_put_together_from_stored_slots_and_from_pieces() {
         let Some((_, Sync::AskState { slot, map, from })) = syncer.next_request() else { panic!() };
         let state = if map == StateMap::Service { written.state() } else { written.replay().map() };
         let page = state.page(from, 1 << 20).unwrap();
-        match syncer.state(peer, Piece { slot, map, from, page }) {
+        match syncer.state(peer, slot, map, from, page) {
             Step::Ask => {}
             Step::Install(snapshot) => break snapshot,
             other => panic!("{other:?}"),

@@ -212,8 +212,9 @@ fn r8_probation_follows_from_the_log_and_binds_votes() {
         ..question(reference)
     };
     let (primary, view) = (ReplicaId(2), View(4));
-    let entered = (reference.instance, Effect::Enter { view, primary, proposer: primary });
-    engine.on_lane_effect(Time(0), entered, &mut VecDeque::new(), &mut Outbox::new());
+    let (instance, entered) =
+        (reference.instance, Effect::Enter { view, primary, proposer: primary });
+    engine.on_lane_effect(Time(0), instance, entered, &mut VecDeque::new(), &mut Outbox::new());
     let asked = [hiding(400), hiding(600), striking(4), striking(5)];
     let votes = |engine: &DqPbft| {
         asked.each_ref().map(|it| engine.verdict(Slot(1), it) == Some(Verdict::Accepted))
@@ -350,7 +351,7 @@ fn a_new_leader_is_not_blamed_for_the_time_before_its_view() {
     let entered = || Effect::Enter { view, primary, proposer: primary };
     engine.on_order_effect(Time(0).into(), entered(), inputs, out);
     assert_eq!((engine.lanes[2].unreferenced_since, engine.blocked.is_some()), (None, true));
-    engine.on_lane_effect(Time(0), (reference.instance, entered()), inputs, out);
+    engine.on_lane_effect(Time(0), reference.instance, entered(), inputs, out);
     assert_eq!(engine.blocked, None);
 }
 
@@ -395,7 +396,7 @@ fn vote_of(cluster: &Cluster, signer: u16) -> ReinstateVote {
 /// Delivers votes from r0, and returns those that the engine sent last.
 fn show(cluster: &Cluster, engine: &mut DqPbft, votes: Vec<ReinstateVote>) -> Vec<ReinstateVote> {
     let Delivery { signer, via, message } =
-        cluster.verify(ReplicaId(0), Pbft::bundle_reinstate_votes(votes)).unwrap();
+        cluster.verify(ReplicaId(0), reinstate::bundle(votes)).unwrap();
     let mut out = Outbox::new();
     engine.handle(Time(0).into(), Input::Message { signer, via, message }, &mut out);
     let mut sent = out.drain().filter_map(|effect| match effect {
@@ -423,5 +424,5 @@ fn a_replica_with_a_quorum_of_reinstate_votes_takes_the_others_along() {
     show(&cluster, &mut other, shown);
     assert_eq!(other.lanes[5].view, View(7));
     let forged = ReinstateVote { signer: ReplicaId(1), ..vote_of(&cluster, 0) };
-    assert!(cluster.verify(ReplicaId(0), Pbft::bundle_reinstate_votes(vec![forged])).is_none());
+    assert!(cluster.verify(ReplicaId(0), reinstate::bundle(vec![forged])).is_none());
 }

@@ -41,9 +41,9 @@ impl Fixture {
     }
 
     fn established(world: &Counters, summary: ViewSummary) -> Established {
-        let named = (summary.view, summary.digest());
+        let (view, digest) = (summary.view, summary.digest());
         let ack = |signer| {
-            let ack = Ack::sign((&world.domain, 0), named, signer, &world.key(signer));
+            let ack = Ack::sign(&world.domain, 0, view, digest, signer, &world.key(signer));
             Ballot { signer, signature: ack.signature }
         };
         let acks = world.committee.replicas().map(ack).collect();

@@ -217,3 +217,26 @@ fn no_view_takes_over_a_proposal_that_nobody_would_vote_for() {
         assert_eq!(has_acknowledged, word != BAD, "view {view}");
     }
 }
+
+/// r2 leads views 5 and 8. It fetches what r0's messages name, far above its own window.
+#[test]
+fn a_lagging_primary_that_fetches_many_payloads_breaks_no_invariant() {
+    let mut harness = Harness::new();
+    for (view, stable) in [(5, 100), (8, 200)] {
+        harness.handle(Input::Change { to: View(view) });
+        let (fixture, signer) = (&harness.fixture, ReplicaId(0));
+        let proposal = Ballot { signer, signature: UNSIGNED };
+        let entry = |slot| Prepared { header: header(slot, 1), proposal, prepares: Vec::new() };
+        let entries = (stable + 1..=stable + 32).map(entry).collect();
+        let mut message = HybsterViewChange {
+            stable: Slot(stable),
+            certificate: Some(Arc::new(certificate(Slot(stable)))),
+            ..HybsterViewChange::clone(&fixture.view_change(0, view, Vec::new(), entries))
+        };
+        let statement = message.statement(&fixture.world.domain, 0);
+        message.signature = fixture.world.key(signer).sign(&statement);
+        harness.receive(Body::HybsterViewChange(Arc::new(message)));
+    }
+    assert_eq!(harness.engine.state().slots.len(), 64, "eight windows");
+    harness.engine.check_invariants();
+}

@@ -446,7 +446,7 @@ fn a_replica_that_left_alone_is_followed_after_a_delay_that_doubles() {
             break;
         }
         rig.receive(primary, Body::NewView(rig.new_view(view, others)));
-        assert!(rig.engine.is_active());
+        assert!(rig.engine.state().is_active());
     }
     assert_eq!(waits, [8, 16, 32]);
 }

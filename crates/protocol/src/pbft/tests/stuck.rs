@@ -17,7 +17,7 @@ impl Rig {
             }),
             primary => _ = self.receive(primary, Body::NewView(self.new_view(view, view_changes))),
         }
-        assert!(self.engine.is_active());
+        assert!(self.engine.state().is_active());
     }
 
     /// Lets state transfers fail until the replica wants another view.

@@ -68,7 +68,8 @@ impl Remembered {
     /// Reads the next record of a block. Returns `None` if there is none.
     pub(super) fn read(
         chain: ChainRules,
-        (number, signed): (u64, bool),
+        number: u64,
+        signed: bool,
         rest: &mut &[u8],
     ) -> Option<Self> {
         if chain == ChainRules::V1 {

@@ -250,8 +250,12 @@ impl ReplicaState {
         // Names, because numbers are not the same in another check.
         let sent: BTreeSet<&str> =
             self.sent.iter().map(|number| table.message(*number).name.as_str()).collect();
-        let stands =
-            (self.me, self.engine.view(), self.engine.is_active(), decided.collect::<Vec<_>>());
+        let stands = (
+            self.me,
+            self.engine.view(),
+            self.engine.state().is_active(),
+            decided.collect::<Vec<_>>(),
+        );
         let came_of = (
             &self.committed,
             self.violation,
@@ -291,7 +295,7 @@ impl ReplicaState {
         {
             // Only a view's primary reads these messages.
             let collects =
-                engine.state().primary(view_change.view) == self.me && !engine.is_active();
+                engine.state().primary(view_change.view) == self.me && !engine.state().is_active();
             if view_change.view > engine.view() || (view_change.view == engine.view() && collects) {
                 let _ = write!(text, "{}", messages::view_change(view_change));
             }

@@ -567,7 +567,8 @@ impl Stage {
         for (replica, actor) in self.cluster.committee.replicas().zip(&self.actors) {
             let engine = &actor.rig.engine;
             let (view, window) = (engine.view(), engine.state().window());
-            let place = match (actor.is_up, engine.state().is_started(), engine.is_active()) {
+            let place = match (actor.is_up, engine.state().is_started(), engine.state().is_active())
+            {
                 (false, ..) => {
                     self.output.push(format!("{replica}: down"));
                     continue;
