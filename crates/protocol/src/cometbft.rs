@@ -149,7 +149,7 @@ pub struct CometBft {
     /// The stable slot at the last `Forget`.
     forgot_at: Slot,
     /// The engine has processed all blocks through this one.
-    passed: u64,
+    processed: u64,
     open: Option<OpenBlock>,
     /// The command that the replica judges, and the digest that it was proposed under.
     judged: Option<(Digest, Arc<Batch>)>,
@@ -183,7 +183,7 @@ impl CometBft {
             settled: Slot(0),
             backlog: Backlog::default(),
             forgot_at: Slot(0),
-            passed: 0,
+            processed: 0,
             open: None,
             judged: None,
             own: BTreeMap::new(),
@@ -209,7 +209,7 @@ impl CometBft {
 
     /// The size of each queue, with its bound. CometBFT bounds the length of a block.
     #[must_use]
-    pub fn held(&self) -> Vec<QueueUsage> {
+    pub fn queue_usage(&self) -> Vec<QueueUsage> {
         let blocks = usize::from(self.open.is_some());
         let own = self.config.own_max().saturating_add(1) as u64;
         vec![
@@ -226,9 +226,9 @@ impl CometBft {
         let ahead_max = self.config.window.saturating_mul(WINDOWS_AHEAD_MAX);
         let ahead = self.slot.0.checked_sub(self.stable.0);
         assert!(ahead.is_some_and(|it| it <= ahead_max), "the last slot is outside the window");
-        assert!(self.position.block <= self.passed.saturating_add(1), "the log skipped a block");
+        assert!(self.position.block <= self.processed.saturating_add(1), "the log skipped a block");
         let open = self.open.as_ref().map(|open| open.block.number);
-        assert!(open.is_none_or(|it| it > self.passed), "a finished block is open again");
+        assert!(open.is_none_or(|it| it > self.processed), "a finished block is open again");
         assert!(self.judged.is_none() || open.is_some(), "a command without a block is judged");
         let own_max = self.config.own_max().saturating_add(1);
         assert!(self.own.len() <= own_max, "too many own commands are undecided");
@@ -244,7 +244,7 @@ impl CometBft {
         self.position =
             stable.certificate.as_deref().and_then(BlockPosition::of).unwrap_or_default();
         // The slot may be in the middle of its block.
-        self.passed = self.passed.max(self.position.block.saturating_sub(1));
+        self.processed = self.processed.max(self.position.block.saturating_sub(1));
         self.judged = None;
         if let Some(open) = &mut self.open {
             if open.block.number < self.position.block {
@@ -269,11 +269,11 @@ impl CometBft {
         if std::mem::take(&mut self.stuck) {
             self.choose_proposer(out);
         }
-        if block.number <= self.passed {
+        if block.number <= self.processed {
             // State transfer was faster, or CometBFT starts again.
             let digests = block.commands.iter().flatten().map(|it| digest_of(Some(it.get())));
             digests.for_each(|digest| _ = self.own.remove(&digest));
-            out.push(Effect::ToOrderer(ToOrderer::Passed { block: self.passed }));
+            out.push(Effect::ToOrderer(ToOrderer::Passed { block: self.processed }));
             return;
         }
         if self.open.as_ref().is_some_and(|open| open.block.number == block.number) {
@@ -287,7 +287,7 @@ impl CometBft {
     /// Has the open block's next command judged, if the window has room. Confirms the block after
     /// its last command.
     fn judge_next(&mut self, out: &mut Out) {
-        let is_next = |open: &&mut OpenBlock| open.block.number == self.passed.saturating_add(1);
+        let is_next = |open: &&mut OpenBlock| open.block.number == self.processed.saturating_add(1);
         let open = self.open.as_mut().filter(is_next);
         let Some(open) = open.filter(|_| self.judged.is_none()) else { return };
         while let Some(command) = open.block.commands.get(open.examined) {
@@ -306,10 +306,10 @@ impl CometBft {
             let (slot, view, proposal, fresh) = (self.slot.next(), self.view, Some(batch), false);
             return out.push(Effect::Judge { instance: 0, slot, view, digest, proposal, fresh });
         }
-        self.passed = open.block.number;
+        self.processed = open.block.number;
         self.open = None;
         self.report_backlog(out);
-        out.push(Effect::ToOrderer(ToOrderer::Passed { block: self.passed }));
+        out.push(Effect::ToOrderer(ToOrderer::Passed { block: self.processed }));
     }
 
     fn report_backlog(&mut self, out: &mut Out) {
@@ -452,15 +452,15 @@ impl Protocol for CometBft {
                 self.undecided_since = Some(at.now);
                 self.skip_to(&stable);
                 self.report_backlog(out);
-                out.push(Effect::ToOrderer(ToOrderer::Passed { block: self.passed }));
+                out.push(Effect::ToOrderer(ToOrderer::Passed { block: self.processed }));
                 out.push(Effect::Timer { timer: Timer, after: Some(CHECK_INTERVAL) });
             }
             Input::Stable(stable) | Input::Installed(stable) => {
-                let before = self.passed;
+                let before = self.processed;
                 self.skip_to(&stable);
                 self.report_backlog(out);
-                if self.passed > before {
-                    out.push(Effect::ToOrderer(ToOrderer::Passed { block: self.passed }));
+                if self.processed > before {
+                    out.push(Effect::ToOrderer(ToOrderer::Passed { block: self.processed }));
                 }
                 self.forget(out);
                 self.judge_next(out);

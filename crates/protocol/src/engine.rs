@@ -210,7 +210,7 @@ impl Engine {
     /// The size of each queue, map and set, with its bound.
     #[must_use]
     pub fn held(&self) -> Vec<QueueUsage> {
-        each!(self, it => it.held())
+        each!(self, it => it.queue_usage())
     }
 
     /// Checks the engine's invariants. It allocates nothing and verifies no signature, so it is

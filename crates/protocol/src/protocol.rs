@@ -403,7 +403,7 @@ impl<P: Protocol> Input<P> {
             Self::Change { to } => Input::Change { to },
             Self::Fill { through } => Input::Fill { through },
             Self::Renew { below } => Input::Renew { below },
-            Self::FromOrderer(said) => Input::FromOrderer(said),
+            Self::FromOrderer(output) => Input::FromOrderer(output),
         })
     }
 }

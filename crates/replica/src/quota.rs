@@ -29,7 +29,7 @@ impl Quota {
         self.used.clear();
     }
 
-    pub(crate) fn held(&self, peers: u64) -> QueueUsage {
+    pub(crate) fn queue_usage(&self, peers: u64) -> QueueUsage {
         QueueUsage::new("replica.served", self.used.len(), peers)
     }
 }

@@ -148,12 +148,12 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     pub fn held(&self) -> Vec<QueueUsage> {
         let others = self.config.committee.n().saturating_sub(1) as u64;
         let unreachable = QueueUsage::new("replica.unreachable", self.unreachable.len(), others);
-        let mut usage = vec![unreachable, self.quota.held(others)];
-        usage.extend(self.demand.held());
-        usage.extend(self.judge.held());
-        usage.extend(self.outcomes.held());
-        usage.extend(self.log.held());
-        usage.extend(self.recovery.held());
+        let mut usage = vec![unreachable, self.quota.queue_usage(others)];
+        usage.extend(self.demand.queue_usage());
+        usage.extend(self.judge.queue_usage());
+        usage.extend(self.outcomes.queue_usage());
+        usage.extend(self.log.queue_usage());
+        usage.extend(self.recovery.queue_usage());
         usage
     }
 
@@ -689,10 +689,10 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
                 let stable = self.adopt_certificate(certificate, may_transfer, out);
                 return self.drive_stable(at, stable, out);
             }
-            Step::OwnLogWrong => return self.halt(LOG_CORRUPT, out),
+            Step::OwnLogMismatch => return self.halt(LOG_CORRUPT, out),
             Step::Ask => {}
             Step::Invalid { peer, charge } => out.push(Effect::accuse_unproven(peer, charge)),
-            Step::Repeat(slots) => self.execute_fetched(at, from, slots, out),
+            Step::Replay(slots) => self.execute_fetched(at, from, slots, out),
             Step::Store(slots) => self.log.store(slots.concat(), None, out),
             Step::StoreEntries(items, end) => {
                 self.log.store(items, end.map(|it| it.signatures), out)

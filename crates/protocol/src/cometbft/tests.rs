@@ -122,7 +122,7 @@ impl Rig {
 }
 
 #[test]
-fn positions_are_read_as_they_were_written_and_in_no_other_form() {
+fn only_canonical_positions_parse() {
     let position = BlockPosition { block: 17, commands: 2 };
     assert_eq!(
         (&*position.to_string(), position.to_string().parse()),
@@ -134,7 +134,7 @@ fn positions_are_read_as_they_were_written_and_in_no_other_form() {
 }
 
 #[test]
-fn good_commands_fill_slots_and_whatever_else_a_block_holds_fills_none() {
+fn only_the_valid_commands_of_a_block_fill_slots() {
     let mut rig = Rig::started(8, Stable::genesis());
     assert_eq!(rig.block(1, &[]), "passed(1)");
     assert_eq!(rig.block(2, &[2, 0, 3, 4]), "1=2 1, 2=2 4, passed(2)");
@@ -154,7 +154,7 @@ fn a_block_waits_for_certificates_and_is_confirmed_when_it_is_fully_processed() 
 }
 
 #[test]
-fn after_a_restart_it_goes_on_behind_the_certified_command() {
+fn a_restart_continues_after_the_certified_command() {
     let mut rig = Rig::new(8);
     let stable = certified(5, "cometbft 3 2");
     assert_eq!(rig.handle(Input::Start { records: Vec::new(), stable }), "passed(2)");
@@ -162,7 +162,7 @@ fn after_a_restart_it_goes_on_behind_the_certified_command() {
 }
 
 #[test]
-fn state_transfer_passes_over_blocks_and_parts_of_them() {
+fn state_transfer_skips_blocks_and_parts_of_them() {
     let mut rig = Rig::started(1, Stable::genesis());
     assert_eq!(rig.block(1, &[2, 4, 6, 8]), "1=1 1, 2=1 2");
     let output = rig.handle(Input::Installed(certified(3, "cometbft 1 3")));
@@ -211,10 +211,10 @@ fn another_replica_takes_the_requests_of_one_whose_cometbft_never_starts() {
 }
 
 #[test]
-fn no_more_is_under_way_than_leaves_room_for_outcomes() {
+fn undecided_commands_leave_room_for_outcomes() {
     let mut rig = Rig::started(32, Stable::genesis());
     assert_eq!(
-        (rig.handle(Input::Propose(batch(2))), rig.engine.held()[0].count),
+        (rig.handle(Input::Propose(batch(2))), rig.engine.queue_usage()[0].count),
         ("order(2)".into(), 1)
     );
     rig.handle(Input::Propose(batch(4)));

@@ -34,7 +34,7 @@ pub struct Byzantine<P: Protocol> {
     me: ReplicaId,
     committee: Committee,
     behaviour: Option<Behaviour>,
-    held: VecDeque<(Time, To, P::Message)>,
+    delayed: VecDeque<(Time, To, P::Message)>,
     sent: u64,
 }
 
@@ -51,7 +51,7 @@ impl<P: Equivocates> Byzantine<P> {
     /// Wraps an engine. It follows the protocol until [`Self::set`] gives it a behaviour.
     #[must_use]
     pub fn new(engine: P, me: ReplicaId, committee: Committee) -> Self {
-        Self { engine, me, committee, behaviour: None, held: VecDeque::new(), sent: 0 }
+        Self { engine, me, committee, behaviour: None, delayed: VecDeque::new(), sent: 0 }
     }
 
     /// Sets the behaviour. With `None` the engine follows the protocol again.
@@ -80,10 +80,10 @@ impl<P: Equivocates> Byzantine<P> {
             None => out.send(to, message),
             Some(Behaviour::Mute) => {}
             Some(Behaviour::Delay(by)) => {
-                if self.held.is_empty() {
+                if self.delayed.is_empty() {
                     out.push(Effect::Timer { timer: Timer::Release, after: Some(by) });
                 }
-                self.held.push_back((now.plus(by), to, message));
+                self.delayed.push_back((now.plus(by), to, message));
             }
             Some(Behaviour::Corrupt(one_of)) => {
                 let turn = self.sent.checked_rem(u64::from(one_of)) == Some(0);
@@ -110,10 +110,10 @@ impl<P: Equivocates> Byzantine<P> {
     }
 
     fn release(&mut self, now: Time, out: &mut Outbox<Self>) {
-        while let Some((at, to, message)) = self.held.pop_front() {
+        while let Some((at, to, message)) = self.delayed.pop_front() {
             if at > now {
                 let after = Some(at.since(now));
-                self.held.push_front((at, to, message));
+                self.delayed.push_front((at, to, message));
                 out.push(Effect::Timer { timer: Timer::Release, after });
                 return;
             }
@@ -121,7 +121,7 @@ impl<P: Equivocates> Byzantine<P> {
         }
     }
 
-    fn lift(&mut self, now: Time, effect: Effect<P>, out: &mut Outbox<Self>) {
+    fn wrap_effect(&mut self, now: Time, effect: Effect<P>, out: &mut Outbox<Self>) {
         match effect {
             Effect::Send { to, message } => self.send(now, to, message, out),
             other => out.push(other.map(|record| record, Timer::Engine)),
@@ -162,7 +162,7 @@ impl<P: Equivocates> Protocol for Byzantine<P> {
         let mut inner = Outbox::new();
         self.engine.handle(at, input, &mut inner);
         for effect in inner.drain() {
-            self.lift(now, effect, out);
+            self.wrap_effect(now, effect, out);
         }
     }
 }

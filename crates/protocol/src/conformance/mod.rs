@@ -6,8 +6,8 @@
 //! | [`is_deterministic`] | the same inputs give other effects |
 //! | [`replays_after_every_prefix_of_effects`] | a restart at any point contradicts what was said |
 //! | [`survives_garbage`] | a signed but senseless message panics it, or breaks agreement |
-//! | [`outlives_storms`] | crashes, cuts and view changes leave it stuck, or in disagreement |
-//! | [`serves_beside`] | a Byzantine replica stops it |
+//! | [`survives_storms`] | crashes, cuts and view changes leave it stuck, or in disagreement |
+//! | [`tolerates_byzantine`] | a Byzantine replica stops it |
 //! | [`ignores_stale_verdicts`] | a verdict for another view, slot or digest has any effect |
 
 #![allow(
@@ -26,7 +26,7 @@ mod suite;
 
 pub use byzantine::{Behaviour, Byzantine};
 pub use network::{Conditions, Network, Node};
-pub use storm::{outlives_storms, serves_beside};
+pub use storm::{survives_storms, tolerates_byzantine};
 pub use suite::{
     ignores_stale_verdicts, is_deterministic, replays_after_every_prefix_of_effects,
     survives_garbage,
@@ -68,7 +68,7 @@ pub trait Subject: Clone {
     ) -> Option<Delivery<<Self::Engine as Protocol>::Message>>;
 
     /// The name of the message's kind.
-    fn word(&self, message: &<Self::Engine as Protocol>::Message) -> &'static str;
+    fn kind_name(&self, message: &<Self::Engine as Protocol>::Message) -> &'static str;
 
     /// If the message is a vote of `from`: the key under which no correct replica votes twice, and
     /// the digest that it votes for.
@@ -82,7 +82,7 @@ pub trait Subject: Clone {
     fn garbage(&self, from: ReplicaId, random: &mut Random) -> <Self::Engine as Protocol>::Message;
 
     /// Whether what a slot decided holds this command.
-    fn holds(
+    fn contains_command(
         &self,
         decided: &<Self::Engine as Protocol>::Command,
         command: &<Self::Engine as Protocol>::Command,

@@ -1,7 +1,7 @@
 //! A deterministic network of engines: virtual time, a seed, loss, duplication, reordering,
 //! crashes that lose what was not synced, and checkers that watch every effect.
 
-use super::{Engine, Random, Subject, suite::Behaviour};
+use super::{Engine, Random, Subject, suite::Output};
 use crate::{Accusation, Effect, Input, Outbox, Protocol, Stable, To, Verdict};
 use quorate_crypto::{Delivery, counter::Request};
 use quorate_types::{Digest, ReplicaId, Slot, Time, View};
@@ -23,7 +23,7 @@ pub struct Conditions {
     /// Messages lost, in percent.
     pub loss_percent: u64,
     /// Messages delivered twice, in percent.
-    pub copies_percent: u64,
+    pub duplicates_percent: u64,
     /// The longest time on the way, in milliseconds; the shortest is zero.
     pub delay_ms_max: u64,
     /// The longest fsync, in milliseconds.
@@ -33,19 +33,19 @@ pub struct Conditions {
 impl Conditions {
     /// Nothing is lost; a message takes up to 2 ms, so that they overtake each other.
     pub const RELIABLE: Self =
-        Self { loss_percent: 0, copies_percent: 0, delay_ms_max: 2, sync_ms_max: 2 };
+        Self { loss_percent: 0, duplicates_percent: 0, delay_ms_max: 2, sync_ms_max: 2 };
     /// A fifth of the messages is lost, a fifth comes twice, and all are late and reordered.
     pub const LOSSY: Self =
-        Self { loss_percent: 20, copies_percent: 20, delay_ms_max: 60, sync_ms_max: 20 };
+        Self { loss_percent: 20, duplicates_percent: 20, delay_ms_max: 60, sync_ms_max: 20 };
 }
 
 enum Event<S: Subject> {
     Deliver { from: ReplicaId, to: ReplicaId, message: Message<S> },
-    Timer { replica: ReplicaId, life: u32, timer: Timer<S>, armed: u64 },
-    Synced { replica: ReplicaId, life: u32, effects: usize },
-    Input { replica: ReplicaId, life: u32, input: Input<Engine<S>> },
-    Installed { replica: ReplicaId, life: u32, stable: Stable },
-    RequestTimeout { replica: ReplicaId, life: u32 },
+    Timer { replica: ReplicaId, incarnation: u32, timer: Timer<S>, armed: u64 },
+    Synced { replica: ReplicaId, incarnation: u32, effects: usize },
+    Input { replica: ReplicaId, incarnation: u32, input: Input<Engine<S>> },
+    Installed { replica: ReplicaId, incarnation: u32, stable: Stable },
+    RequestTimeout { replica: ReplicaId, incarnation: u32 },
 }
 
 /// A command that nobody committed yet.
@@ -62,7 +62,7 @@ pub struct Node<S: Subject> {
     pub cut_off: bool,
     /// Refuses every proposal it is asked about.
     pub refuses: bool,
-    life: u32,
+    incarnation: u32,
     effects: VecDeque<Effect<Engine<S>>>,
     syncing: bool,
     disk: Vec<(Option<Slot>, Record<S>)>,
@@ -88,7 +88,7 @@ impl<S: Subject> Node<S> {
             engine: None,
             cut_off: false,
             refuses: false,
-            life: 0,
+            incarnation: 0,
             effects: VecDeque::new(),
             syncing: false,
             disk: Vec::new(),
@@ -141,7 +141,7 @@ pub struct Network<S: Subject> {
     /// The engine's state after each slot.
     pub states: BTreeMap<Slot, Arc<str>>,
     /// How many messages were sent to somebody, by the subject's word for them.
-    pub carried: BTreeMap<&'static str, u64>,
+    pub sent_by_kind: BTreeMap<&'static str, u64>,
     random: Random,
     now: Time,
     events: BTreeMap<(Time, u64), Event<S>>,
@@ -154,8 +154,8 @@ pub struct Network<S: Subject> {
     /// Whether every `Judge` is first answered by verdicts that do not match it.
     pub stale_verdicts: bool,
     recorded: Option<ReplicaId>,
-    behaviours: Vec<Behaviour<Engine<S>>>,
-    heard: Vec<Delivery<Message<S>>>,
+    outputs: Vec<Output<Engine<S>>>,
+    received: Vec<Delivery<Message<S>>>,
 }
 
 impl<S: Subject> Network<S> {
@@ -171,7 +171,7 @@ impl<S: Subject> Network<S> {
             byzantine: BTreeSet::new(),
             log: BTreeMap::new(),
             states: BTreeMap::new(),
-            carried: BTreeMap::new(),
+            sent_by_kind: BTreeMap::new(),
             random: Random::new(seed),
             now: Time(0),
             events: BTreeMap::new(),
@@ -182,8 +182,8 @@ impl<S: Subject> Network<S> {
             trace: 0,
             stale_verdicts: false,
             recorded: None,
-            behaviours: Vec::new(),
-            heard: Vec::new(),
+            outputs: Vec::new(),
+            received: Vec::new(),
         };
         for replica in network.subject.committee().replicas() {
             network.start(replica);
@@ -222,12 +222,12 @@ impl<S: Subject> Network<S> {
         self.recorded = Some(replica);
     }
 
-    pub(super) fn behaviours(&self) -> &[Behaviour<Engine<S>>] {
-        &self.behaviours
+    pub(super) fn outputs(&self) -> &[Output<Engine<S>>] {
+        &self.outputs
     }
 
-    pub(super) fn heard(&self) -> &[Delivery<Message<S>>] {
-        &self.heard
+    pub(super) fn received(&self) -> &[Delivery<Message<S>>] {
+        &self.received
     }
 
     /// Delivers a message that no engine sent.
@@ -253,25 +253,25 @@ impl<S: Subject> Network<S> {
         node.committed = node.state.slot;
         node.served_at = now;
         let input = Input::Start { records: node.records(), stable: node.state.clone() };
-        let life = node.life;
+        let incarnation = node.incarnation;
         self.feed(replica, input);
-        self.after(Duration::from_millis(100), Event::RequestTimeout { replica, life });
+        self.after(Duration::from_millis(100), Event::RequestTimeout { replica, incarnation });
     }
 
     /// Kills a replica: what was not synced is lost, but for a random first part of it.
     pub fn crash(&mut self, replica: ReplicaId) {
-        let lucky = self.random.below(4);
+        let survivors = self.random.below(4);
         let node = &mut self.nodes[replica.position()];
         node.engine = None;
-        node.life += 1;
-        node.noted = node.noted.saturating_sub(usize::try_from(lucky).unwrap_or(0));
+        node.incarnation += 1;
+        node.noted = node.noted.saturating_sub(usize::try_from(survivors).unwrap_or(0));
         node.disk.truncate(node.disk.len().saturating_sub(node.noted));
         node.noted = 0;
         node.forget = None;
         let mut kept = 0;
         for effect in std::mem::take(&mut node.effects) {
             if let Effect::Persist { slot, record } | Effect::Note { slot, record } = effect
-                && kept < lucky
+                && kept < survivors
             {
                 node.disk.push((slot, record));
                 kept += 1;
@@ -306,7 +306,7 @@ impl<S: Subject> Network<S> {
             }
             let ((at, _), event) = entry.remove_entry();
             self.now = at;
-            self.happen(event);
+            self.handle_event(event);
         }
         self.now = end;
     }
@@ -316,7 +316,7 @@ impl<S: Subject> Network<S> {
         for _ in 0..events {
             let Some(((at, _), event)) = self.events.pop_first() else { return };
             self.now = at;
-            self.happen(event);
+            self.handle_event(event);
         }
     }
 
@@ -330,7 +330,7 @@ impl<S: Subject> Network<S> {
             }
             let ((at, _), event) = entry.remove_entry();
             self.now = at;
-            self.happen(event);
+            self.handle_event(event);
         }
         true
     }
@@ -346,45 +346,47 @@ impl<S: Subject> Network<S> {
         })
     }
 
-    fn happen(&mut self, event: Event<S>) {
+    fn handle_event(&mut self, event: Event<S>) {
         match event {
             Event::Deliver { from, to, message } => self.deliver(from, to, message),
-            Event::Timer { replica, life, timer, armed } => {
+            Event::Timer { replica, incarnation, timer, armed } => {
                 let node = &mut self.nodes[replica.position()];
-                if node.life == life && node.timers.get(&timer) == Some(&armed) {
+                if node.incarnation == incarnation && node.timers.get(&timer) == Some(&armed) {
                     node.timers.remove(&timer);
                     self.feed(replica, Input::Timer(timer));
                 }
             }
-            Event::Synced { replica, life, effects } => {
-                if self.nodes[replica.position()].life == life {
+            Event::Synced { replica, incarnation, effects } => {
+                if self.nodes[replica.position()].incarnation == incarnation {
                     self.nodes[replica.position()].syncing = false;
                     self.carry_out(replica, effects);
                 }
             }
-            Event::Input { replica, life, input } => {
-                if self.nodes[replica.position()].life == life {
+            Event::Input { replica, incarnation, input } => {
+                if self.nodes[replica.position()].incarnation == incarnation {
                     self.feed(replica, input);
                 }
             }
-            Event::Installed { replica, life, stable } => {
+            Event::Installed { replica, incarnation, stable } => {
                 let node = &mut self.nodes[replica.position()];
-                if node.life == life && stable.slot > node.committed {
+                if node.incarnation == incarnation && stable.slot > node.committed {
                     node.committed = stable.slot;
                     node.state = stable.clone();
                     self.feed(replica, Input::Installed(stable));
                 }
             }
-            Event::RequestTimeout { replica, life } => self.on_request_timeout(replica, life),
+            Event::RequestTimeout { replica, incarnation } => {
+                self.on_request_timeout(replica, incarnation)
+            }
         }
     }
 
     /// What a replica does about requests that its primary ignores.
-    fn on_request_timeout(&mut self, replica: ReplicaId, life: u32) {
+    fn on_request_timeout(&mut self, replica: ReplicaId, incarnation: u32) {
         let waits = !self.pending.is_empty();
         let now = self.now;
         let node = &mut self.nodes[replica.position()];
-        if node.life != life {
+        if node.incarnation != incarnation {
             return;
         }
         let ignored = waits && now.since(node.served_at) > Duration::from_secs(2);
@@ -396,7 +398,7 @@ impl<S: Subject> Network<S> {
             self.feed(replica, Input::Suspect);
             self.offer();
         }
-        self.after(Duration::from_millis(100), Event::RequestTimeout { replica, life });
+        self.after(Duration::from_millis(100), Event::RequestTimeout { replica, incarnation });
     }
 
     fn deliver(&mut self, from: ReplicaId, to: ReplicaId, message: Message<S>) {
@@ -408,7 +410,7 @@ impl<S: Subject> Network<S> {
         if let Some(delivery) = self.subject.verify(from, message) {
             let (signer, via) = (delivery.signer, delivery.via);
             if self.recorded == Some(to) {
-                self.heard.push(delivery.clone());
+                self.received.push(delivery.clone());
             }
             self.feed(to, Input::Message { signer, via, message: delivery.message });
         }
@@ -423,11 +425,11 @@ impl<S: Subject> Network<S> {
             if durable == 0 && blocked {
                 if !node.syncing {
                     node.syncing = true;
-                    let (life, effects) = (node.life, node.effects.len());
+                    let (incarnation, effects) = (node.incarnation, node.effects.len());
                     let after = Duration::from_micros(
                         self.random.below(self.conditions.sync_ms_max * 1000 + 1),
                     );
-                    self.after(after, Event::Synced { replica, life, effects });
+                    self.after(after, Event::Synced { replica, incarnation, effects });
                 }
                 return;
             }
@@ -458,11 +460,9 @@ impl<S: Subject> Network<S> {
         if self.recorded == Some(replica) {
             match &effect {
                 Effect::Persist { record, .. } | Effect::Note { record, .. } => {
-                    self.behaviours.push(Behaviour::Wrote(record.clone()));
+                    self.outputs.push(Output::Persisted(record.clone()));
                 }
-                Effect::Send { message, .. } => {
-                    self.behaviours.push(Behaviour::Said(message.clone()))
-                }
+                Effect::Send { message, .. } => self.outputs.push(Output::Sent(message.clone())),
                 _ => {}
             }
         }
@@ -480,7 +480,7 @@ impl<S: Subject> Network<S> {
                 node.noted += 1;
             }
             Effect::Forget { below } => node.forget = Some((below, node.disk.len())),
-            Effect::Send { to, message } => self.carry(replica, &to, &message),
+            Effect::Send { to, message } => self.transmit(replica, &to, &message),
             Effect::Attest(request) => self.attest(replica, request),
             Effect::Timer { timer, after } => self.arm(replica, timer, after),
             Effect::Judge { instance, slot, view, digest, .. }
@@ -490,9 +490,9 @@ impl<S: Subject> Network<S> {
                 }
                 let verdict = if node.refuses { Verdict::Refused } else { Verdict::Accepted };
                 let input = Input::Verdict { instance, slot, view, digest, verdict };
-                let life = node.life;
+                let incarnation = node.incarnation;
                 let after = Duration::from_micros(self.random.below(500));
-                self.after(after, Event::Input { replica, life, input });
+                self.after(after, Event::Input { replica, incarnation, input });
             }
             Effect::Commit { slot, command, state, .. } => {
                 self.commit(replica, slot, command, state);
@@ -517,8 +517,8 @@ impl<S: Subject> Network<S> {
                 same.for_each(|waiting| waiting.proposed = false);
             }
             Effect::Behind { stable } => {
-                let (life, after) = (node.life, Duration::from_millis(50));
-                self.after(after, Event::Installed { replica, life, stable });
+                let (incarnation, after) = (node.incarnation, Duration::from_millis(50));
+                self.after(after, Event::Installed { replica, incarnation, stable });
             }
             Effect::Accuse(accusation) => node.accusations.push(accusation),
             Effect::ToOrderer(_) => {}
@@ -527,14 +527,14 @@ impl<S: Subject> Network<S> {
 
     fn attest(&mut self, replica: ReplicaId, request: Request) {
         let answer = self.subject.attest(replica, &request);
-        let life = self.nodes[replica.position()].life;
+        let incarnation = self.nodes[replica.position()].incarnation;
         let input = Input::Attested { request, answer };
-        self.after(Duration::from_micros(5), Event::Input { replica, life, input });
+        self.after(Duration::from_micros(5), Event::Input { replica, incarnation, input });
     }
 
-    fn carry(&mut self, from: ReplicaId, to: &To, message: &Message<S>) {
+    fn transmit(&mut self, from: ReplicaId, to: &To, message: &Message<S>) {
         if !self.byzantine.contains(&from) {
-            self.watch(from, message);
+            self.assert_consistent(from, message);
         }
         let receivers: Vec<ReplicaId> = match to {
             To::All => self.subject.committee().replicas().collect(),
@@ -542,12 +542,13 @@ impl<S: Subject> Network<S> {
             To::One(replica) => vec![*replica],
         };
         for receiver in receivers.into_iter().filter(|receiver| *receiver != from) {
-            *self.carried.entry(self.subject.word(message)).or_default() += 1;
+            *self.sent_by_kind.entry(self.subject.kind_name(message)).or_default() += 1;
             let is_chosen = self.losses.iter().any(|is_lost| is_lost(receiver, message));
             if is_chosen || self.random.below(100) < self.conditions.loss_percent {
                 continue;
             }
-            let instances = 1 + u64::from(self.random.below(100) < self.conditions.copies_percent);
+            let instances =
+                1 + u64::from(self.random.below(100) < self.conditions.duplicates_percent);
             for _ in 0..instances {
                 let delay = self.random.below(self.conditions.delay_ms_max * 1000 + 1);
                 let message = message.clone();
@@ -559,9 +560,9 @@ impl<S: Subject> Network<S> {
 
     /// Asserts that no correct replica votes twice in one phase, view and slot, even across
     /// restarts.
-    fn watch(&mut self, from: ReplicaId, message: &Message<S>) {
-        if let Some((place, digest)) = self.subject.vote(from, message) {
-            let known = *self.votes.entry((from, place)).or_insert(digest);
+    fn assert_consistent(&mut self, from: ReplicaId, message: &Message<S>) {
+        if let Some((position, digest)) = self.subject.vote(from, message) {
+            let known = *self.votes.entry((from, position)).or_insert(digest);
             assert_eq!(known, digest, "{from} contradicts itself by {message:?}");
         }
     }
@@ -575,8 +576,8 @@ impl<S: Subject> Network<S> {
             return;
         };
         node.timers.insert(timer, armed);
-        let life = node.life;
-        self.after(after, Event::Timer { replica, life, timer, armed });
+        let incarnation = node.incarnation;
+        self.after(after, Event::Timer { replica, incarnation, timer, armed });
     }
 
     fn commit(
@@ -604,7 +605,7 @@ impl<S: Subject> Network<S> {
         assert_eq!(*known, state, "{replica} has another state after slot {slot}");
         if let Some(command) = command {
             let subject = &self.subject;
-            self.pending.retain(|waiting| !subject.holds(&command, &waiting.command));
+            self.pending.retain(|waiting| !subject.contains_command(&command, &waiting.command));
         }
         self.certify();
     }
@@ -625,14 +626,14 @@ impl<S: Subject> Network<S> {
             let certificate = super::certificate_with(held, state);
             let stable = Stable::certified(Arc::new(certificate));
             let node = &mut self.nodes[replica.position()];
-            let life = node.life;
+            let incarnation = node.incarnation;
             if node.committed >= held {
                 node.state = stable.clone();
             }
             if self.random.below(100) >= self.conditions.loss_percent {
                 let after = Duration::from_micros(self.random.below(20_000));
                 let input = Input::Stable(stable);
-                self.after(after, Event::Input { replica, life, input });
+                self.after(after, Event::Input { replica, incarnation, input });
             }
         }
     }
@@ -649,7 +650,7 @@ impl<S: Subject> Network<S> {
             if room == 0 || node.engine.is_none() {
                 continue;
             }
-            let life = node.life;
+            let incarnation = node.incarnation;
             let fresh = self.pending.iter_mut().filter(|waiting| !waiting.proposed).take(room);
             let commands = fresh.map(|waiting| {
                 waiting.proposed = true;
@@ -659,7 +660,7 @@ impl<S: Subject> Network<S> {
             node.room -= u32::try_from(commands.len()).unwrap_or(0);
             for command in commands {
                 let input = Input::Propose(command);
-                self.after(Duration::from_micros(10), Event::Input { replica, life, input });
+                self.after(Duration::from_micros(10), Event::Input { replica, incarnation, input });
             }
         }
     }
@@ -678,11 +679,11 @@ fn stale_verdicts<S: Subject>(
     digest: Digest,
 ) {
     let other = Digest([7; 32]);
-    let places = [(slot.next(), view, digest), (slot, view.next(), digest), (slot, view, other)];
+    let positions = [(slot.next(), view, digest), (slot, view.next(), digest), (slot, view, other)];
     let verdicts = [Verdict::Accepted, Verdict::Refused, Verdict::Untimely];
     for (verdict, (slot, view, digest)) in verdicts
         .into_iter()
-        .flat_map(|verdict| places.into_iter().map(move |place| (verdict, place)))
+        .flat_map(|verdict| positions.into_iter().map(move |position| (verdict, position)))
     {
         // The next slot may hold the same command; that verdict would fit.
         let Some(engine) = &mut node.engine else { return };

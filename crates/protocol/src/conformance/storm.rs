@@ -46,7 +46,7 @@ fn inject_fault<S: Subject>(network: &mut Network<S>, random: &mut Random) {
 ///
 /// # Panics
 /// If it does not.
-pub fn outlives_storms<S: Subject>(subject: &S, seed: u64) {
+pub fn survives_storms<S: Subject>(subject: &S, seed: u64) {
     let mut network = Network::new(subject.clone(), seed, Conditions::LOSSY);
     let n = network.nodes.len();
     let mut random = Random::new(seed ^ 0xabcd);
@@ -69,7 +69,11 @@ pub fn outlives_storms<S: Subject>(subject: &S, seed: u64) {
 ///
 /// # Panics
 /// If it does not.
-pub fn serves_beside<S, P>(subject: S, seed: u64, behaviours: &[(u16, Behaviour)]) -> Network<S>
+pub fn tolerates_byzantine<S, P>(
+    subject: S,
+    seed: u64,
+    behaviours: &[(u16, Behaviour)],
+) -> Network<S>
 where
     S: Subject<Engine = Byzantine<P>>,
     P: Equivocates + Debug,

@@ -12,7 +12,7 @@ use std::{
 const LONG: Duration = Duration::from_secs(120);
 
 /// A run with load, a lossy network, the crash of a primary, and its return.
-fn eventful<S: Subject>(subject: S, seed: u64) -> Network<S> {
+fn run_with_faults<S: Subject>(subject: S, seed: u64) -> Network<S> {
     let mut network = Network::new(subject, seed, Conditions::RELIABLE);
     network.record(ReplicaId(1));
     network.submit(0..8);
@@ -35,18 +35,18 @@ fn eventful<S: Subject>(subject: S, seed: u64) -> Network<S> {
 /// # Panics
 /// If they do not.
 pub fn is_deterministic<S: Subject>(subject: &S, seed: u64) {
-    let [first, second] = [(); 2].map(|()| eventful(subject.clone(), seed));
+    let [first, second] = [(); 2].map(|()| run_with_faults(subject.clone(), seed));
     assert_eq!(first.trace, second.trace, "seed {seed}: two runs differ");
-    assert_eq!(first.carried, second.carried);
+    assert_eq!(first.sent_by_kind, second.sent_by_kind);
 }
 
 /// What a replica wrote and said, in order.
 #[derive(Clone, Debug)]
-pub(super) enum Behaviour<P: Protocol> {
+pub(super) enum Output<P: Protocol> {
     /// It persisted this.
-    Wrote(P::Record),
+    Persisted(P::Record),
     /// It sent this.
-    Said(P::Message),
+    Sent(P::Message),
 }
 
 /// A replica that restarts from what it wrote up to any point never contradicts what it had said
@@ -55,23 +55,23 @@ pub(super) enum Behaviour<P: Protocol> {
 /// # Panics
 /// If it does.
 pub fn replays_after_every_prefix_of_effects<S: Subject>(subject: &S, seed: u64) {
-    let network = eventful(subject.clone(), seed);
+    let network = run_with_faults(subject.clone(), seed);
     let me = ReplicaId(1);
-    let (behaviours, heard) = (network.behaviours(), network.heard());
+    let (behaviours, heard) = (network.outputs(), network.received());
     assert!(behaviours.len() > 40 && heard.len() > 40, "seed {seed}: nothing happened");
     let mut records = Vec::new();
-    let mut said: BTreeMap<Vec<u8>, Digest> = BTreeMap::new();
+    let mut output: BTreeMap<Vec<u8>, Digest> = BTreeMap::new();
     for (at, behaviour) in behaviours.iter().enumerate() {
         match behaviour {
-            Behaviour::Wrote(record) => records.push(record.clone()),
-            Behaviour::Said(message) => said.extend(subject.vote(me, message)),
+            Output::Persisted(record) => records.push(record.clone()),
+            Output::Sent(message) => output.extend(subject.vote(me, message)),
         }
         let mut order: Vec<_> = heard.iter().collect();
         if at % 2 == 1 {
             order.reverse();
         }
         let subject = &subject.permissive();
-        let mut restarted = Restarted { subject, engine: subject.engine(me), said: &said, at };
+        let mut restarted = Restarted { subject, engine: subject.engine(me), output: &output, at };
         restarted.handle(Input::Start { records: records.clone(), stable: Stable::genesis() });
         for Delivery { signer, via, message } in order {
             if restarted.engine.wants(*via, message.get()) {
@@ -87,7 +87,7 @@ pub fn replays_after_every_prefix_of_effects<S: Subject>(subject: &S, seed: u64)
 struct Restarted<'a, S: Subject> {
     subject: &'a S,
     engine: Engine<S>,
-    said: &'a BTreeMap<Vec<u8>, Digest>,
+    output: &'a BTreeMap<Vec<u8>, Digest>,
     at: usize,
 }
 
@@ -121,8 +121,8 @@ impl<S: Subject> Restarted<'_, S> {
     }
 
     fn compare(&self, message: &<Engine<S> as Protocol>::Message) {
-        if let Some((place, digest)) = self.subject.vote(ReplicaId(1), message)
-            && let Some(known) = self.said.get(&place)
+        if let Some((position, digest)) = self.subject.vote(ReplicaId(1), message)
+            && let Some(known) = self.output.get(&position)
         {
             let at = self.at;
             assert_eq!(*known, digest, "after effect {at} it contradicts itself by {message:?}");

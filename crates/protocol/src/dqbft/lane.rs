@@ -334,11 +334,11 @@ impl<V: Voting> Dqbft<V> {
             // The order starts first, before the lanes have said which records they need.
             return;
         }
-        while self.past.get(1).is_some_and(|(slot, _)| *slot < below) {
-            self.past.pop_front();
+        while self.positions_at_forget.get(1).is_some_and(|(slot, _)| *slot < below) {
+            self.positions_at_forget.pop_front();
         }
-        let past = self.past.front().filter(|(slot, _)| *slot < below).cloned();
-        self.past.push_back((self.committed, self.state.positions.clone()));
+        let past = self.positions_at_forget.front().filter(|(slot, _)| *slot < below).cloned();
+        self.positions_at_forget.push_back((self.committed, self.state.positions.clone()));
         let far = self.order.window().size().saturating_mul(RECORDS_WINDOWS);
         let executed = self.order.window().size().saturating_mul(EXECUTED_WINDOWS);
         let mut oldest = below.min(Slot(self.committed.0.saturating_sub(executed)).next());

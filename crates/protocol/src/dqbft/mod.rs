@@ -140,8 +140,8 @@ impl DqbftConfig {
         Self {
             me,
             committee,
-            items_max: 512 * BATCHES,
-            bytes_max: (2 << 20) * BATCHES,
+            items_max: 512 * BATCHES_PER_SLOT,
+            bytes_max: (2 << 20) * BATCHES_PER_SLOT,
             clock_skew_max: Duration::from_secs(2),
             pipeline: 2,
             linger: Duration::from_millis(linger_ms),
@@ -155,14 +155,14 @@ impl DqbftConfig {
     /// most one batch at a time.
     #[must_use]
     pub fn with_batches(self, items: usize, bytes: usize, external_service: bool) -> Self {
-        let batches = if external_service { 1 } else { BATCHES };
+        let batches = if external_service { 1 } else { BATCHES_PER_SLOT };
         let (items_max, bytes_max) = (items.saturating_mul(batches), bytes.saturating_mul(batches));
         Self { items_max, bytes_max, external_service, ..self }
     }
 }
 
 /// How many full batches a slot refers to.
-const BATCHES: usize = 4;
+const BATCHES_PER_SLOT: usize = 4;
 
 /// The names of the timers.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -235,7 +235,7 @@ pub struct Dqbft<V: Voting> {
     /// Proposals of the order that wait for a verdict.
     pending_verdicts: BTreeMap<Slot, PendingVerdict>,
     /// The lanes' positions at the order's recent `Forget` effects.
-    past: VecDeque<(Slot, Vec<Slot>)>,
+    positions_at_forget: VecDeque<(Slot, Vec<Slot>)>,
 
     view: View,
     primary: Option<ReplicaId>,
@@ -245,7 +245,7 @@ pub struct Dqbft<V: Voting> {
     view_timeout: ViewTimeout,
     watch_is_armed: bool,
     /// For each replica: when it was last heard, and since when without a long gap.
-    heard: Vec<(Time, Time)>,
+    last_heard: Vec<(Time, Time)>,
     /// How often this replica has switched proposers while another replica leads its lane.
     turn: usize,
     announced: Option<(View, ReplicaId, ReplicaId)>,
@@ -279,14 +279,14 @@ impl<V: Voting> Dqbft<V> {
             gather_is_armed: false,
             blocked: None,
             pending_verdicts: BTreeMap::new(),
-            past: VecDeque::new(),
+            positions_at_forget: VecDeque::new(),
             view: View(0),
             primary: None,
             room: 0,
             own_room: 0,
             view_timeout,
             watch_is_armed: false,
-            heard: vec![(Time(0), Time(0)); committee.n()],
+            last_heard: vec![(Time(0), Time(0)); committee.n()],
             turn: 0,
             announced: None,
             must_repropose: false,
@@ -312,11 +312,11 @@ impl<V: Voting> Dqbft<V> {
 
     /// The size of each queue with its bound, for the instance in which it is fullest.
     #[must_use]
-    pub fn held(&self) -> Vec<QueueUsage> {
-        let mut held = self.order.held();
+    pub fn queue_usage(&self) -> Vec<QueueUsage> {
+        let mut held = self.order.queue_usage();
         for lane in &self.lanes {
-            let pairs = held.iter_mut().zip(lane.engine.held());
-            pairs.filter(|(most, it)| it.count > most.count).for_each(|(most, it)| *most = it);
+            let pairs = held.iter_mut().zip(lane.engine.queue_usage());
+            pairs.filter(|(limit, it)| it.count > limit.count).for_each(|(limit, it)| *limit = it);
         }
         held
     }
@@ -461,7 +461,7 @@ impl<V: Voting> Dqbft<V> {
             self.saved.entry(instance).or_default().push(record);
         }
         self.bootstrap_deadline = (stable.slot == Slot(0)).then(|| at.now.plus(BOOTSTRAP_TIMEOUT));
-        self.heard.fill((at.now, at.now));
+        self.last_heard.fill((at.now, at.now));
         self.adopt_state(&stable);
         let records = self.saved.remove(&0).unwrap_or_default();
         self.dispatch(at, 0, Input::Start { records, stable: stable.clone() }, out);

@@ -84,7 +84,7 @@ impl<V: Voting> Dqbft<V> {
             }
             Effect::Leave { to, .. } => {
                 (self.view, self.primary) = (to, None);
-                self.view_timeout.left();
+                self.view_timeout.on_leave();
                 self.pending_verdicts.clear();
             }
             Effect::Room(room) => self.room = room,
@@ -111,7 +111,7 @@ impl<V: Voting> Dqbft<V> {
         self.must_repropose |= skips_own_batch;
         (self.committed, self.committed_at) = (slot, at.now);
         self.proposed = self.proposed.split_off(&slot.next());
-        self.view_timeout.worked();
+        self.view_timeout.on_decision();
         for (lane, position) in self.lanes.iter_mut().zip(&self.state.positions) {
             lane.drop_through(*position);
         }

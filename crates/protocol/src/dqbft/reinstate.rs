@@ -38,15 +38,15 @@ pub(super) struct ReinstateVotes {
     /// The vote for the highest view of each replica, including this one.
     highest: BTreeMap<ReplicaId, ReinstateVote>,
     /// How often this replica has voted, and when it last did.
-    times: u32,
+    reinstatements: u32,
     last: Time,
     /// How often the watch timer has checked the lane since this replica last voted or left.
     checks: u32,
 }
 
 impl ReinstateVotes {
-    fn times(&self, now: Time) -> u32 {
-        if now.since(self.last) > HOUR { 0 } else { self.times }
+    fn reinstatements(&self, now: Time) -> u32 {
+        if now.since(self.last) > HOUR { 0 } else { self.reinstatements }
     }
 
     fn has(&self, replica: ReplicaId, view: View) -> bool {
@@ -64,7 +64,7 @@ impl ReinstateVotes {
 
 impl<V: Voting> Dqbft<V> {
     pub(super) fn note_heard(&mut self, now: Time, peer: ReplicaId) {
-        if let Some((last, since)) = self.heard.get_mut(peer.position()) {
+        if let Some((last, since)) = self.last_heard.get_mut(peer.position()) {
             if now.since(*last) > ABSENT_AFTER {
                 *since = now;
             }
@@ -97,7 +97,8 @@ impl<V: Voting> Dqbft<V> {
         let Some(to) = lane.view.next().0.checked_next_multiple_of(n).map(View) else { return };
         let (instance, votes) = (self.state.instance(owner), &mut lane.votes);
         if (is_due || votes.tally(committee, to).has_one_correct()) && !votes.has(me, to) {
-            (votes.times, votes.last) = (votes.times(at.now).saturating_add(1), at.now);
+            (votes.reinstatements, votes.last) =
+                (votes.reinstatements(at.now).saturating_add(1), at.now);
             let vote = sign(&lane.engine, to);
             votes.highest.insert(me, vote);
             votes.checks = 0;
@@ -145,9 +146,9 @@ impl<V: Voting> Dqbft<V> {
             return false;
         }
         // If no replica can propose, waiting protects nothing.
-        let times = self.proposer().map_or(0, |_| lane.votes.times(now));
-        let wait = REINSTATE_AFTER.saturating_mul(1 << times.min(REINSTATE_DOUBLINGS_MAX));
-        let (last, since) = self.heard.get(lane.owner.position()).copied().unwrap_or_default();
+        let reinstatements = self.proposer().map_or(0, |_| lane.votes.reinstatements(now));
+        let wait = REINSTATE_AFTER.saturating_mul(1 << reinstatements.min(REINSTATE_DOUBLINGS_MAX));
+        let (last, since) = self.last_heard.get(lane.owner.position()).copied().unwrap_or_default();
         let is_there = now.since(last) <= ABSENT_AFTER && now.since(since) >= wait;
         (is_there || lane.owner == self.config.me) && now.since(lane.votes.last) >= wait
     }

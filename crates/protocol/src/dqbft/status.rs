@@ -34,7 +34,7 @@ impl<V: Voting> Dqbft<V> {
             Effect::Timer { timer: ordering::Timer::Status, after: Some(after) } => {
                 // Retired lanes only answer.
                 if instance == 0 || self.state.owner(instance).is_some() {
-                    let due = next_beat(now, after);
+                    let due = next_tick(now, after);
                     self.statuses.due.insert(instance, due);
                     self.arm_status(now, due, out);
                 }
@@ -80,7 +80,7 @@ impl<V: Voting> Dqbft<V> {
 }
 
 /// The multiple of `interval` that is nearest to one interval from now.
-fn next_beat(now: Time, interval: Duration) -> Time {
+fn next_tick(now: Time, interval: Duration) -> Time {
     let interval = Time(0).plus(interval).0;
     let latest = now.0.saturating_add(interval).saturating_add(interval / 2);
     Time(latest.saturating_sub(latest.checked_rem(interval).unwrap_or(0)))

@@ -129,7 +129,7 @@ impl Subject for Cluster {
         Some(Delivery { signer, via, message: delivery.message.map(|checked| checked.0) })
     }
 
-    fn word(&self, message: &Message<Batch>) -> &'static str {
+    fn kind_name(&self, message: &Message<Batch>) -> &'static str {
         match message.body {
             Body::Status(_) | Body::Statuses(_) | Body::ReinstateVotes(_) => "status",
             _ if message.instance == 0 => "order",
@@ -155,8 +155,8 @@ impl Subject for Cluster {
             }
             _ => return None,
         };
-        let place = (phase, instance, vote.header.view, vote.header.slot).to_wire();
-        (vote.signer == from).then_some((place, vote.header.digest))
+        let position = (phase, instance, vote.header.view, vote.header.slot).to_wire();
+        (vote.signer == from).then_some((position, vote.header.digest))
     }
 
     fn garbage(&self, from: ReplicaId, random: &mut Random) -> Message<Batch> {
@@ -201,13 +201,13 @@ impl Subject for Cluster {
         Message { instance, body }
     }
 
-    fn holds(&self, decided: &Batch, command: &Batch) -> bool {
+    fn contains_command(&self, decided: &Batch, command: &Batch) -> bool {
         command.items.iter().all(|item| decided.items.contains(item))
     }
 }
 
 #[test]
-fn the_suite_accepts_it() {
+fn it_passes_the_conformance_suite() {
     for seed in 0..4 {
         conformance::is_deterministic(&Cluster::new(4), seed);
         conformance::survives_garbage(&Cluster::new(4), seed);
@@ -225,7 +225,7 @@ fn a_restart_after_any_effect_contradicts_nothing() {
 #[test]
 fn storms_end_in_agreement() {
     for seed in 0..60 {
-        conformance::outlives_storms(&Cluster::new(4 + u16::try_from(seed % 4).unwrap()), seed);
+        conformance::survives_storms(&Cluster::new(4 + u16::try_from(seed % 4).unwrap()), seed);
     }
 }
 
@@ -233,6 +233,6 @@ fn storms_end_in_agreement() {
 #[ignore = "slow"]
 fn storms_end_in_agreement_slow() {
     for seed in 1000..1300 {
-        conformance::outlives_storms(&Cluster::new(4 + u16::try_from(seed % 4).unwrap()), seed);
+        conformance::survives_storms(&Cluster::new(4 + u16::try_from(seed % 4).unwrap()), seed);
     }
 }

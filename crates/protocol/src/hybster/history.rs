@@ -21,7 +21,7 @@ pub(super) const MOVES_PER_MESSAGE_MAX: usize = 1_024;
 
 /// How many key announcements are kept per replica. Whichever key a base lists, one of the two
 /// newest keys differs from it.
-const ANNOUNCEMENTS_EACH: usize = 2;
+const ANNOUNCEMENTS_PER_REPLICA: usize = 2;
 
 /// The rules for view-change messages, with the parameters that all replicas of an instance share.
 #[derive(Clone, Copy, Debug)]
@@ -50,7 +50,7 @@ impl HistoryRules {
         certificate.map_or(Some(Slot(0)), |it| it.position(self.instance)) == Some(stable)
     }
 
-    fn far(&self, stable: Slot) -> u64 {
+    fn highest_slot(&self, stable: Slot) -> u64 {
         stable.0.saturating_add(self.window.saturating_mul(VIEW_CHANGE_WINDOWS))
     }
 
@@ -65,7 +65,7 @@ impl HistoryRules {
         enough
             && summary.keys.len() == self.committee.n()
             && summary.since <= summary.view
-            && summary.stable.0.saturating_add(implied) <= self.far(summary.stable)
+            && summary.stable.0.saturating_add(implied) <= self.highest_slot(summary.stable)
             && self.is_certified(summary.stable, certificate.as_ref())
     }
 
@@ -75,7 +75,7 @@ impl HistoryRules {
             && view_change.view > View(0)
             && view_change.moves.len() <= MOVES_PER_MESSAGE_MAX
             && view_change.pending_keys.len()
-                <= self.committee.n().saturating_mul(ANNOUNCEMENTS_EACH)
+                <= self.committee.n().saturating_mul(ANNOUNCEMENTS_PER_REPLICA)
             && view_change.pending_keys.iter().all(|it| it.view < view_change.view)
             && self.is_certified(view_change.stable, view_change.certificate.as_ref());
         let Some(base) = &view_change.base else {
@@ -88,7 +88,7 @@ impl HistoryRules {
             && base.summary.stable <= view_change.stable
             && view_change.entries.iter().all(|entry| {
                 let slot = entry.header.slot;
-                let ascends = slot > last && slot.0 <= self.far(view_change.stable);
+                let ascends = slot > last && slot.0 <= self.highest_slot(view_change.stable);
                 last = slot;
                 ascends && self.is_entry(entry, &base.summary)
             })
@@ -235,7 +235,7 @@ impl KeyAnnouncement {
     /// replica could then vote with one counter, and prove with another that it did not. The stored
     /// announcements expose that. They cannot harm a replica whose counter lives, because it never
     /// announces another key.
-    pub(super) fn keep_in(self, kept: &mut Vec<Self>) {
+    pub(super) fn insert_into(self, kept: &mut Vec<Self>) {
         let own = kept.extract_if(.., |it| it.signer == self.signer);
         let before = own.filter(|it| it.key != self.key).max_by_key(|it| it.view);
         kept.extend(before.into_iter().chain([self]));

@@ -155,7 +155,7 @@ impl Subject for Counters {
         Some(Delivery { signer, via, message: delivery.message.map(|checked| checked.0) })
     }
 
-    fn word(&self, message: &Message<TestCommand>) -> &'static str {
+    fn kind_name(&self, message: &Message<TestCommand>) -> &'static str {
         match &message.body {
             Body::PrePrepare(_) => "PrePrepare",
             Body::Prepare(_) => "Prepare",
@@ -178,8 +178,8 @@ impl Subject for Counters {
             }
             _ => return None,
         };
-        let place = (vote.header.view, vote.header.slot).to_wire();
-        (vote.signer == from).then_some((place, vote.header.digest))
+        let position = (vote.header.view, vote.header.slot).to_wire();
+        (vote.signer == from).then_some((position, vote.header.digest))
     }
 
     fn garbage(&self, from: ReplicaId, random: &mut Random) -> Message<TestCommand> {
@@ -294,16 +294,16 @@ fn stale_verdicts_change_nothing() {
 }
 
 #[test]
-fn it_outlives_storms() {
+fn it_survives_storms() {
     for n in [3, 4, 5] {
-        (0..60).for_each(|seed| conformance::outlives_storms(&Counters::new(n), seed));
+        (0..60).for_each(|seed| conformance::survives_storms(&Counters::new(n), seed));
     }
 }
 
 #[test]
-fn it_outlives_storms_with_a_collector() {
+fn it_survives_storms_with_a_collector() {
     for n in [3, 4, 5] {
-        (0..60).for_each(|seed| conformance::outlives_storms(&Counters::linear(n), seed));
+        (0..60).for_each(|seed| conformance::survives_storms(&Counters::linear(n), seed));
     }
 }
 
@@ -313,7 +313,7 @@ fn one_batch(world: Counters) -> Network<Counters> {
     let begun = |it: &Network<Counters>| it.nodes.iter().all(|node| node.entered.is_some());
     assert!(network.run_until(Duration::from_secs(5), begun));
     network.run_for(Duration::from_millis(300));
-    network.carried.clear();
+    network.sent_by_kind.clear();
     network.submit([1]);
     assert!(
         network.run_until(Duration::from_millis(150), |it| it.is_served() && it.is_caught_up())
@@ -323,10 +323,10 @@ fn one_batch(world: Counters) -> Network<Counters> {
 }
 
 #[test]
-fn with_a_collector_a_batch_costs_three_messages_a_backup() {
+fn with_a_collector_a_batch_costs_three_messages_per_backup() {
     for n in [3, 7, 19] {
         let network = one_batch(Counters::linear(n));
-        let votes = ["PrePrepare", "Commit", "Collected"].map(|word| network.carried[word]);
+        let votes = ["PrePrepare", "Commit", "Collected"].map(|word| network.sent_by_kind[word]);
         assert_eq!(votes, [u64::from(n) - 1; 3]);
     }
 }
@@ -335,7 +335,8 @@ fn with_a_collector_a_batch_costs_three_messages_a_backup() {
 fn a_batch_costs_n_times_n_minus_one_messages_and_two_barriers() {
     for n in [3, 7, 19] {
         let network = one_batch(Counters::new(n));
-        let (n, count) = (u64::from(n), |word| network.carried.get(word).copied().unwrap_or(0));
+        let (n, count) =
+            (u64::from(n), |word| network.sent_by_kind.get(word).copied().unwrap_or(0));
         assert_eq!((count("PrePrepare"), count("Commit")), (n - 1, (n - 1) * (n - 1)));
         assert_eq!(count("PrePrepare") + count("Commit"), n * (n - 1));
         let barriers = network.nodes.iter().map(|node| node.barriers[&Slot(1)]);

@@ -115,7 +115,7 @@ impl Views {
         config.committee.replicas().filter(is_restarted).collect()
     }
 
-    pub(super) fn held(&self, committee: Committee) -> Vec<QueueUsage> {
+    pub(super) fn queue_usage(&self, committee: Committee) -> Vec<QueueUsage> {
         let n = u64::try_from(committee.n()).unwrap_or(u64::MAX);
         vec![
             QueueUsage::new("engine.leaves", self.view_changes.len(), n),
@@ -409,7 +409,7 @@ impl Views {
         }
         if summary.all {
             for view_change in &message.view_changes {
-                view_change.announcement().keep_in(&mut self.pending_keys);
+                view_change.announcement().insert_into(&mut self.pending_keys);
             }
         }
         let OrderingConfig { domain, instance, .. } = &state.config;

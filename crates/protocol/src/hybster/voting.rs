@@ -67,8 +67,8 @@ impl SlotVotes for CounterVotes {
         self.commits.find(Tally::has_one_correct).is_some()
     }
 
-    fn held(&self) -> usize {
-        self.proposals.held().saturating_add(self.commits.held())
+    fn vote_count(&self) -> usize {
+        self.proposals.vote_count().saturating_add(self.commits.vote_count())
     }
 }
 
@@ -151,7 +151,7 @@ impl Voting for CounterVoting {
 
     const NAME: &'static str = "Hybster";
     // Each restart of a counter takes its replica one view further.
-    const PURSUIT_VIEWS: u32 = 4;
+    const VIEWS_TO_FOLLOW: u32 = 4;
     const SURVIVES_DISK_LOSS: bool = true;
 
     fn for_instance(&self, config: &OrderingConfig) -> Self {
@@ -347,8 +347,8 @@ impl Voting for CounterVoting {
         }
     }
 
-    fn held(&self, config: &OrderingConfig) -> Vec<QueueUsage> {
-        self.views.held(config.committee)
+    fn queue_usage(&self, config: &OrderingConfig) -> Vec<QueueUsage> {
+        self.views.queue_usage(config.committee)
     }
 
     fn check_invariants<C: Command>(&self, state: &State<C>) {

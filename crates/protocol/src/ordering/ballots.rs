@@ -113,7 +113,7 @@ impl Ballots {
     }
 
     /// How many replicas voted.
-    pub(crate) fn held(&self) -> usize {
+    pub(crate) fn vote_count(&self) -> usize {
         self.first.iter().flatten().count()
     }
 }

@@ -14,14 +14,14 @@ pub(super) const SLOTS_WINDOWS: u64 = 7;
 pub const VIEW_CHANGE_WINDOWS: u64 = 4;
 
 /// The size of each collection in the state, with its bound.
-pub(super) fn held<C: Command, V: Voting>(state: &OrderingState<C, V>) -> Vec<QueueUsage> {
+pub(super) fn queue_usage<C: Command, V: Voting>(state: &OrderingState<C, V>) -> Vec<QueueUsage> {
     let wide = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     let OrderingState { slots, early, implied, accused, peers, .. } = state;
     let n = wide(state.config.committee.n());
     let others = n.saturating_sub(1);
     let windows = |count| state.window.size().saturating_mul(count);
-    let payloads = slots.values().map(|slot| slot.payloads_held()).max().unwrap_or(0);
-    let votes = slots.values().map(|slot| slot.votes.held()).max().unwrap_or(0);
+    let payloads = slots.values().map(|slot| slot.payload_count()).max().unwrap_or(0);
+    let votes = slots.values().map(|slot| slot.votes.vote_count()).max().unwrap_or(0);
     let proposals_max = wide(early::PROPOSALS_MAX);
     vec![
         QueueUsage::new("engine.slots", slots.len(), windows(SLOTS_WINDOWS)),

@@ -60,9 +60,9 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
 
     /// The size of each queue, map and set, with its bound.
     #[must_use]
-    pub fn held(&self) -> Vec<QueueUsage> {
-        let mut held = bounds::held(&self.state);
-        held.extend(self.voting.held(&self.state.config));
+    pub fn queue_usage(&self) -> Vec<QueueUsage> {
+        let mut held = bounds::queue_usage(&self.state);
+        held.extend(self.voting.queue_usage(&self.state.config));
         held
     }
 
@@ -271,7 +271,7 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
         if let Some(command) = command {
             slot.keep_payload(vote.header.digest, command);
         }
-        slot.proposal = Some(Proposal { vote, judgement: Judgement::Waits });
+        slot.proposal = Some(Proposal { vote, judgement: Judgement::Waiting });
         // The decision may have arrived before its payload.
         self.advance();
         self.judge(vote.header.slot);
@@ -347,7 +347,7 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
         let decided = known.decided_digest();
         let Some(proposal) = &mut known.proposal else { return };
         let Header { view, digest, .. } = proposal.vote.header;
-        if proposal.judgement != Judgement::Waits {
+        if proposal.judgement != Judgement::Waiting {
             return;
         }
         match decided {
@@ -659,7 +659,7 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
         }
         self.notify(Event::StatusTimer);
         self.fetch_again();
-        if self.state.peers.follow_alone(self.state.now, V::PURSUIT_VIEWS) {
+        if self.state.peers.follow_alone(self.state.now, V::VIEWS_TO_FOLLOW) {
             self.ask_to_leave();
         }
     }

@@ -14,7 +14,7 @@ pub(super) fn check<C: Command, V: Voting>(state: &OrderingState<C, V>, voting: 
     // A lagging replica also fetches the payloads that a view change names, however far above its
     // own window they are. Slots that exist only for that do not count.
     let counted = state.slots.iter().filter(|(number, slot)| {
-        **number <= window.far() || slot.decided.is_some() || slot.votes.held() > 0
+        **number <= window.highest_kept() || slot.decided.is_some() || slot.votes.vote_count() > 0
     });
     assert!(fits(state.slots.len()) || fits(counted.count()), "too many slots");
     voting.check_invariants(state);

@@ -41,7 +41,7 @@ struct Peer {
     is_followed: bool,
     times_followed: u32,
     /// Through how many more views this replica follows it this time.
-    pursuit: u32,
+    views_to_follow: u32,
     /// When this replica last told it that it lags.
     updated_at: Option<Time>,
     /// The highest slot for which it had a proposal, and when that last rose.
@@ -132,7 +132,7 @@ impl Peers {
 
     /// Starts to follow each peer that has waited alone for long enough, because it cannot return
     /// to the view that it left. Returns whether this replica follows any peer.
-    pub(super) fn follow_alone(&mut self, now: Time, pursuit: u32) -> bool {
+    pub(super) fn follow_alone(&mut self, now: Time, views_to_follow: u32) -> bool {
         let mut follows = false;
         for peer in self.peers.values_mut() {
             let delay = self.view_timeout.saturating_mul(ALONE_TIMEOUTS);
@@ -140,7 +140,7 @@ impl Peers {
             let is_due = peer.alone_since.is_some_and(|since| now.since(since) >= delay);
             if is_due && !peer.is_followed {
                 peer.is_followed = true;
-                peer.pursuit = pursuit;
+                peer.views_to_follow = views_to_follow;
                 // This counts even if the peer reports something else next.
                 peer.times_followed = peer.times_followed.saturating_add(1);
             }
@@ -159,8 +159,8 @@ impl Peers {
     /// is further ahead and its pursuit is not over.
     pub(super) fn leave_view(&mut self, to: View) {
         for peer in self.peers.values_mut() {
-            if peer.pursuit > 0 && peer.view > to {
-                peer.pursuit = peer.pursuit.saturating_sub(1);
+            if peer.views_to_follow > 0 && peer.view > to {
+                peer.views_to_follow = peer.views_to_follow.saturating_sub(1);
             } else if std::mem::take(&mut peer.is_followed) {
                 peer.alone_since = None;
             }

@@ -86,7 +86,7 @@ impl Progress {
 
     /// Notes that the current view has decided a slot.
     pub(super) fn on_decision(&mut self) {
-        self.timeout.worked();
+        self.timeout.on_decision();
     }
 
     /// Notes that this replica has committed a slot, which restarts the wait.
@@ -138,9 +138,9 @@ impl Progress {
         // Such a view has not failed. Otherwise a faulty replica that stays ahead of idle views
         // could raise the timeout to its maximum, and then stall its own view for that long.
         if for_peer && !self.has_complained {
-            self.timeout.worked();
+            self.timeout.on_decision();
         }
-        self.timeout.left();
+        self.timeout.on_leave();
         self.has_complained = false;
         self.suspects_until = None;
         self.waiting_since = None;

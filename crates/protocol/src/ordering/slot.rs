@@ -18,7 +18,7 @@ pub(super) const PAYLOADS_MAX: usize = 16;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Judgement {
     /// The slot is above the window. The engine asks when the window reaches it.
-    Waits,
+    Waiting,
     /// The engine has asked for a verdict.
     Asked,
     /// The engine may vote for it.
@@ -120,7 +120,7 @@ impl<C: Clone, S: SlotVotes> SlotState<C, S> {
         first.then(|| Record::Decided(*header, votes.clone()))
     }
 
-    pub(super) fn payloads_held(&self) -> usize {
+    pub(super) fn payload_count(&self) -> usize {
         self.payloads.len()
     }
 
@@ -187,7 +187,7 @@ impl<C: Clone, S: SlotVotes> SlotState<C, S> {
     /// The command of a proposal that this replica has taken but not sent.
     pub(super) fn unsent(&self) -> Option<&Arc<C>> {
         let Proposal { vote, judgement } = self.proposal?;
-        let unsent = matches!(judgement, Judgement::Waits | Judgement::Asked)
+        let unsent = matches!(judgement, Judgement::Waiting | Judgement::Asked)
             || vote.signature == UNSIGNED && !self.is_prepared_in(vote.header.view);
         self.payload(&vote.header.digest).filter(|_| unsent)
     }

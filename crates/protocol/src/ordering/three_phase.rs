@@ -66,8 +66,8 @@ impl SlotVotes for PhaseVotes {
             || self.commits.find(Tally::has_one_correct).is_some()
     }
 
-    fn held(&self) -> usize {
-        self.prepares.held().saturating_add(self.commits.held())
+    fn vote_count(&self) -> usize {
+        self.prepares.vote_count().saturating_add(self.commits.vote_count())
     }
 }
 

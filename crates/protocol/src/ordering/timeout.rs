@@ -8,7 +8,7 @@ use std::time::Duration;
 pub(crate) struct ViewTimeout {
     base: Duration,
     failed: u32,
-    worked: bool,
+    on_decision: bool,
 }
 
 impl ViewTimeout {
@@ -18,7 +18,7 @@ impl ViewTimeout {
 
     /// A timeout that starts at `base`.
     pub(crate) fn new(base: Duration) -> Self {
-        Self { base, failed: 0, worked: true }
+        Self { base, failed: 0, on_decision: true }
     }
 
     /// How long to wait now.
@@ -27,15 +27,15 @@ impl ViewTimeout {
     }
 
     /// Notes that the current view has decided a slot.
-    pub(crate) fn worked(&mut self) {
-        self.worked = true;
+    pub(crate) fn on_decision(&mut self) {
+        self.on_decision = true;
         self.failed = 0;
     }
 
     /// Notes that this replica leaves the current view.
-    pub(crate) fn left(&mut self) {
-        self.failed = if self.worked { 0 } else { self.failed.saturating_add(1) };
-        self.worked = false;
+    pub(crate) fn on_leave(&mut self) {
+        self.failed = if self.on_decision { 0 } else { self.failed.saturating_add(1) };
+        self.on_decision = false;
     }
 }
 
@@ -55,13 +55,13 @@ mod tests {
         let mut view_timeout = ViewTimeout::new(Duration::from_secs(1));
         let mut waits = Vec::new();
         for _ in 0..4 {
-            view_timeout.left();
+            view_timeout.on_leave();
             waits.push(view_timeout.timeout().as_secs());
         }
         assert_eq!(waits, [1, 2, 4, 8]);
-        view_timeout.worked();
+        view_timeout.on_decision();
         assert_eq!(view_timeout.timeout().as_secs(), 1);
-        (0..100).for_each(|_| view_timeout.left());
+        (0..100).for_each(|_| view_timeout.on_leave());
         assert_eq!(view_timeout.timeout().as_secs(), 64);
     }
 }

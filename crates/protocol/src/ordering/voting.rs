@@ -25,7 +25,7 @@ pub trait Voting: Clone + Debug {
     const NAME: &'static str;
 
     /// Through how many further views the replicas follow a peer that waits in a higher view.
-    const PURSUIT_VIEWS: u32;
+    const VIEWS_TO_FOLLOW: u32;
 
     /// Whether a replica that lost its disk is still unable to vote twice.
     const SURVIVES_DISK_LOSS: bool;
@@ -172,7 +172,7 @@ pub trait Voting: Clone + Debug {
     // Checks.
 
     /// What this voting keeps in memory, with the bounds.
-    fn held(&self, config: &OrderingConfig) -> Vec<QueueUsage>;
+    fn queue_usage(&self, config: &OrderingConfig) -> Vec<QueueUsage>;
 
     /// Panics if this voting's state breaks an invariant. It must take constant time.
     fn check_invariants<C: Command>(&self, state: &OrderingState<C, Self>);
@@ -204,7 +204,7 @@ pub trait SlotVotes: Clone + Debug {
     fn proves_proposal(&self) -> bool;
 
     /// How many votes there are, in all phases.
-    fn held(&self) -> usize;
+    fn vote_count(&self) -> usize;
 }
 
 /// The result of counting a vote.

@@ -77,7 +77,7 @@ impl Window {
 
     /// The highest slot that the engine keeps. Peers may have learned of a later stable slot a
     /// little earlier.
-    pub(crate) fn far(&self) -> Slot {
+    pub(crate) fn highest_kept(&self) -> Slot {
         // No slot is decided more than a window above a certified one. A replica that has committed
         // further waits for the certificate, which keeps its memory bounded.
         let proven = Slot(self.known.slot.0.saturating_add(self.size));
@@ -102,7 +102,7 @@ impl Window {
 
     /// Whether the engine still accepts votes or a decision for the slot.
     pub(crate) fn is_known(&self, slot: Slot) -> bool {
-        let open = slot > self.stable.slot.min(self.committed) && slot <= self.far();
+        let open = slot > self.stable.slot.min(self.committed) && slot <= self.highest_kept();
         open && slot >= self.lowest_kept()
     }
 
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn what_this_replica_has_not_committed_is_kept_as_far_as_others_may_need_it() {
+    fn uncommitted_slots_are_kept_while_others_may_need_them() {
         let mut window = Window::new(8);
         window.raise_committed(Slot(2));
         window.learn(stable(40));

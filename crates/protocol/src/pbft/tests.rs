@@ -152,7 +152,7 @@ impl Subject for MacCluster {
         self.verified(via, message)
     }
 
-    fn word(&self, message: &Message<TestCommand>) -> &'static str {
+    fn kind_name(&self, message: &Message<TestCommand>) -> &'static str {
         match &message.body {
             Body::PrePrepare(_) => "PrePrepare",
             Body::Prepare(_) => "Prepare",
@@ -185,8 +185,8 @@ impl Subject for MacCluster {
             }
             _ => return None,
         };
-        let place = (phase, vote.header.view, vote.header.slot).to_wire();
-        (vote.signer == from).then_some((place, vote.header.digest))
+        let position = (phase, vote.header.view, vote.header.slot).to_wire();
+        (vote.signer == from).then_some((position, vote.header.digest))
     }
 
     fn garbage(&self, from: ReplicaId, random: &mut Random) -> Message<TestCommand> {

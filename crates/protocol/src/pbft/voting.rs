@@ -130,7 +130,7 @@ impl Voting for PbftVoting {
     type Votes = PhaseVotes;
 
     const NAME: &'static str = "Pbft";
-    const PURSUIT_VIEWS: u32 = 0;
+    const VIEWS_TO_FOLLOW: u32 = 0;
     const SURVIVES_DISK_LOSS: bool = false;
 
     fn for_instance(&self, config: &OrderingConfig) -> Self {
@@ -285,7 +285,7 @@ impl Voting for PbftVoting {
         three_phase::restore_votes(state, proposal);
     }
 
-    fn held(&self, config: &OrderingConfig) -> Vec<QueueUsage> {
+    fn queue_usage(&self, config: &OrderingConfig) -> Vec<QueueUsage> {
         let n = u64::try_from(config.committee.n()).unwrap_or(u64::MAX);
         vec![QueueUsage::new("engine.reports", self.view_changes.len(), n)]
     }

@@ -53,9 +53,9 @@ pub const GRACE: Duration = Duration::from_secs(1);
 
 /// The most pieces that are requested at once. Votes on the same link wait behind at most these.
 const PIECES_AHEAD: usize = 16;
-/// After this long without a piece, the replica repeats its requests, at most `SILENCES_MAX` times.
-const SILENCE: Duration = Duration::from_secs(2);
-const SILENCES_MAX: u32 = 3;
+/// After this long without a piece, the replica repeats its requests, at most `TIMEOUTS_MAX` times.
+const PIECE_TIMEOUT: Duration = Duration::from_secs(2);
+const TIMEOUTS_MAX: u32 = 3;
 /// The most outlines and offers of one peer that may wait, and the most bytes in them.
 const WAITING_MAX: usize = 64;
 const WAITING_BYTES_MAX: usize = 24 << 20;
@@ -136,8 +136,8 @@ struct Transfer {
     bytes: Vec<u8>,
     hash: Sha256,
     asked: usize,
-    heard: Time,
-    silences: u32,
+    last_piece_at: Time,
+    timeouts: u32,
 }
 
 impl Bodies {
@@ -267,10 +267,12 @@ impl Bodies {
 impl Peer {
     fn tick(&mut self, now: Time) {
         (self.delivered, self.served) = (0, 0);
-        if let Some(silent) = self.transfer.as_mut().filter(|it| now.since(it.heard) >= SILENCE) {
-            (silent.asked, silent.heard) = (silent.bytes.len(), now);
-            silent.silences += 1;
-            if silent.silences > SILENCES_MAX {
+        if let Some(silent) =
+            self.transfer.as_mut().filter(|it| now.since(it.last_piece_at) >= PIECE_TIMEOUT)
+        {
+            (silent.asked, silent.last_piece_at) = (silent.bytes.len(), now);
+            silent.timeouts += 1;
+            if silent.timeouts > TIMEOUTS_MAX {
                 self.give_up();
             }
         }
@@ -295,7 +297,14 @@ impl Peer {
 
 impl Transfer {
     fn new(now: Time, name: Name) -> Self {
-        Self { name, bytes: Vec::new(), hash: Sha256::new(), asked: 0, heard: now, silences: 0 }
+        Self {
+            name,
+            bytes: Vec::new(),
+            hash: Sha256::new(),
+            asked: 0,
+            last_piece_at: now,
+            timeouts: 0,
+        }
     }
 
     fn is_complete(&self) -> bool {
@@ -311,7 +320,7 @@ impl Transfer {
         self.bytes.reserve_exact(missing);
         self.bytes.extend_from_slice(piece);
         self.hash.update(piece);
-        (self.heard, self.silences) = (now, 0);
+        (self.last_piece_at, self.timeouts) = (now, 0);
         !self.is_complete() || Digest(self.hash.finalize_reset().into()) == self.name.digest
     }
 }

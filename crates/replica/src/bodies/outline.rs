@@ -100,9 +100,9 @@ impl Body {
         &self.bytes
     }
 
-    pub(super) fn piece(&self, offset: u64, most: usize) -> Option<Bytes> {
+    pub(super) fn piece(&self, offset: u64, limit: usize) -> Option<Bytes> {
         let from = usize::try_from(offset).ok().filter(|from| *from < self.bytes.len())?;
-        Some(self.bytes.slice(from..self.bytes.len().min(from + most)))
+        Some(self.bytes.slice(from..self.bytes.len().min(from + limit)))
     }
 }
 

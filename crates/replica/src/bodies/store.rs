@@ -5,7 +5,7 @@ use quorate_types::{ReplicaId, Time};
 use std::{collections::BTreeMap, time::Duration};
 
 /// A body is dropped if no message has named it for this long.
-const UNUSED: Duration = Duration::from_secs(20);
+const UNUSED_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Charges each body to the replica that supplied it, so that no peer evicts another peer's bodies.
 #[derive(Clone, Debug)]
@@ -56,6 +56,6 @@ impl Store {
     }
 
     pub(super) fn expire(&mut self, now: Time) {
-        self.kept.retain(|_, kept| now.since(kept.used) < UNUSED);
+        self.kept.retain(|_, kept| now.since(kept.used) < UNUSED_TIMEOUT);
     }
 }

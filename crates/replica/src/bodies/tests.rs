@@ -9,30 +9,30 @@ const BYZANTINE: ReplicaId = ReplicaId(2);
 
 /// Two correct replicas, and the messages in transit to them.
 #[derive(Clone, Debug)]
-struct Scene {
+struct Fixture {
     now: Time,
     replicas: [Bodies; 2],
     /// Each message with its sender and its receiver.
-    flying: BTreeSet<(ReplicaId, ReplicaId, Message)>,
+    in_transit: BTreeSet<(ReplicaId, ReplicaId, Message)>,
     delivered: Vec<(ReplicaId, Whole)>,
     blamed: BTreeSet<ReplicaId>,
     held: usize,
 }
 
-impl Scene {
+impl Fixture {
     fn new(piece_bytes: usize) -> Self {
         let replicas = [RECEIVER, SENDER].map(|me| Bodies { piece_bytes, ..Bodies::new(me, 3) });
-        let (flying, blamed) = (BTreeSet::new(), BTreeSet::new());
-        Self { now: Time(0), replicas, flying, delivered: Vec::new(), blamed, held: 0 }
+        let (in_transit, blamed) = (BTreeSet::new(), BTreeSet::new());
+        Self { now: Time(0), replicas, in_transit, delivered: Vec::new(), blamed, held: 0 }
     }
 
-    fn tell(&mut self, at: ReplicaId, input: Input) {
+    fn handle(&mut self, at: ReplicaId, input: Input) {
         let mut out = Vec::new();
         self.replicas[at.position()].handle(self.now, input, &mut out);
         for effect in out {
             match effect {
                 Effect::Send(BYZANTINE, _) => {}
-                Effect::Send(to, message) => _ = self.flying.insert((at, to, message)),
+                Effect::Send(to, message) => _ = self.in_transit.insert((at, to, message)),
                 Effect::Deliver(from, whole) => self.delivered.push((from, whole)),
                 Effect::Held(..) => self.held += 1,
                 Effect::Malformed(peer) => _ = self.blamed.insert(peer),
@@ -40,21 +40,21 @@ impl Scene {
         }
     }
 
-    fn hear(&mut self, from: ReplicaId, message: Message) {
-        self.tell(RECEIVER, Input::Message(from, message));
+    fn receive(&mut self, from: ReplicaId, message: Message) {
+        self.handle(RECEIVER, Input::Message(from, message));
     }
 
     fn pass(&mut self, time: Duration) {
         self.now = self.now.plus(time);
-        [RECEIVER, SENDER].into_iter().for_each(|at| self.tell(at, Input::Tick));
+        [RECEIVER, SENDER].into_iter().for_each(|at| self.handle(at, Input::Tick));
     }
 
     /// Delivers all messages in transit. Returns their size in bytes.
     fn settle(&mut self) -> usize {
         let mut bytes = 0;
-        while let Some((from, to, message)) = self.flying.pop_first() {
+        while let Some((from, to, message)) = self.in_transit.pop_first() {
             bytes += message.to_wire().len();
-            self.tell(to, Input::Message(from, message));
+            self.handle(to, Input::Message(from, message));
         }
         bytes
     }
@@ -62,11 +62,11 @@ impl Scene {
     fn send(&mut self, message: &impl BorshSerialize) {
         let encoded = encode(message, |bytes| {
             let body = Body::new(Bytes::copy_from_slice(bytes));
-            self.tell(SENDER, Input::Keep(body.clone()));
+            self.handle(SENDER, Input::Keep(body.clone()));
             body.name()
         });
         let Encoded::Outline(outline) = encoded else { panic!("it has no large body") };
-        self.flying.insert((SENDER, RECEIVER, Message::Outline(outline)));
+        self.in_transit.insert((SENDER, RECEIVER, Message::Outline(outline)));
     }
 }
 
@@ -83,12 +83,12 @@ fn a_message_without_a_large_body_keeps_its_wire_form() {
 
 #[test]
 fn a_body_crosses_a_link_once_in_however_many_messages() {
-    let mut scene = Scene::new(64 << 10);
+    let mut scene = Fixture::new(64 << 10);
     let [first, second] = [1, 2].map(|byte| Bytes::from(vec![byte; LARGE_BYTES + 3]));
     let body = Body::new(first.clone());
-    scene.tell(SENDER, Input::Keep(body.clone()));
-    scene.hear(SENDER, Message::Offer(body.name()));
-    assert_eq!(scene.flying.len(), PIECES_AHEAD);
+    scene.handle(SENDER, Input::Keep(body.clone()));
+    scene.receive(SENDER, Message::Offer(body.name()));
+    assert_eq!(scene.in_transit.len(), PIECES_AHEAD);
     assert_eq!((scene.settle() / LARGE_BYTES, scene.held), (1, 1));
     let message = (7_u8, first, "between".to_owned(), second, 9_u16);
     for carried in [LARGE_BYTES..LARGE_BYTES + 4_000, 0..200] {
@@ -100,23 +100,23 @@ fn a_body_crosses_a_link_once_in_however_many_messages() {
 
 /// The model has a body of two pieces, any order, any loss, silences, and three false messages.
 #[test]
-fn in_every_state_only_the_named_bytes_arrive_and_they_still_can() {
+fn in_every_state_only_the_right_body_arrives_and_it_still_can() {
     let body = Body::new(Bytes::from_static(b"ab"));
     let name = body.name();
     let piece = |at, bytes| Message::Piece(name, at, Bytes::from_static(bytes));
-    let lies =
+    let forgeries =
         [outline_of(name), piece(0, b"a"), piece(1, b"b"), piece(1, b"x"), Message::Gone(name)];
-    let mut first = Scene::new(1);
-    first.tell(SENDER, Input::Keep(body));
-    first.flying.insert((SENDER, RECEIVER, outline_of(name)));
+    let mut first = Fixture::new(1);
+    first.handle(SENDER, Input::Keep(body));
+    first.in_transit.insert((SENDER, RECEIVER, outline_of(name)));
     let (mut ahead, mut seen, mut caught) = (vec![(first, 3, 2)], BTreeSet::new(), false);
-    while let Some((scene, lies_left, silences_left)) = ahead.pop() {
-        if !seen.insert(quorate_proof::sha256(format!("{scene:?} {lies_left}").as_bytes())) {
+    while let Some((scene, forgeries_left, timeouts_left)) = ahead.pop() {
+        if !seen.insert(quorate_proof::sha256(format!("{scene:?} {forgeries_left}").as_bytes())) {
             continue;
         }
         let mut calm = scene.clone();
-        calm.hear(SENDER, outline_of(name));
-        calm.pass(SILENCE);
+        calm.receive(SENDER, outline_of(name));
+        calm.pass(PIECE_TIMEOUT);
         calm.settle();
         assert!(calm.delivered.iter().any(|(from, _)| *from == SENDER), "{scene:?}");
         assert!(calm.delivered.iter().all(|(_, it)| it.bodies()[0].bytes() == "ab"), "{scene:?}");
@@ -125,22 +125,22 @@ fn in_every_state_only_the_named_bytes_arrive_and_they_still_can() {
         if !scene.delivered.is_empty() {
             continue;
         }
-        for flying in &scene.flying {
+        for in_transit in &scene.in_transit {
             let mut next = scene.clone();
-            let (from, to, message) = next.flying.take(flying).unwrap();
-            ahead.push((next.clone(), lies_left, silences_left));
-            next.tell(to, Input::Message(from, message));
-            ahead.push((next, lies_left, silences_left));
+            let (from, to, message) = next.in_transit.take(in_transit).unwrap();
+            ahead.push((next.clone(), forgeries_left, timeouts_left));
+            next.handle(to, Input::Message(from, message));
+            ahead.push((next, forgeries_left, timeouts_left));
         }
-        for lie in lies.iter().filter(|_| lies_left > 0) {
+        for forgery in forgeries.iter().filter(|_| forgeries_left > 0) {
             let mut next = scene.clone();
-            next.hear(BYZANTINE, lie.clone());
-            ahead.push((next, lies_left - 1, silences_left));
+            next.receive(BYZANTINE, forgery.clone());
+            ahead.push((next, forgeries_left - 1, timeouts_left));
         }
-        if silences_left > 0 {
+        if timeouts_left > 0 {
             let mut next = scene;
-            next.pass(SILENCE);
-            ahead.push((next, lies_left, silences_left - 1));
+            next.pass(PIECE_TIMEOUT);
+            ahead.push((next, forgeries_left, timeouts_left - 1));
         }
     }
     assert!(caught && seen.len() > 1_000, "{} states", seen.len());
@@ -148,24 +148,24 @@ fn in_every_state_only_the_named_bytes_arrive_and_they_still_can() {
 
 #[test]
 fn a_peer_fills_only_its_own_share_and_only_for_a_while() {
-    let mut scene = Scene::new(8);
+    let mut scene = Fixture::new(8);
     let right = Body::new(Bytes::from_static(b"right"));
-    scene.tell(SENDER, Input::Keep(right.clone()));
-    scene.hear(SENDER, Message::Offer(right.name()));
+    scene.handle(SENDER, Input::Keep(right.clone()));
+    scene.receive(SENDER, Message::Offer(right.name()));
     scene.settle();
     for number in 0..400_u64 {
         let junk = Body::new(number.to_wire().into());
-        scene.hear(BYZANTINE, Message::Offer(junk.name()));
+        scene.receive(BYZANTINE, Message::Offer(junk.name()));
         if number < 200 {
-            scene.hear(BYZANTINE, Message::Piece(junk.name(), 0, junk.bytes().clone()));
+            scene.receive(BYZANTINE, Message::Piece(junk.name(), 0, junk.bytes().clone()));
         }
     }
-    let kept = |scene: &Scene| {
+    let kept = |scene: &Fixture| {
         let it = &scene.replicas[0];
         (it.of_length(5).len(), it.of_length(8).len(), it.peers[2].waiting.len())
     };
     assert_eq!(kept(&scene), (1, MESSAGE_BYTES_MAX / LARGE_BYTES, WAITING_MAX));
-    (0..4 * WAITING_MAX).for_each(|_| scene.pass(SILENCE));
+    (0..4 * WAITING_MAX).for_each(|_| scene.pass(PIECE_TIMEOUT));
     assert_eq!(kept(&scene), (0, 0, 0));
 }
 
@@ -178,14 +178,14 @@ proptest! {
 
     #[test]
     fn no_numbers_of_a_peer_break_anything(
-        said in prop::collection::vec((0..5, 0..6_usize, 0..6_usize, 0..4_usize), 0..30),
+        output in prop::collection::vec((0..5, 0..6_usize, 0..6_usize, 0..4_usize), 0..30),
     ) {
         let numbers = [0, 1, 2, 3, 1 << 32, u64::MAX];
-        let (mut scene, body) = (Scene::new(2), Body::new(Bytes::from_static(b"abc")));
-        scene.tell(RECEIVER, Input::Keep(body.clone()));
-        for (kind, length, offset, bytes) in said {
+        let (mut scene, body) = (Fixture::new(2), Body::new(Bytes::from_static(b"abc")));
+        scene.handle(RECEIVER, Input::Keep(body.clone()));
+        for (kind, length, offset, bytes) in output {
             let name = Name { length: numbers[length], ..body.name() };
-            scene.hear(BYZANTINE, match kind {
+            scene.receive(BYZANTINE, match kind {
                 0 => outline_of(name),
                 1 => Message::Offer(name),
                 2 => Message::Ask(name, numbers[offset]),

@@ -11,7 +11,7 @@ const SHOWN_BYTES: usize = 40;
 const PATH_CHARS_MAX: usize = 120;
 
 /// The header that lists the other headers. It changes whenever one of them comes or goes.
-const COVERS: &str = "quorate-covers";
+const COVERS_HEADER: &str = "quorate-covers";
 
 /// A set of the parts of an answer. As text it is a list such as `headers,body`.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -142,7 +142,9 @@ impl fmt::Display for Difference {
 /// The first header whose values differ.
 fn differing_header<'a>(one: &'a Response, other: &'a Response) -> &'a str {
     let mut names = one.fields.iter().chain(&other.fields).map(|(name, _)| name.as_str());
-    names.find(|name| *name != COVERS && values(one, name) != values(other, name)).unwrap_or(COVERS)
+    names
+        .find(|name| *name != COVERS_HEADER && values(one, name) != values(other, name))
+        .unwrap_or(COVERS_HEADER)
 }
 
 fn values(response: &Response, name: &str) -> Vec<u8> {

@@ -58,7 +58,7 @@ const KEPT_WINDOWS: u64 = 2;
 
 /// For how many slots below the stable one a replica keeps agreed answers. A peer that lags a
 /// little may still ask for them, and would otherwise need a state transfer.
-const KEPT_BELOW: u64 = 16;
+const KEPT_BELOW_STABLE: u64 = 16;
 
 /// The agreed answers to a slot's calls.
 #[derive(Debug, Default)]
@@ -153,12 +153,16 @@ impl Outcomes {
         self.awaited.is_some() && decided.saturating_add(undecided) >= self.config.window / 2
     }
 
-    pub(crate) fn held(&self) -> [QueueUsage; 5] {
+    pub(crate) fn queue_usage(&self) -> [QueueUsage; 5] {
         let (n, slots) = (self.config.committee.n() as u64, Self::slots_max(&self.config));
         let reports = self.slots.values().map(|it| it.reports.len()).max().unwrap_or(0);
         let fetched = self.awaited.as_ref().map_or(0, |it| it.fetched.len());
         [
-            QueueUsage::new("copies.known", self.slots.len(), slots.saturating_add(KEPT_BELOW)),
+            QueueUsage::new(
+                "copies.known",
+                self.slots.len(),
+                slots.saturating_add(KEPT_BELOW_STABLE),
+            ),
             QueueUsage::new("copies.reports-of-a-slot", reports, n),
             QueueUsage::new("copies.ordered", self.ordered.len(), slots),
             QueueUsage::new("copies.fetched", fetched, self.config.limits.batch_items_max as u64),
@@ -221,7 +225,7 @@ impl Outcomes {
     pub(crate) fn forget(&mut self, stable: Slot) {
         // State transfer may have executed the awaited slot.
         self.awaited.take_if(|awaited| awaited.slot <= stable);
-        self.slots = self.slots.split_off(&Slot(stable.0.saturating_sub(KEPT_BELOW)).next());
+        self.slots = self.slots.split_off(&Slot(stable.0.saturating_sub(KEPT_BELOW_STABLE)).next());
         self.ordered = self.ordered.split_off(&stable.next());
     }
 

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 /// The wait of the second attempt. The first one does not wait.
-const WAIT_LEAST: Duration = Duration::from_millis(500);
+const WAIT_MIN: Duration = Duration::from_millis(500);
 
 /// Each further attempt waits this many times longer.
-const GROWTH: u32 = 4;
+const WAIT_FACTOR: u32 = 4;
 
 /// The attempts to replay the log without a difference.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -60,7 +60,7 @@ impl Retries {
 
     /// The next attempt waits longer, though this one does not count as failed.
     pub fn wait_longer(&mut self) {
-        self.wait = self.wait.saturating_mul(GROWTH).max(WAIT_LEAST).min(self.wait_max);
+        self.wait = self.wait.saturating_mul(WAIT_FACTOR).max(WAIT_MIN).min(self.wait_max);
     }
 
     /// The next attempt is the last one, with the longest wait.

@@ -51,7 +51,7 @@ impl Admitted {
 
 /// Whether a batch has at most one rejoin per replica, and at most one outcome. Rejoins do not
 /// count towards a batch's bytes, so only this rule bounds them.
-fn once_each(batch: &Batch) -> bool {
+fn has_no_repeated_item(batch: &Batch) -> bool {
     let (mut replicas, mut outcomes) = (BTreeSet::new(), 0);
     batch.items.iter().all(|item| match item {
         Item::Rejoin(rejoin) => replicas.insert(rejoin.replica),
@@ -115,7 +115,10 @@ impl Admission {
         let timely = clock.is_none_or(|clock| batch.time.distance(clock) <= clock_skew_max);
         let fits = batch.bytes() <= batch_bytes_max || batch.items.len() == 1;
         let sized = !batch.items.is_empty() && batch.items.len() <= batch_items_max && fits;
-        match sized && once_each(batch) && batch.items.iter().all(|item| self.may_order(item)) {
+        match sized
+            && has_no_repeated_item(batch)
+            && batch.items.iter().all(|item| self.may_order(item))
+        {
             false => Verdict::Refused,
             true if timely => Verdict::Accepted,
             true => Verdict::Untimely,

@@ -36,7 +36,7 @@ use std::{
 
 /// The next batch gathers requests for at most this many times the last batch's decision time. An
 /// answered client returns only after execution, certification and a round trip.
-const GATHERED: u32 = 2;
+const GATHER_FACTOR: u32 = 2;
 
 /// Where a request came from.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -177,7 +177,7 @@ pub(crate) struct Batcher {
     /// When the last batch was proposed.
     proposed: Time,
     /// How long the last batch took to be decided, counting only one that no other batch followed.
-    took: Duration,
+    decision_time: Duration,
     /// About the size of the longest recent answer of the service instances, in bytes.
     answer_bytes: usize,
     /// The pause whose timer is running.
@@ -272,14 +272,14 @@ impl Batcher {
     }
 
     /// The size and the bound of each collection. `n` is the number of replicas.
-    pub(crate) fn held(&self, n: u64) -> [QueueUsage; 7] {
+    pub(crate) fn queue_usage(&self, n: u64) -> [QueueUsage; 7] {
         let Limits { waiting_max, waiting_bytes_max, .. } = self.limits;
-        let (most, bytes) = (waiting_max as u64, waiting_bytes_max as u64);
+        let (limit, bytes) = (waiting_max as u64, waiting_bytes_max as u64);
         [
-            QueueUsage::new("batch.waiting", self.waiting.len(), most),
+            QueueUsage::new("batch.waiting", self.waiting.len(), limit),
             QueueUsage::new("batch.waiting-bytes", self.load.bytes, bytes),
-            QueueUsage::new("batch.running", self.running.len(), most),
-            QueueUsage::new("batch.tickets", self.tickets.len(), most),
+            QueueUsage::new("batch.running", self.running.len(), limit),
+            QueueUsage::new("batch.tickets", self.tickets.len(), limit),
             QueueUsage::new("batch.queue", self.queue.len(), self.queue_max() as u64),
             QueueUsage::new("batch.rejoins", self.rejoins.len(), n),
             QueueUsage::new("batch.peers", self.per_peer.len(), n.saturating_sub(1)),
@@ -439,7 +439,7 @@ impl Batcher {
     /// Notes that one of this replica's batches was decided.
     pub(crate) fn on_decided(&mut self, now: Time) {
         if self.in_flight == 1 {
-            self.took = now.since(self.proposed);
+            self.decision_time = now.since(self.proposed);
         }
         self.in_flight = self.in_flight.saturating_sub(1);
     }
@@ -478,7 +478,7 @@ impl Batcher {
         }
         self.paused = pause;
         Some(pause.map(|pause| match pause {
-            Pause::Gather => (self.took * GATHERED).min(self.limits.gather_max),
+            Pause::Gather => (self.decision_time * GATHER_FACTOR).min(self.limits.gather_max),
             Pause::Linger => self.limits.linger,
         }))
     }
@@ -598,9 +598,9 @@ impl Batcher {
     }
 
     /// At most `most` waiting requests, oldest first.
-    pub(crate) fn oldest(&self, most: usize) -> Vec<Asked> {
+    pub(crate) fn oldest(&self, limit: usize) -> Vec<Asked> {
         let mut waiting: Vec<_> = self.waiting.values().collect();
         waiting.sort_by_key(|waiting| waiting.since);
-        waiting.iter().take(most).map(|waiting| waiting.asked()).collect()
+        waiting.iter().take(limit).map(|waiting| waiting.asked()).collect()
     }
 }

@@ -112,10 +112,10 @@ impl Stabilised {
 
 /// This replica's result for a slot differs from a correct replica's.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct OwnHeadWrong(pub(crate) Slot);
+pub(crate) struct OwnHeadMismatch(pub(crate) Slot);
 
 /// The result of a step that may complete a certificate.
-pub(crate) type Certification = Result<Option<Stabilised>, OwnHeadWrong>;
+pub(crate) type Certification = Result<Option<Stabilised>, OwnHeadMismatch>;
 
 /// Collects cosignatures.
 pub(crate) struct Certifier {
@@ -183,7 +183,7 @@ impl Certifier {
     }
 
     /// The size and the bound of each collection. A slot has at most `items_max` items.
-    pub(crate) fn held(&self, items_max: u64) -> [QueueUsage; 7] {
+    pub(crate) fn queue_usage(&self, items_max: u64) -> [QueueUsage; 7] {
         let n = self.committee.n() as u64;
         let others = n.saturating_sub(1);
         let open = self.recovered_max() as u64;
@@ -327,7 +327,7 @@ impl Certifier {
             let Some((&slot, open)) = found else { continue };
             let time_s = open.recorded.record.time.seconds();
             if (open.recorded.head, time_s) != (proof.head, proof.time.seconds()) {
-                return Err(OwnHeadWrong(slot));
+                return Err(OwnHeadMismatch(slot));
             }
             open.signed.extend(proof.signatures.iter());
             open.different.retain(|replica, _| !open.signed.contains_key(replica));
@@ -362,7 +362,7 @@ impl Certifier {
         if let Some(open) = self.open.get(&slot)
             && open.recorded.head != certificate.head
         {
-            return Err(OwnHeadWrong(slot));
+            return Err(OwnHeadMismatch(slot));
         }
         Ok(Some(self.settle(certificate)))
     }
@@ -398,7 +398,7 @@ impl Certifier {
     /// Verifies a late cosignature that contradicts a certified head.
     fn convict(&mut self, from: ReplicaId, cosign: Cosign) -> Option<Stabilised> {
         let certificate = self.recent.get(&cosign.slot)?.clone();
-        if !self.signature_holds(from, &cosign) {
+        if !self.is_valid_signature(from, &cosign) {
             return None;
         }
         self.accused.insert(from);
@@ -417,18 +417,18 @@ impl Certifier {
             let mut same = Tally::new(self.committee);
             for (replica, other) in &open.different {
                 let equal = other.head == cosign.head && other.time == cosign.time;
-                if equal && self.signature_holds(*replica, other) {
+                if equal && self.is_valid_signature(*replica, other) {
                     same.add(*replica);
                 }
             }
             if same.has_one_correct() {
-                return Err(OwnHeadWrong(slot));
+                return Err(OwnHeadMismatch(slot));
             }
         }
         Ok(None)
     }
 
-    fn signature_holds(&self, replica: ReplicaId, cosign: &Cosign) -> bool {
+    fn is_valid_signature(&self, replica: ReplicaId, cosign: &Cosign) -> bool {
         let message = self.message(&cosign.head, cosign.time);
         is_signed_by(&self.verifier, replica, &message, &cosign.signature)
     }
@@ -479,7 +479,7 @@ impl Certifier {
                 exact
                     && cosign.head.size == certificate.head.size
                     && cosign.head.root != certificate.head.root
-                    && self.signature_holds(*replica, cosign)
+                    && self.is_valid_signature(*replica, cosign)
             }));
         }
         wrong.retain(|(replica, _)| self.accused.insert(*replica));

@@ -111,14 +111,14 @@ impl Demand {
         &mut self.batcher
     }
 
-    pub(crate) fn held(&self) -> impl Iterator<Item = QueueUsage> {
+    pub(crate) fn queue_usage(&self) -> impl Iterator<Item = QueueUsage> {
         let (n, waiting) = (self.config.committee.n() as u64, self.config.limits.waiting_max);
         let own = [
             QueueUsage::new("replica.rejoined", self.rejoined.len(), n),
             QueueUsage::new("replica.offers", self.offers.len(), n),
             QueueUsage::new("replica.transferred", self.deferred.len(), waiting as u64),
         ];
-        own.into_iter().chain(self.batcher.held(n))
+        own.into_iter().chain(self.batcher.queue_usage(n))
     }
 
     pub(crate) fn check_invariants(&self) {
@@ -578,7 +578,8 @@ impl Demand {
         let execution = log.execution();
         // Slots that the engine committed in the meantime may not be certified yet.
         let is_proven = |index: &Index| log.certifier().covers(*index);
-        let answered = self.batcher.take_answered(|it| execution?.answered(it).filter(is_proven));
+        let answered =
+            self.batcher.take_answered(|it| execution?.find_answer(it).filter(is_proven));
         for (ticket, index) in std::mem::take(&mut self.deferred).into_iter().chain(answered) {
             out.push(Effect::Reply { ticket, reply: Reply::Earlier(index) });
         }

@@ -13,7 +13,7 @@ use crate::{
     },
     pipeline::{
         order::Ordered,
-        replay::{ReplayKey, ReplayTable, SIGNED_WINDOW, Seen},
+        replay::{ReplayKey, ReplayTable, SIGNED_WINDOW, SeenRequest},
         signatures::Signatures,
     },
 };
@@ -96,7 +96,7 @@ impl Rules {
     /// Whether a log item's exchange is the one that its entry was made from. The exchange must
     /// hold nothing that the entry does not cover, such as another header or the body of a 204.
     #[must_use]
-    pub fn exchange_holds(&self, item: &LogItem) -> bool {
+    pub fn is_valid_exchange(&self, item: &LogItem) -> bool {
         let Ok(entry) = Entry::parse(&item.entry) else { return false };
         match (entry.kind, &item.exchange) {
             (EntryKind::Exchange(digest), Some(Exchange { request, response })) => {
@@ -342,12 +342,12 @@ impl Execution {
         let reached = since.0.saturating_add(self.rules.replay_window);
         request.signature.is_none()
             && self.record.next_index.0 > reached
-            && self.answered(request).is_none()
+            && self.find_answer(request).is_none()
     }
 
     /// The entry that answered the same request before, found by its key or by its salt.
     #[must_use]
-    pub fn answered(&self, request: &Request) -> Option<Index> {
+    pub fn find_answer(&self, request: &Request) -> Option<Index> {
         let [asked, whole] = self.fingerprints(request);
         let mut seen = self.keys_of(request).into_iter().filter_map(|key| self.replay.lookup(&key));
         seen.find(|seen| self.replay.matches(seen, &asked, &whole)[1]).map(|seen| seen.index)
@@ -382,16 +382,16 @@ impl Execution {
     /// # Errors
     /// [`Diverged`] names the first entry that the requests do not lead to. The state is unusable
     /// afterwards.
-    pub fn repeat(&mut self, items: &[LogItem]) -> Result<Executed, Diverged> {
+    pub fn replay_slot(&mut self, items: &[LogItem]) -> Result<Executed, Diverged> {
         let opening = items.last().and_then(|item| item.opening);
         self.repeat_with(items, opening.map(|opening| opening.engine))
     }
 
-    /// Like [`Self::repeat`], with the hash of the engine's state after the slot. The hash is
+    /// Like [`Self::replay_slot`], with the hash of the engine's state after the slot. The hash is
     /// accepted only if it leads to the state that the entries name.
     ///
     /// # Errors
-    /// See [`Self::repeat`].
+    /// See [`Self::replay_slot`].
     pub fn repeat_with(
         &mut self,
         items: &[LogItem],
@@ -502,18 +502,18 @@ impl Execution {
             first.map_or([true; 2], |first| self.replay.matches(&first, &asked, &whole));
         let reused = !same && !seeded(Bug::ReusedKeyExecutes);
         // The first answer's proof covers other credentials, so this retry gets its own entry.
-        let repeated = first.filter(|_| same && !same_credentials).map(|first| first.index);
+        let retry_response = first.filter(|_| same && !same_credentials).map(|first| first.index);
         let late = first.is_none()
             && !created_in_window(request, time)
             && !seeded(Bug::OldSignatureAccepted);
-        let seen = if reused || late || repeated.is_some() {
+        let seen = if reused || late || retry_response.is_some() {
             // Record this answer under the salt, so that the key still leads to its first request.
             key = salted;
             self.replay.lookup(&key)
         } else {
             first
         };
-        let again = |seen: &Seen| {
+        let again = |seen: &SeenRequest| {
             self.replay.matches(seen, &asked, &whole)[1] && !seeded(Bug::RetryExecutesAgain)
         };
         if let Some(seen) = seen.filter(again) {
@@ -522,27 +522,34 @@ impl Execution {
         let index = self.record.next_index;
         let signed = request.signature.is_some();
         let full = signed && self.replay.is_full(time);
-        let response = match (reused, late, full, repeated) {
+        let response = match (reused, late, full, retry_response) {
             (true, ..) => key_reused(),
             (_, true, ..) => signature_outside_window(),
-            (.., Some(first)) => self.repeated(first),
+            (.., Some(first)) => self.retry_response(first),
             (_, _, true, _) => replay_table_full(),
             _ => self.serve(request, index, time, answers),
         };
         let response = self.within_slot(request, response, fresh);
-        let answered = reused || late || repeated.is_some();
-        let executed = !(answered || full);
+        let find_answer = reused || late || retry_response.is_some();
+        let executed = !(find_answer || full);
         let (exchange, digest) = self.exchange(request, response);
         if executed && self.rules.instances {
             self.chain(index, &digest);
         }
         // The table never replaces a record. A request refused for lack of room may come again.
-        if seen.is_none() && (executed || answered) {
+        if seen.is_none() && (executed || find_answer) {
             let salt = request.salt;
             let whole = if self.rules.version == ChainRules::V1 { digest } else { whole };
             // An answer under the salt executed nothing, so the table need not keep it for long.
             let signed = signed && executed;
-            let seen = Seen { index, time, salt, fingerprint: asked, whole, signed };
+            let seen = SeenRequest {
+                index,
+                time,
+                salt,
+                fingerprint: asked,
+                full_fingerprint: whole,
+                signed,
+            };
             self.replay.insert(key, &seen);
             if executed && self.may_be_repeated(request) {
                 self.replay.keep_answer(index, &exchange.response);
@@ -581,7 +588,7 @@ impl Execution {
     }
 
     /// The response to a retry with other credentials: the first answer, or else its index.
-    fn repeated(&self, first: Index) -> Response {
+    fn retry_response(&self, first: Index) -> Response {
         let gone = || {
             Response::problem(
                 409,

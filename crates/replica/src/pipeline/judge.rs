@@ -28,7 +28,7 @@ use quorate_types::{Batch, Digest, Item, Moment, Outcome, QueueUsage, Slot, View
 use std::{collections::BTreeMap, sync::Arc};
 
 /// The engine instance that orders the log's slots. The others are lanes.
-const ORDER: u32 = 0;
+const ORDER_INSTANCE: u32 = 0;
 
 /// Judges proposals, and holds back verdicts that must wait.
 pub(crate) struct Judge {
@@ -78,7 +78,7 @@ impl Judge {
                 let batch = proposal.as_deref();
                 let clock = batch.filter(|_| fresh).map(|it| batcher.clock_for(it, at.clock));
                 let verdict = batch.map_or(Verdict::Accepted, |it| self.admission.judge(it, clock));
-                if instance == ORDER
+                if instance == ORDER_INSTANCE
                     && self.config.instances
                     && outcomes.is_in_range(slot, log.stable_slot())
                 {
@@ -95,7 +95,7 @@ impl Judge {
             // time in the past is acceptable. A lane's batch has neither a time nor a log slot.
             Effect::Vet { instance, slot, view, digest, proposal } => {
                 let batch = proposal.as_deref();
-                let is_order = instance == ORDER;
+                let is_order = instance == ORDER_INSTANCE;
                 let verdict = match batch {
                     _ if is_order && !self.fits(slot, settled_by(batch), outcomes, log) => {
                         Verdict::Untimely
@@ -118,7 +118,7 @@ impl Judge {
         let mut held = self.held_back.iter();
         let (&slot, _) = held.find(|(slot, judged)| self.is_due(**slot, judged, outcomes, log))?;
         let Judged { view, digest, verdict, .. } = self.held_back.remove(&slot)?;
-        Some(Input::Verdict { instance: ORDER, slot, view, digest, verdict })
+        Some(Input::Verdict { instance: ORDER_INSTANCE, slot, view, digest, verdict })
     }
 
     /// Whether this replica's next batch would fall into the slots reserved for outcomes.
@@ -147,7 +147,7 @@ impl Judge {
         self.held_back = self.held_back.split_off(&stable.next());
     }
 
-    pub(crate) fn held(&self) -> [QueueUsage; 3] {
+    pub(crate) fn queue_usage(&self) -> [QueueUsage; 3] {
         let slots = Outcomes::slots_max(&self.config);
         [
             QueueUsage::new("copies.judged", self.judged.len(), slots),

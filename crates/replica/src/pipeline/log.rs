@@ -138,11 +138,12 @@ impl Log {
         })
     }
 
-    pub(crate) fn held(&self) -> Vec<QueueUsage> {
+    pub(crate) fn queue_usage(&self) -> Vec<QueueUsage> {
         let items = self.config.limits.batch_items_max as u64;
         let decided = QueueUsage::new("replica.decided", self.decided.len(), self.decided_max());
-        let replay = self.execution.iter().flat_map(|execution| execution.replay().held(items));
-        [decided].into_iter().chain(self.certifier.held(items)).chain(replay).collect()
+        let replay =
+            self.execution.iter().flat_map(|execution| execution.replay().queue_usage(items));
+        [decided].into_iter().chain(self.certifier.queue_usage(items)).chain(replay).collect()
     }
 
     /// `is_replacing` says whether a state transfer is about to replace the state.
@@ -273,8 +274,9 @@ impl Log {
         let first_open = slots.len().saturating_sub(self.certifier.recovered_max());
         for (position, slot) in slots.into_iter().enumerate() {
             let execution = self.execution.as_mut().ok_or("no state")?;
-            let executed =
-                execution.repeat(&slot).map_err(|why| format!("{REPLAYS_DIFFERENTLY}: {why}"))?;
+            let executed = execution
+                .replay_slot(&slot)
+                .map_err(|reason| format!("{REPLAYS_DIFFERENTLY}: {reason}"))?;
             let recorded = self.record(executed);
             let size = recorded.head.size;
             if size > certified && position >= first_open {
@@ -353,7 +355,7 @@ impl Log {
                 // The engine has committed this slot in the meantime.
                 continue;
             }
-            match execution.repeat(&slot) {
+            match execution.replay_slot(&slot) {
                 Ok(executed) => results.push(executed),
                 Err(diverged) => {
                     execution.roll_back(before);

@@ -16,7 +16,7 @@
 //! | in the map | bytes |
 //! |---|---|
 //! | key | 0 for unsigned and 1 for signed requests, then the block's number in 8 bytes big-endian |
-//! | value | [`ReplayKey`] and [`Seen`] of each record, by ascending index; see `record` |
+//! | value | [`ReplayKey`] and [`SeenRequest`] of each record, by ascending index; see `record` |
 
 mod answers;
 mod bounds;
@@ -47,7 +47,7 @@ pub const SIGNED_WINDOW: Duration = Duration::from_secs(300);
 
 /// The record of one request.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Seen {
+pub struct SeenRequest {
     /// The index of its entry.
     pub index: Index,
     /// The agreed time of its slot.
@@ -58,7 +58,7 @@ pub struct Seen {
     pub fingerprint: Digest,
     /// Its fingerprint with credentials, which the first answer's proof covers. Under rules V1, a
     /// retry always has the same credentials, and this is the salted digest of the exchange.
-    pub whole: Digest,
+    pub full_fingerprint: Digest,
     /// Whether the client signed it.
     pub signed: bool,
 }
@@ -221,7 +221,7 @@ impl ReplayTable {
 
     /// The record under a key.
     #[must_use]
-    pub fn lookup(&self, key: &ReplayKey) -> Option<Seen> {
+    pub fn lookup(&self, key: &ReplayKey) -> Option<SeenRequest> {
         let index = self.keys.get(&self.short_key(key))?;
         self.plain.at(index, &self.map).or_else(|| self.signed.at(index, &self.map))
     }
@@ -232,10 +232,16 @@ impl ReplayTable {
     }
 
     /// Whether a record matches a request's fingerprints, without and with credentials.
-    pub(crate) fn matches(&self, seen: &Seen, asked: &Digest, whole: &Digest) -> [bool; 2] {
+    pub(crate) fn matches(
+        &self,
+        seen: &SeenRequest,
+        asked: &Digest,
+        full_fingerprint: &Digest,
+    ) -> [bool; 2] {
         let same = seen.fingerprint == record::short(self.chain, asked);
-        let whole = seen.whole == record::short_whole(self.chain, whole);
-        [same, same && (whole || self.chain == ChainRules::V1)]
+        let full_fingerprint =
+            seen.full_fingerprint == record::short_full_fingerprint(self.chain, full_fingerprint);
+        [same, same && (full_fingerprint || self.chain == ChainRules::V1)]
     }
 
     /// Keeps an answer for retries with other credentials.
@@ -256,7 +262,7 @@ impl ReplayTable {
     }
 
     /// Remembers a request under a free key. Its index must be above all earlier ones.
-    pub fn insert(&mut self, key: ReplayKey, seen: &Seen) {
+    pub fn insert(&mut self, key: ReplayKey, seen: &SeenRequest) {
         let key = self.short_key(&key);
         self.keys.insert(key, seen.index);
         let queue = if seen.signed { &mut self.signed } else { &mut self.plain };
@@ -272,7 +278,7 @@ impl ReplayTable {
         // A later entry may have the same key.
         let mut forget = |Remembered { key, seen }: &Remembered| keys.remove(key, seen.index);
         plain.pop_while(map, |seen| seen.index < oldest, &mut forget);
-        let is_old = |seen: &Seen| {
+        let is_old = |seen: &SeenRequest| {
             let young = is_young(seen.time, now) && !seeded(Bug::SignedForgottenEarly);
             seen.index < oldest && !young
         };
@@ -294,7 +300,7 @@ impl ReplayTable {
 
     /// The size and the bound of each collection. A slot adds at most `items_max` records, and old
     /// records are forgotten at its end.
-    pub(crate) fn held(&self, items_max: u64) -> [QueueUsage; 4] {
+    pub(crate) fn queue_usage(&self, items_max: u64) -> [QueueUsage; 4] {
         let plain = self.window.saturating_add(items_max);
         // Old records stay within the window. New ones are refused when there are too many.
         let signed = (self.signed_max as u64).max(self.window).saturating_add(items_max);
@@ -314,7 +320,7 @@ impl Queue {
     }
 
     /// The record at an index.
-    fn at(&self, index: Index, map: &State) -> Option<Seen> {
+    fn at(&self, index: Index, map: &State) -> Option<SeenRequest> {
         let found = self.read(block_of(index), map).find(|it| it.seen.index == index);
         found.map(|it| it.seen)
     }
@@ -384,7 +390,7 @@ impl Queue {
     fn pop_while(
         &mut self,
         map: &mut State,
-        is_old: impl Fn(&Seen) -> bool,
+        is_old: impl Fn(&SeenRequest) -> bool,
         forget: &mut impl FnMut(&Remembered),
     ) {
         while let Some(oldest) = self.oldest.front().copied().filter(|it| is_old(&it.seen)) {
@@ -440,9 +446,10 @@ mod tests {
         ReplayKey(Digest(bytes))
     }
 
-    fn seen(index: Index, time: UnixMillis, signed: bool) -> Seen {
-        let (salt, fingerprint, whole) = (Salt([1; 16]), Digest([0; 32]), Digest([0; 32]));
-        Seen { index, time, salt, fingerprint, whole, signed }
+    fn seen(index: Index, time: UnixMillis, signed: bool) -> SeenRequest {
+        let (salt, fingerprint, full_fingerprint) =
+            (Salt([1; 16]), Digest([0; 32]), Digest([0; 32]));
+        SeenRequest { index, time, salt, fingerprint, full_fingerprint, signed }
     }
 
     fn restored(table: &ReplayTable, at: (Index, UnixMillis)) -> ReplayTable {
@@ -459,7 +466,7 @@ mod tests {
     fn compare_with_restored(chain: ChainRules) {
         let mut original = ReplayTable::new(chain, WINDOW, 100);
         let mut stopped = original.clone();
-        let mut known: BTreeMap<ReplayKey, Seen> = BTreeMap::new();
+        let mut known: BTreeMap<ReplayKey, SeenRequest> = BTreeMap::new();
         let (mut random, mut time) = (1_u64, UnixMillis(1));
         for n in 1..2_000 {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(n);

@@ -80,7 +80,7 @@ pub(crate) struct Bootstrap {
     others: usize,
     disks: Disks,
     /// The peers that have greeted this process over a working link, with their disks.
-    heard: BTreeMap<ReplicaId, Digest>,
+    greeted_by: BTreeMap<ReplicaId, Digest>,
     /// The peers that have recorded this replica's disk.
     remembered_by: BTreeSet<ReplicaId>,
     is_lost: bool,
@@ -90,8 +90,8 @@ pub(crate) struct Bootstrap {
 
 impl Bootstrap {
     pub(super) fn new(others: usize, disks: Disks, nonce: Digest) -> Self {
-        let (heard, remembered_by) = (BTreeMap::new(), BTreeSet::new());
-        Self { others, disks, heard, remembered_by, is_lost: false, nonce }
+        let (greeted_by, remembered_by) = (BTreeMap::new(), BTreeSet::new());
+        Self { others, disks, greeted_by, remembered_by, is_lost: false, nonce }
     }
 
     pub(super) fn disks(&self) -> &Disks {
@@ -103,7 +103,7 @@ impl Bootstrap {
     }
 
     pub(super) fn has_heard(&self, peer: ReplicaId) -> bool {
-        self.heard.contains_key(&peer)
+        self.greeted_by.contains_key(&peer)
     }
 
     pub(super) fn greeting(&self, to: ReplicaId, votes: bool) -> Greeting {
@@ -112,8 +112,8 @@ impl Bootstrap {
     }
 
     /// Takes a greeting at a replica without votes. Returns whether there are new disks to persist.
-    pub(super) fn hear(&mut self, from: ReplicaId, greeting: Greeting) -> bool {
-        self.heard.insert(from, greeting.disk);
+    pub(super) fn on_greeting(&mut self, from: ReplicaId, greeting: Greeting) -> bool {
+        self.greeted_by.insert(from, greeting.disk);
         match greeting.remembers {
             Some(disk) if disk == self.disks.own => {
                 self.remembered_by.insert(from);
@@ -121,18 +121,18 @@ impl Bootstrap {
             Some(_) => self.is_lost = true,
             None => self.is_lost |= greeting.votes,
         }
-        if self.heard.len() < self.others || self.disks.others.len() == self.others {
+        if self.greeted_by.len() < self.others || self.disks.others.len() == self.others {
             return false;
         }
-        for (replica, disk) in &self.heard {
+        for (replica, disk) in &self.greeted_by {
             self.disks.others.entry(*replica).or_insert(*disk);
         }
         true
     }
 
     /// Forgets a peer whose link broke, because it may come back with another disk.
-    pub(super) fn unlink(&mut self, replica: ReplicaId) {
-        self.heard.remove(&replica);
+    pub(super) fn on_link_down(&mut self, replica: ReplicaId) {
+        self.greeted_by.remove(&replica);
     }
 
     pub(super) fn action(&self) -> StartAction {
@@ -145,8 +145,8 @@ impl Bootstrap {
     }
 
     /// The number of peers that have greeted, and the number of recorded disks.
-    pub(crate) fn held(&self) -> [usize; 2] {
-        [self.heard.len().max(self.remembered_by.len()), self.disks.others.len()]
+    pub(crate) fn sizes(&self) -> [usize; 2] {
+        [self.greeted_by.len().max(self.remembered_by.len()), self.disks.others.len()]
     }
 }
 

@@ -53,7 +53,7 @@ impl Snapshots {
         self.kept.iter().find(|snapshot| snapshot.slot() == slot)
     }
 
-    pub(super) fn held(&self) -> [QueueUsage; 2] {
+    pub(super) fn queue_usage(&self) -> [QueueUsage; 2] {
         [
             QueueUsage::new("replica.candidates", self.candidates.len(), SNAPSHOTS_MAX as u64),
             QueueUsage::new("replica.snapshots", self.kept.len(), SNAPSHOTS_MAX as u64),

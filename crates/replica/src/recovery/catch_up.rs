@@ -99,7 +99,7 @@ fn check_exchanges(
     let mut opened = syncer.opened();
     for slot in &slots {
         let before = opened.map_or(execution.signatures(), |opened| opened.signatures);
-        let is_valid = slot.iter().all(|item| rules.exchange_holds(item));
+        let is_valid = slot.iter().all(|item| rules.is_valid_exchange(item));
         opened = if is_valid { signatures::open(slot, before) } else { None };
         if opened.is_none() {
             syncer.rewind(log.frontier());

@@ -72,20 +72,20 @@ impl Recovery {
         }
     }
 
-    pub(crate) fn held(&self) -> impl Iterator<Item = QueueUsage> {
+    pub(crate) fn queue_usage(&self) -> impl Iterator<Item = QueueUsage> {
         let others = self.config.committee.n().saturating_sub(1) as u64;
         let slot_items = self.config.limits.batch_items_max as u64;
         let reports = self.rejoining.as_ref().map_or(0, Rejoining::reports);
-        let [greeted, disks] = self.bootstrap.as_ref().map_or([0; 2], Bootstrap::held);
+        let [greeted, disks] = self.bootstrap.as_ref().map_or([0; 2], Bootstrap::sizes);
         let own = [
-            self.peers.held(others),
+            self.peers.queue_usage(others),
             QueueUsage::new("replica.reported", self.answered.len(), others),
             QueueUsage::new("rejoin.reports", reports, others),
             QueueUsage::new("bootstrap.heard", greeted, others),
             QueueUsage::new("bootstrap.disks", disks, others),
             QueueUsage::new("sync.pending", self.syncer.pending(), slot_items),
         ];
-        own.into_iter().chain(self.snapshots.held())
+        own.into_iter().chain(self.snapshots.queue_usage())
     }
 
     pub(crate) fn check_invariants(&self, votes: bool) {
@@ -388,7 +388,7 @@ impl Recovery {
 
     pub(crate) fn on_link_down(&mut self, peer: ReplicaId) {
         if let Some(bootstrap) = &mut self.bootstrap {
-            bootstrap.unlink(peer);
+            bootstrap.on_link_down(peer);
         }
     }
 
@@ -408,7 +408,7 @@ impl Recovery {
             }
             return StartAction::Wait;
         }
-        let has_new_disks = bootstrap.hear(from, greeting);
+        let has_new_disks = bootstrap.on_greeting(from, greeting);
         let (action, nonce) = (bootstrap.action(), bootstrap.nonce());
         if has_new_disks {
             self.persist_disks(out);

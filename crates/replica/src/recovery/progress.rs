@@ -51,7 +51,7 @@ impl PeerProgress {
         self.lagging_ticks > 1
     }
 
-    pub(super) fn held(&self, peers: u64) -> QueueUsage {
+    pub(super) fn queue_usage(&self, peers: u64) -> QueueUsage {
         QueueUsage::new("replica.peers", self.claims.len(), peers)
     }
 

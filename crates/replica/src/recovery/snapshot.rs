@@ -157,7 +157,7 @@ impl Assembly {
         true
     }
 
-    pub(crate) fn is_whole(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.next.is_none()
     }
 

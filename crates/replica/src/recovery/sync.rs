@@ -72,7 +72,7 @@ pub enum PageFault {
     /// The head does not cover the page. Its sender is Byzantine, or answered another request.
     NotInLog,
     /// The certified head covers the page, but not the receiver's log, which is corrupt.
-    OwnLogWrong,
+    OwnLogMismatch,
 }
 
 /// Checks that a page continues the log that ends at `frontier`, under a certified head.
@@ -100,7 +100,7 @@ pub fn check_page(frontier: &Frontier, page: &Page, head: &Head) -> Result<(), P
     // item tells them apart.
     match left.iter().eq(grown.peaks().iter().rev()) {
         true => Ok(()),
-        false if before.is_empty() => Err(PageFault::OwnLogWrong),
+        false if before.is_empty() => Err(PageFault::OwnLogMismatch),
         false => Err(PageFault::NotInLog),
     }
 }
@@ -127,7 +127,7 @@ fn left_hashes(index: u64, size: u64, path: &[Digest]) -> Vec<Digest> {
 #[derive(Debug)]
 enum Phase {
     /// Entries, which the replica executes as they come.
-    Repeat,
+    Replay,
     /// A snapshot's description.
     Manifest,
     /// Entries up to the snapshot, which the replica stores without executing them.
@@ -192,7 +192,7 @@ pub(crate) enum Step {
     /// Ask for the next piece.
     Ask,
     /// Execute these whole slots.
-    Repeat(Vec<Vec<LogItem>>),
+    Replay(Vec<Vec<LogItem>>),
     /// Store these whole slots.
     Store(Vec<Vec<LogItem>>),
     /// Store these entries without exchanges. The state after them may be known.
@@ -202,7 +202,7 @@ pub(crate) enum Step {
     /// Accuse the peer of an invalid answer, and ask another one.
     Invalid { peer: ReplicaId, charge: &'static str },
     /// Halt, because this replica's own log is corrupt.
-    OwnLogWrong,
+    OwnLogMismatch,
 }
 
 /// Runs state transfer at the lagging replica.
@@ -224,7 +224,7 @@ impl Syncer {
         let Some(Session { phase, stored, peer, .. }) = &self.session else { return };
         assert!(*peer != self.me || self.committee.n() == 1, "a replica asks its peers");
         match phase {
-            Phase::Repeat => assert!(stored.is_none(), "only a snapshot follows stored entries"),
+            Phase::Replay => assert!(stored.is_none(), "only a snapshot follows stored entries"),
             Phase::State { .. } => {
                 assert!(matches!(stored, Some(Stored::Opened(_))), "the state's roots are proven");
             }
@@ -256,7 +256,7 @@ impl Syncer {
         if self.session.is_some() || lag == 0 {
             return false;
         }
-        let phase = if lag > self.snapshot_lag { Phase::Manifest } else { Phase::Repeat };
+        let phase = if lag > self.snapshot_lag { Phase::Manifest } else { Phase::Replay };
         let (peer, frontier, pending) = (self.pick_peer(), own.clone(), Vec::new());
         self.session = Some(Session {
             target,
@@ -283,7 +283,7 @@ impl Syncer {
     /// Ends the session if the engine has reached its target in the meantime. No peer would have
     /// anything left to send.
     fn end_if_overtaken(&mut self) {
-        self.session.take_if(|it| matches!(it.phase, Phase::Repeat) && it.is_fetched());
+        self.session.take_if(|it| matches!(it.phase, Phase::Replay) && it.is_fetched());
     }
 
     /// Notes that a peer's slot cannot be executed. Returns `true` once a correct peer is among the
@@ -307,7 +307,7 @@ impl Syncer {
             Phase::Store if matches!(session.stored, Some(Stored::Entries)) => {
                 Sync::AskEntries { from, size }
             }
-            Phase::Repeat | Phase::Store => Sync::AskPage { from, size },
+            Phase::Replay | Phase::Store => Sync::AskPage { from, size },
             Phase::Manifest => Sync::AskManifest,
             Phase::State { service, replay, .. } => {
                 let service = service.next().map(|from| (StateMap::Service, from));
@@ -347,8 +347,8 @@ impl Syncer {
         session.phase = match session.phase {
             // Only a snapshot can follow items that were stored without being executed.
             Phase::Manifest if session.stored.is_some() => return,
-            Phase::Repeat => return,
-            Phase::Manifest => Phase::Repeat,
+            Phase::Replay => return,
+            Phase::Manifest => Phase::Replay,
             Phase::Store | Phase::State { .. } => Phase::Manifest,
         };
         session.unanswered = 0;
@@ -365,13 +365,13 @@ impl Syncer {
             return self.reject(from, "wrong-page");
         }
         let is_unknown = matches!(session.stored, Some(Stored::Entries));
-        if !expected || is_unknown || !matches!(session.phase, Phase::Repeat | Phase::Store) {
+        if !expected || is_unknown || !matches!(session.phase, Phase::Replay | Phase::Store) {
             return Step::Idle;
         }
         match check_page(&session.fetched(), &page, &session.target.head) {
             Ok(()) => {}
             Err(PageFault::NotInLog) => return self.reject(from, "wrong-page"),
-            Err(PageFault::OwnLogWrong) => return Step::OwnLogWrong,
+            Err(PageFault::OwnLogMismatch) => return Step::OwnLogMismatch,
         }
         session.unanswered = 0;
         session.pending.extend(page.items);
@@ -385,7 +385,7 @@ impl Syncer {
         }
         match session.phase {
             Phase::Store => Step::Store(slots),
-            _ => Step::Repeat(slots),
+            _ => Step::Replay(slots),
         }
     }
 
@@ -401,7 +401,7 @@ impl Syncer {
         match session.phase {
             Phase::Store => {}
             // The replica cannot execute these, so it needs a snapshot.
-            Phase::Repeat => {
+            Phase::Replay => {
                 session.pending.clear();
                 session.phase = Phase::Manifest;
                 return Step::Ask;
@@ -411,7 +411,7 @@ impl Syncer {
         match check_page(&session.fetched(), &page, &session.target.head) {
             Ok(()) => {}
             Err(PageFault::NotInLog) => return self.reject(from, "wrong-page"),
-            Err(PageFault::OwnLogWrong) => return Step::OwnLogWrong,
+            Err(PageFault::OwnLogMismatch) => return Step::OwnLogMismatch,
         }
         let last = page.items.last();
         let opened = signatures.map(|signatures| last.and_then(|last| unseal(last, signatures)));
@@ -486,7 +486,7 @@ impl Syncer {
             Some(_) => self.retry(),
             None => {
                 session.unanswered = 0;
-                session.phase = Phase::Repeat;
+                session.phase = Phase::Replay;
                 self.end_if_overtaken();
             }
         }
@@ -551,7 +551,7 @@ impl Syncer {
         }
         session.unanswered = 0;
         let Phase::State { service, replay, .. } = &mut session.phase else { return Step::Idle };
-        if !(service.is_whole() && replay.is_whole()) {
+        if !(service.is_complete() && replay.is_complete()) {
             return Step::Ask;
         }
         Step::Install(Box::new(Snapshot {

@@ -88,7 +88,7 @@ fn a_key_identifies_a_request_after_its_credentials_were_refreshed() {
     assert_eq!(run(&mut execution, 7, read).unwrap().body, "w", "nothing was executed again");
     let mut repeated = under(ChainRules::V2);
     for slot in crate::recovery::sync::by_slot(log) {
-        repeated.repeat(&slot).unwrap();
+        repeated.replay_slot(&slot).unwrap();
     }
     assert_eq!(repeated.record(), execution.record());
 }
@@ -108,7 +108,7 @@ fn every_response_to_head_can_be_replayed() {
         assert_eq!((answer(1).status, answer(2).status), (200, 422));
         let length = (version == ChainRules::V2).then_some("5");
         assert_eq!(answer(1).field("content-length"), length);
-        assert!(under(version).repeat(&recorded.items).is_ok(), "{version:?}");
+        assert!(under(version).replay_slot(&recorded.items).is_ok(), "{version:?}");
     }
 }
 
@@ -250,7 +250,7 @@ fn a_request_that_outlives_the_table_takes_effect_at_most_once() {
 }
 
 #[test]
-fn a_request_that_was_never_executed_expires_too_and_a_log_repeats_without_it() {
+fn a_request_that_never_ran_expires_too_and_the_log_replays_without_it() {
     let mut execution = execution();
     let (mut recorder, _) = recorder(&execution);
     let mut log = Vec::new();
@@ -268,7 +268,7 @@ fn a_request_that_was_never_executed_expires_too_and_a_log_repeats_without_it() 
     }
     let mut again = super::execution();
     for slot in crate::recovery::sync::by_slot(log) {
-        again.repeat(&slot).unwrap();
+        again.replay_slot(&slot).unwrap();
     }
     assert_eq!(again.record(), execution.record());
 }

@@ -300,13 +300,13 @@ fn waiting_bytes_are_bounded_and_no_peer_takes_more_than_half() {
     let weight = admitted(put(1, "a", "v")).weight();
     let limits = Limits { waiting_bytes_max: 4 * weight, ..Limits::default() };
     let mut batcher = Batcher::new(limits);
-    let mut place = |source, n| batcher.add(Time(1), source, admitted(put(n, "a", "v")), AT);
+    let mut position = |source, n| batcher.add(Time(1), source, admitted(put(n, "a", "v")), AT);
     let peer = Source::Peer(ReplicaId(2));
-    assert_eq!([place(peer, 1), place(peer, 2)], [Ok(()), Ok(())]);
-    assert_eq!(place(peer, 3), Err(NotAdded::Full));
+    assert_eq!([position(peer, 1), position(peer, 2)], [Ok(()), Ok(())]);
+    assert_eq!(position(peer, 3), Err(NotAdded::Full));
     let ticket = |n| Source::Gateway(Ticket(n));
-    assert_eq!([place(ticket(1), 4), place(ticket(2), 5)], [Ok(()), Ok(())]);
-    assert_eq!(place(ticket(3), 6), Err(NotAdded::Full));
+    assert_eq!([position(ticket(1), 4), position(ticket(2), 5)], [Ok(()), Ok(())]);
+    assert_eq!(position(ticket(3), 6), Err(NotAdded::Full));
     batcher.remove(&put(1, "a", "v")).unwrap();
     assert_eq!(batcher.add(Time(1), peer, admitted(put(3, "a", "v")), AT), Ok(()));
 }
@@ -314,13 +314,13 @@ fn waiting_bytes_are_bounded_and_no_peer_takes_more_than_half() {
 #[test]
 fn an_abandoned_request_is_still_ordered_but_gets_no_reply() {
     let mut batcher = batcher();
-    let place = |batcher: &mut Batcher, ticket, n| {
+    let position = |batcher: &mut Batcher, ticket, n| {
         let source = Source::Gateway(Ticket(ticket));
         batcher.add(Time(1), source, admitted(put(n, "a", "v")), AT).unwrap();
         batcher.enqueue(put(n, "a", "v").salt);
     };
-    place(&mut batcher, 1, 1);
-    place(&mut batcher, 2, 2);
+    position(&mut batcher, 1, 1);
+    position(&mut batcher, 2, 2);
     batcher.abandon(Ticket(1));
     batcher.abandon(Ticket(9));
     assert_eq!(batcher.next(START, false).unwrap().items.len(), 2);
@@ -346,7 +346,11 @@ fn the_queue_stays_bounded_when_other_replicas_order_its_requests() {
         if number < 195 {
             assert!(batcher.remove(&put(number, "a", "v")).is_some());
         }
-        assert!(batcher.held(4).iter().all(|held| !held.is_over()), "{:?}", batcher.held(4));
+        assert!(
+            batcher.queue_usage(4).iter().all(|held| !held.is_over()),
+            "{:?}",
+            batcher.queue_usage(4)
+        );
     }
     batcher.set_room(10);
     assert_eq!(next(&mut batcher), Some(3), "the waiting requests are still proposed");

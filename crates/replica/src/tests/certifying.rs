@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
     message::{Cosign, ExecProof},
-    pipeline::certify::{Certifier, OwnHeadWrong, Stabilised, wrong_result, wrong_result_holds},
+    pipeline::certify::{Certifier, OwnHeadMismatch, Stabilised, wrong_result, wrong_result_holds},
     port::{Reply, Ticket},
 };
 use quorate_proof::{SignatureCheck, cosignature_message, head_text, verify_stable};
@@ -30,7 +30,7 @@ fn add(
     certifier: &mut Certifier,
     from: u16,
     cosign: Cosign,
-) -> Result<Option<Stabilised>, OwnHeadWrong> {
+) -> Result<Option<Stabilised>, OwnHeadMismatch> {
     certifier.add(ReplicaId(from), cosign)
 }
 
@@ -89,9 +89,9 @@ fn a_wrong_result_is_evidence_that_convinces_offline_and_frames_nobody() {
         if !late {
             assert!(add(&mut certifier, 2, wrong).unwrap().is_none());
         }
-        for honest in [1, 3] {
+        for correct in [1, 3] {
             let stabilised =
-                add(&mut certifier, honest, cosign_of(honest, &own, own.head)).unwrap();
+                add(&mut certifier, correct, cosign_of(correct, &own, own.head)).unwrap();
             found.extend(stabilised);
         }
         if late {
@@ -118,7 +118,7 @@ fn a_replica_whose_result_differs_from_the_others_stops() {
     let other = forged(own.head);
     assert!(add(&mut certifier, 1, cosign_of(1, &own, other)).unwrap().is_none());
     let second = add(&mut certifier, 2, cosign_of(2, &own, other));
-    assert_eq!(second.unwrap_err(), OwnHeadWrong(own.slot));
+    assert_eq!(second.unwrap_err(), OwnHeadMismatch(own.slot));
 }
 
 #[test]
@@ -147,7 +147,11 @@ fn no_more_than_two_windows_are_executed_without_a_certificate() {
         last = Some(certifier.open(recorder.record(executed), Vec::new()));
     }
     assert!(!certifier.has_room());
-    assert!(certifier.held(512).iter().all(|held| !held.is_over()), "{:?}", certifier.held(512));
+    assert!(
+        certifier.queue_usage(512).iter().all(|held| !held.is_over()),
+        "{:?}",
+        certifier.queue_usage(512)
+    );
     let own = last.unwrap();
     add(&mut certifier, 1, cosign_of(1, &own, own.head)).unwrap();
     add(&mut certifier, 2, cosign_of(2, &own, own.head)).unwrap().unwrap();
@@ -185,5 +189,5 @@ fn a_collector_proves_nothing_without_a_quorum_of_valid_signatures() {
     assert!(certifier.take_proof().unwrap().is_none());
     // A quorum that really signed another head shows this replica to be wrong.
     assert!(certifier.keep_proof(other));
-    assert_eq!(certifier.take_proof().unwrap_err(), OwnHeadWrong(own.slot));
+    assert_eq!(certifier.take_proof().unwrap_err(), OwnHeadMismatch(own.slot));
 }

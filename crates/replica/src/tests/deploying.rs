@@ -23,9 +23,9 @@ fn acceptance(replica: u16, deployment: u64, version_byte: u8, serial: u64) -> R
     acceptance.into_request(Salt(salt.to_be_bytes()))
 }
 
-struct Scene(Execution);
+struct Fixture(Execution);
 
-impl Scene {
+impl Fixture {
     fn new(version: ChainRules) -> Self {
         let service = Box::new(quorate_service::Elsewhere::default());
         let rules = Rules { instances: true, version, ..Rules::from(&config()) };
@@ -50,7 +50,7 @@ impl Scene {
 
 #[test]
 fn a_version_is_deployed_once_a_quorum_accepts_it() {
-    let mut scene = Scene::new(ChainRules::V2);
+    let mut scene = Fixture::new(ChainRules::V2);
     assert_eq!(scene.order(&[acceptance(0, 1, 7, 1)]), [(202, None)]);
     assert_eq!(
         scene.order(&[acceptance(1, 1, 8, 1), acceptance(2, 1, 7, 1)]),
@@ -72,7 +72,7 @@ fn a_version_is_deployed_once_a_quorum_accepts_it() {
 
 #[test]
 fn an_old_acceptance_never_replaces_a_newer_one() {
-    let mut scene = Scene::new(ChainRules::V2);
+    let mut scene = Fixture::new(ChainRules::V2);
     let old = acceptance(0, 1, 7, 1);
     scene.order(&[old.clone(), acceptance(0, 1, 8, 2)]);
     let again = Request { salt: Salt([9; 16]), ..old };
@@ -102,7 +102,7 @@ fn an_acceptance_needs_the_signature_of_its_replica() {
 
 #[test]
 fn instances_see_acceptances_only_under_rules_v1() {
-    let mut scene = Scene::new(ChainRules::V1);
+    let mut scene = Fixture::new(ChainRules::V1);
     let request = acceptance(0, 1, 7, 1);
     assert_eq!(request.path, DEPLOY_PATH);
     assert_eq!(

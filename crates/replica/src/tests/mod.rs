@@ -11,7 +11,7 @@ mod deploying;
 mod outcomes;
 mod pruned;
 mod rejoining;
-mod repeating;
+mod replaying;
 mod signing;
 mod transfer;
 

@@ -314,11 +314,11 @@ fn a_log_of_agreed_answers_leads_to_the_same_state_and_no_other_answers_do() {
     let recorded = recorder.record(execution.execute_answered(&slot, answers));
     let mut items = recorded.items.to_vec();
     let mut replayed = with_instances();
-    replayed.repeat(&items).unwrap();
+    replayed.replay_slot(&items).unwrap();
     assert_eq!(replayed.record(), execution.record());
     assert_ne!(replayed.record().service, with_instances().record().service);
     let exchange = items[1].exchange.as_mut().unwrap();
     exchange.response = exchange::with_defaults(Response::new(404), &Coverage::default());
     // All entries of a slot name the state after it.
-    assert_eq!(with_instances().repeat(&items).unwrap_err().index, Index(1));
+    assert_eq!(with_instances().replay_slot(&items).unwrap_err().index, Index(1));
 }

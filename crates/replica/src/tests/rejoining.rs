@@ -65,9 +65,9 @@ fn a_reporter_cannot_inflate_the_bound_beyond_what_a_certificate_proves() {
     );
     let certificate = certificate_of_slot(8);
     let slot = certificate.slot().0;
-    let mut honest = claim(0, slot + 3, 0);
-    honest.stable = Some(certificate);
-    let bounds = bound(&rejoin(vec![honest, claim(1, 2, 0), claim(2, 3, 0)]), WINDOW);
+    let mut correct = claim(0, slot + 3, 0);
+    correct.stable = Some(certificate);
+    let bounds = bound(&rejoin(vec![correct, claim(1, 2, 0), claim(2, 3, 0)]), WINDOW);
     assert_eq!(bounds, Slot(slot + 3 + 3 * WINDOW), "the highest executed slot and three windows");
 }
 

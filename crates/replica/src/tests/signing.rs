@@ -8,7 +8,7 @@ use crate::{
 use quorate_types::{Index, Opening};
 
 /// Four slots, the second and the fourth with signed requests, and the state after them.
-fn written_by_some_who_sign() -> (Vec<Vec<LogItem>>, Execution) {
+fn partly_signed_log() -> (Vec<Vec<LogItem>>, Execution) {
     let mut execution = execution();
     let (mut recorder, _) = recorder(&execution);
     let now_s = GENESIS.seconds();
@@ -42,7 +42,7 @@ fn open_all(slots: &[Vec<LogItem>]) -> Option<Opened> {
 
 #[test]
 fn a_log_that_is_not_executed_leads_to_the_same_signatures_as_one_that_is() {
-    let (slots, executed) = written_by_some_who_sign();
+    let (slots, executed) = partly_signed_log();
     let opened = open_all(&slots).unwrap();
     assert_eq!(opened.signatures, executed.signatures());
     assert_eq!(opened.signatures.seal(&opened.table), executed.record().replay);
@@ -50,12 +50,12 @@ fn a_log_that_is_not_executed_leads_to_the_same_signatures_as_one_that_is() {
 }
 
 #[test]
-fn a_slot_with_any_signature_taken_off_added_or_swapped_does_not_open() {
-    let (slots, _) = written_by_some_who_sign();
-    let refuse = |change: &dyn Fn(&mut Vec<Vec<LogItem>>), why: &str| {
+fn a_slot_with_any_signature_removed_added_or_swapped_does_not_open() {
+    let (slots, _) = partly_signed_log();
+    let refuse = |change: &dyn Fn(&mut Vec<Vec<LogItem>>), reason: &str| {
         let mut changed = slots.clone();
         change(&mut changed);
-        assert_eq!(open_all(&changed), None, "{why}");
+        assert_eq!(open_all(&changed), None, "{reason}");
     };
     refuse(&|slots| *signature_of(&mut slots[1][1]) = None, "taken off");
     refuse(&|slots| *signature_of(&mut slots[3][0]) = None, "taken off a late one");
@@ -86,7 +86,7 @@ fn a_slot_with_any_signature_taken_off_added_or_swapped_does_not_open() {
 
 #[test]
 fn only_the_last_item_of_a_slot_has_an_opening_and_it_must_match() {
-    let (slots, _) = written_by_some_who_sign();
+    let (slots, _) = partly_signed_log();
     let slot = &slots[0];
     assert!(open(slot, Signatures::NONE).is_some());
     assert_eq!(open(&[], Signatures::NONE), None);
@@ -118,12 +118,12 @@ fn only_the_last_item_of_a_slot_has_an_opening_and_it_must_match() {
 /// The replay table alone does not tell two signatures of one client apart.
 #[test]
 fn a_slot_that_is_executed_with_another_signature_of_its_client_is_found() {
-    let (slots, _) = written_by_some_who_sign();
+    let (slots, _) = partly_signed_log();
     let mut execution = execution();
-    execution.repeat(&slots[0]).unwrap();
+    execution.replay_slot(&slots[0]).unwrap();
     let mut swapped = slots[1].clone();
     signature_of(&mut swapped[1]).as_mut().unwrap().signature = Signature([1; 64]);
-    assert!(execution.repeat(&swapped).is_err());
+    assert!(execution.replay_slot(&swapped).is_err());
 }
 
 #[test]

@@ -67,8 +67,8 @@ fn a_page_with_anything_changed_missing_or_moved_is_refused() {
     let (log, _, _) = written(6);
     let own = frontier(&log[..3]);
     let good = page_of(&log, 3, 9);
-    let refuse = |page: &crate::message::Page, why: &str| {
-        assert_eq!(check_page(&own, page, &head(&log)), Err(PageFault::NotInLog), "{why}");
+    let refuse = |page: &crate::message::Page, reason: &str| {
+        assert_eq!(check_page(&own, page, &head(&log)), Err(PageFault::NotInLog), "{reason}");
     };
     for position in 0..good.items.len() {
         let mut page = good.clone();
@@ -97,7 +97,7 @@ fn a_receiver_whose_own_log_is_wrong_learns_so_from_a_page_of_one() {
     let mut wrong = log[..4].to_vec();
     wrong[2].entry.push(' ');
     let page = page_of(&log, 4, 5);
-    assert_eq!(check_page(&frontier(&wrong), &page, &head(&log)), Err(PageFault::OwnLogWrong));
+    assert_eq!(check_page(&frontier(&wrong), &page, &head(&log)), Err(PageFault::OwnLogMismatch));
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn the_next_peer_in_a_transfer_begins_with_a_whole_slot() {
     let mut syncer = Syncer::new(ReplicaId(0), committee(), 100);
     assert!(syncer.begin(certified(&last), &frontier(&log[..3])));
     let (first, _) = syncer.next_request().unwrap();
-    let Step::Repeat(slots) = syncer.page(first, page_of(&log, 3, 6)) else { panic!() };
+    let Step::Replay(slots) = syncer.page(first, page_of(&log, 3, 6)) else { panic!() };
     assert_eq!(slots.concat(), log[3..5], "one slot is whole");
     let size = log.len() as u64;
     assert_eq!(syncer.next_request(), Some((first, Sync::AskPage { from: Index(6), size })));
@@ -165,14 +165,14 @@ fn the_next_peer_in_a_transfer_begins_with_a_whole_slot() {
     let (second, question) = syncer.next_request().unwrap();
     assert_ne!(first, second);
     assert_eq!(question, Sync::AskPage { from: Index(5), size });
-    let Step::Repeat(slots) = syncer.page(second, page_of(&log, 5, size)) else { panic!() };
+    let Step::Replay(slots) = syncer.page(second, page_of(&log, 5, size)) else { panic!() };
     assert_eq!(slots.concat(), log[5..]);
     assert!(syncer.fetched_target().is_some());
 }
 
 /// The last stored slot's opening proves the pieces of the replay table.
 #[test]
-fn a_state_is_put_together_from_stored_slots_and_from_pieces() {
+fn a_state_is_assembled_from_stored_slots_and_from_pieces() {
     let (log, last, written) = written(8);
     let certificate = certified(&last);
     let mut syncer = Syncer::new(ReplicaId(0), committee(), 4);
@@ -247,11 +247,11 @@ fn the_answer_to_an_earlier_request_causes_no_accusation() {
     assert!(matches!(syncer.page(peer, page_of(&log[..13], 3, 13)), Step::Idle));
     assert_eq!(syncer.next_request(), Some((peer, question)), "it is waited for");
     let page = page_of(&log, 3, log.len() as u64);
-    assert!(matches!(syncer.page(peer, page), Step::Repeat(..)));
+    assert!(matches!(syncer.page(peer, page), Step::Replay(..)));
 }
 
 #[test]
-fn a_peer_without_a_snapshot_is_passed_over_at_once() {
+fn a_peer_without_a_snapshot_is_skipped_at_once() {
     let (log, last, _) = written(8);
     let mut syncer = Syncer::new(ReplicaId(0), committee(), 4);
     assert!(syncer.begin(certified(&last), &frontier(&log[..3])));
@@ -311,12 +311,12 @@ fn an_exchange_with_anything_that_its_entry_does_not_cover_is_refused() {
     let rules = Rules::from(&config());
     let (log, _, _) = written(2);
     let good = log.last().unwrap();
-    assert!(rules.exchange_holds(good));
-    let refuse = |change: fn(&mut Request, &mut Response), why: &str| {
+    assert!(rules.is_valid_exchange(good));
+    let refuse = |change: fn(&mut Request, &mut Response), reason: &str| {
         let mut item = good.clone();
         let exchange = item.exchange.as_mut().unwrap();
         change(Arc::make_mut(&mut exchange.request), &mut exchange.response);
-        assert!(!rules.exchange_holds(&item), "{why}");
+        assert!(!rules.is_valid_exchange(&item), "{reason}");
     };
     fn field() -> (String, String) {
         ("x-uncovered".to_owned(), "1".to_owned())

@@ -23,11 +23,11 @@ fn a_message_or_record_cut_short_anywhere_or_with_a_byte_more_is_refused() {
 #[test]
 fn a_changed_byte_gives_another_message_or_none_and_never_a_borrowed_name() {
     for mut bytes in messages() {
-        for place in 0..bytes.len() {
+        for position in 0..bytes.len() {
             for flip in [1, 2, 0x80, 0xff] {
-                bytes[place] ^= flip;
+                bytes[position] ^= flip;
                 peer(&bytes);
-                bytes[place] ^= flip;
+                bytes[position] ^= flip;
             }
         }
     }
@@ -57,13 +57,13 @@ proptest! {
     ) {
         let samples = [messages(), records()].concat();
         let mut bytes = samples[choice.index(samples.len())].clone();
-        for (place, value, edit) in edits {
-            let place = place.index(bytes.len());
+        for (position, value, edit) in edits {
+            let position = position.index(bytes.len());
             match edit {
-                0 => bytes[place] = value,
-                1 => bytes.insert(place, value),
-                2 if bytes.len() > 1 => { bytes.remove(place); }
-                _ => bytes.extend_from_within(..place),
+                0 => bytes[position] = value,
+                1 => bytes.insert(position, value),
+                2 if bytes.len() > 1 => { bytes.remove(position); }
+                _ => bytes.extend_from_within(..position),
             }
         }
         peer(&bytes);

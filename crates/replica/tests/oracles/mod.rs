@@ -17,7 +17,7 @@ pub type Peer = Message<wire::Message<Batch>>;
 pub type Record = quorate_replica::Record<wire::Record<Batch>>;
 
 /// No frame is longer.
-const MOST: usize = 1 << 24;
+const FRAME_BYTES_MAX: usize = 1 << 24;
 
 /// Checks that a message has only one encoding, that listing its claims never panics, and that a
 /// message with a named signer holds that replica's vote or is broken. Returns whether the bytes
@@ -26,7 +26,7 @@ const MOST: usize = 1 << 24;
 /// # Panics
 /// If a check fails.
 pub fn peer(bytes: &[u8]) -> bool {
-    let Ok(message) = Peer::from_wire(bytes, MOST) else { return false };
+    let Ok(message) = Peer::from_wire(bytes, FRAME_BYTES_MAX) else { return false };
     assert_eq!(message.to_wire(), bytes, "another encoding of {message:?}");
     let domain = Domain::new("dev.localhost/quorate/5f2c9a17d0e84b63/bft");
     let mut claims = Vec::new();
@@ -47,7 +47,7 @@ pub fn peer(bytes: &[u8]) -> bool {
 /// # Panics
 /// If the check fails.
 pub fn record(bytes: &[u8]) -> bool {
-    let Ok(record) = Record::from_wire(bytes, MOST) else { return false };
+    let Ok(record) = Record::from_wire(bytes, FRAME_BYTES_MAX) else { return false };
     assert_eq!(record.to_wire(), bytes, "another encoding of {record:?}");
     true
 }

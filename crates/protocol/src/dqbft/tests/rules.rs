@@ -4,7 +4,7 @@ use super::{super::order::Decided, *};
 use crate::wire::{Fetch, Record};
 
 #[test]
-fn every_replica_proposes_and_one_log_comes_of_it() {
+fn every_replica_proposes_and_all_get_one_log() {
     let mut network = Network::new(Cluster::new(4), 1, Conditions::RELIABLE);
     for round in 0..10 {
         network.submit(round * 8..round * 8 + 8);
@@ -30,14 +30,15 @@ fn a_byzantine_replica_stops_nobody() {
             // r0 leads the order, r3 its lane alone.
             for replica in [0, 3] {
                 let behaviours = [(replica, behaviour.clone())];
-                conformance::serves_beside(Cluster::new(4), seed, &behaviours);
+                conformance::tolerates_byzantine(Cluster::new(4), seed, &behaviours);
             }
         }
     }
 }
 
+/// Checks rule `primary-serves-references`.
 #[test]
-fn r5_a_leader_that_sends_only_to_the_orders_primary_deposes_only_itself() {
+fn a_leader_that_sends_only_to_the_orders_primary_deposes_only_itself() {
     for seed in 0..6 {
         let mut network = Network::new(Cluster::new(4), seed, Conditions::RELIABLE);
         network.byzantine.insert(ReplicaId(3));
@@ -59,8 +60,9 @@ fn r5_a_leader_that_sends_only_to_the_orders_primary_deposes_only_itself() {
 }
 
 /// Of five or more, neither half is a quorum: the lane decides neither proposal.
+/// Checks rule `reference-needs-proposal`.
 #[test]
-fn r6_an_equivocating_lane_leader_does_not_depose_the_orders_primary() {
+fn an_equivocating_lane_leader_does_not_depose_the_orders_primary() {
     for (n, byzantine) in [5, 6, 7].into_iter().flat_map(|n| (1..n).map(move |it| (n, it))) {
         let mut network = Network::new(Cluster::new(n), 1, Conditions::RELIABLE);
         network.byzantine.insert(ReplicaId(byzantine));
@@ -98,11 +100,12 @@ fn a_lane_goes_back_to_its_owner_after_a_while() {
     assert!(network.run_until(limit, |it| it.is_served() && it.is_caught_up()));
 }
 
+/// Checks rule `lane-decides`.
 #[test]
-fn r1_only_the_lanes_decision_says_what_a_reference_means() {
+fn only_the_lanes_decision_determines_what_a_reference_executes() {
     let (mut engine, reference) = engine_with_proposal();
     approve(&mut engine, reference);
-    let named = question(reference).batch;
+    let named = pending_verdict(reference).batch;
     assert!(engine.assemble(Some(&named)).is_none(), "a proposal is no decision");
     let batch = Some(Arc::new(Cluster::new(4).command(1)));
     engine.lanes[2].decided.insert(Slot(1), (reference.digest, batch.clone()));
@@ -115,25 +118,28 @@ fn r1_only_the_lanes_decision_says_what_a_reference_means() {
     }
 }
 
+/// Checks rule `next-position-only`.
 #[test]
-fn r2_a_repeated_reference_or_one_after_a_gap_executes_nothing() {
+fn a_repeated_reference_or_one_after_a_gap_executes_nothing() {
     let (mut engine, reference) = engine_with_proposal();
     let decided = (reference.digest, Some(Arc::new(Cluster::new(4).command(1))));
     engine.lanes[2].decided.extend([1, 3].map(|number| (Slot(number), decided.clone())));
-    engine.state = engine.assemble(Some(&question(reference).batch)).unwrap().lanes;
+    engine.state = engine.assemble(Some(&pending_verdict(reference).batch)).unwrap().lanes;
     for number in [Slot(1), Slot(3)] {
-        let joined =
-            engine.assemble(Some(&question(Reference { number, ..reference }).batch)).unwrap();
+        let joined = engine
+            .assemble(Some(&pending_verdict(Reference { number, ..reference }).batch))
+            .unwrap();
         assert_eq!((joined.command, joined.lanes.positions[2]), (None, Slot(1)));
     }
 }
 
+/// Checks rule `references-continue`.
 #[test]
-fn r3_a_fresh_slot_that_names_something_out_of_turn_is_refused() {
+fn a_fresh_slot_with_an_out_of_order_reference_is_refused() {
     let (mut engine, reference) = engine_with_proposal();
     approve(&mut engine, reference);
     let (first, second) =
-        (question(reference), question(Reference { number: Slot(2), ..reference }));
+        (pending_verdict(reference), pending_verdict(Reference { number: Slot(2), ..reference }));
     assert_eq!(engine.verdict(Slot(1), &first), Some(Verdict::Accepted));
     assert_eq!(engine.verdict(Slot(1), &second), Some(Verdict::Refused));
     assert_eq!(engine.verdict(Slot(2), &first), None, "the slot below is not known");
@@ -141,12 +147,13 @@ fn r3_a_fresh_slot_that_names_something_out_of_turn_is_refused() {
     assert_eq!(engine.verdict(Slot(2), &first), Some(Verdict::Refused));
 }
 
+/// Checks rule `implied-references`.
 #[test]
-fn r4_what_a_new_view_of_the_order_implies_is_voted_for_whatever_it_names() {
+fn backups_vote_for_any_slot_that_the_orders_new_view_implies() {
     for fresh in [true, false] {
         let (mut engine, reference) = engine_with_proposal();
         let PendingVerdict { view, digest, batch, .. } =
-            question(Reference { number: Slot(5), ..reference });
+            pending_verdict(Reference { number: Slot(5), ..reference });
         let (instance, slot, proposal) = (0, Slot(3), Some(batch));
         let judge = Effect::Judge { instance, slot, view, digest, proposal, fresh };
         let (late, mut inputs) = (Time(0).plus(Duration::from_secs(60)), VecDeque::new());
@@ -158,7 +165,7 @@ fn r4_what_a_new_view_of_the_order_implies_is_voted_for_whatever_it_names() {
 }
 
 #[test]
-fn a_slot_that_one_replica_reports_names_no_lane_twice_and_no_time_or_view_to_come() {
+fn vetting_refuses_a_repeated_lane_and_a_future_time_or_view() {
     let (engine, reference) = engine_with_proposal();
     let at = Moment { now: Time(0), clock: UnixMillis(60_000) };
     let vet = |ms, items| engine.vet(at, Slot(1), &Batch { time: UnixMillis(ms), items });
@@ -196,20 +203,21 @@ fn the_replica_says_whether_a_noop_leaves_room_for_outcomes() {
     assert!(out.drain().any(|effect| matches!(effect, Effect::Judge { .. })));
 }
 
+/// Checks rule `lane-probation`.
 #[test]
-fn r8_probation_follows_from_the_log_and_binds_votes() {
+fn probation_follows_from_the_log_and_restricts_votes() {
     let (mut engine, reference) = engine_with_proposal();
     approve(&mut engine, reference);
     let striking = |view| {
         let items = vec![Item::Strike(reference, View(view))];
         PendingVerdict {
             batch: Arc::new(Batch { time: UnixMillis(0), items }),
-            ..question(reference)
+            ..pending_verdict(reference)
         }
     };
     let hiding = |ms| PendingVerdict {
         arrived: Time(0).plus(Duration::from_millis(ms)),
-        ..question(reference)
+        ..pending_verdict(reference)
     };
     let (primary, view) = (ReplicaId(2), View(4));
     let (instance, entered) =
@@ -252,32 +260,34 @@ fn engine_with_proposal() -> (DqPbft, Reference) {
     (engine, Reference { instance, number: Slot(1), digest })
 }
 
-fn question(reference: Reference) -> PendingVerdict {
+fn pending_verdict(reference: Reference) -> PendingVerdict {
     let batch = Arc::new(Batch { time: UnixMillis(0), items: vec![Item::Reference(reference)] });
     PendingVerdict { view: View(0), digest: Digest([1; 32]), batch, timely: true, arrived: Time(0) }
 }
 
+/// Checks rule `reference-needs-proposal` and rule `accepted-proposals-only`.
 #[test]
-fn r6_and_r9_a_proposal_is_ordered_once_it_was_judged_whatever_its_lane_decides() {
+fn an_accepted_proposal_is_ordered_whatever_its_lane_decides() {
     let (mut engine, reference) = engine_with_proposal();
-    assert_eq!(engine.verdict(Slot(1), &question(reference)), None);
+    assert_eq!(engine.verdict(Slot(1), &pending_verdict(reference)), None);
     approve(&mut engine, reference);
     let other = Reference { digest: Digest([3; 32]), ..reference };
-    assert_eq!(engine.verdict(Slot(1), &question(other)), None, "its lane never had it");
-    assert_eq!(engine.verdict(Slot(1), &question(reference)), Some(Verdict::Accepted));
+    assert_eq!(engine.verdict(Slot(1), &pending_verdict(other)), None, "its lane never had it");
+    assert_eq!(engine.verdict(Slot(1), &pending_verdict(reference)), Some(Verdict::Accepted));
     // The lane changed its view and decided on nothing: the vote stays, and nothing runs.
     engine.lanes[2].decided.insert(reference.number, (Digest([9; 32]), None));
-    assert_eq!(engine.verdict(Slot(1), &question(reference)), Some(Verdict::Accepted));
-    let joined = engine.assemble(Some(&question(reference).batch)).unwrap();
+    assert_eq!(engine.verdict(Slot(1), &pending_verdict(reference)), Some(Verdict::Accepted));
+    let joined = engine.assemble(Some(&pending_verdict(reference).batch)).unwrap();
     assert_eq!((joined.command, joined.lanes.positions[2]), (None, Slot(1)));
 }
 
+/// Checks rule `leader-fills-references`.
 #[test]
-fn r7_a_lanes_leader_fills_the_positions_that_decided_slots_refer_to() {
+fn a_lanes_leader_fills_the_positions_that_decided_slots_refer_to() {
     let (mut engine, reference) = engine_with_proposal();
     let own = Reference { instance: engine.state.instance(ReplicaId(1)), ..reference };
     let body = Body::Fetch(Fetch { slot: Slot(1), digest: own.digest });
-    let command = Some(question(own).batch);
+    let command = Some(pending_verdict(own).batch);
     let decided = Decided { digest: own.digest, command, proof: Message { instance: 0, body } };
     engine.decided.insert(Slot(1), decided);
     let mut out = Outbox::new();
@@ -359,7 +369,7 @@ fn a_new_leader_is_not_blamed_for_the_time_before_its_view() {
 fn no_lane_goes_back_to_its_owner_while_a_slot_waits_for_it() {
     let (mut engine, _) = engine_with_proposal();
     let (owner, now) = (ReplicaId(2), Time(0).plus(Duration::from_secs(60)));
-    engine.heard[2] = (now, Time(0));
+    engine.last_heard[2] = (now, Time(0));
     (engine.lanes[2].view, engine.lanes[2].primary) = (View(1), Some(ReplicaId(3)));
     for blocked in [Some((owner, Slot(1), now)), None] {
         let mut out = Outbox::new();
@@ -373,9 +383,9 @@ fn no_lane_goes_back_to_its_owner_while_a_slot_waits_for_it() {
 fn a_replica_sends_one_status_for_all_its_instances() {
     let mut network = Network::new(Cluster::new(7), 1, Conditions::RELIABLE);
     network.run_for(Duration::from_millis(2_500));
-    network.carried.clear();
+    network.sent_by_kind.clear();
     network.run_for(Duration::from_secs(10));
-    assert_eq!(network.carried, [("status", 10 * 7 * 6)].into());
+    assert_eq!(network.sent_by_kind, [("status", 10 * 7 * 6)].into());
 }
 
 /// The last of seven replicas, which has just started.
@@ -411,14 +421,14 @@ fn show(cluster: &Cluster, engine: &mut DqPbft, votes: Vec<ReinstateVote>) -> Ve
 #[test]
 fn a_lane_returns_to_its_owner_only_when_a_quorum_votes_for_it() {
     let (cluster, mut engine) = last_of_seven();
-    for (from, said, view) in [(0, 0, 0), (1, 0, 0), (1, 0, 0), (2, 1, 0), (3, 5, 7)] {
+    for (from, output, view) in [(0, 0, 0), (1, 0, 0), (1, 0, 0), (2, 1, 0), (3, 5, 7)] {
         let sent = show(&cluster, &mut engine, vec![vote_of(&cluster, from)]);
-        assert_eq!((sent.len(), engine.lanes[5].view), (said, View(view)));
+        assert_eq!((sent.len(), engine.lanes[5].view), (output, View(view)));
     }
 }
 
 #[test]
-fn a_replica_with_a_quorum_of_reinstate_votes_takes_the_others_along() {
+fn a_replica_shares_its_quorum_of_reinstate_votes() {
     let ((cluster, mut first), (_, mut other)) = (last_of_seven(), last_of_seven());
     let shown = show(&cluster, &mut first, (0..4).map(|it| vote_of(&cluster, it)).collect());
     show(&cluster, &mut other, shown);

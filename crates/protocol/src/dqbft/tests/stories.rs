@@ -74,14 +74,14 @@ impl Stage {
 
     fn lose(&mut self, what: Option<&str>, which: Option<&str>) -> Result<(), String> {
         let what = what.ok_or("which messages?")?.to_owned();
-        let place = which.and_then(|it| it.parse().ok()).map(Slot);
+        let position = which.and_then(|it| it.parse().ok()).map(Slot);
         let receiver = self.replica(which).ok();
         self.network.losses.push(Box::new(move |to, message| {
             let instance = if message.instance == 0 { "order" } else { "lane" };
             let is_there =
-                |place| matches!(message.body, Body::Prepare(it) if it.header.slot == place);
+                |position| matches!(message.body, Body::Prepare(it) if it.header.slot == position);
             format!("{instance}.{:?}", message.body).starts_with(&what)
-                && place.is_none_or(is_there)
+                && position.is_none_or(is_there)
                 && receiver.is_none_or(|receiver| receiver == to)
         }));
         Ok(())
@@ -183,8 +183,8 @@ impl StoryRunner for Stage {
                 }
             }
             "whisper" => {
-                let (replica, hearer) = (self.replica(one)?, self.replica(other)?);
-                let others = self.network.subject.committee.replicas().filter(|it| *it != hearer);
+                let (replica, listener) = (self.replica(one)?, self.replica(other)?);
+                let others = self.network.subject.committee.replicas().filter(|it| *it != listener);
                 let withheld = Behaviour::Withhold(others.collect());
                 self.network.byzantine.insert(replica);
                 let engine = self.network.node_mut(replica.0).engine.as_mut();

@@ -122,10 +122,12 @@ impl State {
             let mut state = self.clone();
             for replica in (0..2).filter(|_| summary.all) {
                 let Correct { base, pending_keys, .. } = &mut state.correct[replica];
-                let said =
+                let output =
                     new_view.view_changes.iter().map(|view_change| view_change.announcement());
-                let said = said.map(|it| KeyAnnouncement { digest: Digest([0; 32]), ..it });
-                said.filter(|it| keeps(&base.summary, it)).for_each(|it| it.keep_in(pending_keys));
+                let output = output.map(|it| KeyAnnouncement { digest: Digest([0; 32]), ..it });
+                output
+                    .filter(|it| keeps(&base.summary, it))
+                    .for_each(|it| it.insert_into(pending_keys));
                 // Not established, since somebody's acknowledgement is missing.
                 next.push(state.clone());
             }

@@ -8,7 +8,7 @@ const LONG: Duration = Duration::from_secs(60);
 
 /// Three replicas in view 3, in which r0 leads; their counters are the world's.
 pub(super) struct Fixture {
-    pub(super) world: Counters,
+    pub(super) cluster: Counters,
     pub(super) rules: HistoryRules,
     pub(super) base: Arc<Established>,
 }
@@ -19,11 +19,11 @@ fn at(view: u64, slot: u64) -> Value {
 
 impl Fixture {
     pub(super) fn new() -> Self {
-        let world = Counters::new(3);
-        let (committee, noop) = (world.committee, digest_of::<TestCommand>(None));
+        let cluster = Counters::new(3);
+        let (committee, noop) = (cluster.committee, digest_of::<TestCommand>(None));
         let rules = HistoryRules { instance: 0, committee, window: 8, noop };
         let keys: Vec<_> =
-            world.counters.lock().unwrap().iter().map(|(it, _)| Some(it.key())).collect();
+            cluster.counters.lock().unwrap().iter().map(|(it, _)| Some(it.key())).collect();
         let summary = ViewSummary {
             view: View(3),
             stable: Slot(0),
@@ -32,27 +32,27 @@ impl Fixture {
             since: View(3),
             all: true,
         };
-        let base = Arc::new(Self::established(&world, summary));
-        let fixture = Self { world, rules, base };
+        let base = Arc::new(Self::established(&cluster, summary));
+        let fixture = Self { cluster, rules, base };
         for replica in 0..3 {
             fixture.moved(replica, 3, 0);
         }
         fixture
     }
 
-    fn established(world: &Counters, summary: ViewSummary) -> Established {
+    fn established(cluster: &Counters, summary: ViewSummary) -> Established {
         let (view, digest) = (summary.view, summary.digest());
         let ack = |signer| {
-            let ack = Ack::sign(&world.domain, 0, view, digest, signer, &world.key(signer));
+            let ack = Ack::sign(&cluster.domain, 0, view, digest, signer, &cluster.key(signer));
             Ballot { signer, signature: ack.signature }
         };
-        let acks = world.committee.replicas().map(ack).collect();
+        let acks = cluster.committee.replicas().map(ack).collect();
         Established { summary, certificate: None, acks }
     }
 
     pub(super) fn moved(&self, replica: u16, view: u64, slot: u64) -> CounterMove {
         let request = move_request(0, at(view, slot));
-        let certified = self.world.attest(ReplicaId(replica), &request).unwrap();
+        let certified = self.cluster.attest(ReplicaId(replica), &request).unwrap();
         CounterMove { from: certified.old, to: View(view), signature: certified.signature }
     }
 
@@ -60,7 +60,7 @@ impl Fixture {
         let digest = digest_of(Some(&TestCommand(word)));
         let header = Header { view: View(3), slot: Slot(slot), digest };
         let request = vote_request(0, header);
-        let certified = self.world.attest(ReplicaId(replica), &request).unwrap();
+        let certified = self.cluster.attest(ReplicaId(replica), &request).unwrap();
         Ballot { signer: ReplicaId(replica), signature: certified.signature }
     }
 
@@ -77,7 +77,7 @@ impl Fixture {
             stable: Slot(0),
             certificate: None,
             entries,
-            key: self.world.counters.lock().unwrap()[usize::from(replica)].0.key(),
+            key: self.cluster.counters.lock().unwrap()[usize::from(replica)].0.key(),
             endorsement: None,
             base: Some(Arc::clone(&self.base)),
             moves,
@@ -85,8 +85,8 @@ impl Fixture {
             signer,
             signature: Signature([0; 64]),
         };
-        let bytes = view_change.statement(&self.world.domain, 0);
-        view_change.signature = self.world.key(signer).sign(&bytes);
+        let bytes = view_change.statement(&self.cluster.domain, 0);
+        view_change.signature = self.cluster.key(signer).sign(&bytes);
         Arc::new(view_change)
     }
 
@@ -103,7 +103,7 @@ impl Fixture {
         view: u64,
         view_changes: &[&Arc<HybsterViewChange>],
     ) -> HybsterNewView {
-        let signer = self.world.committee.primary(View(view));
+        let signer = self.cluster.committee.primary(View(view));
         let view_changes: Vec<_> =
             view_changes.iter().map(|view_change| Arc::clone(view_change)).collect();
         let mut new_view = HybsterNewView {
@@ -112,11 +112,11 @@ impl Fixture {
             signer,
             signature: Signature([0; 64]),
         };
-        let bytes = new_view.statement(&self.world.domain, 0);
-        new_view.signature = self.world.key(signer).sign(&bytes);
+        let bytes = new_view.statement(&self.cluster.domain, 0);
+        new_view.signature = self.cluster.key(signer).sign(&bytes);
         let mut claims = Vec::new();
-        new_view.claims(&self.world.domain, 0, &mut claims);
-        assert!(self.world.holds(&claims), "the story itself is wrong");
+        new_view.claims(&self.cluster.domain, 0, &mut claims);
+        assert!(self.cluster.holds(&claims), "the story itself is wrong");
         new_view
     }
 }
@@ -155,7 +155,7 @@ fn a_commit_survives_views_that_were_skipped() {
 fn new_keys_need_view_changes_and_acknowledgements_from_all() {
     let fixture = Fixture::new();
     let moves: Vec<_> = (0..3).map(|replica| fixture.moved(replica, 4, 0)).collect();
-    fixture.world.restart_counter(ReplicaId(2));
+    fixture.cluster.restart_counter(ReplicaId(2));
     let view_change = |replica: u16| {
         let link = moves[usize::from(replica)];
         fixture.view_change(
@@ -171,7 +171,7 @@ fn new_keys_need_view_changes_and_acknowledgements_from_all() {
     assert_eq!(fixture.open(4, &[&view_changes[0], &view_changes[2]]), None);
     let opened = fixture.open(4, &[&view_changes[0], &view_changes[1], &view_changes[2]]).unwrap();
     assert!(opened.summary.all && opened.summary.key(ReplicaId(2)) == Some(view_changes[2].key));
-    let mut established = Fixture::established(&fixture.world, opened.summary);
+    let mut established = Fixture::established(&fixture.cluster, opened.summary);
     assert!(fixture.rules.is_established(&established));
     established.acks.pop();
     assert!(!fixture.rules.is_established(&established));
@@ -180,17 +180,19 @@ fn new_keys_need_view_changes_and_acknowledgements_from_all() {
 /// r2's old counter runs beside its new one. A replica that acknowledged the new key trusts neither
 /// until it learns whether all others did.
 #[test]
-fn a_counter_that_is_kept_beside_its_successor_is_of_no_use() {
+fn an_old_counter_is_useless_beside_its_successor() {
     let fixture = Fixture::new();
     let old = fixture.view_change(2, 5, vec![fixture.moved(2, 5, 0)], Vec::new());
     let known = fixture.view_change(0, 5, vec![fixture.moved(0, 5, 0)], Vec::new());
     assert!(fixture.open(5, &[&known, &old]).is_some());
     let mut with_pending_key = HybsterViewChange::clone(&known);
-    fixture.world.restart_counter(ReplicaId(2));
+    fixture.cluster.restart_counter(ReplicaId(2));
     with_pending_key.pending_keys =
         vec![fixture.view_change(2, 4, Vec::new(), Vec::new()).announcement()];
-    with_pending_key.signature =
-        fixture.world.key(ReplicaId(0)).sign(&with_pending_key.statement(&fixture.world.domain, 0));
+    with_pending_key.signature = fixture
+        .cluster
+        .key(ReplicaId(0))
+        .sign(&with_pending_key.statement(&fixture.cluster.domain, 0));
     let with_pending_key = Arc::new(with_pending_key);
     assert_eq!(fixture.open(5, &[&with_pending_key, &old]), None);
     let other = fixture.view_change(1, 5, vec![fixture.moved(1, 5, 0)], Vec::new());
@@ -199,7 +201,7 @@ fn a_counter_that_is_kept_beside_its_successor_is_of_no_use() {
 }
 
 #[test]
-fn a_restarted_counter_counts_again_and_others_go_on_meanwhile() {
+fn a_restarted_counter_votes_again_and_the_others_continue_meanwhile() {
     for seed in 0..8 {
         let mut network = Network::new(Counters::new(3), seed, Conditions::RELIABLE);
         network.submit(0..10);
@@ -220,7 +222,7 @@ fn a_restarted_counter_counts_again_and_others_go_on_meanwhile() {
 }
 
 #[test]
-fn without_any_counter_left_nothing_is_ordered_until_all_are_there() {
+fn after_all_counters_restart_ordering_waits_for_all_replicas() {
     for seed in 0..8 {
         let mut network = Network::new(Counters::new(3), seed, Conditions::RELIABLE);
         network.submit(0..10);
@@ -248,16 +250,16 @@ fn a_counter_certifies_one_vote_per_view_and_slot() {
     let request = vote_request(0, header);
     assert_eq!(request.operation, Operation::Share);
     let refused = counter::CounterError::Refused { at: at(3, 1) };
-    assert_eq!(fixture.world.attest(ReplicaId(1), &request), Err(refused));
+    assert_eq!(fixture.cluster.attest(ReplicaId(1), &request), Err(refused));
 }
 
 /// It heard only later that view 3 was established, and never voted there.
 #[test]
 fn a_replica_that_skipped_an_established_view_can_use_it_as_its_base() {
     let fixture = Fixture::new();
-    fixture.world.restart_counter(ReplicaId(1));
+    fixture.cluster.restart_counter(ReplicaId(1));
     let mut base = Established::clone(&fixture.base);
-    base.summary.keys[1] = Some(fixture.world.counters.lock().unwrap()[1].0.key());
+    base.summary.keys[1] = Some(fixture.cluster.counters.lock().unwrap()[1].0.key());
     let named = fixture.moved(1, 5, 0);
     assert_eq!(named.from, at(0, 0));
     let mut view_change =
@@ -277,7 +279,7 @@ fn a_decision_does_not_pass_for_a_proposal_that_needs_no_certificate() {
     let verifies = |prepares| {
         let entry = Prepared { header, proposal: unsigned(0), prepares };
         let body = Body::HybsterViewChange(fixture.view_change(0, 4, Vec::new(), vec![entry]));
-        fixture.world.verify(ReplicaId(0), Message { instance: 0, body }).is_some()
+        fixture.cluster.verify(ReplicaId(0), Message { instance: 0, body }).is_some()
     };
     assert!(verifies(Vec::new()) && !verifies(vec![unsigned(1)]));
 }
@@ -285,7 +287,7 @@ fn a_decision_does_not_pass_for_a_proposal_that_needs_no_certificate() {
 #[test]
 fn nobody_can_announce_another_key_for_a_running_counter() {
     let fixture = Fixture::new();
-    let said = fixture.view_change(2, 4, Vec::new(), Vec::new()).announcement();
+    let output = fixture.view_change(2, 4, Vec::new(), Vec::new()).announcement();
     let [first, second] =
         [0, 1].map(|it| fixture.view_change(it, 5, vec![fixture.moved(it, 5, 0)], vec![]));
     let with_pending_key = |pending_key| {
@@ -293,33 +295,34 @@ fn nobody_can_announce_another_key_for_a_running_counter() {
             pending_keys: vec![pending_key],
             ..HybsterViewChange::clone(&first)
         };
-        let bytes = view_change.statement(&fixture.world.domain, 0);
-        view_change.signature = fixture.world.key(view_change.signer).sign(&bytes);
+        let bytes = view_change.statement(&fixture.cluster.domain, 0);
+        view_change.signature = fixture.cluster.key(view_change.signer).sign(&bytes);
         Arc::new(view_change)
     };
-    let opened = fixture.open(5, &[&with_pending_key(said), &second]).unwrap();
+    let opened = fixture.open(5, &[&with_pending_key(output), &second]).unwrap();
     assert_eq!(opened.summary.keys, fixture.base.summary.keys);
     let body = Body::HybsterViewChange(with_pending_key(KeyAnnouncement {
         key: PublicKey([9; 32]),
-        ..said
+        ..output
     }));
-    assert!(fixture.world.verify(ReplicaId(0), Message { instance: 0, body }).is_none());
+    assert!(fixture.cluster.verify(ReplicaId(0), Message { instance: 0, body }).is_none());
 }
 
 #[test]
 fn a_key_that_no_counter_made_does_not_pass_for_a_restart() {
     let mut fixture = Fixture::new();
     let identities = [10, 11, 12].map(|byte| PublicKey([byte; 32]));
-    fixture.world.domain = fixture.world.domain.clone().identifying(&identities);
-    let (world, plain) = (&fixture.world, fixture.view_change(0, 4, Vec::new(), Vec::new()));
-    let by = |identity| Some(world.keyring.mac_by(identity, &world.domain.endorsement(&plain.key)));
+    fixture.cluster.domain = fixture.cluster.domain.clone().identifying(&identities);
+    let (cluster, plain) = (&fixture.cluster, fixture.view_change(0, 4, Vec::new(), Vec::new()));
+    let by =
+        |identity| Some(cluster.keyring.mac_by(identity, &cluster.domain.endorsement(&plain.key)));
     let verifies = |key, endorsement| {
         let mut view_change =
             HybsterViewChange { key, endorsement, ..HybsterViewChange::clone(&plain) };
         view_change.signature =
-            world.key(view_change.signer).sign(&view_change.statement(&world.domain, 0));
+            cluster.key(view_change.signer).sign(&view_change.statement(&cluster.domain, 0));
         let body = Body::HybsterViewChange(Arc::new(view_change));
-        world.verify(ReplicaId(0), Message { instance: 0, body }).is_some()
+        cluster.verify(ReplicaId(0), Message { instance: 0, body }).is_some()
     };
     assert!(verifies(plain.key, by(&identities[0])));
     assert!(!verifies(plain.key, by(&identities[1])) && !verifies(plain.key, None));

@@ -22,13 +22,13 @@ impl Harness {
         let fixture = Fixture::new();
         let records = vec![Record::Established(Arc::clone(&fixture.base))];
         let mut harness =
-            Self { engine: fixture.world.hybster(ME), fixture, records, sent: Vec::new() };
+            Self { engine: fixture.cluster.hybster(ME), fixture, records, sent: Vec::new() };
         harness.restart();
         harness
     }
 
     fn restart(&mut self) {
-        self.engine = self.fixture.world.hybster(ME);
+        self.engine = self.fixture.cluster.hybster(ME);
         self.handle(Input::Start { records: self.records.clone(), stable: Stable::genesis() });
     }
 
@@ -41,7 +41,7 @@ impl Harness {
                     Effect::Persist { record, .. } => self.records.push(record),
                     Effect::Send { message, .. } => self.sent.push(message.body),
                     Effect::Attest(request) => {
-                        let answer = self.fixture.world.attest(ME, &request);
+                        let answer = self.fixture.cluster.attest(ME, &request);
                         inputs.push_back(Input::Attested { request, answer });
                     }
                     Effect::Judge { instance, slot, view, digest, proposal, .. }
@@ -57,7 +57,7 @@ impl Harness {
     }
 
     fn receive(&mut self, body: Body<TestCommand>) {
-        let delivery = self.fixture.world.verify(ReplicaId(0), Message { instance: 0, body });
+        let delivery = self.fixture.cluster.verify(ReplicaId(0), Message { instance: 0, body });
         let Delivery { signer, via, message } = delivery.unwrap();
         self.handle(Input::Message { signer, via, message });
     }
@@ -134,7 +134,7 @@ fn a_replica_that_can_complete_its_view_change_leaves_for_the_next_view() {
 }
 
 #[test]
-fn moves_of_the_counter_outlive_a_base_that_is_learnt_late() {
+fn counter_moves_are_kept_when_a_base_is_learnt_late() {
     let mut harness = Harness::new();
     harness.handle(Input::Change { to: View(4) });
     harness.records.rotate_left(1);
@@ -233,8 +233,8 @@ fn a_lagging_primary_that_fetches_many_payloads_breaks_no_invariant() {
             certificate: Some(Arc::new(certificate(Slot(stable)))),
             ..HybsterViewChange::clone(&fixture.view_change(0, view, Vec::new(), entries))
         };
-        let statement = message.statement(&fixture.world.domain, 0);
-        message.signature = fixture.world.key(signer).sign(&statement);
+        let statement = message.statement(&fixture.cluster.domain, 0);
+        message.signature = fixture.cluster.key(signer).sign(&statement);
         harness.receive(Body::HybsterViewChange(Arc::new(message)));
     }
     assert_eq!(harness.engine.state().slots.len(), 64, "eight windows");

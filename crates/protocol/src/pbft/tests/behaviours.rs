@@ -6,15 +6,15 @@ use std::time::Duration;
 
 /// A cluster in which the given replicas do their behaviours from the start, under load.
 fn with(n: u16, seed: u64, behaviours: &[(u16, Behaviour)]) -> Network<MacCluster> {
-    conformance::serves_beside(MacCluster::new(n), seed, behaviours)
+    conformance::tolerates_byzantine(MacCluster::new(n), seed, behaviours)
 }
 
 /// The replicas that a correct replica has accused with valid evidence.
 fn convicted(network: &Network<MacCluster>) -> BTreeSet<ReplicaId> {
     let cluster = &network.subject;
-    let honest = network.nodes.iter().zip(cluster.committee.replicas());
-    let honest = honest.filter(|(_, replica)| !network.byzantine.contains(replica));
-    let charges = honest.flat_map(|(node, _)| &node.accusations);
+    let correct = network.nodes.iter().zip(cluster.committee.replicas());
+    let correct = correct.filter(|(_, replica)| !network.byzantine.contains(replica));
+    let charges = correct.flat_map(|(node, _)| &node.accusations);
     charges
         .filter(|charge| evidence_holds(charge, &cluster.domain, |claims| cluster.holds(claims)))
         .map(|charge| charge.replica)
@@ -100,7 +100,7 @@ fn two_proposals_for_one_slot_are_shown_to_everyone() {
 }
 
 #[test]
-fn what_proves_nothing_convicts_nobody() {
+fn invalid_evidence_convicts_nobody() {
     let rig = Rig::new(4, 1);
     let check = |claims: &[Claim]| rig.cluster.holds(claims);
     let holds = |accusation: &Accusation| evidence_holds(accusation, &rig.cluster.domain, check);
@@ -120,8 +120,8 @@ fn what_proves_nothing_convicts_nobody() {
             Vote { signature: Signature([9; 64]), ..vote(2, Phase::Commit, 0, 1, 6) },
         ),
     ];
-    for (why, second) in seconds {
-        assert!(!holds(&evidence::charge(0, Phase::Commit, first, second)), "{why}");
+    for (reason, second) in seconds {
+        assert!(!holds(&evidence::charge(0, Phase::Commit, first, second)), "{reason}");
     }
     assert!(!holds(&Accusation { replica: ReplicaId(3), ..good.clone() }), "another accused");
     assert!(!holds(&Accusation { charge: "equivocation", ..good.clone() }), "another charge");
@@ -133,12 +133,12 @@ fn what_proves_nothing_convicts_nobody() {
     let other_instance = evidence::charge(1, Phase::Commit, first, vote(2, Phase::Commit, 0, 1, 6));
     assert!(!holds(&other_instance), "signed for another instance");
     for at in 0..good.evidence[0].len() {
-        let mut bent = good.clone();
-        bent.evidence[0][at] ^= 1;
-        assert!(!holds(&bent), "byte {at}");
-        bent = good.clone();
-        bent.evidence[1].truncate(at);
-        assert!(!holds(&bent), "cut at {at}");
+        let mut corrupted = good.clone();
+        corrupted.evidence[0][at] ^= 1;
+        assert!(!holds(&corrupted), "byte {at}");
+        corrupted = good.clone();
+        corrupted.evidence[1].truncate(at);
+        assert!(!holds(&corrupted), "cut at {at}");
     }
     let other_chain = Domain::new("dev.localhost/quorate/fedcba9876543210/bft");
     assert!(!evidence_holds(&good, &other_chain, check), "another chain");

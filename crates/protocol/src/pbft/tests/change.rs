@@ -197,7 +197,7 @@ fn a_backup_accepts_only_what_the_new_view_implies() {
 }
 
 #[test]
-fn a_new_view_moves_the_window_to_its_stable_slot_and_votes_go_on_above() {
+fn a_new_view_moves_the_window_to_its_stable_slot_and_voting_continues() {
     for (h, behind) in [(8, ""), (9, " behind(9)")] {
         let mut rig = Rig::new(4, 0);
         rig.handle(Input::Change { to: View(1) });
@@ -213,7 +213,7 @@ fn a_new_view_moves_the_window_to_its_stable_slot_and_votes_go_on_above() {
 }
 
 #[test]
-fn what_was_executed_is_voted_for_again_without_a_judge() {
+fn an_executed_slot_is_voted_for_again_without_a_verdict() {
     let mut rig = Rig::new(4, 0);
     rig.receive(2, Body::Decided(rig.decided(0, 1, 5)));
     rig.handle(Input::Change { to: View(1) });
@@ -353,7 +353,7 @@ fn the_progress_timer_suspects_only_while_a_known_proposal_is_not_committed() {
 }
 
 #[test]
-fn what_lies_below_a_certified_slot_that_nobody_holds_is_reported_and_voted_on_again() {
+fn slots_below_a_lost_certified_state_are_voted_on_again() {
     let mut rig = Rig::new(4, 0);
     rig.accept_own(1, 5);
     rig.receive(1, rig.prepare(1, 0, 1, 5));
@@ -362,13 +362,13 @@ fn what_lies_below_a_certified_slot_that_nobody_holds_is_reported_and_voted_on_a
     // Power is lost, and with it the state after slot 1. The votes are still there.
     rig.restart();
     rig.receive(1, Body::Stable(Arc::new(certificate(Slot(1)))));
-    let mut said = Vec::new();
+    let mut output = Vec::new();
     for _ in 0..30 {
         rig.pass(Duration::from_secs(1));
-        said.extend(sent(&rig.handle(Input::Timer(Timer::Status))));
+        output.extend(sent(&rig.handle(Input::Timer(Timer::Status))));
     }
     let suspects = |body: &Body<TestCommand>| matches!(body, Body::Status(it) if it.suspects);
-    assert!(said.iter().any(suspects), "its state transfers fail, so it wants another view");
+    assert!(output.iter().any(suspects), "its state transfers fail, so it wants another view");
     let effects = rig.handle(Input::Change { to: View(1) });
     let Some(Body::ViewChange(view_change)) = sent(&effects).into_iter().next() else { panic!() };
     assert_eq!((view_change.stable, view_change.prepared.len()), (Slot(0), 1));
@@ -387,7 +387,7 @@ fn what_lies_below_a_certified_slot_that_nobody_holds_is_reported_and_voted_on_a
 }
 
 #[test]
-fn nothing_is_voted_for_below_where_the_view_was_opened() {
+fn nothing_is_voted_for_below_the_start_of_the_view() {
     let mut rig = Rig::new(4, 0);
     rig.handle(Input::Change { to: View(1) });
     let mut known = view_changes(&rig, 1, Vec::new());
@@ -477,7 +477,7 @@ fn a_replica_stops_when_it_sees_an_own_vote_that_its_records_lack() {
 }
 
 #[test]
-fn a_primary_returns_on_leaving_what_it_never_proposed_to_anyone() {
+fn a_primary_that_leaves_its_view_returns_its_unsent_commands() {
     let mut rig = Rig::new(4, 0);
     let asked = rig.handle(Input::Propose(TestCommand(1)));
     rig.answer(&asked, true);
@@ -487,7 +487,7 @@ fn a_primary_returns_on_leaving_what_it_never_proposed_to_anyone() {
 }
 
 #[test]
-fn after_a_restart_it_is_where_it_was_in_the_change() {
+fn a_restart_resumes_the_view_change() {
     let mut rig = Rig::new(4, 0);
     rig.accept_own(1, 5);
     rig.receive(1, rig.prepare(1, 0, 1, 5));
@@ -517,7 +517,7 @@ impl Rig {
 }
 
 #[test]
-fn a_restarted_primary_repeats_itself_fills_holes_and_goes_on_above() {
+fn a_restarted_primary_repeats_its_proposals_fills_holes_and_continues() {
     let mut rig = Rig::new(4, 0);
     rig.handle(Input::Propose(TestCommand(5)));
     let asked = rig.handle(Input::Propose(TestCommand(6)));
@@ -586,7 +586,7 @@ fn a_crash_at_any_step_of_a_view_change_costs_neither_safety_nor_progress() {
 /// Without the back-off, repeated view-change and new-view messages fill a slow link for longer
 /// than a view lasts.
 #[test]
-fn a_replica_that_missed_the_new_view_is_told() {
+fn a_replica_that_missed_the_new_view_gets_it_again() {
     let mut rig = Rig::new(4, 1);
     let certificate = Vec::new();
     rig.handle(Input::Change { to: View(1) });

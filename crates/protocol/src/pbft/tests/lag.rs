@@ -177,7 +177,7 @@ fn a_replica_cut_off_for_a_moment_costs_no_view_and_votes_again() {
 }
 
 #[test]
-fn all_power_is_lost_and_nothing_with_it() {
+fn a_power_failure_of_all_replicas_loses_nothing() {
     for seed in 0..20 {
         let mut network = Network::new(MacCluster::new(4), seed, Conditions::RELIABLE);
         network.submit(0..6);
@@ -193,7 +193,7 @@ fn all_power_is_lost_and_nothing_with_it() {
 }
 
 fn is_within_bounds(rig: &Rig) -> bool {
-    rig.engine.held().iter().all(|held| !held.is_over())
+    rig.engine.queue_usage().iter().all(|held| !held.is_over())
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn votes_that_nobody_needs_any_more_do_not_fill_a_replica_that_lags() {
             rig.receive(2, body);
         }
     }
-    assert!(is_within_bounds(&rig), "{:?}", rig.engine.held());
+    assert!(is_within_bounds(&rig), "{:?}", rig.engine.queue_usage());
     assert!(rig.wants(3, rig.commit(3, 0, 1_001, 5)) && !rig.wants(3, rig.commit(3, 0, 984, 5)));
     // And the others go on, while the state is on its way.
     for slot in (1_000..2_000).step_by(4) {
@@ -216,7 +216,7 @@ fn votes_that_nobody_needs_any_more_do_not_fill_a_replica_that_lags() {
         for slot in slot..=slot + 8 {
             rig.receive(3, rig.commit(3, 0, slot, 5));
         }
-        assert!(is_within_bounds(&rig), "at {slot}: {:?}", rig.engine.held());
+        assert!(is_within_bounds(&rig), "at {slot}: {:?}", rig.engine.queue_usage());
     }
 }
 
@@ -227,7 +227,7 @@ fn nobody_commits_more_than_three_windows_beyond_what_it_knows_to_be_certified()
         rig.receive(2, Body::Decided(rig.decided(0, slot, slot)));
     }
     assert_eq!(rig.engine.committed(), Slot(24));
-    assert!(is_within_bounds(&rig), "{:?}", rig.engine.held());
+    assert!(is_within_bounds(&rig), "{:?}", rig.engine.queue_usage());
     rig.handle(Input::Stable(Stable::certified(Arc::new(certificate(Slot(20))))));
     for slot in 25..=100 {
         rig.receive(2, Body::Decided(rig.decided(0, slot, slot)));

@@ -251,16 +251,16 @@ impl Model for ClusterModel {
                 model.never(at, Violation::ContradictsItself)
             }),
             Property::always("nobody correct commits two things", |model: &Self, at| {
-                model.never(at, Violation::CommitsTwoThings)
+                model.never(at, Violation::CommitsConflicting)
             }),
             Property::always("nobody correct leaves a gap", |model: &Self, at| {
                 model.never(at, Violation::LeavesAGap)
             }),
             Property::always("nobody correct is accused", |model: &Self, at| {
-                model.never(at, Violation::AccusesTheCorrect)
+                model.never(at, Violation::AccusesCorrectReplica)
             }),
             Property::always("no view is entered that is not checked", |model: &Self, at| {
-                model.never(at, Violation::GoesTooFar)
+                model.never(at, Violation::ExceedsViews)
             }),
         ];
         let sometimes = vec![
@@ -330,7 +330,7 @@ impl Reporter<ClusterModel> for CheckResult {
 }
 
 /// What a bug must lead to.
-const HARMS: [&str; 2] = ["agreement", "what is committed was proposed"];
+const HARMFUL_VIOLATIONS: [&str; 2] = ["agreement", "what is committed was proposed"];
 
 /// Checks every state, or those within a number of bursts. It stops at the first violation or, with
 /// a seeded bug, at the first harmful one.
@@ -339,7 +339,7 @@ fn check(setting: Setting) -> CheckResult {
     let bursts = setting.bursts;
     let ends = match setting.bug {
         None => HasDiscoveries::AnyFailures,
-        Some(_) => HasDiscoveries::AnyOf(BTreeSet::from(HARMS)),
+        Some(_) => HasDiscoveries::AnyOf(BTreeSet::from(HARMFUL_VIOLATIONS)),
     };
     let checker = ClusterModel(Mutex::new(Space::new(setting)))
         .checker()
@@ -360,7 +360,7 @@ fn check(setting: Setting) -> CheckResult {
 
 /// Follows random runs to their ends until it has seen this many states. This explores in depth
 /// what is too large to check exhaustively.
-fn walks(setting: Setting, states: usize) {
+fn random_walks(setting: Setting, states: usize) {
     let what = setting.describe();
     let checker =
         ClusterModel(Mutex::new(Space::new(Setting { records_observations: true, ..setting })))
@@ -388,16 +388,16 @@ fn walks(setting: Setting, states: usize) {
 }
 
 /// Asserts that no property is violated.
-fn holds(setting: Setting) -> CheckResult {
+fn assert_safe(setting: Setting) -> CheckResult {
     let result = check(setting);
     result.assert_no_violation();
     result
 }
 
 /// Also asserts that the check reaches every example state, so that it is not vacuous.
-fn holds_everywhere(setting: Setting) -> CheckResult {
+fn assert_safe_and_covered(setting: Setting) -> CheckResult {
     let model = ClusterModel(Mutex::new(Space::new(setting.clone())));
-    let result = holds(setting);
+    let result = assert_safe(setting);
     for property in model.properties() {
         let sometimes = matches!(property.expectation, stateright::Expectation::Sometimes);
         assert!(!sometimes || result.examples.contains(property.name), "never: {}", property.name);
@@ -407,72 +407,72 @@ fn holds_everywhere(setting: Setting) -> CheckResult {
 
 #[test]
 fn one_slot_and_two_views_are_safe_when_a_backup_is_byzantine() {
-    holds_everywhere(Setting::new(2));
+    assert_safe_and_covered(Setting::new(2));
 }
 
 #[test]
 #[ignore = "model: run by cargo xtask model"]
 fn one_slot_and_two_views_are_safe_when_the_first_primary_is_byzantine() {
-    holds_everywhere(Setting::new(0));
+    assert_safe_and_covered(Setting::new(0));
 }
 
 #[test]
 #[ignore = "model: run by cargo xtask model"]
 fn one_slot_and_two_views_are_safe_when_the_second_primary_is_byzantine() {
-    holds_everywhere(Setting::new(1));
+    assert_safe_and_covered(Setting::new(1));
 }
 
 #[test]
 #[ignore = "model: run by cargo xtask model"]
 fn a_refused_proposal_is_safe_whichever_replica_is_byzantine() {
     for byzantine in 0..3 {
-        holds_everywhere(Setting { refusals: 1, ..Setting::new(byzantine) });
+        assert_safe_and_covered(Setting { refusals: 1, ..Setting::new(byzantine) });
     }
 }
 
 #[test]
 #[ignore = "model: run by cargo xtask model"]
 fn a_restart_is_safe_when_a_backup_is_byzantine() {
-    holds_everywhere(Setting { restarts: 1, ..Setting::new(2) });
+    assert_safe_and_covered(Setting { restarts: 1, ..Setting::new(2) });
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_restart_is_safe_when_a_primary_is_byzantine_slow() {
     for byzantine in 0..2 {
-        holds_everywhere(Setting { restarts: 1, ..Setting::new(byzantine) });
+        assert_safe_and_covered(Setting { restarts: 1, ..Setting::new(byzantine) });
     }
 }
 
 /// The reductions hide nothing observable.
 #[test]
 #[ignore = "slow"]
-fn longer_bursts_and_early_votes_lead_nowhere_else_slow() {
+fn longer_bursts_and_early_votes_reach_no_other_state_slow() {
     let plain = Setting { records_observations: true, ..Setting::new(2) };
     let seen = check(plain.clone());
-    let longer = holds_everywhere(Setting { quiet: 3, ..plain.clone() });
+    let longer = assert_safe_and_covered(Setting { quiet: 3, ..plain.clone() });
     assert_eq!(longer.unique, seen.unique);
     assert!(longer.observed == seen.observed);
-    let early = holds_everywhere(Setting { early: true, ..plain });
+    let early = assert_safe_and_covered(Setting { early: true, ..plain });
     assert!(early.observed == seen.observed, "{} {}", early.observed.len(), seen.observed.len());
 }
 
 #[test]
 #[ignore = "slow"]
-fn two_slots_are_safe_as_far_as_one_looks_slow() {
+fn two_slots_are_safe_to_a_bounded_depth_slow() {
     for (byzantine, bursts) in [(0, 6), (1, 7), (2, 8)] {
         let setting = Setting::new(byzantine).of_slots(2);
-        holds(Setting { bursts, ..setting.clone() });
-        walks(setting, 3_000);
+        assert_safe(Setting { bursts, ..setting.clone() });
+        random_walks(setting, 3_000);
     }
 }
 
 #[test]
 #[ignore = "slow"]
-fn three_views_are_safe_as_far_as_one_looks_slow() {
+fn three_views_are_safe_to_a_bounded_depth_slow() {
     for (byzantine, bursts) in [(0, 8), (1, 9), (2, 10), (3, 10)] {
         let setting = Setting { views: 3, ..Setting::new(byzantine) };
-        holds(Setting { bursts, ..setting.clone() });
-        walks(setting, 3_000);
+        assert_safe(Setting { bursts, ..setting.clone() });
+        random_walks(setting, 3_000);
     }
 }

@@ -12,7 +12,7 @@ fn a_batch_costs_2n_n_minus_1_messages_and_two_barriers_per_replica() {
         assert!(
             network.run_until(Duration::from_secs(1), |it| it.is_served() && it.is_caught_up())
         );
-        let votes = ["PrePrepare", "Prepare", "Commit"].map(|word| network.carried[word]);
+        let votes = ["PrePrepare", "Prepare", "Commit"].map(|word| network.sent_by_kind[word]);
         let n = u64::from(n);
         assert_eq!(votes, [n - 1, (n - 1) * (n - 1), n * (n - 1)]);
         assert_eq!(votes.iter().sum::<u64>(), 2 * n * (n - 1));
@@ -137,7 +137,7 @@ fn a_decision_without_a_quorum_convicts_its_sender() {
 }
 
 #[test]
-fn a_command_that_is_not_the_one_named_is_refused_by_its_claims() {
+fn a_command_with_another_digest_is_refused_by_its_claims() {
     let rig = Rig::new(4, 1);
     let Body::PrePrepare(mut proposal) = rig.propose(0, 1, 5) else { panic!() };
     proposal.command = Some(Arc::new(TestCommand(6)));
@@ -250,7 +250,7 @@ fn a_primary_that_refuses_its_own_command_returns_it_and_leaves_no_hole() {
 }
 
 #[test]
-fn what_nobody_needs_is_not_verified() {
+fn an_unneeded_message_is_not_verified() {
     let mut rig = Rig::new(4, 1);
     let old = rig.propose(0, 1, 5);
     rig.accept(0, 1, 5);

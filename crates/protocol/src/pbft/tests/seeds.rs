@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn the_suite_accepts_it() {
+fn it_passes_the_conformance_suite() {
     for seed in 0..4 {
         conformance::is_deterministic(&MacCluster::new(4), seed);
         conformance::survives_garbage(&MacCluster::new(4), seed);
@@ -21,7 +21,7 @@ fn a_restart_after_any_effect_contradicts_nothing() {
 #[test]
 fn storms_end_in_agreement() {
     for seed in 0..120 {
-        conformance::outlives_storms(&MacCluster::new(4 + u16::try_from(seed % 4).unwrap()), seed);
+        conformance::survives_storms(&MacCluster::new(4 + u16::try_from(seed % 4).unwrap()), seed);
     }
 }
 
@@ -29,6 +29,6 @@ fn storms_end_in_agreement() {
 #[ignore = "slow"]
 fn storms_end_in_agreement_slow() {
     for seed in 1000..2000 {
-        conformance::outlives_storms(&MacCluster::new(4 + u16::try_from(seed % 4).unwrap()), seed);
+        conformance::survives_storms(&MacCluster::new(4 + u16::try_from(seed % 4).unwrap()), seed);
     }
 }

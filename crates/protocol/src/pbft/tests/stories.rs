@@ -19,7 +19,7 @@ use stage::Stage;
 use std::{fs, path::Path};
 
 /// Separates the commands from their output.
-const RULE: &str = "----";
+const SEPARATOR: &str = "----";
 const UNFINISHED: &str = "the commands above have no outcome: a line of ---- is missing";
 
 /// Where a line of a story belongs.
@@ -27,7 +27,7 @@ const UNFINISHED: &str = "the commands above have no outcome: a line of ---- is 
 enum Part {
     Between,
     Commands,
-    Outcome,
+    Output,
 }
 
 /// Runs the commands of a story.
@@ -78,19 +78,19 @@ fn play_on<T: StoryRunner>(name: &str, text: &str) -> Result<String, String> {
         let is_comment = line.starts_with('#');
         part = match part {
             _ if line.ends_with(char::is_whitespace) => return Err(fault("it ends with a blank")),
-            Part::Outcome if is_comment || line == RULE => {
+            Part::Output if is_comment || line == SEPARATOR => {
                 return Err(fault("an outcome ends with an empty line"));
             }
-            Part::Outcome if !line.is_empty() => continue,
-            Part::Commands if line == RULE => {
+            Part::Output if !line.is_empty() => continue,
+            Part::Commands if line == SEPARATOR => {
                 output.push_str(&format!("{line}\n{}", stage.take_output()));
-                part = Part::Outcome;
+                part = Part::Output;
                 continue;
             }
             Part::Commands if line.is_empty() || is_comment => {
                 return Err(fault(UNFINISHED));
             }
-            Part::Between if line == RULE => return Err(fault("an outcome of no command")),
+            Part::Between if line == SEPARATOR => return Err(fault("an outcome of no command")),
             _ if line.is_empty() || is_comment => Part::Between,
             _ => {
                 stage.command(line).map_err(|what| fault(&what))?;

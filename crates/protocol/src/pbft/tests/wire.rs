@@ -39,24 +39,24 @@ fn the_bytes_of_every_message_are_frozen() {
 #[test]
 fn every_message_decodes_from_its_bytes_and_from_no_shorter_or_longer_ones() {
     for (name, bytes) in samples() {
-        let most = bytes.len() + 1;
-        let message = Message::<TestCommand>::from_wire(&bytes, most).unwrap();
+        let limit = bytes.len() + 1;
+        let message = Message::<TestCommand>::from_wire(&bytes, limit).unwrap();
         assert_eq!(message.to_wire(), bytes, "{name}");
         for end in 0..bytes.len() {
             assert!(
-                Message::<TestCommand>::from_wire(&bytes[..end], most).is_err(),
+                Message::<TestCommand>::from_wire(&bytes[..end], limit).is_err(),
                 "{name} to {end}"
             );
         }
         assert!(
-            Message::<TestCommand>::from_wire(&[&bytes[..], &[0]].concat(), most).is_err(),
+            Message::<TestCommand>::from_wire(&[&bytes[..], &[0]].concat(), limit).is_err(),
             "{name}"
         );
     }
 }
 
 #[test]
-fn a_vote_is_of_the_size_that_the_table_says() {
+fn a_vote_has_the_documented_size() {
     let sizes: BTreeMap<_, _> =
         samples().into_iter().map(|(name, bytes)| (name, bytes.len())).collect();
     assert!(sizes["Prepare"] <= 150 && sizes["Commit"] <= 150, "{sizes:?}");
@@ -67,11 +67,11 @@ proptest! {
     #[test]
     fn a_changed_byte_gives_another_message_or_none(at in 0usize..4096, bit in 0u8..8) {
         for (name, bytes) in samples() {
-            let mut bent = bytes.clone();
-            let at = at % bent.len();
-            bent[at] ^= 1 << bit;
-            if let Ok(message) = Message::<TestCommand>::from_wire(&bent, bent.len()) {
-                prop_assert_eq!(message.to_wire(), bent, "{} is not canonical", name);
+            let mut corrupted = bytes.clone();
+            let at = at % corrupted.len();
+            corrupted[at] ^= 1 << bit;
+            if let Ok(message) = Message::<TestCommand>::from_wire(&corrupted, corrupted.len()) {
+                prop_assert_eq!(message.to_wire(), corrupted, "{} is not canonical", name);
             }
         }
     }

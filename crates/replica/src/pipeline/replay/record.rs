@@ -13,7 +13,7 @@
 //! | 8 | the fingerprint with credentials |
 //! | 8 | for a signed request, the time, big-endian |
 
-use super::{BLOCK, ReplayKey, Seen};
+use super::{BLOCK, ReplayKey, SeenRequest};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::ChainRules;
 use quorate_types::{Digest, Index, Salt, UnixMillis};
@@ -22,12 +22,12 @@ use quorate_types::{Digest, Index, Salt, UnixMillis};
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Remembered {
     pub(super) key: ReplayKey,
-    pub(super) seen: Seen,
+    pub(super) seen: SeenRequest,
 }
 
 /// The stored bytes of a hash, and of a hash that only distinguishes one client's attempts.
 const HASH_BYTES: usize = 16;
-const WHOLE_BYTES: usize = 8;
+const FULL_FINGERPRINT_BYTES: usize = 8;
 
 /// Keeps the first bytes of a hash, and sets the rest to zero.
 fn cut(digest: &Digest, bytes: usize) -> Digest {
@@ -42,8 +42,8 @@ pub(super) fn short(chain: ChainRules, digest: &Digest) -> Digest {
 }
 
 /// A fingerprint with credentials, as the table stores it.
-pub(super) fn short_whole(chain: ChainRules, digest: &Digest) -> Digest {
-    if chain == ChainRules::V1 { *digest } else { cut(digest, WHOLE_BYTES) }
+pub(super) fn short_full_fingerprint(chain: ChainRules, digest: &Digest) -> Digest {
+    if chain == ChainRules::V1 { *digest } else { cut(digest, FULL_FINGERPRINT_BYTES) }
 }
 
 impl Remembered {
@@ -59,7 +59,7 @@ impl Remembered {
         out.extend_from_slice(&key.0.0[..HASH_BYTES]);
         out.extend_from_slice(&seen.salt.0);
         out.extend_from_slice(&seen.fingerprint.0[..HASH_BYTES]);
-        out.extend_from_slice(&seen.whole.0[..WHOLE_BYTES]);
+        out.extend_from_slice(&seen.full_fingerprint.0[..FULL_FINGERPRINT_BYTES]);
         if seen.signed {
             out.extend_from_slice(&seen.time.0.to_be_bytes());
         }
@@ -79,14 +79,15 @@ impl Remembered {
         let index = number.checked_mul(BLOCK)?.checked_add(offset.into())?;
         let key = take::<HASH_BYTES>(rest)?;
         let salt = Salt(take(rest)?);
-        let (fingerprint, whole) = (take::<HASH_BYTES>(rest)?, take::<WHOLE_BYTES>(rest)?);
+        let (fingerprint, whole) =
+            (take::<HASH_BYTES>(rest)?, take::<FULL_FINGERPRINT_BYTES>(rest)?);
         let time = if signed { u64::from_be_bytes(take(rest)?) } else { 0 };
-        let seen = Seen {
+        let seen = SeenRequest {
             index: Index(index),
             time: UnixMillis(time),
             salt,
             fingerprint: widened(&fingerprint),
-            whole: widened(&whole),
+            full_fingerprint: widened(&whole),
             signed,
         };
         (u64::from(offset) < BLOCK).then_some(Self { key: ReplayKey(widened(&key)), seen })

@@ -20,7 +20,7 @@ struct Machine {
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct World {
     machines: Vec<Machine>,
-    said: BTreeSet<(u16, u16, Greeting)>,
+    sent: BTreeSet<(u16, u16, Greeting)>,
     restarts: u8,
     losses: u8,
     disks: u8,
@@ -43,7 +43,7 @@ impl World {
     fn new(setting: Setting) -> Self {
         let mut world = Self {
             machines: Vec::new(),
-            said: BTreeSet::new(),
+            sent: BTreeSet::new(),
             restarts: setting.restarts,
             losses: setting.losses,
             disks: 0,
@@ -65,7 +65,7 @@ impl World {
     fn greet(&mut self, me: u16) {
         for to in replicas().filter(|to| *to != me) {
             let machine = &self.machines[usize::from(me)];
-            self.said.insert((me, to, machine.process.greeting(ReplicaId(to), machine.votes)));
+            self.sent.insert((me, to, machine.process.greeting(ReplicaId(to), machine.votes)));
         }
     }
 
@@ -76,11 +76,11 @@ impl World {
         careless: bool,
     ) -> Option<Self> {
         let mut machine = self.machines[usize::from(to)].clone();
-        machine.process.hear(ReplicaId(from), greeting);
-        let all_greet = machine.process.heard.len() == machine.process.others;
+        machine.process.on_greeting(ReplicaId(from), greeting);
+        let all_greet = machine.process.greeted_by.len() == machine.process.others;
         if machine.process.disks.others.len() == machine.process.others {
             // This no longer matters, so merge the states that differ only in it.
-            machine.process.heard.clear();
+            machine.process.greeted_by.clear();
         }
         if machine.process.action() == StartAction::Begin || careless && all_greet {
             (machine.votes, machine.began) = (true, machine.began + 1);
@@ -111,8 +111,8 @@ impl World {
     /// The next states without a fault, and with one.
     fn next(&self, careless: bool) -> [Vec<Self>; 2] {
         let (mut next, mut faults) = (Vec::new(), Vec::new());
-        let said = self.said.iter().filter(|(_, to, _)| !self.votes(*to));
-        next.extend(said.filter_map(|said| self.delivered(*said, careless)));
+        let sent = self.sent.iter().filter(|(_, to, _)| !self.votes(*to));
+        next.extend(sent.filter_map(|sent| self.delivered(*sent, careless)));
         let add = |to: &mut Vec<Self>, step: &dyn Fn(&mut Self)| {
             let mut world = self.clone();
             step(&mut world);

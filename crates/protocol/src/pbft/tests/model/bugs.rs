@@ -11,7 +11,10 @@ fn is_found(bug: Bug) {
         for (name, run) in &result.violations {
             println!("violated: {name}\n  {run}");
         }
-        assert!(HARMS.iter().any(|it| result.violations.contains_key(it)), "{bug}: {result:?}");
+        assert!(
+            HARMFUL_VIOLATIONS.iter().any(|it| result.violations.contains_key(it)),
+            "{bug}: {result:?}"
+        );
     }
 }
 

@@ -35,11 +35,11 @@ pub(super) enum Event {
 
 impl Event {
     const BEFORE_MESSAGES: usize = 4;
-    const OF_A_MESSAGE: usize = 4;
+    const PER_MESSAGE: usize = 4;
 
     /// The event's index in a table.
     pub(super) fn id(self) -> usize {
-        let of = |number: MessageId| Self::BEFORE_MESSAGES + number as usize * Self::OF_A_MESSAGE;
+        let of = |number: MessageId| Self::BEFORE_MESSAGES + number as usize * Self::PER_MESSAGE;
         match self {
             Self::Propose => 0,
             Self::Change => 1,
@@ -70,15 +70,15 @@ impl Event {
 pub(super) enum Violation {
     Panics,
     ContradictsItself,
-    AccusesTheCorrect,
-    CommitsTwoThings,
+    AccusesCorrectReplica,
+    CommitsConflicting,
     LeavesAGap,
-    GoesTooFar,
+    ExceedsViews,
 }
 
 /// How often each bounded event has happened.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(super) struct Spent {
+pub(super) struct EventCounts {
     pub(super) restarts: u8,
     pub(super) refusals: u8,
     proposals: u8,
@@ -102,7 +102,7 @@ pub(super) struct ReplicaState {
     /// It committed a new slot after a restart.
     pub(super) committed_after_restart: bool,
     pub(super) violation: Option<Violation>,
-    pub(super) spent: Spent,
+    pub(super) spent: EventCounts,
 }
 
 /// One event in progress.
@@ -129,7 +129,7 @@ impl ReplicaState {
             carried: false,
             committed_after_restart: false,
             violation: None,
-            spent: Spent::default(),
+            spent: EventCounts::default(),
         };
         local.transition(setting, table).start()
     }
@@ -250,20 +250,20 @@ impl ReplicaState {
         // Names, because numbers are not the same in another check.
         let sent: BTreeSet<&str> =
             self.sent.iter().map(|number| table.message(*number).name.as_str()).collect();
-        let stands = (
+        let state_text = (
             self.me,
             self.engine.view(),
             self.engine.state().is_active(),
             decided.collect::<Vec<_>>(),
         );
-        let came_of = (
+        let history = (
             &self.committed,
             self.violation,
             self.spent,
             self.carried,
             self.committed_after_restart,
         );
-        format!("{sent:?} {stands:?} {came_of:?}")
+        format!("{sent:?} {state_text:?} {history:?}")
     }
 
     /// Everything that can affect its later behaviour. This omits clocks, because no timer fires
@@ -379,7 +379,7 @@ impl Transition<'_> {
             }
         }
         if self.local.engine.view().0 >= self.setting.views {
-            self.local.violation = Some(Violation::GoesTooFar);
+            self.local.violation = Some(Violation::ExceedsViews);
         }
         Ok(asked)
     }
@@ -401,13 +401,13 @@ impl Transition<'_> {
                 self.commit(slot, command.as_deref(), &decided);
             }
             Effect::Accuse(accusation) => {
-                let guilty = accusation.replica == self.setting.byzantine;
+                let convicted = accusation.replica == self.setting.byzantine;
                 let cluster = &self.setting.cluster;
                 let holds =
                     evidence_holds(&accusation, &cluster.domain, |claims| cluster.holds(claims));
                 // Valid evidence is enough, because no correct replica signs conflicting votes.
-                if !(holds || guilty && accusation.evidence.is_empty()) {
-                    self.local.violation = Some(Violation::AccusesTheCorrect);
+                if !(holds || convicted && accusation.evidence.is_empty()) {
+                    self.local.violation = Some(Violation::AccusesCorrectReplica);
                 }
             }
             Effect::Attest(_)
@@ -461,7 +461,7 @@ impl Transition<'_> {
         match local.committed.get(&slot) {
             // It starts again.
             Some((_, known)) if *known == digest => return,
-            Some(_) => local.violation = Some(Violation::CommitsTwoThings),
+            Some(_) => local.violation = Some(Violation::CommitsConflicting),
             None if slot != last.next() || decided.header.digest != digest => {
                 local.violation = Some(Violation::LeavesAGap);
             }

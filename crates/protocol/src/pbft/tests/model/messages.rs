@@ -83,9 +83,9 @@ pub(super) fn new_view(config: &OrderingConfig, new_view: &NewView) -> String {
     let chosen = choose(&new_view.view_changes, digest_of::<TestCommand>(None));
     let slots = chosen.implied.iter().map(|(slot, digest)| format!("s{slot} {}", letter(*digest)));
     let slots = slots.collect::<Vec<_>>().join(", ");
-    let sound = if PHASES.is_valid_new_view(config, new_view) { "" } else { " invalid" };
+    let valid = if PHASES.is_valid_new_view(config, new_view) { "" } else { " invalid" };
     let (view, by) = (new_view.view, new_view.signer);
-    format!("NewView v{view} by {by} [{slots}] of {}{sound}", signers.join("+"))
+    format!("NewView v{view} by {by} [{slots}] of {}{valid}", signers.join("+"))
 }
 
 /// What distinguishes a message from others.

@@ -172,16 +172,16 @@ impl Stage {
             ("propose", [replica, letters @ ..]) if !letters.is_empty() => {
                 letters.iter().try_for_each(|letter| {
                     let input = Input::Propose(text::command(letter)?);
-                    self.tell_one(replica, &format!("is given {letter}"), input)
+                    self.print_action(replica, &format!("is given {letter}"), input)
                 })
             }
             ("propose", _) => Err("propose whom what?".to_owned()),
             ("suspect", [_, ..]) => rest
                 .iter()
-                .try_for_each(|replica| self.tell_one(replica, "times out", Input::Suspect)),
+                .try_for_each(|replica| self.print_action(replica, "times out", Input::Suspect)),
             ("leave", [replica, view]) => {
                 let to = View(number(view)?);
-                self.tell_one(replica, "is told to leave", Input::Change { to })
+                self.print_action(replica, "is told to leave", Input::Change { to })
             }
             ("certify", [slot, who @ ..]) => {
                 let up = self.names(|actor| actor.is_up);
@@ -189,10 +189,10 @@ impl Stage {
                 let who = if who.is_empty() { &up } else { who };
                 let stable = stable(number(slot)?);
                 who.iter().try_for_each(|replica| {
-                    self.tell_one(replica, "learns of it", Input::Stable(stable.clone()))
+                    self.print_action(replica, "learns of it", Input::Stable(stable.clone()))
                 })
             }
-            ("deliver" | "drop" | "contradict", filter) => self.mail(verb, filter),
+            ("deliver" | "drop" | "contradict", filter) => self.matching(verb, filter),
             ("settle", []) => self.settle(),
             ("tick" | "run", [time]) => self.pass(duration(time)?),
             ("judge", [replica, verdict]) => self.judge(replica, verdict),
@@ -222,7 +222,7 @@ impl Stage {
         &mut self.actors[replica.position()]
     }
 
-    fn must_be(&mut self, replica: ReplicaId, up: bool) -> Played {
+    fn require_state(&mut self, replica: ReplicaId, up: bool) -> Played {
         match self.actor(replica).is_up {
             is_up if is_up == up => Ok(()),
             true => Err(format!("{replica} is up")),
@@ -230,13 +230,18 @@ impl Stage {
         }
     }
 
-    fn say(&mut self, line: impl Into<String>) {
+    fn print(&mut self, line: impl Into<String>) {
         self.output.push(line.into());
     }
 
-    fn tell_one(&mut self, replica: &str, what: &str, input: Input<Pbft<TestCommand>>) -> Played {
+    fn print_action(
+        &mut self,
+        replica: &str,
+        what: &str,
+        input: Input<Pbft<TestCommand>>,
+    ) -> Played {
         let replica = self.replica(replica)?;
-        self.must_be(replica, true)?;
+        self.require_state(replica, true)?;
         self.handle(replica, &format!("{replica} {what}"), input)
     }
 
@@ -272,7 +277,7 @@ impl Stage {
             let lines = lines.into_iter().map(|line| format!("at {at:.1} s, {replica} {line}"));
             self.output.extend(lines);
         } else if !lines.is_empty() || self.verbosity == Verbosity::All {
-            self.say(heading);
+            self.print(heading);
             self.output.extend(lines.into_iter().map(|line| format!("    {line}")));
         }
         Ok(())
@@ -299,8 +304,8 @@ impl Stage {
                 let suspects = matches!(&message.body, Body::Status(it) if it.suspects);
                 let first = suspects && !std::mem::replace(&mut actor.suspected, suspects);
                 self.post(replica, to, message);
-                let (what, whom) = (text::message(&message.body), text::receivers(to));
-                (first, format!("sends {what} to {whom}"))
+                let (what, receivers) = (text::message(&message.body), text::receivers(to));
+                (first, format!("sends {what} to {receivers}"))
             }
             Effect::Attest(_) | Effect::Vet { .. } => (false, String::new()),
             Effect::Timer { timer, after } => {
@@ -398,7 +403,7 @@ impl Stage {
             return Err("from or to whom?".to_owned());
         }
         let matches = |letter: &Envelope| {
-            let kind = self.cluster.word(&letter.message);
+            let kind = self.cluster.kind_name(&letter.message);
             (wanted.kinds.is_empty() || wanted.kinds.contains(&kind))
                 && (wanted.slots.is_empty()
                     || text::slot(&letter.message.body)
@@ -416,13 +421,13 @@ impl Stage {
         Ok(chosen)
     }
 
-    fn mail(&mut self, verb: &str, filter: &[&str]) -> Played {
+    fn matching(&mut self, verb: &str, filter: &[&str]) -> Played {
         let letters = self.select(filter)?;
         match verb {
             "deliver" => letters.into_iter().try_for_each(|letter| self.deliver(letter)),
             "drop" => {
                 let what = self.count(&letters);
-                self.say(format!("lost: {what}"));
+                self.print(format!("lost: {what}"));
                 Ok(())
             }
             _ => letters.into_iter().try_for_each(|letter| self.contradict(letter)),
@@ -433,7 +438,7 @@ impl Stage {
     fn count(&self, letters: &[Envelope]) -> String {
         let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
         for letter in letters {
-            *kinds.entry(self.cluster.word(&letter.message)).or_default() += 1;
+            *kinds.entry(self.cluster.kind_name(&letter.message)).or_default() += 1;
         }
         text::list(kinds.into_iter().map(|(kind, count)| format!("{count} {kind}")), "nothing")
     }
@@ -442,7 +447,7 @@ impl Stage {
         let what = format!("{from} -> {to}: {}", text::message(&message.body));
         let other = self.actor(from).rig.engine.contradiction(&message);
         let message = other.ok_or_else(|| format!("nothing contradicts {what}"))?;
-        self.say(format!("{what}, becomes {}", text::message(&message.body)));
+        self.print(format!("{what}, becomes {}", text::message(&message.body)));
         self.in_transit.push(Envelope { from, to, message });
         Ok(())
     }
@@ -451,7 +456,7 @@ impl Stage {
         let heading = format!("{from} -> {to}: {}", text::message(&message.body));
         if !self.actor(to).rig.engine.wants(from, &message) {
             if self.verbosity == Verbosity::All {
-                self.say(format!("{heading}, not needed"));
+                self.print(format!("{heading}, not needed"));
             }
             return Ok(());
         }
@@ -504,14 +509,14 @@ impl Stage {
         let verdict = verdict.ok_or("a verdict is accepted, refused or untimely")?;
         let replica = self.replica(replica)?;
         self.actor(replica).verdict = verdict;
-        self.say(format!("{replica} finds proposals {} from now on", text::verdict(verdict)));
+        self.print(format!("{replica} finds proposals {} from now on", text::verdict(verdict)));
         Ok(())
     }
 
     fn change(&mut self, verb: &str, replica: ReplicaId) -> Played {
         match verb {
             "crash" => {
-                self.must_be(replica, true)?;
+                self.require_state(replica, true)?;
                 self.in_transit.retain(|letter| letter.to != replica);
                 let actor = self.actor(replica);
                 let kept = actor.rig.records.len() - std::mem::take(&mut actor.noted);
@@ -522,32 +527,32 @@ impl Stage {
                 actor.timers.clear();
                 actor.log.clear();
                 let lost = text::list(lost.iter().map(text::record), "no record");
-                self.say(format!("{replica} is down, and loses {lost}"));
+                self.print(format!("{replica} is down, and loses {lost}"));
             }
             "restart" => {
-                self.must_be(replica, false)?;
+                self.require_state(replica, false)?;
                 self.start(replica, Stable::genesis())?;
             }
             "lose-disk" => {
-                self.must_be(replica, false)?;
+                self.require_state(replica, false)?;
                 self.actor(replica).rig.records.clear();
-                self.say(format!("{replica} has no records any more"));
+                self.print(format!("{replica} has no records any more"));
             }
             "cut" => {
                 self.actor(replica).is_cut = true;
                 self.in_transit.retain(|it| it.to != replica && it.from != replica);
-                self.say(format!("{replica} is cut off"));
+                self.print(format!("{replica} is cut off"));
             }
             _ => {
                 self.actor(replica).is_cut = false;
-                self.say(format!("{replica} is back"));
+                self.print(format!("{replica} is back"));
             }
         }
         Ok(())
     }
 
     fn resume(&mut self, replica: ReplicaId, slot: Slot) -> Played {
-        self.must_be(replica, false)?;
+        self.require_state(replica, false)?;
         let held = self.decided.range(..=slot).map(|(_, what)| what.clone()).collect();
         self.actor(replica).log = held;
         self.start(replica, stable(slot.0))
@@ -567,7 +572,7 @@ impl Stage {
         for (replica, actor) in self.cluster.committee.replicas().zip(&self.actors) {
             let engine = &actor.rig.engine;
             let (view, window) = (engine.view(), engine.state().window());
-            let place = match (actor.is_up, engine.state().is_started(), engine.state().is_active())
+            let role = match (actor.is_up, engine.state().is_started(), engine.state().is_active())
             {
                 (false, ..) => {
                     self.output.push(format!("{replica}: down"));
@@ -589,8 +594,8 @@ impl Stage {
             let open = engine.state().slots.range(window.committed().next()..);
             let open: String =
                 open.filter_map(|(slot, state)| text::open_slot(*slot, state)).collect();
-            let place = format!("{replica}: {place}{suspects}; committed {log}");
-            self.output.push(format!("{place}; stable s{stable}{known}{open}"));
+            let role = format!("{replica}: {role}{suspects}; committed {log}");
+            self.output.push(format!("{role}; stable s{stable}{known}{open}"));
         }
         self.output.push(format!("under way: {}", self.count(&self.in_transit)));
     }

@@ -23,14 +23,14 @@ pub(super) fn command_name(command: Option<&TestCommand>) -> String {
 }
 
 /// What has this digest.
-pub(super) fn named(digest: Digest) -> String {
+pub(super) fn digest_name(digest: Digest) -> String {
     let letters = (b'a'..=b'z').map(|letter| Some(TestCommand(u64::from(letter))));
     let known = letters.chain([None]).find(|it| digest_of(it.as_ref()) == digest);
     known.map_or_else(|| "something unknown".to_owned(), |it| command_name(it.as_ref()))
 }
 
 fn header(it: &Header) -> String {
-    format!("v{} s{} {}", it.view, it.slot, named(it.digest))
+    format!("v{} s{} {}", it.view, it.slot, digest_name(it.digest))
 }
 
 /// A list of what is there, or a word for nothing.
@@ -70,8 +70,8 @@ pub(super) fn message(body: &Body<TestCommand>) -> String {
         Body::ViewChange(it) => format!("ViewChange({})", view_change(it)),
         Body::NewView(it) => format!("NewView({})", new_view(it)),
         Body::Status(it) => format!("Status({})", status(it)),
-        Body::Fetch(it) => format!("Fetch(s{} {})", it.slot, named(it.digest)),
-        Body::Payload(it) => format!("Payload(s{} {})", it.slot, named(it.digest)),
+        Body::Fetch(it) => format!("Fetch(s{} {})", it.slot, digest_name(it.digest)),
+        Body::Payload(it) => format!("Payload(s{} {})", it.slot, digest_name(it.digest)),
         Body::Stable(it) => format!("Stable(s{})", it.slot()),
         _ => "with a counter".to_owned(),
     }
@@ -101,7 +101,7 @@ pub(super) fn record(it: &Record<TestCommand>) -> String {
         Record::Decided(it, commits) => {
             format!("Decided({}, by {})", header(it), signers(commits))
         }
-        Record::Payload(it) => format!("Payload(s{} {})", it.slot, named(it.digest)),
+        Record::Payload(it) => format!("Payload(s{} {})", it.slot, digest_name(it.digest)),
         Record::Stable(it) => format!("Stable(s{})", it.slot()),
         Record::ViewChange(it) => format!("ViewChange({})", view_change(it)),
         Record::NewView(it) => format!("NewView({})", new_view(it)),
@@ -133,5 +133,5 @@ pub(super) fn open_slot(slot: Slot, state: &SlotState<TestCommand, PhaseVotes>) 
     let prepared = state.prepared.as_ref().map(|it| ("prepared", it.header));
     let decided = state.decided.as_ref().map(|it| ("decided", it.0));
     let (stage, it) = decided.or(prepared).or(proposed)?;
-    Some(format!("; s{slot} {stage} {} in v{}", named(it.digest), it.view))
+    Some(format!("; s{slot} {stage} {} in v{}", digest_name(it.digest), it.view))
 }

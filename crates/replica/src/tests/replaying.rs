@@ -3,10 +3,10 @@ use crate::recovery::{snapshot::Snapshot, sync::by_slot};
 use quorate_types::Index;
 
 /// Replays a log from after genesis. The error is the index at which the replay stops.
-fn repeat(log: &[LogItem]) -> Result<Execution, Index> {
+fn replay_log(log: &[LogItem]) -> Result<Execution, Index> {
     let mut execution = execution();
     for slot in by_slot(log[1..].to_vec()) {
-        execution.repeat(&slot).map_err(|diverged| diverged.index)?;
+        execution.replay_slot(&slot).map_err(|diverged| diverged.index)?;
     }
     Ok(execution)
 }
@@ -14,11 +14,11 @@ fn repeat(log: &[LogItem]) -> Result<Execution, Index> {
 #[test]
 fn a_log_leads_to_the_state_that_it_was_written_from() {
     let (log, _, written) = written(5);
-    assert_eq!(repeat(&log).unwrap().record(), written.record());
+    assert_eq!(replay_log(&log).unwrap().record(), written.record());
 }
 
 #[test]
-fn no_ops_rejoins_and_retries_are_repeated_too() {
+fn no_ops_rejoins_and_retries_are_replayed_too() {
     let mut execution = execution();
     let (mut recorder, genesis) = recorder(&execution);
     let mut log = vec![genesis];
@@ -31,7 +31,7 @@ fn no_ops_rejoins_and_retries_are_repeated_too() {
     let items = vec![Item::Rejoin(rejoin), item(put(2, "b", "w"))];
     let batch = Batch { time: UnixMillis(GENESIS.0 + 9), items };
     keep(execute(&mut execution, &Ordered::new(next.next(), Some(Arc::new(batch)))));
-    assert_eq!(repeat(&log).unwrap().record(), execution.record());
+    assert_eq!(replay_log(&log).unwrap().record(), execution.record());
 }
 
 #[test]
@@ -42,19 +42,19 @@ fn a_changed_request_or_state_or_order_is_found_and_named() {
     let mut request = Request::clone(&exchange.request);
     request.body = Bytes::from_static(b"forged");
     exchange.request = Arc::new(request);
-    assert_eq!(repeat(&other_body).unwrap_err(), Index(3));
+    assert_eq!(replay_log(&other_body).unwrap_err(), Index(3));
 
     let mut other_state = log.clone();
     other_state[5].entry = other_state[5].entry.replace("state sha-256=:", "state sha-256=:AAAA");
-    assert!(repeat(&other_state).unwrap_err() >= Index(5));
+    assert!(replay_log(&other_state).unwrap_err() >= Index(5));
 
     let mut swapped = log.clone();
     swapped.swap(1, 2);
-    assert_eq!(repeat(&swapped).unwrap_err(), Index(1));
+    assert_eq!(replay_log(&swapped).unwrap_err(), Index(1));
 
     let mut missing = log;
     missing[3].exchange = None;
-    assert_eq!(repeat(&missing).unwrap_err(), Index(3));
+    assert_eq!(replay_log(&missing).unwrap_err(), Index(3));
 }
 
 /// The extra header affects neither state nor answer, but the replica would serve it to others.
@@ -66,11 +66,11 @@ fn an_uncovered_header_is_refused_although_it_changes_nothing() {
     }
     let mut of_response = log.clone();
     of_response[2].exchange.as_mut().unwrap().response.fields.push(field());
-    assert_eq!(repeat(&of_response).unwrap_err(), Index(2));
+    assert_eq!(replay_log(&of_response).unwrap_err(), Index(2));
     let mut of_request = log;
     let exchange = of_request[3].exchange.as_mut().unwrap();
     Arc::make_mut(&mut exchange.request).fields.push(field());
-    assert_eq!(repeat(&of_request).unwrap_err(), Index(3));
+    assert_eq!(replay_log(&of_request).unwrap_err(), Index(3));
 }
 
 #[test]
@@ -120,20 +120,20 @@ fn a_snapshot_that_differs_from_its_certificate_is_refused() {
 }
 
 #[test]
-fn a_state_that_a_forged_slot_changed_goes_back_to_where_it_was() {
+fn a_state_that_a_forged_slot_changed_is_rolled_back() {
     let (log, _, written) = written(3);
     let mut slots = by_slot(log[1..].to_vec());
     let mut execution = execution();
-    execution.repeat(&slots[0]).unwrap();
+    execution.replay_slot(&slots[0]).unwrap();
     let before = execution.savepoint();
     let record = *execution.record();
     let mut forged = slots[1].clone();
     let entry = quorate_proof::Entry::parse(&forged[0].entry).unwrap();
     forged[0].entry = quorate_proof::Entry { state: digest(9), ..entry }.text();
-    assert!(execution.repeat(&forged).is_err());
+    assert!(execution.replay_slot(&forged).is_err());
     assert_ne!(*execution.record(), record, "the slot was executed before it was refused");
     execution.roll_back(before);
     assert_eq!(*execution.record(), record);
-    slots.drain(1..).for_each(|slot| drop(execution.repeat(&slot).unwrap()));
+    slots.drain(1..).for_each(|slot| drop(execution.replay_slot(&slot).unwrap()));
     assert_eq!(execution.record(), written.record());
 }
