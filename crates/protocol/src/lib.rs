@@ -14,7 +14,7 @@
 //! | `conformance` | the test suite that every engine passes |
 //!
 //! `wire` and `ordering` import no engine. Engines do not import each other; only `engine` composes
-//! them.
+//! them. Rules that comments cite by name are in `docs/internals/rules.md`.
 
 #![cfg_attr(
     not(test),

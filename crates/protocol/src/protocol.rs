@@ -141,7 +141,7 @@ pub enum Verdict {
     Refused,
     /// The proposal's time is too far from this replica's clock, so the engine does not vote for
     /// it. A correct primary's proposal can also arrive late, so the engine suspects the primary
-    /// only if the slot stays open.
+    /// only if the slot stays open. See rule `timely-proposals`.
     Untimely,
 }
 
@@ -177,7 +177,8 @@ impl Stable {
 /// Everything that an engine can ask for.
 #[derive(Clone, Debug)]
 pub enum Effect<P: Protocol> {
-    /// Make the record durable before carrying out any later effect.
+    /// Make the record durable before carrying out any later effect
+    /// (rule `persist-before-sending`).
     Persist {
         /// The slot that the record is about, or `None` for a record about views. The engine
         /// persists those again right after each [`Effect::Forget`].
@@ -262,8 +263,7 @@ pub enum Effect<P: Protocol> {
         /// Whether the slot may hold a proposal of this replica, which then has one fewer in
         /// progress.
         own: bool,
-        /// A message that proves the decision to any member. The replica later sends it to lagging
-        /// peers.
+        /// A message that proves the decision to any member.
         decided: P::Message,
     },
     /// This replica works in a view, led by `primary`.

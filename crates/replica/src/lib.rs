@@ -32,6 +32,7 @@
 //! Execution uses [`replay`] to run each request at most once, and [`signatures`] to protect the
 //! clients' signatures. [`message`] defines what replicas send each other, and `quota` limits what
 //! a peer may request. [`bodies`] transfers large bodies; the driver runs it beside the replica.
+//! Rules that comments cite by name are in `docs/internals/rules.md`.
 
 mod assemble;
 pub mod bodies;

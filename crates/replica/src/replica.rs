@@ -157,7 +157,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         usage
     }
 
-    /// Whether a message is useful enough to verify its signatures.
+    /// Whether a message is useful enough to verify its signatures (rule `cheap-checks-first`).
     #[must_use]
     pub fn wants(&self, from: ReplicaId, message: &Message<P::Message>) -> bool {
         let votes = self.voter.votes();
@@ -380,7 +380,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         self.continue_rejoin(at, out);
     }
 
-    /// Stops this replica, because it cannot mask what happened.
+    /// Stops this replica, because it cannot mask what happened (rule `stop-and-explain`).
     fn halt(&mut self, reason: impl Into<String>, out: &mut Effects<P>) {
         self.voter.halt();
         self.demand.stop();

@@ -76,7 +76,7 @@ impl Rig {
                 words.extend(match effect {
                     Effect::Judge { instance, slot, view, digest, proposal, fresh } => {
                         assert!(!fresh, "no clock decides");
-                        // The time that was proposed does not count: the digest tells it.
+                        // The digest identifies the batch, so its proposed time does not matter.
                         assert!(proposal.unwrap().time.0 > 1_000);
                         let odd = (1..100).step_by(2);
                         let is_odd =
@@ -190,7 +190,7 @@ fn a_command_is_submitted_until_it_is_decided_or_times_out() {
     assert_eq!(rig.handle(Input::Propose(batch(4))), "order(4)");
     assert_eq!((rig.wait(1), rig.wait(2)), (String::new(), "order(2), order(4)".to_owned()));
     assert_eq!(rig.block(1, &[4]), "1=1 1 own, passed(1)");
-    // Its own CometBFT ends: another replica takes the requests, and what waited may be lost.
+    // Its own CometBFT exits. Another replica takes the requests, and waiting commands may be lost.
     let is_available = |is_available| Input::FromOrderer(FromOrderer::Works(is_available));
     assert_eq!(rig.handle(is_available(false)), "enter(0, r2)");
     assert_eq!(rig.handle(Input::Propose(batch(6))), "returned(6)");

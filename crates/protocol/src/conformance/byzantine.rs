@@ -23,7 +23,7 @@ pub enum Behaviour {
     Delay(Duration),
     /// Changes one byte in one of this many messages.
     Corrupt(u32),
-    /// Sends nothing to these.
+    /// Sends nothing to these replicas.
     Withhold(Arc<[ReplicaId]>),
 }
 
@@ -38,12 +38,12 @@ pub struct Byzantine<P: Protocol> {
     sent: u64,
 }
 
-/// The engine's timers, and one more.
+/// The timers of the wrapper.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Timer<T> {
     /// A timer of the engine.
     Engine(T),
-    /// When delayed messages are due.
+    /// Delayed messages are due.
     Release,
 }
 
@@ -59,7 +59,7 @@ impl<P: Equivocates> Byzantine<P> {
         self.behaviour = behaviour;
     }
 
-    /// The engine inside.
+    /// The wrapped engine.
     #[must_use]
     pub fn engine(&self) -> &P {
         &self.engine

@@ -1,10 +1,10 @@
-//! What every engine is tested with: a deterministic network to run it in, and the suite that
-//! it must pass. Test code, hence it may panic; no engine uses it.
+//! The test suite that every engine must pass, and a deterministic network to run it in. This is
+//! test code, so it may panic. No engine uses it.
 //!
 //! | function | an engine fails it when |
 //! |---|---|
-//! | [`is_deterministic`] | the same inputs give other effects |
-//! | [`replays_after_every_prefix_of_effects`] | a restart at any point contradicts what was said |
+//! | [`is_deterministic`] | the same inputs give different effects |
+//! | [`replays_after_every_prefix_of_effects`] | a restart at any point contradicts what was sent |
 //! | [`survives_garbage`] | a signed but senseless message panics it, or breaks agreement |
 //! | [`survives_storms`] | crashes, cuts and view changes leave it stuck, or in disagreement |
 //! | [`tolerates_byzantine`] | a Byzantine replica stops it |
@@ -51,16 +51,16 @@ pub trait Subject: Clone {
     /// The engine.
     type Engine: Protocol + Debug;
 
-    /// Who takes part.
+    /// The replicas of the cluster.
     fn committee(&self) -> Committee;
 
     /// A fresh engine of a replica.
     fn engine(&self, me: ReplicaId) -> Self::Engine;
 
-    /// The command of that number; no two are equal.
+    /// The command with this number. No two are equal.
     fn command(&self, number: u64) -> <Self::Engine as Protocol>::Command;
 
-    /// The verify stage. The only certificates that hold are those of [`certificate`].
+    /// Runs the verify stage, which accepts only certificates from [`certificate`].
     fn verify(
         &self,
         via: ReplicaId,
@@ -70,8 +70,8 @@ pub trait Subject: Clone {
     /// The name of the message's kind.
     fn kind_name(&self, message: &<Self::Engine as Protocol>::Message) -> &'static str;
 
-    /// If the message is a vote of `from`: the key under which no correct replica votes twice, and
-    /// the digest that it votes for.
+    /// If the message is a vote of `from`, returns the key under which no correct replica votes
+    /// twice, and the digest that it votes for.
     fn vote(
         &self,
         from: ReplicaId,
@@ -81,7 +81,7 @@ pub trait Subject: Clone {
     /// An arbitrary message with valid signatures of `from`.
     fn garbage(&self, from: ReplicaId, random: &mut Random) -> <Self::Engine as Protocol>::Message;
 
-    /// Whether what a slot decided holds this command.
+    /// Whether a slot's decision contains this command.
     fn contains_command(
         &self,
         decided: &<Self::Engine as Protocol>::Command,
@@ -90,10 +90,10 @@ pub trait Subject: Clone {
         decided == command
     }
 
-    /// What a replica's trusted counter answers; it outlives the engine. Without counters, nothing.
+    /// Returns the answer of a replica's trusted counter, which survives the engine's restarts.
     ///
     /// # Errors
-    /// Its own.
+    /// The counter's error.
     fn attest(&self, _me: ReplicaId, _request: &Request) -> Result<Certified, CounterError> {
         Err(CounterError::Gone("there is none".to_owned()))
     }
@@ -105,7 +105,7 @@ pub trait Subject: Clone {
         self.clone()
     }
 
-    /// How many slots lie between two stable ones.
+    /// The number of slots between two stable ones.
     fn stable_interval(&self) -> u64 {
         3
     }
@@ -117,7 +117,7 @@ pub fn certificate(slot: Slot) -> StableCertificate {
     certificate_with(slot, "")
 }
 
-/// The same, with the engine's state after it.
+/// Like [`certificate`], with the engine's state after the slot.
 #[must_use]
 pub fn certificate_with(slot: Slot, state: &str) -> StableCertificate {
     let last_entry = match state {
@@ -141,18 +141,18 @@ pub fn certificate_with(slot: Slot, state: &str) -> StableCertificate {
     }
 }
 
-/// Numbers that look random and follow from a seed (splitmix64).
+/// A seeded pseudo-random generator (splitmix64).
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
 impl Random {
-    /// The numbers of a seed.
+    /// Creates a generator from a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// The next one.
+    /// Returns the next number.
     pub fn draw(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -161,13 +161,13 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// The next one, below `end` (0 when `end` is 0).
+    /// Returns the next number below `end`, or 0 if `end` is 0.
     pub fn below(&mut self, end: u64) -> u64 {
         self.draw().checked_rem(end).unwrap_or(0)
     }
 }
 
-/// FNV-1a, chained: cheap, and good enough to tell two runs apart.
+/// Chained FNV-1a, which is cheap and good enough to distinguish two runs.
 fn mix(hash: u64, text: &str) -> u64 {
     text.bytes().fold(hash ^ 0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)

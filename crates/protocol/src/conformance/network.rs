@@ -24,14 +24,14 @@ pub struct Conditions {
     pub loss_percent: u64,
     /// Messages delivered twice, in percent.
     pub duplicates_percent: u64,
-    /// The longest time on the way, in milliseconds; the shortest is zero.
+    /// The longest delay in milliseconds. The shortest is zero.
     pub delay_ms_max: u64,
     /// The longest fsync, in milliseconds.
     pub sync_ms_max: u64,
 }
 
 impl Conditions {
-    /// Nothing is lost; a message takes up to 2 ms, so that they overtake each other.
+    /// Nothing is lost. Messages take up to 2 ms, so they overtake each other.
     pub const RELIABLE: Self =
         Self { loss_percent: 0, duplicates_percent: 0, delay_ms_max: 2, sync_ms_max: 2 };
     /// A fifth of the messages is lost, a fifth comes twice, and all are late and reordered.
@@ -54,19 +54,19 @@ struct Waiting<C> {
     proposed: bool,
 }
 
-/// One replica: its engine, its disk, and the little of a real replica that an engine needs.
+/// One replica: its engine, its disk, and the parts of a real replica that an engine needs.
 pub struct Node<S: Subject> {
     /// The engine, unless it is down.
     pub engine: Option<Engine<S>>,
     /// Whether all its messages, in both directions, are lost.
     pub cut_off: bool,
-    /// Refuses every proposal it is asked about.
+    /// Whether it refuses every proposal.
     pub refuses: bool,
     incarnation: u32,
     effects: VecDeque<Effect<Engine<S>>>,
     syncing: bool,
     disk: Vec<(Option<Slot>, Record<S>)>,
-    /// How many records at the end are notes that nothing synced.
+    /// The number of unsynced notes at the end of the disk.
     noted: usize,
     forget: Option<(Slot, usize)>,
     timers: BTreeMap<Timer<S>, u64>,
@@ -74,11 +74,11 @@ pub struct Node<S: Subject> {
     committed: Slot,
     state: Stable,
     served_at: Time,
-    /// The view that it said it entered last, unless it left it.
+    /// The view that it entered last, unless it has left it.
     pub entered: Option<View>,
-    /// Every charge that it made.
+    /// Every accusation that it made.
     pub accusations: Vec<Accusation>,
-    /// Barriers that its records of slots cost, by slot.
+    /// The number of write barriers for each slot.
     pub barriers: BTreeMap<Slot, u32>,
 }
 
@@ -111,13 +111,13 @@ impl<S: Subject> Node<S> {
         self.committed
     }
 
-    /// The records that would be there after a crash now.
+    /// The records that would survive a crash now.
     #[must_use]
     pub fn records(&self) -> Vec<Record<S>> {
         self.disk.iter().map(|(_, record)| record.clone()).collect()
     }
 
-    /// Where a restart now would begin.
+    /// The stable state from which a restart would begin now.
     #[must_use]
     pub fn state(&self) -> &Stable {
         &self.state
@@ -126,21 +126,21 @@ impl<S: Subject> Node<S> {
 
 /// A cluster on virtual time.
 pub struct Network<S: Subject> {
-    /// What is tested.
+    /// The engine under test.
     pub subject: S,
     /// The replicas.
     pub nodes: Vec<Node<S>>,
-    /// What happens to messages from now on.
+    /// The current loss and delay of messages.
     pub conditions: Conditions,
     /// Filters, by receiver and message, for messages that are always lost.
     pub losses: Vec<Loss<S>>,
-    /// Replicas that are not held to the protocol.
+    /// The Byzantine replicas, which the checkers ignore.
     pub byzantine: BTreeSet<ReplicaId>,
     /// What was committed in each slot.
     pub log: BTreeMap<Slot, Option<Arc<Command<S>>>>,
     /// The engine's state after each slot.
     pub states: BTreeMap<Slot, Arc<str>>,
-    /// How many messages were sent to somebody, by the subject's word for them.
+    /// The number of sent messages of each kind.
     pub sent_by_kind: BTreeMap<&'static str, u64>,
     random: Random,
     now: Time,
@@ -159,7 +159,7 @@ pub struct Network<S: Subject> {
 }
 
 impl<S: Subject> Network<S> {
-    /// All replicas of the subject's committee, started on empty disks.
+    /// Starts all replicas of the subject's committee on empty disks.
     #[must_use]
     pub fn new(subject: S, seed: u64, conditions: Conditions) -> Self {
         let n = subject.committee().n();
@@ -191,13 +191,13 @@ impl<S: Subject> Network<S> {
         network
     }
 
-    /// The replica.
+    /// Returns a replica.
     #[must_use]
     pub fn node(&self, replica: u16) -> &Node<S> {
         &self.nodes[usize::from(replica)]
     }
 
-    /// The replica, to change it.
+    /// Returns a replica for changes.
     pub fn node_mut(&mut self, replica: u16) -> &mut Node<S> {
         &mut self.nodes[usize::from(replica)]
     }
@@ -217,7 +217,7 @@ impl<S: Subject> Network<S> {
         self.offer();
     }
 
-    /// Keeps what a replica writes, says and hears from now on.
+    /// Records what a replica writes, sends and receives from now on.
     pub fn record(&mut self, replica: ReplicaId) {
         self.recorded = Some(replica);
     }
@@ -258,7 +258,7 @@ impl<S: Subject> Network<S> {
         self.after(Duration::from_millis(100), Event::RequestTimeout { replica, incarnation });
     }
 
-    /// Kills a replica: what was not synced is lost, but for a random first part of it.
+    /// Crashes a replica. It loses its unsynced records, except for a random prefix.
     pub fn crash(&mut self, replica: ReplicaId) {
         let survivors = self.random.below(4);
         let node = &mut self.nodes[replica.position()];
@@ -297,7 +297,7 @@ impl<S: Subject> Network<S> {
         self.carry_out(replica, 0);
     }
 
-    /// Runs until nothing is left before this much more time has passed.
+    /// Runs all events that are due within this time.
     pub fn run_for(&mut self, time: Duration) {
         let end = self.now.plus(time);
         while let Some(entry) = self.events.first_entry() {
@@ -311,7 +311,7 @@ impl<S: Subject> Network<S> {
         self.now = end;
     }
 
-    /// Lets that many things happen.
+    /// Runs this many events.
     pub fn step(&mut self, events: usize) {
         for _ in 0..events {
             let Some(((at, _), event)) = self.events.pop_first() else { return };
@@ -320,7 +320,7 @@ impl<S: Subject> Network<S> {
         }
     }
 
-    /// Runs until the condition holds; `false` if it does not within this time.
+    /// Runs until the condition holds. Returns `false` if it does not within this time.
     pub fn run_until(&mut self, limit: Duration, done: impl Fn(&Self) -> bool) -> bool {
         let end = self.now.plus(limit);
         while !done(self) {
@@ -381,7 +381,7 @@ impl<S: Subject> Network<S> {
         }
     }
 
-    /// What a replica does about requests that its primary ignores.
+    /// Acts like a replica whose primary ignores its requests.
     fn on_request_timeout(&mut self, replica: ReplicaId, incarnation: u32) {
         let waits = !self.pending.is_empty();
         let now = self.now;
@@ -416,8 +416,8 @@ impl<S: Subject> Network<S> {
         }
     }
 
-    /// Carries out effects in order: the first `durable` of them are synced, later ones as long as
-    /// nothing must be persisted before them.
+    /// Carries out effects in order. The first `durable` of them are synced. Later ones run until
+    /// the next `Persist`.
     fn carry_out(&mut self, replica: ReplicaId, mut durable: usize) {
         loop {
             let node = &mut self.nodes[replica.position()];
@@ -442,7 +442,7 @@ impl<S: Subject> Network<S> {
         }
     }
 
-    /// Nothing is in flight: what was forgotten may really go.
+    /// No sync is pending, so forgotten records can be deleted.
     fn drop_forgotten(&mut self, replica: ReplicaId) {
         let node = &mut self.nodes[replica.position()];
         if let Some((below, written)) = node.forget.take() {
@@ -593,7 +593,7 @@ impl<S: Subject> Network<S> {
             node.committed = slot;
             return;
         }
-        // A state transfer may overtake what waits behind a sync.
+        // A state transfer may overtake a commit that waits for a sync.
         if slot > node.committed {
             assert_eq!(slot, node.committed.next(), "{replica} leaves a gap");
             node.committed = slot;
@@ -610,7 +610,7 @@ impl<S: Subject> Network<S> {
         self.certify();
     }
 
-    /// What a quorum committed becomes stable, and everyone learns of it, somehow.
+    /// Makes a slot stable once a quorum has committed it, and notifies all replicas.
     fn certify(&mut self) {
         let committee = self.subject.committee();
         let mut positions: Vec<Slot> = self.nodes.iter().map(|node| node.committed).collect();
@@ -638,9 +638,9 @@ impl<S: Subject> Network<S> {
         }
     }
 
-    /// Proposes what waits wherever there is room.
+    /// Gives waiting commands to every proposer that has room.
     fn offer(&mut self) {
-        // Where several propose, each gets its share.
+        // Several proposers share the commands.
         let able = self.nodes.iter().filter(|node| node.room > 0 && node.engine.is_some()).count();
         let fresh = self.pending.iter().filter(|waiting| !waiting.proposed).count();
         let share = fresh.div_ceil(able.max(1));
@@ -685,7 +685,7 @@ fn stale_verdicts<S: Subject>(
         .into_iter()
         .flat_map(|verdict| positions.into_iter().map(move |position| (verdict, position)))
     {
-        // The next slot may hold the same command; that verdict would fit.
+        // The next slot may hold the same command, and then that verdict would match.
         let Some(engine) = &mut node.engine else { return };
         let mut out = Outbox::new();
         let input = Input::Verdict { instance, slot, view, digest, verdict };

@@ -41,11 +41,11 @@ fn inject_fault<S: Subject>(network: &mut Network<S>, random: &mut Random) {
     victims.iter().for_each(|victim| network.start(*victim));
 }
 
-/// Under loss, reordering, crashes, partitions and needless view changes, the replicas agree once
-/// the network is reliable again, and nobody is accused.
+/// Injects loss, reordering, crashes, partitions and needless view changes. Checks that the
+/// replicas agree once the network is reliable again, and that nobody is accused.
 ///
 /// # Panics
-/// If it does not.
+/// If the check fails.
 pub fn survives_storms<S: Subject>(subject: &S, seed: u64) {
     let mut network = Network::new(subject.clone(), seed, Conditions::LOSSY);
     let n = network.nodes.len();
@@ -64,11 +64,11 @@ pub fn survives_storms<S: Subject>(subject: &S, seed: u64) {
     assert!(accused.is_empty(), "n = {n}, seed {seed}: the honest are accused: {accused:?}");
 }
 
-/// A cluster in which the given replicas do their behaviours from the start serves everybody under
-/// load.
+/// Checks that a cluster under load orders every command, although these replicas are Byzantine
+/// from the start.
 ///
 /// # Panics
-/// If it does not.
+/// If the check fails.
 pub fn tolerates_byzantine<S, P>(
     subject: S,
     seed: u64,

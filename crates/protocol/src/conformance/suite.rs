@@ -1,4 +1,4 @@
-//! The suite.
+//! The checks of determinism, restarts and invalid input.
 
 use super::{Conditions, Engine, Network, Random, Subject};
 use crate::{Effect, Input, Outbox, Protocol, Stable, Verdict};
@@ -11,7 +11,7 @@ use std::{
 
 const LONG: Duration = Duration::from_secs(120);
 
-/// A run with load, a lossy network, the crash of a primary, and its return.
+/// Runs a cluster under load on a lossy network, while a primary crashes and returns.
 fn run_with_faults<S: Subject>(subject: S, seed: u64) -> Network<S> {
     let mut network = Network::new(subject, seed, Conditions::RELIABLE);
     network.record(ReplicaId(1));
@@ -30,30 +30,30 @@ fn run_with_faults<S: Subject>(subject: S, seed: u64) -> Network<S> {
     network
 }
 
-/// The same inputs give the same effects.
+/// Checks that the same inputs give the same effects.
 ///
 /// # Panics
-/// If they do not.
+/// If the check fails.
 pub fn is_deterministic<S: Subject>(subject: &S, seed: u64) {
     let [first, second] = [(); 2].map(|()| run_with_faults(subject.clone(), seed));
     assert_eq!(first.trace, second.trace, "seed {seed}: two runs differ");
     assert_eq!(first.sent_by_kind, second.sent_by_kind);
 }
 
-/// What a replica wrote and said, in order.
+/// One output of a replica.
 #[derive(Clone, Debug)]
 pub(super) enum Output<P: Protocol> {
-    /// It persisted this.
+    /// The replica persisted this record.
     Persisted(P::Record),
-    /// It sent this.
+    /// The replica sent this message.
     Sent(P::Message),
 }
 
-/// A replica that restarts from what it wrote up to any point never contradicts what it had said
-/// by then, whatever it is told afterwards.
+/// Checks that a replica that restarts from any prefix of its records never contradicts what it had
+/// sent by then, whatever it receives afterwards.
 ///
 /// # Panics
-/// If it does.
+/// If the check fails.
 pub fn replays_after_every_prefix_of_effects<S: Subject>(subject: &S, seed: u64) {
     let network = run_with_faults(subject.clone(), seed);
     let me = ReplicaId(1);
@@ -130,10 +130,10 @@ impl<S: Subject> Restarted<'_, S> {
     }
 }
 
-/// Signed nonsense from one replica changes nothing for the others.
+/// Checks that signed garbage from one replica changes nothing for the others.
 ///
 /// # Panics
-/// If it does.
+/// If the check fails.
 pub fn survives_garbage<S: Subject>(subject: &S, seed: u64) {
     let mut network = Network::new(subject.clone(), seed, Conditions::RELIABLE);
     let byzantine = ReplicaId(u16::try_from(subject.committee().n() - 1).unwrap());
@@ -152,10 +152,10 @@ pub fn survives_garbage<S: Subject>(subject: &S, seed: u64) {
     assert!(done, "seed {seed}: garbage stops it");
 }
 
-/// A verdict that names another view, slot or digest has no effect.
+/// Checks that a verdict for another view, slot or digest has no effect.
 ///
 /// # Panics
-/// If it has.
+/// If the check fails.
 pub fn ignores_stale_verdicts<S: Subject>(subject: &S, seed: u64) {
     let mut network = Network::new(subject.clone(), seed, Conditions::RELIABLE);
     network.stale_verdicts = true;

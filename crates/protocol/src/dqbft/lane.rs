@@ -128,7 +128,7 @@ impl<V: Voting> Lane<V> {
         self.proposed.get(&number).into_iter().flatten().all(|it| it.digest != digest)
     }
 
-    /// Notes that the replica has accepted a proposal.
+    /// Notes that the replica has accepted a proposal (rule `accepted-proposals-only`).
     pub(super) fn approve(&mut self, number: Slot, view: View, digest: Digest) {
         let kept = self.proposed.get_mut(&number).into_iter().flatten();
         kept.filter(|it| (it.view, it.digest) == (view, digest))
@@ -232,8 +232,8 @@ impl<V: Voting> Dqbft<V> {
         Some((instance, vote.header, command.clone().filter(|_| is_awaited)?))
     }
 
-    /// R6: the proposal counts even if its lane ignored it, because the lane holds another proposal
-    /// or has left the view.
+    /// Takes a proposal that a slot waits for, even if its lane ignored it because the lane holds
+    /// another proposal or has left the view (rule `reference-needs-proposal`).
     pub(super) fn take_awaited(
         &mut self,
         now: Time,

@@ -10,27 +10,24 @@
 //!
 //! # Rules
 //!
-//! - **R1** Only the lane's own decision says what a reference means. A replica that lacks the
-//!   decision waits, and learns it through the lane's retransmission.
-//! - **R2** A reference counts if it names the lane's next position, which then advances by one.
-//!   Any other reference has no effect; that is normal after a view change of the order. A slot
-//!   refers to each lane at most once, so a lane needs no more positions than the log has slots,
-//!   and the order's window also bounds each lane's.
-//! - **R3** A backup refuses a fresh slot whose references do not continue the lower slots of its
-//!   view. If it lacks a lower slot, it waits for that.
-//! - **R4** A backup votes for whatever the order's new view implies, without any condition.
-//! - **R5** The order's primary serves every proposal and decision that it refers to, because a
-//!   lane's leader may have sent it to nobody else.
-//! - **R6** A backup votes for a fresh reference only if it has seen that proposal in some view of
-//!   the lane, or knows that it was decided. If the lane decides something else, the reference
-//!   executes nothing, and the owner proposes its batch again.
-//! - **R7** A lane's leader makes the lane decide every position that a decided slot refers to,
-//!   with a no-op if necessary. That includes slots that it learns of after its view began.
-//! - **R8** Probation follows from the log ([`quorate_types::lanes::Probation`]). It begins with a
-//!   reference that names a higher view of its lane. During probation a backup votes only for
-//!   positions that the lane has decided, so an owner that fails again delays nobody. A backup does
-//!   the same if the primary has not mentioned a lane's new view for half a view timeout.
-//! - **R9** A proposal counts for R6 only if the replica has its whole batch and has accepted it.
+//! The named rules are in `docs/internals/rules.md`.
+//!
+//! - Only the lane's own decision says what a reference means (rule `lane-decides`).
+//! - A reference counts only if it names the lane's next position (rule `next-position-only`).
+//!   Other references are normal after a view change of the order. A slot refers to each lane at
+//!   most once, so a lane needs no more positions than the log has slots, and the order's window
+//!   also bounds each lane's.
+//! - A backup refuses a fresh slot whose references do not continue the lower slots of its view
+//!   (rule `references-continue`), but votes for whatever the order's new view implies
+//!   (rule `implied-references`).
+//! - A backup votes for a fresh reference only if it has seen and accepted the proposal, or knows
+//!   that it was decided (rule `reference-needs-proposal`, rule `accepted-proposals-only`). If the
+//!   lane decides something else, the reference executes nothing, and the owner proposes again.
+//! - The order's primary serves everything that it refers to (rule `primary-serves-references`),
+//!   and a lane's leader fills every referenced position (rule `leader-fills-references`).
+//! - After a lane's view change, backups vote only for its decided positions for a while, so an
+//!   owner that fails again delays nobody (rule `lane-probation`,
+//!   [`quorate_types::lanes::Probation`]).
 //! - The order's primary proposes an outcome of an external service in a slot of its own, without a
 //!   lane, and the replica judges it.
 //! - The verdict on a lane's batch depends only on the batch, not on clocks or state, so correct

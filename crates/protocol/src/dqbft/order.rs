@@ -54,8 +54,8 @@ impl<V: Voting> Dqbft<V> {
                     let judge = Effect::Judge { instance, slot, view, digest, proposal, fresh };
                     return out.push(judge);
                 }
-                // R4: a backup votes for what an earlier view may have decided, whatever it refers
-                // to.
+                // A backup votes for what an earlier view may have decided, whatever it refers to
+                // (rule `implied-references`).
                 let Some(batch) = proposal.filter(|_| fresh || seeded(Bug::ImpliedSlotJudged))
                 else {
                     let verdict = Verdict::Accepted;
@@ -133,8 +133,8 @@ impl<V: Voting> Dqbft<V> {
         }
     }
 
-    /// Assembles the slot for these references. Returns `None` while a lane's decision is missing
-    /// (R1).
+    /// Assembles the slot for these references (rule `next-position-only`). Returns `None` while a
+    /// lane's decision is missing (rule `lane-decides`).
     pub(super) fn assemble(&self, referenced: Option<&Batch>) -> Option<AssembledSlot> {
         let (mut lanes, mut batches, mut skips_own_batch) = (self.state.clone(), Vec::new(), false);
         // With trusted counters, no correct replica may have checked the slot's size (see `vet`).
@@ -192,7 +192,8 @@ impl<V: Voting> Dqbft<V> {
         })
     }
 
-    /// R7: a lane's leader makes the lane decide every position that a decided slot refers to.
+    /// As a lane's leader, makes the lane decide every position that a decided slot refers to
+    /// (rule `leader-fills-references`).
     pub(super) fn fill_referenced(&mut self, at: Moment, out: &mut Out<V>) {
         let Some((owner, through)) = self.waits_for() else { return };
         let Some(lane) = self.lanes.get(owner.position()) else { return };
@@ -227,8 +228,8 @@ impl<V: Voting> Dqbft<V> {
         true
     }
 
-    /// Applies R3, R6 and R8 to a fresh proposal. Returns `None` while something that may still
-    /// arrive is missing.
+    /// Judges a fresh proposal of the order (rule `references-continue`). Returns `None` while
+    /// something that may still arrive is missing.
     pub(super) fn verdict(&self, slot: Slot, pending: &PendingVerdict) -> Option<Verdict> {
         let Batch { items, .. } = &*pending.batch;
         if items.len() > self.lanes.len() {
@@ -254,13 +255,15 @@ impl<V: Voting> Dqbft<V> {
                 return Some(Verdict::Refused);
             };
             referenced.push(owner);
-            // R6: the lane need not decide this batch, but its leader must have proposed it.
+            // The lane need not decide this batch, but its leader must have proposed it
+            // (rule `reference-needs-proposal`).
             let lane = self.lanes.get(owner.position())?;
             let batch = lane.known(reference.number, &reference.digest)?;
             if view > View(0) && view <= lane.first_view() {
                 return Some(Verdict::Refused);
             }
-            // R8: a primary can neither invent a change of the lane's view, nor hide one for long.
+            // A primary can neither invent a change of the lane's view, nor hide one for long
+            // (rule `lane-probation`).
             let (probation, (changed, since)) = (lanes.probation_of(owner), lane.changed);
             let had_time =
                 pending.arrived.since(since).saturating_mul(2) > self.config.view_timeout;
@@ -282,10 +285,9 @@ impl<V: Voting> Dqbft<V> {
         })
     }
 
-    /// Vets a slot that R4 would force through on one replica's claim. A reference to nothing is
-    /// harmless (R2, R7). A future time is harmful, and so are more positions than a lane's window
-    /// has. So is a view far above the lane's, because no later fault of that lane would begin a
-    /// probation.
+    /// Vets a slot that a new view would imply on one replica's claim. A reference to nothing is
+    /// harmless. A future time is harmful, and so are more positions than a lane's window has. So
+    /// is a view far above the lane's, because no later fault of that lane would begin a probation.
     pub(super) fn vet(&self, at: Moment, slot: Slot, batch: &Batch) -> Verdict {
         let lanes: BTreeSet<u32> = references(Some(batch)).map(|(it, _)| it.instance).collect();
         if lanes.len() != batch.items.len() || lanes.len() > self.config.committee.n() {

@@ -64,9 +64,9 @@ impl<V: Voting> Dqbft<V> {
         }
     }
 
-    /// A slot that arrives long after a lane's view change waits for the lane's decision (R8). The
-    /// lane's leader fills that position, so that a lost message does not depose the order's
-    /// primary.
+    /// A slot that arrives long after a lane's view change waits for the lane's decision, as in
+    /// probation. The lane's leader fills that position, so that a lost message does not depose the
+    /// order's primary.
     fn fill_proposed(&mut self, at: Moment, out: &mut Out<V>) {
         let referenced = self.proposed.values().flat_map(|it| references(it.as_deref()));
         let free = referenced.map(|(reference, _)| *reference).filter(|it| {
@@ -82,8 +82,8 @@ impl<V: Voting> Dqbft<V> {
         }
     }
 
-    /// R5: asks the order's primary for missing proposals, because a lane's leader may have sent
-    /// them to nobody else.
+    /// Asks the order's primary for missing proposals, because a lane's leader may have sent them
+    /// to nobody else (rule `primary-serves-references`).
     fn ask_for_proposals(&self, out: &mut Out<V>) {
         let Some(primary) = self.primary.filter(|primary| *primary != self.config.me) else {
             return;

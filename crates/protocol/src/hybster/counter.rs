@@ -1,4 +1,5 @@
-//! Tracks this replica's trusted counter, and asks it for votes and moves.
+//! Tracks this replica's trusted counter, and asks it for votes and moves
+//! (rule `one-vote-per-counter-value`).
 
 use super::State;
 use crate::{

@@ -42,14 +42,14 @@ pub(super) struct Counters {
     pub(super) domain: Domain,
     keyring: MacKeyring,
     verifier: Arc<Verifier>,
-    /// By replica, with how often each was started.
+    /// Each replica's counter, and how often it was started.
     pub(super) counters: Arc<Mutex<Vec<(Counter, u8)>>>,
     permissive: bool,
     linear: bool,
 }
 
 impl Clone for Counters {
-    /// A copy of everything, so that two runs do not share counters.
+    /// Makes a deep copy, so that two runs do not share counters.
     fn clone(&self) -> Self {
         let mut copy = Self::new(u16::try_from(self.committee.n()).unwrap());
         (copy.permissive, copy.linear) = (self.permissive, self.linear);
@@ -76,7 +76,7 @@ impl Counters {
         Self { committee, domain, keyring, verifier, counters, permissive: false, linear: false }
     }
 
-    /// The same with a collector of votes.
+    /// The same cluster with a collector of votes.
     fn linear(n: u16) -> Self {
         Self { linear: true, ..Self::new(n) }
     }
@@ -206,7 +206,7 @@ impl Subject for Counters {
     }
 }
 
-/// A message with arbitrary numbers, whose signatures are valid as far as a vote key makes them.
+/// A message with arbitrary numbers. Only the signatures of its vote key are valid.
 fn garbage(world: &Counters, from: ReplicaId, random: &mut Random) -> Body<TestCommand> {
     fn number(random: &mut Random) -> u64 {
         match random.below(4) {

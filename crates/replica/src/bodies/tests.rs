@@ -98,7 +98,7 @@ fn a_body_crosses_a_link_once_in_however_many_messages() {
     }
 }
 
-/// The model has a body of two pieces, any order, any loss, silences, and three false messages.
+/// The model has a body of two pieces, any order, any loss, timeouts, and three forged messages.
 #[test]
 fn in_every_state_only_the_right_body_arrives_and_it_still_can() {
     let body = Body::new(Bytes::from_static(b"ab"));

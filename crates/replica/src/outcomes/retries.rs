@@ -21,7 +21,7 @@ pub struct Retries {
 }
 
 impl Retries {
-    /// No attempt has failed yet. The last attempt waits for `wait_max`.
+    /// Starts with the first attempt. The last attempt waits for `wait_max`.
     #[must_use]
     pub fn new(wait_max: Duration) -> Self {
         Self { wait_max, wait: Duration::ZERO, failed: 0, is_over: false }
@@ -51,24 +51,24 @@ impl Retries {
         self.is_over
     }
 
-    /// The current attempt differed from the log.
+    /// Records that the current attempt differed from the log.
     pub fn fail(&mut self) {
         self.is_over = self.is_last();
         self.failed = self.failed.saturating_add(1);
         self.wait_longer();
     }
 
-    /// The next attempt waits longer, though this one does not count as failed.
+    /// Makes the next attempt wait longer, without counting this one as failed.
     pub fn wait_longer(&mut self) {
         self.wait = self.wait.saturating_mul(WAIT_FACTOR).max(WAIT_MIN).min(self.wait_max);
     }
 
-    /// The next attempt is the last one, with the longest wait.
+    /// Makes the next attempt the last one, with the longest wait.
     pub fn skip_to_last(&mut self) {
         self.wait = self.wait_max;
     }
 
-    /// The last attempt goes on, or is made once more.
+    /// Allows the last attempt to continue, or to run again.
     pub fn resume(&mut self) {
         self.is_over = false;
     }

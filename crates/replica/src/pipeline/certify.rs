@@ -2,7 +2,8 @@
 //!
 //! The certifier verifies a cosignature only if it has executed the slot and still lacks a quorum.
 //! It verifies each one strictly and separately, because the signature goes into a proof. A
-//! certified head is also the engine's stable checkpoint.
+//! certified head is also the engine's stable checkpoint. A response leaves only with such a head
+//! (rule `no-forged-answer`, rule `no-lost-answer`).
 
 use crate::{
     config::Config,

@@ -2,7 +2,7 @@
 //!
 //! Every replica executes the same slots and reaches the same [`StateRecord`]. The same code
 //! replays a log after a restart, in state transfer and in an audit. A repeated request changes
-//! nothing, so the log alone leads from one state root to the next.
+//! nothing, so the log alone leads from one state root to the next (rule `log-determines-state`).
 
 use crate::{
     bodies::LARGE_BYTES,
@@ -679,7 +679,7 @@ const CHAIN: &[u8] = b"outcomes";
 /// Once a slot's responses have this many bytes, it gives no further large response.
 const SLOT_ANSWERS_BYTES_MAX: usize = 256 << 20;
 
-/// The seed that a service sees, as `proof.md` defines it.
+/// The seed that a service sees, as `docs/reference/proof.md` defines it.
 #[must_use]
 pub fn seed(chain: &Chain, index: Index, request: &Request) -> Digest {
     let index = index.0.to_be_bytes();

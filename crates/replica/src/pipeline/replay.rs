@@ -1,4 +1,5 @@
-//! The replay table: remembers executed requests by client and key, so that each runs at most once.
+//! The replay table: remembers executed requests by client and key, so that each runs at most once
+//! (rule `bounded-deduplication`).
 //!
 //! The table is replicated state, so all replicas decide equally, also after a restart. It
 //! remembers a request for a fixed number of entries. It remembers a signed request for at least

@@ -1,4 +1,4 @@
-//! Lets a replica that lost its disk vote again.
+//! Lets a replica that lost its disk vote again (rule `rejoin-before-voting`).
 //!
 //! Without its vote log, the replica does not know what it voted for. So it asks all peers for
 //! their progress, and derives two bounds from a quorum of reports:

@@ -1,4 +1,5 @@
-//! State transfer: fetches and verifies what a lagging or empty replica lacks.
+//! State transfer: fetches and verifies what a lagging or empty replica lacks
+//! (rule `verified-transfer`).
 //!
 //! The replica trusts only certificates. Given one above its own state, it fetches the log in
 //! pages, and verifies each page against the certified head with one inclusion path. If it lags a

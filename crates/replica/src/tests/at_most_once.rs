@@ -35,7 +35,7 @@ fn another_request_under_a_used_key_is_an_ordered_422_and_leaves_the_first_answe
     let other = Request { salt: Salt([9; 16]), ..put(1, "a", "another") };
     let second = slot(&mut execution, 2, std::slice::from_ref(&other));
     assert_eq!(status(&second, 0), 422);
-    // Proposed again, by the next primary: the same answer, not a second one.
+    // The next primary proposes it again. It gets the same answer, and is not executed twice.
     let third = slot(&mut execution, 3, &[other]);
     assert_eq!((third.results[0].index, third.results[0].fresh), (Index(2), false));
     let retry = Request { salt: Salt([8; 16]), ..put(1, "a", "v") };
@@ -168,7 +168,7 @@ fn a_table_full_of_young_signed_requests_answers_503_and_executes_nothing() {
     slot(&mut execution, 1, &[signed(1, now_s), signed(2, now_s)]);
     let third = slot(&mut execution, 2, &[signed(3, now_s)]);
     assert_eq!(status(&third, 0), 503);
-    // An unsigned one has its own room.
+    // Unsigned requests have their own limit.
     assert_eq!(status(&slot(&mut execution, 3, &[put(4, "u", "v")]), 0), 201);
     // Later there is room again, and the refused request may come again under its key.
     assert_eq!(status(&slot(&mut execution, 700_000, &[signed(3, now_s + 700)]), 0), 204);
@@ -226,7 +226,8 @@ fn ordered(execution: &Execution, after_ms: u64, since: Index, request: &Request
     Ordered::new(execution.record().slot.next(), Some(Arc::new(batch)))
 }
 
-/// A gateway that is cut off forwards what it held as soon as it is back, answered long ago or not.
+/// A gateway that was cut off forwards its requests when it is back, even if they were answered
+/// long ago.
 #[test]
 fn a_request_that_outlives_the_table_takes_effect_at_most_once() {
     for between in 0..30_u8 {

@@ -1,4 +1,4 @@
-//! What a replica does with requests that the primary has not ordered yet.
+//! Tests of requests that the primary has not ordered yet.
 
 use super::*;
 use crate::{

@@ -117,8 +117,7 @@ fn an_answer_is_kept_for_a_while_after_its_slot_is_certified() {
     assert!(!outcomes.wants(&ask, Slot(100)));
 }
 
-/// A replica that lags by more than a window hears of an outcome once, and of another one for the
-/// same slot later.
+/// A replica that lags by more than a window sees one outcome for a slot, and later another one.
 #[test]
 fn the_first_outcome_for_a_slot_counts_however_far_ahead_it_came() {
     let outcome = |answers: [Option<u8>; 3]| {

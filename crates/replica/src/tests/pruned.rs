@@ -52,7 +52,7 @@ fn log() -> (Vec<LogItem>, Arc<StableCertificate>) {
     (log, last.unwrap())
 }
 
-/// Answers questions from the log of a peer with these seals.
+/// Answers requests from the log of a peer with these seals.
 fn serve(log: &[LogItem], seals: &[(u64, Signatures)], question: &Sync) -> Option<Sync> {
     let (from, size, entries) = match *question {
         Sync::AskPage { from, size } => (from, size, false),

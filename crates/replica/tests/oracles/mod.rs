@@ -10,13 +10,13 @@ use quorate_protocol::wire;
 use quorate_replica::Message;
 use quorate_types::{Batch, Wire};
 
-/// What PBFT replicas send each other.
+/// A message between PBFT replicas.
 pub type Peer = Message<wire::Message<Batch>>;
 
-/// What a PBFT replica keeps.
+/// A record of a PBFT replica.
 pub type Record = quorate_replica::Record<wire::Record<Batch>>;
 
-/// No frame is longer.
+/// The maximum size of a frame.
 const FRAME_BYTES_MAX: usize = 1 << 24;
 
 /// Checks that a message has only one encoding, that listing its claims never panics, and that a

@@ -27,7 +27,7 @@ fn a_byzantine_replica_stops_nobody() {
     ];
     for seed in 0..6 {
         for behaviour in &behaviours {
-            // r0 leads the order, r3 its lane alone.
+            // r0 leads the order and its lane. r3 leads only its lane.
             for replica in [0, 3] {
                 let behaviours = [(replica, behaviour.clone())];
                 conformance::tolerates_byzantine(Cluster::new(4), seed, &behaviours);
@@ -59,8 +59,7 @@ fn a_leader_that_sends_only_to_the_orders_primary_deposes_only_itself() {
     }
 }
 
-/// Of five or more, neither half is a quorum: the lane decides neither proposal.
-/// Checks rule `reference-needs-proposal`.
+/// With five or more replicas, neither half is a quorum, so the lane decides neither proposal.
 #[test]
 fn an_equivocating_lane_leader_does_not_depose_the_orders_primary() {
     for (n, byzantine) in [5, 6, 7].into_iter().flat_map(|n| (1..n).map(move |it| (n, it))) {
@@ -110,7 +109,7 @@ fn only_the_lanes_decision_determines_what_a_reference_executes() {
     let batch = Some(Arc::new(Cluster::new(4).command(1)));
     engine.lanes[2].decided.insert(Slot(1), (reference.digest, batch.clone()));
     assert_eq!(engine.assemble(Some(&named)).unwrap().command, batch);
-    // Another batch, or a no-op.
+    // The lane decides another batch, or a no-op.
     for decided in [batch, None] {
         engine.lanes[2].decided.insert(Slot(1), (Digest([3; 32]), decided));
         let joined = engine.assemble(Some(&named)).unwrap();
@@ -274,7 +273,7 @@ fn an_accepted_proposal_is_ordered_whatever_its_lane_decides() {
     let other = Reference { digest: Digest([3; 32]), ..reference };
     assert_eq!(engine.verdict(Slot(1), &pending_verdict(other)), None, "its lane never had it");
     assert_eq!(engine.verdict(Slot(1), &pending_verdict(reference)), Some(Verdict::Accepted));
-    // The lane changed its view and decided on nothing: the vote stays, and nothing runs.
+    // The lane changed its view and decided a no-op. The vote stays, and nothing is executed.
     engine.lanes[2].decided.insert(reference.number, (Digest([9; 32]), None));
     assert_eq!(engine.verdict(Slot(1), &pending_verdict(reference)), Some(Verdict::Accepted));
     let joined = engine.assemble(Some(&pending_verdict(reference).batch)).unwrap();

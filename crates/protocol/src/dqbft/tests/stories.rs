@@ -1,23 +1,23 @@
-//! The stories of `testdata/lanes`: what becomes of requests when lanes, the order, or both fail.
-//! They are told as those of one engine are ([`crate::pbft::tests::stories`]), and in fewer words:
-//! the state of every replica in the end.
+//! Runs the stories in `testdata/lanes`, which show what happens to requests when lanes, the order,
+//! or both fail. They have the format of [`crate::pbft::tests::stories`], but print only the
+//! replicas' final states.
 //!
 //! | command | what it does |
 //! |---|---|
-//! | `submit 4` | so many further requests, spread over the lanes |
+//! | `submit 4` | submits this many requests, spread over the lanes |
 //! | `run 300ms` | time passes |
-//! | `settle` | the same, until all requests are in the log of all replicas that are up |
+//! | `settle` | time passes until all running replicas have all requests in their logs |
 //! | `crash r2`, `start r2` | r2 loses what was not synced; it starts from its disk |
-//! | `cut r3`, `heal r3` | no message to or from r3 gets through; they do again |
+//! | `cut r3`, `heal r3` | disconnects r3; reconnects it |
 //! | `depose` | all replicas suspect the order's primary |
-//! | `whisper r3 r0` | from now on, r3 sends what it proposes to r0 alone |
+//! | `whisper r3 r0` | from now on, r3 sends its proposals only to r0 |
 //! | `propose r2` | r2 proposes one request, which nobody retries |
 //! | `depose r2` | all replicas suspect the leader of r2's lane |
-//! | `lose order.Prepare`, `lose lane.NewView r0` | such messages are lost; those to r0 |
-//! | `lose order.Prepare 1`, `stop-losing` | those about position 1 are lost; none are any more |
-//! | `rename r2` | r0, the order's primary, names the first position of r2's lane again |
-//! | `log` | each slot, and the lanes' positions after it |
-//! | `show` | the state of every replica |
+//! | `lose order.Prepare`, `lose lane.NewView r0` | such messages are lost; only those to r0 |
+//! | `lose order.Prepare 1`, `stop-losing` | only those about position 1; ends all loss |
+//! | `rename r2` | r0, the order's primary, refers to position 1 of r2's lane again |
+//! | `log` | prints each slot, and the lanes' positions after it |
+//! | `show` | prints the state of every replica |
 
 use super::*;
 use crate::{
@@ -25,7 +25,7 @@ use crate::{
     wire::Status,
 };
 
-/// How long everything may take in the end.
+/// The time limit for `settle`.
 const LIMIT: Duration = Duration::from_secs(60);
 
 struct Stage {

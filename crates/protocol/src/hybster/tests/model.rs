@@ -128,7 +128,7 @@ impl State {
                 output
                     .filter(|it| keeps(&base.summary, it))
                     .for_each(|it| it.insert_into(pending_keys));
-                // Not established, since somebody's acknowledgement is missing.
+                // The view is not established, because an acknowledgement is missing.
                 next.push(state.clone());
             }
             state.enter(&establish(summary), &mut next);
@@ -161,7 +161,7 @@ impl State {
     }
 }
 
-/// How many states there are before each of so many changes of view, or what goes wrong.
+/// Returns the number of states before each view change, or the violated property.
 fn explore(changes: u64, keeps: Keeps) -> Result<usize, &'static str> {
     let (view, keys) = (View(FIRST), (0..3).map(|it| Some(key(it))).collect());
     let (stable, implied) = (Slot(0), Vec::new());

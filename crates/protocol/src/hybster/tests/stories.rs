@@ -1,4 +1,4 @@
-//! What a Byzantine replica tries with its counter, and what becomes of counters that are lost.
+//! Tests of a Byzantine replica that misuses its counter, and of lost counters.
 
 use super::*;
 use history::HistoryRules;
@@ -6,7 +6,7 @@ use quorate_crypto::counter::{self, Operation};
 
 const LONG: Duration = Duration::from_secs(60);
 
-/// Three replicas in view 3, in which r0 leads; their counters are the world's.
+/// Three replicas in view 3, which r0 leads. They use the cluster's counters.
 pub(super) struct Fixture {
     pub(super) cluster: Counters,
     pub(super) rules: HistoryRules,
@@ -121,8 +121,8 @@ impl Fixture {
     }
 }
 
-/// r0 and r1 commit in view 3, and nobody hears of view 4. r0 moves its counter on and, together
-/// with r2, which was away, claims that nothing happened.
+/// r0 and r1 commit in view 3, and nobody learns of view 4. r0 moves its counter forward. Then r0
+/// and r2, which was offline, claim that nothing happened.
 #[test]
 fn a_commit_survives_views_that_were_skipped() {
     let fixture = Fixture::new();
@@ -214,7 +214,7 @@ fn a_restarted_counter_votes_again_and_the_others_continue_meanwhile() {
         network.submit(20..30);
         assert!(network.run_until(LONG, |it| it.is_served() && it.is_caught_up()));
         network.run_for(LONG);
-        // Now it has to vote: one of the others is gone.
+        // One of the others is down, so the cluster needs its vote.
         network.crash(ReplicaId(0));
         network.submit(30..40);
         assert!(network.run_until(LONG, Network::is_served), "seed {seed}: r2 does not vote");
@@ -253,7 +253,7 @@ fn a_counter_certifies_one_vote_per_view_and_slot() {
     assert_eq!(fixture.cluster.attest(ReplicaId(1), &request), Err(refused));
 }
 
-/// It heard only later that view 3 was established, and never voted there.
+/// It learned only later that view 3 was established, and never voted there.
 #[test]
 fn a_replica_that_skipped_an_established_view_can_use_it_as_its_base() {
     let fixture = Fixture::new();

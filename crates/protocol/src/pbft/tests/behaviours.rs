@@ -1,10 +1,10 @@
-//! Byzantine replicas: what they can do is slow things down, and some of it convicts them.
+//! Byzantine replicas can only slow the cluster down, and some behaviours convict them.
 
 use super::{rig::*, *};
 use crate::Accusation;
 use std::time::Duration;
 
-/// A cluster in which the given replicas do their behaviours from the start, under load.
+/// Runs a cluster under load in which these replicas are Byzantine from the start.
 fn with(n: u16, seed: u64, behaviours: &[(u16, Behaviour)]) -> Network<MacCluster> {
     conformance::tolerates_byzantine(MacCluster::new(n), seed, behaviours)
 }

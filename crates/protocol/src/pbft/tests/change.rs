@@ -359,7 +359,7 @@ fn slots_below_a_lost_certified_state_are_voted_on_again() {
     rig.receive(1, rig.prepare(1, 0, 1, 5));
     rig.receive(2, rig.prepare(2, 0, 1, 5));
     rig.handle(Input::Stable(stable(1)));
-    // Power is lost, and with it the state after slot 1. The votes are still there.
+    // A power failure loses the state after slot 1, but not the votes.
     rig.restart();
     rig.receive(1, Body::Stable(Arc::new(certificate(Slot(1)))));
     let mut output = Vec::new();
@@ -372,7 +372,7 @@ fn slots_below_a_lost_certified_state_are_voted_on_again() {
     let effects = rig.handle(Input::Change { to: View(1) });
     let Some(Body::ViewChange(view_change)) = sent(&effects).into_iter().next() else { panic!() };
     assert_eq!((view_change.stable, view_change.prepared.len()), (Slot(0), 1));
-    // The others are no better off, so the slot is proposed again, and decided.
+    // The others lost it too, so the slot is proposed and decided again.
     let new_view = rig.new_view(1, view_changes(&rig, 1, view_change.prepared));
     rig.receive(1, Body::NewView(new_view));
     let body = rig.propose(1, 1, 5);
@@ -415,7 +415,7 @@ fn a_view_change_counts_as_a_suspicion() {
 fn a_replica_that_left_alone_is_followed_after_a_delay_that_doubles() {
     let mut rig = Rig::new(4, 0);
     let status = |rig: &Rig, view, active| Status { view: View(view), active, ..rig.status() };
-    // A Byzantine replica, always one view ahead and never in it.
+    // A Byzantine replica always moves one view ahead, and never enters it.
     let mut waits = Vec::new();
     for round in 0..3 {
         let view = rig.engine.view().0;
@@ -454,7 +454,7 @@ fn a_replica_that_left_alone_is_followed_after_a_delay_that_doubles() {
 #[test]
 fn a_replica_stops_when_it_sees_an_own_vote_that_its_records_lack() {
     let forgot = "accuse(r0, forgot-own-vote)";
-    // Its own Commit in a decision.
+    // A decision contains its own Commit.
     let mut rig = Rig::new(4, 0);
     let all = rig.cluster.committee.replicas();
     let decided = rig.decided_by(all, 0, 1, 5);
@@ -464,13 +464,13 @@ fn a_replica_stops_when_it_sees_an_own_vote_that_its_records_lack() {
         "returned(1)",
         "and does nothing more"
     );
-    // Its own ViewChange in a NewView.
+    // A NewView contains its own ViewChange.
     let mut rig = Rig::new(4, 0);
     let mut known = view_changes(&rig, 1, Vec::new());
     known[2] = rig.view_change(0, 1, Vec::new());
     let new_view = Body::NewView(rig.new_view(1, known));
     assert_eq!(summary(&rig.receive(1, new_view.clone())), format!("{forgot} room(0)"));
-    // One that it does know of means nothing.
+    // A vote that is in its records has no effect.
     let mut rig = Rig::new(4, 0);
     rig.handle(Input::Change { to: View(1) });
     assert!(summary(&rig.receive(1, new_view)).contains("enter(1)"));

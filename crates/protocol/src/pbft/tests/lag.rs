@@ -210,7 +210,7 @@ fn votes_that_nobody_needs_any_more_do_not_fill_a_replica_that_lags() {
     }
     assert!(is_within_bounds(&rig), "{:?}", rig.engine.queue_usage());
     assert!(rig.wants(3, rig.commit(3, 0, 1_001, 5)) && !rig.wants(3, rig.commit(3, 0, 984, 5)));
-    // And the others go on, while the state is on its way.
+    // The others continue while the state is being transferred.
     for slot in (1_000..2_000).step_by(4) {
         rig.handle(stable(slot));
         for slot in slot..=slot + 8 {

@@ -77,19 +77,19 @@ use std::{
     time::Duration,
 };
 
-/// What is checked.
+/// The parameters of one check.
 #[derive(Clone)]
 struct Setting {
     cluster: MacCluster,
     byzantine: ReplicaId,
     slots: u64,
-    /// Views below this one are entered.
+    /// Replicas enter only views below this one.
     views: u64,
-    /// How often replicas restart, all together.
+    /// The total number of restarts.
     restarts: u8,
-    /// How often a proposal is refused, all together.
+    /// The total number of refused proposals.
     refusals: u8,
-    /// Whether votes are delivered before their view opens, too.
+    /// Whether votes are also delivered before their view starts.
     early: bool,
     /// The most quiet deliveries in one burst.
     quiet: usize,
@@ -282,7 +282,7 @@ struct CheckResult {
     unique: usize,
     depth: usize,
     seconds: f64,
-    /// The locals and messages behind the states.
+    /// The number of replica states and messages.
     size: String,
     observed: BTreeSet<[Observation; 3]>,
     examples: BTreeSet<&'static str>,
@@ -329,7 +329,7 @@ impl Reporter<ClusterModel> for CheckResult {
     }
 }
 
-/// What a bug must lead to.
+/// A seeded bug must violate one of these properties.
 const HARMFUL_VIOLATIONS: [&str; 2] = ["agreement", "what is committed was proposed"];
 
 /// Checks every state, or those within a number of bursts. It stops at the first violation or, with
@@ -346,7 +346,7 @@ fn check(setting: Setting) -> CheckResult {
         .target_max_depth(bursts)
         .finish_when(ends);
     let mut result = CheckResult::default();
-    // One thread: the shortest run is found first, and the counts are the same each time.
+    // With one thread the shortest run is found first, and the counts are reproducible.
     let _ = checker.spawn_bfs().report(&mut result).join();
     let CheckResult { generated, unique, depth, seconds, size, .. } = &result;
     let extent = if bursts == usize::MAX { "all" } else { "bounded" };

@@ -118,7 +118,7 @@ fn the_proof_that_comes_with_a_commit_convinces_any_other_engine() {
         panic!("{}", summary(&effects))
     };
     let body = decided.body.clone();
-    // One that took no part in it: it would know its own vote.
+    // Use a replica that did not vote. A voter would recognise its own vote.
     let mut other = Rig::new(4, 0);
     other.handle(Input::Change { to: View(9) });
     assert_eq!(commits(&other.receive(1, body)), [(1, Some(5))], "in any view, from anybody");
@@ -287,7 +287,7 @@ fn a_message_of_another_instance_means_nothing() {
     let delivery = other.cluster.verified(ReplicaId(0), message.clone()).unwrap();
     let Delivery { signer, via, message: verified } = delivery;
     assert_eq!(summary(&rig.handle(Input::Message { signer, via, message: verified })), "");
-    // Its signature covers the instance, so it cannot be passed off as ours.
+    // Its signature covers the instance, so it is invalid in this one.
     let passed_off = Message { instance: 0, ..message };
     assert!(rig.cluster.verified(ReplicaId(0), passed_off).is_none());
 }

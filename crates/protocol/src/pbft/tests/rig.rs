@@ -47,7 +47,7 @@ impl Rig {
         self.restart_at(Stable::genesis())
     }
 
-    /// The same, with the state after a slot still on disk.
+    /// Restarts the replica with the state after a slot still on disk.
     pub(super) fn restart_at(&mut self, stable: Stable) -> Effects {
         self.engine = self.cluster.pbft(self.me);
         let records = self.records.clone();
@@ -128,7 +128,7 @@ impl Rig {
         }
     }
 
-    /// What the others decided without this replica.
+    /// A decision that the others made without this replica.
     pub(super) fn decided(&self, view: u64, slot: u64, word: u64) -> Decided<TestCommand> {
         let others = self.cluster.committee.replicas().filter(|it| *it != self.me);
         self.decided_by(others, view, slot, word)

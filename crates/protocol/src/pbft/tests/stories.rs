@@ -1,16 +1,16 @@
-//! The stories of `testdata`: files to be read, in which each command is followed by what the
-//! replicas then do. They are played on a [`Stage`], whose documentation lists the commands.
+//! Runs the stories in `testdata`. A story is a readable file in which commands are followed by
+//! what the replicas then do. [`Stage`] runs them, and its module lists the commands.
 //!
 //! ```text
-//! # What a comment says stays as it is.
+//! # A rewrite keeps comments.
 //! propose r0 a
 //! deliver PrePrepare
 //! ----
-//! what happens, up to the next empty line
+//! the output, up to the next empty line
 //! ```
 //!
-//! `QUORATE_REWRITE=1 cargo test -p quorate-protocol stories` rewrites the outputs; the
-//! difference is then read before it is committed.
+//! `QUORATE_REWRITE=1 cargo test -p quorate-protocol stories` rewrites the outputs. Review the
+//! difference before you commit it.
 
 mod stage;
 mod text;
@@ -22,7 +22,7 @@ use std::{fs, path::Path};
 const SEPARATOR: &str = "----";
 const UNFINISHED: &str = "the commands above have no outcome: a line of ---- is missing";
 
-/// Where a line of a story belongs.
+/// The part of a story that a line belongs to.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Part {
     Between,

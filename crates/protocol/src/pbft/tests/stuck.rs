@@ -38,7 +38,7 @@ fn a_view_gets_its_full_time_after_failed_state_transfers() {
     for view in [1, 2, 3] {
         rig.handle(Input::Change { to: View(view) });
         rig.opened(0);
-        // All others are as stuck.
+        // All other replicas are stuck too.
         rig.receive(2, rig.suspicion());
         let mut time = Duration::ZERO;
         while rig.engine.view().0 == view && time < Duration::from_secs(30) {
@@ -135,7 +135,7 @@ fn a_stuck_primary_waits_for_more_view_changes_and_takes_the_lowest() {
     let Some(Body::NewView(new_view)) = sent(&effects).into_iter().next() else { panic!() };
     let chosen = choose(&new_view.view_changes, digest_of::<TestCommand>(None));
     assert_eq!((chosen.stable.slot, chosen.implied), (Slot(8), [(Slot(9), digest(9))].into()));
-    // Where no more come, the view is opened all the same.
+    // If no more messages arrive, the view starts anyway.
     let mut rig = Rig::new(4, 1);
     rig.receive(2, Body::Stable(Arc::new(certificate(Slot(9)))));
     rig.fail_state_transfers();

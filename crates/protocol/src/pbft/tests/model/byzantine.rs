@@ -92,7 +92,7 @@ impl Adversary<'_> {
         }
     }
 
-    /// Every decision that there are Commits for, and with one vote less.
+    /// Builds every decision from the available Commits, and each with one vote too few.
     fn decide(&mut self) {
         let quorum = self.quorum();
         for ((phase, header), ballots) in &self.votes {
@@ -112,7 +112,7 @@ impl Adversary<'_> {
         self.setting.cluster.committee.quorum()
     }
 
-    /// The certificates for a slot that can be made of so many votes, of views before this one.
+    /// The slot's certificates from earlier views that can be built from this many votes.
     fn certificates(&self, slot: Slot, before: View, votes: usize) -> Vec<Prepared> {
         let proposals = self.votes.iter().filter(|((phase, header), _)| {
             *phase == Phase::PrePrepare && header.slot == slot && header.view < before

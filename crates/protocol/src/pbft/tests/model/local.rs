@@ -12,7 +12,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-/// What can happen to a replica.
+/// An event at one replica.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Event {
     /// A client's command reaches the primary.
@@ -21,15 +21,14 @@ pub(super) enum Event {
     Change,
     /// It crashes between two inputs, and starts again from its records.
     Restart {
-        /// Whether records that no barrier followed were written all the same.
+        /// Whether records after the last barrier survive.
         notes: bool,
     },
     /// A message arrives, and the replica accepts any proposal in it.
     Deliver(MessageId),
-    /// The same, but what it proposes is refused.
+    /// Like `Deliver`, but the replica refuses the proposal.
     Refuse(MessageId),
-    /// The same as `Deliver`, but the replica crashes when it has written so many records, and
-    /// starts again.
+    /// Like `Deliver`, but the replica crashes after writing this many records, and restarts.
     Crash(MessageId, usize),
 }
 
@@ -65,7 +64,7 @@ impl Event {
     }
 }
 
-/// What no correct replica does.
+/// A violation of the protocol by a correct replica.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Violation {
     Panics,
@@ -89,13 +88,13 @@ pub(super) struct ReplicaState {
     pub(super) me: ReplicaId,
     engine: Pbft<TestCommand>,
     records: Vec<Record<TestCommand>>,
-    /// How many of them are behind a barrier.
+    /// The number of records before the last barrier.
     durable: usize,
     /// Every message that it has signed and sent.
     pub(super) sent: BTreeSet<MessageId>,
     /// The digests of its own proposals.
     pub(super) proposed: BTreeSet<Digest>,
-    /// With the view in which it was decided.
+    /// The committed commands, each with the view that decided it.
     pub(super) committed: BTreeMap<Slot, (View, Digest)>,
     /// It committed a command that a NewView carried into its view.
     pub(super) carried: bool,
@@ -213,7 +212,8 @@ impl ReplicaState {
         Some(transition.local)
     }
 
-    /// A message is handled whether or not it is wanted: it may have been when it was checked.
+    /// The engine handles even an unwanted message, because it may have wanted it during
+    /// verification.
     fn receive<'a>(
         &self,
         number: MessageId,
@@ -247,7 +247,7 @@ impl ReplicaState {
     pub(super) fn observation(&self, table: &MessageTable) -> String {
         let slots = self.engine.state().slots.iter();
         let decided = slots.filter_map(|(slot, state)| Some((*slot, state.decided_digest()?)));
-        // Names, because numbers are not the same in another check.
+        // Uses names, because the numbers differ between checks.
         let sent: BTreeSet<&str> =
             self.sent.iter().map(|number| table.message(*number).name.as_str()).collect();
         let state_text = (
@@ -326,7 +326,8 @@ impl ReplicaState {
         plain.leave_view(self.engine.state().config.committee);
         let prepared = plain.prepared.take().as_ref().map(messages::certified);
         let decided = plain.decided.take().map(|(header, _)| header);
-        // Prepares that can still make a certificate, Commits that can still decide.
+        // Only Prepares that can still form a certificate matter, and Commits that can still
+        // decide.
         let waits = decided.is_none_or(|header| header.view < view) && !state.is_prepared_in(view);
         let prepares = waits.then_some(&state.votes.prepares);
         let commits = decided.is_none().then_some(&state.votes.commits);
@@ -459,7 +460,7 @@ impl Transition<'_> {
         let local = &mut self.local;
         let last = local.committed.last_key_value().map_or(Slot(0), |(slot, _)| *slot);
         match local.committed.get(&slot) {
-            // It starts again.
+            // The replica restarts.
             Some((_, known)) if *known == digest => return,
             Some(_) => local.violation = Some(Violation::CommitsConflicting),
             None if slot != last.next() || decided.header.digest != digest => {

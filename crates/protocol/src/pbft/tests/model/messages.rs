@@ -54,7 +54,7 @@ impl MessageTable {
     }
 }
 
-/// The command of that number as a letter, the no-op as a dash.
+/// Formats a command as a letter, and the no-op as a dash.
 pub(super) fn letter(digest: Digest) -> char {
     let word = |word| digest_of(Some(&TestCommand(word))) == digest;
     let letters = ('a'..='f').zip(1..);
@@ -65,7 +65,7 @@ fn header(header: Header) -> String {
     format!("v{} s{} {}", header.view, header.slot, letter(header.digest))
 }
 
-/// A certificate, with how many signed it if those are no quorum.
+/// Formats a certificate, with the number of signers if they are no quorum.
 pub(super) fn certified(prepared: &Prepared) -> String {
     let votes = (prepared.prepares.len() + 1).min(3);
     format!("{} by {votes}", header(prepared.header))
@@ -88,7 +88,7 @@ pub(super) fn new_view(config: &OrderingConfig, new_view: &NewView) -> String {
     format!("NewView v{view} by {by} [{slots}] of {}{valid}", signers.join("+"))
 }
 
-/// What distinguishes a message from others.
+/// Returns the name that identifies a message.
 pub(super) fn name(config: &OrderingConfig, body: &Body<TestCommand>) -> String {
     let vote =
         |word: &str, vote: &Vote| format!("{word} {} by {}", header(vote.header), vote.signer);

@@ -67,7 +67,7 @@ impl Space {
         format!("{locals} states of a replica, {messages} messages")
     }
 
-    /// A burst in words.
+    /// Describes a burst.
     pub(super) fn describe(&self, burst: &Burst) -> String {
         let events: Vec<String> = burst.events.iter().map(|it| it.describe(&self.table)).collect();
         format!("{}: {}", self.local(burst.to).me, events.join(" | "))
@@ -101,7 +101,7 @@ impl Space {
         self.observations[id as usize]
     }
 
-    /// Where an event leads, if it makes a difference.
+    /// The state after an event, if the event has an effect.
     fn step(&mut self, from: StateId, event: Event) -> Option<StateId> {
         let steps = &mut self.steps[from as usize];
         let at = event.id();

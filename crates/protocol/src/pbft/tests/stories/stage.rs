@@ -1,26 +1,26 @@
-//! Four replicas, each in a `Rig`, and the messages between them, which go where and when a
-//! story says. Nothing is random; verdicts are given and records are written at once.
+//! Four replicas, each in a `Rig`, and the messages between them. The story decides where and when
+//! each message arrives. Nothing is random, and verdicts and writes take no time.
 //!
 //! | command | what it does |
 //! |---|---|
 //! | `propose r0 a b` | r0 is given commands to order, each a letter |
-//! | `deliver Prepare s1 from r1 to r2 r3` | messages in transit arrive; each part may be left out |
+//! | `deliver Prepare s1 from r1 to r2 r3` | messages in transit arrive; each part is optional |
 //! | `drop ...` | such messages are lost |
-//! | `contradict ...` | their sender sends, with its own signature, the contrary instead |
-//! | `settle` | all arrives, and the answers, until it is quiet; told where it changes something |
+//! | `contradict ...` | their sender signs and sends a conflicting message instead |
+//! | `settle` | delivers messages until none is left; prints those that change something |
 //! | `tick 200ms` | time passes and timers fire, nothing arrives |
-//! | `run 5s` | time passes and everything arrives at once; only what matters in the end is told |
+//! | `run 5s` | time passes and everything arrives at once; prints only milestones |
 //! | `suspect r1 r2` | these replicas suspect the primary |
 //! | `leave r1 1` | r1 leaves for view 1, on its own |
-//! | `judge r1 untimely` | what r1's judge says from now on: `accepted`, `refused`, `untimely` |
+//! | `judge r1 untimely` | r1's verdict from now on: `accepted`, `refused`, `untimely` |
 //! | `certify 2 r0 r1` | these, or all that are up, learn that the state after s2 is certified |
-//! | `crash r0` | power is lost, and with it the state and what was noted and not yet synced |
+//! | `crash r0` | r0 loses power, its state and its unsynced records |
 //! | `restart r0` | r0 starts from its records |
 //! | `resume r0 8` | the same, and the state after s8 was on its disk |
 //! | `lose-disk r0` | r0's records are gone |
-//! | `cut r3`, `heal r3` | no message to or from r3 gets through; they do again |
-//! | `show` | the state of every replica |
-//! | `quietly ...` | any of these, and nothing of it is told |
+//! | `cut r3`, `heal r3` | disconnects r3; reconnects it |
+//! | `show` | prints the state of every replica |
+//! | `quietly ...` | runs a command without printing anything |
 
 use super::{super::rig::*, super::*, text};
 use crate::{Stable, Verdict};
@@ -46,7 +46,7 @@ struct Actor {
     is_cut: bool,
     verdict: Verdict,
     timers: BTreeMap<Timer, Time>,
-    /// How many of the last records nothing synced.
+    /// The number of unsynced records at the end.
     noted: usize,
     suspected: bool,
     /// The highest slot whose state it asked for.
@@ -54,7 +54,7 @@ struct Actor {
     log: Vec<String>,
 }
 
-/// Where a story is played.
+/// The cluster that runs a story.
 pub(super) struct Stage {
     cluster: MacCluster,
     actors: Vec<Actor>,
@@ -67,7 +67,7 @@ pub(super) struct Stage {
     inputs: usize,
 }
 
-/// Which messages a command is about.
+/// Selects the messages that a command applies to.
 #[derive(Default)]
 struct Filter<'a> {
     kinds: Vec<&'a str>,
@@ -125,7 +125,7 @@ impl Stage {
         for replica in stage.cluster.committee.replicas() {
             stage.start(replica, Stable::genesis()).unwrap();
         }
-        // Everybody's first Status says only that it is there.
+        // Each replica's first Status only announces that it is up.
         stage.in_transit.clear();
         stage.output.clear();
         stage.inputs = 0;
@@ -245,7 +245,7 @@ impl Stage {
         self.handle(replica, &format!("{replica} {what}"), input)
     }
 
-    /// Gives an engine an input, and carries out what it wants done.
+    /// Gives an engine an input, and carries out its effects.
     fn handle(
         &mut self,
         replica: ReplicaId,
@@ -434,7 +434,7 @@ impl Stage {
         }
     }
 
-    /// How many of each kind.
+    /// Counts the messages of each kind.
     fn count(&self, letters: &[Envelope]) -> String {
         let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
         for letter in letters {

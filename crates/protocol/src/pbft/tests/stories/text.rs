@@ -17,12 +17,12 @@ fn letter(word: &TestCommand) -> char {
     u8::try_from(word.0).map_or('?', char::from)
 }
 
-/// What a slot holds.
+/// Formats a slot's command.
 pub(super) fn command_name(command: Option<&TestCommand>) -> String {
     command.map_or_else(|| "no-op".to_owned(), |word| letter(word).to_string())
 }
 
-/// What has this digest.
+/// Formats the command that has this digest.
 pub(super) fn digest_name(digest: Digest) -> String {
     let letters = (b'a'..=b'z').map(|letter| Some(TestCommand(u64::from(letter))));
     let known = letters.chain([None]).find(|it| digest_of(it.as_ref()) == digest);
@@ -33,7 +33,7 @@ fn header(it: &Header) -> String {
     format!("v{} s{} {}", it.view, it.slot, digest_name(it.digest))
 }
 
-/// A list of what is there, or a word for nothing.
+/// Formats a list, or a placeholder if it is empty.
 pub(super) fn list<T: Display>(all: impl IntoIterator<Item = T>, none: &str) -> String {
     let all: Vec<String> = all.into_iter().map(|it| it.to_string()).collect();
     if all.is_empty() { none.to_owned() } else { all.join(" ") }
@@ -58,7 +58,7 @@ fn status(it: &Status) -> String {
     format!("v{} at {}{}", it.view, it.committed, words.collect::<String>())
 }
 
-/// A message.
+/// Formats a message.
 pub(super) fn message(body: &Body<TestCommand>) -> String {
     match body {
         Body::PrePrepare(it) => format!("PrePrepare({})", header(&it.vote.header)),
@@ -90,7 +90,7 @@ pub(super) fn slot(body: &Body<TestCommand>) -> Option<Slot> {
     }
 }
 
-/// A record.
+/// Formats a record.
 pub(super) fn record(it: &Record<TestCommand>) -> String {
     match it {
         Record::Proposal(it) => format!("Proposal({})", header(&it.vote.header)),
@@ -109,7 +109,7 @@ pub(super) fn record(it: &Record<TestCommand>) -> String {
     }
 }
 
-/// The recipients.
+/// Formats the receivers of a message.
 pub(super) fn receivers(to: &To) -> String {
     match to {
         To::All => "all".to_owned(),
@@ -118,7 +118,7 @@ pub(super) fn receivers(to: &To) -> String {
     }
 }
 
-/// A verdict.
+/// Formats a verdict.
 pub(super) fn verdict(it: Verdict) -> &'static str {
     match it {
         Verdict::Accepted => "accepted",
@@ -127,7 +127,7 @@ pub(super) fn verdict(it: Verdict) -> &'static str {
     }
 }
 
-/// What an engine keeps of a slot that it has not committed.
+/// Formats an engine's state of an uncommitted slot.
 pub(super) fn open_slot(slot: Slot, state: &SlotState<TestCommand, PhaseVotes>) -> Option<String> {
     let proposed = state.proposal.map(|it| ("proposed", it.vote.header));
     let prepared = state.prepared.as_ref().map(|it| ("prepared", it.header));
