@@ -16,7 +16,7 @@
     clippy::indexing_slicing,
     clippy::panic,
     clippy::unwrap_used,
-    reason = "test code: a panic is how it says no"
+    reason = "test code reports failures by panicking"
 )]
 
 mod byzantine;

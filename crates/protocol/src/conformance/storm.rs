@@ -61,7 +61,7 @@ pub fn survives_storms<S: Subject>(subject: &S, seed: u64) {
     let engines = network.nodes.iter().map(|it| &it.engine).collect::<Vec<_>>();
     assert!(done, "n = {n}, seed {seed} is stuck: {engines:?}");
     let accused = network.nodes.iter().flat_map(|node| &node.accusations).collect::<Vec<_>>();
-    assert!(accused.is_empty(), "n = {n}, seed {seed}: the honest are accused: {accused:?}");
+    assert!(accused.is_empty(), "n = {n}, seed {seed}: correct replicas are accused: {accused:?}");
 }
 
 /// Checks that a cluster under load orders every command, although these replicas are Byzantine

@@ -578,8 +578,8 @@ impl<V: Voting> fmt::Debug for Dqbft<V> {
         let lanes = self.lanes.iter().map(|lane| &lane.engine);
         f.debug_struct("Dqbft")
             .field("state", &self.state.to_string())
-            .field("passed", &self.committed)
-            .field("told", &self.announced)
+            .field("committed", &self.committed)
+            .field("announced", &self.announced)
             .field("order", &self.order)
             .field("lanes", &lanes.collect::<Vec<_>>())
             .finish_non_exhaustive()

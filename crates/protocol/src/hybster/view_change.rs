@@ -118,7 +118,7 @@ impl Views {
     pub(super) fn queue_usage(&self, committee: Committee) -> Vec<QueueUsage> {
         let n = u64::try_from(committee.n()).unwrap_or(u64::MAX);
         vec![
-            QueueUsage::new("engine.leaves", self.view_changes.len(), n),
+            QueueUsage::new("engine.view-changes", self.view_changes.len(), n),
             QueueUsage::new("engine.acks", self.acks.len(), n),
             QueueUsage::new("engine.counter-moves", self.counter.moves.len(), MOVES_MAX),
         ]

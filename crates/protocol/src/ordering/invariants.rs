@@ -49,7 +49,9 @@ pub(super) fn check_slot<C: Command, V: Voting>(
         assert!(is_in_range, "slot {number} holds a vote for another slot or a later view");
     }
     match &slot.decided {
-        Some((header, _)) => assert!(header.slot == number, "slot {number} has another's decision"),
+        Some((header, _)) => {
+            assert!(header.slot == number, "slot {number} has another slot's decision")
+        }
         None => assert!(!slot.decided_is_recorded, "slot {number} lost its recorded decision"),
     }
     voting.check_slot(state, number, slot);

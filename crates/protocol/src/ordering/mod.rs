@@ -22,8 +22,8 @@
 //!    view began, and only in a view that it has entered.
 //! 3. The engine emits decisions (`Effect::Commit`) in slot order, each as soon as it has the
 //!    payload, and only after the payload is on this replica's disk.
-//! 4. Memory is bounded ([`SlotEngine::queue_usage`]): slots by the window, and early votes, answers and
-//!    payloads by quotas per peer.
+//! 4. Memory is bounded ([`SlotEngine::queue_usage`]): slots by the window, and early votes,
+//!    answers and payloads by quotas per peer.
 //!
 //! # Leaving a view
 //!

@@ -261,7 +261,7 @@ mod tests {
         assert!(!window.learn(stable(1)), "more than a window below, records may be gone");
         assert!(window.learn(stable(8)) && !window.settle());
         assert_eq!((window.stable().slot, window.known().slot), (Slot(8), Slot(10)));
-        assert!(!window.is_open(Slot(10)), "in this view it said that it does not vote there");
+        assert!(!window.is_open(Slot(10)), "it promised not to vote there in this view");
         assert!(window.is_open(Slot(18)) && !window.is_open(Slot(19)));
         assert!(window.lowest_kept() <= Slot(9));
         window.open_above(Slot(8));

@@ -287,7 +287,7 @@ impl Voting for PbftVoting {
 
     fn queue_usage(&self, config: &OrderingConfig) -> Vec<QueueUsage> {
         let n = u64::try_from(config.committee.n()).unwrap_or(u64::MAX);
-        vec![QueueUsage::new("engine.reports", self.view_changes.len(), n)]
+        vec![QueueUsage::new("engine.view-changes", self.view_changes.len(), n)]
     }
 
     fn check_invariants<C: Command>(&self, state: &State<C>) {

@@ -215,7 +215,7 @@ pub fn vote_claim(
     Ballot { signer, signature }: Ballot,
     key: Option<PublicKey>,
 ) -> Claim {
-    let Some(key) = key else { return Claim::Broken("a vote of a counter that nobody knows") };
+    let Some(key) = key else { return Claim::Broken("a vote of an unknown counter") };
     let bytes = statement(domain.origin(), &vote_request(instance, header), Value::default());
     Claim::Counter { signer, key, bytes, signature }
 }

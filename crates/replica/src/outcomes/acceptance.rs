@@ -75,7 +75,7 @@ impl Scope {
                 self.through, self.entry
             ))
         } else if !self.parts.is_valid() {
-            Err("no known part of an answer is named".to_owned())
+            Err("name at least one known part of a response".to_owned())
         } else if self.methods.len() > METHODS_MAX || !self.methods.iter().all(is_method) {
             Err(format!("name at most {METHODS_MAX} methods, such as GET"))
         } else if !self.path.starts_with('/') || self.path.len() > PATH_BYTES_MAX {

@@ -84,7 +84,7 @@ impl Admission {
     pub fn admit(&self, proposal: Proposal) -> Result<Admitted, Refusal> {
         let (request, Config { rules, coverage, limits, .. }) = (&proposal.0, &self.config);
         if request.body.len() > limits.body_max {
-            let detail = format!("a content of at most {} bytes is taken", limits.body_max);
+            let detail = format!("the request body is larger than {} bytes", limits.body_max);
             return Err(Refusal::new(413, "body-too-large", detail));
         }
         FieldRules { chain: *rules, coverage }
@@ -92,14 +92,13 @@ impl Admission {
             .map_err(|fault| Refusal::new(fault.status(), fault.code(), fault.to_string()))?;
         let is_deployment = self.config.instances && deploy::is_deployment(*rules, request);
         if is_deployment && Acceptance::in_request(request).is_none() {
-            let detail = "only an operator's word for a version of the program is taken here";
+            let detail = "this path takes only an operator's approval of a program version";
             return Err(Refusal::new(400, "deploy-malformed", detail));
         }
         // A chain with rules V1 may include replicas of older releases, which cannot read this.
         let newer = |signature| rules_of_signature(signature) > *rules;
         if request.signature.as_ref().is_some_and(newer) {
-            let detail = "this chain's rules need the signature's parameter `alg`, and know no \
-                          `expires`";
+            let detail = "the signature must have the parameter `alg`, and must not have `expires`";
             return Err(Refusal::new(401, "signature-malformed", detail));
         }
         Ok(Admitted(proposal.0))

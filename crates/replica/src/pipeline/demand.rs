@@ -250,10 +250,10 @@ impl Demand {
             Err(NotAdded::Known | NotAdded::KeyRunning) => Err(Reply::Refused(Refusal::new(
                 409,
                 "request-running",
-                "a request under this Idempotency-Key is still running; ask again",
+                "a request under this Idempotency-Key is still running; retry later",
             ))),
             Err(NotAdded::Full) => Err(Reply::Refused(
-                Refusal::new(503, "overloaded", "too many requests wait to be ordered")
+                Refusal::new(503, "overloaded", "too many requests are waiting to be ordered")
                     .retry_after(1),
             )),
         }
@@ -348,7 +348,7 @@ impl Demand {
             let reply = Reply::Refused(Refusal::new(
                 504,
                 "request-expired",
-                "the request waited longer than answers are remembered; nothing is known of it",
+                "the request waited longer than responses are remembered; its result is unknown",
             ));
             out.push(Effect::Reply { ticket, reply });
         }

@@ -403,9 +403,9 @@ impl Execution {
             Entry::parse(&item.entry).map_err(|error| fail(Index(index), &error.to_string()))
         };
         let entries = (start.0..).zip(items).map(parse).collect::<Result<Vec<_>, _>>()?;
-        let time = entries.first().ok_or_else(|| fail(start, "a slot has an entry"))?.time;
+        let time = entries.first().ok_or_else(|| fail(start, "the slot has no entry"))?.time;
         if time <= self.record.time {
-            return Err(fail(start, "its time is not after that of the slot before"));
+            return Err(fail(start, "its time is not after the previous slot's"));
         }
         let mut results = Vec::new();
         let mut fresh = Vec::new();
@@ -417,7 +417,7 @@ impl Execution {
                 (EntryKind::Exchange(_), Some(Exchange { request, response }))
                     if !self.rules.covers_all(request, response) =>
                 {
-                    return Err(fail(at, "its exchange holds what no entry covers"));
+                    return Err(fail(at, "its entry does not cover its whole exchange"));
                 }
                 (EntryKind::Exchange(_), Some(exchange)) => {
                     let mut answers = match self.rules.instances {
@@ -429,10 +429,10 @@ impl Execution {
                 }
                 (EntryKind::Rejoin(_), None) => self.add_entry(entry.kind, &mut fresh),
                 (EntryKind::Mark, None) if items.len() == 1 => {}
-                _ => return Err(fail(at, "its kind does not go with what the log holds of it")),
+                _ => return Err(fail(at, "its kind does not match the data stored with it")),
             }
             if entry.kind != EntryKind::Mark && self.record.next_index != at.next() {
-                return Err(fail(at, "its request had been answered before"));
+                return Err(fail(at, "its request had already been answered"));
             }
         }
         let stateless = engine_digest(&self.rules.policy, "");
@@ -447,7 +447,7 @@ impl Execution {
         for (at, (entry, fresh)) in entries.iter().zip(&executed.fresh).enumerate() {
             let index = Index(start.0.saturating_add(at as u64));
             if entry.kind != fresh.kind {
-                return Err(Diverged { index, reason: "another response was executed".to_owned() });
+                return Err(Diverged { index, reason: "the replayed response differs".to_owned() });
             }
             if *entry != self.entry(index, fresh.kind) {
                 let reason = format!("the state root is {}, not {}", executed.state, entry.state);

@@ -285,14 +285,15 @@ impl Log {
             } else if let Some(certificate) = certificate.as_ref().filter(|it| it.head.size == size)
                 && (certificate.head != recorded.head || certificate.record != recorded.record)
             {
-                return Err(format!("{REPLAYS_DIFFERENTLY}: it misses its certified head"));
+                return Err(format!("{REPLAYS_DIFFERENTLY}: it does not reach its certified head"));
             }
         }
         let Some(certificate) = certificate else { return Ok(()) };
         if certificate.head.size > self.frontier().size() {
-            return Err("own log is shorter than its certified head".to_owned());
+            return Err("this replica's log is shorter than its certified head".to_owned());
         }
-        self.verify(&certificate).map_err(|error| format!("own certificate wrong: {error}"))?;
+        self.verify(&certificate)
+            .map_err(|error| format!("invalid stored certificate: {error}"))?;
         // No gateway waits yet.
         self.certifier.restart(certificate);
         Ok(())
@@ -318,7 +319,7 @@ impl Log {
         self.verify(&snapshot.certificate)?;
         let head = snapshot.certificate.head;
         if snapshot.frontier.size() != head.size || snapshot.frontier.root() != head.root {
-            return Err("its frontier is not its head's".to_owned());
+            return Err("its frontier does not match its head".to_owned());
         }
         Ok(self.install(snapshot)?)
     }

@@ -188,8 +188,8 @@ impl ReplayTable {
         let mut blocks = Vec::with_capacity(map.len());
         let mut answers = Vec::new();
         for (key, bytes) in map.iter() {
-            let (kind, number) = key.split_first().ok_or("a replay block has a kind")?;
-            let number = number.try_into().map_err(|_| "a replay block has a number")?;
+            let (kind, number) = key.split_first().ok_or("a replay block has no kind")?;
+            let number = number.try_into().map_err(|_| "a replay block has no number")?;
             let signed = match *kind {
                 0 => false,
                 1 => true,
@@ -197,7 +197,7 @@ impl ReplayTable {
                     answers.push((Index(u64::from_be_bytes(number)), bytes.len()));
                     continue;
                 }
-                _ => return Err("a replay block is of signed requests or of others"),
+                _ => return Err("a replay block has an unknown kind"),
             };
             blocks.push((u64::from_be_bytes(number), signed, bytes));
         }
@@ -361,7 +361,7 @@ impl Queue {
             records.push(it);
         }
         if records.is_empty() {
-            return Err("a replay block holds a record");
+            return Err("a replay block is empty");
         }
         if self.blocks.is_empty() {
             self.oldest.extend(&records);

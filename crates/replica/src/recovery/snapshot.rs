@@ -74,7 +74,7 @@ impl Snapshot {
             .map_err(|_| SnapshotError("its manifest is malformed"))?;
         let half = usize::from(CHUNKS);
         if chunks.len() != 2 * half {
-            return Err(SnapshotError("it has another number of chunks"));
+            return Err(SnapshotError("it has the wrong number of chunks"));
         }
         let (service, replay) = chunks.split_at(half);
         Ok(Self {

@@ -87,7 +87,7 @@ fn a_page_with_anything_changed_missing_or_moved_is_refused() {
         refuse(&page, "a changed hash");
     }
     refuse(&crate::message::Page { items: Vec::new(), ..good.clone() }, "no items");
-    refuse(&crate::message::Page { from: Index(2), ..good.clone() }, "another place");
+    refuse(&crate::message::Page { from: Index(2), ..good.clone() }, "another position");
     refuse(&crate::message::Page { size: 4, ..good }, "another size");
 }
 
@@ -373,7 +373,7 @@ fn a_replica_requests_certificates_for_executed_slots_during_a_transfer() {
     let far = Message::Sync(Sync::Certificate(certified(&last)));
     assert_ne!(asked(&mut replica, from_peer(2, far)), [], "a transfer begins");
     asked(&mut replica, from_peer(2, progress(Slot(8))));
-    assert_eq!(asked(&mut replica, tick()), [], "that one is under way");
+    assert_eq!(asked(&mut replica, tick()), [], "a transfer is running");
     asked(&mut replica, from_peer(3, progress(Slot(3))));
     let wanted = (To::One(ReplicaId(3)), Sync::AskCertificate);
     assert_eq!(asked(&mut replica, tick()), [wanted]);

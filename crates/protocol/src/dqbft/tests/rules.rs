@@ -92,7 +92,7 @@ fn a_lane_goes_back_to_its_owner_after_a_while() {
     let primary = |network: &Network<Cluster>| {
         network.node(0).engine.as_ref().unwrap().engine().lanes[2].primary
     };
-    assert_ne!(primary(&network), Some(ReplicaId(2)), "what was under way is decided without it");
+    assert_ne!(primary(&network), Some(ReplicaId(2)), "open positions are decided without it");
     network.start(ReplicaId(2));
     let limit = Duration::from_secs(30);
     assert!(network.run_until(limit, |it| primary(it) == Some(ReplicaId(2))));

@@ -10,12 +10,12 @@
 //! | `crash r2`, `start r2` | r2 loses what was not synced; it starts from its disk |
 //! | `cut r3`, `heal r3` | disconnects r3; reconnects it |
 //! | `depose` | all replicas suspect the order's primary |
-//! | `whisper r3 r0` | from now on, r3 sends its proposals only to r0 |
+//! | `send-only r3 r0` | from now on, r3 sends its proposals only to r0 |
 //! | `propose r2` | r2 proposes one request, which nobody retries |
 //! | `depose r2` | all replicas suspect the leader of r2's lane |
 //! | `lose order.Prepare`, `lose lane.NewView r0` | such messages are lost; only those to r0 |
 //! | `lose order.Prepare 1`, `stop-losing` | only those about position 1; ends all loss |
-//! | `rename r2` | r0, the order's primary, refers to position 1 of r2's lane again |
+//! | `refer-again r2` | r0, the order's primary, refers to position 1 of r2's lane again |
 //! | `log` | prints each slot, and the lanes' positions after it |
 //! | `show` | prints the state of every replica |
 
@@ -44,7 +44,7 @@ impl Default for Stage {
 
 impl Stage {
     fn replica(&self, word: Option<&str>) -> Result<ReplicaId, String> {
-        let word = word.ok_or("which replica?")?;
+        let word = word.ok_or("the command needs a replica")?;
         let id = word.strip_prefix('r').and_then(|it| it.parse().ok()).map(ReplicaId);
         let known = id.filter(|id| id.position() < self.network.nodes.len());
         known.ok_or_else(|| format!("there is no replica {word}"))
@@ -73,7 +73,7 @@ impl Stage {
     }
 
     fn lose(&mut self, what: Option<&str>, which: Option<&str>) -> Result<(), String> {
-        let what = what.ok_or("which messages?")?.to_owned();
+        let what = what.ok_or("the command needs a kind of message")?.to_owned();
         let position = which.and_then(|it| it.parse().ok()).map(Slot);
         let receiver = self.replica(which).ok();
         self.network.losses.push(Box::new(move |to, message| {
@@ -100,7 +100,7 @@ impl Stage {
         }
     }
 
-    fn rename(&mut self, owner: ReplicaId) {
+    fn refer_again(&mut self, owner: ReplicaId) {
         let (cluster, primary) = (self.network.subject.clone(), ReplicaId(0));
         let instance = Lanes::new(cluster.committee).instance(owner);
         let digest = digest_of(Some(&cluster.command(0)));
@@ -152,13 +152,15 @@ impl StoryRunner for Stage {
         self.commands += usize::from(verb != "show");
         match verb {
             "submit" => {
-                let count: u64 = one.and_then(|it| it.parse().ok()).ok_or("how many requests?")?;
+                let count: u64 = one
+                    .and_then(|it| it.parse().ok())
+                    .ok_or("the command needs a number of requests")?;
                 self.network.submit(self.submitted..self.submitted + count);
                 self.submitted += count;
             }
             "run" => {
                 let time = one.and_then(|it| it.strip_suffix("ms")?.parse().ok());
-                self.network.run_for(Duration::from_millis(time.ok_or("a time is like 200ms")?));
+                self.network.run_for(Duration::from_millis(time.ok_or("a time looks like 200ms")?));
             }
             "settle" => self.settle()?,
             "crash" => self.network.crash(self.replica(one)?),
@@ -174,7 +176,7 @@ impl StoryRunner for Stage {
             }
             "lose" => self.lose(one, other)?,
             "stop-losing" => self.network.losses.clear(),
-            "rename" => self.rename(self.replica(one)?),
+            "refer-again" => self.refer_again(self.replica(one)?),
             "log" => self.log(),
             "depose" if one.is_some() => self.depose_lane(self.replica(one)?),
             "depose" => {
@@ -182,7 +184,7 @@ impl StoryRunner for Stage {
                     self.network.feed(replica, Input::SuspectPrimary);
                 }
             }
-            "whisper" => {
+            "send-only" => {
                 let (replica, listener) = (self.replica(one)?, self.replica(other)?);
                 let others = self.network.subject.committee.replicas().filter(|it| *it != listener);
                 let withheld = Behaviour::Withhold(others.collect());
@@ -198,7 +200,7 @@ impl StoryRunner for Stage {
 
     fn take_output(&mut self) -> String {
         match std::mem::take(&mut self.output) {
-            output if output.is_empty() => "nothing to tell\n".to_owned(),
+            output if output.is_empty() => "no output\n".to_owned(),
             output => output,
         }
     }

@@ -139,8 +139,8 @@ fn a_commit_survives_views_that_were_skipped() {
         fixture.view_change(0, 5, Vec::new(), Vec::new()),
     ];
     for (at, message) in incomplete.iter().enumerate() {
-        assert!(!message.is_complete(), "lie {at}");
-        assert_eq!(fixture.open(5, &[message, &away]), None, "lie {at}");
+        assert!(!message.is_complete(), "forgery {at}");
+        assert_eq!(fixture.open(5, &[message, &away]), None, "forgery {at}");
     }
     let digest = digest_of(Some(&TestCommand(7)));
     let header = Header { view: View(3), slot: Slot(1), digest };
@@ -167,7 +167,10 @@ fn new_keys_need_view_changes_and_acknowledgements_from_all() {
     };
     let view_changes = [view_change(0), view_change(1), view_change(2)];
     let without = fixture.open(4, &[&view_changes[0], &view_changes[1]]).unwrap();
-    assert_eq!(without.summary.keys, fixture.base.summary.keys, "two do without the third");
+    assert_eq!(
+        without.summary.keys, fixture.base.summary.keys,
+        "two replicas continue without the third"
+    );
     assert_eq!(fixture.open(4, &[&view_changes[0], &view_changes[2]]), None);
     let opened = fixture.open(4, &[&view_changes[0], &view_changes[1], &view_changes[2]]).unwrap();
     assert!(opened.summary.all && opened.summary.key(ReplicaId(2)) == Some(view_changes[2].key));
@@ -237,7 +240,7 @@ fn after_all_counters_restart_ordering_waits_for_all_replicas() {
         assert!(!network.is_served(), "seed {seed}: r2 may know of a commit");
         network.start(ReplicaId(2));
         let done = network.run_until(LONG * 3, |it| it.is_served() && it.is_caught_up());
-        assert!(done, "seed {seed}: all are there, and nothing happens");
+        assert!(done, "seed {seed}: all replicas are up, but nothing is ordered");
     }
 }
 
@@ -268,7 +271,7 @@ fn a_replica_that_skipped_an_established_view_can_use_it_as_its_base() {
     view_change.base = Some(Arc::new(base));
     assert!(view_change.is_complete());
     view_change.moves[0].from = at(4, 0);
-    assert!(!view_change.is_complete(), "what it did in view 3 is not told");
+    assert!(!view_change.is_complete(), "the message omits view 3");
 }
 
 #[test]

@@ -172,7 +172,7 @@ fn a_view_change_with_too_many_moves_still_lists_its_votes() {
         .extend((4..).take(history::MOVES_PER_MESSAGE_MAX + 1).map(|to| Record::Leaving(View(to))));
     harness.restart();
     let Some(Record::HybsterViewChange(view_change)) = harness.records.last() else {
-        panic!("no report")
+        panic!("no view-change message")
     };
     assert_eq!(view_change.entries.len(), 1);
 }

@@ -245,7 +245,11 @@ fn nothing_is_voted_for_in_a_view_that_was_left() {
     }
     let body = rig.propose(0, 3, 7);
     assert_eq!(summary(&rig.receive(0, body)), "");
-    assert_eq!(summary(&rig.handle(Input::Change { to: View(1) })), "", "nor is there a way back");
+    assert_eq!(
+        summary(&rig.handle(Input::Change { to: View(1) })),
+        "",
+        "the window does not move back"
+    );
 }
 
 #[test]
@@ -595,11 +599,11 @@ fn a_replica_that_missed_the_new_view_gets_it_again() {
     }
     let late = Body::Status(Status { view: View(0), ..rig.status() });
     assert_eq!(summary(&rig.receive(0, late.clone())), "NewView(1)");
-    assert_eq!(summary(&rig.receive(0, late.clone())), "", "once for a while");
+    assert_eq!(summary(&rig.receive(0, late.clone())), "", "not repeated at once");
     rig.pass(Duration::from_millis(150));
     assert_eq!(summary(&rig.receive(0, late.clone())), "NewView(1)");
     rig.pass(Duration::from_millis(150));
-    assert_eq!(summary(&rig.receive(0, late.clone())), "", "half as soon each time");
+    assert_eq!(summary(&rig.receive(0, late.clone())), "", "the delay doubles each time");
     rig.pass(Duration::from_millis(100));
     assert_eq!(summary(&rig.receive(0, late)), "NewView(1)");
     assert_eq!(rig.engine.view(), View(1));

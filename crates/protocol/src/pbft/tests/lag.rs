@@ -77,7 +77,7 @@ fn a_lagging_replica_pulls_as_long_as_it_makes_progress() {
     assert_eq!(summary(&rig.receive(3, ahead.clone())), "", "one at a time");
     assert_eq!(summary(&rig.receive(2, ahead.clone())), "", "it brought nothing");
     rig.receive(2, Body::Decided(rig.decided(0, 1, 1)));
-    assert_eq!(summary(&rig.receive(2, ahead.clone())), "Status", "it helped: go on");
+    assert_eq!(summary(&rig.receive(2, ahead.clone())), "Status", "it helped, so pull again");
     rig.receive(2, Body::Decided(rig.decided(0, 2, 2)));
     assert_eq!(summary(&rig.receive(2, ahead)), "", "level");
 }

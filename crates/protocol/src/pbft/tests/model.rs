@@ -151,7 +151,7 @@ impl Setting {
             _ => format!(", {count} {word}s"),
         };
         let what = [
-            format!("{} lies", self.byzantine),
+            format!("{} is Byzantine", self.byzantine),
             count(self.slots, "slot"),
             count(self.views, "view"),
             count(u64::from(self.refusals), "refusal"),
@@ -376,7 +376,7 @@ fn random_walks(setting: Setting, states: usize) {
         result.report_discoveries(checker.model(), found);
     }
     println!(
-        "model: {what}: walked, {} states ({} differ to others), up to {} bursts; {}; reached: {}",
+        "model: {what}: walked, {} states ({} observable), up to {} bursts; {}; reached: {}",
         checker.state_count(),
         result.observed.len(),
         checker.max_depth(),

@@ -63,7 +63,7 @@ fn votes_for_another_digest_or_view_or_by_the_primary_do_not_count() {
     let mut rig = Rig::new(4, 1);
     rig.accept(0, 1, 5);
     let effects = rig.receive(2, rig.prepare(2, 0, 1, 6));
-    assert_eq!(summary(&effects), "PrePrepare(1)", "it is shown what its primary said here");
+    assert_eq!(summary(&effects), "PrePrepare(1)", "the voter is shown the primary's proposal");
     assert_eq!(summary(&rig.receive(0, rig.prepare(0, 0, 1, 5))), "", "its PrePrepare is its vote");
     assert_eq!(summary(&rig.receive(3, rig.prepare(3, 1, 1, 5))), "");
     assert_eq!(summary(&rig.receive(3, rig.prepare(3, 0, 2, 5))), "");
@@ -272,7 +272,7 @@ fn an_unneeded_message_is_not_verified() {
     assert!(!rig.wants(2, Body::Payload(payload)), "never asked for");
     rig.handle(Input::Change { to: View(2) });
     assert!(!rig.wants(2, rig.prepare(2, 1, 3, 5)), "an old view");
-    assert!(rig.wants(3, rig.prepare(3, 2, 3, 5)), "a view to come");
+    assert!(rig.wants(3, rig.prepare(3, 2, 3, 5)), "a future view");
     assert!(!rig.wants(3, Body::ViewChange(rig.view_change(3, 1, Vec::new()))));
     rig.receive(3, Body::ViewChange(rig.view_change(3, 2, Vec::new())));
     assert!(!rig.wants(3, Body::ViewChange(rig.view_change(3, 2, Vec::new()))), "not newer");

@@ -20,7 +20,7 @@ use std::{fs, path::Path};
 
 /// Separates the commands from their output.
 const SEPARATOR: &str = "----";
-const UNFINISHED: &str = "the commands above have no outcome: a line of ---- is missing";
+const UNFINISHED: &str = "the commands above have no output: a line of ---- is missing";
 
 /// The part of a story that a line belongs to.
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -77,9 +77,11 @@ fn play_on<T: StoryRunner>(name: &str, text: &str) -> Result<String, String> {
         let fault = |what: &str| format!("{name}:{last}: {what}");
         let is_comment = line.starts_with('#');
         part = match part {
-            _ if line.ends_with(char::is_whitespace) => return Err(fault("it ends with a blank")),
+            _ if line.ends_with(char::is_whitespace) => {
+                return Err(fault("the line ends with a space"));
+            }
             Part::Output if is_comment || line == SEPARATOR => {
-                return Err(fault("an outcome ends with an empty line"));
+                return Err(fault("an output ends with an empty line"));
             }
             Part::Output if !line.is_empty() => continue,
             Part::Commands if line == SEPARATOR => {
@@ -90,7 +92,7 @@ fn play_on<T: StoryRunner>(name: &str, text: &str) -> Result<String, String> {
             Part::Commands if line.is_empty() || is_comment => {
                 return Err(fault(UNFINISHED));
             }
-            Part::Between if line == SEPARATOR => return Err(fault("an outcome of no command")),
+            Part::Between if line == SEPARATOR => return Err(fault("an output without a command")),
             _ if line.is_empty() || is_comment => Part::Between,
             _ => {
                 stage.command(line).map_err(|what| fault(&what))?;
@@ -102,8 +104,8 @@ fn play_on<T: StoryRunner>(name: &str, text: &str) -> Result<String, String> {
     let fault = |what: &str| format!("{name}:{last}: {what}");
     match part {
         Part::Commands => Err(fault(UNFINISHED)),
-        _ if !text.starts_with("# ") => Err(format!("{name}:1: it does not say what it is about")),
-        _ if stage.inputs() == 0 => Err(fault("nothing happens in it")),
+        _ if !text.starts_with("# ") => Err(format!("{name}:1: a story must begin with a comment")),
+        _ if stage.inputs() == 0 => Err(fault("the story causes no input")),
         _ => Ok(output),
     }
 }
@@ -122,7 +124,7 @@ fn difference(name: &str, text: &str, output: &str) -> Option<String> {
     let wanted = text.lines().nth(same).unwrap_or("(the end)");
     let happens: Vec<&str> = output.lines().skip(same).take(12).collect();
     let at = same + 1;
-    Some(format!("{name}:{at}: it says\n{wanted}\nbut this happens:\n{}\n", happens.join("\n")))
+    Some(format!("{name}:{at}: expected:\n{wanted}\nactual:\n{}\n", happens.join("\n")))
 }
 
 /// The errors in a folder's stories. With `rewrite`, outputs are updated instead of compared.
@@ -146,7 +148,7 @@ fn faults<T: StoryRunner>(folder: &Path, rewrite: bool) -> Vec<String> {
         }
     }
     if paths.is_empty() {
-        faults.push(format!("{}: no story there", folder.display()));
+        faults.push(format!("{}: the folder has no story", folder.display()));
     }
     faults
 }
@@ -157,7 +159,7 @@ pub(crate) fn assert_stories_match<T: StoryRunner>(folder: &str) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(folder);
     let rewrite = std::env::var_os("QUORATE_REWRITE").is_some_and(|it| it == "1");
     let faults = faults::<T>(&folder, rewrite);
-    let hint = "If they do right, QUORATE_REWRITE=1 rewrites the stories.";
+    let hint = "If the new output is right, QUORATE_REWRITE=1 rewrites the stories.";
     assert!(faults.is_empty(), "stories in {folder:?}:\n{}\n{hint}", faults.join("\n"));
 }
 
@@ -172,32 +174,32 @@ fn an_invalid_story_names_its_file_and_line() {
     let cases = [
         ("dance r0\n----\n", "3: there is no command dance"),
         ("propose r9 a\n----\n", "3: there is no replica r9"),
-        ("propose r0\n----\n", "3: propose whom what?"),
+        ("propose r0\n----\n", "3: propose needs a replica and a command"),
         ("propose r0 apple\n----\n", "3: a command is one small letter, not apple"),
-        ("propose r0 a\ndeliver Prepare\n----\n", "4: no such message is under way"),
+        ("propose r0 a\ndeliver Prepare\n----\n", "4: no such message is in transit"),
         ("propose r0 a\ndeliver Prapare\n----\n", "4: there is no message Prapare"),
-        ("deliver to\n----\n", "3: from or to whom?"),
+        ("deliver to\n----\n", "3: from and to need a replica"),
         ("crash r0 r0\n----\n", "3: r0 is down"),
         ("restart r0\n----\n", "3: r0 is up"),
         ("lose-disk r0\n----\n", "3: r0 is up"),
-        ("tick soon\n----\n", "3: a time is like 200ms or 3s, not soon"),
+        ("tick soon\n----\n", "3: a time looks like 200ms or 3s, not soon"),
         ("judge r0 maybe\n----\n", "3: a verdict is accepted, refused or untimely"),
-        ("propose r0 a\n\n", "4: the commands above have no outcome"),
-        ("propose r0 a\n# Then\n", "4: the commands above have no outcome"),
-        ("propose r0 a\n", "3: the commands above have no outcome"),
-        ("----\n", "3: an outcome of no command"),
-        ("propose r0 a\n----\nr0\n# Then\n", "6: an outcome ends with an empty line"),
-        ("propose r0 a\n----\nr0\n----\n", "6: an outcome ends with an empty line"),
-        ("propose r0 a \n----\n", "3: it ends with a blank"),
-        ("show\n----\n", "4: nothing happens in it"),
-        ("", "2: nothing happens in it"),
+        ("propose r0 a\n\n", "4: the commands above have no output"),
+        ("propose r0 a\n# Then\n", "4: the commands above have no output"),
+        ("propose r0 a\n", "3: the commands above have no output"),
+        ("----\n", "3: an output without a command"),
+        ("propose r0 a\n----\nr0\n# Then\n", "6: an output ends with an empty line"),
+        ("propose r0 a\n----\nr0\n----\n", "6: an output ends with an empty line"),
+        ("propose r0 a \n----\n", "3: the line ends with a space"),
+        ("show\n----\n", "4: the story causes no input"),
+        ("", "2: the story causes no input"),
     ];
     for (text, wanted) in cases {
         let fault = play("it.txt", &format!("{about}{text}")).unwrap_err();
         assert!(fault.starts_with(&format!("it.txt:{wanted}")), "{text:?}: {fault}");
     }
     let fault = play("it.txt", "propose r0 a\n----\n").unwrap_err();
-    assert_eq!(fault, "it.txt:1: it does not say what it is about");
+    assert_eq!(fault, "it.txt:1: a story must begin with a comment");
 }
 
 #[test]
@@ -206,8 +208,7 @@ fn a_story_that_differs_is_reported_from_the_first_difference() {
     let output = play("it.txt", text).unwrap();
     assert_eq!(play("it.txt", &output).unwrap(), output, "a rewritten story is stable");
     let fault = difference("it.txt", text, &output).unwrap();
-    let parts =
-        "it.txt:5: it says\nr1 takes it\nbut this happens:\nr1 is given a\n    hands a back\n";
+    let parts = "it.txt:5: expected:\nr1 takes it\nactual:\nr1 is given a\n    returns a\n";
     assert!(fault.starts_with(parts), "{fault}");
     assert_eq!(difference("it.txt", &output, &output), None);
     assert!(difference("it.txt", output.trim_end(), &output).unwrap().contains("newline"));

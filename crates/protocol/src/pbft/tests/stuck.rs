@@ -90,7 +90,7 @@ fn a_lagging_and_a_byzantine_replica_change_no_view_while_others_hold_the_state(
         rig.receive(2, rig.suspicion());
         rig.handle(Input::Timer(Timer::Status));
     }
-    assert_eq!(rig.engine.view(), View(0), "a state transfer takes what it takes");
+    assert_eq!(rig.engine.view(), View(0), "a state transfer may take long");
 }
 
 #[test]

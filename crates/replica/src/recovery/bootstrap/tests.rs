@@ -157,7 +157,7 @@ fn check(setting: Setting) -> (Option<World>, usize) {
         let [next, faults] = world.next(setting.careless);
         if next.is_empty() && setting.losses <= 1 {
             let all_vote = world.machines.iter().all(|machine| machine.votes);
-            assert!(all_vote, "nobody gets on from here: {world:#?}");
+            assert!(all_vote, "the replicas are stuck: {world:#?}");
         }
         for next in next.into_iter().chain(faults) {
             if seen.insert(next.clone()) {

@@ -285,7 +285,7 @@ impl ReplicaState {
         let _ = write!(text, "{plain:?}");
         if let Some(new_view) = &engine.voting().new_view {
             let chosen = choose(&new_view.view_changes, engine.state().noop);
-            let _ = write!(text, "opening {} {chosen:?}", new_view.view);
+            let _ = write!(text, "new view {} {chosen:?}", new_view.view);
         }
         for view_change in setting
             .cluster

@@ -141,7 +141,7 @@ impl Stage {
     pub(super) fn take_output(&mut self) -> String {
         let output = std::mem::take(&mut self.output);
         if output.is_empty() {
-            return "nothing to tell\n".to_owned();
+            return "no output\n".to_owned();
         }
         output.into_iter().map(|line| line + "\n").collect()
     }
@@ -175,13 +175,13 @@ impl Stage {
                     self.print_action(replica, &format!("is given {letter}"), input)
                 })
             }
-            ("propose", _) => Err("propose whom what?".to_owned()),
+            ("propose", _) => Err("propose needs a replica and a command".to_owned()),
             ("suspect", [_, ..]) => rest
                 .iter()
                 .try_for_each(|replica| self.print_action(replica, "times out", Input::Suspect)),
             ("leave", [replica, view]) => {
                 let to = View(number(view)?);
-                self.print_action(replica, "is told to leave", Input::Change { to })
+                self.print_action(replica, "is asked to leave", Input::Change { to })
             }
             ("certify", [slot, who @ ..]) => {
                 let up = self.names(|actor| actor.is_up);
@@ -330,9 +330,7 @@ impl Stage {
                 (true, format!("enters v{view}, led by {primary}"))
             }
             Effect::Leave { to, .. } => (true, format!("leaves for v{to}")),
-            Effect::Returned(word) => {
-                (true, format!("hands {} back", text::command_name(Some(word))))
-            }
+            Effect::Returned(word) => (true, format!("returns {}", text::command_name(Some(word)))),
             Effect::Behind { stable } => {
                 let first = std::mem::replace(&mut actor.asked, stable.slot) < stable.slot;
                 (first, format!("asks for the state after s{}", stable.slot))
@@ -340,7 +338,7 @@ impl Stage {
             Effect::Accuse(it) => {
                 let cluster = &self.cluster;
                 let holds = evidence_holds(it, &cluster.domain, |claims| cluster.holds(claims));
-                let proof = if holds { "two votes that convict it" } else { "nothing to show" };
+                let proof = if holds { "two votes that convict it" } else { "no evidence" };
                 (true, format!("accuses {} of {}, with {proof}", it.replica, it.charge))
             }
             Effect::Forget { below } => (false, format!("forgets what is below s{below}")),
@@ -400,7 +398,7 @@ impl Stage {
         }
         let part = |word, of: &[ReplicaId]| filter.contains(&word) && of.is_empty();
         if part("from", &wanted.from) || part("to", &wanted.to) {
-            return Err("from or to whom?".to_owned());
+            return Err("from and to need a replica".to_owned());
         }
         let matches = |letter: &Envelope| {
             let kind = self.cluster.kind_name(&letter.message);
@@ -415,7 +413,7 @@ impl Stage {
         let (mut chosen, others): (Vec<_>, Vec<_>) = all.into_iter().partition(matches);
         self.in_transit = others;
         if chosen.is_empty() {
-            return Err("no such message is under way".to_owned());
+            return Err("no such message is in transit".to_owned());
         }
         chosen.sort_by_key(|letter| letter.to);
         Ok(chosen)
@@ -476,7 +474,7 @@ impl Stage {
             next.sort_by_key(|letter| letter.to);
             next.into_iter().try_for_each(|letter| self.deliver(letter))?;
         }
-        Err("it never becomes quiet".to_owned())
+        Err("the messages never end".to_owned())
     }
 
     /// Lets time pass: timers fire when they are due, in the order of replicas.
@@ -597,7 +595,7 @@ impl Stage {
             let role = format!("{replica}: {role}{suspects}; committed {log}");
             self.output.push(format!("{role}; stable s{stable}{known}{open}"));
         }
-        self.output.push(format!("under way: {}", self.count(&self.in_transit)));
+        self.output.push(format!("in transit: {}", self.count(&self.in_transit)));
     }
 }
 
@@ -606,7 +604,7 @@ fn number(word: &str) -> Result<u64, String> {
 }
 
 fn duration(word: &str) -> Result<Duration, String> {
-    let wrong = || format!("a time is like 200ms or 3s, not {word}");
+    let wrong = || format!("a time looks like 200ms or 3s, not {word}");
     let (count, unit) = match word.strip_suffix("ms") {
         Some(count) => (count, 1),
         None => (word.strip_suffix('s').ok_or_else(wrong)?, 1000),

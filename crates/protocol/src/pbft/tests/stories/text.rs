@@ -49,7 +49,7 @@ fn view_change(it: &ViewChange) -> String {
 }
 
 fn new_view(it: &NewView) -> String {
-    format!("v{}, reports of {}", it.view, list(it.view_changes.iter().map(|it| it.signer), "-"))
+    format!("v{}, from {}", it.view, list(it.view_changes.iter().map(|it| it.signer), "-"))
 }
 
 fn status(it: &Status) -> String {
