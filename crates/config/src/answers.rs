@@ -18,18 +18,18 @@ use quorate_proof::{Coverage, passing};
 use std::{collections::BTreeSet, fmt};
 
 /// What a line about answers begins with, in whatever version.
-const MARK: &str = "# quorate-answers/";
+const LINE_PREFIX: &str = "# quorate-answers/";
 
 /// The version that this build knows.
 const VERSION: &str = "1";
 
-const SPELLING: &str = "not-covered json-spelling";
-const VOLATILE: &str = "not-covered field ";
-const REQUEST: &str = "covered request-field ";
-const RESPONSE: &str = "covered response-field ";
+const CANONICAL_JSON_RULE: &str = "not-covered json-spelling";
+const VOLATILE_PREFIX: &str = "not-covered field ";
+const REQUEST_PREFIX: &str = "covered request-field ";
+const RESPONSE_PREFIX: &str = "covered response-field ";
 
 /// The most further fields on each side.
-const FIELDS_MAX: usize = 32;
+const HEADERS_MAX: usize = 32;
 
 /// See the module.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -49,21 +49,21 @@ pub struct AnswerRules {
 pub enum AnswerRulesError {
     /// A line that begins as one about answers, and is in none of its forms.
     #[error("line {0} begins as a rule about answers, and is none that this build knows")]
-    Line(usize),
+    UnknownRule(usize),
     /// A rule that stood before.
     #[error("line {0}: a rule about answers that stood before")]
-    Twice(usize),
+    DuplicateRule(usize),
     /// More fields than a rule may name.
-    #[error("{0} fields are named; at most {FIELDS_MAX} may be")]
-    TooMany(usize),
+    #[error("{0} fields are named; at most {HEADERS_MAX} may be")]
+    TooManyHeaders(usize),
     /// Further fields that cannot be covered.
     #[error(
         "{0}: further covered fields are names in lower case, each once, not covered otherwise"
     )]
-    Covered(String),
+    InvalidCovered(String),
     /// A field that is dropped anyway.
     #[error("{0}: only a response field that passes otherwise, in lower case, can be volatile")]
-    Volatile(String),
+    InvalidVolatile(String),
 }
 
 impl AnswerRulesError {
@@ -83,11 +83,11 @@ impl AnswerRules {
     pub fn of_policy(text: &str) -> Result<Self, AnswerRulesError> {
         let mut rules = Self::default();
         for (number, line) in (1..).zip(text.lines()) {
-            let Some(rest) = line.strip_prefix(MARK) else { continue };
-            let wrong = || AnswerRulesError::Line(number);
-            let rule = rest.strip_prefix(VERSION).and_then(|it| it.strip_prefix(' '));
-            if !rules.enter(rule.ok_or_else(wrong)?).ok_or_else(wrong)? {
-                return Err(AnswerRulesError::Twice(number));
+            let Some(rest) = line.strip_prefix(LINE_PREFIX) else { continue };
+            let unknown = || AnswerRulesError::UnknownRule(number);
+            let rule = rest.strip_prefix(VERSION).and_then(|rest| rest.strip_prefix(' '));
+            if !rules.add_rule(rule.ok_or_else(unknown)?).ok_or_else(unknown)? {
+                return Err(AnswerRulesError::DuplicateRule(number));
             }
         }
         rules.check()?;
@@ -95,20 +95,20 @@ impl AnswerRules {
     }
 
     /// Adds a rule. `None` if it is none, `false` if it stood before.
-    fn enter(&mut self, rule: &str) -> Option<bool> {
+    fn add_rule(&mut self, rule: &str) -> Option<bool> {
         let push = |fields: &mut Vec<String>, name: &str| {
             let is_new = fields.iter().all(|field| field != name);
             fields.push(name.to_owned());
             is_new
         };
-        Some(if rule == SPELLING {
+        Some(if rule == CANONICAL_JSON_RULE {
             !std::mem::replace(&mut self.canonical_json, true)
-        } else if let Some(name) = rule.strip_prefix(VOLATILE) {
+        } else if let Some(name) = rule.strip_prefix(VOLATILE_PREFIX) {
             self.volatile_fields.insert(name.to_owned())
-        } else if let Some(name) = rule.strip_prefix(REQUEST) {
+        } else if let Some(name) = rule.strip_prefix(REQUEST_PREFIX) {
             push(&mut self.request_fields, name)
         } else {
-            push(&mut self.response_fields, rule.strip_prefix(RESPONSE)?)
+            push(&mut self.response_fields, rule.strip_prefix(RESPONSE_PREFIX)?)
         })
     }
 
@@ -117,21 +117,21 @@ impl AnswerRules {
     /// # Errors
     /// [`AnswerRulesError`].
     pub fn check(&self) -> Result<(), AnswerRulesError> {
-        let most = [self.request_fields.len(), self.response_fields.len()];
-        if let Some(many) = most.into_iter().find(|count| *count > FIELDS_MAX) {
-            return Err(AnswerRulesError::TooMany(many));
+        let counts = [self.request_fields.len(), self.response_fields.len()];
+        if let Some(count) = counts.into_iter().find(|count| *count > HEADERS_MAX) {
+            return Err(AnswerRulesError::TooManyHeaders(count));
         }
         let coverage = self.coverage();
         if coverage.check().is_err() {
             let names = [&self.request_fields[..], &self.response_fields].concat();
-            return Err(AnswerRulesError::Covered(names.join(", ")));
+            return Err(AnswerRulesError::InvalidCovered(names.join(", ")));
         }
-        let is_kept = |name: &str| coverage.response_fields().any(|kept| kept == name);
+        let is_covered = |name: &str| coverage.response_fields().any(|covered| covered == name);
         let mut volatile = self.volatile_fields.iter();
         // By the second rules most fields pass without being named.
-        let passes = |name: &str| is_kept(name) || passing::response_field_passes(name);
+        let passes = |name: &str| is_covered(name) || passing::response_field_passes(name);
         match volatile.find(|name| *name == "quorate-covers" || !passes(name)) {
-            Some(name) => Err(AnswerRulesError::Volatile(name.clone())),
+            Some(name) => Err(AnswerRulesError::InvalidVolatile(name.clone())),
             None => Ok(()),
         }
     }
@@ -145,7 +145,7 @@ impl AnswerRules {
     /// The lines for a policy; empty where there are no rules.
     #[must_use]
     pub fn policy_lines(&self) -> String {
-        self.rules().map(|rule| format!("{MARK}{VERSION} {rule}\n")).collect()
+        self.rule_texts().map(|rule| format!("{LINE_PREFIX}{VERSION} {rule}\n")).collect()
     }
 
     /// The same for programs that ask.
@@ -159,14 +159,14 @@ impl AnswerRules {
         }
     }
 
-    fn rules(&self) -> impl Iterator<Item = String> + '_ {
-        let spelling = self.canonical_json.then(|| SPELLING.to_owned());
-        let of = |start: &'static str| move |name: &String| format!("{start}{name}");
+    fn rule_texts(&self) -> impl Iterator<Item = String> + '_ {
+        let spelling = self.canonical_json.then(|| CANONICAL_JSON_RULE.to_owned());
+        let prefixed = |prefix: &'static str| move |name: &String| format!("{prefix}{name}");
         spelling
             .into_iter()
-            .chain(self.volatile_fields.iter().map(of(VOLATILE)))
-            .chain(self.request_fields.iter().map(of(REQUEST)))
-            .chain(self.response_fields.iter().map(of(RESPONSE)))
+            .chain(self.volatile_fields.iter().map(prefixed(VOLATILE_PREFIX)))
+            .chain(self.request_fields.iter().map(prefixed(REQUEST_PREFIX)))
+            .chain(self.response_fields.iter().map(prefixed(RESPONSE_PREFIX)))
     }
 }
 
@@ -183,7 +183,7 @@ impl From<&AnswerStatus> for AnswerRules {
 
 impl fmt::Display for AnswerRules {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let rules: Vec<String> = self.rules().collect();
+        let rules: Vec<String> = self.rule_texts().collect();
         f.write_str(if rules.is_empty() { "nothing" } else { "" })?;
         f.write_str(&rules.join(", "))
     }
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_into_a_policy_reads_back() {
+    fn rules_round_trip_through_a_policy() {
         let text = "# quorate-answers/1 not-covered json-spelling\n\
                     # quorate-answers/1 not-covered field etag\n\
                     # quorate-answers/1 not-covered field x-total\n\
@@ -211,18 +211,18 @@ mod tests {
                     # quorate-answers/1 covered response-field x-total\n\
                     # quorate-answers/1 covered response-field x-page\n";
         assert_eq!(rules().policy_lines(), text);
-        let among = format!("# another comment\n{text}# quorate answers nothing\nlog x\n");
-        assert_eq!(AnswerRules::of_policy(&among), Ok(rules()));
+        let policy = format!("# another comment\n{text}# quorate answers nothing\nlog x\n");
+        assert_eq!(AnswerRules::of_policy(&policy), Ok(rules()));
         assert_eq!(AnswerRules::of_policy("log x\n"), Ok(AnswerRules::default()));
         assert_eq!(AnswerRules::default().policy_lines(), "");
         assert_eq!(AnswerRules::default().to_string(), "nothing");
         assert_eq!(AnswerRules::from(&rules().status()), rules());
-        let said = rules().to_string();
-        assert!(said.starts_with("not-covered json-spelling, not-covered field etag"), "{said}");
+        let shown = rules().to_string();
+        assert!(shown.starts_with("not-covered json-spelling, not-covered field etag"), "{shown}");
     }
 
     #[test]
-    fn a_line_that_is_not_understood_is_never_passed_over() {
+    fn an_unknown_or_invalid_rule_is_an_error() {
         let error = |rule: &str| {
             let text = format!("# a comment\n# quorate-answers/{rule}\n");
             AnswerRules::of_policy(&text).unwrap_err()
@@ -235,15 +235,15 @@ mod tests {
             "1 not-covered",
             "1 covered field etag",
         ] {
-            assert_eq!(error(rule), AnswerRulesError::Line(2), "{rule}");
+            assert_eq!(error(rule), AnswerRulesError::UnknownRule(2), "{rule}");
         }
         let twice = "1 not-covered field etag\n# quorate-answers/1 not-covered field etag";
-        assert_eq!(error(twice), AnswerRulesError::Twice(3));
-        let wrong = AnswerRulesError::Volatile("date".to_owned());
-        assert_eq!(error("1 not-covered field date"), wrong);
-        let wrong = AnswerRulesError::Covered("etag".to_owned());
-        assert_eq!(error("1 covered response-field etag"), wrong);
-        let wrong = AnswerRulesError::Volatile(String::new());
-        assert_eq!(error("1 not-covered field "), wrong);
+        assert_eq!(error(twice), AnswerRulesError::DuplicateRule(3));
+        let expected = AnswerRulesError::InvalidVolatile("date".to_owned());
+        assert_eq!(error("1 not-covered field date"), expected);
+        let expected = AnswerRulesError::InvalidCovered("etag".to_owned());
+        assert_eq!(error("1 covered response-field etag"), expected);
+        let expected = AnswerRulesError::InvalidVolatile(String::new());
+        assert_eq!(error("1 not-covered field "), expected);
     }
 }

@@ -16,7 +16,7 @@ mod service;
 
 pub use counter::counter_lock_beside;
 pub use error::ConfigError;
-pub use instance::{InstancePlan, InstanceTable, PROGRAM, Restore, is_outside};
+pub use instance::{InstancePlan, InstanceTable, PROGRAM, RestoreMode, is_outside};
 pub use log::LogTable;
 pub use replay_table::chain_limits;
 pub use service::service_named;
@@ -53,7 +53,7 @@ pub const FRAME_BYTES_MAX: usize = 24 << 20;
 pub const START_WAIT_MS_MAX: u64 = 3_600_000;
 
 /// The file in `keys/` that shows that the keys have voted.
-pub(crate) const VOTED_NOTE: &str = "voted.txt";
+pub(crate) const VOTED_FILE: &str = "voted.txt";
 
 /// The text of `quorate.toml`.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -149,17 +149,17 @@ pub struct ConfigFile {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<PathBuf>,
     /// Where this replica listens.
-    pub listen: Listen,
+    pub listen: ListenTable,
     /// The gateway's certificate. Without it the gateway speaks plain HTTP, which `quorate start`
     /// refuses beyond the loopback unless it is told `--insecure-http`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsTable>,
     /// How requests are ordered.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub ordering: Ordering,
+    pub ordering: OrderingTable,
     /// When snapshots are taken.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub snapshots: Snapshots,
+    pub snapshots: SnapshotsTable,
     /// What is kept of the log.
     #[serde(default, skip_serializing_if = "is_default")]
     pub log: LogTable,
@@ -176,7 +176,7 @@ pub struct ConfigFile {
 /// Where a replica listens, each as `IP:PORT`.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
-pub struct Listen {
+pub struct ListenTable {
     /// HTTP for clients.
     pub gateway: SocketAddr,
     /// HTTP for operators: `/livez`, `/readyz`, `/metrics`, `/status`, `/ui`. Keep it on loopback.
@@ -200,7 +200,7 @@ pub struct TlsTable {
 /// How requests are ordered. The same at all members.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Ordering {
+pub struct OrderingTable {
     /// How many slots may be in progress above the stable one.
     pub window: u64,
     /// The most requests in one slot.
@@ -227,7 +227,7 @@ pub struct Ordering {
     pub replay_table_max: Option<u64>,
 }
 
-impl Default for Ordering {
+impl Default for OrderingTable {
     fn default() -> Self {
         Self {
             window: 128,
@@ -242,7 +242,7 @@ impl Default for Ordering {
     }
 }
 
-impl Ordering {
+impl OrderingTable {
     /// [`Self::view_timeout_ms`].
     #[must_use]
     pub fn view_timeout(&self) -> Duration {
@@ -253,14 +253,14 @@ impl Ordering {
 /// When snapshots are taken. The same at all members.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Snapshots {
+pub struct SnapshotsTable {
     /// Bytes of requests executed between two snapshots, at least.
     pub every_bytes: u64,
     /// Entries from which on a replica that lags installs a snapshot instead of executing them.
     pub install_lag: u64,
 }
 
-impl Default for Snapshots {
+impl Default for SnapshotsTable {
     fn default() -> Self {
         Self { every_bytes: 32 << 20, install_lag: 20_000 }
     }
@@ -349,41 +349,49 @@ impl Config {
         }
         ChainRules::of_policy(&text)
             .map_err(|error| ConfigError::PolicyRules { path: path.clone(), error })?;
-        let said = AnswerRules::of_policy(&text)
+        let answers = AnswerRules::of_policy(&text)
             .map_err(|error| ConfigError::PolicyAnswers { path: path.clone(), error })?;
-        let what = path.display().to_string();
-        Err(self.differs(what, &sha256(text.as_bytes()), Some(&said)))
+        let location = path.display().to_string();
+        Err(self.mismatch_error(location, &sha256(text.as_bytes()), Some(&answers)))
     }
 
     /// Compares the policy that this configuration makes with the one that entry 0 of the log
     /// names. Of that one only the digest is known; a policy without rules about answers is
     /// recognised by it.
-    pub fn check_genesis(&self, named: &Digest) -> Result<(), ConfigError> {
-        if *named == self.policy.digest() {
+    pub fn check_genesis(&self, expected: &Digest) -> Result<(), ConfigError> {
+        if *expected == self.policy.digest() {
             return Ok(());
         }
-        let none = AnswerRules::default();
-        let plain = policy_of(
-            (&self.file, self.chain, self.rules),
+        let no_rules = AnswerRules::default();
+        let plain_policy = build_policy(
+            &self.file,
+            self.chain,
+            self.rules,
             self.committee,
             &self.members,
-            (&none, &self.layer2),
+            &no_rules,
+            &self.layer2,
         )?;
-        let said = (plain.digest() == *named).then_some(&none);
-        Err(self.differs("what entry 0 of the log names".to_owned(), named, said))
+        let answers = (plain_policy.digest() == *expected).then_some(&no_rules);
+        Err(self.mismatch_error("what entry 0 of the log names".to_owned(), expected, answers))
     }
 
-    fn differs(&self, what: String, named: &Digest, said: Option<&AnswerRules>) -> ConfigError {
+    fn mismatch_error(
+        &self,
+        location: String,
+        expected: &Digest,
+        answers: Option<&AnswerRules>,
+    ) -> ConfigError {
         let configured = self.file.instance.answers();
-        match said.filter(|said| **said != configured) {
-            Some(said) => ConfigError::AnswersDiffer {
-                policy: said.to_string(),
+        match answers.filter(|answers| **answers != configured) {
+            Some(answers) => ConfigError::AnswersDiffer {
+                policy: answers.to_string(),
                 configured: configured.to_string(),
             },
             None => ConfigError::PolicyDiffers {
-                what,
-                named: digest_value(named),
-                made: digest_value(&self.policy.digest()),
+                location,
+                expected: digest_value(expected),
+                configured: digest_value(&self.policy.digest()),
             },
         }
     }
@@ -396,18 +404,18 @@ impl Config {
         let syntax =
             |error: toml::de::Error| ConfigError::Syntax(error.to_string().trim_end().to_owned());
         let mut file: ConfigFile = toml::from_str(text).map_err(syntax)?;
-        let stated: toml::Table = toml::from_str(text).map_err(syntax)?;
-        let is_stated = |name: &str| stated.get("limits").and_then(|it| it.get(name)).is_some();
+        let table: toml::Table = toml::from_str(text).map_err(syntax)?;
+        let is_set = |name: &str| table.get("limits").and_then(|limits| limits.get(name)).is_some();
         if ChainRules::of_number(file.rules) == Some(ChainRules::V2) {
-            let (most, limits) = (body_most(&file), &mut file.limits);
-            if !is_stated("body_bytes_max") {
-                limits.body_bytes_max = most;
+            let (body_max, limits) = (body_bytes_max(&file), &mut file.limits);
+            if !is_set("body_bytes_max") {
+                limits.body_bytes_max = body_max;
             }
-            if !is_stated("in_flight_body_bytes_max") {
+            if !is_set("in_flight_body_bytes_max") {
                 limits.in_flight_body_bytes_max =
                     16 * limits.body_bytes_max.clamp(4 << 20, 16 << 20);
             }
-            layer2::admit_batches(&mut file);
+            layer2::raise_body_limits(&mut file);
         }
         Self::check(file, folder)
     }
@@ -418,13 +426,13 @@ impl Config {
     /// [`ConfigError`]: the first thing in it that cannot work.
     pub fn check(file: ConfigFile, folder: PathBuf) -> Result<Self, ConfigError> {
         let chain = Chain::parse(&file.chain.to_ascii_lowercase())
-            .map_err(|_| value("chain", &file.chain, "sixteen lower-case hex digits"))?;
+            .map_err(|_| invalid("chain", &file.chain, "sixteen lower-case hex digits"))?;
         let rules = ChainRules::of_number(file.rules)
-            .ok_or_else(|| value("rules", file.rules.to_string(), "1 or 2 in this build"))?;
+            .ok_or_else(|| invalid("rules", file.rules.to_string(), "1 or 2 in this build"))?;
         check_name(&file.name)?;
         if file.bootstrap && rules == ChainRules::V1 {
             let reason = "only where `rules` is 2 or more: earlier releases do not know it";
-            return Err(value("bootstrap", "true", reason));
+            return Err(invalid("bootstrap", "true", reason));
         }
         if file.development && !is_development_name(&file.name) {
             return Err(ConfigError::NotForDevelopment(file.name));
@@ -432,14 +440,14 @@ impl Config {
         let Some(engine) = EngineKind::named(&file.engine) else {
             return Err(ConfigError::UnknownEngine(file.engine));
         };
-        let instance = instance::plan(&file, &folder)?;
+        let instance = instance::instance_plan(&file, &folder)?;
         if instance.is_none() && !quorate_service::services::is_name(&file.service) {
             let reason = "the name of a service, or http://HOST:PORT of an HTTP program";
-            return Err(value("service", file.service, reason));
+            return Err(invalid("service", file.service, reason));
         }
         public_urls::check_aliases(&file.aliases)?;
         public_urls::check_origins(&file.cors_origins)?;
-        let public_urls = public_urls::of(&file)?;
+        let public_urls = public_urls::resolve(&file)?;
         check_listen(&file.listen)?;
         check_bounds(&file)?;
         file.log.check(&quorate_replica::Limits::of(rules), file.development)?;
@@ -456,11 +464,10 @@ impl Config {
             return Err(ConfigError::NotAMember(file.replica));
         }
         let answers = file.instance.answers();
-        let layer2 = layer2::members(&file)?;
-        let shared = (&answers, &layer2[..]);
-        let policy = policy_of((&file, chain, rules), committee, &members, shared)?;
+        let layer2 = layer2::parse_sequencers(&file)?;
+        let policy = build_policy(&file, chain, rules, committee, &members, &answers, &layer2)?;
         Ok(Self {
-            counter_identities: counter::identities(&file, engine)?,
+            counter_identities: counter::parse_identities(&file, engine)?,
             file,
             folder,
             chain,
@@ -602,7 +609,7 @@ impl Config {
     /// The file beside the keys that tells that they have voted, in a cluster that begins by asking
     /// all members whether any has.
     pub fn voted_note(&self) -> Option<PathBuf> {
-        self.file.bootstrap.then(|| self.keys().join(VOTED_NOTE))
+        self.file.bootstrap.then(|| self.keys().join(VOTED_FILE))
     }
 
     /// Where the gateway's certificate lies, if it has one.
@@ -659,11 +666,14 @@ pub(crate) fn without_port(authority: &str) -> &str {
 }
 
 /// The flat policy of a cluster: a quorum of its members, and what they do to answers.
-pub(crate) fn policy_of(
-    (file, chain, rules): (&ConfigFile, Chain, ChainRules),
+pub(crate) fn build_policy(
+    file: &ConfigFile,
+    chain: Chain,
+    rules: ChainRules,
     committee: Committee,
     members: &[Member],
-    (answers, layer2): (&AnswerRules, &[LayerMember]),
+    answers: &AnswerRules,
+    layer2: &[LayerMember],
 ) -> Result<Policy, ConfigError> {
     let origin = Origin { name: file.name.clone(), chain, model: committee.model() };
     let keys: Vec<_> = members
@@ -676,7 +686,7 @@ pub(crate) fn policy_of(
     Policy::parse(&text).map_err(|error| ConfigError::Policy(error.to_string()))
 }
 
-pub(crate) fn value(
+pub(crate) fn invalid(
     field: impl Into<String>,
     value: impl Into<String>,
     reason: &'static str,
@@ -686,24 +696,24 @@ pub(crate) fn value(
 
 /// NAME is an authority: lower-case host characters, with or without a port.
 pub(crate) fn check_name(name: &str) -> Result<(), ConfigError> {
-    let fits = |byte: u8| {
+    let is_allowed = |byte: u8| {
         byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'.' | b':')
     };
     let is_authority = name.parse::<http::uri::Authority>().is_ok();
-    if name.is_empty() || name.len() > 253 || !name.bytes().all(fits) || !is_authority {
+    if name.is_empty() || name.len() > 253 || !name.bytes().all(is_allowed) || !is_authority {
         let reason = "a host name in lower case, of at most 253 bytes, with or without a port";
-        return Err(value("name", name, reason));
+        return Err(invalid("name", name, reason));
     }
     Ok(())
 }
 
-fn check_listen(listen: &Listen) -> Result<(), ConfigError> {
-    let all = [listen.gateway, listen.operations, listen.replica];
-    for (i, address) in all.iter().enumerate() {
+fn check_listen(listen: &ListenTable) -> Result<(), ConfigError> {
+    let addresses = [listen.gateway, listen.operations, listen.replica];
+    for (i, address) in addresses.iter().enumerate() {
         if address.port() == 0 {
-            return Err(value("listen", address.to_string(), "a port above 0"));
+            return Err(invalid("listen", address.to_string(), "a port above 0"));
         }
-        if all.iter().skip(i + 1).any(|other| other == address) {
+        if addresses.iter().skip(i + 1).any(|other| other == address) {
             return Err(ConfigError::DuplicateAddress(address.to_string()));
         }
     }
@@ -711,7 +721,7 @@ fn check_listen(listen: &Listen) -> Result<(), ConfigError> {
 }
 
 /// The longest body that a cluster can carry.
-fn body_most(file: &ConfigFile) -> usize {
+fn body_bytes_max(file: &ConfigFile) -> usize {
     match file.rules {
         // Slots and links of the first rules have no room for more.
         1 => 4 << 20,
@@ -723,13 +733,13 @@ fn body_most(file: &ConfigFile) -> usize {
 
 fn check_bounds(file: &ConfigFile) -> Result<(), ConfigError> {
     let (ordering, limits) = (&file.ordering, &file.limits);
-    let wide = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);
+    let to_u64 = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);
     let checks = [
-        ("ordering.batch_requests_max", wide(ordering.batch_requests_max), 1..=10_000),
-        ("ordering.batch_bytes_max", wide(ordering.batch_bytes_max), 64 << 10..=8 << 20),
+        ("ordering.batch_requests_max", to_u64(ordering.batch_requests_max), 1..=10_000),
+        ("ordering.batch_bytes_max", to_u64(ordering.batch_bytes_max), 64 << 10..=8 << 20),
         ("ordering.view_timeout_ms", ordering.view_timeout_ms, 50..=600_000),
-        ("ordering.pipeline", wide(ordering.pipeline), 1..=1024),
-        ("ordering.waiting_max", wide(ordering.waiting_max), 1..=1_000_000),
+        ("ordering.pipeline", to_u64(ordering.pipeline), 1..=1024),
+        ("ordering.waiting_max", to_u64(ordering.waiting_max), 1..=1_000_000),
         ("snapshots.every_bytes", file.snapshots.every_bytes, 64 << 10..=1 << 40),
         ("snapshots.install_lag", file.snapshots.install_lag, 1..=1 << 40),
         ("copy.call_timeout_ms", file.instance.call_timeout_ms, 10..=600_000),
@@ -737,23 +747,23 @@ fn check_bounds(file: &ConfigFile) -> Result<(), ConfigError> {
         ("copy.start_wait_ms", file.instance.start_wait_ms.unwrap_or(0), 0..=START_WAIT_MS_MAX),
         ("copy.checkpoint_entries", file.instance.checkpoint_entries.unwrap_or(10), 10..=1 << 40),
         ("copy.snapshot_entries", file.instance.snapshot_entries, 1..=1 << 40),
-        ("copy.snapshot_bytes_max", wide(file.instance.snapshot_bytes_max), 1..=1 << 30),
+        ("copy.snapshot_bytes_max", to_u64(file.instance.snapshot_bytes_max), 1..=1 << 30),
         ("genesis_ms", file.genesis_ms, 1..=1 << 50),
-        ("limits.body_bytes_max", wide(limits.body_bytes_max), 0..=wide(body_most(file))),
-        ("limits.head_bytes_max", wide(limits.head_bytes_max), 1024..=48 << 10),
-        ("limits.header_lines_max", wide(limits.header_lines_max), 8..=1000),
+        ("limits.body_bytes_max", to_u64(limits.body_bytes_max), 0..=to_u64(body_bytes_max(file))),
+        ("limits.head_bytes_max", to_u64(limits.head_bytes_max), 1024..=48 << 10),
+        ("limits.header_lines_max", to_u64(limits.header_lines_max), 8..=1000),
         ("limits.header_timeout_ms", limits.header_timeout_ms, 100..=600_000),
         ("limits.body_timeout_ms", limits.body_timeout_ms, 100..=600_000),
         ("limits.idle_timeout_ms", limits.idle_timeout_ms, 100..=3_600_000),
         ("limits.write_timeout_ms", limits.write_timeout_ms, 100..=600_000),
         ("limits.certify_timeout_ms", limits.certify_timeout_ms, 100..=600_000),
         ("limits.shutdown_grace_ms", limits.shutdown_grace_ms, 0..=9_000),
-        ("limits.connections_max", wide(limits.connections_max), 1..=1_000_000),
-        ("limits.in_flight_max", wide(limits.in_flight_max), 1..=1_000_000),
-        ("limits.in_flight_per_client_max", wide(limits.in_flight_per_client_max), 1..=1_000_000),
-        ("limits.in_flight_body_bytes_max", wide(limits.in_flight_body_bytes_max), 1..=1 << 40),
+        ("limits.connections_max", to_u64(limits.connections_max), 1..=1_000_000),
+        ("limits.in_flight_max", to_u64(limits.in_flight_max), 1..=1_000_000),
+        ("limits.in_flight_per_client_max", to_u64(limits.in_flight_per_client_max), 1..=1_000_000),
+        ("limits.in_flight_body_bytes_max", to_u64(limits.in_flight_body_bytes_max), 1..=1 << 40),
         ("limits.streams_max", u64::from(limits.streams_max), 1..=65_536),
-        ("limits.inline_proof_bytes_max", wide(limits.inline_proof_bytes_max), 0..=64 << 10),
+        ("limits.inline_proof_bytes_max", to_u64(limits.inline_proof_bytes_max), 0..=64 << 10),
     ];
     for (field, value, bounds) in checks {
         if !bounds.contains(&value) {

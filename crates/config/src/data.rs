@@ -26,7 +26,7 @@ impl DataFolder {
     /// # Errors
     /// [`WalError`], [`WalError::Exists`] among them.
     pub fn create(config: &Config) -> Result<(), WalError> {
-        let folder = Self::at(&config.data())?;
+        let folder = Self::open_at(&config.data())?;
         Wal::create(folder.wal, config.owner()).map(drop)
     }
 
@@ -37,9 +37,9 @@ impl DataFolder {
     pub fn open(config: &Config) -> Result<Self, DiskError> {
         // What a killed restore left only takes room, so the replica starts even if that stays.
         let _ = Staging::settle(&config.data(), RESTORE);
-        let folder = Self::at(&config.data())?;
+        let folder = Self::open_at(&config.data())?;
         for disk in [&folder.wal, &folder.log, &folder.snapshots] {
-            probe(disk)?;
+            check_writable(disk)?;
         }
         Ok(folder)
     }
@@ -52,7 +52,7 @@ impl DataFolder {
         FileDisk::open(path.join("copy"))
     }
 
-    fn at(path: &Path) -> Result<Self, DiskError> {
+    fn open_at(path: &Path) -> Result<Self, DiskError> {
         let (log, snapshots) = Self::without_votes(path)?;
         Ok(Self { wal: FileDisk::open(path.join("wal"))?, log, snapshots })
     }
@@ -66,7 +66,7 @@ impl DataFolder {
     }
 }
 
-fn probe(disk: &FileDisk) -> Result<(), DiskError> {
+fn check_writable(disk: &FileDisk) -> Result<(), DiskError> {
     const NAME: &str = "probe";
     // A file system without room refuses a page, if not a byte.
     let written = disk.append(NAME, &[0; 4096]).and_then(|()| disk.sync(NAME));

@@ -13,9 +13,12 @@
 
 use crate::{
     answers::AnswerRules,
-    config::{self, Config, ConfigError, ConfigFile, InstanceTable, Listen, Ordering, Snapshots},
+    config::{
+        self, Config, ConfigError, ConfigFile, InstanceTable, ListenTable, OrderingTable,
+        SnapshotsTable,
+    },
     data::DataFolder,
-    joint::JointError,
+    joint::JointSetupError,
     member::MemberFile,
     secrets::{Secrets, save_common_secret},
 };
@@ -40,7 +43,7 @@ use std::{
 pub const PORT_STEP: u16 = 100;
 
 /// The policy's file, in the cluster's folder and in each replica's.
-pub(crate) const POLICY: &str = "policy.txt";
+pub(crate) const POLICY_FILE: &str = "policy.txt";
 
 /// The label under which a cluster's files are staged.
 pub const STAGING: &str = "cluster";
@@ -49,7 +52,7 @@ pub const STAGING: &str = "cluster";
 pub const NUMBER: &str = "{i}";
 
 /// The folder of a program's files in a replica's folder.
-pub(crate) const FILES: &str = "program";
+pub(crate) const PROGRAM_DIR: &str = "program";
 
 /// `copy.call_timeout_ms` of a program that the replicas run. Where all of them share a machine, a
 /// log in that checks a password by a slow hash takes seconds, and none of them would answer.
@@ -161,7 +164,7 @@ pub enum InitError {
     Config(#[from] ConfigError),
     /// The member files make no cluster.
     #[error(transparent)]
-    Joint(#[from] JointError),
+    Joint(#[from] JointSetupError),
     /// A key could not be made.
     #[error(transparent)]
     Key(#[from] KeyError),
@@ -218,7 +221,7 @@ pub fn init(plan: &Plan) -> Result<Made, InitError> {
 /// # Errors
 /// As [`init`].
 pub fn init_with_layer2(plan: &Plan, layer2: &[String]) -> Result<Made, InitError> {
-    let hosts = check(plan)?;
+    let hosts = check_plan(plan)?;
     let secrets =
         (0..plan.replicas).map(|_| Secrets::generate()).collect::<Result<Vec<_>, KeyError>>()?;
     let mut files = config_files(plan, &hosts, &secrets)?;
@@ -228,7 +231,7 @@ pub fn init_with_layer2(plan: &Plan, layer2: &[String]) -> Result<Made, InitErro
     for file in &mut files {
         (file.layer2, file.sequencers) = (layer2.to_vec(), sequencers.clone());
     }
-    let staging = begin(&plan.dir)?;
+    let staging = begin_staging(&plan.dir)?;
     let folder = |i: u16| staging.path().join(ReplicaId(i).to_string());
     let configs = files
         .iter()
@@ -242,13 +245,13 @@ pub fn init_with_layer2(plan: &Plan, layer2: &[String]) -> Result<Made, InitErro
         save_common_secret(&secret, &config.keys())?;
         DataFolder::create(config)?;
         copy_program(plan, &folder(file.replica))?;
-        write_new(&folder(file.replica).join(POLICY), config.policy().text())?;
+        write_new(&folder(file.replica).join(POLICY_FILE), config.policy().text())?;
         write_new(&folder(file.replica).join("quorate.toml"), &config_text(file))?;
     }
     let text = configs.first().map(|config| config.policy().text()).unwrap_or_default();
-    write_new(&staging.path().join(POLICY), text)?;
-    commit(staging, &plan.dir)?;
-    let policy = plan.dir.join(POLICY);
+    write_new(&staging.path().join(POLICY_FILE), text)?;
+    commit_staging(staging, &plan.dir)?;
+    let policy = plan.dir.join(POLICY_FILE);
     let path = |config: &Config| plan.dir.join(config.me().to_string()).join("quorate.toml");
     let exposed = configs.iter().filter(|config| config.is_exposed()).map(path).collect();
     Ok(Made { policy, configs: configs.iter().map(path).collect(), exposed })
@@ -258,7 +261,7 @@ pub fn init_with_layer2(plan: &Plan, layer2: &[String]) -> Result<Made, InitErro
 pub(crate) fn copy_program(plan: &Plan, folder: &Path) -> Result<(), InitError> {
     let program = plan.program.as_ref().filter(|program| program.with_files);
     let Some(files) = program.and_then(|program| program.files.as_ref()) else { return Ok(()) };
-    let to = folder.join(FILES);
+    let destination = folder.join(PROGRAM_DIR);
     if let (Ok(dir), Ok(files)) = (plan.dir.canonicalize(), files.canonicalize())
         && dir.starts_with(&files)
     {
@@ -268,11 +271,11 @@ pub(crate) fn copy_program(plan: &Plan, folder: &Path) -> Result<(), InitError> 
         );
         return Err(FilesError::System { path: files, reason }.into());
     }
-    make_folder(&to)?;
-    Ok(copy_files(files, &to)?)
+    make_folder(&destination)?;
+    Ok(copy_files(files, &destination)?)
 }
 
-fn check(plan: &Plan) -> Result<Vec<String>, InitError> {
+fn check_plan(plan: &Plan) -> Result<Vec<String>, InitError> {
     let ports = InitError::Ports { replicas: plan.replicas, port: plan.port };
     // The engine may need a port of its own, above those of the links.
     let steps = if plan.engine == EngineKind::CometBft.name() { 3 } else { 2 };
@@ -287,13 +290,13 @@ fn check(plan: &Plan) -> Result<Vec<String>, InitError> {
         all if all.len() == n => all.to_vec(),
         all => return Err(InitError::Hosts { hosts: all.len(), replicas: plan.replicas }),
     };
-    let is_outside = plan.program.is_none() && config::is_outside(&plan.service);
-    if plan.replicas > 1 && is_outside && !plan.service.contains(NUMBER) {
+    let is_external = plan.program.is_none() && config::is_outside(&plan.service);
+    if plan.replicas > 1 && is_external && !plan.service.contains(NUMBER) {
         return Err(InitError::OneInstance(plan.service.clone()));
     }
-    settle(&plan.dir)?;
+    recover_staging(&plan.dir)?;
     let parts = (0..plan.replicas).map(|i| plan.dir.join(ReplicaId(i).to_string()));
-    for path in parts.chain([plan.dir.join(POLICY)]) {
+    for path in parts.chain([plan.dir.join(POLICY_FILE)]) {
         if path.symlink_metadata().is_ok() {
             return Err(InitError::Exists(path));
         }
@@ -308,12 +311,12 @@ fn config_files(
 ) -> Result<Vec<ConfigFile>, InitError> {
     let mut random = [0; 32];
     getrandom::fill(&mut random).map_err(KeyError::Randomness)?;
-    let chain = chain_of(secrets, &random);
+    let chain = derive_chain(secrets, &random);
     let development = config::is_development_name(&plan.name);
     let members: Vec<_> = (0..plan.replicas)
         .zip(hosts)
         .zip(secrets)
-        .map(|((id, host), secrets)| member(plan, id, host, secrets, development))
+        .map(|((id, host), secrets)| member_entry(plan, id, host, secrets, development))
         .collect();
     let genesis_ms = wall_clock().0;
     let aliases = aliases(plan, hosts);
@@ -363,28 +366,28 @@ pub(crate) fn config_file(
         counter_socket: None,
         counter_identity: None,
         counter_identities: Vec::new(),
-        policy: Some(POLICY.into()),
+        policy: Some(POLICY_FILE.into()),
         public_urls: Vec::new(),
         keys: "keys".into(),
         data: "data".into(),
-        listen: listen(port, host),
+        listen: listen_table(port, host),
         tls: None,
-        ordering: Ordering {
-            window: Ordering::default().window.min(config::window_max(n)),
-            ..Ordering::default()
+        ordering: OrderingTable {
+            window: OrderingTable::default().window.min(config::window_max(n)),
+            ..OrderingTable::default()
         },
-        snapshots: Snapshots::default(),
+        snapshots: SnapshotsTable::default(),
         log: config::LogTable::default(),
         limits: Limits::default(),
-        instance: instance(plan),
+        instance: instance_table(plan),
         members: cluster.members.clone(),
     }
 }
 
-fn instance(plan: &Plan) -> InstanceTable {
-    let table = InstanceTable::with(&plan.answers);
+fn instance_table(plan: &Plan) -> InstanceTable {
+    let table = InstanceTable::from_answer_rules(&plan.answers);
     let Some(program) = &plan.program else { return table };
-    let files = if program.with_files { Some(FILES.into()) } else { program.files.clone() };
+    let files = if program.with_files { Some(PROGRAM_DIR.into()) } else { program.files.clone() };
     let files = program.files.as_ref().and(files);
     InstanceTable {
         run: Some(program.run.clone()),
@@ -398,7 +401,7 @@ fn instance(plan: &Plan) -> InstanceTable {
 }
 
 /// A hash over the members' keys and a random value names the chain.
-fn chain_of(secrets: &[Secrets], random: &[u8; 32]) -> Chain {
+fn derive_chain(secrets: &[Secrets], random: &[u8; 32]) -> Chain {
     let mut bytes = b"quorate-chain/1".to_vec();
     for secrets in secrets {
         let public = secrets.keys.public();
@@ -410,16 +413,23 @@ fn chain_of(secrets: &[Secrets], random: &[u8; 32]) -> Chain {
     Chain::of(&sha256(&bytes))
 }
 
-fn member(plan: &Plan, id: u16, host: &str, secrets: &Secrets, development: bool) -> MemberFile {
-    let at = |step: u16| format!("{}:{}", bracketed(host), plan.port + step * PORT_STEP + id);
+fn member_entry(
+    plan: &Plan,
+    id: u16,
+    host: &str,
+    secrets: &Secrets,
+    development: bool,
+) -> MemberFile {
+    let address_at =
+        |step: u16| format!("{}:{}", bracketed(host), plan.port + step * PORT_STEP + id);
     let keys = secrets.keys.public();
     let scheme = if is_loopback(host) { "http" } else { "https" };
     MemberFile {
         id,
         name: format!("{}/r{id}", plan.name),
-        address: at(2),
-        gateway: format!("{scheme}://{}", at(0)),
-        operations: (development && is_loopback(host)).then(|| format!("http://{}", at(1))),
+        address: address_at(2),
+        gateway: format!("{scheme}://{}", address_at(0)),
+        operations: (development && is_loopback(host)).then(|| format!("http://{}", address_at(1))),
         vote: keys.vote.to_string(),
         cosign: keys.cosign.to_string(),
         log: keys.log.to_string(),
@@ -445,7 +455,7 @@ fn aliases(plan: &Plan, hosts: &[String]) -> Vec<String> {
 
 /// Loopback stays loopback. Any other host may be a name, or an address that the machine does not
 /// know as its own, so the replica listens on all of its addresses; operators, on loopback alone.
-fn listen(port: u16, host: &str) -> Listen {
+fn listen_table(port: u16, host: &str) -> ListenTable {
     let address: Option<IpAddr> = host.trim_matches(['[', ']']).parse().ok();
     let address = match address {
         _ if host == "localhost" => Ipv4Addr::LOCALHOST.into(),
@@ -454,10 +464,10 @@ fn listen(port: u16, host: &str) -> Listen {
         _ => Ipv4Addr::UNSPECIFIED.into(),
     };
     // Where the members' URLs of operations lead, in a cluster on this machine.
-    let own = if address.is_loopback() { address } else { Ipv4Addr::LOCALHOST.into() };
-    Listen {
+    let loopback = if address.is_loopback() { address } else { Ipv4Addr::LOCALHOST.into() };
+    ListenTable {
         gateway: SocketAddr::new(address, port),
-        operations: SocketAddr::new(own, port + PORT_STEP),
+        operations: SocketAddr::new(loopback, port + PORT_STEP),
         replica: SocketAddr::new(address, port + 2 * PORT_STEP),
     }
 }
@@ -475,21 +485,21 @@ pub(crate) fn bracketed(host: &str) -> String {
 }
 
 pub(crate) fn config_text(file: &ConfigFile) -> String {
-    let head = "# One replica. What is not said here has its default; docs/configuration.md names\n\
+    let header = "# One replica. What is not said here has its default; docs/configuration.md names\n\
                 # every field.\n\n";
     // Serialising these plain fields cannot fail; an empty file would be refused at start.
-    format!("{head}{}", toml::to_string(file).unwrap_or_default())
+    format!("{header}{}", toml::to_string(file).unwrap_or_default())
 }
 
-pub(crate) fn begin(dir: &Path) -> Result<Staging, InitError> {
+pub(crate) fn begin_staging(dir: &Path) -> Result<Staging, InitError> {
     Staging::begin(dir, STAGING).map_err(unwritable(dir))
 }
 
-pub(crate) fn settle(dir: &Path) -> Result<(), InitError> {
+pub(crate) fn recover_staging(dir: &Path) -> Result<(), InitError> {
     Staging::settle(dir, STAGING).map_err(unwritable(dir))
 }
 
-pub(crate) fn commit(staging: Staging, dir: &Path) -> Result<(), InitError> {
+pub(crate) fn commit_staging(staging: Staging, dir: &Path) -> Result<(), InitError> {
     staging.commit().map_err(unwritable(dir))
 }
 

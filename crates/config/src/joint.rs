@@ -21,10 +21,10 @@ mod public;
 pub use public::PublicMember;
 
 use crate::{
-    config::{Config, ConfigFile, VOTED_NOTE},
+    config::{Config, ConfigFile, VOTED_FILE},
     init::{
-        FILES, InitError, NewCluster, POLICY, PORT_STEP, Plan, begin, commit, config_file,
-        config_text, copy_program, settle, write_new,
+        InitError, NewCluster, POLICY_FILE, PORT_STEP, PROGRAM_DIR, Plan, begin_staging,
+        commit_staging, config_file, config_text, copy_program, recover_staging, write_new,
     },
     secrets::Secrets,
     settings::{Difference, SharedSettings},
@@ -39,10 +39,10 @@ use std::{
 };
 
 /// The public file in an organisation's folder.
-const MEMBER: &str = "member.toml";
+const MEMBER_FILE: &str = "member.toml";
 
 /// What keys were used for, beside them.
-const CLUSTER: &str = "cluster.txt";
+const CLUSTER_FILE: &str = "cluster.txt";
 
 /// How far a file's time may lie ahead of the clock here, as that of a request may.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
@@ -66,7 +66,7 @@ pub struct NewMember {
 
 /// Why organisations cannot set up a cluster with these files.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-pub enum JointError {
+pub enum JointSetupError {
     /// A member's file cannot be read.
     #[error("the member file {}: {reason}", path.display())]
     File {
@@ -88,23 +88,23 @@ pub enum JointError {
     },
     /// None of the files is of the keys in the folder.
     #[error(
-        "none of the member files is of the keys in {}: name this folder's own {MEMBER}, too",
+        "none of the member files is of the keys in {}: name this folder's own {MEMBER_FILE}, too",
         .0.display()
     )]
     NotListed(PathBuf),
     /// The keys serve another cluster.
-    #[error("the keys in {} serve a cluster in which {difference}; {way_out}", path.display())]
-    Used {
+    #[error("the keys in {} serve a cluster in which {difference}; {advice}", path.display())]
+    KeysInUse {
         /// The folder.
         path: PathBuf,
         /// The first difference.
         difference: String,
         /// What the operator can do.
-        way_out: String,
+        advice: String,
     },
 }
 
-impl JointError {
+impl JointSetupError {
     /// A stable code that `quorate explain` knows.
     #[must_use]
     pub fn code(&self) -> &'static str {
@@ -112,7 +112,7 @@ impl JointError {
             Self::File { .. } => "member-file",
             Self::Clock { .. } => "member-clock",
             Self::NotListed(_) => "member-not-listed",
-            Self::Used { .. } => "member-used",
+            Self::KeysInUse { .. } => "member-used",
         }
     }
 }
@@ -143,20 +143,20 @@ pub fn new_member(member: &NewMember) -> Result<PathBuf, InitError> {
     if member.port == 0 || member.port > u16::MAX - 2 * PORT_STEP {
         return Err(InitError::Ports { replicas: 1, port: member.port });
     }
-    let (keys, path) = (member.dir.join("keys"), member.dir.join(MEMBER));
-    settle(&member.dir)?;
-    for there in [&keys, &path, &member.dir.join("quorate.toml")] {
-        if there.symlink_metadata().is_ok() {
-            return Err(InitError::Exists(there.clone()));
+    let (keys, path) = (member.dir.join("keys"), member.dir.join(MEMBER_FILE));
+    recover_staging(&member.dir)?;
+    for existing in [&keys, &path, &member.dir.join("quorate.toml")] {
+        if existing.symlink_metadata().is_ok() {
+            return Err(InitError::Exists(existing.clone()));
         }
     }
     let secrets = Secrets::generate()?;
     let public = PublicMember::new(member, &secrets, since_epoch());
     public.check(&path)?;
-    let staging = begin(&member.dir)?;
+    let staging = begin_staging(&member.dir)?;
     secrets.save(&staging.path().join("keys"))?;
-    write_new(&staging.path().join(MEMBER), &public.text())?;
-    commit(staging, &member.dir)?;
+    write_new(&staging.path().join(MEMBER_FILE), &public.text())?;
+    commit_staging(staging, &member.dir)?;
     Ok(path)
 }
 
@@ -173,61 +173,63 @@ pub fn join(plan: &Plan, files: &[PathBuf]) -> Result<Joined, InitError> {
     members.sort_by(|a, b| (&a.name, &a.vote).cmp(&(&b.name, &b.vote)));
     let keys = plan.dir.join("keys");
     let secrets = Secrets::read(&keys)?;
-    let mine = members.iter().position(|member| member.is_of(&secrets));
-    let mine = mine.ok_or_else(|| JointError::NotListed(keys.clone()))?;
-    let (file, agreement) = agree(plan, &members, mine);
+    let own_index = members.iter().position(|member| member.matches_secrets(&secrets));
+    let own_index = own_index.ok_or_else(|| JointSetupError::NotListed(keys.clone()))?;
+    let (file, agreement) = derive_config(plan, &members, own_index);
     let config = Config::check(file.clone(), plan.dir.clone())?;
-    let staging = begin(&plan.dir)?;
+    let staging = begin_staging(&plan.dir)?;
     // What is there was made by this very command before, and may have been edited since.
     let is_missing = |name: &str| plan.dir.join(name).symlink_metadata().is_err();
-    if is_missing(FILES) {
+    if is_missing(PROGRAM_DIR) {
         copy_program(plan, staging.path())?;
     }
-    for (name, text) in [(POLICY, config.policy().text()), ("quorate.toml", &config_text(&file))] {
+    for (name, text) in
+        [(POLICY_FILE, config.policy().text()), ("quorate.toml", &config_text(&file))]
+    {
         if is_missing(name) {
             write_new(&staging.path().join(name), text)?;
         }
     }
     // This comes last, so that a run that fails does not bind the keys to its settings.
-    use_keys(plan, &keys, &agreement)?;
-    commit(staging, &plan.dir)?;
+    bind_keys(plan, &keys, &agreement)?;
+    commit_staging(staging, &plan.dir)?;
     Ok(Joined {
-        fingerprint: spoken(&sha256(agreement.as_bytes())),
+        fingerprint: fingerprint(&sha256(agreement.as_bytes())),
         replica: config.me(),
         members: members.iter().map(|member| member.name.clone()).collect(),
-        policy: plan.dir.join(POLICY),
+        policy: plan.dir.join(POLICY_FILE),
         config: plan.dir.join("quorate.toml"),
         exposed: config.is_exposed(),
     })
 }
 
 /// This organisation's configuration, and what all agree on.
-fn agree(plan: &Plan, members: &[PublicMember], mine: usize) -> (ConfigFile, String) {
+fn derive_config(plan: &Plan, members: &[PublicMember], own_index: usize) -> (ConfigFile, String) {
     let numbered = || (0_u16..).zip(members);
     let mut cluster = NewCluster {
         chain: Chain::of(&Digest::ZERO),
         genesis_ms: members.iter().map(|member| member.made_ms).max().unwrap_or_default(),
         aliases: public::aliases(members, &plan.name),
-        members: numbered().map(|(id, member)| member.listed(id, &plan.name)).collect(),
+        members: numbered().map(|(id, member)| member.to_entry(id, &plan.name)).collect(),
         bootstrap: true,
     };
-    let me = u16::try_from(mine).unwrap_or(u16::MAX);
-    let (port, host) = members.get(mine).map(|it| (it.port, it.host())).unwrap_or_default();
+    let me = u16::try_from(own_index).unwrap_or(u16::MAX);
+    let (port, host) = members.get(own_index).map(|own| (own.port, own.host())).unwrap_or_default();
     let shared = SharedSettings::of(&config_file(plan, &cluster, me, port, &host));
     let run = plan.program.iter().map(|program| ("copy.run".to_owned(), program.run.clone()));
-    let places = numbered().flat_map(|(id, member)| member.whereabouts(id));
-    let whole = shared.with(places.chain(run));
-    let agreement = whole.text();
+    let endpoints = numbered().flat_map(|(id, member)| member.setup_fields(id));
+    let settings = shared.with(endpoints.chain(run));
+    let agreement = settings.text();
     cluster.chain = Chain::of(&sha256(agreement.as_bytes()));
     (config_file(plan, &cluster, me, port, &host), agreement)
 }
 
 /// Notes what the keys are used for, before anything else is made of them.
-fn use_keys(plan: &Plan, keys: &Path, agreement: &str) -> Result<(), InitError> {
-    let path = keys.join(CLUSTER);
+fn bind_keys(plan: &Plan, keys: &Path, agreement: &str) -> Result<(), InitError> {
+    let path = keys.join(CLUSTER_FILE);
     let config = plan.dir.join("quorate.toml");
-    let used = match fs::read_to_string(&path) {
-        Ok(used) => used,
+    let recorded = match fs::read_to_string(&path) {
+        Ok(recorded) => recorded,
         // Somebody else made what is there.
         Err(_) if config.symlink_metadata().is_ok() => return Err(InitError::Exists(config)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -237,27 +239,32 @@ fn use_keys(plan: &Plan, keys: &Path, agreement: &str) -> Result<(), InitError> 
     };
     let parse = |text| SharedSettings::parse(text).unwrap_or_default();
     // A younger file moves the chain's beginning, too; that is no reason that says much.
-    let differences = parse(&used).differences(&parse(agreement));
-    let says_more = differences.iter().find(|it| it.field != "genesis_ms");
-    match says_more.or(differences.first()) {
+    let differences = parse(&recorded).differences(&parse(agreement));
+    let specific = differences.iter().find(|entry| entry.field != "genesis_ms");
+    match specific.or(differences.first()) {
         None => Ok(()),
         Some(Difference { field, ours, theirs }) => {
-            let said = |it: &Option<String>| it.clone().unwrap_or("not set".to_owned());
-            let difference = format!("`{field}` is {}, not {}", said(ours), said(theirs));
-            Err(JointError::Used { path: keys.to_owned(), difference, way_out: way_out(plan) }
-                .into())
+            let display = |value: &Option<String>| value.clone().unwrap_or("not set".to_owned());
+            let difference = format!("`{field}` is {}, not {}", display(ours), display(theirs));
+            Err(JointSetupError::KeysInUse {
+                path: keys.to_owned(),
+                difference,
+                advice: advice(plan),
+            }
+            .into())
         }
     }
 }
 
 /// Says how to get another cluster. Keys that never voted only need the earlier run undone.
-fn way_out(plan: &Plan) -> String {
-    if plan.dir.join("keys").join(VOTED_NOTE).exists() {
+fn advice(plan: &Plan) -> String {
+    if plan.dir.join("keys").join(VOTED_FILE).exists() {
         return "they have voted there. For that cluster, repeat the earlier command. For another \
                 one, every member runs `quorate member new` in a new folder"
             .to_owned();
     }
-    let made = ["keys/cluster.txt", "keys/common.key", "quorate.toml", POLICY, FILES, "data"];
+    let made =
+        ["keys/cluster.txt", "keys/common.key", "quorate.toml", POLICY_FILE, PROGRAM_DIR, "data"];
     let made: Vec<_> = made.into_iter().filter(|name| plan.dir.join(name).exists()).collect();
     format!(
         "if the earlier command had a mistake and this replica has never voted, on any machine, \
@@ -268,19 +275,19 @@ fn way_out(plan: &Plan) -> String {
 }
 
 /// A hash as people read it to each other: ten groups of five decimal digits.
-fn spoken(digest: &Digest) -> String {
+fn fingerprint(digest: &Digest) -> String {
     const GROUP: u32 = 100_000;
     let mut number = digest.0;
     let mut groups = Vec::with_capacity(10);
     for _ in 0..10 {
         // One long division by the size of a group.
-        let mut rest = 0;
+        let mut remainder = 0;
         for byte in &mut number {
-            let value = rest << 8 | u32::from(*byte);
+            let value = remainder << 8 | u32::from(*byte);
             *byte = u8::try_from(value / GROUP).unwrap_or(u8::MAX);
-            rest = value % GROUP;
+            remainder = value % GROUP;
         }
-        groups.push(format!("{rest:05}"));
+        groups.push(format!("{remainder:05}"));
     }
     groups.join(" ")
 }

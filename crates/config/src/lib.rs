@@ -28,10 +28,10 @@ pub mod settings;
 
 pub use answers::{AnswerRules, AnswerRulesError};
 pub use config::{
-    Config, ConfigError, ConfigFile, FRAME_BYTES_MAX, InstancePlan, InstanceTable, Listen,
-    LogTable, Ordering, PROGRAM, Restore, START_WAIT_MS_MAX, Snapshots, TlsTable, chain_limits,
-    counter_lock_beside, is_development_name, is_outside, service_named,
+    Config, ConfigError, ConfigFile, FRAME_BYTES_MAX, InstancePlan, InstanceTable, ListenTable,
+    LogTable, OrderingTable, PROGRAM, RestoreMode, START_WAIT_MS_MAX, SnapshotsTable, TlsTable,
+    chain_limits, counter_lock_beside, is_development_name, is_outside, service_named,
 };
 pub use init::{InitError, Made, Plan, init, init_with_layer2};
-pub use joint::{Joined, JointError, NewMember, join, new_member};
+pub use joint::{Joined, JointSetupError, NewMember, join, new_member};
 pub use member::{Member, MemberFile};

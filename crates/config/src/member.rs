@@ -1,6 +1,6 @@
 //! One member of the cluster, as every replica's configuration lists it.
 
-use crate::config::{ConfigError, value};
+use crate::config::{ConfigError, invalid};
 use quorate_crypto::PublicKeys;
 use quorate_types::{Committee, CommitteeError, Digest, PublicKey, ReplicaId};
 use serde::{Deserialize, Serialize};
@@ -94,9 +94,9 @@ fn check_keys(members: &[Member]) -> Result<(), ConfigError> {
         let uses =
             [("vote", keys.vote), ("cosign", keys.cosign), ("log", keys.log), ("tls", keys.tls)];
         for (name, key) in uses {
-            let place = format!("members[{}].{name}", member.id.0);
-            if let Some(first) = seen.insert(key, place.clone()) {
-                return Err(ConfigError::DuplicateKey { first, second: place });
+            let path = format!("members[{}].{name}", member.id.0);
+            if let Some(first) = seen.insert(key, path.clone()) {
+                return Err(ConfigError::DuplicateKey { first, second: path });
             }
         }
     }
@@ -104,20 +104,20 @@ fn check_keys(members: &[Member]) -> Result<(), ConfigError> {
 }
 
 fn parse_member(file: &MemberFile) -> Result<Member, ConfigError> {
-    let place = |field: &str| format!("members[{}].{field}", file.id);
+    let path = |field: &str| format!("members[{}].{field}", file.id);
     let key = |field: &str, text: &str| {
-        parse_key(text).ok_or_else(|| value(place(field), text, "64 lower-case hex digits"))
+        parse_key(text).ok_or_else(|| invalid(path(field), text, "64 lower-case hex digits"))
     };
-    let is_name = |byte: u8| byte.is_ascii_graphic() && byte != b'+';
-    if file.name.is_empty() || file.name.len() > 255 || !file.name.bytes().all(is_name) {
+    let is_allowed = |byte: u8| byte.is_ascii_graphic() && byte != b'+';
+    if file.name.is_empty() || file.name.len() > 255 || !file.name.bytes().all(is_allowed) {
         let reason = "visible ASCII without plus signs, at most 255 bytes";
-        return Err(value(place("name"), &file.name, reason));
+        return Err(invalid(path("name"), &file.name, reason));
     }
     if !is_host_and_port(&file.address) {
-        return Err(value(place("address"), &file.address, "HOST:PORT with a port above 0"));
+        return Err(invalid(path("address"), &file.address, "HOST:PORT with a port above 0"));
     }
     let url = |field: &str, text: &str| {
-        parse_url(text).ok_or_else(|| value(place(field), text, "http://HOST[:PORT]"))
+        parse_url(text).ok_or_else(|| invalid(path(field), text, "http://HOST[:PORT]"))
     };
     Ok(Member {
         id: ReplicaId(file.id),
@@ -136,7 +136,7 @@ fn parse_member(file: &MemberFile) -> Result<Member, ConfigError> {
             .as_deref()
             .map(|text| key("share", text))
             .transpose()?
-            .map(|it| Digest(it.0)),
+            .map(|hash| Digest(hash.0)),
     })
 }
 
@@ -155,15 +155,15 @@ pub(crate) fn parse_key(text: &str) -> Option<PublicKey> {
 
 fn is_host_and_port(text: &str) -> bool {
     let Ok(authority) = text.parse::<http::uri::Authority>() else { return false };
-    let host_fits = !authority.host().is_empty() && !text.contains('@');
-    host_fits && authority.port_u16().is_some_and(|port| port > 0)
+    let has_host = !authority.host().is_empty() && !text.contains('@');
+    has_host && authority.port_u16().is_some_and(|port| port > 0)
 }
 
 /// A URL of scheme and authority alone, returned without a slash at the end.
 fn parse_url(text: &str) -> Option<String> {
     let uri: http::Uri = text.parse().ok()?;
-    let scheme_fits = matches!(uri.scheme_str(), Some("http" | "https"));
-    let authority_fits = uri.authority().is_some_and(|authority| !authority.host().is_empty());
-    let only_root = uri.path_and_query().is_none_or(|path| path.as_str() == "/");
-    (scheme_fits && authority_fits && only_root).then(|| text.trim_end_matches('/').to_owned())
+    let is_http = matches!(uri.scheme_str(), Some("http" | "https"));
+    let has_host = uri.authority().is_some_and(|authority| !authority.host().is_empty());
+    let has_no_path = uri.path_and_query().is_none_or(|path| path.as_str() == "/");
+    (is_http && has_host && has_no_path).then(|| text.trim_end_matches('/').to_owned())
 }

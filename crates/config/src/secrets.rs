@@ -6,10 +6,10 @@ use std::{fs::File, path::Path};
 
 /// Writes the secret that all replicas share into a replica's `keys` folder.
 pub fn save_common_secret(common: &CommonSecret, keys: &Path) -> Result<(), KeyError> {
-    let failed = |source| KeyError::Io { path: keys.to_owned(), source };
-    let staging = Staging::begin(keys, "common").map_err(failed)?;
+    let io_error = |source| KeyError::Io { path: keys.to_owned(), source };
+    let staging = Staging::begin(keys, "common").map_err(io_error)?;
     common.create(staging.path())?;
-    staging.commit().map_err(failed)
+    staging.commit().map_err(io_error)
 }
 
 /// A replica's keys, and its share of the secret that all replicas will have in common.

@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, fmt};
 
 /// What only sets the pace. It should be alike, too, but may differ while operators change it one
 /// after the other.
-const PACE: [&str; 5] = [
+const TUNING_FIELDS: [&str; 5] = [
     "ordering.pipeline",
     "ordering.view_timeout_ms",
     "ordering.waiting_max",
@@ -25,7 +25,7 @@ const PACE: [&str; 5] = [
 const FIELDS_MAX: usize = 1 << 14;
 
 /// The most characters of a value that a message shows.
-const SHOWN_MAX: usize = 100;
+const SHOWN_CHARS_MAX: usize = 100;
 
 /// See the module.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -45,12 +45,12 @@ pub struct Difference {
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The other side's text is anybody's: a log line must not carry what it likes.
-        let shown =
-            |text: &str| text.chars().take(SHOWN_MAX).flat_map(char::escape_debug).collect();
-        let value = |it: &Option<String>| -> String {
-            it.as_ref().map_or("not set".to_owned(), |value| shown(value))
+        let escape =
+            |text: &str| text.chars().take(SHOWN_CHARS_MAX).flat_map(char::escape_debug).collect();
+        let value = |setting: &Option<String>| -> String {
+            setting.as_ref().map_or("not set".to_owned(), |value| escape(value))
         };
-        let field: String = shown(&self.field);
+        let field: String = escape(&self.field);
         write!(f, "`{field}` is {} here and {} there", value(&self.ours), value(&self.theirs))
     }
 }
@@ -58,7 +58,7 @@ impl fmt::Display for Difference {
 impl Difference {
     /// Whether the two can work together all the same.
     pub fn is_pace(&self) -> bool {
-        PACE.contains(&self.field.as_str())
+        TUNING_FIELDS.contains(&self.field.as_str())
     }
 }
 
@@ -128,9 +128,9 @@ impl SharedSettings {
     }
 
     /// Adds what members agree on when they set up a cluster, and may change later.
-    pub fn with(mut self, more: impl IntoIterator<Item = (String, String)>) -> Self {
+    pub fn with(mut self, extra: impl IntoIterator<Item = (String, String)>) -> Self {
         let quoted = |value: String| toml::Value::String(value).to_string();
-        self.0.extend(more.into_iter().map(|(field, value)| (field, quoted(value))));
+        self.0.extend(extra.into_iter().map(|(field, value)| (field, quoted(value))));
         self
     }
 
@@ -159,7 +159,7 @@ impl SharedSettings {
             ours: self.0.get(field).cloned(),
             theirs: theirs.0.get(field).cloned(),
         };
-        fields.into_iter().map(difference).filter(|it| it.ours != it.theirs).collect()
+        fields.into_iter().map(difference).filter(|entry| entry.ours != entry.theirs).collect()
     }
 }
 
@@ -169,7 +169,7 @@ mod tests {
     use crate::config::Config;
 
     /// What each operator sets for himself, or what only says where things are.
-    const OWN: [&str; 13] = [
+    const LOCAL_FIELDS: [&str; 13] = [
         "aliases",
         "cors_origins",
         "counter_user",
@@ -188,12 +188,12 @@ mod tests {
     fn file() -> ConfigFile {
         let folder = tempfile::tempdir().unwrap();
         let plan = crate::Plan::example(folder.path());
-        let made = crate::init(&plan).unwrap();
-        Config::load(&made.configs[0]).unwrap().file().clone()
+        let created = crate::init(&plan).unwrap();
+        Config::load(&created.configs[0]).unwrap().file().clone()
     }
 
     #[test]
-    fn every_setting_is_either_shared_or_each_operators_own() {
+    fn every_setting_is_either_shared_or_local() {
         let mut file = file();
         // Tables that are left out as long as they have their defaults.
         file.ordering.pipeline += 1;
@@ -208,13 +208,13 @@ mod tests {
         let shared = SharedSettings::of(&file);
         let toml::Value::Table(table) = toml::Value::try_from(&file).unwrap() else { panic!() };
         for field in table.keys() {
-            let is_shared = shared.0.keys().any(|it| it.starts_with(field.as_str()));
-            assert!(is_shared != OWN.contains(&field.as_str()), "decide about `{field}`");
+            let is_shared = shared.0.keys().any(|name| name.starts_with(field.as_str()));
+            assert!(is_shared != LOCAL_FIELDS.contains(&field.as_str()), "decide about `{field}`");
         }
     }
 
     #[test]
-    fn a_difference_is_found_in_the_text_by_its_field() {
+    fn a_difference_names_its_field() {
         let file = file();
         let ours = SharedSettings::of(&file);
         let read = |file: &ConfigFile| {
@@ -223,7 +223,7 @@ mod tests {
         assert!(ours.differences(&read(&file)).is_empty());
         let later = ConfigFile { genesis_ms: file.genesis_ms + 1, ..file.clone() };
         let found = ours.differences(&read(&later));
-        let fields: Vec<_> = found.iter().map(|it| it.field.as_str()).collect();
+        let fields: Vec<_> = found.iter().map(|entry| entry.field.as_str()).collect();
         assert_eq!(fields, ["genesis_ms"]);
         assert!(!found[0].is_pace());
         let mut slower = file.clone();
@@ -235,12 +235,12 @@ mod tests {
     }
 
     #[test]
-    fn what_a_peer_sends_is_bounded_and_reaches_no_log_unescaped() {
+    fn a_peers_settings_are_bounded_and_escaped() {
         assert!(SharedSettings::parse("no line of a text").is_none());
         let long = (0..=FIELDS_MAX).map(|i| format!("{i} = 1\n")).collect::<String>();
         assert!(SharedSettings::parse(&long).is_none());
-        let evil = SharedSettings::parse(&format!("x\u{1b}[2J = {}", "y".repeat(1000))).unwrap();
-        let said = SharedSettings::default().differences(&evil)[0].to_string();
-        assert!(said.len() < 200 && !said.contains('\u{1b}'), "{said}");
+        let hostile = SharedSettings::parse(&format!("x\u{1b}[2J = {}", "y".repeat(1000))).unwrap();
+        let message = SharedSettings::default().differences(&hostile)[0].to_string();
+        assert!(message.len() < 200 && !message.contains('\u{1b}'), "{message}");
     }
 }

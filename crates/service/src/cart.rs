@@ -46,17 +46,17 @@ const CATALOGUE: [(&str, u64, u64); 6] = [
 
 impl Service for Cart {
     fn handle(&mut self, cx: &mut Context<'_>, request: &Request) -> Response {
-        let answer = Operation::parse(request).and_then(|operation| match operation {
+        let result = Operation::parse(request).and_then(|operation| match operation {
             Operation::Open => Ok(open(cx)),
             Operation::Browse => Ok(browse(cx.state())),
-            Operation::Add(session, wanted) => add(cx.state(), session, &wanted),
+            Operation::Add(session, addition) => add(cx.state(), session, &addition),
             Operation::Review(session) => review(cx.state(), session),
             Operation::Order(session) => order(cx, session),
             Operation::Close(session) => close(cx.state(), session),
-            Operation::Recall(number) => recall(cx.state(), number),
+            Operation::GetOrder(number) => get_order(cx.state(), number),
         });
         // Both sides are answers; `Err` is only the early way out.
-        answer.unwrap_or_else(|problem| problem)
+        result.unwrap_or_else(|problem| problem)
     }
 }
 
@@ -64,17 +64,17 @@ impl Service for Cart {
 enum Operation<'a> {
     Open,
     Browse,
-    Add(&'a str, Wanted),
+    Add(&'a str, AddRequest),
     Review(&'a str),
     Order(&'a str),
     Close(&'a str),
-    Recall(&'a str),
+    GetOrder(&'a str),
 }
 
 /// The content of a request to add something.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Wanted {
+struct AddRequest {
     item: String,
     quantity: u64,
 }
@@ -101,12 +101,12 @@ impl<'a> Operation<'a> {
             (["sessions", session], "DELETE") => Ok(Self::Close(session)),
             (["sessions", session, "order"], "POST") => Ok(Self::Order(session)),
             (["sessions", session, "items"], "POST") => {
-                let wanted: Wanted =
+                let addition: AddRequest =
                     serde_json::from_slice(&request.body).map_err(|_| malformed())?;
-                let some = (1..=QUANTITY_MAX).contains(&wanted.quantity);
-                if some { Ok(Self::Add(session, wanted)) } else { Err(malformed()) }
+                let is_valid = (1..=QUANTITY_MAX).contains(&addition.quantity);
+                if is_valid { Ok(Self::Add(session, addition)) } else { Err(malformed()) }
             }
-            (["orders", number], "GET" | "HEAD") => Ok(Self::Recall(number)),
+            (["orders", number], "GET" | "HEAD") => Ok(Self::GetOrder(number)),
             (["items"] | ["orders", _], _) => Err(not_allowed("GET, HEAD")),
             (["sessions", _], _) => Err(not_allowed("GET, HEAD, DELETE")),
             (["sessions"] | ["sessions", _, "items" | "order"], _) => Err(not_allowed("POST")),
@@ -129,19 +129,19 @@ fn open(cx: &mut Context<'_>) -> Response {
 
 fn browse(state: &State) -> Response {
     let items = CATALOGUE.iter().map(|(name, price, _)| {
-        serde_json::json!({ "item": name, "price": price, "left": left(state, name) })
+        serde_json::json!({ "item": name, "price": price, "left": stock_of(state, name) })
     });
     json(200, &serde_json::Value::from_iter(items))
 }
 
-fn add(state: &mut State, session: &str, wanted: &Wanted) -> Result<Response, Response> {
+fn add(state: &mut State, session: &str, addition: &AddRequest) -> Result<Response, Response> {
     let mut items = items_of(state, session)?;
-    if CATALOGUE.iter().all(|(name, ..)| *name != wanted.item) {
+    if CATALOGUE.iter().all(|(name, ..)| *name != addition.item) {
         return Err(Response::problem(404, "no-item", "there is no item of this name"));
     }
-    let held = items.entry(wanted.item.clone()).or_insert(0);
-    *held = held.saturating_add(wanted.quantity);
-    if *held > QUANTITY_MAX {
+    let quantity = items.entry(addition.item.clone()).or_insert(0);
+    *quantity = quantity.saturating_add(addition.quantity);
+    if *quantity > QUANTITY_MAX {
         return Err(Response::problem(409, "cart-full", "a cart holds 1000000 of an item at most"));
     }
     save(state, &session_key(session), &items);
@@ -159,13 +159,13 @@ fn order(cx: &mut Context<'_>, session: &str) -> Result<Response, Response> {
     if items.is_empty() {
         return Err(Response::problem(409, "cart-empty", "there is nothing in the cart to order"));
     }
-    if items.iter().any(|(name, quantity)| left(state, name) < *quantity) {
+    if items.iter().any(|(name, quantity)| stock_of(state, name) < *quantity) {
         return Err(Response::problem(409, "out-of-stock", "there are not so many left"));
     }
     // The three updates of the paper: stock, order, cart.
     for (name, quantity) in &items {
-        let left = left(state, name).saturating_sub(*quantity);
-        state.put(stock_key(name), left.to_be_bytes().to_vec());
+        let remaining = stock_of(state, name).saturating_sub(*quantity);
+        state.put(stock_key(name), remaining.to_be_bytes().to_vec());
     }
     let bill = bill(Some(number), items);
     save(state, &order_key(&number.to_string()), &bill);
@@ -177,7 +177,7 @@ fn close(state: &mut State, session: &str) -> Result<Response, Response> {
     if state.delete(session_key(session)) { Ok(Response::new(204)) } else { Err(no_session()) }
 }
 
-fn recall(state: &State, number: &str) -> Result<Response, Response> {
+fn get_order(state: &State, number: &str) -> Result<Response, Response> {
     let order: Option<Bill> = load(state, &order_key(number));
     let missing = || Response::problem(404, "not-found", "there is no order of this number");
     Ok(json(200, &order.ok_or_else(missing)?))
@@ -200,11 +200,12 @@ fn items_of(state: &State, session: &str) -> Result<BTreeMap<String, u64>, Respo
 }
 
 /// How many of an item there are.
-fn left(state: &State, name: &str) -> u64 {
+fn stock_of(state: &State, name: &str) -> u64 {
     let stored = state.get(stock_key(name));
     let stored = stored.and_then(|bytes| bytes[..].try_into().ok().map(u64::from_be_bytes));
-    let first = || CATALOGUE.iter().find(|(item, ..)| *item == name).map_or(0, |(.., left)| *left);
-    stored.unwrap_or_else(first)
+    let initial =
+        || CATALOGUE.iter().find(|(item, ..)| *item == name).map_or(0, |(.., stock)| *stock);
+    stored.unwrap_or_else(initial)
 }
 
 fn bill(order: Option<u64>, items: BTreeMap<String, u64>) -> Bill {
@@ -229,9 +230,9 @@ fn json(status: u16, value: &impl Serialize) -> Response {
     Response::new(status).with_body("application/json", body)
 }
 
-fn not_allowed(takes: &str) -> Response {
+fn not_allowed(allowed: &str) -> Response {
     let problem = Response::problem(405, "method-not-allowed", "the path takes other methods");
-    problem.with_field("allow", takes)
+    problem.with_field("allow", allowed)
 }
 
 fn no_such_path() -> Response {

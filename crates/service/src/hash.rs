@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 pub(crate) const HEIGHT: usize = 16;
 
 /// The bucket of a key.
-pub(crate) fn place(key: &[u8]) -> u16 {
+pub(crate) fn bucket_of(key: &[u8]) -> u16 {
     let [high, low, ..] = <[u8; 32]>::from(Sha256::digest(key));
     u16::from_be_bytes([high, low])
 }
@@ -38,30 +38,30 @@ pub(crate) fn bucket_hash(records: &[u8]) -> Digest {
 /// value. In a state they are in order of (bucket, key).
 #[derive(Clone, Copy)]
 pub(crate) struct Record<'a> {
-    place: u16,
+    bucket: u16,
     key: &'a [u8],
     value: Digest,
 }
 
 impl<'a> Record<'a> {
     pub(crate) fn new(key: &'a [u8], value: Digest) -> Self {
-        Self { place: place(key), key, value }
+        Self { bucket: bucket_of(key), key, value }
     }
 
     /// Whether the records are those of a state, in order, none twice, all in the buckets of the
     /// part of the tree so many levels high that holds `bucket`.
-    pub(crate) fn are_in(records: &[Self], levels: u32, bucket: u16) -> bool {
-        let part = |place: u16| u32::from(place) >> levels;
-        records.iter().all(|record| part(record.place) == part(bucket))
-            && records.is_sorted_by(|a, b| (a.place, a.key) < (b.place, b.key))
+    pub(crate) fn are_sorted_within(records: &[Self], levels: u32, bucket: u16) -> bool {
+        let subtree = |number: u16| u32::from(number) >> levels;
+        records.iter().all(|record| subtree(record.bucket) == subtree(bucket))
+            && records.is_sorted_by(|a, b| (a.bucket, a.key) < (b.bucket, b.key))
     }
 }
 
 /// The hash of the part of the tree so many levels high that has these records, which
-/// [`Record::are_in`] it.
-pub(crate) fn part_hash(records: &[Record<'_>], levels: u32) -> Digest {
+/// [`Record::are_sorted_within`] it.
+pub(crate) fn subtree_hash(records: &[Record<'_>], levels: u32) -> Digest {
     match (records, levels) {
-        ([], _) => empty(levels as usize),
+        ([], _) => empty_hash(levels as usize),
         (_, 0) => {
             let mut bytes = Vec::new();
             for Record { key, value, .. } in records {
@@ -72,16 +72,16 @@ pub(crate) fn part_hash(records: &[Record<'_>], levels: u32) -> Digest {
             bucket_hash(&bytes)
         }
         (_, levels) => {
-            let left = |record: &Record<'_>| record.place >> (levels - 1) & 1 == 0;
-            let (left, right) = records.split_at(records.partition_point(left));
-            node_hash(&part_hash(left, levels - 1), &part_hash(right, levels - 1))
+            let is_left = |record: &Record<'_>| record.bucket >> (levels - 1) & 1 == 0;
+            let (left, right) = records.split_at(records.partition_point(is_left));
+            node_hash(&subtree_hash(left, levels - 1), &subtree_hash(right, levels - 1))
         }
     }
 }
 
 /// The root that a path leads to, lowest hash first, from part number `part` of its level.
-pub(crate) fn climb(hash: Digest, part: u32, path: &[Digest]) -> Digest {
-    path.iter().enumerate().fold(hash, |hash, (level, sibling)| match part >> level & 1 {
+pub(crate) fn root_from_path(hash: Digest, subtree: u32, path: &[Digest]) -> Digest {
+    path.iter().enumerate().fold(hash, |hash, (level, sibling)| match subtree >> level & 1 {
         0 => node_hash(&hash, sibling),
         _ => node_hash(sibling, &hash),
     })
@@ -98,7 +98,7 @@ pub(crate) fn node_hash(left: &Digest, right: &Digest) -> Digest {
 }
 
 /// The hash of an empty part of the tree, so many levels above its buckets, at most [`HEIGHT`].
-pub(crate) fn empty(levels: usize) -> Digest {
+pub(crate) fn empty_hash(levels: usize) -> Digest {
     static EMPTY: LazyLock<[Digest; HEIGHT + 1]> = LazyLock::new(|| {
         let mut levels = [bucket_hash(&[]); HEIGHT + 1];
         for level in 1..=HEIGHT {

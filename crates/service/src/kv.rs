@@ -39,18 +39,18 @@ pub struct Kv;
 pub const KEY_BYTES_MAX: usize = 1024;
 
 /// What a `GET` says of a value that was written without a type.
-const UNTYPED: &str = "application/octet-stream";
+const DEFAULT_CONTENT_TYPE: &str = "application/octet-stream";
 
 impl Service for Kv {
     fn handle(&mut self, cx: &mut Context<'_>, request: &Request) -> Response {
-        let answer = Operation::parse(request).and_then(|operation| match operation {
+        let result = Operation::parse(request).and_then(|operation| match operation {
             Operation::Read(key) => read(cx, request, &key),
             Operation::Write(key) => write(cx, request, &key),
             Operation::Delete(key) => delete(cx, request, &key),
             Operation::Cas(key, cas) => compare_and_set(cx, request, &key, &cas),
         });
         // Both sides are answers; `Err` is only the early way out.
-        answer.unwrap_or_else(|problem| problem)
+        result.unwrap_or_else(|problem| problem)
     }
 }
 
@@ -84,11 +84,11 @@ impl Operation {
             return Err(no_such_path());
         }
         match (request.method.as_str(), action) {
-            ("GET" | "HEAD", None) => Ok(Self::Read(key(segment)?)),
-            ("PUT", None) => Ok(Self::Write(key(segment)?)),
-            ("DELETE", None) => Ok(Self::Delete(key(segment)?)),
+            ("GET" | "HEAD", None) => Ok(Self::Read(parse_key(segment)?)),
+            ("PUT", None) => Ok(Self::Write(parse_key(segment)?)),
+            ("DELETE", None) => Ok(Self::Delete(parse_key(segment)?)),
             ("POST", Some(_)) => {
-                let key = key(segment)?;
+                let key = parse_key(segment)?;
                 let cas = serde_json::from_slice(&request.body).map_err(|_| cas_malformed())?;
                 Ok(Self::Cas(key, cas))
             }
@@ -104,28 +104,29 @@ impl Operation {
 
 fn read(cx: &mut Context<'_>, request: &Request, key: &[u8]) -> Result<Response, Response> {
     let index = cx.index();
-    let visible = |held: &Value| !seeded(Bug::StaleRead) || held.written.next() != index;
-    let Some(held) = Value::load(cx, key).filter(visible) else { return Err(no_such_key()) };
-    check_match(request, Some(&held))?;
-    if none_match_fails(request, Some(&held)) {
-        return Ok(tagged(304, held.written));
+    let visible = |current: &Value| !seeded(Bug::StaleRead) || current.write_index.next() != index;
+    let Some(current) = Value::load(cx, key).filter(visible) else { return Err(no_such_key()) };
+    check_match(request, Some(&current))?;
+    if none_match_fails(request, Some(&current)) {
+        return Ok(response_with_etag(304, current.write_index));
     }
-    let kind = if held.kind.is_empty() { UNTYPED } else { &held.kind };
-    Ok(tagged(200, held.written).with_body(kind, held.content.clone()))
+    let content_type =
+        if current.content_type.is_empty() { DEFAULT_CONTENT_TYPE } else { &current.content_type };
+    Ok(response_with_etag(200, current.write_index).with_body(content_type, current.body.clone()))
 }
 
 fn write(cx: &mut Context<'_>, request: &Request, key: &[u8]) -> Result<Response, Response> {
-    let held = Value::load(cx, key);
-    check_write(request, held.as_ref())?;
-    let kind = request.field("content-type").unwrap_or_default().to_owned();
-    let value = Value { written: cx.index(), kind, content: request.body.clone() };
+    let current = Value::load(cx, key);
+    check_write(request, current.as_ref())?;
+    let content_type = request.field("content-type").unwrap_or_default().to_owned();
+    let value = Value { write_index: cx.index(), content_type, body: request.body.clone() };
     value.store(cx, key);
-    Ok(tagged(if held.is_some() { 204 } else { 201 }, value.written))
+    Ok(response_with_etag(if current.is_some() { 204 } else { 201 }, value.write_index))
 }
 
 fn delete(cx: &mut Context<'_>, request: &Request, key: &[u8]) -> Result<Response, Response> {
-    let Some(held) = Value::load(cx, key) else { return Err(no_such_key()) };
-    check_write(request, Some(&held))?;
+    let Some(current) = Value::load(cx, key) else { return Err(no_such_key()) };
+    check_write(request, Some(&current))?;
     cx.state().delete(key);
     Ok(Response::new(204))
 }
@@ -136,63 +137,63 @@ fn compare_and_set(
     key: &[u8],
     cas: &Cas,
 ) -> Result<Response, Response> {
-    let held = Value::load(cx, key);
-    check_write(request, held.as_ref())?;
-    let actual = held.as_ref().map(|held| &held.content[..]);
-    let expected = actual == cas.expect.as_ref().map(String::as_bytes);
-    if !expected && !seeded(Bug::CasWithoutCompare) {
-        return Err(Response::new(409).with_body("application/json", conflict(actual)));
+    let current = Value::load(cx, key);
+    check_write(request, current.as_ref())?;
+    let actual = current.as_ref().map(|current| &current.body[..]);
+    let is_expected = actual == cas.expect.as_ref().map(String::as_bytes);
+    if !is_expected && !seeded(Bug::CasWithoutCompare) {
+        return Err(Response::new(409).with_body("application/json", conflict_body(actual)));
     }
-    let written = cx.index();
+    let write_index = cx.index();
     match &cas.set {
         Some(set) => {
-            let content = Bytes::copy_from_slice(set.as_bytes());
-            Value { written, kind: String::new(), content }.store(cx, key);
+            let body = Bytes::copy_from_slice(set.as_bytes());
+            Value { write_index, content_type: String::new(), body }.store(cx, key);
         }
         None => {
             cx.state().delete(key);
         }
     }
-    Ok(tagged(200, written))
+    Ok(response_with_etag(200, write_index))
 }
 
 /// A stored value: 8 bytes big-endian of index, 4 bytes big-endian of the type's length, the type,
 /// the content.
 struct Value {
-    written: Index,
+    write_index: Index,
     /// What `PUT` said, empty if nothing.
-    kind: String,
-    content: Bytes,
+    content_type: String,
+    body: Bytes,
 }
 
 impl Value {
     fn load(cx: &mut Context<'_>, key: &[u8]) -> Option<Self> {
         let stored = cx.state().get(key)?;
-        let (written, rest) = stored.split_first_chunk()?;
+        let (write_index, rest) = stored.split_first_chunk()?;
         let (length, rest) = rest.split_first_chunk()?;
-        let (kind, content) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+        let (content_type, body) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
         Some(Self {
-            written: Index(u64::from_be_bytes(*written)),
-            kind: String::from_utf8_lossy(kind).into_owned(),
-            content: stored.slice_ref(content),
+            write_index: Index(u64::from_be_bytes(*write_index)),
+            content_type: String::from_utf8_lossy(content_type).into_owned(),
+            body: stored.slice_ref(body),
         })
     }
 
     fn store(&self, cx: &mut Context<'_>, key: &[u8]) {
         // A field's value is bounded by the request's head, far below 2^32 bytes.
-        let length = u32::try_from(self.kind.len()).unwrap_or(u32::MAX).to_be_bytes();
-        let index = self.written.0.to_be_bytes();
-        let stored = [&index, &length[..], self.kind.as_bytes(), &self.content].concat();
+        let length = u32::try_from(self.content_type.len()).unwrap_or(u32::MAX).to_be_bytes();
+        let index = self.write_index.0.to_be_bytes();
+        let stored = [&index, &length[..], self.content_type.as_bytes(), &self.body].concat();
         cx.state().put(key, stored);
     }
 
-    fn tag(&self) -> String {
-        tag(self.written)
+    fn etag(&self) -> String {
+        etag(self.write_index)
     }
 }
 
 /// The key of a path segment.
-fn key(segment: &str) -> Result<Vec<u8>, Response> {
+fn parse_key(segment: &str) -> Result<Vec<u8>, Response> {
     let key = percent_decoded(segment).ok_or_else(|| {
         Response::problem(400, "key-encoding", "a % in the key is not followed by two hex digits")
     })?;
@@ -220,44 +221,46 @@ fn percent_decoded(text: &str) -> Option<Vec<u8>> {
 }
 
 /// Both preconditions of a request that changes something.
-fn check_write(request: &Request, held: Option<&Value>) -> Result<(), Response> {
-    check_match(request, held)?;
-    if none_match_fails(request, held) { Err(precondition_failed()) } else { Ok(()) }
+fn check_write(request: &Request, current: Option<&Value>) -> Result<(), Response> {
+    check_match(request, current)?;
+    if none_match_fails(request, current) { Err(precondition_failed()) } else { Ok(()) }
 }
 
-fn check_match(request: &Request, held: Option<&Value>) -> Result<(), Response> {
+fn check_match(request: &Request, current: Option<&Value>) -> Result<(), Response> {
     match request.field("if-match") {
-        Some(tags) if !names(tags, held, |tag| tag) => Err(precondition_failed()),
+        Some(tags) if !matches_etag(tags, current, |tag| tag) => Err(precondition_failed()),
         _ => Ok(()),
     }
 }
 
-fn none_match_fails(request: &Request, held: Option<&Value>) -> bool {
-    request.field("if-none-match").is_some_and(|tags| names(tags, held, weak))
+fn none_match_fails(request: &Request, current: Option<&Value>) -> bool {
+    request
+        .field("if-none-match")
+        .is_some_and(|tags| matches_etag(tags, current, strip_weak_prefix))
 }
 
 /// A tag without its mark of weakness: If-None-Match compares weakly (RFC 9110 section 13.1.2).
-fn weak(tag: &str) -> &str {
+fn strip_weak_prefix(tag: &str) -> &str {
     tag.strip_prefix("W/").unwrap_or(tag)
 }
 
 /// Whether a list of entity tags, or `*`, names the value. Our tags hold no comma, so a list may be
 /// split at each: a piece of another's tag begins and ends with a quote only if it is a tag itself.
-fn names(tags: &str, held: Option<&Value>, read: impl Fn(&str) -> &str) -> bool {
-    let Some(held) = held else { return false };
+fn matches_etag(tags: &str, current: Option<&Value>, normalise: impl Fn(&str) -> &str) -> bool {
+    let Some(current) = current else { return false };
     let tags = tags.trim();
-    tags == "*" || tags.split(',').any(|tag| read(tag.trim()) == held.tag())
+    tags == "*" || tags.split(',').any(|tag| normalise(tag.trim()) == current.etag())
 }
 
-fn tag(written: Index) -> String {
-    format!("\"{}\"", written.0)
+fn etag(write_index: Index) -> String {
+    format!("\"{}\"", write_index.0)
 }
 
-fn tagged(status: u16, written: Index) -> Response {
-    Response::new(status).with_field("etag", tag(written))
+fn response_with_etag(status: u16, write_index: Index) -> Response {
+    Response::new(status).with_field("etag", etag(write_index))
 }
 
-fn conflict(actual: Option<&[u8]>) -> String {
+fn conflict_body(actual: Option<&[u8]>) -> String {
     let Some(actual) = actual else { return r#"{"actual":null}"#.to_owned() };
     let text = String::from_utf8_lossy(actual);
     // Only a replacement allocates.

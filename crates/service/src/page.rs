@@ -9,7 +9,7 @@
 //! over in messages of bounded size.
 
 use crate::{
-    hash::{HEIGHT, Record, climb, part_hash, value_hash},
+    hash::{HEIGHT, Record, root_from_path, subtree_hash, value_hash},
     state::State,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -67,21 +67,21 @@ impl Page {
         let levels = u32::from(self.levels);
         let height = (HEIGHT as u32).checked_sub(levels)?;
         let width = 1_u32 << levels;
-        let whole = from.item == 0 && self.before.is_empty() && self.after.is_empty();
-        let piece = levels == 0
+        let is_whole = from.item == 0 && self.before.is_empty() && self.after.is_empty();
+        let is_partial = levels == 0
             && self.before.len() == usize::try_from(from.item).ok()?
             && !self.items.is_empty();
-        let aligned = u32::from(from.bucket) % width == 0;
-        if !(whole || piece) || !aligned || self.path.len() != height as usize {
+        let is_aligned = u32::from(from.bucket) % width == 0;
+        if !(is_whole || is_partial) || !is_aligned || self.path.len() != height as usize {
             return None;
         }
         let before = self.before.iter().map(|(key, value)| Record::new(key, *value));
         let items = self.items.iter().map(|(key, value)| Record::new(key, value_hash(value)));
         let after = self.after.iter().map(|(key, value)| Record::new(key, *value));
         let records: Vec<Record<'_>> = before.chain(items).chain(after).collect();
-        let part = u32::from(from.bucket) >> levels;
-        if !Record::are_in(&records, levels, from.bucket)
-            || (climb(part_hash(&records, levels), part, &self.path) != *root
+        let subtree = u32::from(from.bucket) >> levels;
+        if !Record::are_sorted_within(&records, levels, from.bucket)
+            || (root_from_path(subtree_hash(&records, levels), subtree, &self.path) != *root
                 && !seeded(Bug::PieceUnchecked))
         {
             return None;
@@ -98,50 +98,62 @@ impl Page {
 }
 
 /// What an item adds to a page, about.
-fn size((key, value): &(&[u8], &Bytes)) -> usize {
+fn item_size(key: &[u8], value: &Bytes) -> usize {
     key.len() + value.len() + 8
 }
 
 /// The page at a place of a state whose hashes are right.
-pub(crate) fn cut(state: &State, from: Cursor, bytes_max: usize) -> Option<Page> {
+pub(crate) fn build_page(state: &State, from: Cursor, bytes_max: usize) -> Option<Page> {
     let first = state.bucket(from.bucket);
     let skipped = usize::try_from(from.item).ok()?;
-    let fits = |items: &[(&[u8], &Bytes)]| {
-        let bytes = items.iter().scan(0_usize, |sum, item| {
-            *sum = sum.saturating_add(size(item));
+    let count_fitting = |items: &[(&[u8], &Bytes)]| {
+        let bytes = items.iter().scan(0_usize, |sum, (key, value)| {
+            *sum = sum.saturating_add(item_size(key, value));
             Some(*sum)
         });
         bytes.take_while(|&sum| sum <= bytes_max).count()
     };
-    let whole = skipped == 0 && fits(&first) == first.len();
-    if !whole {
+    let is_whole = skipped == 0 && count_fitting(&first) == first.len();
+    if !is_whole {
         let rest = first.get(skipped..).filter(|rest| !rest.is_empty())?;
-        let count = fits(rest).max(1);
+        let count = count_fitting(rest).max(1);
         let record = |(key, value): (&[u8], Digest)| (Bytes::copy_from_slice(key), value);
         let mut records = state.records(from.bucket).map(record);
         let before = records.by_ref().take(skipped).collect();
         let after = records.skip(count).collect();
         let path = state.path(from.bucket, 0);
-        return Some(Page { levels: 0, before, items: owned(&rest[..count]), after, path });
+        return Some(Page {
+            levels: 0,
+            before,
+            items: to_owned_items(&rest[..count]),
+            after,
+            path,
+        });
     }
     let mut levels = 0;
     let mut items = first;
     // Doubles the part while it is the left half of the next one and all of that fits.
     while levels < HEIGHT as u32 && u32::from(from.bucket) % (2 << levels) == 0 {
         let right = u16::try_from(u32::from(from.bucket) + (1 << levels)).ok()?;
-        let held = items.len();
+        let length = items.len();
         state.items_in(right, levels as usize, &mut items);
-        if fits(&items) < items.len() {
-            items.truncate(held);
+        if count_fitting(&items) < items.len() {
+            items.truncate(length);
             break;
         }
         levels += 1;
     }
     let path = state.path(from.bucket, levels as usize);
     let levels = u8::try_from(levels).ok()?;
-    Some(Page { levels, before: Vec::new(), items: owned(&items), after: Vec::new(), path })
+    Some(Page {
+        levels,
+        before: Vec::new(),
+        items: to_owned_items(&items),
+        after: Vec::new(),
+        path,
+    })
 }
 
-fn owned(items: &[(&[u8], &Bytes)]) -> Vec<(Bytes, Bytes)> {
+fn to_owned_items(items: &[(&[u8], &Bytes)]) -> Vec<(Bytes, Bytes)> {
     items.iter().map(|(key, value)| (Bytes::copy_from_slice(key), (*value).clone())).collect()
 }

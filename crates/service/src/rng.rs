@@ -5,7 +5,7 @@ use sha2::{Digest as _, Sha256};
 use std::fmt;
 
 /// Separates this use of SHA-256 from every other.
-const TAG: &[u8] = b"quorate-rng/1";
+const DOMAIN: &[u8] = b"quorate-rng/1";
 
 /// A stream of bytes that follows from a seed: block `i` is SHA-256("quorate-rng/1" || seed || `i`
 /// as 8 bytes big-endian), counted from 0. The stream is part of what replicas agree on and never
@@ -55,17 +55,17 @@ impl Rng {
         }
         // Numbers past the last whole multiple of `bound` would favour the small remainders. At
         // most one draw in two is refused.
-        let refused = (u64::MAX % bound + 1) % bound;
+        let rejected = (u64::MAX % bound + 1) % bound;
         loop {
             let drawn = self.next_u64();
-            if drawn <= u64::MAX - refused {
+            if drawn <= u64::MAX - rejected {
                 return drawn % bound;
             }
         }
     }
 
     fn refill(&mut self) {
-        let hash = Sha256::new_with_prefix(TAG).chain_update(self.seed);
+        let hash = Sha256::new_with_prefix(DOMAIN).chain_update(self.seed);
         self.block = hash.chain_update(self.next.to_be_bytes()).finalize().into();
         // 2^64 blocks are out of reach.
         self.next = self.next.wrapping_add(1);
@@ -88,7 +88,7 @@ mod tests {
         let seed = Digest([7; 32]);
         let mut expected = Vec::new();
         for counter in 0_u64..3 {
-            let input = [TAG, &seed.0, &counter.to_be_bytes()].concat();
+            let input = [DOMAIN, &seed.0, &counter.to_be_bytes()].concat();
             expected.extend_from_slice(&Sha256::digest(input));
         }
         let mut rng = Rng::new(seed);
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bounded_number_is_below_its_bound_and_reaches_all_of_it() {
+    fn below_returns_every_number_under_its_bound_and_no_other() {
         let mut rng = Rng::new(Digest([1; 32]));
         let mut seen = [false; 6];
         for _ in 0..200 {

@@ -7,7 +7,7 @@ use std::{fmt, sync::Arc};
 const NAME_BYTES_MAX: usize = 64;
 
 /// Makes a fresh service.
-type Make = Arc<dyn Fn() -> Box<dyn Service> + Send + Sync>;
+type Factory = Arc<dyn Fn() -> Box<dyn Service> + Send + Sync>;
 
 /// What `service` in a replica's configuration can name.
 ///
@@ -23,7 +23,7 @@ type Make = Arc<dyn Fn() -> Box<dyn Service> + Send + Sync>;
 /// ```
 #[derive(Clone, Default)]
 pub struct Services {
-    brought: Vec<(String, Make)>,
+    custom: Vec<(String, Factory)>,
 }
 
 /// Why a service cannot have a name.
@@ -66,14 +66,14 @@ impl Services {
         if self.names().any(|taken| taken == name) {
             return Err(ServiceNameError::Taken(name.to_owned()));
         }
-        self.brought.push((name.to_owned(), Arc::new(move || Box::new(make()))));
+        self.custom.push((name.to_owned(), Arc::new(move || Box::new(make()))));
         Ok(())
     }
 
     /// A fresh service of that name.
     #[must_use]
     pub fn make(&self, name: &str) -> Option<Box<dyn Service>> {
-        match self.brought.iter().find(|(brought, _)| brought == name) {
+        match self.custom.iter().find(|(custom, _)| custom == name) {
             Some((_, make)) => Some(make()),
             None => builtin(name),
         }
@@ -81,13 +81,13 @@ impl Services {
 
     /// All names, those that were added first.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.brought.iter().map(|(name, _)| name.as_str()).chain(BUILTIN)
+        self.custom.iter().map(|(name, _)| name.as_str()).chain(BUILTIN)
     }
 
     /// The service of a cluster for which none is named: the first that was added, else `kv`.
     #[must_use]
     pub fn first(&self) -> &str {
-        self.brought.first().map_or("kv", |(name, _)| name)
+        self.custom.first().map_or("kv", |(name, _)| name)
     }
 }
 
@@ -100,8 +100,8 @@ impl fmt::Debug for Services {
 /// Whether a text can be the name of a service that a program brings.
 #[must_use]
 pub fn is_name(text: &str) -> bool {
-    let fits = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
-    (1..=NAME_BYTES_MAX).contains(&text.len()) && text.bytes().all(fits)
+    let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
+    (1..=NAME_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
 #[cfg(test)]
@@ -110,7 +110,7 @@ mod tests {
     use crate::{Cart, Kv};
 
     #[test]
-    fn a_name_is_taken_once_and_built_in_ones_are_taken() {
+    fn a_duplicate_or_built_in_name_is_refused() {
         let mut services = Services::default();
         assert_eq!(services.first(), "kv");
         services.add("a-2", || Kv).unwrap();
@@ -124,11 +124,11 @@ mod tests {
     }
 
     #[test]
-    fn a_name_cannot_be_taken_for_a_url_or_a_command() {
+    fn a_name_that_looks_like_a_url_or_a_command_is_refused() {
         let long = "a".repeat(65);
-        for wrong in ["", "http://a", "Counter", "python3 app.py", "a.b", "ä", &long] {
-            let error = Services::default().add(wrong, || Kv).unwrap_err();
-            assert_eq!(error, ServiceNameError::Form(wrong.to_owned()));
+        for invalid in ["", "http://a", "Counter", "python3 app.py", "a.b", "ä", &long] {
+            let error = Services::default().add(invalid, || Kv).unwrap_err();
+            assert_eq!(error, ServiceNameError::Form(invalid.to_owned()));
         }
     }
 }

@@ -1,9 +1,9 @@
 //! The replicated map from bytes to bytes.
 
 use crate::{
-    hash::place,
+    hash::bucket_of,
     page::{self, Cursor, Page},
-    trie::{Bucket, Group, Item, Part, Root},
+    trie::{Bucket, Group, Item, Root, Subtree},
 };
 use bytes::Bytes;
 use quorate_types::Digest;
@@ -58,7 +58,7 @@ impl State {
     #[must_use]
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<&Bytes> {
         let key = key.as_ref();
-        self.root.bucket(place(key))?.find(key)
+        self.root.bucket(bucket_of(key))?.find(key)
     }
 
     /// Sets a key; whether it was there before.
@@ -67,7 +67,7 @@ impl State {
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> bool {
         let (key, value) = (key.as_ref(), value.into());
         self.bytes += value.len() as u64;
-        let bucket = Arc::make_mut(&mut self.root).bucket_mut(place(key));
+        let bucket = Arc::make_mut(&mut self.root).bucket_mut(bucket_of(key));
         match bucket.insert(key, value) {
             Some(old) => {
                 self.bytes -= old.len() as u64;
@@ -84,12 +84,12 @@ impl State {
     /// Removes a key; whether it was there.
     pub fn delete(&mut self, key: impl AsRef<[u8]>) -> bool {
         let key = key.as_ref();
-        let place = place(key);
+        let bucket_number = bucket_of(key);
         // A key that is not there changes nothing, so nothing is copied or hashed for it.
-        if self.root.bucket(place).is_none_or(|bucket| bucket.find(key).is_none()) {
+        if self.root.bucket(bucket_number).is_none_or(|bucket| bucket.find(key).is_none()) {
             return false;
         }
-        let bucket = Arc::make_mut(&mut self.root).bucket_mut(place);
+        let bucket = Arc::make_mut(&mut self.root).bucket_mut(bucket_number);
         if let Some(old) = bucket.remove(key) {
             self.len -= 1;
             self.bytes -= (key.len() + old.len()) as u64;
@@ -127,7 +127,7 @@ impl State {
     pub fn page(&self, from: Cursor, bytes_max: usize) -> Option<Page> {
         let mut state = self.clone();
         state.root();
-        page::cut(&state, from, bytes_max)
+        page::build_page(&state, from, bytes_max)
     }
 
     /// The items of a bucket, in order.

@@ -5,7 +5,7 @@
 //! branch holds the hashes of its own part of the binary hash tree in one flat array. Parts that
 //! were never filled take no memory.
 
-use crate::hash::{bucket_hash, empty, key_length, node_hash, value_hash};
+use crate::hash::{bucket_hash, empty_hash, key_length, node_hash, value_hash};
 use bytes::Bytes;
 use quorate_types::Digest;
 use std::{cmp::Ordering, ops::Range, sync::Arc};
@@ -20,7 +20,7 @@ pub(crate) type Item<'a> = (&'a [u8], &'a Bytes);
 
 /// A part of the tree: a branch or a bucket. A `place` is a bucket's number, shifted to the left by
 /// the bits that were used on the way down.
-pub(crate) trait Part: Clone + Default {
+pub(crate) trait Subtree: Clone + Default {
     /// Levels of the binary hash tree from the buckets to the top of this part.
     const LEVELS: usize;
 
@@ -28,22 +28,22 @@ pub(crate) trait Part: Clone + Default {
     fn is_empty(&self) -> bool;
 
     /// The bucket at a place, if it was ever filled.
-    fn bucket(&self, place: u16) -> Option<&Bucket>;
+    fn bucket(&self, route: u16) -> Option<&Bucket>;
 
     /// The bucket at a place, which is about to change.
-    fn bucket_mut(&mut self, place: u16) -> &mut Bucket;
+    fn bucket_mut(&mut self, route: u16) -> &mut Bucket;
 
     /// The hash of the part, after hashing again what changed.
-    fn rehash(part: &mut Arc<Self>) -> Digest;
+    fn rehash(subtree: &mut Arc<Self>) -> Digest;
 
     /// Appends the hashes beside the way from a bucket to the top of this part, lowest first.
-    fn path(&self, place: u16, out: &mut Vec<Digest>);
+    fn path(&self, route: u16, out: &mut Vec<Digest>);
 
     /// Appends the items of all its buckets, in order.
     fn items<'a>(&'a self, out: &mut Vec<Item<'a>>);
 
     /// Appends the items of the part of it so many levels high that begins at a place, in order.
-    fn items_in<'a>(&'a self, place: u16, levels: usize, out: &mut Vec<Item<'a>>);
+    fn items_in<'a>(&'a self, route: u16, levels: usize, out: &mut Vec<Item<'a>>);
 }
 
 /// The items whose keys' hashes begin alike, by ascending key.
@@ -58,40 +58,40 @@ pub(crate) struct Bucket {
 }
 
 /// Where an item is in its bucket, or would be.
-struct Place {
-    number: usize,
+struct Position {
+    index: usize,
     record: Range<usize>,
 }
 
 impl Bucket {
     /// The value of a key.
     pub(crate) fn find(&self, key: &[u8]) -> Option<&Bytes> {
-        self.values.get(self.search(key).ok()?.number)
+        self.values.get(self.search(key).ok()?.index)
     }
 
     /// Sets a key, and returns the value that it had.
     pub(crate) fn insert(&mut self, key: &[u8], value: Bytes) -> Option<Bytes> {
         let digest = value_hash(&value);
         match self.search(key) {
-            Ok(Place { number, record }) => {
+            Ok(Position { index, record }) => {
                 let start = record.end - Digest::SIZE;
                 self.records[start..record.end].copy_from_slice(digest.as_ref());
-                Some(std::mem::replace(&mut self.values[number], value))
+                Some(std::mem::replace(&mut self.values[index], value))
             }
-            Err(Place { number, record }) => {
-                self.open(record.start, 4 + key.len() + Digest::SIZE);
+            Err(Position { index, record }) => {
+                self.insert_gap(record.start, 4 + key.len() + Digest::SIZE);
                 let (length, rest) = self.records[record.start..].split_at_mut(4);
                 length.copy_from_slice(&key_length(key).to_be_bytes());
                 rest[..key.len()].copy_from_slice(key);
                 rest[key.len()..][..Digest::SIZE].copy_from_slice(digest.as_ref());
-                self.values.insert(number, value);
+                self.values.insert(index, value);
                 None
             }
         }
     }
 
     /// Makes room for a record.
-    fn open(&mut self, start: usize, width: usize) {
+    fn insert_gap(&mut self, start: usize, width: usize) {
         let end = self.records.len();
         self.records.resize(end + width, 0);
         self.records.copy_within(start..end, start + width);
@@ -99,23 +99,23 @@ impl Bucket {
 
     /// Takes a key out, and returns the value that it had.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Bytes> {
-        let place = self.search(key).ok()?;
-        self.records.drain(place.record);
-        Some(self.values.remove(place.number))
+        let route = self.search(key).ok()?;
+        self.records.drain(route.record);
+        Some(self.values.remove(route.index))
     }
 
     /// The place of a key, or where it belongs.
-    fn search(&self, key: &[u8]) -> Result<Place, Place> {
+    fn search(&self, key: &[u8]) -> Result<Position, Position> {
         let mut start = 0;
-        for (number, held) in self.keys().enumerate() {
-            let record = start..start + 4 + held.len() + Digest::SIZE;
-            match held.cmp(key) {
+        for (index, stored) in self.keys().enumerate() {
+            let record = start..start + 4 + stored.len() + Digest::SIZE;
+            match stored.cmp(key) {
                 Ordering::Less => start = record.end,
-                Ordering::Equal => return Ok(Place { number, record }),
-                Ordering::Greater => return Err(Place { number, record }),
+                Ordering::Equal => return Ok(Position { index, record }),
+                Ordering::Greater => return Err(Position { index, record }),
             }
         }
-        Err(Place { number: self.values.len(), record: start..start })
+        Err(Position { index: self.values.len(), record: start..start })
     }
 
     fn keys(&self) -> impl Iterator<Item = &[u8]> {
@@ -135,7 +135,7 @@ impl Bucket {
     }
 }
 
-impl Part for Bucket {
+impl Subtree for Bucket {
     const LEVELS: usize = 0;
 
     fn is_empty(&self) -> bool {
@@ -150,8 +150,8 @@ impl Part for Bucket {
         self
     }
 
-    fn rehash(part: &mut Arc<Self>) -> Digest {
-        bucket_hash(&part.records)
+    fn rehash(subtree: &mut Arc<Self>) -> Digest {
+        bucket_hash(&subtree.records)
     }
 
     fn path(&self, _: u16, _: &mut Vec<Digest>) {}
@@ -181,8 +181,8 @@ pub(crate) struct Branch<C> {
 
 impl<C> Branch<C> {
     /// One of the parts below, if it was ever filled.
-    pub(crate) fn child(&self, number: usize) -> Option<&C> {
-        self.children.get(number)?.as_deref()
+    pub(crate) fn child(&self, index: usize) -> Option<&C> {
+        self.children.get(index)?.as_deref()
     }
 
     /// The four hashes beside the way from a child up to the top of this branch, lowest first.
@@ -197,47 +197,47 @@ impl<C> Branch<C> {
     }
 }
 
-impl<C: Part> Default for Branch<C> {
+impl<C: Subtree> Default for Branch<C> {
     fn default() -> Self {
         let mut hashes = [Digest::ZERO; 2 * WIDTH - 1];
         for depth in 0..=WIDTH.ilog2() as usize {
-            hashes[(1 << depth) - 1..(2 << depth) - 1].fill(empty(Self::LEVELS - depth));
+            hashes[(1 << depth) - 1..(2 << depth) - 1].fill(empty_hash(Self::LEVELS - depth));
         }
         Self { children: Default::default(), hashes, dirty: 0 }
     }
 }
 
-impl<C: Part> Part for Branch<C> {
+impl<C: Subtree> Subtree for Branch<C> {
     const LEVELS: usize = C::LEVELS + WIDTH.ilog2() as usize;
 
     fn is_empty(&self) -> bool {
         self.children.iter().all(Option::is_none)
     }
 
-    fn bucket(&self, place: u16) -> Option<&Bucket> {
-        self.child(usize::from(place >> 12))?.bucket(place << 4)
+    fn bucket(&self, route: u16) -> Option<&Bucket> {
+        self.child(usize::from(route >> 12))?.bucket(route << 4)
     }
 
-    fn bucket_mut(&mut self, place: u16) -> &mut Bucket {
-        let number = place >> 12;
-        self.dirty |= 1 << number;
-        let child = self.children[usize::from(number)].get_or_insert_default();
-        Arc::make_mut(child).bucket_mut(place << 4)
+    fn bucket_mut(&mut self, route: u16) -> &mut Bucket {
+        let index = route >> 12;
+        self.dirty |= 1 << index;
+        let child = self.children[usize::from(index)].get_or_insert_default();
+        Arc::make_mut(child).bucket_mut(route << 4)
     }
 
-    fn rehash(part: &mut Arc<Self>) -> Digest {
-        if part.dirty == 0 {
-            return part.hashes[0];
+    fn rehash(subtree: &mut Arc<Self>) -> Digest {
+        if subtree.dirty == 0 {
+            return subtree.hashes[0];
         }
-        let branch = Arc::make_mut(part);
+        let branch = Arc::make_mut(subtree);
         let mut stale = u32::from(branch.dirty) << (WIDTH - 1);
-        for (number, child) in branch.children.iter_mut().enumerate() {
-            if branch.dirty & (1 << number) != 0 {
-                branch.hashes[WIDTH - 1 + number] = match child {
-                    Some(part) => C::rehash(part),
-                    None => empty(C::LEVELS),
+        for (index, child) in branch.children.iter_mut().enumerate() {
+            if branch.dirty & (1 << index) != 0 {
+                branch.hashes[WIDTH - 1 + index] = match child {
+                    Some(subtree) => C::rehash(subtree),
+                    None => empty_hash(C::LEVELS),
                 };
-                child.take_if(|part| part.is_empty());
+                child.take_if(|subtree| subtree.is_empty());
             }
         }
         for node in (0..WIDTH - 1).rev() {
@@ -251,29 +251,29 @@ impl<C: Part> Part for Branch<C> {
         branch.hashes[0]
     }
 
-    fn path(&self, place: u16, out: &mut Vec<Digest>) {
-        let number = usize::from(place >> 12);
-        match self.child(number) {
-            Some(child) => child.path(place << 4, out),
-            None => out.extend((0..C::LEVELS).map(empty)),
+    fn path(&self, route: u16, out: &mut Vec<Digest>) {
+        let index = usize::from(route >> 12);
+        match self.child(index) {
+            Some(child) => child.path(route << 4, out),
+            None => out.extend((0..C::LEVELS).map(empty_hash)),
         }
-        out.extend(self.siblings(number));
+        out.extend(self.siblings(index));
     }
 
     fn items<'a>(&'a self, out: &mut Vec<Item<'a>>) {
-        self.children.iter().flatten().for_each(|part| part.items(out));
+        self.children.iter().flatten().for_each(|subtree| subtree.items(out));
     }
 
-    fn items_in<'a>(&'a self, place: u16, levels: usize, out: &mut Vec<Item<'a>>) {
-        let first = usize::from(place >> 12);
+    fn items_in<'a>(&'a self, route: u16, levels: usize, out: &mut Vec<Item<'a>>) {
+        let first = usize::from(route >> 12);
         match levels.checked_sub(C::LEVELS) {
-            Some(wide) => {
-                let children = self.children.iter().skip(first).take(1 << wide);
-                children.flatten().for_each(|part| part.items(out));
+            Some(extra_levels) => {
+                let children = self.children.iter().skip(first).take(1 << extra_levels);
+                children.flatten().for_each(|subtree| subtree.items(out));
             }
             None => {
                 if let Some(child) = self.child(first) {
-                    child.items_in(place << 4, levels, out);
+                    child.items_in(route << 4, levels, out);
                 }
             }
         }

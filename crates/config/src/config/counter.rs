@@ -1,6 +1,6 @@
 //! What the configuration says of trusted counters.
 
-use super::{Config, ConfigError, ConfigFile, value};
+use super::{Config, ConfigError, ConfigFile, invalid};
 use crate::member::parse_key;
 use quorate_protocol::EngineKind;
 use quorate_types::{FaultModel, PublicKey};
@@ -25,13 +25,13 @@ pub fn counter_lock_beside(socket: &Path) -> PathBuf {
 }
 
 /// Reads `counter_identities`.
-pub(super) fn identities(
+pub(super) fn parse_identities(
     file: &ConfigFile,
     engine: EngineKind,
 ) -> Result<Vec<PublicKey>, ConfigError> {
     let texts = &file.counter_identities;
-    let wrong = |text: &str, reason| value("counter_identities", text, reason);
-    let key = |text: &String| parse_key(text.trim()).ok_or_else(|| wrong(text, "64 hex digits"));
+    let error = |text: &str, reason| invalid("counter_identities", text, reason);
+    let key = |text: &String| parse_key(text.trim()).ok_or_else(|| error(text, "64 hex digits"));
     let keys = texts.iter().map(key).collect::<Result<Vec<_>, _>>()?;
     let reason = match engine.fault_model() {
         _ if keys.is_empty() => return Ok(keys),
@@ -40,7 +40,7 @@ pub(super) fn identities(
         _ if file.counter_identity.is_none() => "none, unless `counter_identity` names the own key",
         FaultModel::Hybrid => return Ok(keys),
     };
-    Err(wrong(&texts.join(", "), reason))
+    Err(error(&texts.join(", "), reason))
 }
 
 /// The widest window. A counter gives a vote out again for seven of them, and more.

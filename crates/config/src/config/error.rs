@@ -67,7 +67,7 @@ pub enum ConfigError {
     #[error("no quorum can form: {0}")]
     Quorum(CommitteeError),
     /// The engine is unknown.
-    #[error("unknown engine {0:?}; this build has: {known}", known = engines())]
+    #[error("unknown engine {0:?}; this build has: {known}", known = engine_names())]
     UnknownEngine(String),
     /// The program has no such service.
     #[error(
@@ -88,7 +88,7 @@ pub enum ConfigError {
     Policy(String),
     /// Rules about answers that cannot be kept.
     #[error("[copy]: {0}")]
-    Answers(AnswerRulesError),
+    AnswerRules(AnswerRulesError),
     /// The policy's rules about answers cannot be read.
     #[error("the policy {path}: {error}")]
     PolicyAnswers {
@@ -114,24 +114,26 @@ pub enum ConfigError {
         configured: String,
     },
     /// Members and `[copy]` make another policy than the replica was made for.
-    #[error("{what} is the policy {named}; `name`, `members` and `[copy]` make the policy {made}")]
+    #[error(
+        "{location} is the policy {expected}; `name`, `members` and `[copy]` make the policy {configured}"
+    )]
     PolicyDiffers {
         /// Where the policy is named.
-        what: String,
+        location: String,
         /// Its digest.
-        named: String,
+        expected: String,
         /// The digest of what the configuration makes.
-        made: String,
+        configured: String,
     },
 }
 
-fn engines() -> String {
+fn engine_names() -> String {
     EngineKind::ALL.map(EngineKind::name).join(", ")
 }
 
 impl From<AnswerRulesError> for ConfigError {
     fn from(error: AnswerRulesError) -> Self {
-        Self::Answers(error)
+        Self::AnswerRules(error)
     }
 }
 
@@ -155,7 +157,7 @@ impl ConfigError {
             Self::UnknownService { .. } => "config-unknown-service",
             Self::NotForDevelopment(_) => "config-not-for-development",
             Self::Policy(_) => "config-policy",
-            Self::Answers(_) => "config-value",
+            Self::AnswerRules(_) => "config-value",
             Self::PolicyAnswers { error, .. } => error.code(),
             Self::PolicyRules { error, .. } => error.code(),
             Self::AnswersDiffer { .. } => "config-answers-differ",

@@ -1,6 +1,6 @@
 //! The service as an HTTP program of which an instance runs beside each replica.
 
-use super::{Config, ConfigError, ConfigFile, counter_lock_beside, read_text, value};
+use super::{Config, ConfigError, ConfigFile, counter_lock_beside, invalid, read_text};
 use crate::answers::AnswerRules;
 use quorate_client::{Endpoint, Url};
 use quorate_gateway::SandboxStatus;
@@ -19,13 +19,13 @@ use std::{
 };
 
 /// What a replica's folder is known by.
-const CONFIG: &str = "quorate.toml";
+const CONFIG_FILE: &str = "quorate.toml";
 
 /// Where the example unit keeps backups.
-const BACKUPS: &str = "/var/lib/quorate-backups";
+const BACKUP_DIR: &str = "/var/lib/quorate-backups";
 
 /// The most arguments of a command.
-const LIST_MAX: usize = 32;
+const COMMAND_WORDS_MAX: usize = 32;
 
 /// What `service` says where the replica runs its instance itself.
 pub const PROGRAM: &str = "program";
@@ -73,7 +73,7 @@ pub struct InstanceTable {
     /// goes on without it, and says so. `replay`: it is reset, and executes all requests again.
     /// `snapshot`: a state of its own that was saved is put back, and it executes the requests
     /// since. An instance that the replica runs itself is always replayed, in a fresh folder.
-    pub restore: Restore,
+    pub restore: RestoreMode,
     /// `http://HOST:PORT/PATH` that a POST puts the instance back to its beginning at. No client's
     /// request reaches a path of the service that stands here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -114,7 +114,7 @@ pub struct InstanceTable {
 /// What becomes of an instance of which it is not known what it holds.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Restore {
+pub enum RestoreMode {
     /// It is left alone.
     Fence,
     /// It is reset, and executes all requests again.
@@ -135,7 +135,7 @@ impl Default for InstanceTable {
             open: Vec::new(),
             allow: Vec::new(),
             call_timeout_ms: 2_000,
-            restore: Restore::Fence,
+            restore: RestoreMode::Fence,
             reset_url: None,
             reset_command: Vec::new(),
             save_url: None,
@@ -152,7 +152,7 @@ impl Default for InstanceTable {
 
 impl InstanceTable {
     /// A table with these rules about answers, and defaults.
-    pub(crate) fn with(answers: &AnswerRules) -> Self {
+    pub(crate) fn from_answer_rules(answers: &AnswerRules) -> Self {
         Self {
             request_fields: answers.request_fields.clone(),
             response_fields: answers.response_fields.clone(),
@@ -201,7 +201,8 @@ pub struct InstancePlan {
 impl Config {
     /// What the sandbox of this replica's program enforces; `None` where it runs no program.
     pub fn sandbox(&self) -> io::Result<Option<SandboxStatus>> {
-        let Some(Reset::Program(plan)) = self.instance().and_then(|it| it.reset.as_ref()) else {
+        let Some(Reset::Program(plan)) = self.instance().and_then(|plan| plan.reset.as_ref())
+        else {
             return Ok(None);
         };
         Ok(Some(Kernel::get()?.status(&plan.exceptions.with_environment()?)))
@@ -215,68 +216,77 @@ pub fn is_outside(service: &str) -> bool {
 }
 
 /// The instance of a service that runs outside; `None` for one that is built in.
-pub(super) fn plan(file: &ConfigFile, folder: &Path) -> Result<Option<InstancePlan>, ConfigError> {
+pub(super) fn instance_plan(
+    file: &ConfigFile,
+    folder: &Path,
+) -> Result<Option<InstancePlan>, ConfigError> {
     let table = &file.instance;
     if !is_outside(&file.service) {
         let is_default = *table == InstanceTable::default();
         let reason = "a table [copy] only where `service` is `program` or a URL";
-        return if is_default { Ok(None) } else { Err(value("service", &file.service, reason)) };
+        return if is_default { Ok(None) } else { Err(invalid("service", &file.service, reason)) };
     }
     let is_program = file.service == PROGRAM;
     let answers = table.answers();
     answers.check()?;
-    let (at, reset, saves) = if is_program {
+    let (endpoint, reset, snapshots) = if is_program {
         // It listens elsewhere with each start.
-        let program = Box::new(program(file, folder)?);
-        (endpoint("http://127.0.0.1:1")?, Some(Reset::Program(program)), None)
+        let program = Box::new(program_plan(file, folder)?);
+        (parse_endpoint("http://127.0.0.1:1")?, Some(Reset::Program(program)), None)
     } else {
         if table.run.is_some() || table.files.is_some() || table.checkpoint_entries.is_some() {
             let reason = "`program` where [copy] has `run`, `files` or `checkpoint_entries`";
-            return Err(value("service", &file.service, reason));
+            return Err(invalid("service", &file.service, reason));
         }
         if !table.open.is_empty() || !table.allow.is_empty() {
             let reason = "`program` where [copy] has `open` or `allow`";
-            return Err(value("service", &file.service, reason));
+            return Err(invalid("service", &file.service, reason));
         }
         if table.readiness() != Readiness::default() {
             let reason = "`program` where [copy] has `ready_output` or `start_wait_ms`";
-            return Err(value("service", &file.service, reason));
+            return Err(invalid("service", &file.service, reason));
         }
-        (endpoint(&file.service)?, reset(table, folder)?, saves(table)?)
+        (parse_endpoint(&file.service)?, reset_method(table, folder)?, snapshot_plan(table)?)
     };
     let reset_url = match &reset {
         Some(Reset::Url(url)) => Some(url),
         _ => None,
     };
-    let own = reset_url.into_iter().chain(saves.iter().flat_map(|it| [&it.save, &it.load]));
-    let own_paths = own.filter(|url| url.endpoint == at).map(|url| url.path.clone()).collect();
+    let reserved =
+        reset_url.into_iter().chain(snapshots.iter().flat_map(|plan| [&plan.save, &plan.load]));
+    let reserved_paths =
+        reserved.filter(|url| url.endpoint == endpoint).map(|url| url.path.clone()).collect();
     Ok(Some(InstancePlan {
-        at,
+        at: endpoint,
         reset,
-        saves,
+        saves: snapshots,
         call_timeout: Duration::from_millis(table.call_timeout_ms),
         service: Elsewhere {
             request_fields: answers.request_fields.clone(),
             response_fields: answers.response_fields.clone(),
         },
         answers,
-        own_paths,
+        own_paths: reserved_paths,
     }))
 }
 
 /// The program that this replica runs, kept away from the keys and data of all replicas here.
-fn program(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigError> {
+fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigError> {
     let table = &file.instance;
-    let line = table.run.clone().unwrap_or_default();
-    if line.trim().is_empty() {
-        return Err(value("copy.run", line, "the command line that starts the service's program"));
+    let command = table.run.clone().unwrap_or_default();
+    if command.trim().is_empty() {
+        return Err(invalid(
+            "copy.run",
+            command,
+            "the command line that starts the service's program",
+        ));
     }
-    let is_restored_otherwise = table.restore != Restore::Fence
+    let has_restore_settings = table.restore != RestoreMode::Fence
         || !table.reset_command.is_empty()
-        || [&table.reset_url, &table.save_url, &table.load_url].iter().any(|it| it.is_some());
-    if is_restored_otherwise {
+        || [&table.reset_url, &table.save_url, &table.load_url].iter().any(|url| url.is_some());
+    if has_restore_settings {
         let reason = "nothing about restoring: with `run` the replica starts the program anew";
-        return Err(value("copy.restore", "..", reason));
+        return Err(invalid("copy.restore", "..", reason));
     }
     let (data, keys) = (folder.join(&file.data), folder.join(&file.keys));
     // Clusters that were made without shares have no secret to agree by.
@@ -286,14 +296,14 @@ fn program(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigError>
     closed.extend(file.tls.iter().map(|tls| folder.join(&tls.key)));
     let others = [&file.log.archive, &file.counter_identity, &file.counter_socket];
     closed.extend(others.into_iter().flatten().map(|path| folder.join(path)));
-    closed.extend(file.counter_socket.iter().map(|it| counter_lock_beside(&folder.join(it))));
-    closed.push(BACKUPS.into());
+    closed.extend(file.counter_socket.iter().map(|path| counter_lock_beside(&folder.join(path))));
+    closed.push(BACKUP_DIR.into());
     let open = table.open.iter().map(|path| folder.join(path)).collect();
-    let beside = replicas_beside(folder);
-    let ports: Vec<_> = beside.iter().filter_map(|other| operations_port(other)).collect();
-    closed.extend(beside);
+    let siblings = sibling_folders(folder);
+    let ports: Vec<_> = siblings.iter().filter_map(|other| operations_port(other)).collect();
+    closed.extend(siblings);
     Ok(ProgramPlan {
-        line,
+        line: command,
         number: file.replica,
         files: table.files.as_ref().map(|files| folder.join(files)),
         inherits: None,
@@ -310,81 +320,82 @@ fn program(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigError>
 }
 
 /// Folders of other replicas and of sequencers on this machine, as `quorate dev` makes them.
-fn replicas_beside(folder: &Path) -> Vec<PathBuf> {
+fn sibling_folders(folder: &Path) -> Vec<PathBuf> {
     let entries = folder.parent().and_then(|parent| fs::read_dir(parent).ok());
     let paths = entries.into_iter().flatten().flatten().map(|entry| entry.path());
-    let has_keys = |path: &Path| [CONFIG, "sequencer.toml"].iter().any(|it| path.join(it).exists());
+    let has_keys =
+        |path: &Path| [CONFIG_FILE, "sequencer.toml"].iter().any(|name| path.join(name).exists());
     paths.filter(|path| path != folder && has_keys(path)).collect()
 }
 
 /// Where the replica of a folder listens for operators, if that can be read.
 fn operations_port(folder: &Path) -> Option<u16> {
-    let table: toml::Table = read_text(&folder.join(CONFIG)).ok()?.parse().ok()?;
+    let table: toml::Table = read_text(&folder.join(CONFIG_FILE)).ok()?.parse().ok()?;
     let address = table.get("listen")?.get("operations")?.as_str()?;
     address.parse::<SocketAddr>().ok().map(|address| address.port())
 }
 
-fn endpoint(service: &str) -> Result<Endpoint, ConfigError> {
-    let wrong = || value("service", service, "http://HOST:PORT, without a path");
-    let authority = service.strip_prefix("http://").ok_or_else(wrong)?;
+fn parse_endpoint(service: &str) -> Result<Endpoint, ConfigError> {
+    let error = || invalid("service", service, "http://HOST:PORT, without a path");
+    let authority = service.strip_prefix("http://").ok_or_else(error)?;
     let authority = authority.strip_suffix('/').unwrap_or(authority);
     let has_port = authority
         .rsplit_once(':')
         .is_some_and(|(_, port)| port.parse::<u16>().is_ok_and(|port| port > 0));
-    Endpoint::parse(authority).ok().filter(|_| has_port).ok_or_else(wrong)
+    Endpoint::parse(authority).ok().filter(|_| has_port).ok_or_else(error)
 }
 
-fn reset(table: &InstanceTable, folder: &Path) -> Result<Option<Reset>, ConfigError> {
+fn reset_method(table: &InstanceTable, folder: &Path) -> Result<Option<Reset>, ConfigError> {
     let command = &table.reset_command;
-    let url = url("copy.reset_url", table.reset_url.as_ref())?;
-    if command.len() > LIST_MAX || command.first().is_some_and(String::is_empty) {
+    let url = parse_url("copy.reset_url", table.reset_url.as_ref())?;
+    if command.len() > COMMAND_WORDS_MAX || command.first().is_some_and(String::is_empty) {
         let reason = "a program and at most 31 arguments";
-        return Err(value("copy.reset_command", command.join(" "), reason));
+        return Err(invalid("copy.reset_command", command.join(" "), reason));
     }
     match (table.restore, url, command.is_empty()) {
-        (Restore::Fence, None, true) => Ok(None),
-        (Restore::Fence, ..) => {
+        (RestoreMode::Fence, None, true) => Ok(None),
+        (RestoreMode::Fence, ..) => {
             let reason = "nothing is reset with it; `replay` takes reset_url or reset_command";
-            Err(value("copy.restore", "fence", reason))
+            Err(invalid("copy.restore", "fence", reason))
         }
-        (Restore::Snapshot, None, true) => Ok(None),
-        (Restore::Replay | Restore::Snapshot, Some(url), true) => Ok(Some(Reset::Url(url))),
-        (Restore::Replay | Restore::Snapshot, None, false) => {
+        (RestoreMode::Snapshot, None, true) => Ok(None),
+        (RestoreMode::Replay | RestoreMode::Snapshot, Some(url), true) => Ok(Some(Reset::Url(url))),
+        (RestoreMode::Replay | RestoreMode::Snapshot, None, false) => {
             Ok(Some(Reset::Command { argv: command.clone(), folder: folder.to_owned() }))
         }
-        (Restore::Replay, ..) => {
+        (RestoreMode::Replay, ..) => {
             let reason = "exactly one of reset_url and reset_command goes with it";
-            Err(value("copy.restore", "replay", reason))
+            Err(invalid("copy.restore", "replay", reason))
         }
-        (Restore::Snapshot, Some(_), false) => {
+        (RestoreMode::Snapshot, Some(_), false) => {
             let reason = "at most one of reset_url and reset_command goes with it";
-            Err(value("copy.restore", "snapshot", reason))
+            Err(invalid("copy.restore", "snapshot", reason))
         }
     }
 }
 
-fn url(field: &str, text: Option<&String>) -> Result<Option<Url>, ConfigError> {
+fn parse_url(field: &str, text: Option<&String>) -> Result<Option<Url>, ConfigError> {
     let Some(text) = text else { return Ok(None) };
     let url = Url::parse(text).ok().filter(|_| text.starts_with("http://"));
-    Ok(Some(url.ok_or_else(|| value(field, text, "http://HOST:PORT/PATH"))?))
+    Ok(Some(url.ok_or_else(|| invalid(field, text, "http://HOST:PORT/PATH"))?))
 }
 
-fn saves(table: &InstanceTable) -> Result<Option<SavePlan>, ConfigError> {
-    let save = url("copy.save_url", table.save_url.as_ref())?;
-    let load = url("copy.load_url", table.load_url.as_ref())?;
+fn snapshot_plan(table: &InstanceTable) -> Result<Option<SavePlan>, ConfigError> {
+    let save = parse_url("copy.save_url", table.save_url.as_ref())?;
+    let load = parse_url("copy.load_url", table.load_url.as_ref())?;
     let (entries, bytes_max) = (table.snapshot_entries, table.snapshot_bytes_max);
     match (table.restore, save, load) {
-        (Restore::Snapshot, Some(save), Some(load)) => {
+        (RestoreMode::Snapshot, Some(save), Some(load)) => {
             Ok(Some(SavePlan { save, load, entries, bytes_max }))
         }
-        (Restore::Snapshot, ..) => {
+        (RestoreMode::Snapshot, ..) => {
             let reason = "save_url and load_url go with it";
-            Err(value("copy.restore", "snapshot", reason))
+            Err(invalid("copy.restore", "snapshot", reason))
         }
         (_, None, None) => Ok(None),
         _ => {
             let reason = "the only one that takes save_url and load_url";
-            Err(value("copy.restore", "snapshot", reason))
+            Err(invalid("copy.restore", "snapshot", reason))
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The members of layer 2, as the configuration names them.
 
-use super::{ConfigError, ConfigFile, PROGRAM, is_outside, value};
+use super::{ConfigError, ConfigFile, PROGRAM, invalid, is_outside};
 use crate::member::parse_key;
 use quorate_proof::{
     ChainRules,
@@ -16,7 +16,7 @@ const _: () = assert!(RECORD_BYTES_MAX + 4 * BATCH_RECORDS_MAX + 4096 <= BODY_BY
 
 /// Raises limits that would refuse a batch. A sequencer has promised a batch's answers and cannot
 /// make it smaller, so one refused batch would block the chain.
-pub(super) fn admit_batches(file: &mut ConfigFile) {
+pub(super) fn raise_body_limits(file: &mut ConfigFile) {
     let limits = &mut file.limits;
     for limit in [&mut limits.body_bytes_max, &mut limits.in_flight_body_bytes_max] {
         if !file.layer2.is_empty() {
@@ -26,38 +26,38 @@ pub(super) fn admit_batches(file: &mut ConfigFile) {
 }
 
 /// Reads `layer2`.
-pub(super) fn members(file: &ConfigFile) -> Result<Vec<LayerMember>, ConfigError> {
-    let members = file.layer2.iter().map(|text| {
-        let member = text.split_once(' ').and_then(|(name, key)| {
+pub(super) fn parse_sequencers(file: &ConfigFile) -> Result<Vec<LayerMember>, ConfigError> {
+    let sequencers = file.layer2.iter().map(|text| {
+        let sequencer = text.split_once(' ').and_then(|(name, key)| {
             let key = parse_key(key)?;
             Some(LayerMember { name: name.to_owned(), key })
         });
         let form = "`NAME KEY`, such as s0 and 64 hex digits";
-        member.ok_or_else(|| value("layer2", text.clone(), form))
+        sequencer.ok_or_else(|| invalid("layer2", text.clone(), form))
     });
-    let members = members.collect::<Result<Vec<_>, _>>()?;
-    if members.is_empty() {
-        return Ok(members);
+    let sequencers = sequencers.collect::<Result<Vec<_>, _>>()?;
+    if sequencers.is_empty() {
+        return Ok(sequencers);
     }
     if ChainRules::of_number(file.rules) != Some(ChainRules::V2) {
-        return Err(value("rules", file.rules.to_string(), "2, where the chain has a layer 2"));
+        return Err(invalid("rules", file.rules.to_string(), "2, where the chain has a layer 2"));
     }
     if let Some(entries) = file.instance.checkpoint_entries {
         let reason = "none, where the chain has a layer 2: its instances are restored from the log";
-        return Err(value("copy.checkpoint_entries", entries.to_string(), reason));
+        return Err(invalid("copy.checkpoint_entries", entries.to_string(), reason));
     }
     if is_outside(&file.service) && file.service != PROGRAM {
         let reason = "a service of the binary, or `program` (--run): sequencers must be able to \
                       start their instances anew";
-        return Err(value("service", file.service.clone(), reason));
+        return Err(invalid("service", file.service.clone(), reason));
     }
     // The policy must say the very same.
-    match layer_members(&layer_lines(&members)) {
-        Ok(read) if read == members => Ok(members),
+    match layer_members(&layer_lines(&sequencers)) {
+        Ok(parsed) if parsed == sequencers => Ok(sequencers),
         _ => {
             let reason =
                 "2 to 8 members, each with a name in lower case and a sound key of its own";
-            Err(value("layer2", file.layer2.join(", "), reason))
+            Err(invalid("layer2", file.layer2.join(", "), reason))
         }
     }
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
 /// The default of `keep_blocks`.
-const KEEP_BLOCKS: u64 = 10_000;
+const KEEP_BLOCKS_DEFAULT: u64 = 10_000;
 
 /// How long the log keeps requests and answers, which are most of it. Everything that they are
 /// proven by stays. Each operator's own. By default all of it is kept. What replicas and retries
@@ -43,16 +43,16 @@ impl LogTable {
 
     /// [`Self::keep_blocks`], or its default.
     pub fn blocks_kept(&self) -> u64 {
-        self.keep_blocks.unwrap_or(KEEP_BLOCKS)
+        self.keep_blocks.unwrap_or(KEEP_BLOCKS_DEFAULT)
     }
 
     /// Checks the numbers.
     pub(super) fn check(&self, limits: &Limits, development: bool) -> Result<(), ConfigError> {
-        let fewest = if development { 1 } else { limits.replay_window };
+        let entries_min = if development { 1 } else { limits.replay_window };
         let checks = [
             ("log.keep_days", self.keep_days, 1..=100_000),
             ("log.keep_bytes", self.keep_bytes, 1 << 16..=1 << 60),
-            ("log.keep_entries", self.keep_entries, fewest..=1 << 60),
+            ("log.keep_entries", self.keep_entries, entries_min..=1 << 60),
             ("log.keep_blocks", self.keep_blocks, 4..=1 << 60),
         ];
         for (field, value, bounds) in checks {

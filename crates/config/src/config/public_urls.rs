@@ -1,26 +1,26 @@
 //! The names that clients and web pages use for the service.
 
-use super::{ConfigError, ConfigFile, value, without_port};
+use super::{ConfigError, ConfigFile, invalid, without_port};
 use quorate_proof::PublicUrl;
 
 /// What `public_urls` says, or what follows from NAME and the members' gateways. All of it is the
 /// same at all members, as it must be: what their instances answer depends on it.
-pub(super) fn of(file: &ConfigFile) -> Result<Vec<PublicUrl>, ConfigError> {
+pub(super) fn resolve(file: &ConfigFile) -> Result<Vec<PublicUrl>, ConfigError> {
     if file.public_urls.is_empty() {
-        return Ok(usual(file));
+        return Ok(default_urls(file));
     }
     let parse = |(i, url): (usize, &String)| {
         let form = "http://HOST or https://HOST, with or without a port";
-        PublicUrl::parse(url).ok_or_else(|| value(format!("public_urls[{i}]"), url, form))
+        PublicUrl::parse(url).ok_or_else(|| invalid(format!("public_urls[{i}]"), url, form))
     };
     file.public_urls.iter().enumerate().map(parse).collect()
 }
 
-fn usual(file: &ConfigFile) -> Vec<PublicUrl> {
+fn default_urls(file: &ConfigFile) -> Vec<PublicUrl> {
     let gateways = file.members.iter().filter_map(|member| PublicUrl::parse(&member.gateway));
     let gateways: Vec<_> = gateways.collect();
-    let is_by_tls = gateways.iter().any(|gateway| gateway.is_by_tls);
-    let mut urls: Vec<_> = PublicUrl::new(is_by_tls, &file.name).into_iter().collect();
+    let uses_tls = gateways.iter().any(|gateway| gateway.is_by_tls);
+    let mut urls: Vec<_> = PublicUrl::new(uses_tls, &file.name).into_iter().collect();
     for gateway in gateways {
         let is_local = without_port(&gateway.authority) == "127.0.0.1";
         let hosts = [Some(without_port(&file.name)), is_local.then_some("localhost")];
@@ -40,7 +40,7 @@ fn usual(file: &ConfigFile) -> Vec<PublicUrl> {
 pub(super) fn check_aliases(aliases: &[String]) -> Result<(), ConfigError> {
     for (i, alias) in aliases.iter().enumerate() {
         if alias.contains('@') || alias.parse::<http::uri::Authority>().is_err() {
-            return Err(value(format!("aliases[{i}]"), alias, "HOST or HOST:PORT"));
+            return Err(invalid(format!("aliases[{i}]"), alias, "HOST or HOST:PORT"));
         }
     }
     Ok(())
@@ -52,15 +52,15 @@ pub(super) fn check_origins(origins: &[String]) -> Result<(), ConfigError> {
     let is_origin = |text: &str| {
         let host = ["https://", "http://"].iter().find_map(|scheme| text.strip_prefix(scheme));
         let authority = host.and_then(|host| host.parse::<http::uri::Authority>().ok());
-        let usual = if text.starts_with("https") { 443 } else { 80 };
+        let default_port = if text.starts_with("https") { 443 } else { 80 };
         !text.contains('@')
             && text.bytes().all(|byte| !byte.is_ascii_uppercase())
-            && authority.is_some_and(|authority| authority.port_u16() != Some(usual))
+            && authority.is_some_and(|authority| authority.port_u16() != Some(default_port))
     };
     match origins.iter().enumerate().find(|(_, origin)| *origin != "*" && !is_origin(origin)) {
         Some((i, origin)) => {
             let form = "* or an origin as browsers send it, such as https://app.example";
-            Err(value(format!("cors_origins[{i}]"), origin, form))
+            Err(invalid(format!("cors_origins[{i}]"), origin, form))
         }
         None => Ok(()),
     }

@@ -1,7 +1,7 @@
 //! Makes `docs/configuration.md` from the doc comments of the configuration's structs, so that the
 //! reference cannot say something else than the code.
 
-use super::{InstanceTable, Limits, LogTable, Ordering, Snapshots};
+use super::{InstanceTable, Limits, LogTable, OrderingTable, SnapshotsTable};
 use std::fmt::Write as _;
 
 /// A struct of the configuration: where its source is, the table it stands for, its defaults.
@@ -28,7 +28,7 @@ pub(super) fn reference() -> String {
         .to_owned();
     for section in sections() {
         let _ = write!(text, "\n## {}\n\n", section.table);
-        let (docs, fields) = parse(section.source, section.name);
+        let (docs, fields) = parse_struct(section.source, section.name);
         let _ = write!(text, "{docs}\n\n| field | type | default | meaning |\n|---|---|---|---|\n");
         for Field { name, kind, docs, optional } in fields {
             let default = match section.defaults.get(&name) {
@@ -44,7 +44,7 @@ pub(super) fn reference() -> String {
 
 fn sections() -> Vec<Section> {
     const CONFIG: &str = include_str!("../config.rs");
-    const COPY: &str = include_str!("instance.rs");
+    const INSTANCE: &str = include_str!("instance.rs");
     const LOG: &str = include_str!("log.rs");
     const MEMBER: &str = include_str!("../member.rs");
     const LIMITS: &str = include_str!("../../../gateway/src/limits.rs");
@@ -56,24 +56,24 @@ fn sections() -> Vec<Section> {
     let section = |source, name, table, defaults| Section { source, name, table, defaults };
     vec![
         section(CONFIG, "ConfigFile", "Top level", toml::from_str(root).unwrap()),
-        section(CONFIG, "Listen", "`[listen]`", none()),
+        section(CONFIG, "ListenTable", "`[listen]`", none()),
         section(CONFIG, "TlsTable", "`[tls]`", none()),
         section(
             CONFIG,
-            "Ordering",
+            "OrderingTable",
             "`[ordering]`",
-            toml::Table::try_from(Ordering::default()).unwrap(),
+            toml::Table::try_from(OrderingTable::default()).unwrap(),
         ),
         section(
             CONFIG,
-            "Snapshots",
+            "SnapshotsTable",
             "`[snapshots]`",
-            toml::Table::try_from(Snapshots::default()).unwrap(),
+            toml::Table::try_from(SnapshotsTable::default()).unwrap(),
         ),
         section(LOG, "LogTable", "`[log]`", toml::Table::try_from(LogTable::default()).unwrap()),
         section(LIMITS, "Limits", "`[limits]`", toml::Table::try_from(Limits::default()).unwrap()),
         section(
-            COPY,
+            INSTANCE,
             "InstanceTable",
             "`[copy]`",
             toml::Table::try_from(InstanceTable::default()).unwrap(),
@@ -83,7 +83,7 @@ fn sections() -> Vec<Section> {
 }
 
 /// The docs of a struct and of its fields, from its source.
-fn parse(source: &str, name: &str) -> (String, Vec<Field>) {
+fn parse_struct(source: &str, name: &str) -> (String, Vec<Field>) {
     let head = format!("pub struct {name} {{");
     let start = source.find(&head).unwrap_or_else(|| panic!("{name} is not there"));
     let before: Vec<_> = source[..start].lines().rev().collect();
@@ -109,7 +109,7 @@ fn parse(source: &str, name: &str) -> (String, Vec<Field>) {
             let (name, kind) = field.trim_end_matches(',').split_once(": ").unwrap();
             let docs = field_docs.join(" ").replace('|', "\\|");
             let name = renamed.take().unwrap_or(name).to_owned();
-            fields.push(Field { name, kind: plain(kind), docs, optional });
+            fields.push(Field { name, kind: type_label(kind), docs, optional });
             field_docs.clear();
             optional = false;
         }
@@ -118,12 +118,12 @@ fn parse(source: &str, name: &str) -> (String, Vec<Field>) {
 }
 
 /// A type as an operator would say it.
-fn plain(kind: &str) -> String {
+fn type_label(kind: &str) -> String {
     match kind {
         "u16" | "u32" | "u64" | "usize" | "Option<u64>" => "number",
         "String" | "Option<String>" => "text",
         "bool" => "true or false",
-        "Restore" => "`fence`, `replay` or `snapshot`",
+        "RestoreMode" => "`fence`, `replay` or `snapshot`",
         "PathBuf" | "Option<PathBuf>" => "path",
         "SocketAddr" => "IP:PORT",
         "Vec<String>" => "list of texts",
@@ -136,7 +136,7 @@ fn plain(kind: &str) -> String {
 }
 
 #[test]
-fn the_configuration_reference_is_what_the_code_says() {
+fn the_configuration_reference_matches_the_code() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
     let text = reference();
     if std::env::var_os("QUORATE_UPDATE").is_some() {

@@ -1,39 +1,47 @@
 //! `ordering.key_window` and `ordering.replay_table_max`, which go into the policy.
 
-use super::{ConfigError, ConfigFile, value};
+use super::{ConfigError, ConfigFile, invalid};
 use quorate_proof::{ChainRules, Policy};
 use quorate_replica::{Limits, replay::StatedBounds};
 
 /// The line for the policy; empty where the configuration keeps the bounds of its rules.
 pub(super) fn policy_line(file: &ConfigFile, rules: ChainRules) -> Result<String, ConfigError> {
-    let usual = Limits::of(rules);
+    let defaults = Limits::of(rules);
     let bounds = [
-        ("ordering.key_window", file.ordering.key_window, usual.replay_window),
-        ("ordering.replay_table_max", file.ordering.replay_table_max, usual.replay_signed_max as _),
+        ("ordering.key_window", file.ordering.key_window, defaults.replay_window),
+        (
+            "ordering.replay_table_max",
+            file.ordering.replay_table_max,
+            defaults.replay_signed_max as _,
+        ),
     ];
-    for (field, given, most) in bounds {
+    for (field, given, max) in bounds {
         let Some(given) = given else { continue };
         if !file.development {
-            return Err(value(field, given.to_string(), "none, outside development clusters"));
+            return Err(invalid(field, given.to_string(), "none, outside development clusters"));
         }
-        if !(1..=most).contains(&given) {
-            return Err(ConfigError::OutOfBounds { field, value: given, bounds: 1..=most });
+        if !(1..=max).contains(&given) {
+            return Err(ConfigError::OutOfBounds { field, value: given, bounds: 1..=max });
         }
     }
     if bounds.iter().all(|(_, given, _)| given.is_none()) {
         return Ok(String::new());
     }
-    let [window, signed_max] = bounds.map(|(_, given, most)| given.unwrap_or(most));
+    let [window, signed_max] = bounds.map(|(_, given, max)| given.unwrap_or(max));
     Ok(StatedBounds { window, signed_max: signed_max.try_into().unwrap_or(usize::MAX) }.line())
 }
 
 /// The limits of the chain that has this policy and these rules.
 #[must_use]
 pub fn chain_limits(policy: &Policy, rules: ChainRules) -> Limits {
-    let usual = Limits::of(rules);
+    let defaults = Limits::of(rules);
     match StatedBounds::parse(policy.text()) {
-        Some(it) => Limits { replay_window: it.window, replay_signed_max: it.signed_max, ..usual },
-        None => usual,
+        Some(stated) => Limits {
+            replay_window: stated.window,
+            replay_signed_max: stated.signed_max,
+            ..defaults
+        },
+        None => defaults,
     }
 }
 
@@ -42,13 +50,13 @@ mod tests {
     use super::*;
     use crate::Config;
 
-    fn made() -> (tempfile::TempDir, Config) {
+    fn example_config() -> (tempfile::TempDir, Config) {
         let folder = tempfile::tempdir().unwrap();
-        let made = crate::init(&crate::Plan::example(folder.path())).unwrap();
-        (folder, Config::load(&made.configs[0]).unwrap())
+        let created = crate::init(&crate::Plan::example(folder.path())).unwrap();
+        (folder, Config::load(&created.configs[0]).unwrap())
     }
 
-    fn with(config: &Config, bounds: [Option<u64>; 2]) -> Result<Config, ConfigError> {
+    fn with_bounds(config: &Config, bounds: [Option<u64>; 2]) -> Result<Config, ConfigError> {
         let mut file = config.file().clone();
         [file.ordering.key_window, file.ordering.replay_table_max] = bounds;
         Config::check(file, config.folder.clone())
@@ -56,10 +64,10 @@ mod tests {
 
     #[test]
     fn bounds_are_read_back_from_the_policy() {
-        let (_folder, config) = made();
+        let (_folder, config) = example_config();
         let numbers = || (0..20).step_by(4).map(|bits| Some(1 << bits)).chain([None]);
         for (window, signed_max) in numbers().flat_map(|one| numbers().map(move |two| (one, two))) {
-            let config = with(&config, [window, signed_max]).unwrap();
+            let config = with_bounds(&config, [window, signed_max]).unwrap();
             let limits = chain_limits(config.policy(), config.rules());
             assert_eq!(limits.replay_window, window.unwrap_or(600_000));
             assert_eq!(limits.replay_signed_max as u64, signed_max.unwrap_or(1 << 20));
@@ -68,9 +76,9 @@ mod tests {
 
     #[test]
     fn an_existing_chain_refuses_other_bounds() {
-        let (_folder, config) = made();
+        let (_folder, config) = example_config();
         assert_eq!(StatedBounds::parse(config.policy().text()), None);
-        let smaller = with(&config, [Some(64), None]).unwrap();
+        let smaller = with_bounds(&config, [Some(64), None]).unwrap();
         assert!(smaller.check_policy().is_err());
         assert!(smaller.check_genesis(&config.policy().digest()).is_err());
         assert!(config.check_genesis(&smaller.policy().digest()).is_err());
@@ -78,13 +86,13 @@ mod tests {
 
     #[test]
     fn bounds_can_only_shrink_and_only_in_development() {
-        let (_folder, config) = made();
+        let (_folder, config) = example_config();
         for bounds in [[Some(0), None], [Some(600_001), None], [None, Some((1 << 20) + 1)]] {
-            assert!(matches!(with(&config, bounds), Err(ConfigError::OutOfBounds { .. })));
+            assert!(matches!(with_bounds(&config, bounds), Err(ConfigError::OutOfBounds { .. })));
         }
         let mut file = config.file().clone();
         (file.development, file.ordering.key_window) = (false, Some(64));
-        let refused = Config::check(file, config.folder.clone()).unwrap_err();
-        assert!(refused.to_string().contains("ordering.key_window"), "{refused}");
+        let error = Config::check(file, config.folder.clone()).unwrap_err();
+        assert!(error.to_string().contains("ordering.key_window"), "{error}");
     }
 }

@@ -6,7 +6,7 @@ fn key(seed: u8) -> String {
 }
 
 /// A good file of four members.
-fn good() -> toml::Table {
+fn valid_table() -> toml::Table {
     let members = (0..4_u8).map(|i| {
         format!(
             "[[members]]\nid = {i}\nname = \"org-{i}.example/r{i}\"\naddress = \
@@ -31,10 +31,10 @@ fn load(table: &toml::Table) -> Result<Config, ConfigError> {
 
 /// The table with one value put at a path such as `members.1.id`.
 fn with(path: &str, new: impl Into<toml::Value>) -> toml::Table {
-    let mut root = toml::Value::Table(good());
-    let mut place = &mut root;
+    let mut root = toml::Value::Table(valid_table());
+    let mut target = &mut root;
     for part in path.split('.') {
-        place = match (part.parse::<usize>(), place) {
+        target = match (part.parse::<usize>(), target) {
             (Ok(number), toml::Value::Array(array)) => &mut array[number],
             (_, toml::Value::Table(table)) => {
                 table.entry(part).or_insert_with(|| toml::Table::new().into())
@@ -42,7 +42,7 @@ fn with(path: &str, new: impl Into<toml::Value>) -> toml::Table {
             _ => panic!("{path} leads nowhere"),
         };
     }
-    *place = new.into();
+    *target = new.into();
     match root {
         toml::Value::Table(table) => table,
         _ => panic!("{path} replaced everything"),
@@ -50,20 +50,20 @@ fn with(path: &str, new: impl Into<toml::Value>) -> toml::Table {
 }
 
 /// The table with this second web origin.
-fn origins(second: &str) -> toml::Table {
+fn with_origin(second: &str) -> toml::Table {
     with("cors_origins", vec!["https://app.example:8443".to_owned(), second.to_owned()])
 }
 
 /// The table with a service that runs outside, and one value of its instance's.
-fn outside(field: &str, new: impl Into<toml::Value>) -> toml::Table {
+fn with_instance(field: &str, new: impl Into<toml::Value>) -> toml::Table {
     let mut table = with(&format!("copy.{field}"), new);
     table.insert("service".to_owned(), "http://127.0.0.1:9000".into());
     table
 }
 
 #[test]
-fn a_copy_is_reset_by_one_way_and_its_own_path_is_no_clients() {
-    let mut table = outside("restore", "replay");
+fn a_reset_path_on_the_instance_is_reserved() {
+    let mut table = with_instance("restore", "replay");
     let instance = table["copy"].as_table_mut().unwrap();
     instance.insert("reset_url".to_owned(), "http://127.0.0.1:9000/admin/reset".into());
     instance.insert("volatile_fields".to_owned(), vec!["etag", "x-total"].into());
@@ -77,12 +77,12 @@ fn a_copy_is_reset_by_one_way_and_its_own_path_is_no_clients() {
     let instance = table["copy"].as_table_mut().unwrap();
     instance.insert("reset_url".to_owned(), "http://127.0.0.1:9001/reset".into());
     assert!(load(&table).unwrap().instance().unwrap().own_paths.is_empty(), "another listener");
-    assert!(load(&good()).unwrap().instance().is_none());
+    assert!(load(&valid_table()).unwrap().instance().is_none());
 }
 
 #[test]
-fn a_copys_state_is_saved_and_loaded_by_paths_that_are_no_clients() {
-    let mut table = outside("restore", "snapshot");
+fn the_save_and_load_paths_are_reserved() {
+    let mut table = with_instance("restore", "snapshot");
     let instance = table["copy"].as_table_mut().unwrap();
     instance.insert("save_url".to_owned(), "http://127.0.0.1:9000/state".into());
     instance.insert("load_url".to_owned(), "http://127.0.0.1:9000/state/new".into());
@@ -99,9 +99,9 @@ fn a_copys_state_is_saved_and_loaded_by_paths_that_are_no_clients() {
 }
 
 #[test]
-fn a_copys_rules_stand_in_the_policy_and_are_fixed_with_it() {
-    let mut table = outside("volatile_fields", vec!["etag", "cache-control"]);
-    let plain = load(&outside("canonical_json", false)).unwrap();
+fn the_answer_rules_are_fixed_by_the_policy() {
+    let mut table = with_instance("volatile_fields", vec!["etag", "cache-control"]);
+    let plain = load(&with_instance("canonical_json", false)).unwrap();
     let config = load(&table).unwrap();
     let lines = "# quorate-answers/1 not-covered field cache-control\n\
                  # quorate-answers/1 not-covered field etag\n";
@@ -110,8 +110,9 @@ fn a_copys_rules_stand_in_the_policy_and_are_fixed_with_it() {
     config.check_genesis(&config.policy().digest()).unwrap();
     let error = config.check_genesis(&plain.policy().digest()).unwrap_err();
     assert_eq!(error.code(), "config-answers-differ");
-    let both = "answers: nothing; [copy] says: not-covered field cache-control, not-covered field";
-    assert!(error.to_string().contains(both), "{error}");
+    let expected =
+        "answers: nothing; [copy] says: not-covered field cache-control, not-covered field";
+    assert!(error.to_string().contains(expected), "{error}");
     let error = plain.check_genesis(&config.policy().digest()).unwrap_err();
     assert_eq!(error.code(), "config-policy-differs");
 
@@ -119,15 +120,15 @@ fn a_copys_rules_stand_in_the_policy_and_are_fixed_with_it() {
     let path = folder.path().join("quorate.toml");
     table.insert("policy".to_owned(), "policy.txt".into());
     std::fs::write(&path, toml::to_string(&table).unwrap()).unwrap();
-    let load_by = |policy: &str| {
+    let load_with = |policy: &str| {
         std::fs::write(folder.path().join("policy.txt"), policy).unwrap();
         Config::load(&path).map(|config| config.policy().text().to_owned())
     };
-    assert_eq!(load_by(config.policy().text()).as_deref(), Ok(config.policy().text()));
-    let code = |policy: &str| load_by(policy).unwrap_err().code();
+    assert_eq!(load_with(config.policy().text()).as_deref(), Ok(config.policy().text()));
+    let code = |policy: &str| load_with(policy).unwrap_err().code();
     assert_eq!(code(plain.policy().text()), "config-answers-differ");
     let more = format!("# quorate-answers/1 not-covered json-spelling\n{}", config.policy().text());
-    let error = load_by(&more).unwrap_err().to_string();
+    let error = load_with(&more).unwrap_err().to_string();
     assert!(error.contains("answers: not-covered json-spelling, not-covered field"), "{error}");
     assert_eq!(
         code(&format!("# quorate-answers/2 x\n{}", plain.policy().text())),
@@ -136,26 +137,26 @@ fn a_copys_rules_stand_in_the_policy_and_are_fixed_with_it() {
     assert_eq!(code(&format!("\n{}", config.policy().text())), "config-policy-differs");
     // What an editor does to a text changes no policy.
     let saved = format!("\u{feff}{}\r\n", config.policy().text().replace('\n', "\r\n"));
-    assert_eq!(load_by(&saved).as_deref(), Ok(config.policy().text()));
+    assert_eq!(load_with(&saved).as_deref(), Ok(config.policy().text()));
     assert_eq!(code(&format!("# quorate-rules/3\n{}", plain.policy().text())), "policy-rules");
     std::fs::remove_file(folder.path().join("policy.txt")).unwrap();
     assert_eq!(Config::load(&path).unwrap_err().code(), "config-unreadable");
 }
 
 #[test]
-fn a_good_file_is_taken_with_defaults() {
-    let config = load(&good()).unwrap();
+fn a_minimal_file_gets_the_defaults() {
+    let config = load(&valid_table()).unwrap();
     assert_eq!((config.me(), config.committee().quorum()), (ReplicaId(2), 3));
     assert_eq!(config.keys(), Path::new("/cluster/r2/keys"));
-    assert_eq!(config.file().ordering, Ordering::default());
+    assert_eq!(config.file().ordering, OrderingTable::default());
     assert_eq!((&*config.file().engine, &*config.file().service), ("pbft", "kv"));
     assert_eq!(config.policy().witnesses().len(), 4);
     assert!(!config.policy().is_development());
 }
 
 #[test]
-fn what_was_written_reads_back() {
-    let config = load(&good()).unwrap();
+fn a_configuration_round_trips() {
+    let config = load(&valid_table()).unwrap();
     let text = toml::to_string(config.file()).unwrap();
     assert_eq!(Config::parse(&text, "/".into()).unwrap().file(), config.file());
     assert!(!text.contains("[limits]"), "defaults need no lines: {text}");
@@ -163,14 +164,15 @@ fn what_was_written_reads_back() {
 
 #[test]
 fn each_mistake_has_its_code() {
-    let no_members = toml::Value::Array(good()["members"].as_array().unwrap()[..3].to_vec());
-    let unlisted = {
-        let mut table = good();
+    let three_members =
+        toml::Value::Array(valid_table()["members"].as_array().unwrap()[..3].to_vec());
+    let without_chain = {
+        let mut table = valid_table();
         table.remove("chain");
         table
     };
     let table: Vec<(&str, toml::Table, &str)> = vec![
-        ("config-syntax", unlisted, "chain"),
+        ("config-syntax", without_chain, "chain"),
         ("config-syntax", with("ports", 7), "ports"),
         ("config-syntax", with("listen.gateway", "nowhere"), "socket address"),
         ("config-syntax", with("members.0.id", -1), "id = -1"),
@@ -184,11 +186,11 @@ fn each_mistake_has_its_code() {
         ("config-value", with("members.1.tls", key(1).replacen('0', "g", 1)), "members[1].tls"),
         ("config-value", with("members.1.address", "10.0.0.1"), "members[1].address"),
         ("config-value", with("members.1.address", "a:b:1"), "members[1].address"),
-        ("config-value", origins("https://a.example/"), "cors_origins[1]"),
-        ("config-value", origins("a.example"), "cors_origins[1]"),
-        ("config-value", origins("https://A.example"), "cors_origins[1]"),
-        ("config-value", origins("https://a.example:443"), "cors_origins[1]"),
-        ("config-value", origins("https://a@a.example"), "cors_origins[1]"),
+        ("config-value", with_origin("https://a.example/"), "cors_origins[1]"),
+        ("config-value", with_origin("a.example"), "cors_origins[1]"),
+        ("config-value", with_origin("https://A.example"), "cors_origins[1]"),
+        ("config-value", with_origin("https://a.example:443"), "cors_origins[1]"),
+        ("config-value", with_origin("https://a@a.example"), "cors_origins[1]"),
         ("config-value", with("members.1.gateway", "10.0.0.1:80"), "members[1].gateway"),
         ("config-value", with("members.1.gateway", "http://a/b"), "members[1].gateway"),
         ("config-value", with("members.1.name", "a b"), "members[1].name"),
@@ -203,7 +205,7 @@ fn each_mistake_has_its_code() {
         ("config-duplicate-key", with("members.1.vote", key(1)), "members[0].vote"),
         ("config-duplicate-key", with("members.1.vote", key(6)), "members[1].cosign"),
         ("config-not-a-member", with("replica", 4), "4"),
-        ("config-no-quorum", with("members", no_members), "at least 4"),
+        ("config-no-quorum", with("members", three_members), "at least 4"),
         ("config-unknown-engine", with("engine", "raft"), "raft"),
         ("config-value", with("service", "python3 app.py"), "python3 app.py"),
         ("config-value", with("service", "https://127.0.0.1:9000"), "http://HOST:PORT"),
@@ -211,40 +213,40 @@ fn each_mistake_has_its_code() {
         ("config-value", with("service", "http://127.0.0.1:9000/api"), "http://HOST:PORT"),
         ("config-value", with("copy.canonical_json", true), "`program` or a URL"),
         ("config-value", with("service", "program"), "command line"),
-        ("config-value", outside("run", "flask run"), "where [copy] has `run`"),
-        ("config-value", outside("restore", "replay"), "exactly one"),
-        ("config-value", outside("reset_url", "http://127.0.0.1:9000/reset"), "restore"),
-        ("config-value", outside("response_fields", vec!["X-A"]), "lower case"),
-        ("config-value", outside("request_fields", vec!["accept"]), "not covered otherwise"),
-        ("config-value", outside("volatile_fields", vec!["date"]), "date"),
-        ("config-value", outside("restore", "snapshot"), "save_url and load_url"),
-        ("config-value", outside("save_url", "http://127.0.0.1:9000/save"), "the only one"),
-        ("config-out-of-bounds", outside("snapshot_entries", 0), "snapshot_entries"),
-        ("config-syntax", outside("restore", "pray"), "pray"),
-        ("config-out-of-bounds", outside("call_timeout_ms", 1), "call_timeout_ms"),
+        ("config-value", with_instance("run", "flask run"), "where [copy] has `run`"),
+        ("config-value", with_instance("restore", "replay"), "exactly one"),
+        ("config-value", with_instance("reset_url", "http://127.0.0.1:9000/reset"), "restore"),
+        ("config-value", with_instance("response_fields", vec!["X-A"]), "lower case"),
+        ("config-value", with_instance("request_fields", vec!["accept"]), "not covered otherwise"),
+        ("config-value", with_instance("volatile_fields", vec!["date"]), "date"),
+        ("config-value", with_instance("restore", "snapshot"), "save_url and load_url"),
+        ("config-value", with_instance("save_url", "http://127.0.0.1:9000/save"), "the only one"),
+        ("config-out-of-bounds", with_instance("snapshot_entries", 0), "snapshot_entries"),
+        ("config-syntax", with_instance("restore", "pray"), "pray"),
+        ("config-out-of-bounds", with_instance("call_timeout_ms", 1), "call_timeout_ms"),
         ("config-not-for-development", with("development", true), "shop.example"),
         ("config-policy", with("members.1.cosign", "00".repeat(32)), "policy"),
     ];
-    let mut wrong = Vec::new();
-    for (code, table, names) in table {
+    let mut failures = Vec::new();
+    for (code, table, fragment) in table {
         match load(&table) {
-            Err(error) if error.code() == code && error.to_string().contains(names) => {}
-            other => wrong.push((code, names, other.err().map(|error| error.to_string()))),
+            Err(error) if error.code() == code && error.to_string().contains(fragment) => {}
+            other => failures.push((code, fragment, other.err().map(|error| error.to_string()))),
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(failures.is_empty(), "{failures:#?}");
 }
 
 #[test]
-fn a_file_that_is_not_there_is_named() {
+fn the_error_for_a_missing_file_names_its_path() {
     let error = Config::load(Path::new("/nowhere/quorate.toml")).unwrap_err();
     assert_eq!(error.code(), "config-unreadable");
     assert!(error.to_string().contains("/nowhere/quorate.toml"));
 }
 
 #[test]
-fn bytes_that_are_no_configuration_never_panic() {
-    let text = toml::to_string(&good()).unwrap();
+fn a_truncated_or_corrupt_file_never_causes_a_panic() {
+    let text = toml::to_string(&valid_table()).unwrap();
     for cut in (0..text.len()).step_by(7) {
         let _ = Config::parse(&text[..cut], PathBuf::new());
         let mut bytes = text.clone().into_bytes();

@@ -1,6 +1,6 @@
 //! `member.toml`: what an organisation gives to the others.
 
-use super::{JointError, NewMember};
+use super::{JointSetupError, NewMember};
 use crate::{
     config::{ConfigError, is_development_name, without_port},
     init::{PORT_STEP, bracketed, is_loopback},
@@ -42,7 +42,7 @@ pub struct PublicMember {
 
 impl PublicMember {
     pub(super) fn new(member: &NewMember, secrets: &Secrets, now: Duration) -> Self {
-        let at =
+        let address_at =
             |step: u16| format!("{}:{}", bracketed(&member.host), member.port + step * PORT_STEP);
         let scheme = if is_loopback(&member.host) { "http" } else { "https" };
         let keys = secrets.keys.public();
@@ -50,8 +50,11 @@ impl PublicMember {
             name: member.name.clone(),
             made_ms: u64::try_from(now.as_millis()).unwrap_or(u64::MAX),
             port: member.port,
-            address: member.address.clone().unwrap_or_else(|| at(2)),
-            gateway: member.gateway.clone().unwrap_or_else(|| format!("{scheme}://{}", at(0))),
+            address: member.address.clone().unwrap_or_else(|| address_at(2)),
+            gateway: member
+                .gateway
+                .clone()
+                .unwrap_or_else(|| format!("{scheme}://{}", address_at(0))),
             vote: keys.vote.to_string(),
             cosign: keys.cosign.to_string(),
             log: keys.log.to_string(),
@@ -62,59 +65,59 @@ impl PublicMember {
 
     /// The file's text.
     pub(super) fn text(&self) -> String {
-        let head = "# What other organisations need to set up a cluster with this one.\n\
+        let header = "# What other organisations need to set up a cluster with this one.\n\
                     # Nothing here is secret.\n";
         // Serialising these plain fields cannot fail; an empty file would be refused by everybody.
-        format!("{head}{}", toml::to_string(self).unwrap_or_default())
+        format!("{header}{}", toml::to_string(self).unwrap_or_default())
     }
 
     /// Reads a file that somebody sent, however it was saved again on the way; one that was made
     /// after `latest` is refused.
-    pub(super) fn read(path: &Path, latest: Duration) -> Result<Self, JointError> {
-        let wrong = |reason: String| JointError::File { path: path.to_owned(), reason };
+    pub(super) fn read(path: &Path, latest: Duration) -> Result<Self, JointSetupError> {
+        let invalid = |reason: String| JointSetupError::File { path: path.to_owned(), reason };
         let mut bytes = Vec::new();
-        let file = File::open(path).map_err(|error| wrong(error.to_string()))?;
+        let file = File::open(path).map_err(|error| invalid(error.to_string()))?;
         let mut bounded = file.take(FILE_BYTES_MAX + 1);
-        bounded.read_to_end(&mut bytes).map_err(|error| wrong(error.to_string()))?;
+        bounded.read_to_end(&mut bytes).map_err(|error| invalid(error.to_string()))?;
         if bytes.len() as u64 > FILE_BYTES_MAX {
-            return Err(wrong(format!("longer than {FILE_BYTES_MAX} bytes")));
+            return Err(invalid(format!("longer than {FILE_BYTES_MAX} bytes")));
         }
-        let text = plain_text(&bytes).map_err(|error| wrong(error.to_string()))?;
+        let text = plain_text(&bytes).map_err(|error| invalid(error.to_string()))?;
         let member: Self = toml::from_str(&text)
-            .map_err(|error| wrong(error.to_string().trim_end().to_owned()))?;
+            .map_err(|error| invalid(error.to_string().trim_end().to_owned()))?;
         member.check(path)?;
         match Duration::from_millis(member.made_ms).checked_sub(latest) {
             Some(ahead) if !ahead.is_zero() => {
-                Err(JointError::Clock { path: path.to_owned(), ahead_s: ahead.as_secs() + 1 })
+                Err(JointSetupError::Clock { path: path.to_owned(), ahead_s: ahead.as_secs() + 1 })
             }
             _ => Ok(member),
         }
     }
 
     /// Whether it can be a member of anything.
-    pub(super) fn check(&self, path: &Path) -> Result<(), JointError> {
-        let wrong = |reason: String| JointError::File { path: path.to_owned(), reason };
+    pub(super) fn check(&self, path: &Path) -> Result<(), JointSetupError> {
+        let invalid = |reason: String| JointSetupError::File { path: path.to_owned(), reason };
         if self.port == 0 || self.port > u16::MAX - 2 * PORT_STEP {
-            return Err(wrong(format!("port = {}: two more lie above it, by 200", self.port)));
+            return Err(invalid(format!("port = {}: two more lie above it, by 200", self.port)));
         }
-        let alone = self.listed(0, "");
-        parse_members(&[alone]).map(drop).map_err(|error| match error {
+        let entry = self.to_entry(0, "");
+        parse_members(&[entry]).map(drop).map_err(|error| match error {
             ConfigError::Value { field, value, reason } => {
                 let field = field.trim_start_matches("members[0].");
-                wrong(format!("{field} = {value:?}: {reason}"))
+                invalid(format!("{field} = {value:?}: {reason}"))
             }
-            error => wrong(error.to_string()),
+            error => invalid(error.to_string()),
         })
     }
 
     /// Whether it was made with these keys and this share.
-    pub(super) fn is_of(&self, secrets: &Secrets) -> bool {
+    pub(super) fn matches_secrets(&self, secrets: &Secrets) -> bool {
         let keys = secrets.keys.public();
-        let is = |text: &str, key: &PublicKey| *text == key.to_string();
-        is(&self.vote, &keys.vote)
-            && is(&self.cosign, &keys.cosign)
-            && is(&self.log, &keys.log)
-            && is(&self.tls, &keys.tls)
+        let is_same = |text: &str, key: &PublicKey| *text == key.to_string();
+        is_same(&self.vote, &keys.vote)
+            && is_same(&self.cosign, &keys.cosign)
+            && is_same(&self.log, &keys.log)
+            && is_same(&self.tls, &keys.tls)
             && self.share == Digest::to_string(&secrets.share.hash())
     }
 
@@ -125,16 +128,17 @@ impl PublicMember {
     }
 
     /// As every replica's configuration lists it, in a cluster of this NAME.
-    pub(super) fn listed(&self, id: u16, name: &str) -> MemberFile {
+    pub(super) fn to_entry(&self, id: u16, name: &str) -> MemberFile {
         let host = self.host();
-        let shown = is_development_name(name) && is_loopback(&host);
+        let is_local_development = is_development_name(name) && is_loopback(&host);
         let operations = self.port.saturating_add(PORT_STEP);
         MemberFile {
             id,
             name: self.name.clone(),
             address: self.address.clone(),
             gateway: self.gateway.clone(),
-            operations: shown.then(|| format!("http://{}:{operations}", bracketed(&host))),
+            operations: is_local_development
+                .then(|| format!("http://{}:{operations}", bracketed(&host))),
             vote: self.vote.clone(),
             cosign: self.cosign.clone(),
             log: self.log.clone(),
@@ -144,7 +148,7 @@ impl PublicMember {
     }
 
     /// What members agree on when they set up the cluster, and may change later.
-    pub(super) fn whereabouts(&self, id: u16) -> impl Iterator<Item = (String, String)> {
+    pub(super) fn setup_fields(&self, id: u16) -> impl Iterator<Item = (String, String)> {
         let fields = [
             ("made_ms", self.made_ms.to_string()),
             ("port", self.port.to_string()),

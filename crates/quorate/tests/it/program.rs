@@ -12,7 +12,7 @@ use std::{
 use tempfile::TempDir;
 
 /// The example's binary, which cargo builds beside the tests.
-fn counter() -> PathBuf {
+fn counter_binary() -> PathBuf {
     let tests = std::env::current_exe().unwrap();
     let folder = tests.parent().and_then(Path::parent).unwrap();
     let binary = folder.join("examples/counter");
@@ -21,7 +21,7 @@ fn counter() -> PathBuf {
 }
 
 fn command(home: &TempDir, arguments: &[&str]) -> Command {
-    let mut command = Command::new(counter());
+    let mut command = Command::new(counter_binary());
     command
         .args(arguments)
         .current_dir(home.path())
@@ -34,18 +34,18 @@ fn command(home: &TempDir, arguments: &[&str]) -> Command {
 
 /// Runs it to its end.
 #[track_caller]
-fn run(home: &TempDir, arguments: &[&str], exit: i32) -> (String, String) {
+fn run(home: &TempDir, arguments: &[&str], exit_code: i32) -> (String, String) {
     let Output { status, stdout, stderr } = command(home, arguments).output().unwrap();
     let (stdout, stderr) =
         (String::from_utf8(stdout).unwrap(), String::from_utf8_lossy(&stderr).into_owned());
-    assert_eq!(status.code(), Some(exit), "{arguments:?}: {stdout}\n{stderr}");
+    assert_eq!(status.code(), Some(exit_code), "{arguments:?}: {stdout}\n{stderr}");
     (stdout, stderr)
 }
 
 /// Four replicas that run.
-struct Dev(Child, Value);
+struct DevCluster(Child, Value);
 
-impl Dev {
+impl DevCluster {
     fn start(home: &TempDir, port: u16) -> Self {
         let port = port.to_string();
         let arguments = ["--output", "json", "dev", "--dir", "c", "--port", &port];
@@ -68,7 +68,7 @@ impl Dev {
     }
 }
 
-impl Drop for Dev {
+impl Drop for DevCluster {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -90,9 +90,9 @@ fn free_port() -> u16 {
 fn a_service_in_rust_is_written_restarted_and_audited_by_its_own_program() {
     let home = tempfile::tempdir().unwrap();
     let port = free_port();
-    let dev = Dev::start(&home, port);
+    let dev = DevCluster::start(&home, port);
     assert_eq!(dev.1["replicas"][3]["service"], "counter");
-    let url = |dev: &Dev, i, path: &str| format!("{}{path}", dev.gateway(i));
+    let url = |dev: &DevCluster, i, path: &str| format!("{}{path}", dev.gateway(i));
     for (i, count) in ["1", "2", "3"].into_iter().enumerate() {
         let (body, verdict) = run(&home, &["curl", "-X", "POST", &url(&dev, i, "/tickets")], 0);
         assert_eq!(body.trim_end(), count);
@@ -101,7 +101,7 @@ fn a_service_in_rust_is_written_restarted_and_audited_by_its_own_program() {
     run(&home, &["curl", "-X", "POST", &url(&dev, 3, "/tickets/draw")], 0);
     dev.stop();
 
-    let dev = Dev::start(&home, port);
+    let dev = DevCluster::start(&home, port);
     assert_eq!(run(&home, &["curl", &url(&dev, 1, "/tickets")], 0).0.trim_end(), "3");
     let audit = ["--output", "json", "audit", "--policy", "c/policy.txt"];
     let audited = |source: &str| -> Value {

@@ -21,7 +21,7 @@ fn open(cart: &mut Drive<Cart>) -> String {
     path
 }
 
-fn left(cart: &mut Drive<Cart>, name: &str) -> u64 {
+fn stock_of(cart: &mut Drive<Cart>, name: &str) -> u64 {
     let items = body(&cart.ask("GET", "/cart/items", ""));
     let item = items.as_array().unwrap().iter().find(|item| item["item"] == name).unwrap();
     item["left"].as_u64().unwrap()
@@ -33,18 +33,19 @@ fn a_session_browses_adds_reviews_orders_and_is_closed() {
     let session = open(&mut cart);
     let items = body(&cart.ask("GET", "/cart/items", ""));
     assert_eq!(items[0], json!({ "item": "tea", "price": 450, "left": 1_000_000 }));
-    let add = |cart: &mut Drive<Cart>, what| cart.ask("POST", &format!("{session}/items"), what);
+    let add =
+        |cart: &mut Drive<Cart>, addition| cart.ask("POST", &format!("{session}/items"), addition);
     add(&mut cart, r#"{"item":"tea","quantity":2}"#);
     let added = add(&mut cart, r#"{"item":"jam","quantity":1}"#);
-    let held = json!({ "items": { "jam": 1, "tea": 2 }, "total": 1200 });
-    assert_eq!((added.status, body(&added)), (200, held.clone()));
-    assert_eq!(body(&cart.ask("GET", &session, "")), held);
+    let expected = json!({ "items": { "jam": 1, "tea": 2 }, "total": 1200 });
+    assert_eq!((added.status, body(&added)), (200, expected.clone()));
+    assert_eq!(body(&cart.ask("GET", &session, "")), expected);
     let ordered = cart.ask("POST", &format!("{session}/order"), "");
     let number = cart.index;
     let bill = json!({ "order": number, "items": { "jam": 1, "tea": 2 }, "total": 1200 });
     assert_eq!((ordered.status, body(&ordered)), (201, bill.clone()));
     assert_eq!(body(&cart.ask("GET", ordered.field("location").unwrap(), "")), bill);
-    assert_eq!((left(&mut cart, "tea"), left(&mut cart, "jam")), (999_998, 999_999));
+    assert_eq!((stock_of(&mut cart, "tea"), stock_of(&mut cart, "jam")), (999_998, 999_999));
     assert_eq!(body(&cart.ask("GET", &session, "")), json!({ "items": {}, "total": 0 }));
     assert_eq!(cart.ask("DELETE", &session, "").status, 204);
     assert_eq!(code(&cart.ask("GET", &session, "")), "no-session");
@@ -70,18 +71,18 @@ fn an_order_takes_all_of_its_items_or_none() {
     }
     assert_eq!(cart.ask("POST", &format!("{first}/order"), "").status, 201);
     assert_eq!(code(&cart.ask("POST", &format!("{second}/order"), "")), "out-of-stock");
-    assert_eq!((left(&mut cart, "honey"), left(&mut cart, "tea")), (400, 999_999));
+    assert_eq!((stock_of(&mut cart, "honey"), stock_of(&mut cart, "tea")), (400, 999_999));
     let kept = body(&cart.ask("GET", &second, ""));
     assert_eq!(kept["items"], json!({ "honey": 600, "tea": 1 }));
 }
 
 #[test]
-fn what_makes_no_sense_is_a_problem_and_changes_nothing() {
+fn an_invalid_request_gets_a_problem_document_and_changes_nothing() {
     let mut cart = cart();
     let session = open(&mut cart);
     let items = format!("{session}/items");
     let state = cart.state.root();
-    for content in [
+    for payload in [
         "",
         "{}",
         r#"{"item":"tea"}"#,
@@ -90,12 +91,12 @@ fn what_makes_no_sense_is_a_problem_and_changes_nothing() {
         r#"{"item":"tea","quantity":1000001}"#,
         r#"{"item":"tea","quantity":1,"price":1}"#,
     ] {
-        assert_eq!(code(&cart.ask("POST", &items, content)), "cart-malformed", "{content}");
+        assert_eq!(code(&cart.ask("POST", &items, payload)), "cart-malformed", "{payload}");
     }
     let unknown = r#"{"item":"gold","quantity":1}"#;
     assert_eq!(code(&cart.ask("POST", &items, unknown)), "no-item");
-    let of_nobody = "/cart/sessions/00/items";
-    assert_eq!(code(&cart.ask("POST", of_nobody, unknown)), "no-session");
+    let unknown_session = "/cart/sessions/00/items";
+    assert_eq!(code(&cart.ask("POST", unknown_session, unknown)), "no-session");
     assert_eq!(code(&cart.ask("POST", &format!("{session}/order"), "")), "cart-empty");
     assert_eq!(code(&cart.ask("GET", "/cart/orders/7", "")), "not-found");
     assert_eq!(code(&cart.ask("GET", "/cart/sessions/a/b/c", "")), "not-found");
@@ -106,11 +107,11 @@ fn what_makes_no_sense_is_a_problem_and_changes_nothing() {
 }
 
 #[test]
-fn a_cart_has_a_bound() {
+fn the_quantity_of_an_item_is_limited() {
     let mut cart = cart();
     let items = format!("{}/items", open(&mut cart));
-    let most = r#"{"item":"tea","quantity":1000000}"#;
-    assert_eq!(cart.ask("POST", &items, most).status, 200);
+    let largest = r#"{"item":"tea","quantity":1000000}"#;
+    assert_eq!(cart.ask("POST", &items, largest).status, 200);
     assert_eq!(code(&cart.ask("POST", &items, r#"{"item":"tea","quantity":1}"#)), "cart-full");
 }
 

@@ -8,7 +8,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn a_state_comes_back_from_its_chunks(
+    fn a_state_is_rebuilt_from_its_chunks(
         plain in prop::collection::btree_map(
             prop::collection::vec(any::<u8>(), 0..30),
             prop::collection::vec(any::<u8>(), 0..30),
@@ -19,9 +19,9 @@ proptest! {
         let chunks: Vec<Vec<(&[u8], &Bytes)>> = state.chunks().collect();
         prop_assert_eq!(chunks.len(), usize::from(CHUNKS));
         let items = chunks.into_iter().flatten();
-        let mut back: State = items.map(|(key, value)| (key, value.clone())).collect();
-        prop_assert_eq!(back.root(), state.root());
-        prop_assert_eq!((back.len(), back.bytes()), (state.len(), state.bytes()));
+        let mut rebuilt: State = items.map(|(key, value)| (key, value.clone())).collect();
+        prop_assert_eq!(rebuilt.root(), state.root());
+        prop_assert_eq!((rebuilt.len(), rebuilt.bytes()), (state.len(), state.bytes()));
     }
 }
 

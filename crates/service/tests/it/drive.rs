@@ -5,14 +5,14 @@ pub(crate) use quorate_service::drive::{Drive, request};
 use quorate_types::Response;
 
 /// The status of a request with one field and the content `new`.
-pub(crate) fn ask_if<S: Service>(
+pub(crate) fn status_with_header<S: Service>(
     drive: &mut Drive<S>,
     method: &str,
     path: &str,
-    field: (&str, &str),
+    header: (&str, &str),
 ) -> u16 {
     let mut request = request(method, path, "new");
-    request.fields.push((field.0.to_owned(), field.1.to_owned()));
+    request.fields.push((header.0.to_owned(), header.1.to_owned()));
     drive.send(&request).status
 }
 

@@ -1,6 +1,6 @@
 //! The key-value service, answer by answer.
 
-use crate::drive::{Drive, ask_if, code, request};
+use crate::drive::{Drive, code, request, status_with_header};
 use bytes::Bytes;
 use quorate_service::{Kv, builtin};
 use quorate_types::Response;
@@ -41,7 +41,7 @@ fn head_is_answered_as_get() {
 }
 
 #[test]
-fn values_are_raw_bytes_and_keep_the_type_that_they_came_with() {
+fn values_are_raw_bytes_and_keep_their_content_type() {
     let mut kv = kv();
     let raw: Vec<u8> = (0..=255).collect();
     let mut put = request("PUT", "/kv/raw", raw.clone());
@@ -64,17 +64,17 @@ fn if_match_guards_every_method() {
     let mut kv = kv();
     // Nothing is there: a PUT on a condition fails, and what would be 404 anyway stays 404.
     for tags in ["*", "\"1\""] {
-        assert_eq!(ask_if(&mut kv, "PUT", "/kv/a", ("if-match", tags)), 412);
-        assert_eq!(ask_if(&mut kv, "GET", "/kv/a", ("if-match", tags)), 404);
-        assert_eq!(ask_if(&mut kv, "DELETE", "/kv/a", ("if-match", tags)), 404);
+        assert_eq!(status_with_header(&mut kv, "PUT", "/kv/a", ("if-match", tags)), 412);
+        assert_eq!(status_with_header(&mut kv, "GET", "/kv/a", ("if-match", tags)), 404);
+        assert_eq!(status_with_header(&mut kv, "DELETE", "/kv/a", ("if-match", tags)), 404);
     }
     let tag = etag(&kv.ask("PUT", "/kv/a", "old")).to_owned();
     assert_eq!(tag, "\"7\"");
-    let wrong = ["\"6\"", "7", "W/\"7\"", "\"07\"", "", "\"77\"", "\"7", "\"6\", \"8\"", "'7'"];
-    for tags in wrong {
+    let invalid = ["\"6\"", "7", "W/\"7\"", "\"07\"", "", "\"77\"", "\"7", "\"6\", \"8\"", "'7'"];
+    for tags in invalid {
         for method in ["PUT", "GET", "HEAD", "DELETE"] {
             assert_eq!(
-                ask_if(&mut kv, method, "/kv/a", ("if-match", tags)),
+                status_with_header(&mut kv, method, "/kv/a", ("if-match", tags)),
                 412,
                 "{method} {tags}"
             );
@@ -82,37 +82,37 @@ fn if_match_guards_every_method() {
     }
     assert_eq!(&kv.ask("GET", "/kv/a", "").body[..], b"old");
     for tags in ["*", " * ", "\"7\"", "\"6\", \"7\"", "\"x,y\",\"7\""] {
-        assert_eq!(ask_if(&mut kv, "GET", "/kv/a", ("if-match", tags)), 200, "{tags}");
+        assert_eq!(status_with_header(&mut kv, "GET", "/kv/a", ("if-match", tags)), 200, "{tags}");
     }
-    assert_eq!(ask_if(&mut kv, "PUT", "/kv/a", ("if-match", &tag)), 204);
-    assert_eq!(ask_if(&mut kv, "PUT", "/kv/a", ("if-match", &tag)), 412);
+    assert_eq!(status_with_header(&mut kv, "PUT", "/kv/a", ("if-match", &tag)), 204);
+    assert_eq!(status_with_header(&mut kv, "PUT", "/kv/a", ("if-match", &tag)), 412);
     let tag = etag(&kv.ask("GET", "/kv/a", "")).to_owned();
-    assert_eq!(ask_if(&mut kv, "DELETE", "/kv/a", ("if-match", &tag)), 204);
+    assert_eq!(status_with_header(&mut kv, "DELETE", "/kv/a", ("if-match", &tag)), 204);
 }
 
 #[test]
-fn a_failed_condition_says_so() {
+fn a_failed_precondition_has_its_error_code() {
     let mut kv = kv();
     let mut put = request("PUT", "/kv/a", "");
     put.fields.push(("if-match".to_owned(), "\"1\"".to_owned()));
-    let answer = kv.send(&put);
-    assert_eq!((answer.status, code(&answer).as_str()), (412, "precondition-failed"));
+    let response = kv.send(&put);
+    assert_eq!((response.status, code(&response).as_str()), (412, "precondition-failed"));
 }
 
 #[test]
-fn if_none_match_creates_only_and_spares_a_known_value() {
+fn if_none_match_prevents_overwrites_and_revalidates_reads() {
     let mut kv = kv();
-    assert_eq!(ask_if(&mut kv, "PUT", "/kv/a", ("if-none-match", "*")), 201);
-    assert_eq!(ask_if(&mut kv, "PUT", "/kv/a", ("if-none-match", "*")), 412);
-    assert_eq!(ask_if(&mut kv, "GET", "/kv/a", ("if-none-match", "\"1\"")), 304);
-    assert_eq!(ask_if(&mut kv, "HEAD", "/kv/a", ("if-none-match", "W/\"1\"")), 304);
-    assert_eq!(ask_if(&mut kv, "GET", "/kv/a", ("if-none-match", "\"2\"")), 200);
-    assert_eq!(ask_if(&mut kv, "DELETE", "/kv/a", ("if-none-match", "\"1\"")), 412);
-    assert_eq!(ask_if(&mut kv, "DELETE", "/kv/a", ("if-none-match", "\"9\"")), 204);
+    assert_eq!(status_with_header(&mut kv, "PUT", "/kv/a", ("if-none-match", "*")), 201);
+    assert_eq!(status_with_header(&mut kv, "PUT", "/kv/a", ("if-none-match", "*")), 412);
+    assert_eq!(status_with_header(&mut kv, "GET", "/kv/a", ("if-none-match", "\"1\"")), 304);
+    assert_eq!(status_with_header(&mut kv, "HEAD", "/kv/a", ("if-none-match", "W/\"1\"")), 304);
+    assert_eq!(status_with_header(&mut kv, "GET", "/kv/a", ("if-none-match", "\"2\"")), 200);
+    assert_eq!(status_with_header(&mut kv, "DELETE", "/kv/a", ("if-none-match", "\"1\"")), 412);
+    assert_eq!(status_with_header(&mut kv, "DELETE", "/kv/a", ("if-none-match", "\"9\"")), 204);
 }
 
 #[test]
-fn cas_sets_a_value_that_is_the_expected_one() {
+fn cas_sets_a_value_only_if_it_is_the_expected_one() {
     let mut kv = kv();
     let created = kv.ask("POST", "/kv/a/cas", r#"{"expect":null,"set":"one"}"#);
     assert_eq!((created.status, etag(&created)), (200, "\"1\""));
@@ -133,7 +133,7 @@ fn cas_sets_a_value_that_is_the_expected_one() {
 }
 
 #[test]
-fn cas_tells_an_empty_value_from_none() {
+fn cas_distinguishes_an_empty_value_from_a_missing_one() {
     let mut kv = kv();
     kv.ask("PUT", "/kv/a", "");
     let conflict = kv.ask("POST", "/kv/a/cas", r#"{"expect":null,"set":"x"}"#);
@@ -142,7 +142,7 @@ fn cas_tells_an_empty_value_from_none() {
 }
 
 #[test]
-fn cas_tells_awkward_values_as_json() {
+fn a_cas_conflict_encodes_any_value_as_json() {
     let mut kv = kv();
     let mut actual = |value: &'static [u8]| {
         kv.send(&request("PUT", "/kv/a", Bytes::from_static(value)));
@@ -167,10 +167,10 @@ fn cas_honours_if_match() {
 }
 
 #[test]
-fn cas_refuses_content_that_it_would_have_to_guess_at() {
+fn cas_refuses_a_malformed_body() {
     let deep = format!("{{\"expect\":{}", "[".repeat(500_000));
     let deep_extra = format!("{{\"x\":{}", "{\"x\":".repeat(150_000));
-    let wrong: [&[u8]; 20] = [
+    let invalid: [&[u8]; 20] = [
         b"",
         b"null",
         b"[]",
@@ -193,10 +193,10 @@ fn cas_refuses_content_that_it_would_have_to_guess_at() {
         deep_extra.as_bytes(),
     ];
     let mut kv = kv();
-    for content in wrong {
-        let shown = String::from_utf8_lossy(&content[..content.len().min(60)]).into_owned();
-        let answer = kv.send(&request("POST", "/kv/a/cas", content.to_vec()));
-        assert_eq!((answer.status, code(&answer).as_str()), (400, "cas-malformed"), "{shown}");
+    for body in invalid {
+        let shown = String::from_utf8_lossy(&body[..body.len().min(60)]).into_owned();
+        let response = kv.send(&request("POST", "/kv/a/cas", body.to_vec()));
+        assert_eq!((response.status, code(&response).as_str()), (400, "cas-malformed"), "{shown}");
     }
     assert!(kv.state.is_empty());
 }
@@ -207,8 +207,8 @@ fn json_of_every_depth_is_answered() {
     for depth in (0..300).chain([1000, 10_000, 300_000]) {
         for (open, close) in [("[", "]"), ("{\"a\":", "}")] {
             let (open, close) = (open.repeat(depth), close.repeat(depth));
-            let content = format!("{{\"expect\":{open}null{close},\"set\":null}}");
-            let status = kv.send(&request("POST", "/kv/a/cas", content)).status;
+            let body = format!("{{\"expect\":{open}null{close},\"set\":null}}");
+            let status = kv.send(&request("POST", "/kv/a/cas", body)).status;
             assert_eq!(status, if depth == 0 { 200 } else { 400 }, "depth {depth}");
         }
     }
@@ -230,8 +230,8 @@ fn a_key_is_the_decoded_segment() {
     assert_eq!(kv.ask("PUT", "/kv/cas", "").status, 201);
     assert_eq!(kv.ask("POST", "/kv/cas/cas", r#"{"expect":"","set":""}"#).status, 200);
     for path in ["/kv/%", "/kv/%2", "/kv/a%zz", "/kv/%%41", "/kv/%+1", "/kv/%1"] {
-        let answer = kv.ask("PUT", path, "");
-        assert_eq!((answer.status, code(&answer).as_str()), (400, "key-encoding"), "{path}");
+        let response = kv.ask("PUT", path, "");
+        assert_eq!((response.status, code(&response).as_str()), (400, "key-encoding"), "{path}");
     }
 }
 
@@ -251,8 +251,8 @@ fn a_key_of_1024_bytes_is_the_longest() {
     assert_eq!(kv.ask("PUT", &longest, "").status, 201);
     assert_eq!(kv.ask("GET", &format!("/kv/{}", "A".repeat(1024)), "").status, 200);
     for (method, path) in [("PUT", ""), ("GET", ""), ("DELETE", ""), ("POST", "/cas")] {
-        let answer = kv.ask(method, &format!("/kv/{}{path}", "A".repeat(1025)), "");
-        assert_eq!((answer.status, code(&answer).as_str()), (414, "kv-key-too-long"));
+        let response = kv.ask(method, &format!("/kv/{}{path}", "A".repeat(1025)), "");
+        assert_eq!((response.status, code(&response).as_str()), (414, "kv-key-too-long"));
     }
 }
 
@@ -263,8 +263,8 @@ fn other_paths_are_not_found() {
         ["/", "/kv", "/kv/", "/kv//", "/kv//cas", "/kv/a/", "/kv/a/b", "/kv/a/cas/", "/KV/a"];
     for path in paths.into_iter().chain(["/kv/a/CAS", "//kv/a", "/x/../kv/a", "", "*"]) {
         for method in ["GET", "PUT", "POST", "DELETE", "BREW"] {
-            let answer = kv.ask(method, path, "");
-            assert_eq!((answer.status, code(&answer).as_str()), (404, "not-found"), "{path}");
+            let response = kv.ask(method, path, "");
+            assert_eq!((response.status, code(&response).as_str()), (404, "not-found"), "{path}");
         }
     }
 }
@@ -274,16 +274,16 @@ fn other_methods_are_not_allowed() {
     let mut kv = kv();
     let on_key = ["POST", "PATCH", "OPTIONS", "TRACE", "get", "BREW", ""];
     let on_cas = ["GET", "HEAD", "PUT", "DELETE", "PATCH", "post"];
-    let asked = on_key.map(|method| (method, "/kv/a")).into_iter();
-    for (method, path) in asked.chain(on_cas.map(|method| (method, "/kv/a/cas"))) {
-        let answer = kv.ask(method, path, "");
-        assert_eq!((answer.status, code(&answer).as_str()), (405, "method-not-allowed"));
+    let requests = on_key.map(|method| (method, "/kv/a")).into_iter();
+    for (method, path) in requests.chain(on_cas.map(|method| (method, "/kv/a/cas"))) {
+        let response = kv.ask(method, path, "");
+        assert_eq!((response.status, code(&response).as_str()), (405, "method-not-allowed"));
     }
     assert!(kv.state.is_empty());
 }
 
 #[test]
-fn a_stored_value_that_is_not_one_is_read_as_none() {
+fn a_malformed_stored_value_is_read_as_missing() {
     // Nothing but the service writes its state; a foreign value must still not end a replica.
     let mut kv = kv();
     for foreign in [&b""[..], b"1234567", b"12345678\0\0\0\x09short"] {

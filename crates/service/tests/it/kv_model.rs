@@ -44,7 +44,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// Key to (value, index of its last write).
-type Plain = BTreeMap<u8, (Vec<u8>, u64)>;
+type Model = BTreeMap<u8, (Vec<u8>, u64)>;
 
 /// What the plain map answers: status, tag, content.
 type Answer = (u16, Option<String>, Option<Vec<u8>>);
@@ -53,47 +53,47 @@ fn quoted(index: u64) -> String {
     format!("\"{index}\"")
 }
 
-fn expected(plain: &mut Plain, step: &Step, index: u64) -> Answer {
-    let failed = |tag: Tag, held: bool| match tag {
+fn expected_answer(model: &mut Model, step: &Step, index: u64) -> Answer {
+    let failed = |tag: Tag, exists: bool| match tag {
         Tag::None => false,
-        Tag::Any | Tag::Right => !held,
+        Tag::Any | Tag::Right => !exists,
         Tag::Wrong => true,
     };
     match step {
-        Step::Get(key) => match plain.get(key) {
+        Step::Get(key) => match model.get(key) {
             Some((value, written)) => (200, Some(quoted(*written)), Some(value.clone())),
             None => (404, None, None),
         },
         Step::Put(key, value, tag) => {
-            let held = plain.contains_key(key);
-            if failed(*tag, held) {
+            let exists = model.contains_key(key);
+            if failed(*tag, exists) {
                 return (412, None, None);
             }
-            plain.insert(*key, (value.clone(), index));
-            (if held { 204 } else { 201 }, Some(quoted(index)), Some(Vec::new()))
+            model.insert(*key, (value.clone(), index));
+            (if exists { 204 } else { 201 }, Some(quoted(index)), Some(Vec::new()))
         }
-        Step::Delete(key, tag) => match plain.contains_key(key) {
+        Step::Delete(key, tag) => match model.contains_key(key) {
             false => (404, None, None),
             true if failed(*tag, true) => (412, None, None),
             true => {
-                plain.remove(key);
+                model.remove(key);
                 (204, None, Some(Vec::new()))
             }
         },
         Step::Cas(key, expect, set) => {
             let text = |n: &u8| vec![b'0' + n];
-            let actual = plain.get(key).map(|(value, _)| value.clone());
+            let actual = model.get(key).map(|(value, _)| value.clone());
             if actual != expect.as_ref().map(text) {
                 return (409, None, None);
             }
-            plain.remove(key);
-            plain.extend(set.as_ref().map(|set| (*key, (text(set), index))));
+            model.remove(key);
+            model.extend(set.as_ref().map(|set| (*key, (text(set), index))));
             (200, Some(quoted(index)), Some(Vec::new()))
         }
     }
 }
 
-fn given(kv: &mut Drive<Kv>, plain: &Plain, step: &Step) -> Answer {
+fn actual_answer(kv: &mut Drive<Kv>, model: &Model, step: &Step) -> Answer {
     let json = |n: &Option<u8>| n.map_or("null".to_owned(), |n| format!("\"{n}\""));
     let (mut request, key, tag) = match step {
         Step::Get(key) => (request("GET", &format!("/kv/{key}"), ""), key, Tag::None),
@@ -104,11 +104,11 @@ fn given(kv: &mut Drive<Kv>, plain: &Plain, step: &Step) -> Answer {
         }
         Step::Delete(key, tag) => (request("DELETE", &format!("/kv/{key}"), ""), key, *tag),
         Step::Cas(key, expect, set) => {
-            let content = format!("{{\"expect\":{},\"set\":{}}}", json(expect), json(set));
-            (request("POST", &format!("/kv/{key}/cas"), content), key, Tag::None)
+            let body = format!("{{\"expect\":{},\"set\":{}}}", json(expect), json(set));
+            (request("POST", &format!("/kv/{key}/cas"), body), key, Tag::None)
         }
     };
-    let right = plain.get(key).map_or(0, |(_, written)| *written);
+    let right = model.get(key).map_or(0, |(_, written)| *written);
     let value = match tag {
         Tag::None => None,
         Tag::Any => Some("*".to_owned()),
@@ -117,8 +117,8 @@ fn given(kv: &mut Drive<Kv>, plain: &Plain, step: &Step) -> Answer {
     };
     request.fields.extend(value.map(|value| ("if-match".to_owned(), value)));
     let response = kv.send(&request);
-    let content = (response.status < 300).then(|| response.body.to_vec());
-    (response.status, response.field("etag").map(str::to_owned), content)
+    let body = (response.status < 300).then(|| response.body.to_vec());
+    (response.status, response.field("etag").map(str::to_owned), body)
 }
 
 proptest! {
@@ -126,27 +126,27 @@ proptest! {
 
     #[test]
     fn kv_answers_like_a_plain_map(steps in prop::collection::vec(step(), 0..80)) {
-        let (mut kv, mut plain) = (Drive::new(Kv), Plain::new());
+        let (mut kv, mut model) = (Drive::new(Kv), Model::new());
         for step in &steps {
-            let answer = given(&mut kv, &plain, step);
+            let answer = actual_answer(&mut kv, &model, step);
             let digits = |step: &Step| match step {
                 Step::Put(key, value, tag) => {
                     Step::Put(*key, value.iter().map(|n| b'0' + n).collect(), *tag)
                 }
                 other => other.clone(),
             };
-            prop_assert_eq!(answer, expected(&mut plain, &digits(step), kv.index), "{:?}", step);
-            prop_assert_eq!(kv.state.len(), plain.len());
+            prop_assert_eq!(answer, expected_answer(&mut model, &digits(step), kv.index), "{:?}", step);
+            prop_assert_eq!(kv.state.len(), model.len());
         }
     }
 
     #[test]
-    fn two_replicas_that_execute_alike_have_one_root(
+    fn two_replicas_that_execute_the_same_requests_have_the_same_root(
         steps in prop::collection::vec(step(), 0..40),
         restart in 0_usize..40,
     ) {
         let (mut one, mut other) = (Drive::new(Kv), Drive::new(Kv));
-        let mut plain = Plain::new();
+        let mut model = Model::new();
         for (number, step) in steps.iter().enumerate() {
             if number == restart {
                 // The other installs a snapshot, with a new service.
@@ -156,8 +156,8 @@ proptest! {
                 other = Drive::new(Kv);
                 (other.state, other.index) = (state, index);
             }
-            prop_assert_eq!(given(&mut one, &plain, step), given(&mut other, &plain, step));
-            expected(&mut plain, step, one.index);
+            prop_assert_eq!(actual_answer(&mut one, &model, step), actual_answer(&mut other, &model, step));
+            expected_answer(&mut model, step, one.index);
             prop_assert_eq!(one.state.root(), other.state.root());
         }
     }

@@ -8,19 +8,19 @@ use sha2::{Digest as _, Sha256};
 use std::sync::LazyLock;
 
 /// Takes a state over page by page, as a replica would.
-fn transferred(source: &State, root: &Digest, bytes_max: usize) -> (State, Vec<(Cursor, Page)>) {
-    let (mut instance, mut pages, mut at) = (State::new(), Vec::new(), Cursor::START);
+fn transfer(source: &State, root: &Digest, bytes_max: usize) -> (State, Vec<(Cursor, Page)>) {
+    let (mut received, mut pages, mut cursor) = (State::new(), Vec::new(), Cursor::START);
     loop {
-        let page = source.page(at, bytes_max).unwrap();
-        let next = page.verify(at, root).unwrap();
-        instance.extend(page.items.iter().cloned());
-        pages.push((at, page));
+        let page = source.page(cursor, bytes_max).unwrap();
+        let next = page.verify(cursor, root).unwrap();
+        received.extend(page.items.iter().cloned());
+        pages.push((cursor, page));
         match next {
             Next::Page(next) => {
-                assert!(next > at);
-                at = next;
+                assert!(next > cursor);
+                cursor = next;
             }
-            Next::End => return (instance, pages),
+            Next::End => return (received, pages),
         }
     }
 }
@@ -30,21 +30,21 @@ fn state(items: u32) -> State {
 }
 
 /// Forty keys of one bucket, found by trying, and some others.
-static AIMED: LazyLock<State> = LazyLock::new(|| {
-    let aimed = |n: &u32| Sha256::digest(n.to_be_bytes())[..2] == [0x12, 0x34];
-    let keys = (0..4_000_000_u32).filter(aimed).take(40).map(|n| n.to_be_bytes().to_vec());
+static COLLIDING: LazyLock<State> = LazyLock::new(|| {
+    let collides = |n: &u32| Sha256::digest(n.to_be_bytes())[..2] == [0x12, 0x34];
+    let keys = (0..4_000_000_u32).filter(collides).take(40).map(|n| n.to_be_bytes().to_vec());
     let others = (0..500).map(|n| format!("key {n}").into_bytes());
     let mut state: State = keys.chain(others).map(|key| (key, vec![7; 100])).collect();
     state.root();
     state
 });
-const AIMED_AT: u16 = 0x1234;
+const COLLIDING_BUCKET: u16 = 0x1234;
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn a_state_goes_over_in_pages(
+    fn a_state_is_transferred_in_pages(
         plain in prop::collection::btree_map(
             prop::collection::vec(any::<u8>(), 0..30),
             prop::collection::vec(any::<u8>(), 0..30),
@@ -54,9 +54,9 @@ proptest! {
     ) {
         let source: State = plain.into_iter().collect();
         let root = source.clone().root();
-        let (mut instance, pages) = transferred(&source, &root, bytes_max);
-        prop_assert_eq!(instance.root(), root);
-        prop_assert_eq!((instance.len(), instance.bytes()), (source.len(), source.bytes()));
+        let (mut received, pages) = transfer(&source, &root, bytes_max);
+        prop_assert_eq!(received.root(), root);
+        prop_assert_eq!((received.len(), received.bytes()), (source.len(), source.bytes()));
         for (_, page) in pages {
             let bytes: usize = page.items.iter().map(|(key, value)| key.len() + value.len()).sum();
             prop_assert!(bytes <= bytes_max);
@@ -70,34 +70,40 @@ proptest! {
 fn a_small_state_is_one_page() {
     for source in [State::new(), state(1), state(1000)] {
         let root = source.clone().root();
-        let (mut instance, pages) = transferred(&source, &root, 1 << 20);
-        assert_eq!((instance.root(), pages.len()), (root, 1));
+        let (mut received, pages) = transfer(&source, &root, 1 << 20);
+        assert_eq!((received.root(), pages.len()), (root, 1));
     }
 }
 
 #[test]
-fn a_bucket_that_keys_were_aimed_at_goes_over_in_pieces() {
-    let root = AIMED.clone().root();
-    let (mut instance, pages) = transferred(&AIMED, &root, 1000);
-    assert_eq!(instance.root(), root);
-    let pieces = pages.iter().filter(|(at, _)| at.bucket == AIMED_AT).count();
+fn a_bucket_with_many_colliding_keys_is_split_across_pages() {
+    let root = COLLIDING.clone().root();
+    let (mut received, pages) = transfer(&COLLIDING, &root, 1000);
+    assert_eq!(received.root(), root);
+    let pieces = pages.iter().filter(|(cursor, _)| cursor.bucket == COLLIDING_BUCKET).count();
     assert!((4..=6).contains(&pieces), "{pieces} pieces");
     assert!(pages.iter().all(|(_, page)| page.items.len() < 12));
     // With a bound that nothing keeps, every page still has an item, and gets on.
-    let (mut instance, _) = transferred(&AIMED, &root, 0);
-    assert_eq!(instance.root(), root);
+    let (mut received, _) = transfer(&COLLIDING, &root, 0);
+    assert_eq!(received.root(), root);
 }
 
 /// Forges a page, perhaps with the help of another.
-type Alter = fn(&mut Page, &Page);
+type Alteration = fn(&mut Page, &Page);
 
-fn forged(page: &Page, other: &Page, from: Cursor, root: &Digest, alterations: &[(&str, Alter)]) {
+fn assert_forgeries_refused(
+    page: &Page,
+    other: &Page,
+    from: Cursor,
+    root: &Digest,
+    alterations: &[(&str, Alteration)],
+) {
     assert!(page.verify(from, root).is_some());
-    for (what, alter) in alterations {
+    for (description, alter) in alterations {
         let mut forged = page.clone();
         alter(&mut forged, other);
-        assert_ne!(&forged, page, "{what}");
-        assert_eq!(forged.verify(from, root), None, "{what}");
+        assert_ne!(&forged, page, "{description}");
+        assert_eq!(forged.verify(from, root), None, "{description}");
     }
     for position in 0..page.path.len() {
         let mut forged = page.clone();
@@ -110,10 +116,10 @@ fn forged(page: &Page, other: &Page, from: Cursor, root: &Digest, alterations: &
 fn a_page_that_was_changed_is_refused() {
     let source = state(3000);
     let root = source.clone().root();
-    let (_, pages) = transferred(&source, &root, 4000);
+    let (_, pages) = transfer(&source, &root, 4000);
     let ((from, page), (_, other)) = (&pages[3], &pages[4]);
     assert!(page.items.len() > 3 && page.levels > 0);
-    forged(
+    assert_forgeries_refused(
         page,
         other,
         *from,
@@ -143,12 +149,12 @@ fn a_page_that_was_changed_is_refused() {
 
 #[test]
 fn a_piece_of_a_bucket_that_was_changed_is_refused() {
-    let root = AIMED.clone().root();
-    let from = Cursor { bucket: AIMED_AT, item: 10 };
-    let page = AIMED.page(from, 1000).unwrap();
-    let other = AIMED.page(Cursor { item: 20, ..from }, 1000).unwrap();
+    let root = COLLIDING.clone().root();
+    let from = Cursor { bucket: COLLIDING_BUCKET, item: 10 };
+    let page = COLLIDING.page(from, 1000).unwrap();
+    let other = COLLIDING.page(Cursor { item: 20, ..from }, 1000).unwrap();
     assert_eq!((page.before.len(), page.after.is_empty()), (10, false));
-    forged(
+    assert_forgeries_refused(
         &page,
         &other,
         from,
@@ -180,14 +186,14 @@ fn a_piece_of_a_bucket_that_was_changed_is_refused() {
 }
 
 #[test]
-fn a_page_is_believed_at_its_own_place_only() {
-    let root = AIMED.clone().root();
-    let from = Cursor { bucket: AIMED_AT, item: 5 };
-    let page = AIMED.page(from, 1000).unwrap();
-    for bucket in [0, 1, AIMED_AT - 1, AIMED_AT, AIMED_AT + 1, u16::MAX] {
+fn a_page_is_valid_only_at_its_own_cursor() {
+    let root = COLLIDING.clone().root();
+    let from = Cursor { bucket: COLLIDING_BUCKET, item: 5 };
+    let page = COLLIDING.page(from, 1000).unwrap();
+    for bucket in [0, 1, COLLIDING_BUCKET - 1, COLLIDING_BUCKET, COLLIDING_BUCKET + 1, u16::MAX] {
         for item in [0, 4, 5, 6, u32::MAX] {
-            let at = Cursor { bucket, item };
-            assert_eq!(page.verify(at, &root).is_some(), at == from, "{at:?}");
+            let cursor = Cursor { bucket, item };
+            assert_eq!(page.verify(cursor, &root).is_some(), cursor == from, "{cursor:?}");
         }
     }
     assert_eq!(page.verify(from, &Digest::ZERO), None);
@@ -195,9 +201,9 @@ fn a_page_is_believed_at_its_own_place_only() {
 }
 
 #[test]
-fn a_question_for_a_place_that_does_not_exist_gets_no_page() {
-    assert_eq!(AIMED.page(Cursor { bucket: AIMED_AT, item: 40 }, 1000), None);
-    assert_eq!(AIMED.page(Cursor { bucket: AIMED_AT, item: u32::MAX }, 1000), None);
+fn a_cursor_that_does_not_exist_gets_no_page() {
+    assert_eq!(COLLIDING.page(Cursor { bucket: COLLIDING_BUCKET, item: 40 }, 1000), None);
+    assert_eq!(COLLIDING.page(Cursor { bucket: COLLIDING_BUCKET, item: u32::MAX }, 1000), None);
     assert_eq!(State::new().page(Cursor { bucket: 7, item: 1 }, 1000), None);
     let last = State::new().page(Cursor { bucket: u16::MAX, item: 0 }, 1000).unwrap();
     let root = State::new().root();
@@ -206,7 +212,7 @@ fn a_question_for_a_place_that_does_not_exist_gets_no_page() {
 
 #[test]
 fn a_page_with_bytes_missing_or_left_over_is_not_decoded() {
-    let wire = AIMED.page(Cursor { bucket: AIMED_AT, item: 5 }, 500).unwrap().to_wire();
+    let wire = COLLIDING.page(Cursor { bucket: COLLIDING_BUCKET, item: 5 }, 500).unwrap().to_wire();
     for length in 0..wire.len() {
         assert!(Page::from_wire(&wire[..length], wire.len()).is_err(), "{length} bytes");
     }

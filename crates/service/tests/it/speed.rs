@@ -13,7 +13,7 @@ fn timed<T>(work: impl FnOnce() -> T) -> (Duration, T) {
 }
 
 /// Resident memory of this process in bytes; 0 where the system does not tell.
-fn resident() -> u64 {
+fn resident_bytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let kilobytes = line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
@@ -26,7 +26,12 @@ fn key(n: u64) -> [u8; 16] {
 }
 
 /// The median time of 100 writes of 512 bytes and a root, over many rounds.
-fn round(state: &mut State, items: u64, rounds: u64, mut before: impl FnMut(&State)) -> Duration {
+fn median_round_time(
+    state: &mut State,
+    items: u64,
+    rounds: u64,
+    mut before: impl FnMut(&State),
+) -> Duration {
     let mut times: Vec<Duration> = (0..rounds)
         .map(|round| {
             before(state);
@@ -47,33 +52,36 @@ fn round(state: &mut State, items: u64, rounds: u64, mut before: impl FnMut(&Sta
 #[ignore = "slow"]
 fn a_hundred_writes_and_a_root_of_a_million_items_slow() {
     const ITEMS: u64 = 1_000_000;
-    let before = resident();
+    let before = resident_bytes();
     let mut state = State::new();
-    let (filled, ()) = timed(|| {
+    let (fill_time, ()) = timed(|| {
         for n in 0..ITEMS {
             state.put(key(n), vec![1; 512]);
         }
     });
-    let (rooted, _) = timed(|| state.root());
-    let overhead = (resident() - before).saturating_sub(state.bytes()) / ITEMS;
-    let (read, ()) = timed(|| {
+    let (root_time, _) = timed(|| state.root());
+    let overhead = (resident_bytes() - before).saturating_sub(state.bytes()) / ITEMS;
+    let (read_time, ()) = timed(|| {
         for n in 0..100_000 {
             black_box(state.get(key(n * 7919 % ITEMS)));
         }
     });
-    let alone = round(&mut state, ITEMS, 101, |_| ());
+    let without_snapshot = median_round_time(&mut state, ITEMS, 101, |_| ());
     let mut snapshot = None;
-    let cloned = round(&mut state, ITEMS, 101, |state| snapshot = Some(state.clone()));
-    let (cut, bytes) = timed(|| {
+    let with_snapshot =
+        median_round_time(&mut state, ITEMS, 101, |state| snapshot = Some(state.clone()));
+    let (chunk_time, bytes) = timed(|| {
         let items = state.chunks().flatten();
         items.map(|(key, value)| key.len() + value.len()).sum::<usize>()
     });
-    println!("a million items of 512 bytes: filled in {filled:?}, first root {rooted:?}");
+    println!("a million items of 512 bytes: filled in {fill_time:?}, first root {root_time:?}");
     println!("memory an item beside key and value: {overhead} bytes");
-    println!("a read: {:?}", read / 100_000);
-    println!("100 writes and the root: {alone:?}, with a snapshot taken before: {cloned:?}");
-    println!("all chunks: {cut:?}");
+    println!("a read: {:?}", read_time / 100_000);
+    println!(
+        "100 writes and the root: {without_snapshot:?}, with a snapshot taken before: {with_snapshot:?}"
+    );
+    println!("all chunks: {chunk_time:?}");
     assert_eq!((state.len() as u64, bytes as u64), (ITEMS, state.bytes()));
     assert!(overhead < 400, "{overhead} bytes an item");
-    assert!(cloned < Duration::from_millis(100), "{cloned:?}");
+    assert!(with_snapshot < Duration::from_millis(100), "{with_snapshot:?}");
 }

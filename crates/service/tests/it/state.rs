@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 type Plain = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// The root by its definition: all 65,536 buckets, then level by level.
-fn defined_root(plain: &Plain) -> Digest {
+fn reference_root(plain: &Plain) -> Digest {
     let mut buckets = vec![Sha256::new_with_prefix([0]); 65_536];
     for (key, value) in plain {
         let hash = Sha256::digest(key);
@@ -63,8 +63,8 @@ proptest! {
         for step in steps {
             match step {
                 Step::Put(key, value) => {
-                    let had = state.put(&key, value.clone());
-                    prop_assert_eq!(had, plain.insert(key, value).is_some());
+                    let existed = state.put(&key, value.clone());
+                    prop_assert_eq!(existed, plain.insert(key, value).is_some());
                 }
                 Step::Delete(key) => {
                     prop_assert_eq!(state.delete(&key), plain.remove(&key).is_some());
@@ -86,7 +86,7 @@ proptest! {
             }
             let items = state.iter().map(|(key, value)| (key.to_vec(), value.to_vec()));
             prop_assert_eq!(items.collect::<Plain>(), plain.clone());
-            prop_assert_eq!(state.root(), defined_root(&plain));
+            prop_assert_eq!(state.root(), reference_root(&plain));
         }
     }
 
@@ -115,8 +115,8 @@ proptest! {
         for (key, value) in &plain {
             detour.put(key, value.clone());
         }
-        let mut straight: State = plain.into_iter().collect();
-        prop_assert_eq!(detour.root(), straight.root());
+        let mut direct: State = plain.into_iter().collect();
+        prop_assert_eq!(detour.root(), direct.root());
     }
 
     #[test]
@@ -146,7 +146,7 @@ fn the_roots_of_two_states_are_frozen() {
 }
 
 #[test]
-fn a_key_and_its_value_do_not_run_into_each_other() {
+fn the_root_separates_a_key_from_its_value() {
     let root = |items: &[(&str, &str)]| {
         let items = items.iter().map(|&(key, value)| (key, value.as_bytes().to_vec()));
         items.collect::<State>().root()
@@ -195,10 +195,10 @@ fn many_keys_of_one_bucket_are_kept_apart() {
         state.put(key.to_be_bytes(), key.to_le_bytes().to_vec());
         plain.insert(key.to_be_bytes().to_vec(), key.to_le_bytes().to_vec());
     }
-    assert_eq!(state.root(), defined_root(&plain));
+    assert_eq!(state.root(), reference_root(&plain));
     assert!(state.delete(keys[3].to_be_bytes()));
     assert!(!state.delete(keys[3].to_be_bytes()));
     plain.remove(&keys[3].to_be_bytes()[..]);
-    assert_eq!(state.root(), defined_root(&plain));
+    assert_eq!(state.root(), reference_root(&plain));
     assert!(keys.iter().all(|key| state.get(key.to_be_bytes()).is_some() == (*key != keys[3])));
 }
