@@ -1,4 +1,4 @@
-//! A service in under 100 lines, and the program that runs it behind replicas: named counters.
+//! Named counters: a replicated service and its binary, in under 100 lines.
 //!
 //! ```text
 //! $ cargo run --package quorate --example counter -- dev
@@ -13,10 +13,11 @@ fn main() -> ExitCode {
     Program::new().service("counter", || Counter).run()
 }
 
-/// `POST /NAME` counts up, `GET /NAME` tells the count, `POST /NAME/draw` draws one of them by lot.
+/// `POST /NAME` increments a counter, and `GET /NAME` returns it. `POST /NAME/draw` draws a random
+/// ticket between 1 and the count.
 ///
-/// It has no fields: what it remembers is in the context's state, so that every replica, a
-/// restarted one too, gives the same answers.
+/// The type has no fields. It keeps its data in the context's state, so every replica gives the
+/// same responses, even after a restart.
 struct Counter;
 
 impl Service for Counter {
@@ -35,7 +36,7 @@ impl Service for Counter {
             ("POST", Some(name)) => match count(cx.state(), name) {
                 0 => text(404, "no such counter"),
                 count => {
-                    // The same lot on every replica; the gateway could have chosen it.
+                    // Every replica draws the same ticket, but the gateway could have chosen it.
                     let drawn = cx.rng().below(count).saturating_add(1);
                     text(200, &format!("ticket {drawn} of {count}"))
                 }
@@ -54,7 +55,7 @@ fn text(status: u16, text: &str) -> Response {
     Response::new(status).with_body("text/plain", text.to_owned())
 }
 
-/// The service by itself, without replicas.
+/// Tests the service without replicas.
 #[cfg(test)]
 mod tests {
     use super::Counter;

@@ -1,8 +1,8 @@
-//! What proofs do not cover of a service's answers, and what they cover beyond the usual: rules
-//! that all members share, and that clients find in the policy they pin.
+//! The answer rules, which change what proofs cover of a service's requests and responses. All
+//! members share them, and clients find them in the policy that they pin.
 //!
-//! They stand in the policy as comments, which the policy's own grammar passes over, so that every
-//! verifier reads such a policy as any other. One rule a line, each in exactly one form:
+//! The rules are comment lines of the policy, so a verifier that does not know them can still parse
+//! it. Each line holds one rule, in exactly one of these forms:
 //!
 //! ```text
 //! # quorate-answers/1 not-covered json-spelling
@@ -11,13 +11,13 @@
 //! # quorate-answers/1 covered response-field NAME
 //! ```
 //!
-//! The policy's hash is entry 0 of the log, so the rules are fixed with it.
+//! Entry 0 of the log holds the policy's hash, so the rules cannot change later.
 
 use quorate_gateway::AnswerStatus;
 use quorate_proof::{Coverage, passing};
 use std::{collections::BTreeSet, fmt};
 
-/// What a line about answers begins with, in whatever version.
+/// The prefix of a rule's line, in every version.
 const LINE_PREFIX: &str = "# quorate-answers/";
 
 /// The version that this build knows.
@@ -28,46 +28,46 @@ const VOLATILE_PREFIX: &str = "not-covered field ";
 const REQUEST_PREFIX: &str = "covered request-field ";
 const RESPONSE_PREFIX: &str = "covered response-field ";
 
-/// The most further fields on each side.
+/// The maximum number of extra request headers, and of extra response headers.
 const HEADERS_MAX: usize = 32;
 
-/// See the module.
+/// The differences between what a cluster's proofs cover and the default.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct AnswerRules {
-    /// JSON contents are put into one spelling: how an instance spelled them is not covered.
+    /// Whether JSON bodies are canonicalised, so that proofs do not cover their formatting.
     pub canonical_json: bool,
-    /// Response fields that are dropped: neither covered nor seen by clients.
+    /// The response headers that are dropped. Proofs do not cover them, and clients never see them.
     pub volatile_fields: BTreeSet<String>,
-    /// Further request fields that are covered, in their order.
+    /// The extra request headers that proofs cover, in order.
     pub request_fields: Vec<String>,
-    /// Further response fields that are covered, in their order.
+    /// The extra response headers that proofs cover, in order.
     pub response_fields: Vec<String>,
 }
 
-/// A rule that cannot be kept, or a line about answers that is none.
+/// The reason why answer rules are invalid.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum AnswerRulesError {
-    /// A line that begins as one about answers, and is in none of its forms.
+    /// The line with this number has the prefix of a rule, but no known form.
     #[error("line {0} begins as a rule about answers, and is none that this build knows")]
     UnknownRule(usize),
-    /// A rule that stood before.
+    /// The line with this number repeats an earlier rule.
     #[error("line {0}: a rule about answers that stood before")]
     DuplicateRule(usize),
-    /// More fields than a rule may name.
+    /// The rules name too many extra headers.
     #[error("{0} fields are named; at most {HEADERS_MAX} may be")]
     TooManyHeaders(usize),
-    /// Further fields that cannot be covered.
+    /// The extra headers cannot be covered.
     #[error(
         "{0}: further covered fields are names in lower case, each once, not covered otherwise"
     )]
     InvalidCovered(String),
-    /// A field that is dropped anyway.
+    /// The volatile header would never reach a client anyway, or is `quorate-covers`.
     #[error("{0}: only a response field that passes otherwise, in lower case, can be volatile")]
     InvalidVolatile(String),
 }
 
 impl AnswerRulesError {
-    /// A stable code that `quorate explain` knows.
+    /// Returns the stable code for `quorate explain`.
     #[must_use]
     pub fn code(&self) -> &'static str {
         "policy-answers"
@@ -75,11 +75,11 @@ impl AnswerRulesError {
 }
 
 impl AnswerRules {
-    /// The rules that stand in a policy; none where it says nothing.
+    /// Parses the rules in a policy, which may have none.
     ///
     /// # Errors
-    /// [`AnswerRulesError`]. A rule that is not understood is never passed over: what it drops
-    /// would then be taken for a difference, or the other way round.
+    /// [`AnswerRulesError`]. An unknown rule is an error, because ignoring it could turn a dropped
+    /// header into a difference, or hide a real one.
     pub fn of_policy(text: &str) -> Result<Self, AnswerRulesError> {
         let mut rules = Self::default();
         for (number, line) in (1..).zip(text.lines()) {
@@ -94,7 +94,7 @@ impl AnswerRules {
         Ok(rules)
     }
 
-    /// Adds a rule. `None` if it is none, `false` if it stood before.
+    /// Adds a rule. Returns whether it is new, or `None` if its form is unknown.
     fn add_rule(&mut self, rule: &str) -> Option<bool> {
         let push = |fields: &mut Vec<String>, name: &str| {
             let is_new = fields.iter().all(|field| field != name);
@@ -112,7 +112,7 @@ impl AnswerRules {
         })
     }
 
-    /// Whether such rules can be kept.
+    /// Checks that the rules are valid.
     ///
     /// # Errors
     /// [`AnswerRulesError`].
@@ -128,7 +128,7 @@ impl AnswerRules {
         }
         let is_covered = |name: &str| coverage.response_fields().any(|covered| covered == name);
         let mut volatile = self.volatile_fields.iter();
-        // By the second rules most fields pass without being named.
+        // Under chain rules 2, most headers pass without being listed.
         let passes = |name: &str| is_covered(name) || passing::response_field_passes(name);
         match volatile.find(|name| *name == "quorate-covers" || !passes(name)) {
             Some(name) => Err(AnswerRulesError::InvalidVolatile(name.clone())),
@@ -136,19 +136,19 @@ impl AnswerRules {
         }
     }
 
-    /// Which fields are covered.
+    /// Returns the extra headers that proofs cover.
     #[must_use]
     pub fn coverage(&self) -> Coverage {
         Coverage { request: self.request_fields.clone(), response: self.response_fields.clone() }
     }
 
-    /// The lines for a policy; empty where there are no rules.
+    /// Returns the rules as lines for a policy.
     #[must_use]
     pub fn policy_lines(&self) -> String {
         self.rule_texts().map(|rule| format!("{LINE_PREFIX}{VERSION} {rule}\n")).collect()
     }
 
-    /// The same for programs that ask.
+    /// Returns the rules in the form that status reports use.
     #[must_use]
     pub fn status(&self) -> AnswerStatus {
         AnswerStatus {

@@ -1,9 +1,9 @@
-//! `quorate.toml`: the one source of truth about a replica and its cluster.
+//! Defines and checks `quorate.toml`, which describes a replica and its cluster.
 //!
-//! [`ConfigFile`] is the text, field by field, and the source of `docs/configuration.md`.
-//! [`Config`] is made from it by [`Config::load`] alone, and holds only what can work: a committee
-//! that forms a quorum, members with distinct names and keys, addresses that parse. Nothing later
-//! checks any of that again.
+//! [`ConfigFile`] mirrors the text. The doc comments of its fields and tables become
+//! `docs/reference/configuration.md`, so they are written for operators. [`Config`] holds only
+//! valid settings: a committee that can form a quorum, members with distinct names and keys, and
+//! addresses that parse. No later code checks them again.
 
 mod counter;
 mod error;
@@ -46,182 +46,166 @@ use std::{
     time::Duration,
 };
 
-/// The most bytes of one frame on a link between replicas. It limits `ordering.window`.
+/// The maximum size of a frame on a link between replicas. It limits `ordering.window`.
 pub const FRAME_BYTES_MAX: usize = 24 << 20;
 
-/// The highest `copy.start_wait_ms`.
+/// The maximum of `copy.start_wait_ms`.
 pub const START_WAIT_MS_MAX: u64 = 3_600_000;
 
-/// The file in `keys/` that shows that the keys have voted.
+/// The marker file in `keys/` that shows that the keys have voted.
 pub(crate) const VOTED_FILE: &str = "voted.txt";
 
-/// The text of `quorate.toml`.
+/// A key marked *shared* must be equal on all replicas. Paths are relative to `quorate.toml`.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConfigFile {
-    /// The chain: sixteen lower-case hex digits, the same at all members, drawn by `init`.
+    /// The chain's id: 16 hex digits, chosen by `init`. Shared.
     pub chain: String,
-    /// NAME, the public authority that all replicas serve. It stands in every proof. A name that
-    /// ends in `.localhost` is for development.
+    /// The service's public `HOST[:PORT]`, which every proof names. Names under `.localhost` are
+    /// for development. Shared.
     pub name: String,
-    /// Unix milliseconds at which the chain begins: the time of its first entry, the same at all
-    /// members.
+    /// The time of the chain's first entry, in Unix milliseconds. Shared.
     pub genesis_ms: u64,
-    /// The rules by which requests are admitted, executed and written down, the same at all members
-    /// and fixed with the chain. A chain that names none has the first.
+    /// The version of the rules for admitting, executing and logging requests: 1 or 2. Shared and
+    /// permanent.
     #[serde(default = "default_rules", skip_serializing_if = "is_default_rules")]
     pub rules: u32,
-    /// Which member this replica is, from 0.
+    /// This replica's `id` in `[[members]]`.
     pub replica: u16,
-    /// The ordering engine: `pbft`, or `dqpbft`, in which every replica proposes. With a trusted
-    /// counter beside each replica, which makes 2f+1 of them enough (docs/trusted-counters.md), the
-    /// same are called `hybster` and `dqhybster`; and `linear-hybster` and `destiny` where votes go
-    /// through a collector, for many replicas. `cometbft` is a program beside each replica, which
-    /// listens at the port 100 above that of `listen.replica`. All replicas of a cluster have the
-    /// same, for ever.
+    /// `pbft`, or `dqpbft`, in which every replica proposes. With [trusted
+    /// counters](../operate/trusted-counters.md), 2f+1 replicas suffice: `hybster` and `dqhybster`,
+    /// or `linear-hybster` and `destiny`, which send votes through a collector. `cometbft` runs
+    /// beside each replica, 100 ports above `listen.replica`. Shared and permanent.
     #[serde(default = "default_engine")]
     pub engine: String,
-    /// The service: `kv`, `cart`, a name under which the binary that runs the replica brings a
-    /// service in Rust, `program` for an HTTP program that this replica runs an instance of (`run`
-    /// in `[copy]`), or `http://HOST:PORT` of an instance that runs beside it.
+    /// `kv`, `cart`, a Rust service in the binary, `program` (see `copy.run`), or the
+    /// `http://HOST:PORT` of an instance that you run. Shared, except for the address.
     #[serde(default = "default_service")]
     pub service: String,
-    /// Whether this is a cluster for development, with fault injection on its operations
-    /// listeners and exchanges open to everyone. NAME must then end in `.localhost`.
+    /// Enables fault injection on the operations listener, and makes logged requests and responses
+    /// public. Requires a `name` under `.localhost`.
     #[serde(default)]
     pub development: bool,
-    /// Whether the members made their files by themselves (`init --member`), which gives no replica
-    /// a vote log. One that finds none then asks all others whether this is the first start, for
-    /// which all must be up, or a lost disk. The same at all members.
+    /// Set by `init --member`, which creates no vote log. A replica without one asks the others
+    /// whether this is the first start, which needs all of them, or a lost disk. Shared.
     #[serde(default, skip_serializing_if = "is_default")]
     pub bootstrap: bool,
-    /// The members of layer 2, who may lead as its sequencers, each as `NAME KEY` with the key in
-    /// hex; the same at all members, and fixed with the chain. With them, requests are executed in
-    /// the order of a sequencer, and those that reach a gateway of a replica wait for it. An empty
-    /// list is a chain without layer 2.
+    /// Layer 2's sequencers (2 to 8), each as `NAME KEY` with a hex key. They order all requests,
+    /// including those sent to a replica. Shared and permanent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub layer2: Vec<String>,
-    /// The gateways of those members, as `http://HOST:PORT`, in the same order. The replica asks
-    /// them how they are and shows it to its operator; nothing else depends on them. Each
-    /// operator's own.
+    /// The sequencers' gateways, as `http://HOST:PORT`, in the same order. Used only to show their
+    /// status.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sequencers: Vec<String>,
-    /// Further authorities under which clients may reach a gateway, beside NAME; a request for any
-    /// other is answered 421.
+    /// Each `HOST[:PORT]` that the gateway accepts besides `name`. Any other gets 421.
     #[serde(default)]
     pub aliases: Vec<String>,
-    /// The URLs under which clients reach the service, such as `https://shop.example`, the usual
-    /// one first; the same at all members. The service sees the one that a client used as its own,
-    /// in `Host`, `Forwarded` and `X-Forwarded-Host`, `-Port` and `-Proto`. An empty list is NAME
-    /// and the members' gateways, by IP address and by name.
+    /// The URLs that clients use, the main one first. The service sees the client's in `Host`,
+    /// `Forwarded` and `X-Forwarded-*`. Empty means `name` and the members' gateways. Shared.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub public_urls: Vec<String>,
-    /// Web origins, such as `https://app.example`, whose pages may send requests and read answers
-    /// (CORS). `*` is all of them: a page gets nothing that another client would not get, and
-    /// browsers send no cookies along. An empty list is none. Each operator's own.
+    /// The origins that CORS allows, such as `https://app.example`. With `*`, browsers send no
+    /// cookies, so pages get only what any client gets.
     #[serde(default = "default_cors_origins")]
     pub cors_origins: Vec<String>,
-    /// The user as which the trusted counter runs, where the engine has one. A replica that is not
-    /// root starts it through `sudo` (docs/trusted-counters.md). Each operator's own.
+    /// The user that runs the trusted counter. A replica that is not root uses `sudo`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counter_user: Option<String>,
-    /// The socket of a trusted counter that runs on its own (`quorate counter --socket`), relative
-    /// to this file. The replica then starts none. Each operator's own.
+    /// The socket of a standalone counter (`quorate counter --socket`). The replica then starts
+    /// none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counter_socket: Option<PathBuf>,
-    /// The key file of that counter's identity (`quorate keygen --counter`), which its user alone
-    /// should be able to read; relative to this file. Each operator's own.
+    /// The counter's identity key (`quorate keygen --counter`). Only the counter's user should be
+    /// able to read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counter_identity: Option<PathBuf>,
-    /// The public halves of all counters' identities in hex, in the order of `members`; the same at
-    /// all members. Without them each replica is believed that a new key is its counter's.
+    /// All counters' public identity keys in hex, in member order. Without them, a replica can fake
+    /// its counter. Shared.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub counter_identities: Vec<String>,
-    /// The folder of this replica's private keys, relative to this file.
+    /// The folder of the private keys.
     #[serde(default = "default_keys")]
     pub keys: PathBuf,
-    /// The folder of everything else that this replica keeps, relative to this file. Removing it
-    /// is a lost disk.
+    /// The folder of all other data. Removing it is the same as losing the disk.
     #[serde(default = "default_data")]
     pub data: PathBuf,
-    /// The policy that this replica was made for, relative to this file. What `members` and
-    /// `[copy]` make must be this very text.
+    /// A policy file, which must equal the policy that this configuration produces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<PathBuf>,
-    /// Where this replica listens.
+    /// The listen addresses.
     pub listen: ListenTable,
-    /// The gateway's certificate. Without it the gateway speaks plain HTTP, which `quorate start`
-    /// refuses beyond the loopback unless it is told `--insecure-http`.
+    /// The gateway's certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsTable>,
-    /// How requests are ordered.
+    /// The settings for ordering requests.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ordering: OrderingTable,
-    /// When snapshots are taken.
+    /// The settings for snapshots.
     #[serde(default, skip_serializing_if = "is_default")]
     pub snapshots: SnapshotsTable,
-    /// What is kept of the log.
+    /// The settings for pruning the log.
     #[serde(default, skip_serializing_if = "is_default")]
     pub log: LogTable,
-    /// What the gateway accepts, waits for and holds at most.
+    /// The gateway's limits and timeouts.
     #[serde(default, skip_serializing_if = "is_default")]
     pub limits: Limits,
-    /// The instance of the service, where that is a URL.
+    /// The settings of the service instance.
     #[serde(rename = "copy", default, skip_serializing_if = "is_default")]
     pub instance: InstanceTable,
-    /// All replicas, this one included, ids from 0 without gaps.
+    /// All replicas, including this one.
     pub members: Vec<MemberFile>,
 }
 
-/// Where a replica listens, each as `IP:PORT`.
+/// The addresses that the replica listens on.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct ListenTable {
     /// HTTP for clients.
     pub gateway: SocketAddr,
-    /// HTTP for operators: `/livez`, `/readyz`, `/metrics`, `/status`, `/ui`. Keep it on loopback.
+    /// HTTP for operators, such as `/metrics` and `/ui`. Keep it on loopback.
     pub operations: SocketAddr,
     /// Links from the other replicas.
     pub replica: SocketAddr,
 }
 
-/// The operator's certificate, of any authority. Both files are looked at every two seconds: what
-/// is renewed is used from the next connection on, and what cannot be used is refused with a
-/// warning while the old certificate stays.
+/// The gateway's certificate. Without one, `quorate start` needs `--insecure-http` to listen beyond
+/// loopback. The replica checks both files every two seconds. It uses a renewed certificate for new
+/// connections, and ignores an invalid one with a warning.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsTable {
-    /// The certificate and those that lead from it to its authority, in PEM; relative to this file.
+    /// The certificate chain, in PEM.
     pub certificate: PathBuf,
-    /// Its private key, in PEM; relative to this file. Not one of the replica's own keys.
+    /// Its private key, in PEM. Do not use a key from `keys`.
     pub key: PathBuf,
 }
 
-/// How requests are ordered. The same at all members.
+/// All keys are shared. `pipeline`, `waiting_max` and `view_timeout_ms` may differ while operators
+/// change them.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct OrderingTable {
-    /// How many slots may be in progress above the stable one.
+    /// The maximum slots in progress above the stable slot: 4 to 4,096, fewer in large clusters or
+    /// with trusted counters.
     pub window: u64,
-    /// The most requests in one slot.
+    /// The maximum requests per batch: 1 to 10,000.
     pub batch_requests_max: usize,
-    /// The most bytes of requests in one slot; one larger request goes alone.
+    /// The maximum batch size: 64 KiB to 8 MiB. A larger request gets its own batch.
     pub batch_bytes_max: usize,
-    /// How many slots the primary has in progress at most, but for full ones. Requests wait 40 ms
-    /// for one in progress, and, while none is, for as many others as the last one had: for twice
-    /// as long as it took, 50 ms at most.
+    /// The number of undecided batches at which the primary proposes only full ones: 1 to 1,024.
+    /// Below it, requests wait up to 50 ms to fill a batch.
     pub pipeline: usize,
-    /// The most requests that wait to be ordered; above it gateways answer 503.
+    /// The maximum requests waiting to be ordered (503): 1 to 1,000,000.
     pub waiting_max: usize,
-    /// Milliseconds after which a primary that orders nothing is suspected; doubled at each view
-    /// change without progress.
+    /// How long the primary may order nothing before replicas suspect it: 50 ms to 10 minutes. Each
+    /// view change without progress doubles it.
     pub view_timeout_ms: u64,
-    /// For tests, in development clusters: for how many entries an idempotency key is remembered,
-    /// in place of 600,000. It is written into the policy, so set it before the first start, and
-    /// leave `policy` out.
+    /// Development only: for how many entries an idempotency key is remembered, up to the usual
+    /// 600,000. It changes the policy, so set it before the first start and omit `policy`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_window: Option<u64>,
-    /// For tests, in the same way: how many signed requests the replay table holds, in place of
+    /// Like `key_window`: how many signed requests the replay table holds, up to the usual
     /// 1,048,576.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay_table_max: Option<u64>,
@@ -243,20 +227,21 @@ impl Default for OrderingTable {
 }
 
 impl OrderingTable {
-    /// [`Self::view_timeout_ms`].
+    /// Returns [`Self::view_timeout_ms`] as a duration.
     #[must_use]
     pub fn view_timeout(&self) -> Duration {
         Duration::from_millis(self.view_timeout_ms)
     }
 }
 
-/// When snapshots are taken. The same at all members.
+/// Both keys are shared, but may differ while operators change them.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SnapshotsTable {
-    /// Bytes of requests executed between two snapshots, at least.
+    /// The minimum size of the requests executed between snapshots: 64 KiB to 1 TiB.
     pub every_bytes: u64,
-    /// Entries from which on a replica that lags installs a snapshot instead of executing them.
+    /// A replica that lags by this many entries installs a snapshot instead of executing them. At
+    /// least 1.
     pub install_lag: u64,
 }
 
@@ -298,7 +283,7 @@ fn default_data() -> PathBuf {
     "data".into()
 }
 
-/// A configuration that was checked. See the module.
+/// A validated configuration, with the committee, policy and other values derived from it.
 #[derive(Clone, Debug)]
 pub struct Config {
     file: ConfigFile,
@@ -315,7 +300,7 @@ pub struct Config {
     public_urls: Vec<PublicUrl>,
 }
 
-/// A text as it was written, however an editor saved it since.
+/// Reads a text file, and undoes what an editor may have changed: a BOM, CRLF or UTF-16.
 pub(crate) fn read_text(path: &Path) -> Result<String, ConfigError> {
     let bytes = std::fs::read(path).map_err(|error| unreadable(path, &error))?;
     plain_text(&bytes).map_err(|error| unreadable(path, &error))
@@ -326,10 +311,10 @@ fn unreadable(path: &Path, reason: &dyn fmt::Display) -> ConfigError {
 }
 
 impl Config {
-    /// Reads and checks a file.
+    /// Reads and checks a configuration file.
     ///
     /// # Errors
-    /// [`ConfigError`]: the first thing in it that cannot work.
+    /// [`ConfigError`] for the first problem found.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let text = read_text(path)?;
         let path = std::path::absolute(path).map_err(|error| unreadable(path, &error))?;
@@ -339,7 +324,7 @@ impl Config {
         Ok(config)
     }
 
-    /// Compares the policy that this configuration makes with the one that it names.
+    /// Checks that the file named by `policy` equals the policy that this configuration produces.
     fn check_policy(&self) -> Result<(), ConfigError> {
         let Some(name) = &self.file.policy else { return Ok(()) };
         let path = self.folder.join(name);
@@ -355,9 +340,10 @@ impl Config {
         Err(self.mismatch_error(location, &sha256(text.as_bytes()), Some(&answers)))
     }
 
-    /// Compares the policy that this configuration makes with the one that entry 0 of the log
-    /// names. Of that one only the digest is known; a policy without rules about answers is
-    /// recognised by it.
+    /// Checks that entry 0 of the log names the policy that this configuration produces.
+    ///
+    /// The entry holds only a digest. So the error can name differing answer rules only if the
+    /// log's policy has none.
     pub fn check_genesis(&self, expected: &Digest) -> Result<(), ConfigError> {
         if *expected == self.policy.digest() {
             return Ok(());
@@ -396,10 +382,10 @@ impl Config {
         }
     }
 
-    /// Checks a text; `folder` is what its paths are relative to.
+    /// Parses and checks a configuration whose paths are relative to `folder`.
     ///
     /// # Errors
-    /// [`ConfigError`]: the first thing in it that cannot work.
+    /// [`ConfigError`] for the first problem found.
     pub fn parse(text: &str, folder: PathBuf) -> Result<Self, ConfigError> {
         let syntax =
             |error: toml::de::Error| ConfigError::Syntax(error.to_string().trim_end().to_owned());
@@ -420,10 +406,10 @@ impl Config {
         Self::check(file, folder)
     }
 
-    /// Checks what a file says; `folder` is what its paths are relative to.
+    /// Checks a parsed configuration whose paths are relative to `folder`.
     ///
     /// # Errors
-    /// [`ConfigError`]: the first thing in it that cannot work.
+    /// [`ConfigError`] for the first problem found.
     pub fn check(file: ConfigFile, folder: PathBuf) -> Result<Self, ConfigError> {
         let chain = Chain::parse(&file.chain.to_ascii_lowercase())
             .map_err(|_| invalid("chain", &file.chain, "sixteen lower-case hex digits"))?;
@@ -452,7 +438,7 @@ impl Config {
         check_bounds(&file)?;
         file.log.check(&quorate_replica::Limits::of(rules), file.development)?;
         let members = parse_members(&file.members)?;
-        // parse_members refuses more members than an id can name.
+        // `parse_members` has refused any number of members that does not fit.
         let n = u16::try_from(members.len()).unwrap_or(u16::MAX);
         let committee = Committee::new(n, engine.fault_model()).map_err(ConfigError::Quorum)?;
         let bounds = 4..=window_max(n).min(counter::window_max(engine));
@@ -482,80 +468,80 @@ impl Config {
         })
     }
 
-    /// What the file says.
+    /// Returns the parsed file.
     #[must_use]
     pub fn file(&self) -> &ConfigFile {
         &self.file
     }
 
-    /// The chain.
+    /// Returns the chain's id.
     #[must_use]
     pub fn chain(&self) -> Chain {
         self.chain
     }
 
-    /// The rules that the chain follows.
+    /// Returns the rules that the chain follows.
     #[must_use]
     pub fn rules(&self) -> ChainRules {
         self.rules
     }
 
-    /// Who this replica is.
+    /// Returns this replica's id.
     #[must_use]
     pub fn me(&self) -> ReplicaId {
         ReplicaId(self.file.replica)
     }
 
-    /// Whose the data folder's files are: each names its chain and replica, and is refused by any
-    /// other.
+    /// Returns the owner of the data folder. Each data file names its chain and replica, and any
+    /// other replica refuses it.
     #[must_use]
     pub fn owner(&self) -> Owner {
         Owner { chain: self.chain, replica: self.me() }
     }
 
-    /// The ordering engine.
+    /// Returns the ordering engine.
     #[must_use]
     pub fn engine(&self) -> EngineKind {
         self.engine
     }
 
-    /// The committee.
+    /// Returns the committee.
     #[must_use]
     pub fn committee(&self) -> Committee {
         self.committee
     }
 
-    /// The members, by id.
+    /// Returns the members, sorted by id.
     #[must_use]
     pub fn members(&self) -> &[Member] {
         &self.members
     }
 
-    /// The policy that clients check answers by.
+    /// Returns the policy against which clients verify responses.
     #[must_use]
     pub fn policy(&self) -> &Policy {
         &self.policy
     }
 
-    /// The members of layer 2; none where the chain has none.
+    /// Returns layer 2's sequencers. The list is empty if the chain has no layer 2.
     #[must_use]
     pub fn layer2(&self) -> &[LayerMember] {
         &self.layer2
     }
 
-    /// The URLs under which clients reach the service, the usual one first.
+    /// Returns the URLs that clients use, the main one first.
     #[must_use]
     pub fn public_urls(&self) -> &[PublicUrl] {
         &self.public_urls
     }
 
-    /// The instance of the service, where that runs outside.
+    /// Returns the settings of the service instance, if the service is an HTTP program.
     pub fn instance(&self) -> Option<&InstancePlan> {
         self.instance.as_ref()
     }
 
-    /// The first version of the program that the replica runs as its instance of the service, in
-    /// this folder instead of its own.
+    /// Returns the plan for running the first version of the replica's program in another folder,
+    /// `home`. Returns `None` if the replica runs no program.
     #[must_use]
     pub fn program_in(&self, home: PathBuf) -> Option<ProgramPlan> {
         match &self.instance.as_ref()?.reset {
@@ -567,7 +553,7 @@ impl Config {
         }
     }
 
-    /// How the instances of the service are called, where it runs outside.
+    /// Returns the rules for calling the service instance, if the service is an HTTP program.
     #[must_use]
     pub fn instance_rules(&self) -> Option<Rules> {
         let instance = self.instance.as_ref()?;
@@ -584,7 +570,7 @@ impl Config {
         })
     }
 
-    /// Returns the settings for a replay of the instance that differs from the log.
+    /// Returns the settings for reviewing a replay that differs from the log.
     #[must_use]
     pub fn review_plan(&self) -> ReviewPlan {
         ReviewPlan {
@@ -595,24 +581,24 @@ impl Config {
         }
     }
 
-    /// The folder that relative paths begin in.
+    /// Returns the folder that the configuration's paths are relative to.
     pub fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// The folder of the private keys.
+    /// Returns the folder of the private keys.
     #[must_use]
     pub fn keys(&self) -> PathBuf {
         self.folder.join(&self.file.keys)
     }
 
-    /// The file beside the keys that tells that they have voted, in a cluster that begins by asking
-    /// all members whether any has.
+    /// Returns the path of the marker file that shows that the keys have voted. Only clusters with
+    /// `bootstrap` use it.
     pub fn voted_note(&self) -> Option<PathBuf> {
         self.file.bootstrap.then(|| self.keys().join(VOTED_FILE))
     }
 
-    /// Where the gateway's certificate lies, if it has one.
+    /// Returns the paths of the gateway's certificate and key, if it has them.
     #[must_use]
     pub fn tls(&self) -> Option<TlsFiles> {
         let TlsTable { certificate, key } = self.file.tls.as_ref()?;
@@ -620,29 +606,29 @@ impl Config {
         Some(TlsFiles { certificate, key })
     }
 
-    /// Whether clients reach the gateway from elsewhere by plain HTTP.
+    /// Returns whether the gateway serves plain HTTP beyond loopback.
     #[must_use]
     pub fn is_exposed(&self) -> bool {
         self.file.tls.is_none() && !self.file.listen.gateway.ip().is_loopback()
     }
 
-    /// The folder to which pruned exchanges are written, if any.
+    /// Returns the folder that receives pruned exchanges, if any.
     #[must_use]
     pub fn archive(&self) -> Option<PathBuf> {
         Some(self.folder.join(self.file.log.archive.as_ref()?))
     }
 
-    /// The folder of the data.
+    /// Returns the data folder.
     #[must_use]
     pub fn data(&self) -> PathBuf {
         self.folder.join(&self.file.data)
     }
 }
 
-/// The widest window whose view changes fit into one frame of a link, at most 4,096.
+/// Returns the largest window whose new-view message fits into one frame, at most 4,096.
 ///
-/// A new view carries the reports of a quorum, each with a certificate of a quorum for every slot
-/// that a report may speak of.
+/// A new-view message carries a quorum of view-change messages. Each of them has a quorum
+/// certificate for every slot that it may cover.
 pub(crate) fn window_max(n: u16) -> u64 {
     use quorate_protocol::ordering::VIEW_CHANGE_WINDOWS;
     const BALLOT_BYTES: u64 = 66;
@@ -652,20 +638,21 @@ pub(crate) fn window_max(n: u16) -> u64 {
     (FRAME_BYTES_MAX as u64 / slot.max(1)).clamp(4, 4096)
 }
 
-/// Whether a NAME is for development.
+/// Returns whether a service's public name is reserved for development.
 #[must_use]
 pub fn is_development_name(name: &str) -> bool {
     let host = without_port(name);
     host == "localhost" || host.ends_with(".localhost")
 }
 
-/// The host of an authority.
+/// Returns the host of an authority.
 pub(crate) fn without_port(authority: &str) -> &str {
     let (host, port) = authority.rsplit_once(':').unwrap_or((authority, ""));
     if port.bytes().all(|byte| byte.is_ascii_digit()) { host } else { authority }
 }
 
-/// The flat policy of a cluster: a quorum of its members, and what they do to answers.
+/// Builds a cluster's flat policy, with comment lines for the answer rules, the chain's rules,
+/// layer 2 and the replay table.
 pub(crate) fn build_policy(
     file: &ConfigFile,
     chain: Chain,
@@ -694,7 +681,7 @@ pub(crate) fn invalid(
     ConfigError::Value { field: field.into(), value: value.into(), reason }
 }
 
-/// NAME is an authority: lower-case host characters, with or without a port.
+/// Checks that `name` is a lower-case host name with an optional port.
 pub(crate) fn check_name(name: &str) -> Result<(), ConfigError> {
     let is_allowed = |byte: u8| {
         byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'.' | b':')
@@ -720,12 +707,12 @@ fn check_listen(listen: &ListenTable) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// The longest body that a cluster can carry.
+/// Returns the largest body that the cluster can carry.
 fn body_bytes_max(file: &ConfigFile) -> usize {
     match file.rules {
-        // Slots and links of the first rules have no room for more.
+        // Under rules 1, slots and links have no room for more.
         1 => 4 << 20,
-        // A sequencer's batches hold their requests whole.
+        // A sequencer's batch includes the bodies of its requests.
         _ if !file.layer2.is_empty() => 8 << 20,
         _ => quorate_replica::bodies::BODY_BYTES_MAX,
     }

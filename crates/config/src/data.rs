@@ -1,5 +1,5 @@
-//! The data folder of a replica: `wal/`, `log/` and `snapshots/`, each a [`FileDisk`]; and `copy/`,
-//! where the instance of the service is saved.
+//! Creates and opens a replica's data folder. It holds `wal/`, `log/` and `snapshots/`, and `copy/`
+//! for the saved states of the service instance.
 
 use crate::config::Config;
 use quorate_ledger::{Disk, DiskError, FileDisk, Wal, WalError};
@@ -9,33 +9,35 @@ use std::path::Path;
 /// The label under which a restore stages its folders.
 pub const RESTORE: &str = "restore";
 
-/// The three folders.
+/// The subfolders that every replica has, each opened as a disk.
 #[derive(Clone, Debug)]
 pub struct DataFolder {
     /// The write-ahead log.
     pub wal: FileDisk,
     /// The log of entries, exchanges and certificates.
     pub log: FileDisk,
-    /// Snapshots.
+    /// The snapshots of the replicated state.
     pub snapshots: FileDisk,
 }
 
 impl DataFolder {
-    /// Makes the folder of a replica that never voted, with its empty vote log. For `init` alone.
+    /// Creates the data folder of a replica that has never voted, with an empty vote log. Only
+    /// `init` may call this.
     ///
     /// # Errors
-    /// [`WalError`], [`WalError::Exists`] among them.
+    /// [`WalError`], including [`WalError::Exists`].
     pub fn create(config: &Config) -> Result<(), WalError> {
         let folder = Self::open_at(&config.data())?;
         Wal::create(folder.wal, config.owner()).map(drop)
     }
 
-    /// Opens the folder, and shows that it can be written to now rather than at the first vote.
+    /// Opens the data folder and checks that it is writable, so that a problem shows before the
+    /// first vote.
     ///
     /// # Errors
-    /// [`DiskError`]: full, read-only, or worse.
+    /// [`DiskError`], for example if the disk is full or read-only.
     pub fn open(config: &Config) -> Result<Self, DiskError> {
-        // What a killed restore left only takes room, so the replica starts even if that stays.
+        // Leftovers of a killed restore only waste space, so failing to remove them is not fatal.
         let _ = Staging::settle(&config.data(), RESTORE);
         let folder = Self::open_at(&config.data())?;
         for disk in [&folder.wal, &folder.log, &folder.snapshots] {
@@ -44,7 +46,7 @@ impl DataFolder {
         Ok(folder)
     }
 
-    /// Where snapshots of the instance of the service lie.
+    /// Opens the folder for the service instance's snapshots, inside the data folder `path`.
     ///
     /// # Errors
     /// [`DiskError`].
@@ -57,7 +59,8 @@ impl DataFolder {
         Ok(Self { wal: FileDisk::open(path.join("wal"))?, log, snapshots })
     }
 
-    /// The log's and the snapshots' folders alone: a replica that finds no others lost its disk.
+    /// Opens only `log/` and `snapshots/`. A replica that finds no `wal/` knows that it has lost
+    /// its disk.
     ///
     /// # Errors
     /// [`DiskError`].
@@ -68,7 +71,7 @@ impl DataFolder {
 
 fn check_writable(disk: &FileDisk) -> Result<(), DiskError> {
     const NAME: &str = "probe";
-    // A file system without room refuses a page, if not a byte.
+    // A full file system may accept one byte, but it refuses a whole page.
     let written = disk.append(NAME, &[0; 4096]).and_then(|()| disk.sync(NAME));
     match disk.remove(NAME) {
         Ok(()) | Err(DiskError::Missing { .. }) => written,

@@ -1,15 +1,16 @@
-//! Makes a cluster's files: keys, configurations, the policy, and an empty vote log a replica.
+//! Creates a cluster's files: the policy, and each replica's keys, configuration and empty vote
+//! log.
 //!
 //! ```text
-//! DIR/policy.txt            what clients check answers by; written last
+//! DIR/policy.txt            the policy that clients verify against; written last
 //! DIR/rK/quorate.toml       the configuration of replica K
-//! DIR/rK/policy.txt         the policy again: what the replica was made for
-//! DIR/rK/keys/              its private keys, and the secret of all instances, mode 0600
-//! DIR/rK/data/              everything else that it keeps
+//! DIR/rK/policy.txt         a copy of the policy, which the configuration must match
+//! DIR/rK/keys/              its private keys and the common secret, mode 0600
+//! DIR/rK/data/              all its other data
 //! ```
 //!
-//! Each `rK` is whole in itself: it is what the organisation that runs replica K takes along. The
-//! vote log is made here, and nowhere else, because a replica that finds none has lost its disk.
+//! Each `rK` is self-contained, so it can be handed to the organisation that runs replica K. Only
+//! this module creates an empty vote log, because a replica that finds none has lost its disk.
 
 use crate::{
     answers::AnswerRules,
@@ -39,68 +40,69 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Ports of operations listeners and of replica links lie so far above those of gateways.
+/// The distance from a replica's gateway port to its operations port, and from there to its link
+/// port.
 pub const PORT_STEP: u16 = 100;
 
-/// The policy's file, in the cluster's folder and in each replica's.
+/// The name of the policy file, in the cluster's folder and in each replica's.
 pub(crate) const POLICY_FILE: &str = "policy.txt";
 
 /// The label under which a cluster's files are staged.
 pub const STAGING: &str = "cluster";
 
-/// What stands for the replica's number in the address of its instance of the service.
+/// The placeholder for the replica's id in the address of its service instance.
 pub const NUMBER: &str = "{i}";
 
-/// The folder of a program's files in a replica's folder.
+/// The folder of the program's files, inside a replica's folder.
 pub(crate) const PROGRAM_DIR: &str = "program";
 
-/// `copy.call_timeout_ms` of a program that the replicas run. Where all of them share a machine, a
-/// log in that checks a password by a slow hash takes seconds, and none of them would answer.
+/// The initial `copy.call_timeout_ms` for a program. When all replicas share a machine, a login
+/// with a slow password hash takes seconds, and would time out on all of them.
 pub const PROGRAM_CALL_TIMEOUT_MS: u64 = 5_000;
 
-/// A program of which each replica runs an instance.
+/// A program that each replica runs as its service instance.
 #[derive(Clone, Debug, Default)]
 pub struct ProgramChoice {
-    /// The command line that starts it, with `{port}`, `{i}` and `{dir}`.
+    /// The command that starts the program. It may contain `{port}`, `{i}` and `{dir}`.
     pub run: String,
-    /// The folder of its files.
+    /// The folder of the program's files.
     pub files: Option<PathBuf>,
-    /// Whether each replica's folder gets a copy of the files, to be whole in itself. Else the
-    /// configuration names them where they are, so that a change counts from the next start on.
+    /// Whether each replica's folder gets a copy of the files, which makes it self-contained.
+    /// Otherwise the configuration points to the originals, and edits apply at the next start.
     pub with_files: bool,
-    /// After how many entries it is started anew with the files that it wrote; none for a program
-    /// that keeps anything in memory.
+    /// The number of log entries between checkpoints. It must be `None` for a program that keeps
+    /// state in memory.
     pub checkpoint_entries: Option<u64>,
-    /// When it is ready for requests.
+    /// The conditions under which the program is ready for requests.
     pub readiness: Readiness,
 }
 
-/// The cluster to make.
+/// The description of a cluster to create.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// How many replicas.
+    /// The number of replicas.
     pub replicas: u16,
-    /// The folder, made if it is not there.
+    /// The cluster's folder, which is created if necessary.
     pub dir: PathBuf,
     /// The ordering engine.
     pub engine: String,
-    /// The service. Where it runs outside, `{i}` in its address stands for the replica's number.
+    /// The service's name or URL. In a URL, `{i}` is replaced by the replica's id.
     pub service: String,
-    /// The program, where the replicas run the service themselves; `service` does not count then.
+    /// The program that the replicas run, if any. It overrides `service`.
     pub program: Option<ProgramChoice>,
-    /// The port of the first gateway; replica i has this plus i, its operations listener 100 more,
-    /// its replica links 200 more.
+    /// The first gateway's port. Replica i adds i for its gateway, 100 + i for its operations
+    /// listener, and 200 + i for its links.
     pub port: u16,
-    /// The host of each replica, or one for all; none for 127.0.0.1.
+    /// One host per replica, or one for all. An empty list means 127.0.0.1.
     pub hosts: Vec<String>,
-    /// NAME.
+    /// The service's public name.
     pub name: String,
-    /// What proofs cover of the answers of a service that runs outside.
+    /// The parts of an HTTP program's responses that proofs cover.
     pub answers: AnswerRules,
 }
 
 impl Plan {
-    /// Four replicas of the key-value store, for tests.
+    /// Returns a plan for four replicas of the key-value service, for tests.
     #[must_use]
     pub fn example(folder: &Path) -> Self {
         Self {
@@ -117,58 +119,58 @@ impl Plan {
     }
 }
 
-/// What was made.
+/// The files of a new cluster.
 #[derive(Clone, Debug)]
 pub struct Made {
     /// The policy file.
     pub policy: PathBuf,
     /// The configuration file of each replica.
     pub configs: Vec<PathBuf>,
-    /// Those whose gateways can be reached from elsewhere: they start with a certificate only.
+    /// The configurations whose gateways listen beyond loopback, and so need a certificate.
     pub exposed: Vec<PathBuf>,
 }
 
-/// Why no cluster was made.
+/// The reason why a cluster could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
-    /// Something of a cluster is there already.
+    /// One of the cluster's files already exists.
     #[error("{} is there already; init never overwrites", .0.display())]
     Exists(PathBuf),
-    /// The ports of so many replicas overlap, or end above 65,535.
+    /// The replicas' ports would overlap or exceed 65,535.
     #[error(
         "{replicas} replicas do not fit at port {port}: at most {PORT_STEP}, the last port at most \
          65535"
     )]
     Ports {
-        /// How many were asked for.
+        /// The requested number of replicas.
         replicas: u16,
         /// The first port.
         port: u16,
     },
-    /// The number of hosts fits neither one nor all replicas.
+    /// The number of hosts is not 0, 1 or the number of replicas.
     #[error("{hosts} hosts for {replicas} replicas: name none, one for all, or one for each")]
     Hosts {
-        /// How many were named.
+        /// The number of hosts.
         hosts: usize,
-        /// How many replicas there are to be.
+        /// The requested number of replicas.
         replicas: u16,
     },
-    /// All replicas would have one instance of the service.
+    /// All replicas would share one service instance.
     #[error("{0} is one instance of the service for all replicas: write {NUMBER} for the number")]
     OneInstance(String),
     /// The program's files cannot be copied.
     #[error(transparent)]
     Files(#[from] FilesError),
-    /// The cluster cannot work.
+    /// The resulting configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The member files make no cluster.
+    /// The member files do not form a cluster.
     #[error(transparent)]
     Joint(#[from] JointSetupError),
-    /// A key could not be made.
+    /// A key could not be generated, read or written.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// The vote log could not be made.
+    /// The vote log could not be created.
     #[error(transparent)]
     Ledger(#[from] WalError),
     /// A file could not be written.
@@ -176,13 +178,13 @@ pub enum InitError {
     Write {
         /// The file or folder.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
 impl InitError {
-    /// A stable code that `quorate explain` knows.
+    /// Returns the stable code for `quorate explain`.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -206,20 +208,19 @@ fn clone_kind(error: &io::Error) -> io::Error {
     error.kind().into()
 }
 
-/// Makes a cluster.
+/// Creates a cluster's files. It never overwrites a file.
 ///
 /// # Errors
-/// [`InitError`]. Nothing is left then, and nothing is ever overwritten.
+/// [`InitError`]. A failed call leaves no files behind.
 pub fn init(plan: &Plan) -> Result<Made, InitError> {
     init_with_layer2(plan, &[])
 }
 
-/// Makes a cluster whose requests are ordered by one of these sequencers, as `layer2` in
-/// `quorate.toml` names them. Their gateways have the ports behind those of the replicas, at the
-/// first one's host.
+/// Creates a cluster with these sequencers, given in the format of `layer2` in `quorate.toml`.
+/// Their gateways use the first replica's host, and the ports after those of the replicas.
 ///
 /// # Errors
-/// As [`init`].
+/// The same as [`init`].
 pub fn init_with_layer2(plan: &Plan, layer2: &[String]) -> Result<Made, InitError> {
     let hosts = check_plan(plan)?;
     let secrets =
@@ -237,7 +238,7 @@ pub fn init_with_layer2(plan: &Plan, layer2: &[String]) -> Result<Made, InitErro
         .iter()
         .map(|file| Config::check(file.clone(), folder(file.replica)))
         .collect::<Result<Vec<_>, _>>()?;
-    // Whoever makes all keys knows all shares, too, so that nobody has to wait for them.
+    // This process generated all shares, so the replicas need not exchange them later.
     let secret = CommonSecret::of(secrets.iter().map(|secrets| &secrets.share));
     for ((config, file), secrets) in configs.iter().zip(&files).zip(&secrets) {
         make_folder(&folder(file.replica))?;
@@ -257,7 +258,7 @@ pub fn init_with_layer2(plan: &Plan, layer2: &[String]) -> Result<Made, InitErro
     Ok(Made { policy, configs: configs.iter().map(path).collect(), exposed })
 }
 
-/// What an organisation takes along includes the program.
+/// Copies the program's files into a replica's folder, if the plan asks for it.
 pub(crate) fn copy_program(plan: &Plan, folder: &Path) -> Result<(), InitError> {
     let program = plan.program.as_ref().filter(|program| program.with_files);
     let Some(files) = program.and_then(|program| program.files.as_ref()) else { return Ok(()) };
@@ -277,7 +278,7 @@ pub(crate) fn copy_program(plan: &Plan, folder: &Path) -> Result<(), InitError> 
 
 fn check_plan(plan: &Plan) -> Result<Vec<String>, InitError> {
     let ports = InitError::Ports { replicas: plan.replicas, port: plan.port };
-    // The engine may need a port of its own, above those of the links.
+    // CometBFT needs one more port, above that of the links.
     let steps = if plan.engine == EngineKind::CometBft.name() { 3 } else { 2 };
     let last = u32::from(plan.port) + steps * u32::from(PORT_STEP) + u32::from(plan.replicas);
     if plan.port == 0 || plan.replicas > PORT_STEP || last > 1 << 16 {
@@ -327,7 +328,7 @@ fn config_files(
     Ok((0..plan.replicas).zip(hosts).map(file).collect())
 }
 
-/// What all members of a new cluster share, beside what the plan says.
+/// The settings that all members of a new cluster share, besides those in the plan.
 pub(crate) struct NewCluster {
     pub(crate) chain: Chain,
     pub(crate) genesis_ms: u64,
@@ -336,7 +337,7 @@ pub(crate) struct NewCluster {
     pub(crate) bootstrap: bool,
 }
 
-/// The configuration of one replica, whose gateway listens on this port of this host.
+/// Returns the configuration of the replica whose gateway is at `host` and `port`.
 pub(crate) fn config_file(
     plan: &Plan,
     cluster: &NewCluster,
@@ -400,7 +401,7 @@ fn instance_table(plan: &Plan) -> InstanceTable {
     }
 }
 
-/// A hash over the members' keys and a random value names the chain.
+/// Derives the chain's id from the members' keys and a random value.
 fn derive_chain(secrets: &[Secrets], random: &[u8; 32]) -> Chain {
     let mut bytes = b"quorate-chain/1".to_vec();
     for secrets in secrets {
@@ -438,7 +439,7 @@ fn member_entry(
     }
 }
 
-/// Every gateway as it is reached without a name service, and NAME with every port.
+/// Returns each gateway's address, and the public name with each gateway's port.
 fn aliases(plan: &Plan, hosts: &[String]) -> Vec<String> {
     let mut aliases = Vec::new();
     for (port, host) in (plan.port..).zip(hosts) {
@@ -453,8 +454,9 @@ fn aliases(plan: &Plan, hosts: &[String]) -> Vec<String> {
     aliases
 }
 
-/// Loopback stays loopback. Any other host may be a name, or an address that the machine does not
-/// know as its own, so the replica listens on all of its addresses; operators, on loopback alone.
+/// Returns the listen addresses for `host`. A host that is not loopback may be a name, or an
+/// address of no local interface, so the replica listens on all interfaces. The operations listener
+/// always stays on loopback.
 fn listen_table(port: u16, host: &str) -> ListenTable {
     let address: Option<IpAddr> = host.trim_matches(['[', ']']).parse().ok();
     let address = match address {
@@ -463,7 +465,7 @@ fn listen_table(port: u16, host: &str) -> ListenTable {
         Some(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
         _ => Ipv4Addr::UNSPECIFIED.into(),
     };
-    // Where the members' URLs of operations lead, in a cluster on this machine.
+    // In a local cluster, this must match the members' `operations` URLs.
     let loopback = if address.is_loopback() { address } else { Ipv4Addr::LOCALHOST.into() };
     ListenTable {
         gateway: SocketAddr::new(address, port),
@@ -487,7 +489,7 @@ pub(crate) fn bracketed(host: &str) -> String {
 pub(crate) fn config_text(file: &ConfigFile) -> String {
     let header = "# One replica. What is not said here has its default; docs/configuration.md names\n\
                 # every field.\n\n";
-    // Serialising these plain fields cannot fail; an empty file would be refused at start.
+    // Serialising these plain fields cannot fail. A replica would refuse an empty file.
     format!("{header}{}", toml::to_string(file).unwrap_or_default())
 }
 

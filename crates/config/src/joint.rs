@@ -1,19 +1,20 @@
-//! A cluster that several organisations set up together, each with keys that never leave it.
+//! Sets up a cluster among several organisations, so that no private key leaves its owner.
 //!
-//! Each makes its keys and a public file ([`new_member`]), and gives that file to the others. Then
-//! each runs [`join`] with all files and the same settings, and gets the same cluster: members in
-//! the order of their names, a chain that begins when the youngest file was made, a policy. What
-//! they agree on is one text; its hash names the chain, and is the fingerprint that they compare.
+//! Each organisation creates its keys and a public member file ([`new_member`]), and sends that
+//! file to the others. Each then runs [`join`] with all files and the same settings, and gets the
+//! same cluster and policy. Members are sorted by name, and the chain begins at the time of the
+//! newest file. The agreed settings form one text. Its hash gives the chain's id, and the
+//! fingerprint that the organisations compare.
 //!
 //! ```text
-//! DIR/member.toml        what the others need to know; nothing in it is secret
-//! DIR/keys/              keys and share; they never leave the machine
-//! DIR/keys/cluster.txt   what the keys were used for: one cluster, once and for all
+//! DIR/member.toml        the public member file; it holds no secrets
+//! DIR/keys/              the private keys and share; they never leave the machine
+//! DIR/keys/cluster.txt   the settings of the one cluster that the keys may serve
 //! DIR/policy.txt, DIR/quorate.toml
 //! ```
 //!
-//! No vote log is made here: `join` may be run again after a lost disk, and old keys must never get
-//! an empty one. The replicas find out together whether a start is the first
+//! `join` creates no vote log, because it may run again after a lost disk, and keys that have voted
+//! must never get an empty one. The replicas decide together whether a start is the first
 //! (`quorate_replica::bootstrap`).
 
 mod public;
@@ -41,41 +42,41 @@ use std::{
 /// The public file in an organisation's folder.
 const MEMBER_FILE: &str = "member.toml";
 
-/// What keys were used for, beside them.
+/// The file in `keys/` that records which cluster the keys serve.
 const CLUSTER_FILE: &str = "cluster.txt";
 
-/// How far a file's time may lie ahead of the clock here, as that of a request may.
+/// How far a member file's time may be ahead of the local clock. Requests have the same limit.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
 
-/// A member to make.
+/// The description of a member to create.
 #[derive(Clone, Debug)]
 pub struct NewMember {
     /// The name of its cosigner, for example `org-a.example/r0`.
     pub name: String,
-    /// The host under which clients and the other replicas reach it.
+    /// The host at which clients and the other replicas reach it.
     pub host: String,
-    /// The port on which its gateway listens; operations 100 above it, replica links 200.
+    /// Its gateway's port. The operations listener adds 100, and the replica links add 200.
     pub port: u16,
-    /// The URL of its gateway, where a front end gives it another than the host's.
+    /// The URL of its gateway, if a front end makes it differ from `host` and `port`.
     pub gateway: Option<String>,
-    /// `HOST:PORT` of its replica links, where that is another than the host's.
+    /// The `HOST:PORT` of its replica links, if it differs from the default.
     pub address: Option<String>,
     /// Its folder.
     pub dir: PathBuf,
 }
 
-/// Why organisations cannot set up a cluster with these files.
+/// The reason why the member files do not form a cluster.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum JointSetupError {
-    /// A member's file cannot be read.
+    /// A member file is unreadable or invalid.
     #[error("the member file {}: {reason}", path.display())]
     File {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The problem with the file.
         reason: String,
     },
-    /// A member's file is from the future.
+    /// A member file's time is in the future.
     #[error(
         "the member file {} was made {ahead_s} s from now: its clock or this machine's is wrong",
         path.display()
@@ -83,29 +84,29 @@ pub enum JointSetupError {
     Clock {
         /// The file.
         path: PathBuf,
-        /// By how many seconds.
+        /// How many seconds the file's time is ahead.
         ahead_s: u64,
     },
-    /// None of the files is of the keys in the folder.
+    /// No member file matches the keys in this folder.
     #[error(
         "none of the member files is of the keys in {}: name this folder's own {MEMBER_FILE}, too",
         .0.display()
     )]
     NotListed(PathBuf),
-    /// The keys serve another cluster.
+    /// The keys already serve another cluster.
     #[error("the keys in {} serve a cluster in which {difference}; {advice}", path.display())]
     KeysInUse {
-        /// The folder.
+        /// The folder of the keys.
         path: PathBuf,
-        /// The first difference.
+        /// The first setting that differs.
         difference: String,
-        /// What the operator can do.
+        /// The steps that the operator can take.
         advice: String,
     },
 }
 
 impl JointSetupError {
-    /// A stable code that `quorate explain` knows.
+    /// Returns the stable code for `quorate explain`.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -117,28 +118,29 @@ impl JointSetupError {
     }
 }
 
-/// What [`join`] made, or found made.
+/// One organisation's part of a cluster, as [`join`] created or found it.
 #[derive(Clone, Debug)]
 pub struct Joined {
-    /// What all members compare: ten groups of five digits, 166 bits of a hash over everything that
-    /// they agree on.
+    /// The fingerprint that all members compare: 166 bits of the agreed settings' hash, as ten
+    /// groups of five digits.
     pub fingerprint: String,
-    /// Which replica this organisation runs.
+    /// The replica that this organisation runs.
     pub replica: ReplicaId,
-    /// The members' names, in the order of their replicas.
+    /// The members' names, by replica id.
     pub members: Vec<String>,
     /// The policy file.
     pub policy: PathBuf,
     /// The configuration file.
     pub config: PathBuf,
-    /// Whether the gateway can be reached from elsewhere: it starts with a certificate only.
+    /// Whether the gateway listens beyond loopback, and so needs a certificate.
     pub exposed: bool,
 }
 
-/// Makes an organisation's keys and its public file; gives that file's path.
+/// Creates an organisation's keys and member file, and returns that file's path. It never
+/// overwrites a file.
 ///
 /// # Errors
-/// [`InitError`]; nothing is left then, and nothing is ever overwritten.
+/// [`InitError`]. A failed call leaves no files behind.
 pub fn new_member(member: &NewMember) -> Result<PathBuf, InitError> {
     if member.port == 0 || member.port > u16::MAX - 2 * PORT_STEP {
         return Err(InitError::Ports { replicas: 1, port: member.port });
@@ -160,11 +162,11 @@ pub fn new_member(member: &NewMember) -> Result<PathBuf, InitError> {
     Ok(path)
 }
 
-/// Makes an organisation's part of the cluster that these member files and settings describe. Of
-/// the plan, `replicas`, `port` and `hosts` follow from the files.
+/// Creates an organisation's part of the cluster that the member files and the plan describe. It
+/// ignores the plan's `replicas`, `port` and `hosts`. A repeated call creates only missing files.
 ///
 /// # Errors
-/// [`InitError`]. The same files and settings may come again; then only what is missing is made.
+/// [`InitError`].
 pub fn join(plan: &Plan, files: &[PathBuf]) -> Result<Joined, InitError> {
     let mut members = files
         .iter()
@@ -178,7 +180,7 @@ pub fn join(plan: &Plan, files: &[PathBuf]) -> Result<Joined, InitError> {
     let (file, agreement) = derive_config(plan, &members, own_index);
     let config = Config::check(file.clone(), plan.dir.clone())?;
     let staging = begin_staging(&plan.dir)?;
-    // What is there was made by this very command before, and may have been edited since.
+    // Existing files come from an earlier run, and the operator may have edited them since.
     let is_missing = |name: &str| plan.dir.join(name).symlink_metadata().is_err();
     if is_missing(PROGRAM_DIR) {
         copy_program(plan, staging.path())?;
@@ -203,7 +205,7 @@ pub fn join(plan: &Plan, files: &[PathBuf]) -> Result<Joined, InitError> {
     })
 }
 
-/// This organisation's configuration, and what all agree on.
+/// Returns this organisation's configuration, and the text of the settings that all members share.
 fn derive_config(plan: &Plan, members: &[PublicMember], own_index: usize) -> (ConfigFile, String) {
     let numbered = || (0_u16..).zip(members);
     let mut cluster = NewCluster {
@@ -224,13 +226,13 @@ fn derive_config(plan: &Plan, members: &[PublicMember], own_index: usize) -> (Co
     (config_file(plan, &cluster, me, port, &host), agreement)
 }
 
-/// Notes what the keys are used for, before anything else is made of them.
+/// Records which cluster the keys serve, or checks that they already serve this one.
 fn bind_keys(plan: &Plan, keys: &Path, agreement: &str) -> Result<(), InitError> {
     let path = keys.join(CLUSTER_FILE);
     let config = plan.dir.join("quorate.toml");
     let recorded = match fs::read_to_string(&path) {
         Ok(recorded) => recorded,
-        // Somebody else made what is there.
+        // This configuration was not created by `join`.
         Err(_) if config.symlink_metadata().is_ok() => return Err(InitError::Exists(config)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return write_new(&path, agreement);
@@ -238,7 +240,7 @@ fn bind_keys(plan: &Plan, keys: &Path, agreement: &str) -> Result<(), InitError>
         Err(source) => return Err(InitError::Write { path, source }),
     };
     let parse = |text| SharedSettings::parse(text).unwrap_or_default();
-    // A younger file moves the chain's beginning, too; that is no reason that says much.
+    // A newer member file also changes `genesis_ms`, so another difference explains more.
     let differences = parse(&recorded).differences(&parse(agreement));
     let specific = differences.iter().find(|entry| entry.field != "genesis_ms");
     match specific.or(differences.first()) {
@@ -256,7 +258,8 @@ fn bind_keys(plan: &Plan, keys: &Path, agreement: &str) -> Result<(), InitError>
     }
 }
 
-/// Says how to get another cluster. Keys that never voted only need the earlier run undone.
+/// Explains how to set up a different cluster. If the keys have never voted, it is enough to undo
+/// the earlier run.
 fn advice(plan: &Plan) -> String {
     if plan.dir.join("keys").join(VOTED_FILE).exists() {
         return "they have voted there. For that cluster, repeat the earlier command. For another \
@@ -274,13 +277,13 @@ fn advice(plan: &Plan) -> String {
     )
 }
 
-/// A hash as people read it to each other: ten groups of five decimal digits.
+/// Formats a hash so that people can read it aloud: ten groups of five decimal digits.
 fn fingerprint(digest: &Digest) -> String {
     const GROUP: u32 = 100_000;
     let mut number = digest.0;
     let mut groups = Vec::with_capacity(10);
     for _ in 0..10 {
-        // One long division by the size of a group.
+        // Long division by `GROUP` leaves the next group as the remainder.
         let mut remainder = 0;
         for byte in &mut number {
             let value = remainder << 8 | u32::from(*byte);

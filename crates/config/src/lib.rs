@@ -1,7 +1,7 @@
 //! Reads and checks a replica's `quorate.toml`, and creates the files of a new cluster.
 //!
 //! [`ConfigFile`] mirrors the text of the file. [`Config::load`] checks it once and returns a
-//! [`Config`], which holds only settings that can work, so no later code checks them again.
+//! [`Config`], which holds only valid settings, so no later code checks them again.
 //!
 //! [`init()`] creates the keys, configurations and policy of a whole cluster on one machine.
 //! Several organisations use [`new_member`] and [`join`] instead, so that no key leaves its owner.
@@ -10,8 +10,8 @@
 //! |---|---|
 //! | `config` | defines the tables of `quorate.toml`, checks them, and derives the policy |
 //! | [`member`] | parses one entry of `[[members]]` |
-//! | [`answers`] | defines which parts of a service's answers the proofs cover |
-//! | [`settings`] | lists the settings that must be equal at all members, and compares them |
+//! | [`answers`] | defines which parts of requests and responses the proofs cover |
+//! | [`settings`] | lists the settings that must be equal on all replicas, and compares them |
 //! | [`mod@init`] | creates a cluster's files |
 //! | [`joint`] | creates one organisation's part of a cluster |
 //! | [`secrets`] | writes and reads the private files in `keys/` |

@@ -1,4 +1,4 @@
-//! One member of the cluster, as every replica's configuration lists it.
+//! Defines and checks the entries of `[[members]]`.
 
 use crate::config::{ConfigError, invalid};
 use quorate_crypto::PublicKeys;
@@ -6,55 +6,54 @@ use quorate_types::{Committee, CommitteeError, Digest, PublicKey, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A member in `quorate.toml`.
+/// One table per replica, including this one. Ids, names, keys and shares are shared.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct MemberFile {
-    /// The member's number, from 0.
+    /// The replica's id, from 0 without gaps.
     pub id: u16,
-    /// The name of its cosigner in the policy, for example `org-a.example/r0`.
+    /// Its cosigner's name in the policy, such as `org-a.example/r0`.
     pub name: String,
-    /// `HOST:PORT` under which the others reach its replica links.
+    /// The `HOST:PORT` that other replicas connect to.
     pub address: String,
-    /// The URL of its gateway.
+    /// Its gateway's URL.
     pub gateway: String,
-    /// The URL of its operations listener; in development clusters only.
+    /// Its operations URL, in development clusters only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operations: Option<String>,
-    /// Its public vote key: 64 lower-case hex digits.
+    /// Its public vote key. Each key is 64 hex digits.
     pub vote: String,
-    /// Its public cosigner key: 64 lower-case hex digits.
+    /// Its public cosigner key.
     pub cosign: String,
-    /// Its public log key: 64 lower-case hex digits.
+    /// Its public log key.
     pub log: String,
-    /// Its public TLS key: 64 lower-case hex digits.
+    /// Its public TLS key.
     pub tls: String,
-    /// The SHA-256 of its share of the secret that all replicas will have in common: 64 lower-case
-    /// hex digits. Clusters made by earlier releases have none.
+    /// The SHA-256 of its share of the common secret, in hex. Older clusters have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub share: Option<String>,
 }
 
-/// A member that was checked.
+/// A validated member of the cluster.
 #[derive(Clone, Debug)]
 pub struct Member {
-    /// Who it is.
+    /// The member's replica id.
     pub id: ReplicaId,
     /// The name of its cosigner.
     pub name: String,
-    /// `HOST:PORT` of its replica links.
+    /// The `HOST:PORT` that other replicas connect to.
     pub address: String,
-    /// The URL of its gateway, without a slash at the end.
+    /// The URL of its gateway, without a trailing slash.
     pub gateway: String,
-    /// The URL of its operations listener, where the cluster is for development.
+    /// The URL of its operations listener, in development clusters.
     pub operations: Option<String>,
     /// Its public keys.
     pub keys: PublicKeys,
-    /// The hash of its share ([`quorate_crypto::Share`]), if the cluster was made with shares.
+    /// The hash of its share ([`quorate_crypto::Share`]), if the cluster has shares.
     pub share: Option<Digest>,
 }
 
-/// Checks all members and puts them in order.
+/// Checks all members and sorts them by id.
 pub(crate) fn parse_members(files: &[MemberFile]) -> Result<Vec<Member>, ConfigError> {
     if files.len() > usize::from(Committee::MOST) {
         let n = u16::try_from(files.len()).unwrap_or(u16::MAX);
@@ -86,7 +85,7 @@ fn check_ids(members: &[Member]) -> Result<(), ConfigError> {
     }
 }
 
-/// One leak must not be all, so no key serves twice, whatever its use.
+/// Checks that no key is used twice, so that one leaked key compromises only one role.
 fn check_keys(members: &[Member]) -> Result<(), ConfigError> {
     let mut seen: BTreeMap<PublicKey, String> = BTreeMap::new();
     for member in members {
@@ -159,7 +158,7 @@ fn is_host_and_port(text: &str) -> bool {
     has_host && authority.port_u16().is_some_and(|port| port > 0)
 }
 
-/// A URL of scheme and authority alone, returned without a slash at the end.
+/// Checks that a URL has only a scheme and an authority, and returns it without a trailing slash.
 fn parse_url(text: &str) -> Option<String> {
     let uri: http::Uri = text.parse().ok()?;
     let is_http = matches!(uri.scheme_str(), Some("http" | "https"));

@@ -1,4 +1,4 @@
-//! Everything that a replica alone knows: what lies in its `keys/`.
+//! Writes and reads the private files in a replica's `keys/`.
 
 use quorate_crypto::{CommonSecret, KeyError, ReplicaKeys, Role, SecretKey, Share};
 use quorate_system::files::Staging;
@@ -12,7 +12,7 @@ pub fn save_common_secret(common: &CommonSecret, keys: &Path) -> Result<(), KeyE
     staging.commit().map_err(io_error)
 }
 
-/// A replica's keys, and its share of the secret that all replicas will have in common.
+/// A replica's keys, and its share of the cluster's common secret.
 #[derive(Clone, Debug)]
 pub(crate) struct Secrets {
     pub(crate) keys: ReplicaKeys,
@@ -20,12 +20,11 @@ pub(crate) struct Secrets {
 }
 
 impl Secrets {
-    /// New ones.
     pub(crate) fn generate() -> Result<Self, KeyError> {
         Ok(Self { keys: ReplicaKeys::generate()?, share: Share::generate()? })
     }
 
-    /// Reads them from a folder, to look at them: a replica that runs with them is not disturbed.
+    /// Reads the secrets from `folder`, without disturbing a replica that is using them.
     pub(crate) fn read(folder: &Path) -> Result<Self, KeyError> {
         let key = |role: Role| SecretKey::read(&folder.join(role.file_name()), role);
         let keys = ReplicaKeys {
@@ -37,7 +36,7 @@ impl Secrets {
         Ok(Self { keys, share: Share::read(folder)? })
     }
 
-    /// Writes them into a folder, which is made if it is not there.
+    /// Writes the secrets into `folder`, which is created if necessary.
     pub(crate) fn save(&self, folder: &Path) -> Result<(), KeyError> {
         self.keys.save(folder)?;
         self.share.create(folder)?;

@@ -1,18 +1,18 @@
-//! What all members of a cluster must have alike, field by field.
+//! Lists the settings that must be equal on all replicas, and compares them.
 //!
-//! It is one text with a line `FIELD = VALUE` for each. Replicas show it to each other when they
-//! link, and refuse who has anything else in it, by the field's name: one that would execute
-//! otherwise must not first vote, and be convicted of it. Members who set up a cluster together
-//! compare its hash ([`mod@crate::joint`]).
+//! Their text has one line `FIELD = VALUE` per setting. Replicas exchange it when they connect.
+//! They refuse a peer with different settings and name the field, so that a misconfigured replica
+//! cannot vote and then be accused of a wrong result. Members who set up a cluster together compare
+//! the text's hash ([`mod@crate::joint`]).
 //!
-//! A build that adds a setting writes its line only where the value is not the default, so that it
-//! links with builds before it.
+//! A new setting must get a line only if its value is not the default, so that new builds can still
+//! connect to old ones.
 
 use crate::config::{ConfigFile, is_outside};
 use std::{collections::BTreeMap, fmt};
 
-/// What only sets the pace. It should be alike, too, but may differ while operators change it one
-/// after the other.
+/// The settings that affect only performance. They should be equal too, but may differ while
+/// operators change them one replica at a time.
 const TUNING_FIELDS: [&str; 5] = [
     "ordering.pipeline",
     "ordering.view_timeout_ms",
@@ -21,30 +21,30 @@ const TUNING_FIELDS: [&str; 5] = [
     "snapshots.install_lag",
 ];
 
-/// The most fields of a text that is read: twice those of the largest cluster.
+/// The maximum number of fields in a parsed text: twice as many as the largest cluster has.
 const FIELDS_MAX: usize = 1 << 14;
 
-/// The most characters of a value that a message shows.
+/// The maximum number of characters of a value that a message shows.
 const SHOWN_CHARS_MAX: usize = 100;
 
-/// See the module.
+/// A replica's shared settings, as a map from field names to TOML values.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct SharedSettings(BTreeMap<String, String>);
 
 /// A field in which two members differ.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Difference {
-    /// Its name, as in `quorate.toml`.
+    /// The field's name in `quorate.toml`.
     pub field: String,
-    /// What the first has, if anything.
+    /// The local value, if it is set.
     pub ours: Option<String>,
-    /// What the other has.
+    /// The other member's value, if it is set.
     pub theirs: Option<String>,
 }
 
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The other side's text is anybody's: a log line must not carry what it likes.
+        // The peer's text is untrusted, so it is truncated and escaped before it reaches a log.
         let escape =
             |text: &str| text.chars().take(SHOWN_CHARS_MAX).flat_map(char::escape_debug).collect();
         let value = |setting: &Option<String>| -> String {
@@ -56,14 +56,15 @@ impl fmt::Display for Difference {
 }
 
 impl Difference {
-    /// Whether the two can work together all the same.
+    /// Returns whether the field affects only performance, so that the members can still cooperate.
     pub fn is_pace(&self) -> bool {
         TUNING_FIELDS.contains(&self.field.as_str())
     }
 }
 
 impl SharedSettings {
-    /// What a configuration says. The chain is left out: it may follow from these.
+    /// Collects a configuration's shared settings. It omits the chain's id, which may be derived
+    /// from them.
     pub fn of(file: &ConfigFile) -> Self {
         let mut fields = BTreeMap::new();
         let mut add = |field: &str, value: toml::Value| {
@@ -75,7 +76,7 @@ impl SharedSettings {
         add("genesis_ms", number(file.genesis_ms));
         add("rules", number(file.rules.into()));
         add("engine", file.engine.clone().into());
-        // Each has an instance of its own, at an address of its own.
+        // Each replica's instance has its own address, so the address is not shared.
         let service = if is_outside(&file.service) { "http" } else { &file.service };
         add("service", service.into());
         if file.bootstrap {
@@ -127,19 +128,19 @@ impl SharedSettings {
         Self(fields)
     }
 
-    /// Adds what members agree on when they set up a cluster, and may change later.
+    /// Adds settings that members agree on during setup, but may change later.
     pub fn with(mut self, extra: impl IntoIterator<Item = (String, String)>) -> Self {
         let quoted = |value: String| toml::Value::String(value).to_string();
         self.0.extend(extra.into_iter().map(|(field, value)| (field, quoted(value))));
         self
     }
 
-    /// The text.
+    /// Returns the settings as text, one per line.
     pub fn text(&self) -> String {
         self.0.iter().map(|(field, value)| format!("{field} = {value}\n")).collect()
     }
 
-    /// Reads a text; `None` if it is none.
+    /// Parses the output of [`Self::text`]. Returns `None` if it is malformed or too long.
     pub fn parse(text: &str) -> Option<Self> {
         let fields = text.lines().take(FIELDS_MAX + 1).map(|line| {
             let (field, value) = line.split_once(" = ")?;
@@ -149,7 +150,7 @@ impl SharedSettings {
         (fields.len() <= FIELDS_MAX).then_some(Self(fields))
     }
 
-    /// Where two differ, in the order of the fields' names.
+    /// Returns the fields that differ, sorted by name.
     pub fn differences(&self, theirs: &Self) -> Vec<Difference> {
         let mut fields: Vec<&String> = self.0.keys().chain(theirs.0.keys()).collect();
         fields.sort_unstable();
@@ -168,7 +169,7 @@ mod tests {
     use super::*;
     use crate::config::Config;
 
-    /// What each operator sets for himself, or what only says where things are.
+    /// The top-level fields that the shared settings omit.
     const LOCAL_FIELDS: [&str; 13] = [
         "aliases",
         "cors_origins",
@@ -195,7 +196,7 @@ mod tests {
     #[test]
     fn every_setting_is_either_shared_or_local() {
         let mut file = file();
-        // Tables that are left out as long as they have their defaults.
+        // Tables and fields with default values are not serialised, so change each of them.
         file.ordering.pipeline += 1;
         file.snapshots.install_lag += 1;
         file.limits.streams_max += 1;

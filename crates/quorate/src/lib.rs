@@ -1,7 +1,7 @@
 //! Runs a service written in Rust behind a quorum of replicas.
 //!
-//! A service is a type with one method. A program that brings it is a whole `quorate`: `dev`,
-//! `init`, `start`, `curl`, `audit` and all other commands.
+//! A service is a type that implements one method. [`Program`] turns it into a binary with all of
+//! `quorate`'s commands, such as `dev`, `init`, `start`, `curl` and `audit`.
 //!
 //! ```no_run
 //! use quorate::{Context, Program, Request, Response, Service};
@@ -20,8 +20,8 @@
 //! }
 //! ```
 //!
-//! [`Service`] says what a service must keep to, so that all replicas answer alike. [`Drive`] runs
-//! one by itself, for its tests.
+//! [`Service`] lists the rules that keep a service deterministic. [`Drive`] runs a service without
+//! replicas, for tests.
 
 pub use quorate_cli::Program;
 pub use quorate_service::{Context, Drive, Rng, Service, State};

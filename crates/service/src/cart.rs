@@ -1,24 +1,24 @@
-//! The built-in shopping cart: the running example of Byzantine fault tolerance for sessions
-//! (Chai, Zhang and Zhao, *A lightweight Byzantine fault tolerance framework for session-oriented
-//! multi-tiered applications*, section 2), with its six client requests.
+//! The built-in shopping cart. It implements the six client requests of the running example in
+//! Chai, Zhang and Zhao, *A lightweight Byzantine fault tolerance framework for session-oriented
+//! multi-tiered applications*, section 2.
 //!
-//! | request | answers |
+//! | request | response |
 //! |---|---|
 //! | `POST /cart/sessions` | 201 with `{"session":ID}` and its `Location` |
-//! | `GET /cart/items` | 200: what there is, with prices in cents and what is left |
+//! | `GET /cart/items` | 200 with all items, their prices in cents and their stock |
 //! | `POST /cart/sessions/ID/items` | adds `{"item":NAME,"quantity":N}`; 200 with the cart |
 //! | `GET /cart/sessions/ID` | 200 with the cart |
 //! | `POST /cart/sessions/ID/order` | 201 with the order, whose items leave the stock; or 409 |
-//! | `DELETE /cart/sessions/ID` | 204: the session is over, and its cart gone |
+//! | `DELETE /cart/sessions/ID` | 204; deletes the session and its cart |
 //!
-//! `GET /cart/orders/N` gives order N again. A session is whoever knows its ID: it comes from the
-//! agreed randomness, which a client's own gateway could have chosen, and whoever reads the log's
-//! exchanges can see it. It is an example, not a shop.
+//! `GET /cart/orders/N` returns order N. Anyone who knows a session's ID can use the session. The
+//! ID comes from the agreed randomness, so the client's gateway could have chosen it, and anyone
+//! who reads the log's exchanges can see it. Use this service only as an example.
 //!
-//! - **Stock** begins with a million of each item, and a thousand of the last. An order takes all
-//!   of its items or none: 409 `out-of-stock` changes nothing. So what is left and what was ordered
-//!   always add up, which is what tests look at.
-//! - **Carts** hold at most 1,000,000 of an item.
+//! - **Stock** starts at a million of each item, except for a thousand of the last. An order takes
+//!   all of its items or none: 409 `out-of-stock` changes nothing. So stock plus orders is
+//!   constant, which tests check.
+//! - **Carts** hold at most 1,000,000 of each item.
 //! - **Errors** are problem documents: `not-found`, `method-not-allowed`, `no-session`, `no-item`,
 //!   `cart-malformed`, `cart-empty`, `cart-full`, `out-of-stock`.
 
@@ -27,14 +27,14 @@ use quorate_types::{Request, Response};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{collections::BTreeMap, fmt::Write as _};
 
-/// The service. It has no state of its own.
+/// The shopping cart service. It keeps all its data in the context's state.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cart;
 
-/// The most of one item in one cart.
+/// The maximum quantity of one item in a cart.
 pub const QUANTITY_MAX: u64 = 1_000_000;
 
-/// Names, prices in cents, and how many there are in the beginning.
+/// Each item's name, price in cents and initial stock.
 const CATALOGUE: [(&str, u64, u64); 6] = [
     ("tea", 450, 1_000_000),
     ("coffee", 720, 1_000_000),
@@ -55,12 +55,12 @@ impl Service for Cart {
             Operation::Close(session) => close(cx.state(), session),
             Operation::GetOrder(number) => get_order(cx.state(), number),
         });
-        // Both sides are answers; `Err` is only the early way out.
+        // Both variants hold a response. `Err` only allows early returns.
         result.unwrap_or_else(|problem| problem)
     }
 }
 
-/// What a request asks for.
+/// A parsed request.
 enum Operation<'a> {
     Open,
     Browse,
@@ -71,7 +71,7 @@ enum Operation<'a> {
     GetOrder(&'a str),
 }
 
-/// The content of a request to add something.
+/// The body of a request that adds an item to a cart.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct AddRequest {
@@ -79,14 +79,14 @@ struct AddRequest {
     quantity: u64,
 }
 
-/// What a client sees of its cart, and of an order.
+/// A cart or an order, as the client sees it.
 #[derive(Deserialize, Serialize)]
 struct Bill {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     order: Option<u64>,
-    /// How many of each.
+    /// The quantity of each item.
     items: BTreeMap<String, u64>,
-    /// In cents.
+    /// The total price in cents.
     total: u64,
 }
 
@@ -162,7 +162,7 @@ fn order(cx: &mut Context<'_>, session: &str) -> Result<Response, Response> {
     if items.iter().any(|(name, quantity)| stock_of(state, name) < *quantity) {
         return Err(Response::problem(409, "out-of-stock", "there are not so many left"));
     }
-    // The three updates of the paper: stock, order, cart.
+    // These are the paper's three updates: stock, order and cart.
     for (name, quantity) in &items {
         let remaining = stock_of(state, name).saturating_sub(*quantity);
         state.put(stock_key(name), remaining.to_be_bytes().to_vec());
@@ -199,7 +199,7 @@ fn items_of(state: &State, session: &str) -> Result<BTreeMap<String, u64>, Respo
     load(state, &session_key(session)).ok_or_else(no_session)
 }
 
-/// How many of an item there are.
+/// Returns the remaining stock of an item.
 fn stock_of(state: &State, name: &str) -> u64 {
     let stored = state.get(stock_key(name));
     let stored = stored.and_then(|bytes| bytes[..].try_into().ok().map(u64::from_be_bytes));
@@ -221,7 +221,7 @@ fn load<T: DeserializeOwned>(state: &State, key: &str) -> Option<T> {
 }
 
 fn save(state: &mut State, key: &str, value: &impl Serialize) {
-    // Maps of names and numbers have a JSON form.
+    // Serialising maps of strings and numbers cannot fail.
     state.put(key, serde_json::to_vec(value).unwrap_or_default());
 }
 

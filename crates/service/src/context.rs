@@ -1,11 +1,11 @@
-//! What a service sees beside the request.
+//! The inputs that a service gets besides the request.
 
 use crate::{rng::Rng, state::State};
 use quorate_types::{Digest, Index, UnixMillis};
 
-/// The agreed facts of one execution, and the state.
+/// The agreed time, index and randomness of one request, and the service's state.
 ///
-/// All of it is the same on every replica.
+/// All of these are the same on every replica.
 #[derive(Debug)]
 pub struct Context<'a> {
     now: UnixMillis,
@@ -16,8 +16,8 @@ pub struct Context<'a> {
 }
 
 impl<'a> Context<'a> {
-    /// The context of one request: the slot's agreed time, the entry's index, the request's seed
-    /// (SHA-256 over chain, index and salt), NAME of the origin, and the service's state.
+    /// Creates the context of one request. `now` is the slot's agreed time, `seed` is the SHA-256
+    /// of the chain, index and salt, and `authority` is the service's public name.
     pub fn new(
         now: UnixMillis,
         index: Index,
@@ -28,31 +28,33 @@ impl<'a> Context<'a> {
         Self { now, index, authority, rng: Rng::new(seed), state }
     }
 
-    /// The agreed time: the same for all requests of a slot, later in every next slot.
+    /// Returns the agreed time. It is the same for all requests of a slot, and grows with each
+    /// slot.
     #[must_use]
     pub fn now(&self) -> UnixMillis {
         self.now
     }
 
-    /// The place of this request's entry in the log; grows with every request.
+    /// Returns the index of this request's entry in the log. It grows with every request.
     #[must_use]
     pub fn index(&self) -> Index {
         self.index
     }
 
-    /// The service's public name, whatever gateway the request came through.
+    /// Returns the service's public name, regardless of which gateway received the request.
     #[must_use]
     pub fn authority(&self) -> &str {
         self.authority
     }
 
-    /// Randomness that all replicas share. The client can know it and the gateway can choose it:
-    /// fit for identifiers and shuffling, never for keys or lotteries.
+    /// Returns a generator that gives the same numbers on every replica. The client can predict
+    /// them and the gateway can choose them. Use them for identifiers and shuffling, never for keys
+    /// or lotteries.
     pub fn rng(&mut self) -> &mut Rng {
         &mut self.rng
     }
 
-    /// What the service remembers.
+    /// Returns the service's replicated state.
     pub fn state(&mut self) -> &mut State {
         self.state
     }

@@ -1,12 +1,11 @@
-//! A service by itself, without replicas: for its own tests.
+//! Runs a service without replicas, for tests.
 
 use crate::{Context, Service, State};
 use bytes::Bytes;
 use quorate_types::{Digest, Index, Request, Response, Salt, UnixMillis};
 
-/// A service with its state, which answers one request after the other as a replica would have it
-/// answer after they were ordered. Time and randomness follow from the index, so that a test says
-/// the same each time.
+/// A test driver that holds a service and its state, and executes requests in order as a replica
+/// would. It derives time and randomness from the index, so tests are reproducible.
 ///
 /// ```
 /// use quorate_service::{Drive, Kv};
@@ -18,24 +17,24 @@ use quorate_types::{Digest, Index, Request, Response, Salt, UnixMillis};
 #[derive(Clone, Debug)]
 pub struct Drive<S> {
     service: S,
-    /// What the service remembers.
+    /// The service's state.
     pub state: State,
-    /// The index of the last request; the next one has one more.
+    /// The index of the last request. Each request increments it.
     pub index: u64,
 }
 
 impl<S: Service> Drive<S> {
-    /// A service with nothing in its state.
+    /// Creates a driver with an empty state.
     pub fn new(service: S) -> Self {
         Self { service, state: State::new(), index: 0 }
     }
 
-    /// Sends a request without fields; `path` may have a query.
+    /// Sends a request without headers and returns the response. `path` may include a query.
     pub fn ask(&mut self, method: &str, path: &str, body: impl Into<Bytes>) -> Response {
         self.send(&request(method, path, body))
     }
 
-    /// Sends a request.
+    /// Sends a request and returns the response.
     pub fn send(&mut self, request: &Request) -> Response {
         self.index = self.index.saturating_add(1);
         let mut seed = Digest([0; 32]);
@@ -47,7 +46,7 @@ impl<S: Service> Drive<S> {
     }
 }
 
-/// A request without fields, as a gateway would pass it on; `path` may have a query.
+/// Builds a request without headers, as a gateway would pass it on. `path` may include a query.
 #[must_use]
 pub fn request(method: &str, path: &str, body: impl Into<Bytes>) -> Request {
     let (path, query) = path.split_once('?').unwrap_or((path, ""));

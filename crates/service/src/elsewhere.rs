@@ -1,15 +1,15 @@
-//! A service that runs outside.
+//! The placeholder for a service that is an HTTP program.
 
 use crate::{Context, Service};
 use quorate_types::{Request, Response};
 
-/// Stands in a replica for a service of which an instance runs beside it: what the instances answer
-/// is agreed on, and nothing is computed here.
+/// The placeholder that a replica holds when its service runs in another process. It computes
+/// nothing, because the replicas agree on the responses of their service instances instead.
 #[derive(Clone, Debug, Default)]
 pub struct Elsewhere {
-    /// Extra request fields that the instances see, in lower case.
+    /// The extra request headers that the instances see, in lower case.
     pub request_fields: Vec<String>,
-    /// Extra response fields that clients see, in lower case.
+    /// The extra response headers that clients see, in lower case.
     pub response_fields: Vec<String>,
 }
 

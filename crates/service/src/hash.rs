@@ -1,41 +1,39 @@
-//! What the root of a state is the hash of.
+//! Defines the hash tree of a state.
 //!
-//! - A key belongs to the *bucket* named by the first two bytes of its SHA-256.
-//! - A bucket's hash is SHA-256(0x00 || for each of its items, in order of keys: the key's length
-//!   as 4 bytes big-endian, the key, SHA-256(value)). An empty bucket's is SHA-256(0x00).
-//! - A node's hash is SHA-256(0x01 || left || right); the root is 16 levels above the buckets.
+//! - A key belongs to the *bucket* numbered by the first two bytes of its SHA-256.
+//! - An item's *record* is the key's length (4 bytes, big-endian), the key, and SHA-256(value).
+//! - A bucket's hash is SHA-256(0x00 || its records, sorted by key), even if it has no records.
+//! - A node's hash is SHA-256(0x01 || left || right). The root is 16 levels above the buckets.
 
 use quorate_types::Digest;
 use sha2::{Digest as _, Sha256};
 use std::sync::LazyLock;
 
-/// Levels of nodes above the buckets.
+/// The number of node levels above the buckets.
 pub(crate) const HEIGHT: usize = 16;
 
-/// The bucket of a key.
 pub(crate) fn bucket_of(key: &[u8]) -> u16 {
     let [high, low, ..] = <[u8; 32]>::from(Sha256::digest(key));
     u16::from_be_bytes([high, low])
 }
 
-/// The hash of a value.
 pub(crate) fn value_hash(value: &[u8]) -> Digest {
     Digest(Sha256::digest(value).into())
 }
 
-/// What stands before a key. No key comes near 2^32 bytes: a request's head is bounded at some
-/// kilobytes.
+/// Returns a key's length prefix. Keys are far shorter than 2^32 bytes, because a request head is
+/// limited to kilobytes.
 pub(crate) fn key_length(key: &[u8]) -> u32 {
     u32::try_from(key.len()).unwrap_or(u32::MAX)
 }
 
-/// The hash of a bucket with these records, which are in order of their keys.
+/// Hashes a bucket's encoded records, which must be sorted by key.
 pub(crate) fn bucket_hash(records: &[u8]) -> Digest {
     Digest(Sha256::new_with_prefix([0]).chain_update(records).finalize().into())
 }
 
-/// What the root tells of an item: its key, with the bucket that it belongs to, and the hash of its
-/// value. In a state they are in order of (bucket, key).
+/// An item as the root commits to it: its bucket, its key and its value's hash. A state's records
+/// are sorted by bucket, then by key.
 #[derive(Clone, Copy)]
 pub(crate) struct Record<'a> {
     bucket: u16,
@@ -48,8 +46,8 @@ impl<'a> Record<'a> {
         Self { bucket: bucket_of(key), key, value }
     }
 
-    /// Whether the records are those of a state, in order, none twice, all in the buckets of the
-    /// part of the tree so many levels high that holds `bucket`.
+    /// Returns whether the records are strictly sorted, and all belong to the subtree of height
+    /// `levels` that contains `bucket`.
     pub(crate) fn are_sorted_within(records: &[Self], levels: u32, bucket: u16) -> bool {
         let subtree = |number: u16| u32::from(number) >> levels;
         records.iter().all(|record| subtree(record.bucket) == subtree(bucket))
@@ -57,8 +55,8 @@ impl<'a> Record<'a> {
     }
 }
 
-/// The hash of the part of the tree so many levels high that has these records, which
-/// [`Record::are_sorted_within`] it.
+/// Hashes the subtree of height `levels` that holds these records. They must satisfy
+/// [`Record::are_sorted_within`].
 pub(crate) fn subtree_hash(records: &[Record<'_>], levels: u32) -> Digest {
     match (records, levels) {
         ([], _) => empty_hash(levels as usize),
@@ -79,7 +77,8 @@ pub(crate) fn subtree_hash(records: &[Record<'_>], levels: u32) -> Digest {
     }
 }
 
-/// The root that a path leads to, lowest hash first, from part number `part` of its level.
+/// Computes the root from a subtree's hash, its index within its level, and the sibling hashes,
+/// lowest first.
 pub(crate) fn root_from_path(hash: Digest, subtree: u32, path: &[Digest]) -> Digest {
     path.iter().enumerate().fold(hash, |hash, (level, sibling)| match subtree >> level & 1 {
         0 => node_hash(&hash, sibling),
@@ -87,9 +86,8 @@ pub(crate) fn root_from_path(hash: Digest, subtree: u32, path: &[Digest]) -> Dig
     })
 }
 
-/// The hash of a node.
 pub(crate) fn node_hash(left: &Digest, right: &Digest) -> Digest {
-    // In one piece: a hasher that is fed three takes twice as long.
+    // One buffer is used because three separate updates take twice as long.
     let mut node = [1; 1 + 2 * Digest::SIZE];
     let (_, digests) = node.split_at_mut(1);
     digests[..Digest::SIZE].copy_from_slice(left.as_ref());
@@ -97,7 +95,7 @@ pub(crate) fn node_hash(left: &Digest, right: &Digest) -> Digest {
     Digest(Sha256::digest(node).into())
 }
 
-/// The hash of an empty part of the tree, so many levels above its buckets, at most [`HEIGHT`].
+/// Returns the hash of an empty subtree of height `levels`, which is at most [`HEIGHT`].
 pub(crate) fn empty_hash(levels: usize) -> Digest {
     static EMPTY: LazyLock<[Digest; HEIGHT + 1]> = LazyLock::new(|| {
         let mut levels = [bucket_hash(&[]); HEIGHT + 1];

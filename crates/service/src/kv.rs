@@ -1,24 +1,24 @@
 //! The built-in key-value service.
 //!
-//! | request | answers |
+//! | request | response |
 //! |---|---|
-//! | `PUT /kv/{key}` | 201 where there was nothing, 204 where a value was replaced; `ETag` |
+//! | `PUT /kv/{key}` | 201 for a new key, 204 for a replaced value; both with `ETag` |
 //! | `GET`, `HEAD /kv/{key}` | 200 with the value and its `ETag`, or 404 |
 //! | `DELETE /kv/{key}` | 204 or 404 |
 //! | `POST /kv/{key}/cas` | 200 and the new `ETag`, or 409 with `{"actual":..}` |
 //!
-//! - **Keys** are one path segment, percent-decoded: `/kv/a%2Fb` is the key `a/b`, and `/kv/a` and
-//!   `/kv/%61` are the same key. An escape without two hex digits is 400, a decoded key of more
-//!   than 1,024 bytes 414, an empty one 404. The query is ignored.
-//! - **Values** are raw bytes. `GET` gives the `Content-Type` that the `PUT` carried, else
-//!   `application/octet-stream`.
-//! - **`ETag`** is the index of the last write, quoted: `"17"`. A failed `If-Match` is 412. So is
-//!   an `If-None-Match` that holds the tag (`*`: any value), with `GET` and `HEAD` 304. Tags
-//!   compare strongly for `If-Match`; both are lists.
-//! - **`cas`** takes `{"expect":E,"set":S}`, each a string, or `null` for no value; both must be
-//!   there and nothing else. It sets the value to `S` if it is `E`, byte for byte, and the value
-//!   then has no type. Its 200 has an `ETag` even where it leaves no value. An actual value that
-//!   is not UTF-8 is told with U+FFFD in it, and `"utf8":false` beside it.
+//! - **Keys** are one percent-decoded path segment: `/kv/a%2Fb` is the key `a/b`, and `/kv/a` and
+//!   `/kv/%61` are the same key. An invalid escape gets 400, a decoded key of more than 1,024 bytes
+//!   gets 414, and an empty key gets 404. The query is ignored.
+//! - **Values** are raw bytes. `GET` returns the `Content-Type` of the `PUT`, or
+//!   `application/octet-stream` if it had none.
+//! - **`ETag`** is the quoted index of the last write: `"17"`. A failed `If-Match` gets 412. An
+//!   `If-None-Match` that matches (`*` matches any value) gets 304 for `GET` and `HEAD`, and 412
+//!   otherwise. Both headers take lists, and `If-Match` uses strong comparison.
+//! - **`cas`** (compare and set) takes exactly `{"expect":E,"set":S}`. Each is a string, or `null`
+//!   for no value. If the value equals `E` byte for byte, it becomes `S`, without a content type.
+//!   The 200 has an `ETag` even if no value remains. If the actual value is not UTF-8, the 409
+//!   replaces invalid bytes with U+FFFD and adds `"utf8":false`.
 //! - **Errors** are problem documents: `not-found`, `method-not-allowed`, `key-encoding`,
 //!   `kv-key-too-long`, `precondition-failed`, `cas-malformed`.
 
@@ -31,14 +31,14 @@ use quorate_types::{
 use serde::Deserialize;
 use std::borrow::Cow;
 
-/// The service. It has no state of its own.
+/// The key-value service. It keeps all its data in the context's state.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Kv;
 
-/// The most bytes that a decoded key may have.
+/// The maximum length of a decoded key.
 pub const KEY_BYTES_MAX: usize = 1024;
 
-/// What a `GET` says of a value that was written without a type.
+/// The `Content-Type` of a value that was written without one.
 const DEFAULT_CONTENT_TYPE: &str = "application/octet-stream";
 
 impl Service for Kv {
@@ -49,12 +49,12 @@ impl Service for Kv {
             Operation::Delete(key) => delete(cx, request, &key),
             Operation::Cas(key, cas) => compare_and_set(cx, request, &key, &cas),
         });
-        // Both sides are answers; `Err` is only the early way out.
+        // Both variants hold a response. `Err` only allows early returns.
         result.unwrap_or_else(|problem| problem)
     }
 }
 
-/// What a request asks for.
+/// A parsed request.
 enum Operation {
     Read(Vec<u8>),
     Write(Vec<u8>),
@@ -62,11 +62,11 @@ enum Operation {
     Cas(Vec<u8>, Cas),
 }
 
-/// The content of `POST /kv/{key}/cas`.
+/// The body of `POST /kv/{key}/cas`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Cas {
-    // A plain `Option` may be left out; a forgotten `set` must not delete the value.
+    // Serde lets a plain `Option` be omitted, but a forgotten `set` must not delete the value.
     #[serde(deserialize_with = "Option::deserialize")]
     expect: Option<String>,
     #[serde(deserialize_with = "Option::deserialize")]
@@ -157,11 +157,11 @@ fn compare_and_set(
     Ok(response_with_etag(200, write_index))
 }
 
-/// A stored value: 8 bytes big-endian of index, 4 bytes big-endian of the type's length, the type,
-/// the content.
+/// A stored value. Its encoding is the index (8 bytes), the content type's length (4 bytes), the
+/// content type and the body. Numbers are big-endian.
 struct Value {
     write_index: Index,
-    /// What `PUT` said, empty if nothing.
+    /// The `Content-Type` of the `PUT`, or empty if it had none.
     content_type: String,
     body: Bytes,
 }
@@ -180,7 +180,7 @@ impl Value {
     }
 
     fn store(&self, cx: &mut Context<'_>, key: &[u8]) {
-        // A field's value is bounded by the request's head, far below 2^32 bytes.
+        // A header's value is limited by the request head, so it is far below 2^32 bytes.
         let length = u32::try_from(self.content_type.len()).unwrap_or(u32::MAX).to_be_bytes();
         let index = self.write_index.0.to_be_bytes();
         let stored = [&index, &length[..], self.content_type.as_bytes(), &self.body].concat();
@@ -192,7 +192,7 @@ impl Value {
     }
 }
 
-/// The key of a path segment.
+/// Decodes a path segment into a key.
 fn parse_key(segment: &str) -> Result<Vec<u8>, Response> {
     let key = percent_decoded(segment).ok_or_else(|| {
         Response::problem(400, "key-encoding", "a % in the key is not followed by two hex digits")
@@ -220,7 +220,7 @@ fn percent_decoded(text: &str) -> Option<Vec<u8>> {
     Some(decoded)
 }
 
-/// Both preconditions of a request that changes something.
+/// Checks `If-Match` and `If-None-Match` for a request that writes.
 fn check_write(request: &Request, current: Option<&Value>) -> Result<(), Response> {
     check_match(request, current)?;
     if none_match_fails(request, current) { Err(precondition_failed()) } else { Ok(()) }
@@ -239,13 +239,13 @@ fn none_match_fails(request: &Request, current: Option<&Value>) -> bool {
         .is_some_and(|tags| matches_etag(tags, current, strip_weak_prefix))
 }
 
-/// A tag without its mark of weakness: If-None-Match compares weakly (RFC 9110 section 13.1.2).
+/// Removes a tag's `W/`, because `If-None-Match` compares weakly (RFC 9110 section 13.1.2).
 fn strip_weak_prefix(tag: &str) -> &str {
     tag.strip_prefix("W/").unwrap_or(tag)
 }
 
-/// Whether a list of entity tags, or `*`, names the value. Our tags hold no comma, so a list may be
-/// split at each: a piece of another's tag begins and ends with a quote only if it is a tag itself.
+/// Returns whether a list of entity tags, or `*`, matches the value. Splitting at every comma is
+/// safe: this service's tags have none, and a fragment of a foreign tag is never fully quoted.
 fn matches_etag(tags: &str, current: Option<&Value>, normalise: impl Fn(&str) -> &str) -> bool {
     let Some(current) = current else { return false };
     let tags = tags.trim();
@@ -263,7 +263,7 @@ fn response_with_etag(status: u16, write_index: Index) -> Response {
 fn conflict_body(actual: Option<&[u8]>) -> String {
     let Some(actual) = actual else { return r#"{"actual":null}"#.to_owned() };
     let text = String::from_utf8_lossy(actual);
-    // Only a replacement allocates.
+    // The conversion allocates only if it replaced invalid bytes.
     let note = if matches!(text, Cow::Owned(_)) { r#","utf8":false"# } else { "" };
     format!("{{\"actual\":{}{note}}}", serde_json::Value::from(text))
 }

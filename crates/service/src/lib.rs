@@ -1,22 +1,21 @@
-//! What a user writes: the [`Service`] trait, its [`Context`] and [`State`]; built-in services.
+//! The [`Service`] trait, its [`Context`] and [`State`], and the built-in services.
 //!
-//! A service answers one HTTP request at a time, in the agreed order, on every replica. It must
-//! answer alike on each: what it reads is the request and its context, and what it remembers is in
-//! the context's state, never in itself. Then snapshots, state transfer and the state root need no
-//! code in the service.
+//! Every replica runs the service on one HTTP request at a time, in the agreed order. A service
+//! must be deterministic: it reads only the request and its context, and keeps all its data in the
+//! context's state. It then needs no code for snapshots, state transfer or the state root.
 //!
-//! | file | holds |
+//! | module | job |
 //! |---|---|
-//! | [`context`] | the agreed time, index, randomness and state, as a service sees them |
-//! | [`rng`] | the deterministic generator of [`Context::rng`] |
-//! | [`state`] | the replicated map, cheap to clone, with an incremental root |
-//! | [`page`] | a piece of the map that proves itself against the root, for state transfer |
-//! | `trie`, `hash` | how the map is laid out, and what its root is the hash of |
-//! | [`kv`] | the built-in key-value service |
-//! | [`cart`] | the built-in shopping cart |
-//! | [`elsewhere`] | what stands in for a service that runs outside |
-//! | [`services`] | the services that a program has, by name |
-//! | [`drive`] | a service by itself, for its own tests |
+//! | [`context`] | gives a service the agreed time, index, randomness and state |
+//! | [`rng`] | implements the deterministic generator of [`Context::rng`] |
+//! | [`state`] | implements the replicated map, with cheap clones and an incremental root |
+//! | [`page`] | splits the map into verifiable pages for state transfer |
+//! | `trie`, `hash` | define the map's layout in memory and its hash tree |
+//! | [`kv`] | implements the built-in key-value service |
+//! | [`cart`] | implements the built-in shopping cart |
+//! | [`elsewhere`] | provides the placeholder for a service that is an HTTP program |
+//! | [`services`] | registers a binary's services by name |
+//! | [`drive`] | runs a service without replicas, for tests |
 //!
 //! ```
 //! use quorate_service::{Context, Service};
@@ -58,19 +57,20 @@ use quorate_types::{Request, Response};
 /// A deterministic web service.
 ///
 /// # The contract
-/// - The response and every change of the state follow from the request, the context and nothing
-///   else: no clock, no file, no network, no randomness but [`Context::rng`], no iteration over
-///   `HashMap`, no error text that differs between builds.
-/// - The service keeps nothing in itself that later responses depend on. A replica that installs a
-///   snapshot gets a new service and the snapshot's state.
-/// - A bad request is answered (400 and so on), never a panic: a panic ends every replica.
+/// - The response and all state changes must depend only on the request and the context. Do not use
+///   a clock, files, the network, randomness other than [`Context::rng`], the iteration order of a
+///   `HashMap`, or error text that differs between builds.
+/// - Keep nothing in `self` that later responses depend on. A replica that installs a snapshot
+///   creates a new service and gives it only the snapshot's state.
+/// - Answer a bad request with an error status such as 400. Never panic: a panic stops every
+///   replica.
 pub trait Service: Send {
-    /// Answers one request. Only covered request fields are there to be read, and only covered
-    /// response fields reach the client.
+    /// Handles one request. The request has only the headers that the proof covers, and only
+    /// covered response headers reach the client.
     fn handle(&mut self, cx: &mut Context<'_>, request: &Request) -> Response;
 
-    /// The request fields and the response fields, in lower case, that the exchange covers for this
-    /// service beside the standard ones. A constant: it is announced as `Quorate-Covers`.
+    /// Returns the extra request headers and response headers, in lower case, that proofs cover for
+    /// this service. The result must never change. It is announced in `Quorate-Covers`.
     fn coverage(&self) -> (Vec<String>, Vec<String>) {
         (Vec::new(), Vec::new())
     }
@@ -89,7 +89,7 @@ impl<S: Service + ?Sized> Service for Box<S> {
 /// The names of the built-in services.
 pub const BUILTIN: [&str; 2] = ["cart", "kv"];
 
-/// The built-in service of that name, one of [`BUILTIN`].
+/// Creates the built-in service with this name, if it is in [`BUILTIN`].
 #[must_use]
 pub fn builtin(name: &str) -> Option<Box<dyn Service>> {
     match name {

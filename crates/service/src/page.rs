@@ -1,12 +1,12 @@
-//! A piece of a state that proves itself, and whose size the sender bounds: for state transfer.
+//! Splits a state into pages of bounded size for state transfer. Each page carries its own proof.
 //!
-//! A receiver begins at [`Cursor::START`] and goes on where each page says, until the end. It knows
-//! after each page that it holds exactly what the certified state has up to there, so a Byzantine
-//! replica is noticed at once, and the next page may come from another peer.
+//! A receiver starts at [`Cursor::START`], and each verified page gives it the next cursor. After
+//! each page, it knows that it holds exactly the certified state up to that cursor. So it detects a
+//! Byzantine sender at once, and can ask another peer for the next page.
 //!
-//! A page is either a whole part of the tree, 2^`levels` buckets, or some items of one bucket; then
-//! it names the others by their records. So even a state whose keys were aimed at one bucket goes
-//! over in messages of bounded size.
+//! A page holds either a whole subtree of 2^`levels` buckets, or some items of one bucket with the
+//! keys and value hashes of the others. So even a state whose keys were chosen to collide in one
+//! bucket is transferred in messages of bounded size.
 
 use crate::{
     hash::{HEIGHT, Record, root_from_path, subtree_hash, value_hash},
@@ -19,14 +19,14 @@ use quorate_types::{
     bug::{Bug, seeded},
 };
 
-/// Where in a state a page begins.
+/// The position in a state at which a page begins.
 #[derive(
     BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd,
 )]
 pub struct Cursor {
     /// The bucket: the first two bytes of its keys' SHA-256, big-endian.
     pub bucket: u16,
-    /// How many of the bucket's items come before.
+    /// The number of the bucket's items that precede the page.
     pub item: u32,
 }
 
@@ -35,33 +35,33 @@ impl Cursor {
     pub const START: Self = Self { bucket: 0, item: 0 };
 }
 
-/// What follows a page.
+/// The step that follows a verified page.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Next {
-    /// Another page.
+    /// Another page begins at this cursor.
     Page(Cursor),
-    /// Nothing: the state is complete.
+    /// The state is complete.
     End,
 }
 
-/// A piece of a state: its items, and what leads from them to the root.
+/// Some items of a state, with the hashes that prove them against the root.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Page {
-    /// How many levels the part of the tree is high: it has 2^`levels` buckets.
+    /// The height of the page's subtree, which has 2^`levels` buckets.
     pub levels: u8,
-    /// Of a bucket that is sent in pieces, the keys before, with the hashes of their values.
+    /// If the page holds part of a bucket, the preceding keys and their values' hashes.
     pub before: Vec<(Bytes, Digest)>,
-    /// Keys and values, by the first two bytes of the key's SHA-256, then by key.
+    /// The keys and values, sorted by bucket, then by key.
     pub items: Vec<(Bytes, Bytes)>,
-    /// As `before`, the keys after.
+    /// If the page holds part of a bucket, the following keys and their values' hashes.
     pub after: Vec<(Bytes, Digest)>,
-    /// The hashes beside the way to the root, lowest first.
+    /// The sibling hashes on the path to the root, lowest first.
     pub path: Vec<Digest>,
 }
 
 impl Page {
-    /// Where the next page begins, if this is a page at that place of the state with that root;
-    /// `None` if it is not.
+    /// Verifies that this page begins at `from` in the state with this root. Returns what follows
+    /// it, or `None` if the page is invalid.
     #[must_use]
     pub fn verify(&self, from: Cursor, root: &Digest) -> Option<Next> {
         let levels = u32::from(self.levels);
@@ -97,12 +97,12 @@ impl Page {
     }
 }
 
-/// What an item adds to a page, about.
+/// Returns the approximate number of bytes that an item adds to a page.
 fn item_size(key: &[u8], value: &Bytes) -> usize {
     key.len() + value.len() + 8
 }
 
-/// The page at a place of a state whose hashes are right.
+/// Builds the page that begins at `from`. The state's hashes must be up to date.
 pub(crate) fn build_page(state: &State, from: Cursor, bytes_max: usize) -> Option<Page> {
     let first = state.bucket(from.bucket);
     let skipped = usize::try_from(from.item).ok()?;
@@ -132,7 +132,7 @@ pub(crate) fn build_page(state: &State, from: Cursor, bytes_max: usize) -> Optio
     }
     let mut levels = 0;
     let mut items = first;
-    // Doubles the part while it is the left half of the next one and all of that fits.
+    // Double the subtree while it is a left child and all of its parent fits.
     while levels < HEIGHT as u32 && u32::from(from.bucket) % (2 << levels) == 0 {
         let right = u16::try_from(u32::from(from.bucket) + (1 << levels)).ok()?;
         let length = items.len();

@@ -1,4 +1,4 @@
-//! A deterministic generator: SHA-256 in counter mode.
+//! A deterministic random generator: SHA-256 in counter mode.
 
 use quorate_types::Digest;
 use sha2::{Digest as _, Sha256};
@@ -7,8 +7,8 @@ use std::fmt;
 /// Separates this use of SHA-256 from every other.
 const DOMAIN: &[u8] = b"quorate-rng/1";
 
-/// A stream of bytes that follows from a seed: block `i` is SHA-256("quorate-rng/1" || seed || `i`
-/// as 8 bytes big-endian), counted from 0. The stream is part of what replicas agree on and never
+/// A byte stream derived from a seed. Block `i`, counted from 0, is SHA-256("quorate-rng/1" || seed
+/// || `i` as 8 big-endian bytes). Replicas must agree on the stream, so this definition never
 /// changes.
 #[derive(Clone)]
 pub struct Rng {
@@ -19,7 +19,7 @@ pub struct Rng {
 }
 
 impl Rng {
-    /// The stream of a seed, from its start.
+    /// Creates a generator at the start of the seed's stream.
     #[must_use]
     pub fn new(seed: Digest) -> Self {
         Self { seed, next: 0, block: [0; Digest::SIZE], used: Digest::SIZE }
@@ -36,25 +36,25 @@ impl Rng {
         }
     }
 
-    /// The next `N` bytes of the stream.
+    /// Returns the next `N` bytes of the stream.
     pub fn bytes<const N: usize>(&mut self) -> [u8; N] {
         let mut bytes = [0; N];
         self.fill(&mut bytes);
         bytes
     }
 
-    /// The next eight bytes as a big-endian number.
+    /// Returns the next eight bytes as a big-endian number.
     pub fn next_u64(&mut self) -> u64 {
         u64::from_be_bytes(self.bytes())
     }
 
-    /// A number below `bound`, each equally likely; 0 when `bound` is 0.
+    /// Returns a uniformly distributed number below `bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         if bound == 0 {
             return 0;
         }
-        // Numbers past the last whole multiple of `bound` would favour the small remainders. At
-        // most one draw in two is refused.
+        // Numbers past the last whole multiple of `bound` would favour small remainders. At most
+        // half of all draws are rejected.
         let rejected = (u64::MAX % bound + 1) % bound;
         loop {
             let drawn = self.next_u64();
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn the_first_number_of_a_seed_is_frozen() {
-        // `(printf quorate-rng/1; head -c 40 /dev/zero) | sha256sum` begins like this.
+        // These are the first bytes of `(printf quorate-rng/1; head -c 40 /dev/zero) | sha256sum`.
         assert_eq!(Rng::new(Digest::ZERO).next_u64(), 0x0af2_76e4_c9b2_ae86);
     }
 

@@ -1,15 +1,14 @@
-//! The services that a program has, by name: those that it brings, and those that are built in.
+//! The registry of a binary's custom and built-in services.
 
 use crate::{BUILTIN, Service, builtin};
 use std::{fmt, sync::Arc};
 
-/// The longest name of a service.
 const NAME_BYTES_MAX: usize = 64;
 
-/// Makes a fresh service.
+/// Creates a new value of a service.
 type Factory = Arc<dyn Fn() -> Box<dyn Service> + Send + Sync>;
 
-/// What `service` in a replica's configuration can name.
+/// The services that `service` in a replica's configuration can name.
 ///
 /// ```
 /// use quorate_service::{Kv, Services};
@@ -26,12 +25,12 @@ pub struct Services {
     custom: Vec<(String, Factory)>,
 }
 
-/// Why a service cannot have a name.
+/// The reason why a service's name was refused.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ServiceNameError {
-    /// It could not stand in a configuration, or would be taken for a URL or a command.
+    /// The name does not satisfy [`is_name`], so it could be mistaken for a URL or a command.
     Form(String),
-    /// Another service has it.
+    /// Another service already has the name.
     Taken(String),
 }
 
@@ -50,11 +49,10 @@ impl fmt::Display for ServiceNameError {
 impl std::error::Error for ServiceNameError {}
 
 impl Services {
-    /// Adds a service. `make` is called for each replica that starts, and each time that the log is
-    /// executed again.
+    /// Registers a service. `make` is called whenever a replica starts or the log is re-executed.
     ///
     /// # Errors
-    /// [`ServiceNameError`] where the name has another form than [`is_name`] says, or is taken.
+    /// [`ServiceNameError`] if the name is taken, or does not satisfy [`is_name`].
     pub fn add<S: Service + 'static>(
         &mut self,
         name: &str,
@@ -70,7 +68,7 @@ impl Services {
         Ok(())
     }
 
-    /// A fresh service of that name.
+    /// Creates the service with this name, if there is one.
     #[must_use]
     pub fn make(&self, name: &str) -> Option<Box<dyn Service>> {
         match self.custom.iter().find(|(custom, _)| custom == name) {
@@ -79,12 +77,12 @@ impl Services {
         }
     }
 
-    /// All names, those that were added first.
+    /// Returns all names: first the added services, then the built-in ones.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.custom.iter().map(|(name, _)| name.as_str()).chain(BUILTIN)
     }
 
-    /// The service of a cluster for which none is named: the first that was added, else `kv`.
+    /// Returns the default service's name: the first one added, or `kv` if none was added.
     #[must_use]
     pub fn first(&self) -> &str {
         self.custom.first().map_or("kv", |(name, _)| name)
@@ -97,7 +95,8 @@ impl fmt::Debug for Services {
     }
 }
 
-/// Whether a text can be the name of a service that a program brings.
+/// Returns whether `text` is a valid service name: 1 to 64 characters from `a-z`, `0-9`, `-` and
+/// `_`.
 #[must_use]
 pub fn is_name(text: &str) -> bool {
     let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');

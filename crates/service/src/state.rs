@@ -9,19 +9,19 @@ use bytes::Bytes;
 use quorate_types::Digest;
 use std::sync::Arc;
 
-/// Into how many parts [`State::chunks`] cuts a state.
+/// The number of chunks that [`State::chunks`] returns.
 pub const CHUNKS: u16 = 256;
 
-/// A map from bytes to bytes with a SHA-256 root over its content.
+/// A map from bytes to bytes, with a SHA-256 Merkle root over its items.
 ///
-/// The root depends on the content alone, not on the way that led to it. It is brought up to date
-/// by [`State::root`], which hashes again only what changed since. A clone costs one reference
-/// count and shares everything; each change after it copies about 4 kB. Beside its key and its
-/// value an item takes about 150 bytes; an empty state takes about 1 kB, a full tree about 5 MB.
+/// The root depends only on the items, not on the order of writes. [`State::root`] rehashes only
+/// what has changed. A clone only increments a reference count, and each later change copies about
+/// 4 kB. An item takes about 150 bytes besides its key and value. An empty state takes about 1 kB,
+/// and a full tree about 5 MB.
 ///
-/// Items are grouped in 65,536 buckets by the hash of their keys, so that a bucket of a large
-/// state stays short. Keys can be made to fall into one bucket, at 65,536 hashes each; whoever does
-/// so makes writes to that bucket slower in proportion, and nothing worse.
+/// Items are spread over 65,536 buckets by their keys' hashes, so buckets stay short even in a
+/// large state. An attacker can find keys for one bucket, at a cost of 65,536 hashes each. That
+/// only slows writes to that bucket, in proportion to its size.
 #[derive(Clone, Debug, Default)]
 pub struct State {
     root: Arc<Root>,
@@ -30,40 +30,40 @@ pub struct State {
 }
 
 impl State {
-    /// An empty state.
+    /// Creates an empty state.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// How many keys there are.
+    /// Returns the number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there is no key.
+    /// Returns whether the state has no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Bytes of all keys and values together.
+    /// Returns the total size of all keys and values.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The value of a key.
+    /// Returns the value of a key.
     #[must_use]
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<&Bytes> {
         let key = key.as_ref();
         self.root.bucket(bucket_of(key))?.find(key)
     }
 
-    /// Sets a key; whether it was there before.
+    /// Sets a key's value, and returns whether the key already existed.
     ///
-    /// The value is kept as it is: a small slice of a large buffer keeps the buffer.
+    /// The value is not copied, so a small slice keeps its whole buffer alive.
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> bool {
         let (key, value) = (key.as_ref(), value.into());
         self.bytes += value.len() as u64;
@@ -81,11 +81,11 @@ impl State {
         }
     }
 
-    /// Removes a key; whether it was there.
+    /// Removes a key, and returns whether it existed.
     pub fn delete(&mut self, key: impl AsRef<[u8]>) -> bool {
         let key = key.as_ref();
         let bucket_number = bucket_of(key);
-        // A key that is not there changes nothing, so nothing is copied or hashed for it.
+        // A missing key changes nothing, so return before anything is copied or marked as changed.
         if self.root.bucket(bucket_number).is_none_or(|bucket| bucket.find(key).is_none()) {
             return false;
         }
@@ -97,20 +97,20 @@ impl State {
         true
     }
 
-    /// All keys and values, by the buckets of the keys, then by key.
+    /// Returns all keys and values, sorted by bucket, then by key.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &Bytes)> {
         let mut items = Vec::with_capacity(self.len);
         self.root.items(&mut items);
         items.into_iter()
     }
 
-    /// The SHA-256 root over all keys and values.
+    /// Updates and returns the SHA-256 root over all keys and values.
     pub fn root(&mut self) -> Digest {
         Root::rehash(&mut self.root)
     }
 
-    /// All items, in [`CHUNKS`] parts: those whose keys' hashes begin with one byte, by bucket and
-    /// then by key. So they lie in a snapshot.
+    /// Returns all items in [`CHUNKS`] chunks, as a snapshot stores them. Chunk `i` holds the keys
+    /// whose hashes begin with the byte `i`, sorted by bucket, then by key.
     pub fn chunks(&self) -> impl Iterator<Item = Vec<(&[u8], &Bytes)>> {
         (0..=u8::MAX).map(|number| {
             let mut items = Vec::new();
@@ -119,10 +119,11 @@ impl State {
         })
     }
 
-    /// The page at a place: the largest part of the tree that begins there and has at most about
-    /// `bytes_max` bytes of keys and values; where one bucket has more, some of its items, one at
-    /// least. `None` where no page can begin. Hashes a copy if the state changed since the
-    /// last [`State::root`].
+    /// Returns the page that begins at `from`, or `None` if no page can begin there.
+    ///
+    /// The page is the largest subtree with at most about `bytes_max` bytes of keys and values. If
+    /// one bucket exceeds that, the page holds some of its items, and at least one. If the state
+    /// has changed since the last [`State::root`], this method rehashes a clone.
     #[must_use]
     pub fn page(&self, from: Cursor, bytes_max: usize) -> Option<Page> {
         let mut state = self.clone();
@@ -130,7 +131,7 @@ impl State {
         page::build_page(&state, from, bytes_max)
     }
 
-    /// The items of a bucket, in order.
+    /// Returns the items of a bucket, in order.
     pub(crate) fn bucket(&self, bucket: u16) -> Vec<Item<'_>> {
         let mut items = Vec::new();
         if let Some(bucket) = self.root.bucket(bucket) {
@@ -139,18 +140,18 @@ impl State {
         items
     }
 
-    /// Appends the items of the part of the tree so many levels high that begins at a bucket.
+    /// Appends the items of the subtree of height `levels` that begins at `bucket`.
     pub(crate) fn items_in<'a>(&'a self, bucket: u16, levels: usize, out: &mut Vec<Item<'a>>) {
         self.root.items_in(bucket, levels, out);
     }
 
-    /// The keys of a bucket with the hashes of their values, in order.
+    /// Returns a bucket's keys and their values' hashes, in order.
     pub(crate) fn records(&self, bucket: u16) -> impl Iterator<Item = (&[u8], Digest)> {
         self.root.bucket(bucket).into_iter().flat_map(Bucket::records)
     }
 
-    /// The hashes beside the way to the root, from so many levels above a bucket; right only after
-    /// [`State::root`].
+    /// Returns the sibling hashes from `levels` above a bucket up to the root. They are correct
+    /// only after [`State::root`].
     pub(crate) fn path(&self, bucket: u16, levels: usize) -> Vec<Digest> {
         let mut path = Vec::new();
         self.root.path(bucket, &mut path);

@@ -1,9 +1,8 @@
-//! The tree of a state in memory: four levels of sixteen-way branches above the buckets.
+//! The in-memory tree of a state: four levels of sixteen-way branches above the buckets.
 //!
-//! Every part is shared by the states that were cloned from each other, and copied on the first
-//! change; so a clone costs one reference count, and a change after it copies one short path. A
-//! branch holds the hashes of its own part of the binary hash tree in one flat array. Parts that
-//! were never filled take no memory.
+//! Clones of a state share all subtrees, and copy one on its first change. So a clone only
+//! increments a reference count, and a later change copies one short path. A branch keeps its part
+//! of the binary hash tree in one flat array. Empty subtrees take no memory.
 
 use crate::hash::{bucket_hash, empty_hash, key_length, node_hash, value_hash};
 use bytes::Bytes;
@@ -12,44 +11,44 @@ use std::{cmp::Ordering, ops::Range, sync::Arc};
 
 /// The whole tree.
 pub(crate) type Root = Branch<Branch<Group>>;
-/// The part of the tree that one chunk of state transfer carries: 256 buckets.
+/// The subtree of one chunk: 256 buckets.
 pub(crate) type Group = Branch<Branch<Bucket>>;
 
 /// A key with its value.
 pub(crate) type Item<'a> = (&'a [u8], &'a Bytes);
 
-/// A part of the tree: a branch or a bucket. A `place` is a bucket's number, shifted to the left by
-/// the bits that were used on the way down.
+/// A branch or a bucket. A `route` is a bucket's number, shifted left by the bits that the branches
+/// above have consumed.
 pub(crate) trait Subtree: Clone + Default {
-    /// Levels of the binary hash tree from the buckets to the top of this part.
+    /// The subtree's height in the binary hash tree.
     const LEVELS: usize;
 
-    /// Whether no item is in it.
+    /// Returns whether the subtree has no items.
     fn is_empty(&self) -> bool;
 
-    /// The bucket at a place, if it was ever filled.
+    /// Returns the bucket at `route`, if it is allocated.
     fn bucket(&self, route: u16) -> Option<&Bucket>;
 
-    /// The bucket at a place, which is about to change.
+    /// Returns the bucket at `route` for writing, and marks its path as changed.
     fn bucket_mut(&mut self, route: u16) -> &mut Bucket;
 
-    /// The hash of the part, after hashing again what changed.
+    /// Rehashes what has changed, and returns the subtree's hash.
     fn rehash(subtree: &mut Arc<Self>) -> Digest;
 
-    /// Appends the hashes beside the way from a bucket to the top of this part, lowest first.
+    /// Appends the sibling hashes from a bucket to the top of this subtree, lowest first.
     fn path(&self, route: u16, out: &mut Vec<Digest>);
 
-    /// Appends the items of all its buckets, in order.
+    /// Appends all items, in order.
     fn items<'a>(&'a self, out: &mut Vec<Item<'a>>);
 
-    /// Appends the items of the part of it so many levels high that begins at a place, in order.
+    /// Appends the items of the subtree of height `levels` that begins at `route`, in order.
     fn items_in<'a>(&'a self, route: u16, levels: usize, out: &mut Vec<Item<'a>>);
 }
 
-/// The items whose keys' hashes begin alike, by ascending key.
+/// The items whose keys' hashes share their first two bytes, sorted by key.
 ///
-/// Keys and value hashes lie in one run of bytes, which is also what the bucket's hash is over: a
-/// search and a hash read memory in order, and an item takes little beside its key and value.
+/// Keys and value hashes are stored in one buffer, which is also the input of the bucket's hash. So
+/// searching and hashing read memory sequentially, and an item has little overhead.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Bucket {
     /// For each item: the key's length as 4 bytes big-endian, the key, SHA-256(value).
@@ -57,19 +56,19 @@ pub(crate) struct Bucket {
     values: Vec<Bytes>,
 }
 
-/// Where an item is in its bucket, or would be.
+/// The position that an item has in its bucket, or would have.
 struct Position {
     index: usize,
     record: Range<usize>,
 }
 
 impl Bucket {
-    /// The value of a key.
+    /// Returns the value of a key.
     pub(crate) fn find(&self, key: &[u8]) -> Option<&Bytes> {
         self.values.get(self.search(key).ok()?.index)
     }
 
-    /// Sets a key, and returns the value that it had.
+    /// Sets a key, and returns its previous value.
     pub(crate) fn insert(&mut self, key: &[u8], value: Bytes) -> Option<Bytes> {
         let digest = value_hash(&value);
         match self.search(key) {
@@ -97,14 +96,14 @@ impl Bucket {
         self.records.copy_within(start..end, start + width);
     }
 
-    /// Takes a key out, and returns the value that it had.
+    /// Removes a key, and returns its value.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Bytes> {
         let route = self.search(key).ok()?;
         self.records.drain(route.record);
         Some(self.values.remove(route.index))
     }
 
-    /// The place of a key, or where it belongs.
+    /// Returns the position of a key, or as `Err` the position at which to insert it.
     fn search(&self, key: &[u8]) -> Result<Position, Position> {
         let mut start = 0;
         for (index, stored) in self.keys().enumerate() {
@@ -122,7 +121,7 @@ impl Bucket {
         self.records().map(|(key, _)| key)
     }
 
-    /// The keys, and the hashes of their values.
+    /// Returns the keys and their values' hashes.
     pub(crate) fn records(&self) -> impl Iterator<Item = (&[u8], Digest)> {
         let mut rest = &self.records[..];
         std::iter::from_fn(move || {
@@ -165,27 +164,27 @@ impl Subtree for Bucket {
     }
 }
 
-/// How many parts a branch has below it.
+/// The number of children of a branch.
 const WIDTH: usize = 16;
 
-/// Sixteen parts and the four levels of hashes above them.
+/// Sixteen subtrees and the four levels of hashes above them.
 #[derive(Clone, Debug)]
 pub(crate) struct Branch<C> {
     children: [Option<Arc<C>>; WIDTH],
-    /// A binary heap: the hash of node `i` is over those of `2i+1` and `2i+2`; the last sixteen are
-    /// the children's.
+    /// The hashes in heap order: node `i` is the parent of `2i+1` and `2i+2`. The last sixteen
+    /// belong to the children.
     hashes: [Digest; 2 * WIDTH - 1],
-    /// The children that changed since `hashes` was right, one bit each.
+    /// One bit per child that has changed since `hashes` was updated.
     dirty: u16,
 }
 
 impl<C> Branch<C> {
-    /// One of the parts below, if it was ever filled.
+    /// Returns a child, if it is allocated.
     pub(crate) fn child(&self, index: usize) -> Option<&C> {
         self.children.get(index)?.as_deref()
     }
 
-    /// The four hashes beside the way from a child up to the top of this branch, lowest first.
+    /// Returns the four sibling hashes from a child to the top of this branch, lowest first.
     fn siblings(&self, child: usize) -> impl Iterator<Item = Digest> {
         let mut node = WIDTH - 1 + child;
         std::iter::from_fn(move || {

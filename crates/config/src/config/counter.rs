@@ -1,4 +1,4 @@
-//! What the configuration says of trusted counters.
+//! Checks the settings for trusted counters.
 
 use super::{Config, ConfigError, ConfigFile, invalid};
 use crate::member::parse_key;
@@ -7,12 +7,12 @@ use quorate_types::{FaultModel, PublicKey};
 use std::path::{Path, PathBuf};
 
 impl Config {
-    /// The key file of this replica's counter, if that has an identity.
+    /// Returns the path of the identity key of this replica's counter, if it has one.
     pub fn counter_identity(&self) -> Option<PathBuf> {
         self.file.counter_identity.as_ref().map(|path| self.folder.join(path))
     }
 
-    /// The identities of all counters, by replica; or none.
+    /// Returns the counters' public identity keys, by replica id. The list may be empty.
     pub fn counter_identities(&self) -> &[PublicKey] {
         &self.counter_identities
     }
@@ -24,7 +24,7 @@ pub fn counter_lock_beside(socket: &Path) -> PathBuf {
     socket.with_extension("lock")
 }
 
-/// Reads `counter_identities`.
+/// Parses and checks `counter_identities`.
 pub(super) fn parse_identities(
     file: &ConfigFile,
     engine: EngineKind,
@@ -43,7 +43,8 @@ pub(super) fn parse_identities(
     Err(error(&texts.join(", "), reason))
 }
 
-/// The widest window. A counter gives a vote out again for seven of them, and more.
+/// Returns the largest window that the engine's counter supports. A counter must remember the votes
+/// of more than seven windows, so that it can issue them again.
 pub(super) fn window_max(engine: EngineKind) -> u64 {
     match engine.fault_model() {
         FaultModel::Bft => u64::MAX,

@@ -1,4 +1,4 @@
-//! What cannot work in a `quorate.toml`.
+//! The errors in a `quorate.toml`.
 
 use crate::answers::AnswerRulesError;
 use quorate_proof::ChainRulesError;
@@ -6,7 +6,7 @@ use quorate_protocol::EngineKind;
 use quorate_types::CommitteeError;
 use std::{ops::RangeInclusive, path::PathBuf};
 
-/// Why a configuration cannot work.
+/// The reason why a configuration is invalid.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
@@ -14,53 +14,53 @@ pub enum ConfigError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         reason: String,
     },
-    /// The text is not TOML, lacks a field, or has one that nobody knows.
+    /// The text is not TOML, lacks a field, or has an unknown field.
     #[error("{0}")]
     Syntax(String),
-    /// A field's value is not what the field takes.
+    /// A field has an invalid value.
     #[error("{field} = {value:?}: {reason}")]
     Value {
-        /// The field, as a path (`members[2].vote`).
+        /// The field's path, such as `members[2].vote`.
         field: String,
-        /// What it holds.
+        /// The invalid value.
         value: String,
-        /// What it should hold.
+        /// The requirement that the value does not meet.
         reason: &'static str,
     },
     /// A number is outside its bounds.
     #[error("{field} = {value} is outside {}..={}", .bounds.start(), .bounds.end())]
     OutOfBounds {
-        /// The field, as a path.
+        /// The field's path.
         field: &'static str,
-        /// What it holds.
+        /// The invalid value.
         value: u64,
-        /// What is allowed.
+        /// The allowed range.
         bounds: RangeInclusive<u64>,
     },
-    /// Two members have one id.
+    /// Two members have the same id.
     #[error("two members have the id {0}")]
     DuplicateId(u16),
-    /// An id below the number of members has no member.
+    /// The members' ids have a gap.
     #[error("no member has the id {0}: ids count from 0 without gaps")]
     MissingId(u16),
-    /// Two members have one cosigner name.
+    /// Two members have the same cosigner name.
     #[error("two members have the name {0:?}")]
     DuplicateName(String),
-    /// Two members, or two uses of one member, share an address.
+    /// Two members, or two listeners of one member, share an address.
     #[error("the address {0} is used twice")]
     DuplicateAddress(String),
-    /// One public key stands in two places.
+    /// A public key appears twice.
     #[error("{first} and {second} are one key; every key has one use")]
     DuplicateKey {
-        /// Where it stands.
+        /// The first field that holds the key.
         first: String,
-        /// Where it stands again.
+        /// The second field that holds the key.
         second: String,
     },
-    /// `replica` is the id of no member.
+    /// No member has the id in `replica`.
     #[error("replica = {0} is the id of no member")]
     NotAMember(u16),
     /// The members cannot form a quorum.
@@ -69,60 +69,60 @@ pub enum ConfigError {
     /// The engine is unknown.
     #[error("unknown engine {0:?}; this build has: {known}", known = engine_names())]
     UnknownEngine(String),
-    /// The program has no such service.
+    /// The binary has no service of this name.
     #[error(
         "this program has no service {name:?}; it has {known}, and takes http://HOST:PORT of an \
          HTTP program"
     )]
     UnknownService {
-        /// The service.
+        /// The requested service.
         name: String,
-        /// Those that the program has.
+        /// The services that the binary has.
         known: String,
     },
-    /// Development features under a name that is not for development.
+    /// `development` is set, but `name` is not a development name.
     #[error("development = true under the name {0:?}, which does not end in .localhost")]
     NotForDevelopment(String),
-    /// The members' keys make no policy.
+    /// The members' keys do not form a valid policy.
     #[error("the members make no valid policy: {0}")]
     Policy(String),
-    /// Rules about answers that cannot be kept.
+    /// The answer rules in `[copy]` are invalid.
     #[error("[copy]: {0}")]
     AnswerRules(AnswerRulesError),
-    /// The policy's rules about answers cannot be read.
+    /// The answer rules in the policy file are invalid.
     #[error("the policy {path}: {error}")]
     PolicyAnswers {
-        /// The policy.
+        /// The policy file.
         path: PathBuf,
-        /// What is wrong in it.
+        /// The underlying error.
         error: AnswerRulesError,
     },
-    /// The policy names rules of the chain that this build does not know.
+    /// The policy file names chain rules that this build does not know.
     #[error("the policy {path}: {error}")]
     PolicyRules {
-        /// The policy.
+        /// The policy file.
         path: PathBuf,
-        /// What is wrong in it.
+        /// The underlying error.
         error: ChainRulesError,
     },
-    /// The rules about answers are not those of the policy.
+    /// The answer rules in `[copy]` differ from the policy's.
     #[error("the policy says of answers: {policy}; [copy] says: {configured}")]
     AnswersDiffer {
-        /// What the policy says.
+        /// The rules in the policy.
         policy: String,
-        /// What `[copy]` says.
+        /// The rules in `[copy]`.
         configured: String,
     },
-    /// Members and `[copy]` make another policy than the replica was made for.
+    /// The configuration produces a different policy than the one the replica was created with.
     #[error(
         "{location} is the policy {expected}; `name`, `members` and `[copy]` make the policy {configured}"
     )]
     PolicyDiffers {
-        /// Where the policy is named.
+        /// The place that names the expected policy: a file, or entry 0 of the log.
         location: String,
-        /// Its digest.
+        /// The digest of the expected policy.
         expected: String,
-        /// The digest of what the configuration makes.
+        /// The digest of the policy that the configuration produces.
         configured: String,
     },
 }
@@ -138,7 +138,7 @@ impl From<AnswerRulesError> for ConfigError {
 }
 
 impl ConfigError {
-    /// A stable code that `quorate explain` knows.
+    /// Returns the stable code for `quorate explain`.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {

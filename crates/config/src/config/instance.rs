@@ -1,4 +1,4 @@
-//! The service as an HTTP program of which an instance runs beside each replica.
+//! Defines and checks `[copy]`, the settings of the service instance beside a replica.
 
 use super::{Config, ConfigError, ConfigFile, counter_lock_beside, invalid, read_text};
 use crate::answers::AnswerRules;
@@ -18,108 +18,99 @@ use std::{
     time::Duration,
 };
 
-/// What a replica's folder is known by.
+/// The file that identifies a replica's folder.
 const CONFIG_FILE: &str = "quorate.toml";
 
-/// Where the example unit keeps backups.
+/// The folder in which the example systemd unit keeps backups.
 const BACKUP_DIR: &str = "/var/lib/quorate-backups";
 
-/// The most arguments of a command.
+/// The maximum length of `reset_command`, including the program.
 const COMMAND_WORDS_MAX: usize = 32;
 
-/// What `service` says where the replica runs its instance itself.
+/// The value of `service` with which the replica runs its own instance.
 pub const PROGRAM: &str = "program";
 
-/// The instance of the service beside this replica, where `service` is `program` or a URL.
+/// The service instance, if `service` is `program` or a URL. The keys from `run` to `allow` apply
+/// to `program`, and those from `restore` to `snapshot_bytes_max` to a URL. Clients cannot reach
+/// the paths in the `_url` keys.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct InstanceTable {
-    /// With `service = "program"`: the command line that starts the instance, which the replica
-    /// then watches, restores and ends. `{port}` in it is the port to listen at, also in `PORT`,
-    /// `{i}` the number of the replica, `{dir}` the private folder that the program works in.
+    /// The command that starts the program. `{port}` (also `$PORT`) is its port, `{i}` the
+    /// replica's id, and `{dir}` its working folder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<String>,
-    /// With `run`: the folder of the program's files, relative to this file. The program works in a
-    /// copy of it, which is made anew for each start; without it, in an empty folder.
+    /// The folder that is copied into the empty working folder at each start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<PathBuf>,
-    /// With `run`: milliseconds that the program may take until it listens. Also the longest wait
-    /// before a replay that differed is tried again.
+    /// How long the program may take to listen: 100 ms to 1 hour. Also the longest wait before
+    /// retrying a replay that differed.
     pub start_timeout_ms: u64,
-    /// With `run`, for a program that listens before it is ready: a text that it prints once it is.
-    /// It gets no request before that.
+    /// Text that the program prints when it is ready. Requests wait for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready_output: Option<String>,
-    /// With `run`, for such a program that prints nothing: milliseconds to wait after each start.
+    /// How long requests wait after each start: up to 1 hour.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_wait_ms: Option<u64>,
-    /// With `run`, for a program that keeps its state in files alone: after how many entries of the
-    /// log it is started anew with the files that it wrote. What it held then replaces the requests
-    /// before, so that the log can be pruned and a start executes the newest ones alone. The same
-    /// at all members.
+    /// The log entries between checkpoints, at least 10. A checkpoint restarts the program from its
+    /// files, which must hold all its state. Earlier requests can then be pruned. Shared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint_entries: Option<u64>,
-    /// With `run`: further files and folders that the program may read, and sockets that it may
-    /// connect to, relative to this file (docs/sandbox.md). Keys and data of replicas stay closed.
+    /// Extra paths that the [sandbox](sandbox.md) lets the program read or connect to. Replicas'
+    /// keys and data stay closed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub open: Vec<PathBuf>,
-    /// With `run`, on a system without namespaces: what the program may do although the sandbox
-    /// cannot limit it to its own folder there, of `file-modes` and `unix-sockets`.
+    /// What the program may use where the sandbox has no namespaces to confine it: `file-modes`,
+    /// `unix-sockets`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allow: Vec<Allowance>,
-    /// Milliseconds that the instance has for one request; after them it gave no answer.
+    /// The timeout for one request to the instance: 10 ms to 10 minutes.
     pub call_timeout_ms: u64,
-    /// What becomes of an instance of which it is not known what it holds. `fence`: this replica
-    /// goes on without it, and says so. `replay`: it is reset, and executes all requests again.
-    /// `snapshot`: a state of its own that was saved is put back, and it executes the requests
-    /// since. An instance that the replica runs itself is always replayed, in a fresh folder.
+    /// What happens to an instance whose state is unknown. `fence` continues without it. `replay`
+    /// resets it and replays all requests. `snapshot` loads its saved state and replays later
+    /// requests.
     pub restore: RestoreMode,
-    /// `http://HOST:PORT/PATH` that a POST puts the instance back to its beginning at. No client's
-    /// request reaches a path of the service that stands here.
+    /// A POST to this `http://` URL resets the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reset_url: Option<String>,
-    /// A program and its arguments that put the instance back to its beginning, run in the folder
-    /// of this file; instead of `reset_url`.
+    /// A program and its arguments that reset the instance instead. It runs in this file's folder.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reset_command: Vec<String>,
-    /// `http://HOST:PORT/PATH` that a GET fetches the instance's state from, with `snapshot`. No
-    /// client's request reaches a path of the service that stands here.
+    /// With `snapshot`: a GET of this URL returns the state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub save_url: Option<String>,
-    /// `http://HOST:PORT/PATH` that a PUT of such a state brings the instance back to it at. No
-    /// client's request reaches a path of the service that stands here.
+    /// With `snapshot`: a PUT to this URL loads a state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load_url: Option<String>,
-    /// After how many entries of the log the instance's state is saved again.
+    /// The log entries between saved states, at least 1.
     pub snapshot_entries: u64,
-    /// The most bytes of a state that is saved.
+    /// The maximum size of a saved state: up to 1 GiB.
     pub snapshot_bytes_max: usize,
-    /// Further request fields, in lower case, that the instances see and proofs cover.
-    /// As the policy says.
+    /// Up to 32 extra lower-case request headers that instances see and proofs cover. Shared and
+    /// permanent.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub request_fields: Vec<String>,
-    /// Further response fields, in lower case, that clients see and proofs cover.
-    /// As the policy says.
+    /// Up to 32 extra lower-case response headers that clients see and proofs cover. Shared and
+    /// permanent.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub response_fields: Vec<String>,
-    /// Response fields that the instances give different values, and that are dropped for it.
-    /// As the policy says.
+    /// Response headers to drop because they differ between instances. Shared and permanent.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volatile_fields: Vec<String>,
-    /// Whether JSON contents are put into one spelling, so that instances may order the members of
-    /// objects differently. As the policy says.
+    /// Canonicalises JSON bodies, so that instances may order object members differently. Shared
+    /// and permanent.
     pub canonical_json: bool,
 }
 
-/// What becomes of an instance of which it is not known what it holds.
+/// How a replica restores a service instance whose state is unknown.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RestoreMode {
-    /// It is left alone.
+    /// The replica stops using the instance.
     Fence,
-    /// It is reset, and executes all requests again.
+    /// The replica resets the instance and replays all requests.
     Replay,
-    /// Its saved state is put back, and it executes the requests since.
+    /// The replica loads the instance's saved state and replays the later requests.
     Snapshot,
 }
 
@@ -151,7 +142,7 @@ impl Default for InstanceTable {
 }
 
 impl InstanceTable {
-    /// A table with these rules about answers, and defaults.
+    /// Returns the default table with these answer rules.
     pub(crate) fn from_answer_rules(answers: &AnswerRules) -> Self {
         Self {
             request_fields: answers.request_fields.clone(),
@@ -162,14 +153,14 @@ impl InstanceTable {
         }
     }
 
-    /// When its program is ready.
+    /// Returns the conditions under which the program counts as ready.
     #[must_use]
     pub fn readiness(&self) -> Readiness {
         let wait = Duration::from_millis(self.start_wait_ms.unwrap_or(0));
         Readiness { output: self.ready_output.clone(), wait }
     }
 
-    /// What it says about answers, which all members share by their policy.
+    /// Returns the answer rules, which all members share through the policy.
     #[must_use]
     pub fn answers(&self) -> AnswerRules {
         AnswerRules {
@@ -184,22 +175,22 @@ impl InstanceTable {
 /// The checked settings of a service instance.
 #[derive(Clone, Debug)]
 pub struct InstancePlan {
-    /// Where the instance listens, unless the replica starts it.
+    /// The instance's address. It is a placeholder if the replica starts the instance.
     pub at: Endpoint,
-    /// How the replica resets it, if it can.
+    /// How the replica resets the instance, if it can.
     pub reset: Option<Reset>,
-    /// How the replica takes snapshots of it, if it does.
+    /// How the replica takes snapshots of the instance, if it does.
     pub saves: Option<SavePlan>,
     pub(crate) call_timeout: Duration,
     pub(crate) service: Elsewhere,
-    /// Which parts of its answers the proofs cover.
+    /// The parts of the instance's responses that proofs cover.
     pub answers: AnswerRules,
     /// The instance's paths that only this replica may call.
     pub own_paths: Vec<String>,
 }
 
 impl Config {
-    /// What the sandbox of this replica's program enforces; `None` where it runs no program.
+    /// Returns what the program's sandbox enforces, or `None` if the replica runs no program.
     pub fn sandbox(&self) -> io::Result<Option<SandboxStatus>> {
         let Some(Reset::Program(plan)) = self.instance().and_then(|plan| plan.reset.as_ref())
         else {
@@ -209,13 +200,13 @@ impl Config {
     }
 }
 
-/// Whether a service's name says that it runs outside, as instances.
+/// Returns whether `service` names an HTTP program, which runs outside the replica's process.
 #[must_use]
 pub fn is_outside(service: &str) -> bool {
     service == PROGRAM || service.contains("://")
 }
 
-/// The instance of a service that runs outside; `None` for one that is built in.
+/// Checks `[copy]`. Returns `None` if the service runs inside the replica.
 pub(super) fn instance_plan(
     file: &ConfigFile,
     folder: &Path,
@@ -230,7 +221,7 @@ pub(super) fn instance_plan(
     let answers = table.answers();
     answers.check()?;
     let (endpoint, reset, snapshots) = if is_program {
-        // It listens elsewhere with each start.
+        // The endpoint is a placeholder, because the program gets a new port at each start.
         let program = Box::new(program_plan(file, folder)?);
         (parse_endpoint("http://127.0.0.1:1")?, Some(Reset::Program(program)), None)
     } else {
@@ -270,7 +261,8 @@ pub(super) fn instance_plan(
     }))
 }
 
-/// The program that this replica runs, kept away from the keys and data of all replicas here.
+/// Returns the plan for the replica's program. Its sandbox closes the keys and data of all replicas
+/// on this machine.
 fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigError> {
     let table = &file.instance;
     let command = table.run.clone().unwrap_or_default();
@@ -289,7 +281,7 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
         return Err(invalid("copy.restore", "..", reason));
     }
     let (data, keys) = (folder.join(&file.data), folder.join(&file.keys));
-    // Clusters that were made without shares have no secret to agree by.
+    // A cluster without shares has no common secret from which to derive agreed values.
     let has_secret = file.members.iter().all(|member| member.share.is_some());
     let agreed = has_secret.then(|| Agreed::at_the_beginning(keys.clone(), file.genesis_ms));
     let mut closed = vec![keys, data.clone()];
@@ -319,7 +311,8 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     })
 }
 
-/// Folders of other replicas and of sequencers on this machine, as `quorate dev` makes them.
+/// Returns the folders of other replicas and sequencers beside `folder`, as `quorate dev` creates
+/// them.
 fn sibling_folders(folder: &Path) -> Vec<PathBuf> {
     let entries = folder.parent().and_then(|parent| fs::read_dir(parent).ok());
     let paths = entries.into_iter().flatten().flatten().map(|entry| entry.path());
@@ -328,7 +321,7 @@ fn sibling_folders(folder: &Path) -> Vec<PathBuf> {
     paths.filter(|path| path != folder && has_keys(path)).collect()
 }
 
-/// Where the replica of a folder listens for operators, if that can be read.
+/// Returns the operations port of the replica in `folder`, if its configuration is readable.
 fn operations_port(folder: &Path) -> Option<u16> {
     let table: toml::Table = read_text(&folder.join(CONFIG_FILE)).ok()?.parse().ok()?;
     let address = table.get("listen")?.get("operations")?.as_str()?;

@@ -1,4 +1,4 @@
-//! The members of layer 2, as the configuration names them.
+//! Checks the settings for layer 2.
 
 use super::{ConfigError, ConfigFile, PROGRAM, invalid, is_outside};
 use crate::member::parse_key;
@@ -11,11 +11,11 @@ use quorate_rollup::{message::BATCH_RECORDS_MAX, thresholds::RECORD_BYTES_MAX};
 /// The smallest body limit that admits every batch of a sequencer.
 const BODY_BYTES_MIN: usize = (4 << 20) + (256 << 10);
 
-// A batch has its records, four bytes of length for each, and a seal with signatures.
+// A batch holds its records, a four-byte length for each, and a signed seal.
 const _: () = assert!(RECORD_BYTES_MAX + 4 * BATCH_RECORDS_MAX + 4096 <= BODY_BYTES_MIN);
 
-/// Raises limits that would refuse a batch. A sequencer has promised a batch's answers and cannot
-/// make it smaller, so one refused batch would block the chain.
+/// Raises limits that would refuse a batch. A sequencer has already promised a batch's responses
+/// and cannot shrink it, so one refused batch would block the chain.
 pub(super) fn raise_body_limits(file: &mut ConfigFile) {
     let limits = &mut file.limits;
     for limit in [&mut limits.body_bytes_max, &mut limits.in_flight_body_bytes_max] {
@@ -25,7 +25,7 @@ pub(super) fn raise_body_limits(file: &mut ConfigFile) {
     }
 }
 
-/// Reads `layer2`.
+/// Parses `layer2`, and checks that the other settings allow a layer 2.
 pub(super) fn parse_sequencers(file: &ConfigFile) -> Result<Vec<LayerMember>, ConfigError> {
     let sequencers = file.layer2.iter().map(|text| {
         let sequencer = text.split_once(' ').and_then(|(name, key)| {
@@ -51,7 +51,7 @@ pub(super) fn parse_sequencers(file: &ConfigFile) -> Result<Vec<LayerMember>, Co
                       start their instances anew";
         return Err(invalid("service", file.service.clone(), reason));
     }
-    // The policy must say the very same.
+    // The list must be unchanged after a round trip through the policy's lines.
     match layer_members(&layer_lines(&sequencers)) {
         Ok(parsed) if parsed == sequencers => Ok(sequencers),
         _ => {

@@ -1,52 +1,50 @@
-//! `[log]`: how much of the log is kept.
+//! Defines and checks `[log]`, the settings for pruning.
 
 use super::ConfigError;
 use quorate_replica::Limits;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
-/// The default of `keep_blocks`.
 const KEEP_BLOCKS_DEFAULT: u64 = 10_000;
 
-/// How long the log keeps requests and answers, which are most of it. Everything that they are
-/// proven by stays. Each operator's own. By default all of it is kept. What replicas and retries
-/// still need is kept whatever stands here.
+/// Pruning of logged requests and responses, which is off by default. It keeps their proofs, and
+/// whatever replicas and retries still need.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogTable {
-    /// Days for which they are kept.
+    /// How many days to keep them: 1 to 100,000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_days: Option<u64>,
-    /// Bytes that they take at most; above it the oldest go.
+    /// Their maximum total size, at least 64 KiB. The oldest are pruned first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_bytes: Option<u64>,
-    /// A folder, relative to this file, to which they are written before they go, in files that
-    /// `quorate audit` and `quorate verify` read. Best on another disk.
+    /// A folder, preferably on another disk, that receives them before pruning. `quorate audit` and
+    /// `quorate verify` read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<PathBuf>,
-    /// How many of the newest entries keep theirs whatever the limits say: as many as retries may
-    /// ask for, and fewer in development clusters alone.
+    /// How many recent entries are never pruned. The default and, outside development, the minimum
+    /// is as many as retries may need.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_entries: Option<u64>,
-    /// With the engine `cometbft`: how many blocks CometBFT keeps below the last certified one;
-    /// 10,000 if not set, and at least 4. A replica that misses more rejoins without them.
+    /// How many blocks CometBFT keeps below the last certified one: at least 4, by default 10,000.
+    /// A replica that misses more rejoins without them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_blocks: Option<u64>,
 }
 
 impl LogTable {
-    /// Whether anything is ever pruned.
+    /// Returns whether pruning is enabled.
     #[must_use]
     pub fn has_limit(&self) -> bool {
         self.keep_days.is_some() || self.keep_bytes.is_some()
     }
 
-    /// [`Self::keep_blocks`], or its default.
+    /// Returns [`Self::keep_blocks`], or its default.
     pub fn blocks_kept(&self) -> u64 {
         self.keep_blocks.unwrap_or(KEEP_BLOCKS_DEFAULT)
     }
 
-    /// Checks the numbers.
+    /// Checks that each value is in its range.
     pub(super) fn check(&self, limits: &Limits, development: bool) -> Result<(), ConfigError> {
         let entries_min = if development { 1 } else { limits.replay_window };
         let checks = [

@@ -1,10 +1,10 @@
-//! The names that clients and web pages use for the service.
+//! Checks the URLs, aliases and origins through which clients reach the service.
 
 use super::{ConfigError, ConfigFile, invalid, without_port};
 use quorate_proof::PublicUrl;
 
-/// What `public_urls` says, or what follows from NAME and the members' gateways. All of it is the
-/// same at all members, as it must be: what their instances answer depends on it.
+/// Returns `public_urls`, or a default derived from `name` and the members' gateways. The result
+/// must be equal on all replicas, because their instances' responses depend on it.
 pub(super) fn resolve(file: &ConfigFile) -> Result<Vec<PublicUrl>, ConfigError> {
     if file.public_urls.is_empty() {
         return Ok(default_urls(file));
@@ -46,8 +46,8 @@ pub(super) fn check_aliases(aliases: &[String]) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// An origin is compared with what browsers send: `*`, or scheme, host and a port that is not the
-/// scheme's own, in lower case and without a slash behind it.
+/// Checks that each origin is `*` or has the exact form that browsers send: scheme, host and any
+/// non-default port, in lower case and without a trailing slash.
 pub(super) fn check_origins(origins: &[String]) -> Result<(), ConfigError> {
     let is_origin = |text: &str| {
         let host = ["https://", "http://"].iter().find_map(|scheme| text.strip_prefix(scheme));

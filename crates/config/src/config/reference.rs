@@ -1,10 +1,10 @@
-//! Makes `docs/configuration.md` from the doc comments of the configuration's structs, so that the
-//! reference cannot say something else than the code.
+//! Generates `docs/reference/configuration.md` from the doc comments of the configuration's
+//! structs, so that the page always matches the code.
 
 use super::{InstanceTable, Limits, LogTable, OrderingTable, SnapshotsTable};
 use std::fmt::Write as _;
 
-/// A struct of the configuration: where its source is, the table it stands for, its defaults.
+/// One table of the configuration, with the source, name and defaults of its struct.
 struct Section {
     source: &'static str,
     name: &'static str,
@@ -19,7 +19,7 @@ struct Field {
     optional: bool,
 }
 
-/// The whole reference.
+/// Returns the text of the page.
 pub(super) fn reference() -> String {
     let mut text = "# Configuration reference\n\n\
          `quorate.toml`, one file a replica, made by `quorate init`. Unknown fields are refused. \
@@ -82,7 +82,7 @@ fn sections() -> Vec<Section> {
     ]
 }
 
-/// The docs of a struct and of its fields, from its source.
+/// Extracts a struct's doc comment and fields from its source.
 fn parse_struct(source: &str, name: &str) -> (String, Vec<Field>) {
     let head = format!("pub struct {name} {{");
     let start = source.find(&head).unwrap_or_else(|| panic!("{name} is not there"));
@@ -101,7 +101,7 @@ fn parse_struct(source: &str, name: &str) -> (String, Vec<Field>) {
         if let Some(doc) = line.strip_prefix("///") {
             field_docs.push(doc.trim());
         } else if line.starts_with("#[") {
-            // Sections of their own, and what may be left out.
+            // A field with a serde default may be omitted.
             optional |= line.contains("default");
             let name = line.split_once("rename = \"").and_then(|(_, rest)| rest.split_once('"'));
             renamed = name.map(|(name, _)| name).or(renamed);
@@ -117,7 +117,7 @@ fn parse_struct(source: &str, name: &str) -> (String, Vec<Field>) {
     (docs.iter().map(|doc| doc.trim()).collect::<Vec<_>>().join(" "), fields)
 }
 
-/// A type as an operator would say it.
+/// Returns the name that operators know a Rust type by.
 fn type_label(kind: &str) -> String {
     match kind {
         "u16" | "u32" | "u64" | "usize" | "Option<u64>" => "number",

@@ -1,10 +1,10 @@
-//! `ordering.key_window` and `ordering.replay_table_max`, which go into the policy.
+//! Checks `ordering.key_window` and `ordering.replay_table_max`, which are part of the policy.
 
 use super::{ConfigError, ConfigFile, invalid};
 use quorate_proof::{ChainRules, Policy};
 use quorate_replica::{Limits, replay::StatedBounds};
 
-/// The line for the policy; empty where the configuration keeps the bounds of its rules.
+/// Returns the policy's line for these bounds, or an empty string if neither is set.
 pub(super) fn policy_line(file: &ConfigFile, rules: ChainRules) -> Result<String, ConfigError> {
     let defaults = Limits::of(rules);
     let bounds = [
@@ -31,7 +31,7 @@ pub(super) fn policy_line(file: &ConfigFile, rules: ChainRules) -> Result<String
     Ok(StatedBounds { window, signed_max: signed_max.try_into().unwrap_or(usize::MAX) }.line())
 }
 
-/// The limits of the chain that has this policy and these rules.
+/// Returns the limits of a chain with this policy and these rules.
 #[must_use]
 pub fn chain_limits(policy: &Policy, rules: ChainRules) -> Limits {
     let defaults = Limits::of(rules);

@@ -1,12 +1,12 @@
-//! The service as a value of the program that runs the replica.
+//! Creates the configured service.
 
 use super::{Config, ConfigError};
 use quorate_rollup::Layered;
 use quorate_service::{Service, Services};
 
 impl Config {
-    /// A fresh service, as the program has it that is to run the replica or to execute its log
-    /// again. Only these need the program that brings the service; all else works without it.
+    /// Creates the service, to run the replica or to re-execute its log. Only these two tasks need
+    /// the binary that contains the service.
     ///
     /// # Errors
     /// [`ConfigError::UnknownService`].
@@ -27,7 +27,7 @@ impl Config {
     }
 }
 
-/// The service of that name among those that a program has.
+/// Creates the service that has this name in `services`.
 ///
 /// # Errors
 /// [`ConfigError::UnknownService`].

@@ -5,7 +5,7 @@ fn key(seed: u8) -> String {
     SecretKey::from_seed(Role::Vote, &[seed; 32]).public().to_string()
 }
 
-/// A good file of four members.
+/// Returns a valid configuration with four members.
 fn valid_table() -> toml::Table {
     let members = (0..4_u8).map(|i| {
         format!(
@@ -29,7 +29,7 @@ fn load(table: &toml::Table) -> Result<Config, ConfigError> {
     Config::parse(&toml::to_string(table).unwrap(), "/cluster/r2".into())
 }
 
-/// The table with one value put at a path such as `members.1.id`.
+/// Returns the valid table with one value set at a path such as `members.1.id`.
 fn with(path: &str, new: impl Into<toml::Value>) -> toml::Table {
     let mut root = toml::Value::Table(valid_table());
     let mut target = &mut root;
@@ -49,12 +49,12 @@ fn with(path: &str, new: impl Into<toml::Value>) -> toml::Table {
     }
 }
 
-/// The table with this second web origin.
+/// Returns the valid table with this as its second CORS origin.
 fn with_origin(second: &str) -> toml::Table {
     with("cors_origins", vec!["https://app.example:8443".to_owned(), second.to_owned()])
 }
 
-/// The table with a service that runs outside, and one value of its instance's.
+/// Returns the valid table with an external service and one value set in `[copy]`.
 fn with_instance(field: &str, new: impl Into<toml::Value>) -> toml::Table {
     let mut table = with(&format!("copy.{field}"), new);
     table.insert("service".to_owned(), "http://127.0.0.1:9000".into());
@@ -106,7 +106,7 @@ fn the_answer_rules_are_fixed_by_the_policy() {
     let lines = "# quorate-answers/1 not-covered field cache-control\n\
                  # quorate-answers/1 not-covered field etag\n";
     assert_eq!(config.policy().text(), format!("{lines}{}", plain.policy().text()));
-    // Entry 0 of a log names the policy by its digest alone.
+    // Entry 0 of a log names the policy only by its digest.
     config.check_genesis(&config.policy().digest()).unwrap();
     let error = config.check_genesis(&plain.policy().digest()).unwrap_err();
     assert_eq!(error.code(), "config-answers-differ");
@@ -135,7 +135,7 @@ fn the_answer_rules_are_fixed_by_the_policy() {
         "policy-answers"
     );
     assert_eq!(code(&format!("\n{}", config.policy().text())), "config-policy-differs");
-    // What an editor does to a text changes no policy.
+    // A BOM and CRLF line endings do not change the policy.
     let saved = format!("\u{feff}{}\r\n", config.policy().text().replace('\n', "\r\n"));
     assert_eq!(load_with(&saved).as_deref(), Ok(config.policy().text()));
     assert_eq!(code(&format!("# quorate-rules/3\n{}", plain.policy().text())), "policy-rules");

@@ -1,4 +1,4 @@
-//! `member.toml`: what an organisation gives to the others.
+//! Defines `member.toml`, the public file that an organisation sends to the others.
 
 use super::{JointSetupError, NewMember};
 use crate::{
@@ -11,20 +11,20 @@ use quorate_types::{Digest, PublicKey, plain_text};
 use serde::{Deserialize, Serialize};
 use std::{fs::File, io::Read as _, path::Path, time::Duration};
 
-/// The longest file that is read.
+/// The maximum size of a member file.
 const FILE_BYTES_MAX: u64 = 16 << 10;
 
-/// The text of `member.toml`.
+/// The contents of `member.toml`.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct PublicMember {
-    /// The name of its cosigner, for example `org-a.example/r0`.
+    /// The name of the member's cosigner, for example `org-a.example/r0`.
     pub name: String,
-    /// Unix milliseconds at which it was made. The chain begins when the youngest file was.
+    /// The file's creation time, in Unix milliseconds. The chain begins at the newest file's time.
     pub made_ms: u64,
-    /// The port on which its gateway listens; operations 100 above it, replica links 200.
+    /// Its gateway's port. The operations listener adds 100, and the replica links add 200.
     pub port: u16,
-    /// `HOST:PORT` under which the others reach its replica links.
+    /// The `HOST:PORT` that other replicas connect to.
     pub address: String,
     /// The URL of its gateway.
     pub gateway: String,
@@ -36,7 +36,7 @@ pub struct PublicMember {
     pub log: String,
     /// Its public TLS key.
     pub tls: String,
-    /// The SHA-256 of its share of the secret that all replicas will have in common.
+    /// The SHA-256 of its share of the cluster's common secret.
     pub share: String,
 }
 
@@ -63,16 +63,16 @@ impl PublicMember {
         }
     }
 
-    /// The file's text.
+    /// Returns the file's text.
     pub(super) fn text(&self) -> String {
         let header = "# What other organisations need to set up a cluster with this one.\n\
                     # Nothing here is secret.\n";
-        // Serialising these plain fields cannot fail; an empty file would be refused by everybody.
+        // Serialising these plain fields cannot fail. Every member would refuse an empty file.
         format!("{header}{}", toml::to_string(self).unwrap_or_default())
     }
 
-    /// Reads a file that somebody sent, however it was saved again on the way; one that was made
-    /// after `latest` is refused.
+    /// Reads and checks a member file, even if it was re-encoded in transit. Refuses a file that
+    /// was created after `latest`.
     pub(super) fn read(path: &Path, latest: Duration) -> Result<Self, JointSetupError> {
         let invalid = |reason: String| JointSetupError::File { path: path.to_owned(), reason };
         let mut bytes = Vec::new();
@@ -94,7 +94,7 @@ impl PublicMember {
         }
     }
 
-    /// Whether it can be a member of anything.
+    /// Checks the member's port, name, addresses and keys.
     pub(super) fn check(&self, path: &Path) -> Result<(), JointSetupError> {
         let invalid = |reason: String| JointSetupError::File { path: path.to_owned(), reason };
         if self.port == 0 || self.port > u16::MAX - 2 * PORT_STEP {
@@ -110,7 +110,7 @@ impl PublicMember {
         })
     }
 
-    /// Whether it was made with these keys and this share.
+    /// Returns whether the file belongs to these keys and this share.
     pub(super) fn matches_secrets(&self, secrets: &Secrets) -> bool {
         let keys = secrets.keys.public();
         let is_same = |text: &str, key: &PublicKey| *text == key.to_string();
@@ -121,13 +121,13 @@ impl PublicMember {
             && self.share == Digest::to_string(&secrets.share.hash())
     }
 
-    /// Its host, as the others reach its links.
+    /// Returns the host of the member's replica links.
     pub(super) fn host(&self) -> String {
         let host = self.address.rsplit_once(':').map_or("", |(host, _)| host);
         host.trim_matches(['[', ']']).to_owned()
     }
 
-    /// As every replica's configuration lists it, in a cluster of this NAME.
+    /// Returns the member's entry in `[[members]]`, for a cluster with the public name `name`.
     pub(super) fn to_entry(&self, id: u16, name: &str) -> MemberFile {
         let host = self.host();
         let is_local_development = is_development_name(name) && is_loopback(&host);
@@ -147,7 +147,7 @@ impl PublicMember {
         }
     }
 
-    /// What members agree on when they set up the cluster, and may change later.
+    /// Returns the fields that members agree on during setup, but may change later.
     pub(super) fn setup_fields(&self, id: u16) -> impl Iterator<Item = (String, String)> {
         let fields = [
             ("made_ms", self.made_ms.to_string()),
@@ -159,7 +159,8 @@ impl PublicMember {
     }
 }
 
-/// Every gateway as it is reached without a name service, and NAME with the ports of those here.
+/// Returns each gateway's authority. For a gateway on loopback, it adds `localhost` and the public
+/// name with that gateway's port.
 pub(super) fn aliases(members: &[PublicMember], name: &str) -> Vec<String> {
     let mut aliases = Vec::new();
     for member in members {

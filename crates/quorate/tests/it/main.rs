@@ -1,8 +1,8 @@
-//! The example as people run it: a service in Rust behind four replicas, by one program.
+//! Runs the example as a user would: one binary with a Rust service behind four replicas.
 
 mod program;
 
-/// Its own tests run here.
+/// This runs the example's own tests.
 #[allow(dead_code)]
 #[path = "../../../../examples/counter.rs"]
 mod counter;

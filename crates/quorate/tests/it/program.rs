@@ -1,4 +1,4 @@
-//! The program `counter`, which brings one service.
+//! Tests the binary `counter`, which contains one custom service.
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -11,7 +11,7 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// The example's binary, which cargo builds beside the tests.
+/// Returns the path of the example's binary, which cargo builds beside the tests.
 fn counter_binary() -> PathBuf {
     let tests = std::env::current_exe().unwrap();
     let folder = tests.parent().and_then(Path::parent).unwrap();
@@ -32,7 +32,7 @@ fn command(home: &TempDir, arguments: &[&str]) -> Command {
     command
 }
 
-/// Runs it to its end.
+/// Runs a command, checks its exit code, and returns its stdout and stderr.
 #[track_caller]
 fn run(home: &TempDir, arguments: &[&str], exit_code: i32) -> (String, String) {
     let Output { status, stdout, stderr } = command(home, arguments).output().unwrap();
@@ -42,7 +42,7 @@ fn run(home: &TempDir, arguments: &[&str], exit_code: i32) -> (String, String) {
     (stdout, stderr)
 }
 
-/// Four replicas that run.
+/// A running `dev` process with four replicas, and its `ready` event.
 struct DevCluster(Child, Value);
 
 impl DevCluster {
@@ -75,7 +75,7 @@ impl Drop for DevCluster {
     }
 }
 
-/// A port from which on four gateways, operations listeners and links find theirs free.
+/// Returns a base port at which the ports of four replicas are all free.
 fn free_port() -> u16 {
     let first = u16::try_from(std::process::id() % 90).unwrap();
     let mut bases = (0..90).map(|step| 9_000 + (first + step) % 90);

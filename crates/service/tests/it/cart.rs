@@ -1,4 +1,4 @@
-//! The shopping cart, by its six client requests.
+//! Tests the shopping cart through its six client requests.
 
 use crate::drive::{Drive, code};
 use quorate_service::{Cart, builtin};

@@ -1,4 +1,4 @@
-//! A state is all of its chunks.
+//! Tests that a state's chunks together hold all its items.
 
 use bytes::Bytes;
 use proptest::prelude::*;

@@ -1,10 +1,10 @@
-//! What tests ask of a service by itself.
+//! Helpers for testing a service without replicas.
 
 use quorate_service::Service;
 pub(crate) use quorate_service::drive::{Drive, request};
 use quorate_types::Response;
 
-/// The status of a request with one field and the content `new`.
+/// Sends a request with one header and the body `new`, and returns the status.
 pub(crate) fn status_with_header<S: Service>(
     drive: &mut Drive<S>,
     method: &str,
@@ -16,7 +16,7 @@ pub(crate) fn status_with_header<S: Service>(
     drive.send(&request).status
 }
 
-/// The `code` of a problem document.
+/// Returns the `code` of a problem document.
 pub(crate) fn code(response: &Response) -> String {
     assert_eq!(response.field("content-type"), Some("application/problem+json"));
     let problem: serde_json::Value = serde_json::from_slice(&response.body).unwrap();

@@ -1,4 +1,4 @@
-//! The key-value service, answer by answer.
+//! Tests each response of the key-value service.
 
 use crate::drive::{Drive, code, request, status_with_header};
 use bytes::Bytes;
@@ -62,7 +62,7 @@ fn values_are_raw_bytes_and_keep_their_content_type() {
 #[test]
 fn if_match_guards_every_method() {
     let mut kv = kv();
-    // Nothing is there: a PUT on a condition fails, and what would be 404 anyway stays 404.
+    // The key is missing, so a conditional PUT fails, and a 404 stays a 404.
     for tags in ["*", "\"1\""] {
         assert_eq!(status_with_header(&mut kv, "PUT", "/kv/a", ("if-match", tags)), 412);
         assert_eq!(status_with_header(&mut kv, "GET", "/kv/a", ("if-match", tags)), 404);
@@ -222,7 +222,7 @@ fn a_key_is_the_decoded_segment() {
     kv.ask("PUT", "/kv/%00%ff%25", "bytes");
     assert_eq!(&kv.ask("GET", "/kv/%00%FF%25", "").body[..], b"bytes");
     assert_eq!(kv.state.get(b"\x00\xff%").map(|value| value.ends_with(b"bytes")), Some(true));
-    // A plus is a plus, and dots are a key like any other.
+    // A plus is not a space, and `..` is an ordinary key.
     kv.ask("PUT", "/kv/a+b", "plus");
     assert_eq!(kv.ask("GET", "/kv/a%20b", "").status, 404);
     assert_eq!(&kv.ask("GET", "/kv/a%2Bb", "").body[..], b"plus");
@@ -284,7 +284,7 @@ fn other_methods_are_not_allowed() {
 
 #[test]
 fn a_malformed_stored_value_is_read_as_missing() {
-    // Nothing but the service writes its state; a foreign value must still not end a replica.
+    // Only the service writes its state, but a foreign value still must not crash a replica.
     let mut kv = kv();
     for foreign in [&b""[..], b"1234567", b"12345678\0\0\0\x09short"] {
         kv.state.put("a", foreign);

@@ -1,4 +1,4 @@
-//! The key-value service against a plain map, over random histories.
+//! Compares the key-value service with a plain map, over random histories.
 
 use crate::drive::{Drive, request};
 use proptest::prelude::*;
@@ -18,7 +18,7 @@ enum Step {
 enum Tag {
     None,
     Any,
-    /// The value's own tag, if there is a value, else `"0"`.
+    /// The value's current tag, or `"0"` if there is no value.
     Right,
     Wrong,
 }
@@ -43,10 +43,10 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Key to (value, index of its last write).
+/// Maps each key to its value and the index of its last write.
 type Model = BTreeMap<u8, (Vec<u8>, u64)>;
 
-/// What the plain map answers: status, tag, content.
+/// A response's status, `ETag` and body.
 type Answer = (u16, Option<String>, Option<Vec<u8>>);
 
 fn quoted(index: u64) -> String {
@@ -98,7 +98,7 @@ fn actual_answer(kv: &mut Drive<Kv>, model: &Model, step: &Step) -> Answer {
     let (mut request, key, tag) = match step {
         Step::Get(key) => (request("GET", &format!("/kv/{key}"), ""), key, Tag::None),
         Step::Put(key, value, tag) => {
-            // The digits that `cas` writes, so that it meets them.
+            // Write the same digits as `cas`, so that its comparisons can succeed.
             let value: Vec<u8> = value.iter().map(|n| b'0' + n).collect();
             (request("PUT", &format!("/kv/{key}"), value), key, *tag)
         }
@@ -149,7 +149,7 @@ proptest! {
         let mut model = Model::new();
         for (number, step) in steps.iter().enumerate() {
             if number == restart {
-                // The other installs a snapshot, with a new service.
+                // The second replica installs a snapshot, with a new service.
                 let index = other.index;
                 let all = other.state.iter().map(|(key, value)| (key, value.clone()));
                 let state = all.collect::<State>();

@@ -1,4 +1,4 @@
-//! The service room from outside: the map, its chunks and the built-in services.
+//! Tests the crate through its public interface: the map, its chunks and the built-in services.
 
 mod cart;
 mod chunks;

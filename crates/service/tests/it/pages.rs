@@ -1,4 +1,4 @@
-//! State transfer in pages of bounded size: each proves itself, and nothing else does.
+//! Tests state transfer in pages: genuine pages verify, and altered ones do not.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -7,7 +7,7 @@ use quorate_types::{Digest, Wire};
 use sha2::{Digest as _, Sha256};
 use std::sync::LazyLock;
 
-/// Takes a state over page by page, as a replica would.
+/// Transfers a state page by page, as a replica would.
 fn transfer(source: &State, root: &Digest, bytes_max: usize) -> (State, Vec<(Cursor, Page)>) {
     let (mut received, mut pages, mut cursor) = (State::new(), Vec::new(), Cursor::START);
     loop {
@@ -29,7 +29,7 @@ fn state(items: u32) -> State {
     (0..items).map(|n| (format!("key {n}"), format!("value {n}").into_bytes())).collect()
 }
 
-/// Forty keys of one bucket, found by trying, and some others.
+/// A state with forty keys in one bucket, found by brute force, and some other keys.
 static COLLIDING: LazyLock<State> = LazyLock::new(|| {
     let collides = |n: &u32| Sha256::digest(n.to_be_bytes())[..2] == [0x12, 0x34];
     let keys = (0..4_000_000_u32).filter(collides).take(40).map(|n| n.to_be_bytes().to_vec());
@@ -83,12 +83,12 @@ fn a_bucket_with_many_colliding_keys_is_split_across_pages() {
     let pieces = pages.iter().filter(|(cursor, _)| cursor.bucket == COLLIDING_BUCKET).count();
     assert!((4..=6).contains(&pieces), "{pieces} pieces");
     assert!(pages.iter().all(|(_, page)| page.items.len() < 12));
-    // With a bound that nothing keeps, every page still has an item, and gets on.
+    // Even if no item fits the limit, every page has one, so the transfer finishes.
     let (mut received, _) = transfer(&COLLIDING, &root, 0);
     assert_eq!(received.root(), root);
 }
 
-/// Forges a page, perhaps with the help of another.
+/// Alters a page, possibly with parts of another.
 type Alteration = fn(&mut Page, &Page);
 
 fn assert_forgeries_refused(
@@ -174,7 +174,7 @@ fn a_piece_of_a_bucket_that_was_changed_is_refused() {
             ("a higher part", |page, _| page.levels = 1),
         ],
     );
-    // An item that is named only is not one that was sent: the next page begins right after.
+    // An item that is listed only by its hash does not count as sent, so the next page has it.
     let count = u32::try_from(page.items.len()).unwrap();
     let next = Next::Page(Cursor { item: 10 + count, ..from });
     assert_eq!(page.verify(from, &root), Some(next));

@@ -1,10 +1,10 @@
-//! What a root costs on a large state. Prints its numbers; fails only on the grossly wrong, since
-//! a build may be unoptimised and the machine busy.
+//! Measures the cost of a root on a large state. The limits are generous, because the build may be
+//! unoptimised and the machine busy.
 
 use quorate_service::State;
 use std::{hint::black_box, time::Duration};
 
-// The clock here measures the test, it does not reach a service.
+// This clock only times the test. No service reads it.
 #[allow(clippy::disallowed_methods)]
 fn timed<T>(work: impl FnOnce() -> T) -> (Duration, T) {
     let start = std::time::Instant::now();
@@ -12,7 +12,7 @@ fn timed<T>(work: impl FnOnce() -> T) -> (Duration, T) {
     (start.elapsed(), result)
 }
 
-/// Resident memory of this process in bytes; 0 where the system does not tell.
+/// Returns this process's resident memory, or 0 if the system does not report it.
 fn resident_bytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
@@ -25,7 +25,7 @@ fn key(n: u64) -> [u8; 16] {
     [spread.to_be_bytes(), n.to_be_bytes()].concat().try_into().unwrap()
 }
 
-/// The median time of 100 writes of 512 bytes and a root, over many rounds.
+/// Returns the median time for 100 writes of 512 bytes and one root.
 fn median_round_time(
     state: &mut State,
     items: u64,

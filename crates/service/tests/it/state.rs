@@ -1,4 +1,4 @@
-//! The map against a plain one, and its root against one computed without any tree in memory.
+//! Compares the map with a plain one, and its root with a reference implementation.
 
 use proptest::prelude::*;
 use quorate_service::State;
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 type Plain = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// The root by its definition: all 65,536 buckets, then level by level.
+/// Computes the root from its definition: all 65,536 buckets, then level by level.
 fn reference_root(plain: &Plain) -> Digest {
     let mut buckets = vec![Sha256::new_with_prefix([0]); 65_536];
     for (key, value) in plain {
@@ -31,11 +31,11 @@ enum Step {
     Put(Vec<u8>, Vec<u8>),
     Delete(Vec<u8>),
     Root,
-    /// Keep a clone, which later steps must not change.
+    /// Keeps a clone, which later steps must not change.
     Keep,
 }
 
-/// Few keys, so that steps meet each other.
+/// Generates keys mostly from a small set, so that steps often use the same key.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         (0_u8..40).prop_map(|n| vec![n]),
@@ -48,7 +48,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         6 => (key(), prop::collection::vec(any::<u8>(), 0..60)).prop_map(|(k, v)| Step::Put(k, v)),
         3 => key().prop_map(Step::Delete),
-        // Rare: each costs a root by definition.
+        // `Keep` is rare, because each clone costs one reference root.
         1 => (0_u8..8).prop_map(|n| if n == 0 { Step::Keep } else { Step::Root }),
     ]
 }
@@ -111,7 +111,7 @@ proptest! {
             detour.delete(number.to_be_bytes());
             detour.put(key, value.clone());
         }
-        // The detour's own keys may be among the others.
+        // The detour may have deleted one of the real keys.
         for (key, value) in &plain {
             detour.put(key, value.clone());
         }
@@ -131,10 +131,10 @@ proptest! {
     }
 }
 
-/// The root of an empty state, by a second implementation (Python's hashlib).
+/// The root of an empty state, computed independently with Python's hashlib.
 const EMPTY: &str = "d83389ac9a207fb7dbdc492fbb56b9482f19170699e224be64694cc885a3a2a2";
 
-/// The root of `{"": "", "a": "1", "b/c": 1,000 bytes of 0x07}`, likewise.
+/// The root of `{"": "", "a": "1", "b/c": 1,000 bytes of 0x07}`, computed in the same way.
 const SMALL: &str = "9c522ea4f1b8a2203319920d5ca887c8b4388b96c40b1df904a3f3bfa12fbd9b";
 
 #[test]
@@ -185,7 +185,7 @@ fn a_clone_is_not_changed_by_its_original() {
 
 #[test]
 fn many_keys_of_one_bucket_are_kept_apart() {
-    // Keys whose hashes begin with two zero bytes, found by trying.
+    // A brute-force search finds keys whose hashes begin with two zero bytes.
     let zero = |n: &u32| Sha256::digest(n.to_be_bytes())[..2] == [0, 0];
     let keys: Vec<u32> = (0..1_000_000).filter(zero).collect();
     assert!(keys.len() > 8, "{keys:?}");
