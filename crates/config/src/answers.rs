@@ -48,21 +48,19 @@ pub struct AnswerRules {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum AnswerRulesError {
     /// The line with this number has the prefix of a rule, but no known form.
-    #[error("line {0} begins as a rule about answers, and is none that this build knows")]
+    #[error("line {0} is an answer rule that this build does not know")]
     UnknownRule(usize),
     /// The line with this number repeats an earlier rule.
-    #[error("line {0}: a rule about answers that stood before")]
+    #[error("line {0} repeats an earlier answer rule")]
     DuplicateRule(usize),
     /// The rules name too many extra headers.
-    #[error("{0} fields are named; at most {HEADERS_MAX} may be")]
+    #[error("{0} extra headers are listed, but at most {HEADERS_MAX} are allowed")]
     TooManyHeaders(usize),
     /// The extra headers cannot be covered.
-    #[error(
-        "{0}: further covered fields are names in lower case, each once, not covered otherwise"
-    )]
+    #[error("{0}: extra headers must be in lower case, listed once, and not already covered")]
     InvalidCovered(String),
     /// The volatile header would never reach a client anyway, or is `quorate-covers`.
-    #[error("{0}: only a response field that passes otherwise, in lower case, can be volatile")]
+    #[error("{0}: a volatile header must be a lower-case response header that clients would get")]
     InvalidVolatile(String),
 }
 

@@ -55,19 +55,19 @@ pub const START_WAIT_MS_MAX: u64 = 3_600_000;
 /// The marker file in `keys/` that shows that the keys have voted.
 pub(crate) const VOTED_FILE: &str = "voted.txt";
 
-/// A key marked *shared* must be equal on all replicas. Paths are relative to `quorate.toml`.
+/// The keys of `quorate.toml`. A *shared* key must be equal on all replicas. A *fixed* key is
+/// shared and can never change. Paths are relative to the file.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConfigFile {
-    /// The chain's id: 16 hex digits, chosen by `init`. Shared.
+    /// The chain's id: 16 hex digits, chosen by `init`. Fixed.
     pub chain: String,
     /// The service's public `HOST[:PORT]`, which every proof names. Names under `.localhost` are
-    /// for development. Shared.
+    /// for development. Fixed.
     pub name: String,
-    /// The time of the chain's first entry, in Unix milliseconds. Shared.
+    /// The time of the chain's first entry, in Unix milliseconds. Fixed.
     pub genesis_ms: u64,
-    /// The version of the rules for admitting, executing and logging requests: 1 or 2. Shared and
-    /// permanent.
+    /// The version of the rules for admitting, executing and logging requests: 1 or 2. Fixed.
     #[serde(default = "default_rules", skip_serializing_if = "is_default_rules")]
     pub rules: u32,
     /// This replica's `id` in `[[members]]`.
@@ -75,7 +75,7 @@ pub struct ConfigFile {
     /// `pbft`, or `dqpbft`, in which every replica proposes. With [trusted
     /// counters](../operate/trusted-counters.md), 2f+1 replicas suffice: `hybster` and `dqhybster`,
     /// or `linear-hybster` and `destiny`, which send votes through a collector. `cometbft` runs
-    /// beside each replica, 100 ports above `listen.replica`. Shared and permanent.
+    /// beside each replica, 100 ports above `listen.replica`. Fixed.
     #[serde(default = "default_engine")]
     pub engine: String,
     /// `kv`, `cart`, a Rust service in the binary, `program` (see `copy.run`), or the
@@ -91,7 +91,7 @@ pub struct ConfigFile {
     #[serde(default, skip_serializing_if = "is_default")]
     pub bootstrap: bool,
     /// Layer 2's sequencers (2 to 8), each as `NAME KEY` with a hex key. They order all requests,
-    /// including those sent to a replica. Shared and permanent.
+    /// including those sent to a replica. Fixed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub layer2: Vec<String>,
     /// The sequencers' gateways, as `http://HOST:PORT`, in the same order. Used only to show their
@@ -359,7 +359,7 @@ impl Config {
             &self.layer2,
         )?;
         let answers = (plain_policy.digest() == *expected).then_some(&no_rules);
-        Err(self.mismatch_error("what entry 0 of the log names".to_owned(), expected, answers))
+        Err(self.mismatch_error("entry 0 of the log".to_owned(), expected, answers))
     }
 
     fn mismatch_error(
@@ -412,12 +412,13 @@ impl Config {
     /// [`ConfigError`] for the first problem found.
     pub fn check(file: ConfigFile, folder: PathBuf) -> Result<Self, ConfigError> {
         let chain = Chain::parse(&file.chain.to_ascii_lowercase())
-            .map_err(|_| invalid("chain", &file.chain, "sixteen lower-case hex digits"))?;
-        let rules = ChainRules::of_number(file.rules)
-            .ok_or_else(|| invalid("rules", file.rules.to_string(), "1 or 2 in this build"))?;
+            .map_err(|_| invalid("chain", &file.chain, "expected 16 lower-case hex digits"))?;
+        let rules = ChainRules::of_number(file.rules).ok_or_else(|| {
+            invalid("rules", file.rules.to_string(), "this build supports 1 and 2")
+        })?;
         check_name(&file.name)?;
         if file.bootstrap && rules == ChainRules::V1 {
-            let reason = "only where `rules` is 2 or more: earlier releases do not know it";
+            let reason = "requires `rules` of 2 or more, because earlier releases do not know it";
             return Err(invalid("bootstrap", "true", reason));
         }
         if file.development && !is_development_name(&file.name) {
@@ -428,7 +429,7 @@ impl Config {
         };
         let instance = instance::instance_plan(&file, &folder)?;
         if instance.is_none() && !quorate_service::services::is_name(&file.service) {
-            let reason = "the name of a service, or http://HOST:PORT of an HTTP program";
+            let reason = "expected a service's name, or the http://HOST:PORT of an HTTP program";
             return Err(invalid("service", file.service, reason));
         }
         public_urls::check_aliases(&file.aliases)?;
@@ -688,7 +689,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), ConfigError> {
     };
     let is_authority = name.parse::<http::uri::Authority>().is_ok();
     if name.is_empty() || name.len() > 253 || !name.bytes().all(is_allowed) || !is_authority {
-        let reason = "a host name in lower case, of at most 253 bytes, with or without a port";
+        let reason = "expected a lower-case host name with an optional port, at most 253 bytes";
         return Err(invalid("name", name, reason));
     }
     Ok(())
@@ -698,7 +699,7 @@ fn check_listen(listen: &ListenTable) -> Result<(), ConfigError> {
     let addresses = [listen.gateway, listen.operations, listen.replica];
     for (i, address) in addresses.iter().enumerate() {
         if address.port() == 0 {
-            return Err(invalid("listen", address.to_string(), "a port above 0"));
+            return Err(invalid("listen", address.to_string(), "expected a port above 0"));
         }
         if addresses.iter().skip(i + 1).any(|other| other == address) {
             return Err(ConfigError::DuplicateAddress(address.to_string()));

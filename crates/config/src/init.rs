@@ -134,12 +134,12 @@ pub struct Made {
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
     /// One of the cluster's files already exists.
-    #[error("{} is there already; init never overwrites", .0.display())]
+    #[error("{} already exists; init never overwrites", .0.display())]
     Exists(PathBuf),
     /// The replicas' ports would overlap or exceed 65,535.
     #[error(
-        "{replicas} replicas do not fit at port {port}: at most {PORT_STEP}, the last port at most \
-         65535"
+        "{replicas} replicas do not fit at port {port}: use at most {PORT_STEP} replicas, and no \
+         port above 65535"
     )]
     Ports {
         /// The requested number of replicas.
@@ -148,7 +148,7 @@ pub enum InitError {
         port: u16,
     },
     /// The number of hosts is not 0, 1 or the number of replicas.
-    #[error("{hosts} hosts for {replicas} replicas: name none, one for all, or one for each")]
+    #[error("{hosts} hosts for {replicas} replicas: give no host, one for all, or one for each")]
     Hosts {
         /// The number of hosts.
         hosts: usize,
@@ -156,7 +156,7 @@ pub enum InitError {
         replicas: u16,
     },
     /// All replicas would share one service instance.
-    #[error("{0} is one instance of the service for all replicas: write {NUMBER} for the number")]
+    #[error("all replicas would share the instance at {0}: use {NUMBER} for the replica's id")]
     OneInstance(String),
     /// The program's files cannot be copied.
     #[error(transparent)]
@@ -267,7 +267,7 @@ pub(crate) fn copy_program(plan: &Plan, folder: &Path) -> Result<(), InitError> 
         && dir.starts_with(&files)
     {
         let reason = format!(
-            "these files hold {}, whose keys would be copied with them; keep the two apart",
+            "this folder contains {}, so its keys would be copied too; use separate folders",
             plan.dir.display()
         );
         return Err(FilesError::System { path: files, reason }.into());
@@ -487,8 +487,8 @@ pub(crate) fn bracketed(host: &str) -> String {
 }
 
 pub(crate) fn config_text(file: &ConfigFile) -> String {
-    let header = "# One replica. What is not said here has its default; docs/configuration.md names\n\
-                # every field.\n\n";
+    let header = "# The configuration of one replica. Omitted settings have their defaults.\n\
+                  # docs/reference/configuration.md lists them all.\n\n";
     // Serialising these plain fields cannot fail. A replica would refuse an empty file.
     format!("{header}{}", toml::to_string(file).unwrap_or_default())
 }

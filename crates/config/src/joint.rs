@@ -78,7 +78,7 @@ pub enum JointSetupError {
     },
     /// A member file's time is in the future.
     #[error(
-        "the member file {} was made {ahead_s} s from now: its clock or this machine's is wrong",
+        "the member file {} is dated {ahead_s} s in the future: check both machines' clocks",
         path.display()
     )]
     Clock {
@@ -89,7 +89,7 @@ pub enum JointSetupError {
     },
     /// No member file matches the keys in this folder.
     #[error(
-        "none of the member files is of the keys in {}: name this folder's own {MEMBER_FILE}, too",
+        "no member file matches the keys in {}: also list this folder's own {MEMBER_FILE}",
         .0.display()
     )]
     NotListed(PathBuf),
@@ -262,18 +262,18 @@ fn bind_keys(plan: &Plan, keys: &Path, agreement: &str) -> Result<(), InitError>
 /// the earlier run.
 fn advice(plan: &Plan) -> String {
     if plan.dir.join("keys").join(VOTED_FILE).exists() {
-        return "they have voted there. For that cluster, repeat the earlier command. For another \
-                one, every member runs `quorate member new` in a new folder"
+        return "they have already voted in it. To rejoin it, repeat the earlier command. For a new \
+                cluster, every member must run `quorate member new` in a new folder"
             .to_owned();
     }
-    let made =
+    let names =
         ["keys/cluster.txt", "keys/common.key", "quorate.toml", POLICY_FILE, PROGRAM_DIR, "data"];
-    let made: Vec<_> = made.into_iter().filter(|name| plan.dir.join(name).exists()).collect();
+    let created: Vec<_> = names.into_iter().filter(|name| plan.dir.join(name).exists()).collect();
     format!(
         "if the earlier command had a mistake and this replica has never voted, on any machine, \
          stop it, move these out of {} and run this command again: {}. The member files stay valid",
         plan.dir.display(),
-        made.join(", ")
+        created.join(", ")
     )
 }
 

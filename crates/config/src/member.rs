@@ -6,7 +6,7 @@ use quorate_types::{Committee, CommitteeError, Digest, PublicKey, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One table per replica, including this one. Ids, names, keys and shares are shared.
+/// One table per replica, including this one. All but the addresses and URLs are fixed.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct MemberFile {
@@ -105,18 +105,19 @@ fn check_keys(members: &[Member]) -> Result<(), ConfigError> {
 fn parse_member(file: &MemberFile) -> Result<Member, ConfigError> {
     let path = |field: &str| format!("members[{}].{field}", file.id);
     let key = |field: &str, text: &str| {
-        parse_key(text).ok_or_else(|| invalid(path(field), text, "64 lower-case hex digits"))
+        parse_key(text)
+            .ok_or_else(|| invalid(path(field), text, "expected 64 lower-case hex digits"))
     };
     let is_allowed = |byte: u8| byte.is_ascii_graphic() && byte != b'+';
     if file.name.is_empty() || file.name.len() > 255 || !file.name.bytes().all(is_allowed) {
-        let reason = "visible ASCII without plus signs, at most 255 bytes";
+        let reason = "expected visible ASCII without plus signs, at most 255 bytes";
         return Err(invalid(path("name"), &file.name, reason));
     }
     if !is_host_and_port(&file.address) {
-        return Err(invalid(path("address"), &file.address, "HOST:PORT with a port above 0"));
+        return Err(invalid(path("address"), &file.address, "expected HOST:PORT, PORT above 0"));
     }
     let url = |field: &str, text: &str| {
-        parse_url(text).ok_or_else(|| invalid(path(field), text, "http://HOST[:PORT]"))
+        parse_url(text).ok_or_else(|| invalid(path(field), text, "expected http://HOST[:PORT]"))
     };
     Ok(Member {
         id: ReplicaId(file.id),

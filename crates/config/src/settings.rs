@@ -210,7 +210,10 @@ mod tests {
         let toml::Value::Table(table) = toml::Value::try_from(&file).unwrap() else { panic!() };
         for field in table.keys() {
             let is_shared = shared.0.keys().any(|name| name.starts_with(field.as_str()));
-            assert!(is_shared != LOCAL_FIELDS.contains(&field.as_str()), "decide about `{field}`");
+            assert!(
+                is_shared != LOCAL_FIELDS.contains(&field.as_str()),
+                "`{field}` must be either shared or local"
+            );
         }
     }
 

@@ -39,7 +39,7 @@ impl fmt::Display for ServiceNameError {
         match self {
             Self::Form(name) => write!(
                 f,
-                "{name:?} cannot name a service: take 1 to {NAME_BYTES_MAX} of a-z, 0-9, - and _"
+                "invalid service name {name:?}: use 1 to {NAME_BYTES_MAX} of a-z, 0-9, - and _"
             ),
             Self::Taken(name) => write!(f, "two services have the name {name:?}"),
         }

@@ -31,13 +31,14 @@ pub(super) fn parse_identities(
 ) -> Result<Vec<PublicKey>, ConfigError> {
     let texts = &file.counter_identities;
     let error = |text: &str, reason| invalid("counter_identities", text, reason);
-    let key = |text: &String| parse_key(text.trim()).ok_or_else(|| error(text, "64 hex digits"));
+    let key =
+        |hex: &String| parse_key(hex.trim()).ok_or_else(|| error(hex, "expected 64 hex digits"));
     let keys = texts.iter().map(key).collect::<Result<Vec<_>, _>>()?;
     let reason = match engine.fault_model() {
         _ if keys.is_empty() => return Ok(keys),
-        FaultModel::Bft => "none, where the engine has no trusted counters",
-        _ if keys.len() != file.members.len() => "one key for each member",
-        _ if file.counter_identity.is_none() => "none, unless `counter_identity` names the own key",
+        FaultModel::Bft => "this engine has no trusted counters; remove the setting",
+        _ if keys.len() != file.members.len() => "expected one key for each member",
+        _ if file.counter_identity.is_none() => "requires `counter_identity` to be set too",
         FaultModel::Hybrid => return Ok(keys),
     };
     Err(error(&texts.join(", "), reason))

@@ -53,7 +53,7 @@ pub enum ConfigError {
     #[error("the address {0} is used twice")]
     DuplicateAddress(String),
     /// A public key appears twice.
-    #[error("{first} and {second} are one key; every key has one use")]
+    #[error("{first} and {second} are the same key; generate a separate key for each")]
     DuplicateKey {
         /// The first field that holds the key.
         first: String,
@@ -61,7 +61,7 @@ pub enum ConfigError {
         second: String,
     },
     /// No member has the id in `replica`.
-    #[error("replica = {0} is the id of no member")]
+    #[error("replica = {0}, but no member has that id")]
     NotAMember(u16),
     /// The members cannot form a quorum.
     #[error("no quorum can form: {0}")]
@@ -71,8 +71,8 @@ pub enum ConfigError {
     UnknownEngine(String),
     /// The binary has no service of this name.
     #[error(
-        "this program has no service {name:?}; it has {known}, and takes http://HOST:PORT of an \
-         HTTP program"
+        "this program has no service {name:?}; it has {known}, and also accepts the \
+         http://HOST:PORT of an HTTP program"
     )]
     UnknownService {
         /// The requested service.
@@ -81,10 +81,10 @@ pub enum ConfigError {
         known: String,
     },
     /// `development` is set, but `name` is not a development name.
-    #[error("development = true under the name {0:?}, which does not end in .localhost")]
+    #[error("development = true requires a name that ends in .localhost, not {0:?}")]
     NotForDevelopment(String),
     /// The members' keys do not form a valid policy.
-    #[error("the members make no valid policy: {0}")]
+    #[error("the members do not form a valid policy: {0}")]
     Policy(String),
     /// The answer rules in `[copy]` are invalid.
     #[error("[copy]: {0}")]
@@ -106,7 +106,7 @@ pub enum ConfigError {
         error: ChainRulesError,
     },
     /// The answer rules in `[copy]` differ from the policy's.
-    #[error("the policy says of answers: {policy}; [copy] says: {configured}")]
+    #[error("the answer rules differ: the policy says: {policy}; [copy] says: {configured}")]
     AnswersDiffer {
         /// The rules in the policy.
         policy: String,
@@ -115,7 +115,8 @@ pub enum ConfigError {
     },
     /// The configuration produces a different policy than the one the replica was created with.
     #[error(
-        "{location} is the policy {expected}; `name`, `members` and `[copy]` make the policy {configured}"
+        "{location} has the policy {expected}, but `name`, `members` and `[copy]` produce the \
+         policy {configured}"
     )]
     PolicyDiffers {
         /// The place that names the expected policy: a file, or entry 0 of the log.

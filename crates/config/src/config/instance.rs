@@ -86,19 +86,16 @@ pub struct InstanceTable {
     pub snapshot_entries: u64,
     /// The maximum size of a saved state: up to 1 GiB.
     pub snapshot_bytes_max: usize,
-    /// Up to 32 extra lower-case request headers that instances see and proofs cover. Shared and
-    /// permanent.
+    /// Up to 32 extra lower-case request headers that instances see and proofs cover. Fixed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub request_fields: Vec<String>,
-    /// Up to 32 extra lower-case response headers that clients see and proofs cover. Shared and
-    /// permanent.
+    /// Up to 32 extra lower-case response headers that clients see and proofs cover. Fixed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub response_fields: Vec<String>,
-    /// Response headers to drop because they differ between instances. Shared and permanent.
+    /// Response headers to drop because they differ between instances. Fixed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volatile_fields: Vec<String>,
-    /// Canonicalises JSON bodies, so that instances may order object members differently. Shared
-    /// and permanent.
+    /// Canonicalises JSON bodies, so that instances may order object members differently. Fixed.
     pub canonical_json: bool,
 }
 
@@ -214,7 +211,7 @@ pub(super) fn instance_plan(
     let table = &file.instance;
     if !is_outside(&file.service) {
         let is_default = *table == InstanceTable::default();
-        let reason = "a table [copy] only where `service` is `program` or a URL";
+        let reason = "[copy] is allowed only if `service` is `program` or a URL";
         return if is_default { Ok(None) } else { Err(invalid("service", &file.service, reason)) };
     }
     let is_program = file.service == PROGRAM;
@@ -226,15 +223,15 @@ pub(super) fn instance_plan(
         (parse_endpoint("http://127.0.0.1:1")?, Some(Reset::Program(program)), None)
     } else {
         if table.run.is_some() || table.files.is_some() || table.checkpoint_entries.is_some() {
-            let reason = "`program` where [copy] has `run`, `files` or `checkpoint_entries`";
+            let reason = "must be `program` if [copy] has `run`, `files` or `checkpoint_entries`";
             return Err(invalid("service", &file.service, reason));
         }
         if !table.open.is_empty() || !table.allow.is_empty() {
-            let reason = "`program` where [copy] has `open` or `allow`";
+            let reason = "must be `program` if [copy] has `open` or `allow`";
             return Err(invalid("service", &file.service, reason));
         }
         if table.readiness() != Readiness::default() {
-            let reason = "`program` where [copy] has `ready_output` or `start_wait_ms`";
+            let reason = "must be `program` if [copy] has `ready_output` or `start_wait_ms`";
             return Err(invalid("service", &file.service, reason));
         }
         (parse_endpoint(&file.service)?, reset_method(table, folder)?, snapshot_plan(table)?)
@@ -267,17 +264,13 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     let table = &file.instance;
     let command = table.run.clone().unwrap_or_default();
     if command.trim().is_empty() {
-        return Err(invalid(
-            "copy.run",
-            command,
-            "the command line that starts the service's program",
-        ));
+        return Err(invalid("copy.run", command, "expected the program's command line"));
     }
     let has_restore_settings = table.restore != RestoreMode::Fence
         || !table.reset_command.is_empty()
         || [&table.reset_url, &table.save_url, &table.load_url].iter().any(|url| url.is_some());
     if has_restore_settings {
-        let reason = "nothing about restoring: with `run` the replica starts the program anew";
+        let reason = "remove the restore settings: with `run`, the replica restarts the program";
         return Err(invalid("copy.restore", "..", reason));
     }
     let (data, keys) = (folder.join(&file.data), folder.join(&file.keys));
@@ -329,7 +322,7 @@ fn operations_port(folder: &Path) -> Option<u16> {
 }
 
 fn parse_endpoint(service: &str) -> Result<Endpoint, ConfigError> {
-    let error = || invalid("service", service, "http://HOST:PORT, without a path");
+    let error = || invalid("service", service, "expected http://HOST:PORT, without a path");
     let authority = service.strip_prefix("http://").ok_or_else(error)?;
     let authority = authority.strip_suffix('/').unwrap_or(authority);
     let has_port = authority
@@ -342,13 +335,13 @@ fn reset_method(table: &InstanceTable, folder: &Path) -> Result<Option<Reset>, C
     let command = &table.reset_command;
     let url = parse_url("copy.reset_url", table.reset_url.as_ref())?;
     if command.len() > COMMAND_WORDS_MAX || command.first().is_some_and(String::is_empty) {
-        let reason = "a program and at most 31 arguments";
+        let reason = "expected a program and at most 31 arguments";
         return Err(invalid("copy.reset_command", command.join(" "), reason));
     }
     match (table.restore, url, command.is_empty()) {
         (RestoreMode::Fence, None, true) => Ok(None),
         (RestoreMode::Fence, ..) => {
-            let reason = "nothing is reset with it; `replay` takes reset_url or reset_command";
+            let reason = "never resets the instance; use `replay` with reset_url or reset_command";
             Err(invalid("copy.restore", "fence", reason))
         }
         (RestoreMode::Snapshot, None, true) => Ok(None),
@@ -357,11 +350,11 @@ fn reset_method(table: &InstanceTable, folder: &Path) -> Result<Option<Reset>, C
             Ok(Some(Reset::Command { argv: command.clone(), folder: folder.to_owned() }))
         }
         (RestoreMode::Replay, ..) => {
-            let reason = "exactly one of reset_url and reset_command goes with it";
+            let reason = "requires exactly one of reset_url and reset_command";
             Err(invalid("copy.restore", "replay", reason))
         }
         (RestoreMode::Snapshot, Some(_), false) => {
-            let reason = "at most one of reset_url and reset_command goes with it";
+            let reason = "allows at most one of reset_url and reset_command";
             Err(invalid("copy.restore", "snapshot", reason))
         }
     }
@@ -370,7 +363,7 @@ fn reset_method(table: &InstanceTable, folder: &Path) -> Result<Option<Reset>, C
 fn parse_url(field: &str, text: Option<&String>) -> Result<Option<Url>, ConfigError> {
     let Some(text) = text else { return Ok(None) };
     let url = Url::parse(text).ok().filter(|_| text.starts_with("http://"));
-    Ok(Some(url.ok_or_else(|| invalid(field, text, "http://HOST:PORT/PATH"))?))
+    Ok(Some(url.ok_or_else(|| invalid(field, text, "expected http://HOST:PORT/PATH"))?))
 }
 
 fn snapshot_plan(table: &InstanceTable) -> Result<Option<SavePlan>, ConfigError> {
@@ -382,12 +375,12 @@ fn snapshot_plan(table: &InstanceTable) -> Result<Option<SavePlan>, ConfigError>
             Ok(Some(SavePlan { save, load, entries, bytes_max }))
         }
         (RestoreMode::Snapshot, ..) => {
-            let reason = "save_url and load_url go with it";
+            let reason = "requires save_url and load_url";
             Err(invalid("copy.restore", "snapshot", reason))
         }
         (_, None, None) => Ok(None),
         _ => {
-            let reason = "the only one that takes save_url and load_url";
+            let reason = "only this mode uses save_url and load_url; set it, or remove them";
             Err(invalid("copy.restore", "snapshot", reason))
         }
     }

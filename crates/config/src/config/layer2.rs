@@ -32,7 +32,7 @@ pub(super) fn parse_sequencers(file: &ConfigFile) -> Result<Vec<LayerMember>, Co
             let key = parse_key(key)?;
             Some(LayerMember { name: name.to_owned(), key })
         });
-        let form = "`NAME KEY`, such as s0 and 64 hex digits";
+        let form = "expected `NAME KEY`, such as s0 and 64 hex digits";
         sequencer.ok_or_else(|| invalid("layer2", text.clone(), form))
     });
     let sequencers = sequencers.collect::<Result<Vec<_>, _>>()?;
@@ -40,15 +40,15 @@ pub(super) fn parse_sequencers(file: &ConfigFile) -> Result<Vec<LayerMember>, Co
         return Ok(sequencers);
     }
     if ChainRules::of_number(file.rules) != Some(ChainRules::V2) {
-        return Err(invalid("rules", file.rules.to_string(), "2, where the chain has a layer 2"));
+        return Err(invalid("rules", file.rules.to_string(), "layer 2 requires rules = 2"));
     }
     if let Some(entries) = file.instance.checkpoint_entries {
-        let reason = "none, where the chain has a layer 2: its instances are restored from the log";
+        let reason = "not allowed with layer 2, whose instances are restored from the log";
         return Err(invalid("copy.checkpoint_entries", entries.to_string(), reason));
     }
     if is_outside(&file.service) && file.service != PROGRAM {
-        let reason = "a service of the binary, or `program` (--run): sequencers must be able to \
-                      start their instances anew";
+        let reason = "layer 2 requires a service in the binary, or `program` (--run), because \
+                      sequencers must be able to restart their instances";
         return Err(invalid("service", file.service.clone(), reason));
     }
     // The list must be unchanged after a round trip through the policy's lines.
@@ -56,7 +56,7 @@ pub(super) fn parse_sequencers(file: &ConfigFile) -> Result<Vec<LayerMember>, Co
         Ok(parsed) if parsed == sequencers => Ok(sequencers),
         _ => {
             let reason =
-                "2 to 8 members, each with a name in lower case and a sound key of its own";
+                "expected 2 to 8 sequencers, each with its own lower-case name and valid key";
             Err(invalid("layer2", file.layer2.join(", "), reason))
         }
     }

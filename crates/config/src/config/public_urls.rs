@@ -10,7 +10,7 @@ pub(super) fn resolve(file: &ConfigFile) -> Result<Vec<PublicUrl>, ConfigError> 
         return Ok(default_urls(file));
     }
     let parse = |(i, url): (usize, &String)| {
-        let form = "http://HOST or https://HOST, with or without a port";
+        let form = "expected http://HOST or https://HOST, with an optional port";
         PublicUrl::parse(url).ok_or_else(|| invalid(format!("public_urls[{i}]"), url, form))
     };
     file.public_urls.iter().enumerate().map(parse).collect()
@@ -40,7 +40,7 @@ fn default_urls(file: &ConfigFile) -> Vec<PublicUrl> {
 pub(super) fn check_aliases(aliases: &[String]) -> Result<(), ConfigError> {
     for (i, alias) in aliases.iter().enumerate() {
         if alias.contains('@') || alias.parse::<http::uri::Authority>().is_err() {
-            return Err(invalid(format!("aliases[{i}]"), alias, "HOST or HOST:PORT"));
+            return Err(invalid(format!("aliases[{i}]"), alias, "expected HOST or HOST:PORT"));
         }
     }
     Ok(())
@@ -59,7 +59,7 @@ pub(super) fn check_origins(origins: &[String]) -> Result<(), ConfigError> {
     };
     match origins.iter().enumerate().find(|(_, origin)| *origin != "*" && !is_origin(origin)) {
         Some((i, origin)) => {
-            let form = "* or an origin as browsers send it, such as https://app.example";
+            let form = "expected * or an origin as browsers send it, such as https://app.example";
             Err(invalid(format!("cors_origins[{i}]"), origin, form))
         }
         None => Ok(()),

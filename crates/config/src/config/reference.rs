@@ -14,7 +14,8 @@ struct Section {
 
 struct Field {
     name: String,
-    kind: String,
+    /// The type as the page shows it, or `None` for a table.
+    kind: Option<&'static str>,
     docs: String,
     optional: bool,
 }
@@ -22,15 +23,17 @@ struct Field {
 /// Returns the text of the page.
 pub(super) fn reference() -> String {
     let mut text = "# Configuration reference\n\n\
-         `quorate.toml`, one file a replica, made by `quorate init`. Unknown fields are refused. \
-         This page is generated from the code: `QUORATE_UPDATE=1 cargo test -p quorate-config \
-         reference` writes it anew.\n"
+         `quorate init` writes one `quorate.toml` per replica. Unknown keys are errors. To \
+         regenerate this page from the code, run `QUORATE_UPDATE=1 cargo test -p quorate-config \
+         reference`.\n"
         .to_owned();
     for section in sections() {
         let _ = write!(text, "\n## {}\n\n", section.table);
         let (docs, fields) = parse_struct(section.source, section.name);
-        let _ = write!(text, "{docs}\n\n| field | type | default | meaning |\n|---|---|---|---|\n");
+        let _ = write!(text, "{docs}\n\n| key | type | default | meaning |\n|---|---|---|---|\n");
+        // Each table has its own section, so it needs no row.
         for Field { name, kind, docs, optional } in fields {
+            let Some(kind) = kind else { continue };
             let default = match section.defaults.get(&name) {
                 Some(value) => format!("`{value}`"),
                 None if optional => "none".to_owned(),
@@ -49,7 +52,7 @@ fn sections() -> Vec<Section> {
     const MEMBER: &str = include_str!("../member.rs");
     const LIMITS: &str = include_str!("../../../gateway/src/limits.rs");
     let root = "engine = \"pbft\"\nservice = \"kv\"\ndevelopment = false\naliases = []\n\
-                layer2 = []\nsequencers = []\npublic_urls = []\n\
+                rules = 1\nbootstrap = false\nlayer2 = []\nsequencers = []\npublic_urls = []\n\
                 cors_origins = [\"*\"]\n\
                 keys = \"keys\"\ndata = \"data\"\n";
     let none = toml::Table::new;
@@ -85,13 +88,12 @@ fn sections() -> Vec<Section> {
 /// Extracts a struct's doc comment and fields from its source.
 fn parse_struct(source: &str, name: &str) -> (String, Vec<Field>) {
     let head = format!("pub struct {name} {{");
-    let start = source.find(&head).unwrap_or_else(|| panic!("{name} is not there"));
+    let start = source.find(&head).unwrap_or_else(|| panic!("{name} is not in its source file"));
     let before: Vec<_> = source[..start].lines().rev().collect();
-    let mut docs: Vec<_> = before
-        .iter()
-        .take_while(|line| line.starts_with("///") || line.starts_with("#["))
-        .filter_map(|line| line.strip_prefix("///"))
-        .collect();
+    let is_header = |line: &&str| line.starts_with("///") || line.starts_with("#[");
+    let header: Vec<_> = before.into_iter().take_while(is_header).collect();
+    let has_defaults = header.iter().any(|line| line.ends_with(", default)]"));
+    let mut docs: Vec<_> = header.iter().filter_map(|line| line.strip_prefix("///")).collect();
     docs.reverse();
     let body = &source[start + head.len()..];
     let body = &body[..body.find("\n}").unwrap()];
@@ -109,6 +111,7 @@ fn parse_struct(source: &str, name: &str) -> (String, Vec<Field>) {
             let (name, kind) = field.trim_end_matches(',').split_once(": ").unwrap();
             let docs = field_docs.join(" ").replace('|', "\\|");
             let name = renamed.take().unwrap_or(name).to_owned();
+            optional |= has_defaults || kind.starts_with("Option<");
             fields.push(Field { name, kind: type_label(kind), docs, optional });
             field_docs.clear();
             optional = false;
@@ -117,31 +120,29 @@ fn parse_struct(source: &str, name: &str) -> (String, Vec<Field>) {
     (docs.iter().map(|doc| doc.trim()).collect::<Vec<_>>().join(" "), fields)
 }
 
-/// Returns the name that operators know a Rust type by.
-fn type_label(kind: &str) -> String {
-    match kind {
-        "u16" | "u32" | "u64" | "usize" | "Option<u64>" => "number",
-        "String" | "Option<String>" => "text",
-        "bool" => "true or false",
-        "RestoreMode" => "`fence`, `replay` or `snapshot`",
+/// Returns the name that the page gives a Rust type, or `None` for a table.
+fn type_label(kind: &str) -> Option<&'static str> {
+    Some(match kind {
+        "u16" | "u32" | "u64" | "usize" | "Option<u64>" => "integer",
+        "String" | "Option<String>" | "RestoreMode" => "string",
+        "bool" => "boolean",
         "PathBuf" | "Option<PathBuf>" => "path",
         "SocketAddr" => "IP:PORT",
-        "Vec<String>" => "list of texts",
-        "Vec<PathBuf>" => "list of paths",
-        "Vec<Allowance>" => "list of texts",
-        "Vec<MemberFile>" => "list of tables",
-        _ => "table",
-    }
-    .to_owned()
+        "Vec<String>" | "Vec<Allowance>" => "strings",
+        "Vec<PathBuf>" => "paths",
+        "Limits" | "Vec<MemberFile>" => return None,
+        table if table.contains("Table") => return None,
+        other => panic!("add a label for the type {other}"),
+    })
 }
 
 #[test]
 fn the_configuration_reference_matches_the_code() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/configuration.md");
     let text = reference();
     if std::env::var_os("QUORATE_UPDATE").is_some() {
         std::fs::write(path, &text).unwrap();
     }
     let written = std::fs::read_to_string(path).unwrap_or_default();
-    assert!(written == text, "docs/configuration.md is out of date; see its first lines");
+    assert!(written == text, "{path} is out of date; run this test with QUORATE_UPDATE=1");
 }

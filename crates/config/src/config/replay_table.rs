@@ -18,7 +18,7 @@ pub(super) fn policy_line(file: &ConfigFile, rules: ChainRules) -> Result<String
     for (field, given, max) in bounds {
         let Some(given) = given else { continue };
         if !file.development {
-            return Err(invalid(field, given.to_string(), "none, outside development clusters"));
+            return Err(invalid(field, given.to_string(), "allowed only in development clusters"));
         }
         if !(1..=max).contains(&given) {
             return Err(ConfigError::OutOfBounds { field, value: given, bounds: 1..=max });

@@ -39,13 +39,13 @@ fn with(path: &str, new: impl Into<toml::Value>) -> toml::Table {
             (_, toml::Value::Table(table)) => {
                 table.entry(part).or_insert_with(|| toml::Table::new().into())
             }
-            _ => panic!("{path} leads nowhere"),
+            _ => panic!("{path} does not exist"),
         };
     }
     *target = new.into();
     match root {
         toml::Value::Table(table) => table,
-        _ => panic!("{path} replaced everything"),
+        _ => panic!("{path} replaced the root table"),
     }
 }
 
@@ -76,7 +76,7 @@ fn a_reset_path_on_the_instance_is_reserved() {
     assert_eq!(Config::parse(&text, "/".into()).unwrap().file(), config.file());
     let instance = table["copy"].as_table_mut().unwrap();
     instance.insert("reset_url".to_owned(), "http://127.0.0.1:9001/reset".into());
-    assert!(load(&table).unwrap().instance().unwrap().own_paths.is_empty(), "another listener");
+    assert!(load(&table).unwrap().instance().unwrap().own_paths.is_empty(), "another port");
     assert!(load(&valid_table()).unwrap().instance().is_none());
 }
 
@@ -110,8 +110,7 @@ fn the_answer_rules_are_fixed_by_the_policy() {
     config.check_genesis(&config.policy().digest()).unwrap();
     let error = config.check_genesis(&plain.policy().digest()).unwrap_err();
     assert_eq!(error.code(), "config-answers-differ");
-    let expected =
-        "answers: nothing; [copy] says: not-covered field cache-control, not-covered field";
+    let expected = "says: nothing; [copy] says: not-covered field cache-control, not-covered field";
     assert!(error.to_string().contains(expected), "{error}");
     let error = plain.check_genesis(&config.policy().digest()).unwrap_err();
     assert_eq!(error.code(), "config-policy-differs");
@@ -129,7 +128,7 @@ fn the_answer_rules_are_fixed_by_the_policy() {
     assert_eq!(code(plain.policy().text()), "config-answers-differ");
     let more = format!("# quorate-answers/1 not-covered json-spelling\n{}", config.policy().text());
     let error = load_with(&more).unwrap_err().to_string();
-    assert!(error.contains("answers: not-covered json-spelling, not-covered field"), "{error}");
+    assert!(error.contains("policy says: not-covered json-spelling, not-covered field"), "{error}");
     assert_eq!(
         code(&format!("# quorate-answers/2 x\n{}", plain.policy().text())),
         "policy-answers"
@@ -159,7 +158,7 @@ fn a_configuration_round_trips() {
     let config = load(&valid_table()).unwrap();
     let text = toml::to_string(config.file()).unwrap();
     assert_eq!(Config::parse(&text, "/".into()).unwrap().file(), config.file());
-    assert!(!text.contains("[limits]"), "defaults need no lines: {text}");
+    assert!(!text.contains("[limits]"), "defaults must be omitted: {text}");
 }
 
 #[test]
@@ -213,14 +212,14 @@ fn each_mistake_has_its_code() {
         ("config-value", with("service", "http://127.0.0.1:9000/api"), "http://HOST:PORT"),
         ("config-value", with("copy.canonical_json", true), "`program` or a URL"),
         ("config-value", with("service", "program"), "command line"),
-        ("config-value", with_instance("run", "flask run"), "where [copy] has `run`"),
+        ("config-value", with_instance("run", "flask run"), "if [copy] has `run`"),
         ("config-value", with_instance("restore", "replay"), "exactly one"),
         ("config-value", with_instance("reset_url", "http://127.0.0.1:9000/reset"), "restore"),
         ("config-value", with_instance("response_fields", vec!["X-A"]), "lower case"),
-        ("config-value", with_instance("request_fields", vec!["accept"]), "not covered otherwise"),
+        ("config-value", with_instance("request_fields", vec!["accept"]), "already covered"),
         ("config-value", with_instance("volatile_fields", vec!["date"]), "date"),
         ("config-value", with_instance("restore", "snapshot"), "save_url and load_url"),
-        ("config-value", with_instance("save_url", "http://127.0.0.1:9000/save"), "the only one"),
+        ("config-value", with_instance("save_url", "http://127.0.0.1:9000/save"), "only this mode"),
         ("config-out-of-bounds", with_instance("snapshot_entries", 0), "snapshot_entries"),
         ("config-syntax", with_instance("restore", "pray"), "pray"),
         ("config-out-of-bounds", with_instance("call_timeout_ms", 1), "call_timeout_ms"),

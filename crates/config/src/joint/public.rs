@@ -65,7 +65,7 @@ impl PublicMember {
 
     /// Returns the file's text.
     pub(super) fn text(&self) -> String {
-        let header = "# What other organisations need to set up a cluster with this one.\n\
+        let header = "# Send this file to the organisations that set up a cluster with you.\n\
                     # Nothing here is secret.\n";
         // Serialising these plain fields cannot fail. Every member would refuse an empty file.
         format!("{header}{}", toml::to_string(self).unwrap_or_default())
@@ -98,7 +98,7 @@ impl PublicMember {
     pub(super) fn check(&self, path: &Path) -> Result<(), JointSetupError> {
         let invalid = |reason: String| JointSetupError::File { path: path.to_owned(), reason };
         if self.port == 0 || self.port > u16::MAX - 2 * PORT_STEP {
-            return Err(invalid(format!("port = {}: two more lie above it, by 200", self.port)));
+            return Err(invalid(format!("port = {}: expected a port from 1 to 65335", self.port)));
         }
         let entry = self.to_entry(0, "");
         parse_members(&[entry]).map(drop).map_err(|error| match error {

@@ -193,5 +193,8 @@ fn invalid_member_files_are_refused_with_a_specific_error() {
     std::fs::write(&file, original.replace("d.example:7600", "d.example")).unwrap();
     let error = organisations.join("a", &["a", "b", "c", "d"]).unwrap_err().to_string();
     assert!(error.contains("d/member.toml") && error.contains("address"), "{error}");
-    assert!(!organisations.dir("a").join("keys").join(CLUSTER_FILE).exists(), "nothing was used");
+    assert!(
+        !organisations.dir("a").join("keys").join(CLUSTER_FILE).exists(),
+        "the keys are still unused"
+    );
 }

@@ -75,13 +75,13 @@ fn a_hundred_writes_and_a_root_of_a_million_items_slow() {
         items.map(|(key, value)| key.len() + value.len()).sum::<usize>()
     });
     println!("a million items of 512 bytes: filled in {fill_time:?}, first root {root_time:?}");
-    println!("memory an item beside key and value: {overhead} bytes");
+    println!("memory per item besides key and value: {overhead} bytes");
     println!("a read: {:?}", read_time / 100_000);
     println!(
         "100 writes and the root: {without_snapshot:?}, with a snapshot taken before: {with_snapshot:?}"
     );
     println!("all chunks: {chunk_time:?}");
     assert_eq!((state.len() as u64, bytes as u64), (ITEMS, state.bytes()));
-    assert!(overhead < 400, "{overhead} bytes an item");
+    assert!(overhead < 400, "{overhead} bytes per item");
     assert!(with_snapshot < Duration::from_millis(100), "{with_snapshot:?}");
 }
