@@ -42,6 +42,7 @@ use serde::{Deserialize, Serialize};
 use std::{
     fmt,
     net::SocketAddr,
+    ops::RangeInclusive,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -101,7 +102,7 @@ pub struct ConfigFile {
     /// Each `HOST[:PORT]` that the gateway accepts besides `name`. Any other gets 421.
     #[serde(default)]
     pub aliases: Vec<String>,
-    /// The URLs that clients use, the main one first. The service sees the client's in `Host`,
+    /// The URLs that clients use, the main one first. The service sees the one used in `Host`,
     /// `Forwarded` and `X-Forwarded-*`. Empty means `name` and the members' gateways. Shared.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub public_urls: Vec<String>,
@@ -110,15 +111,12 @@ pub struct ConfigFile {
     #[serde(default = "default_cors_origins")]
     pub cors_origins: Vec<String>,
     /// The user that runs the trusted counter. A replica that is not root uses `sudo`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counter_user: Option<String>,
     /// The socket of a standalone counter (`quorate counter --socket`). The replica then starts
     /// none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counter_socket: Option<PathBuf>,
     /// The counter's identity key (`quorate keygen --counter`). Only the counter's user should be
     /// able to read it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counter_identity: Option<PathBuf>,
     /// All counters' public identity keys in hex, in member order. Without them, a replica can fake
     /// its counter. Shared.
@@ -131,12 +129,10 @@ pub struct ConfigFile {
     #[serde(default = "default_data")]
     pub data: PathBuf,
     /// A policy file, which must equal the policy that this configuration produces.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<PathBuf>,
     /// The listen addresses.
     pub listen: ListenTable,
     /// The gateway's certificate.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsTable>,
     /// The settings for ordering requests.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -203,11 +199,9 @@ pub struct OrderingTable {
     pub view_timeout_ms: u64,
     /// Development only: for how many entries an idempotency key is remembered, up to the usual
     /// 600,000. It changes the policy, so set it before the first start and omit `policy`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_window: Option<u64>,
     /// Like `key_window`: how many signed requests the replay table holds, up to the usual
     /// 1,048,576.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay_table_max: Option<u64>,
 }
 
@@ -348,17 +342,9 @@ impl Config {
         if *expected == self.policy.digest() {
             return Ok(());
         }
-        let no_rules = AnswerRules::default();
-        let plain_policy = build_policy(
-            &self.file,
-            self.chain,
-            self.rules,
-            self.committee,
-            &self.members,
-            &no_rules,
-            &self.layer2,
-        )?;
-        let answers = (plain_policy.digest() == *expected).then_some(&no_rules);
+        let (text, no_rules) = (self.policy.text(), AnswerRules::default());
+        let plain = text.strip_prefix(&self.file.instance.answers().policy_lines()).unwrap_or(text);
+        let answers = (sha256(plain.as_bytes()) == *expected).then_some(&no_rules);
         Err(self.mismatch_error("entry 0 of the log".to_owned(), expected, answers))
     }
 
@@ -442,17 +428,13 @@ impl Config {
         // `parse_members` has refused any number of members that does not fit.
         let n = u16::try_from(members.len()).unwrap_or(u16::MAX);
         let committee = Committee::new(n, engine.fault_model()).map_err(ConfigError::Quorum)?;
-        let bounds = 4..=window_max(n).min(counter::window_max(engine));
-        if !bounds.contains(&file.ordering.window) {
-            let (field, value) = ("ordering.window", file.ordering.window);
-            return Err(ConfigError::OutOfBounds { field, value, bounds });
-        }
+        let window_max = window_max(n).min(counter::window_max(engine));
+        check_range("ordering.window", file.ordering.window, 4..=window_max)?;
         if !committee.contains(ReplicaId(file.replica)) {
             return Err(ConfigError::NotAMember(file.replica));
         }
-        let answers = file.instance.answers();
         let layer2 = layer2::parse_sequencers(&file)?;
-        let policy = build_policy(&file, chain, rules, committee, &members, &answers, &layer2)?;
+        let policy = build_policy(&file, chain, rules, committee, &members, &layer2)?;
         Ok(Self {
             counter_identities: counter::parse_identities(&file, engine)?,
             file,
@@ -654,13 +636,12 @@ pub(crate) fn without_port(authority: &str) -> &str {
 
 /// Builds a cluster's flat policy, with comment lines for the answer rules, the chain's rules,
 /// layer 2 and the replay table.
-pub(crate) fn build_policy(
+fn build_policy(
     file: &ConfigFile,
     chain: Chain,
     rules: ChainRules,
     committee: Committee,
     members: &[Member],
-    answers: &AnswerRules,
     layer2: &[LayerMember],
 ) -> Result<Policy, ConfigError> {
     let origin = Origin { name: file.name.clone(), chain, model: committee.model() };
@@ -668,7 +649,8 @@ pub(crate) fn build_policy(
         .iter()
         .map(|member| (member.name.clone(), member.keys.cosign, member.keys.log))
         .collect();
-    let comments = answers.policy_lines() + rules.policy_line() + &layer_lines(layer2);
+    let comments =
+        file.instance.answers().policy_lines() + rules.policy_line() + &layer_lines(layer2);
     let comments = comments + &replay_table::policy_line(file, rules)?;
     let text = comments + &flat_policy(&origin, &keys, committee.quorum());
     Policy::parse(&text).map_err(|error| ConfigError::Policy(error.to_string()))
@@ -683,7 +665,7 @@ pub(crate) fn invalid(
 }
 
 /// Checks that `name` is a lower-case host name with an optional port.
-pub(crate) fn check_name(name: &str) -> Result<(), ConfigError> {
+fn check_name(name: &str) -> Result<(), ConfigError> {
     let is_allowed = |byte: u8| {
         byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'.' | b':')
     };
@@ -753,10 +735,16 @@ fn check_bounds(file: &ConfigFile) -> Result<(), ConfigError> {
         ("limits.streams_max", u64::from(limits.streams_max), 1..=65_536),
         ("limits.inline_proof_bytes_max", to_u64(limits.inline_proof_bytes_max), 0..=64 << 10),
     ];
-    for (field, value, bounds) in checks {
-        if !bounds.contains(&value) {
-            return Err(ConfigError::OutOfBounds { field, value, bounds });
-        }
+    checks.into_iter().try_for_each(|(field, value, bounds)| check_range(field, value, bounds))
+}
+
+fn check_range(
+    field: &'static str,
+    value: u64,
+    bounds: RangeInclusive<u64>,
+) -> Result<(), ConfigError> {
+    if !bounds.contains(&value) {
+        return Err(ConfigError::OutOfBounds { field, value, bounds });
     }
     Ok(())
 }

@@ -198,14 +198,10 @@ impl InitError {
             Self::Key(error) => error.code(),
             Self::Ledger(error) => error.code(),
             Self::Write { path, source } => {
-                DiskError::from_io("write", &path.to_string_lossy(), clone_kind(source)).code()
+                DiskError::from_io("write", &path.to_string_lossy(), source.kind().into()).code()
             }
         }
     }
-}
-
-fn clone_kind(error: &io::Error) -> io::Error {
-    error.kind().into()
 }
 
 /// Creates a cluster's files. It never overwrites a file.
@@ -277,12 +273,11 @@ pub(crate) fn copy_program(plan: &Plan, folder: &Path) -> Result<(), InitError> 
 }
 
 fn check_plan(plan: &Plan) -> Result<Vec<String>, InitError> {
-    let ports = InitError::Ports { replicas: plan.replicas, port: plan.port };
     // CometBFT needs one more port, above that of the links.
     let steps = if plan.engine == EngineKind::CometBft.name() { 3 } else { 2 };
     let last = u32::from(plan.port) + steps * u32::from(PORT_STEP) + u32::from(plan.replicas);
     if plan.port == 0 || plan.replicas > PORT_STEP || last > 1 << 16 {
-        return Err(ports);
+        return Err(InitError::Ports { replicas: plan.replicas, port: plan.port });
     }
     let n = usize::from(plan.replicas);
     let hosts = match &plan.hosts[..] {
@@ -295,13 +290,8 @@ fn check_plan(plan: &Plan) -> Result<Vec<String>, InitError> {
     if plan.replicas > 1 && is_external && !plan.service.contains(NUMBER) {
         return Err(InitError::OneInstance(plan.service.clone()));
     }
-    recover_staging(&plan.dir)?;
-    let parts = (0..plan.replicas).map(|i| plan.dir.join(ReplicaId(i).to_string()));
-    for path in parts.chain([plan.dir.join(POLICY_FILE)]) {
-        if path.symlink_metadata().is_ok() {
-            return Err(InitError::Exists(path));
-        }
-    }
+    let names = (0..plan.replicas).map(|i| ReplicaId(i).to_string());
+    check_absent(&plan.dir, names.chain([POLICY_FILE.to_owned()]))?;
     Ok(hosts)
 }
 
@@ -497,8 +487,17 @@ pub(crate) fn begin_staging(dir: &Path) -> Result<Staging, InitError> {
     Staging::begin(dir, STAGING).map_err(unwritable(dir))
 }
 
-pub(crate) fn recover_staging(dir: &Path) -> Result<(), InitError> {
-    Staging::settle(dir, STAGING).map_err(unwritable(dir))
+/// Checks that `dir` has none of these files, after cleaning up any interrupted run.
+pub(crate) fn check_absent(
+    dir: &Path,
+    names: impl IntoIterator<Item = impl AsRef<Path>>,
+) -> Result<(), InitError> {
+    Staging::settle(dir, STAGING).map_err(unwritable(dir))?;
+    let mut paths = names.into_iter().map(|name| dir.join(name));
+    match paths.find(|path| path.symlink_metadata().is_ok()) {
+        Some(path) => Err(InitError::Exists(path)),
+        None => Ok(()),
+    }
 }
 
 pub(crate) fn commit_staging(staging: Staging, dir: &Path) -> Result<(), InitError> {

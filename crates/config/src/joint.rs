@@ -25,7 +25,7 @@ use crate::{
     config::{Config, ConfigFile, VOTED_FILE},
     init::{
         InitError, NewCluster, POLICY_FILE, PORT_STEP, PROGRAM_DIR, Plan, begin_staging,
-        commit_staging, config_file, config_text, copy_program, recover_staging, write_new,
+        check_absent, commit_staging, config_file, config_text, copy_program, write_new,
     },
     secrets::Secrets,
     settings::{Difference, SharedSettings},
@@ -145,13 +145,8 @@ pub fn new_member(member: &NewMember) -> Result<PathBuf, InitError> {
     if member.port == 0 || member.port > u16::MAX - 2 * PORT_STEP {
         return Err(InitError::Ports { replicas: 1, port: member.port });
     }
-    let (keys, path) = (member.dir.join("keys"), member.dir.join(MEMBER_FILE));
-    recover_staging(&member.dir)?;
-    for existing in [&keys, &path, &member.dir.join("quorate.toml")] {
-        if existing.symlink_metadata().is_ok() {
-            return Err(InitError::Exists(existing.clone()));
-        }
-    }
+    check_absent(&member.dir, ["keys", MEMBER_FILE, "quorate.toml"])?;
+    let path = member.dir.join(MEMBER_FILE);
     let secrets = Secrets::generate()?;
     let public = PublicMember::new(member, &secrets, since_epoch());
     public.check(&path)?;
@@ -243,19 +238,13 @@ fn bind_keys(plan: &Plan, keys: &Path, agreement: &str) -> Result<(), InitError>
     // A newer member file also changes `genesis_ms`, so another difference explains more.
     let differences = parse(&recorded).differences(&parse(agreement));
     let specific = differences.iter().find(|entry| entry.field != "genesis_ms");
-    match specific.or(differences.first()) {
-        None => Ok(()),
-        Some(Difference { field, ours, theirs }) => {
-            let display = |value: &Option<String>| value.clone().unwrap_or("not set".to_owned());
-            let difference = format!("`{field}` is {}, not {}", display(ours), display(theirs));
-            Err(JointSetupError::KeysInUse {
-                path: keys.to_owned(),
-                difference,
-                advice: advice(plan),
-            }
-            .into())
-        }
-    }
+    let Some(Difference { field, ours, theirs }) = specific.or(differences.first()) else {
+        return Ok(());
+    };
+    let display = |value: &Option<String>| value.clone().unwrap_or("not set".to_owned());
+    let difference = format!("`{field}` is {}, not {}", display(ours), display(theirs));
+    let advice = advice(plan);
+    Err(JointSetupError::KeysInUse { path: keys.to_owned(), difference, advice }.into())
 }
 
 /// Explains how to set up a different cluster. If the keys have never voted, it is enough to undo

@@ -19,7 +19,6 @@ pub struct MemberFile {
     /// Its gateway's URL.
     pub gateway: String,
     /// Its operations URL, in development clusters only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operations: Option<String>,
     /// Its public vote key. Each key is 64 hex digits.
     pub vote: String,
@@ -30,7 +29,6 @@ pub struct MemberFile {
     /// Its public TLS key.
     pub tls: String,
     /// The SHA-256 of its share of the common secret, in hex. Older clusters have none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub share: Option<String>,
 }
 
@@ -119,6 +117,7 @@ fn parse_member(file: &MemberFile) -> Result<Member, ConfigError> {
     let url = |field: &str, text: &str| {
         parse_url(text).ok_or_else(|| invalid(path(field), text, "expected http://HOST[:PORT]"))
     };
+    let share = |text| key("share", text).map(|hash| Digest(hash.0));
     Ok(Member {
         id: ReplicaId(file.id),
         name: file.name.clone(),
@@ -131,22 +130,12 @@ fn parse_member(file: &MemberFile) -> Result<Member, ConfigError> {
             log: key("log", &file.log)?,
             tls: key("tls", &file.tls)?,
         },
-        share: file
-            .share
-            .as_deref()
-            .map(|text| key("share", text))
-            .transpose()?
-            .map(|hash| Digest(hash.0)),
+        share: file.share.as_deref().map(share).transpose()?,
     })
 }
 
 pub(crate) fn parse_key(text: &str) -> Option<PublicKey> {
-    let digit = |byte: u8| match byte {
-        b'0'..=b'9' => Some(byte - b'0'),
-        b'a'..=b'f' => Some(byte - b'a' + 10),
-        b'A'..=b'F' => Some(byte - b'A' + 10),
-        _ => None,
-    };
+    let digit = |byte: u8| u8::try_from(char::from(byte).to_digit(16)?).ok();
     let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
     let bytes: Option<Vec<u8>> =
         pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect();

@@ -9,7 +9,10 @@
 //! connect to old ones.
 
 use crate::config::{ConfigFile, is_outside};
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 /// The settings that affect only performance. They should be equal too, but may differ while
 /// operators change them one replica at a time.
@@ -152,9 +155,7 @@ impl SharedSettings {
 
     /// Returns the fields that differ, sorted by name.
     pub fn differences(&self, theirs: &Self) -> Vec<Difference> {
-        let mut fields: Vec<&String> = self.0.keys().chain(theirs.0.keys()).collect();
-        fields.sort_unstable();
-        fields.dedup();
+        let fields: BTreeSet<&String> = self.0.keys().chain(theirs.0.keys()).collect();
         let difference = |field: &String| Difference {
             field: field.clone(),
             ours: self.0.get(field).cloned(),

@@ -25,7 +25,7 @@
 use crate::{Service, State, context::Context};
 use quorate_types::{Request, Response};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use std::{collections::BTreeMap, fmt::Write as _};
+use std::collections::BTreeMap;
 
 /// The shopping cart service. It keeps all its data in the context's state.
 #[derive(Clone, Copy, Debug, Default)]
@@ -116,12 +116,7 @@ impl<'a> Operation<'a> {
 }
 
 fn open(cx: &mut Context<'_>) -> Response {
-    let random = cx.rng().bytes::<16>();
-    let session = random.iter().fold(String::new(), |mut text, byte| {
-        // Writing to a string cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    });
+    let session = format!("{:032x}", u128::from_be_bytes(cx.rng().bytes()));
     save(cx.state(), &session_key(&session), &BTreeMap::<String, u64>::new());
     let location = format!("/cart/sessions/{session}");
     json(201, &serde_json::json!({ "session": session })).with_field("location", location)

@@ -16,7 +16,7 @@
 //!   `If-None-Match` that matches (`*` matches any value) gets 304 for `GET` and `HEAD`, and 412
 //!   otherwise. Both headers take lists, and `If-Match` uses strong comparison.
 //! - **`cas`** (compare and set) takes exactly `{"expect":E,"set":S}`. Each is a string, or `null`
-//!   for no value. If the value equals `E` byte for byte, it becomes `S`, without a content type.
+//!   for no value. If the value equals `E` byte for byte, it becomes `S`, with no `Content-Type`.
 //!   The 200 has an `ETag` even if no value remains. If the actual value is not UTF-8, the 409
 //!   replaces invalid bytes with U+FFFD and adds `"utf8":false`.
 //! - **Errors** are problem documents: `not-found`, `method-not-allowed`, `key-encoding`,
@@ -157,8 +157,8 @@ fn compare_and_set(
     Ok(response_with_etag(200, write_index))
 }
 
-/// A stored value. Its encoding is the index (8 bytes), the content type's length (4 bytes), the
-/// content type and the body. Numbers are big-endian.
+/// A stored value. Its encoding is the index (8 bytes), the length of `content_type` (4 bytes),
+/// `content_type` and `body`. Numbers are big-endian.
 struct Value {
     write_index: Index,
     /// The `Content-Type` of the `PUT`, or empty if it had none.
@@ -185,10 +185,6 @@ impl Value {
         let index = self.write_index.0.to_be_bytes();
         let stored = [&index, &length[..], self.content_type.as_bytes(), &self.body].concat();
         cx.state().put(key, stored);
-    }
-
-    fn etag(&self) -> String {
-        etag(self.write_index)
     }
 }
 
@@ -249,7 +245,7 @@ fn strip_weak_prefix(tag: &str) -> &str {
 fn matches_etag(tags: &str, current: Option<&Value>, normalise: impl Fn(&str) -> &str) -> bool {
     let Some(current) = current else { return false };
     let tags = tags.trim();
-    tags == "*" || tags.split(',').any(|tag| normalise(tag.trim()) == current.etag())
+    tags == "*" || tags.split(',').any(|tag| normalise(tag.trim()) == etag(current.write_index))
 }
 
 fn etag(write_index: Index) -> String {

@@ -104,7 +104,8 @@ fn item_size(key: &[u8], value: &Bytes) -> usize {
 
 /// Builds the page that begins at `from`. The state's hashes must be up to date.
 pub(crate) fn build_page(state: &State, from: Cursor, bytes_max: usize) -> Option<Page> {
-    let first = state.bucket(from.bucket);
+    let mut items = Vec::new();
+    state.items_in(from.bucket, 0, &mut items);
     let skipped = usize::try_from(from.item).ok()?;
     let count_fitting = |items: &[(&[u8], &Bytes)]| {
         let bytes = items.iter().scan(0_usize, |sum, (key, value)| {
@@ -113,25 +114,19 @@ pub(crate) fn build_page(state: &State, from: Cursor, bytes_max: usize) -> Optio
         });
         bytes.take_while(|&sum| sum <= bytes_max).count()
     };
-    let is_whole = skipped == 0 && count_fitting(&first) == first.len();
+    let is_whole = skipped == 0 && count_fitting(&items) == items.len();
     if !is_whole {
-        let rest = first.get(skipped..).filter(|rest| !rest.is_empty())?;
+        let rest = items.get(skipped..).filter(|rest| !rest.is_empty())?;
         let count = count_fitting(rest).max(1);
         let record = |(key, value): (&[u8], Digest)| (Bytes::copy_from_slice(key), value);
         let mut records = state.records(from.bucket).map(record);
         let before = records.by_ref().take(skipped).collect();
         let after = records.skip(count).collect();
         let path = state.path(from.bucket, 0);
-        return Some(Page {
-            levels: 0,
-            before,
-            items: to_owned_items(&rest[..count]),
-            after,
-            path,
-        });
+        let items = to_owned_items(&rest[..count]);
+        return Some(Page { levels: 0, before, items, after, path });
     }
     let mut levels = 0;
-    let mut items = first;
     // Double the subtree while it is a left child and all of its parent fits.
     while levels < HEIGHT as u32 && u32::from(from.bucket) % (2 << levels) == 0 {
         let right = u16::try_from(u32::from(from.bucket) + (1 << levels)).ok()?;
@@ -145,13 +140,8 @@ pub(crate) fn build_page(state: &State, from: Cursor, bytes_max: usize) -> Optio
     }
     let path = state.path(from.bucket, levels as usize);
     let levels = u8::try_from(levels).ok()?;
-    Some(Page {
-        levels,
-        before: Vec::new(),
-        items: to_owned_items(&items),
-        after: Vec::new(),
-        path,
-    })
+    let items = to_owned_items(&items);
+    Some(Page { levels, before: Vec::new(), items, after: Vec::new(), path })
 }
 
 fn to_owned_items(items: &[(&[u8], &Bytes)]) -> Vec<(Bytes, Bytes)> {

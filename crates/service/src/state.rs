@@ -131,15 +131,6 @@ impl State {
         page::build_page(&state, from, bytes_max)
     }
 
-    /// Returns the items of a bucket, in order.
-    pub(crate) fn bucket(&self, bucket: u16) -> Vec<Item<'_>> {
-        let mut items = Vec::new();
-        if let Some(bucket) = self.root.bucket(bucket) {
-            bucket.items(&mut items);
-        }
-        items
-    }
-
     /// Appends the items of the subtree of height `levels` that begins at `bucket`.
     pub(crate) fn items_in<'a>(&'a self, bucket: u16, levels: usize, out: &mut Vec<Item<'a>>) {
         self.root.items_in(bucket, levels, out);

@@ -132,12 +132,6 @@ fn engine_names() -> String {
     EngineKind::ALL.map(EngineKind::name).join(", ")
 }
 
-impl From<AnswerRulesError> for ConfigError {
-    fn from(error: AnswerRulesError) -> Self {
-        Self::AnswerRules(error)
-    }
-}
-
 impl ConfigError {
     /// Returns the stable code for `quorate explain`.
     #[must_use]
@@ -145,7 +139,7 @@ impl ConfigError {
         match self {
             Self::Unreadable { .. } => "config-unreadable",
             Self::Syntax(_) => "config-syntax",
-            Self::Value { .. } => "config-value",
+            Self::Value { .. } | Self::AnswerRules(_) => "config-value",
             Self::OutOfBounds { .. } => "config-out-of-bounds",
             Self::DuplicateId(_) => "config-duplicate-id",
             Self::MissingId(_) => "config-missing-id",
@@ -158,7 +152,6 @@ impl ConfigError {
             Self::UnknownService { .. } => "config-unknown-service",
             Self::NotForDevelopment(_) => "config-not-for-development",
             Self::Policy(_) => "config-policy",
-            Self::AnswerRules(_) => "config-value",
             Self::PolicyAnswers { error, .. } => error.code(),
             Self::PolicyRules { error, .. } => error.code(),
             Self::AnswersDiffer { .. } => "config-answers-differ",

@@ -9,7 +9,6 @@ use quorate_host::{
     agreed::Agreed,
     program::{Allowance, Exceptions, Kernel, ProgramPlan, Readiness},
 };
-use quorate_service::Elsewhere;
 use serde::{Deserialize, Serialize};
 use std::{
     fs, io,
@@ -38,23 +37,18 @@ pub const PROGRAM: &str = "program";
 pub struct InstanceTable {
     /// The command that starts the program. `{port}` (also `$PORT`) is its port, `{i}` the
     /// replica's id, and `{dir}` its working folder.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<String>,
     /// The folder that is copied into the empty working folder at each start.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<PathBuf>,
     /// How long the program may take to listen: 100 ms to 1 hour. Also the longest wait before
     /// retrying a replay that differed.
     pub start_timeout_ms: u64,
     /// Text that the program prints when it is ready. Requests wait for it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready_output: Option<String>,
     /// How long requests wait after each start: up to 1 hour.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_wait_ms: Option<u64>,
     /// The log entries between checkpoints, at least 10. A checkpoint restarts the program from its
     /// files, which must hold all its state. Earlier requests can then be pruned. Shared.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint_entries: Option<u64>,
     /// Extra paths that the [sandbox](sandbox.md) lets the program read or connect to. Replicas'
     /// keys and data stay closed.
@@ -71,16 +65,13 @@ pub struct InstanceTable {
     /// requests.
     pub restore: RestoreMode,
     /// A POST to this `http://` URL resets the instance.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reset_url: Option<String>,
     /// A program and its arguments that reset the instance instead. It runs in this file's folder.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reset_command: Vec<String>,
     /// With `snapshot`: a GET of this URL returns the state.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub save_url: Option<String>,
     /// With `snapshot`: a PUT to this URL loads a state.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load_url: Option<String>,
     /// The log entries between saved states, at least 1.
     pub snapshot_entries: u64,
@@ -179,7 +170,6 @@ pub struct InstancePlan {
     /// How the replica takes snapshots of the instance, if it does.
     pub saves: Option<SavePlan>,
     pub(crate) call_timeout: Duration,
-    pub(crate) service: Elsewhere,
     /// The parts of the instance's responses that proofs cover.
     pub answers: AnswerRules,
     /// The instance's paths that only this replica may call.
@@ -214,10 +204,9 @@ pub(super) fn instance_plan(
         let reason = "[copy] is allowed only if `service` is `program` or a URL";
         return if is_default { Ok(None) } else { Err(invalid("service", &file.service, reason)) };
     }
-    let is_program = file.service == PROGRAM;
     let answers = table.answers();
-    answers.check()?;
-    let (endpoint, reset, snapshots) = if is_program {
+    answers.check().map_err(ConfigError::AnswerRules)?;
+    let (endpoint, reset, snapshots) = if file.service == PROGRAM {
         // The endpoint is a placeholder, because the program gets a new port at each start.
         let program = Box::new(program_plan(file, folder)?);
         (parse_endpoint("http://127.0.0.1:1")?, Some(Reset::Program(program)), None)
@@ -249,10 +238,6 @@ pub(super) fn instance_plan(
         reset,
         saves: snapshots,
         call_timeout: Duration::from_millis(table.call_timeout_ms),
-        service: Elsewhere {
-            request_fields: answers.request_fields.clone(),
-            response_fields: answers.response_fields.clone(),
-        },
         answers,
         own_paths: reserved_paths,
     }))

@@ -52,12 +52,9 @@ pub(super) fn parse_sequencers(file: &ConfigFile) -> Result<Vec<LayerMember>, Co
         return Err(invalid("service", file.service.clone(), reason));
     }
     // The list must be unchanged after a round trip through the policy's lines.
-    match layer_members(&layer_lines(&sequencers)) {
-        Ok(parsed) if parsed == sequencers => Ok(sequencers),
-        _ => {
-            let reason =
-                "expected 2 to 8 sequencers, each with its own lower-case name and valid key";
-            Err(invalid("layer2", file.layer2.join(", "), reason))
-        }
+    if !layer_members(&layer_lines(&sequencers)).is_ok_and(|parsed| parsed == sequencers) {
+        let reason = "expected 2 to 8 sequencers, each with its own lower-case name and valid key";
+        return Err(invalid("layer2", file.layer2.join(", "), reason));
     }
+    Ok(sequencers)
 }

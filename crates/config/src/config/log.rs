@@ -1,6 +1,6 @@
 //! Defines and checks `[log]`, the settings for pruning.
 
-use super::ConfigError;
+use super::{ConfigError, check_range};
 use quorate_replica::Limits;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -13,22 +13,17 @@ const KEEP_BLOCKS_DEFAULT: u64 = 10_000;
 #[serde(deny_unknown_fields, default)]
 pub struct LogTable {
     /// How many days to keep them: 1 to 100,000.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_days: Option<u64>,
     /// Their maximum total size, at least 64 KiB. The oldest are pruned first.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_bytes: Option<u64>,
     /// A folder, preferably on another disk, that receives them before pruning. `quorate audit` and
     /// `quorate verify` read it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<PathBuf>,
     /// How many recent entries are never pruned. The default and, outside development, the minimum
     /// is as many as retries may need.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_entries: Option<u64>,
     /// How many blocks CometBFT keeps below the last certified one: at least 4, by default 10,000.
     /// A replica that misses more rejoins without them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_blocks: Option<u64>,
 }
 
@@ -54,8 +49,8 @@ impl LogTable {
             ("log.keep_blocks", self.keep_blocks, 4..=1 << 60),
         ];
         for (field, value, bounds) in checks {
-            if let Some(value) = value.filter(|value| !bounds.contains(value)) {
-                return Err(ConfigError::OutOfBounds { field, value, bounds });
+            if let Some(value) = value {
+                check_range(field, value, bounds)?;
             }
         }
         Ok(())

@@ -1,28 +1,22 @@
 //! Checks `ordering.key_window` and `ordering.replay_table_max`, which are part of the policy.
 
-use super::{ConfigError, ConfigFile, invalid};
+use super::{ConfigError, ConfigFile, check_range, invalid};
 use quorate_proof::{ChainRules, Policy};
 use quorate_replica::{Limits, replay::StatedBounds};
 
 /// Returns the policy's line for these bounds, or an empty string if neither is set.
 pub(super) fn policy_line(file: &ConfigFile, rules: ChainRules) -> Result<String, ConfigError> {
-    let defaults = Limits::of(rules);
+    let Limits { replay_window, replay_signed_max, .. } = Limits::of(rules);
     let bounds = [
-        ("ordering.key_window", file.ordering.key_window, defaults.replay_window),
-        (
-            "ordering.replay_table_max",
-            file.ordering.replay_table_max,
-            defaults.replay_signed_max as _,
-        ),
+        ("ordering.key_window", file.ordering.key_window, replay_window),
+        ("ordering.replay_table_max", file.ordering.replay_table_max, replay_signed_max as u64),
     ];
     for (field, given, max) in bounds {
         let Some(given) = given else { continue };
         if !file.development {
             return Err(invalid(field, given.to_string(), "allowed only in development clusters"));
         }
-        if !(1..=max).contains(&given) {
-            return Err(ConfigError::OutOfBounds { field, value: given, bounds: 1..=max });
-        }
+        check_range(field, given, 1..=max)?;
     }
     if bounds.iter().all(|(_, given, _)| given.is_none()) {
         return Ok(String::new());
@@ -34,15 +28,12 @@ pub(super) fn policy_line(file: &ConfigFile, rules: ChainRules) -> Result<String
 /// Returns the limits of a chain with this policy and these rules.
 #[must_use]
 pub fn chain_limits(policy: &Policy, rules: ChainRules) -> Limits {
-    let defaults = Limits::of(rules);
-    match StatedBounds::parse(policy.text()) {
-        Some(stated) => Limits {
-            replay_window: stated.window,
-            replay_signed_max: stated.signed_max,
-            ..defaults
-        },
-        None => defaults,
+    let mut limits = Limits::of(rules);
+    if let Some(stated) = StatedBounds::parse(policy.text()) {
+        limits.replay_window = stated.window;
+        limits.replay_signed_max = stated.signed_max;
     }
+    limits
 }
 
 #[cfg(test)]

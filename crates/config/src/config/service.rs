@@ -1,8 +1,8 @@
 //! Creates the configured service.
 
-use super::{Config, ConfigError};
+use super::{AnswerRules, Config, ConfigError};
 use quorate_rollup::Layered;
-use quorate_service::{Service, Services};
+use quorate_service::{Elsewhere, Service, Services};
 
 impl Config {
     /// Creates the service, to run the replica or to re-execute its log. Only these two tasks need
@@ -11,19 +11,15 @@ impl Config {
     /// # Errors
     /// [`ConfigError::UnknownService`].
     pub fn service(&self, services: &Services) -> Result<Box<dyn Service>, ConfigError> {
-        match self.instance() {
-            Some(instance) => Ok(Box::new(instance.service.clone())),
-            None => {
-                let service = service_named(&self.file().service, services)?;
-                Ok(match self.layer2() {
-                    [] => service,
-                    members => {
-                        let policy = self.policy().clone().into();
-                        Box::new(Layered::new(service, members.to_vec(), policy))
-                    }
-                })
-            }
+        if let Some(instance) = self.instance() {
+            let AnswerRules { request_fields, response_fields, .. } = instance.answers.clone();
+            return Ok(Box::new(Elsewhere { request_fields, response_fields }));
         }
+        let service = service_named(&self.file.service, services)?;
+        if self.layer2.is_empty() {
+            return Ok(service);
+        }
+        Ok(Box::new(Layered::new(service, self.layer2.clone(), self.policy.clone().into())))
     }
 }
 

@@ -165,11 +165,8 @@ fn a_configuration_round_trips() {
 fn each_mistake_has_its_code() {
     let three_members =
         toml::Value::Array(valid_table()["members"].as_array().unwrap()[..3].to_vec());
-    let without_chain = {
-        let mut table = valid_table();
-        table.remove("chain");
-        table
-    };
+    let mut without_chain = valid_table();
+    without_chain.remove("chain");
     let table: Vec<(&str, toml::Table, &str)> = vec![
         ("config-syntax", without_chain, "chain"),
         ("config-syntax", with("ports", 7), "ports"),

@@ -135,7 +135,8 @@ proptest! {
                 }
                 other => other.clone(),
             };
-            prop_assert_eq!(answer, expected_answer(&mut model, &digits(step), kv.index), "{:?}", step);
+            let expected = expected_answer(&mut model, &digits(step), kv.index);
+            prop_assert_eq!(answer, expected, "{:?}", step);
             prop_assert_eq!(kv.state.len(), model.len());
         }
     }
@@ -156,7 +157,8 @@ proptest! {
                 other = Drive::new(Kv);
                 (other.state, other.index) = (state, index);
             }
-            prop_assert_eq!(actual_answer(&mut one, &model, step), actual_answer(&mut other, &model, step));
+            let answer = actual_answer(&mut one, &model, step);
+            prop_assert_eq!(answer, actual_answer(&mut other, &model, step));
             expected_answer(&mut model, step, one.index);
             prop_assert_eq!(one.state.root(), other.state.root());
         }

@@ -77,9 +77,7 @@ fn a_hundred_writes_and_a_root_of_a_million_items_slow() {
     println!("a million items of 512 bytes: filled in {fill_time:?}, first root {root_time:?}");
     println!("memory per item besides key and value: {overhead} bytes");
     println!("a read: {:?}", read_time / 100_000);
-    println!(
-        "100 writes and the root: {without_snapshot:?}, with a snapshot taken before: {with_snapshot:?}"
-    );
+    println!("100 writes and the root: {without_snapshot:?}, after a snapshot: {with_snapshot:?}");
     println!("all chunks: {chunk_time:?}");
     assert_eq!((state.len() as u64, bytes as u64), (ITEMS, state.bytes()));
     assert!(overhead < 400, "{overhead} bytes per item");
