@@ -34,7 +34,7 @@ const STEPS: [(&str, &str, &str, u16); 6] = [
 
 async fn session(shop: &Shop, url: &str) -> Result<(), Box<dyn Error + Send + Sync>> {
     let mut cookies: Vec<(String, String)> = Vec::new();
-    for (method, path, content, expected) in STEPS {
+    for (method, path, json, expected) in STEPS {
         let cookie: Vec<_> =
             cookies.iter().map(|(name, value)| format!("{name}={value}")).collect();
         let request = Request::builder()
@@ -42,7 +42,7 @@ async fn session(shop: &Shop, url: &str) -> Result<(), Box<dyn Error + Send + Sy
             .uri(format!("{url}{path}"))
             .header(header::CONTENT_TYPE, "application/json")
             .header(header::COOKIE, cookie.join("; "))
-            .body(Full::new(Bytes::from_static(content.as_bytes())))?;
+            .body(Full::new(Bytes::from_static(json.as_bytes())))?;
         let response = shop.request(request).await?;
         let status = response.status().as_u16();
         for set in response.headers().get_all(header::SET_COOKIE) {
@@ -70,16 +70,16 @@ async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     let mut connector = HttpConnector::new();
     connector.set_nodelay(true);
     let shop: Shop = Client::builder(TokioExecutor::new()).build(connector);
-    let (left, began) = (Arc::new(AtomicUsize::new(sessions)), Instant::now());
+    let (remaining, start) = (Arc::new(AtomicUsize::new(sessions)), Instant::now());
     let shoppers = (0..clients).map(|_| {
-        let (shop, url, left) = (shop.clone(), url.clone(), Arc::clone(&left));
+        let (shop, url, remaining) = (shop.clone(), url.clone(), Arc::clone(&remaining));
         tokio::spawn(async move {
             let mut times: Vec<Duration> = Vec::new();
-            let take = |left: usize| left.checked_sub(1);
-            while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
-                let began = Instant::now();
+            let take = |remaining: usize| remaining.checked_sub(1);
+            while remaining.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
+                let start = Instant::now();
                 session(&shop, &url).await?;
-                times.push(began.elapsed());
+                times.push(start.elapsed());
             }
             Ok::<_, Box<dyn Error + Send + Sync>>(times)
         })
@@ -88,7 +88,7 @@ async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     for shopper in shoppers.collect::<Vec<_>>() {
         times.extend(shopper.await??);
     }
-    let minutes = began.elapsed().as_secs_f64() / 60.0;
+    let minutes = start.elapsed().as_secs_f64() / 60.0;
     times.sort();
     let median = times.get(times.len() / 2).copied().unwrap_or_default().as_secs_f64() * 1e3;
     println!("{clients}\t{median:.1}\t{:.0}", times.len() as f64 / minutes);

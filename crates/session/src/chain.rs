@@ -5,7 +5,7 @@
 //! names at the gate: their votes never count together, and a correct one is not blamed there.
 
 use crate::{
-    front::Field,
+    front::Header,
     seal::{hex, request_digest},
 };
 use quorate_types::Digest;
@@ -22,26 +22,31 @@ const DERIVED: [&str; 3] = ["quorate-request", "quorate-seed", "traceparent"];
 pub(crate) const RETRY: &str = "quorate-retry";
 
 /// The bit of a name's time that says that the name holds the hash of a key.
-const KEYED: u64 = 1 << 47;
+const KEYED_BIT: u64 = 1 << 47;
 
 /// How many chains a door remembers.
 const CHAINS_MAX: usize = 100_000;
 
 /// The hash of a request, and through its field `Quorate-Chain` of all before it.
-pub(crate) fn hash(line: (&str, &str), mut fields: Vec<Field>, body: &[u8]) -> Digest {
-    fields.retain(|(name, _)| !DERIVED.contains(&name.as_str()));
-    request_digest(line, &fields, body)
+pub(crate) fn request_hash(
+    method: &str,
+    target: &str,
+    mut headers: Vec<Header>,
+    body: &[u8],
+) -> Digest {
+    headers.retain(|(name, _)| !DERIVED.contains(&name.as_str()));
+    request_digest(method, target, &headers, body)
 }
 
 /// A request's name, its seed and its trace. The name has 32 hexadecimal digits: 12 of the time,
 /// and 20 of the hash. With an `Idempotency-Key`, 16 of those 20 are the key's hash instead.
-pub(crate) fn derived(
+pub(crate) fn derived_headers(
     time_ms: u64,
     hash: &Digest,
     retry: Option<&str>,
 ) -> [(&'static str, String); 3] {
     let name = match retry.and_then(|it| it.get(..16)) {
-        Some(key) => format!("{:012x}{key}{}", time_ms | KEYED, hex(&hash.0[..2])),
+        Some(key) => format!("{:012x}{key}{}", time_ms | KEYED_BIT, hex(&hash.0[..2])),
         None => format!("{time_ms:012x}{}", hex(&hash.0[..10])),
     };
     // Randomness is made of this, together with a secret of the middle tiers.
@@ -53,7 +58,7 @@ pub(crate) fn derived(
 
 /// The time in a name that a client side made.
 pub(crate) fn time_of(name: &str) -> Option<u64> {
-    Some(u64::from_str_radix(name.get(..12)?, 16).ok()? & !KEYED)
+    Some(u64::from_str_radix(name.get(..12)?, 16).ok()? & !KEYED_BIT)
 }
 
 /// The hash of the `Idempotency-Key` in such a name.
@@ -64,41 +69,46 @@ pub(crate) fn key_of(name: &str) -> Option<u64> {
 
 /// A request's place in its chain.
 #[derive(Debug)]
-pub(crate) struct Link {
+pub(crate) struct ChainLink {
     chain: u128,
     number: u64,
     previous: String,
     hash: Digest,
 }
 
-impl Link {
+impl ChainLink {
     /// `None` where a request has no such place, or a name that is not made of its hash.
-    pub(crate) fn read(line: (&str, &str), fields: &[Field], body: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(
+        method: &str,
+        target: &str,
+        headers: &[Header],
+        body: &[u8],
+    ) -> Option<Self> {
         let text = |name: &str| {
-            let mut all = fields.iter().filter(|field| field.0 == name);
+            let mut all = headers.iter().filter(|field| field.0 == name);
             std::str::from_utf8(&all.next().filter(|_| all.next().is_none())?.1).ok()
         };
         let (chain, previous) = text(CHAIN)?.split_once(' ')?;
         let (chain, previous) = (u128::from_str_radix(chain, 16).ok()?, previous.to_owned());
         let number = text("quorate-session")?.split_once(' ')?.1.parse().ok()?;
-        let hash = hash(line, fields.to_vec(), body);
-        let derived = derived(text("quorate-time")?.parse().ok()?, &hash, text(RETRY));
-        let fits = derived.iter().all(|(name, value)| text(name) == Some(value));
-        fits.then_some(Self { chain, number, previous, hash })
+        let hash = request_hash(method, target, headers.to_vec(), body);
+        let derived = derived_headers(text("quorate-time")?.parse().ok()?, &hash, text(RETRY));
+        let is_valid = derived.iter().all(|(name, value)| text(name) == Some(value));
+        is_valid.then_some(Self { chain, number, previous, hash })
     }
 }
 
 /// The last request that a door saw of each chain.
 #[derive(Debug, Default)]
-pub(crate) struct Heads {
+pub(crate) struct ChainHeads {
     heads: HashMap<u128, (u64, Digest)>,
     order: VecDeque<u128>,
 }
 
-impl Heads {
+impl ChainHeads {
     /// Takes a request as the next of its chain, or says why it is not. A gap is no fault: a middle
     /// tier misses requests while it is down.
-    pub(crate) fn follow(&mut self, link: &Link) -> Result<(), &'static str> {
+    pub(crate) fn advance(&mut self, link: &ChainLink) -> Result<(), &'static str> {
         match self.heads.get_mut(&link.chain) {
             Some((last, _)) if link.number <= *last => {
                 return Err("the session is past this request, or its chain is broken");
@@ -123,22 +133,20 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const LINE: (&str, &str) = ("POST", "/cart");
-
     proptest! {
-        #![proptest_config(crate::seeded(300))]
+        #![proptest_config(crate::proptest_config(300))]
 
         #[test]
-        fn a_name_fits_one_request_alone(at in 0..6_usize, other in "[0-9a-f é]{0,40}") {
-            let own = [(CHAIN, "7 00"), ("quorate-session", "s 3"), ("quorate-time", "9")];
-            let mut fields: Vec<Field> = own.map(|(name, it)| (name.into(), it.into())).into();
-            let made = derived(9, &hash(LINE, fields.clone(), b"tea"), None);
-            fields.extend(made.map(|(name, it)| (name.into(), it.into())));
-            prop_assert!(Link::read(LINE, &fields, b"tea").is_some());
-            prop_assert!(Link::read(LINE, &fields, other.as_bytes()).is_none());
-            prop_assume!(fields[at].1 != other.as_bytes());
-            fields[at].1 = other.into();
-            prop_assert!(Link::read(LINE, &fields, b"tea").is_none());
+        fn a_name_matches_only_one_request(index in 0..6_usize, other in "[0-9a-f é]{0,40}") {
+            let headers_sent = [(CHAIN, "7 00"), ("quorate-session", "s 3"), ("quorate-time", "9")];
+            let mut headers: Vec<Header> = headers_sent.map(|(name, it)| (name.into(), it.into())).into();
+            let derived = derived_headers(9, &request_hash("POST", "/cart", headers.clone(), b"tea"), None);
+            headers.extend(derived.map(|(name, it)| (name.into(), it.into())));
+            prop_assert!(ChainLink::parse("POST", "/cart", &headers, b"tea").is_some());
+            prop_assert!(ChainLink::parse("POST", "/cart", &headers, other.as_bytes()).is_none());
+            prop_assume!(headers[index].1 != other.as_bytes());
+            headers[index].1 = other.into();
+            prop_assert!(ChainLink::parse("POST", "/cart", &headers, b"tea").is_none());
         }
     }
 }

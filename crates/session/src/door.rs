@@ -3,11 +3,11 @@
 
 use crate::{
     Tls,
-    chain::{Heads, Link, RETRY},
-    exchange::{Client, PROGRAM_IDLE_MAX},
+    chain::{ChainHeads, ChainLink, RETRY},
+    exchange::{HttpClient, PROGRAM_IDLE_TIMEOUT},
     front::Reply,
-    retry::Answers,
-    seal::{MAC, SIGN, SIGNATURE, TierKey, answered_digest, request_digest, sealed_fields},
+    retry::ResponseCache,
+    seal::{MAC, SIGN, SIGNATURE, TierKey, covered_headers, exchange_digest, request_digest},
 };
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, header, uri::PathAndQuery};
@@ -30,10 +30,10 @@ use tokio::{net::TcpListener, sync::Semaphore};
 
 /// How many connections are served, and how long a head may take.
 const CONNECTIONS_MAX: usize = 1_000;
-const HEAD_MAX: Duration = Duration::from_secs(30);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a program may take: as long as any client side waits.
-const ANSWER_MAX: Duration = Duration::from_secs(3600);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// How many requests are remembered, so that none is passed on twice.
 const SEEN_MAX: usize = 1 << 20;
@@ -49,10 +49,10 @@ pub struct Door {
 struct Shared {
     program: RwLock<Endpoint>,
     key: TierKey,
-    client: Client<HttpConnector>,
+    client: HttpClient<HttpConnector>,
     body_bytes_max: usize,
-    heads: Mutex<Heads>,
-    answers: Answers,
+    heads: Mutex<ChainHeads>,
+    responses: ResponseCache,
     seen: Mutex<(HashSet<String>, VecDeque<String>)>,
 }
 
@@ -71,10 +71,10 @@ impl Door {
         let address = listener.local_addr()?;
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
-        let client = Client::new(connector, PROGRAM_IDLE_MAX, body_bytes_max);
+        let client = HttpClient::new(connector, PROGRAM_IDLE_TIMEOUT, body_bytes_max);
         let program = RwLock::new(program);
-        let (heads, answers, seen) = Default::default();
-        let shared = Shared { program, key, client, body_bytes_max, heads, answers, seen };
+        let (heads, responses, seen) = Default::default();
+        let shared = Shared { program, key, client, body_bytes_max, heads, responses, seen };
         Ok(Self { shared: Arc::new(shared), listener, address, tls: None })
     }
 
@@ -93,7 +93,7 @@ impl Door {
     /// Tells of a program that was started anew, elsewhere.
     pub fn mover(&self) -> impl Fn(Endpoint) + Send + Sync + use<> {
         let shared = Arc::clone(&self.shared);
-        move |at| *shared.program.write().unwrap_or_else(PoisonError::into_inner) = at
+        move |endpoint| *shared.program.write().unwrap_or_else(PoisonError::into_inner) = endpoint
     }
 
     /// Serves the client side until it is dropped.
@@ -110,10 +110,10 @@ impl Door {
                 let Ok(socket) = crate::tls::accept(tls.as_ref(), socket).await else { return };
                 let service = service_fn(move |request| {
                     let shared = Arc::clone(&shared);
-                    async move { Ok::<_, Infallible>(shared.answer(request).await.map(Full::new)) }
+                    async move { Ok::<_, Infallible>(shared.handle(request).await.map(Full::new)) }
                 });
                 let mut server = hyper::server::conn::http1::Builder::new();
-                server.timer(TokioTimer::new()).header_read_timeout(HEAD_MAX);
+                server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
                 let _ = server.serve_connection(TokioIo::new(socket), service).await;
                 drop(permit);
             });
@@ -121,7 +121,7 @@ impl Door {
     }
 }
 
-fn refused(status: StatusCode, reason: impl Into<Bytes>) -> Response<Bytes> {
+fn refusal(status: StatusCode, reason: impl Into<Bytes>) -> Response<Bytes> {
     let mut response = Response::new(reason.into());
     *response.status_mut() = status;
     response
@@ -129,17 +129,17 @@ fn refused(status: StatusCode, reason: impl Into<Bytes>) -> Response<Bytes> {
 
 /// Marks a response that is not the program's, and so gets no seal.
 #[derive(Clone)]
-struct Silent;
+struct Unauthenticated;
 
-fn silent(reason: impl Into<Bytes>) -> Response<Bytes> {
-    let mut response = refused(StatusCode::BAD_GATEWAY, reason);
-    response.extensions_mut().insert(Silent);
+fn bad_gateway(reason: impl Into<Bytes>) -> Response<Bytes> {
+    let mut response = refusal(StatusCode::BAD_GATEWAY, reason);
+    response.extensions_mut().insert(Unauthenticated);
     response
 }
 
 impl Shared {
     /// Whether a request comes for the first time.
-    fn is_new(&self, name: &str) -> bool {
+    fn mark_seen(&self, name: &str) -> bool {
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let (names, order) = &mut *seen;
         if !names.insert(name.to_owned()) {
@@ -152,60 +152,61 @@ impl Shared {
         true
     }
 
-    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Bytes> {
+    async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Response<Bytes> {
         let (mut head, body) = request.into_parts();
         let Ok(body) = Limited::new(body, self.body_bytes_max).collect().await else {
-            return refused(StatusCode::PAYLOAD_TOO_LARGE, "the content is too long\n");
+            return refusal(StatusCode::PAYLOAD_TOO_LARGE, "the content is too long\n");
         };
         let body = body.to_bytes();
         let target = head.uri.path_and_query().map_or("/", PathAndQuery::as_str).to_owned();
-        let line = (head.method.as_str(), target.as_str());
-        let fields = sealed_fields(&head.headers);
-        let asked = request_digest(line, &fields, &body);
-        let text = |name: &str| head.headers.get(name).and_then(|it| it.to_str().ok());
-        let is_sealed = text(MAC).is_some_and(|mac| self.key.check_request(mac, &asked));
-        let name = text("quorate-request").unwrap_or_default().to_owned();
-        if !is_sealed || !self.is_new(&name) {
-            let reason = "this middle tier takes new requests of its client side alone\n";
-            return refused(StatusCode::FORBIDDEN, reason);
-        }
-        let link = Link::read(line, &fields, &body).ok_or("the request's name is not its hash");
-        let heads = || self.heads.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Err(reason) = link.and_then(|link| heads().follow(&link)) {
-            tracing::warn!(request = name, reason, "the client side broke a session's hash chain");
-            return refused(StatusCode::CONFLICT, reason);
-        }
         let method = head.method.clone();
+        let headers = covered_headers(&head.headers);
+        let request_hash = request_digest(method.as_str(), &target, &headers, &body);
+        let text = |name: &str| head.headers.get(name).and_then(|it| it.to_str().ok());
+        let is_authentic = text(MAC).is_some_and(|mac| self.key.check_request(mac, &request_hash));
+        let name = text("quorate-request").unwrap_or_default().to_owned();
+        if !is_authentic || !self.mark_seen(&name) {
+            let reason = "this middle tier takes new requests of its client side alone\n";
+            return refusal(StatusCode::FORBIDDEN, reason);
+        }
+        let link = ChainLink::parse(method.as_str(), &target, &headers, &body)
+            .ok_or("the request's name is not its hash");
+        let heads = || self.heads.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Err(reason) = link.and_then(|link| heads().advance(&link)) {
+            tracing::warn!(request = name, reason, "the client side broke a session's hash chain");
+            return refusal(StatusCode::CONFLICT, reason);
+        }
         let is_signed = head.headers.remove(SIGN).is_some();
         head.headers.remove(MAC);
         let retry = head.headers.get(RETRY).and_then(|it| it.to_str().ok()).map(str::to_owned);
         let (shared, request) = (Arc::clone(&self), Request::from_parts(head, Full::new(body)));
         // The answer is kept for a retry even if the client side gives up.
         let is_keyed = retry.is_some();
-        let answering = async move {
+        let respond = async move {
             shared
-                .answers
-                .once(retry.as_deref(), shared.ask(request, &target))
+                .responses
+                .respond_once(retry.as_deref(), shared.forward(request, &target))
                 .await
                 .unwrap_or_else(|_| {
                     let reason = "the Idempotency-Key was used for another request\n";
-                    refused(StatusCode::UNPROCESSABLE_ENTITY, reason)
+                    refusal(StatusCode::UNPROCESSABLE_ENTITY, reason)
                 })
         };
         let response = match is_keyed {
-            true => tokio::spawn(answering).await.unwrap_or_else(|_| silent("it ends\n")),
-            false => answering.await,
+            true => tokio::spawn(respond).await.unwrap_or_else(|_| bad_gateway("it ends\n")),
+            false => respond.await,
         };
-        if response.extensions().get::<Silent>().is_some() {
+        if response.extensions().get::<Unauthenticated>().is_some() {
             return response;
         }
         let (mut head, body) = response.into_parts();
-        let answered = answered_digest(&asked, &Reply::new(method.as_str(), &head, body.clone()));
-        let mut seals = vec![(MAC, self.key.seal(&answered))];
+        let digest =
+            exchange_digest(&request_hash, &Reply::new(method.as_str(), &head, body.clone()));
+        let mut auth_headers = vec![(MAC, self.key.mac_reply(&digest))];
         if is_signed {
-            seals.push((SIGNATURE, self.key.sign(&answered)));
+            auth_headers.push((SIGNATURE, self.key.sign(&digest)));
         }
-        for (name, value) in seals {
+        for (name, value) in auth_headers {
             if let Ok(value) = HeaderValue::from_str(&value) {
                 head.headers.insert(name, value);
             }
@@ -215,15 +216,15 @@ impl Shared {
         Response::from_parts(head, body)
     }
 
-    async fn ask(&self, mut request: Request<Full<Bytes>>, target: &str) -> Response<Bytes> {
+    async fn forward(&self, mut request: Request<Full<Bytes>>, target: &str) -> Response<Bytes> {
         let program = self.program.read().unwrap_or_else(PoisonError::into_inner).clone();
         let uri = Uri::builder().scheme("http").authority(program.address());
         let Ok(uri) = uri.path_and_query(target).build() else {
-            return silent("the path makes no sense\n");
+            return bad_gateway("the path makes no sense\n");
         };
         *request.uri_mut() = uri;
-        let asked = tokio::time::timeout(ANSWER_MAX, self.client.send(request)).await;
-        let asked = asked.unwrap_or_else(|_| Err("its time is over".to_owned()));
-        asked.unwrap_or_else(|reason| silent(format!("the program: {reason}\n")))
+        let result = tokio::time::timeout(RESPONSE_TIMEOUT, self.client.send(request)).await;
+        let result = result.unwrap_or_else(|_| Err("its time is over".to_owned()));
+        result.unwrap_or_else(|reason| bad_gateway(format!("the program: {reason}\n")))
     }
 }

@@ -17,19 +17,19 @@ use hyper_util::{
 use std::{error::Error as _, time::Duration};
 
 /// How long a connection may be idle. Gunicorn closes one after 2 s, a sidecar after 30 s.
-pub(crate) const PROGRAM_IDLE_MAX: Duration = Duration::from_secs(1);
-pub(crate) const SIDECAR_IDLE_MAX: Duration = Duration::from_secs(20);
+pub(crate) const PROGRAM_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const SIDECAR_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A client that reads whole responses.
-pub(crate) struct Client<C> {
+pub(crate) struct HttpClient<C> {
     inner: legacy::Client<C, Full<Bytes>>,
     body_bytes_max: usize,
 }
 
-impl<C: Connect + Clone + Send + Sync + 'static> Client<C> {
-    pub(crate) fn new(connector: C, idle_max: Duration, body_bytes_max: usize) -> Self {
+impl<C: Connect + Clone + Send + Sync + 'static> HttpClient<C> {
+    pub(crate) fn new(connector: C, idle_timeout: Duration, body_bytes_max: usize) -> Self {
         let mut builder = legacy::Client::builder(TokioExecutor::new());
-        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(idle_max);
+        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(idle_timeout);
         Self { inner: builder.build(connector), body_bytes_max }
     }
 
@@ -70,7 +70,7 @@ mod tests {
     };
 
     #[tokio::test]
-    async fn a_connection_is_not_reused_after_an_error_and_a_long_reply_is_named() {
+    async fn a_connection_is_not_reused_after_an_error_and_an_oversized_reply_is_reported() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
         tokio::spawn(async move {
@@ -86,7 +86,8 @@ mod tests {
                 });
             }
         });
-        let client = Client::new(legacy::connect::HttpConnector::new(), SIDECAR_IDLE_MAX, 2);
+        let client =
+            HttpClient::new(legacy::connect::HttpConnector::new(), SIDECAR_IDLE_TIMEOUT, 2);
         let send = || client.send(Request::get(&url).body(Full::default()).unwrap());
         assert_eq!(send().await.unwrap().status(), 500);
         tokio::task::yield_now().await;

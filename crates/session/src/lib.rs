@@ -42,7 +42,7 @@ pub use tls::Tls;
 
 /// So many cases of a property test, the same in every run.
 #[cfg(test)]
-fn seeded(cases: u32) -> proptest::test_runner::Config {
+fn proptest_config(cases: u32) -> proptest::test_runner::Config {
     use proptest::test_runner::{Config, RngSeed};
     Config { failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..Config::with_cases(cases) }
 }

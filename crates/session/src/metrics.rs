@@ -18,7 +18,7 @@ use tokio::{net::TcpListener, sync::Semaphore};
 
 /// How many readers there may be at once, and how long each may take to ask.
 const READERS_MAX: usize = 16;
-const HEAD_MAX: Duration = Duration::from_secs(5);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Counts something for each replica.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl PerReplica {
 }
 
 /// Adds a counter to the text.
-pub(crate) fn write(name: &str, help: &str, count: &AtomicU64, text: &mut String) {
+pub(crate) fn write_counter(name: &str, help: &str, count: &AtomicU64, text: &mut String) {
     single(text, name, Kind::Counter, help, count.load(Ordering::Relaxed));
 }
 
@@ -66,7 +66,7 @@ pub async fn serve(listener: TcpListener, text: impl Fn() -> String + Send + Syn
                 async move { Ok::<_, Infallible>(response.unwrap_or_default()) }
             });
             let mut server = hyper::server::conn::http1::Builder::new();
-            server.timer(TokioTimer::new()).header_read_timeout(HEAD_MAX).keep_alive(false);
+            server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).keep_alive(false);
             let _ = server.serve_connection(TokioIo::new(socket), service).await;
             drop(permit);
         });
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_replica_has_a_line_and_a_stranger_none() {
+    fn each_instance_has_a_line_and_an_unknown_one_has_none() {
         let (counts, mut text) = (PerReplica::new(2), String::new());
         counts.add(1);
         counts.add(7);

@@ -24,38 +24,38 @@ const MODULES: &[(&str, &str)] = embedded! {
 ///
 /// # Errors
 /// What the system says of the folder.
-pub fn prepare(folder: &Path, line: &str) -> io::Result<String> {
+pub fn prepare(dir: &Path, line: &str) -> io::Result<String> {
     for (path, text) in MODULES {
-        let path = folder.join(path);
-        fs::create_dir_all(path.parent().unwrap_or(folder))?;
+        let path = dir.join(path);
+        fs::create_dir_all(path.parent().unwrap_or(dir))?;
         fs::write(path, text)?;
     }
-    let folder = folder.to_string_lossy();
-    if folder.contains(['\'', '"', ':', '\\']) {
+    let dir = dir.to_string_lossy();
+    if dir.contains(['\'', '"', ':', '\\']) {
         return Err(io::Error::other("a path with quotes or colons cannot be given to programs"));
     }
-    let ours = [
-        ("PYTHONPATH", format!("{folder}/python"), ":"),
-        ("NODE_OPTIONS", format!("--require \"{folder}/node/session.cjs\""), " "),
+    let variables = [
+        ("PYTHONPATH", format!("{dir}/python"), ":"),
+        ("NODE_OPTIONS", format!("--require \"{dir}/node/session.cjs\""), " "),
     ];
     let mut line = line.to_owned();
     let mut exports = String::new();
-    for (name, value, between) in ours {
-        line = with_first(&line, name, &format!("'{value}{between}'"));
+    for (name, value, separator) in variables {
+        line = prepend_to_variable(&line, name, &format!("'{value}{separator}'"));
         exports.push_str(&format!("export {name}='{value}'; "));
     }
     Ok(exports + &line)
 }
 
 /// The command line, with a value put in front of what it sets a variable to.
-fn with_first(line: &str, name: &str, value: &str) -> String {
+fn prepend_to_variable(line: &str, name: &str, value: &str) -> String {
     let assignment = format!("{name}=");
     let mut pieces = line.split(&assignment);
     let mut new = pieces.next().unwrap_or_default().to_owned();
     for piece in pieces {
-        let is_own = !new.ends_with(|it: char| it.is_alphanumeric() || it == '_');
+        let is_whole_name = !new.ends_with(|it: char| it.is_alphanumeric() || it == '_');
         new.push_str(&assignment);
-        new.push_str(if is_own { value } else { "" });
+        new.push_str(if is_whole_name { value } else { "" });
         new.push_str(piece);
     }
     new
@@ -67,18 +67,18 @@ mod tests {
     use std::process::Command;
 
     #[test]
-    fn a_program_finds_the_modules_and_what_its_own_line_says() {
-        let folder = tempfile::tempdir().unwrap();
-        let said = |line: &str| {
-            let line = prepare(folder.path(), line).unwrap();
-            let done = Command::new("sh").arg("-c").arg(line).output().unwrap();
-            String::from_utf8(done.stdout).unwrap()
+    fn a_program_finds_the_modules_and_keeps_its_own_variables() {
+        let dir = tempfile::tempdir().unwrap();
+        let output = |line: &str| {
+            let line = prepare(dir.path(), line).unwrap();
+            let result = Command::new("sh").arg("-c").arg(line).output().unwrap();
+            String::from_utf8(result.stdout).unwrap()
         };
-        let path = format!("{}/python", folder.path().display());
-        assert_eq!(said("echo $PYTHONPATH"), format!("{path}\n"));
-        assert_eq!(said("PYTHONPATH=lib sh -c 'echo $PYTHONPATH'"), format!("{path}:lib\n"));
-        assert_eq!(said("MY_PYTHONPATH=a; echo $MY_PYTHONPATH"), "a\n");
-        assert!(folder.path().join("node/session.cjs").is_file());
-        assert!(prepare(&folder.path().join("a:b"), "x").is_err());
+        let path = format!("{}/python", dir.path().display());
+        assert_eq!(output("echo $PYTHONPATH"), format!("{path}\n"));
+        assert_eq!(output("PYTHONPATH=lib sh -c 'echo $PYTHONPATH'"), format!("{path}:lib\n"));
+        assert_eq!(output("MY_PYTHONPATH=a; echo $MY_PYTHONPATH"), "a\n");
+        assert!(dir.path().join("node/session.cjs").is_file());
+        assert!(prepare(&dir.path().join("a:b"), "x").is_err());
     }
 }

@@ -21,7 +21,7 @@ const BYTES_MAX: usize = 64 << 20;
 const ENTRY_BYTES: usize = 1 << 10;
 
 /// A shorter key may be chosen by several clients, so it counts together with their cookies.
-const UNIQUE_BYTES: usize = 22;
+const UNIQUE_KEY_BYTES: usize = 22;
 
 fn hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> String {
     let mut hash = Sha256::new_with_prefix("quorate-retry/1");
@@ -33,14 +33,14 @@ fn hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> String {
 }
 
 /// The value of `Quorate-Retry`: the hash of the key, and that of the request and its cookies.
-pub(crate) fn identify(head: &Parts, body: &[u8]) -> Option<String> {
+pub(crate) fn retry_id(head: &Parts, body: &[u8]) -> Option<String> {
     let key = head.headers.get("idempotency-key")?.as_bytes().trim_ascii();
     let key = key.strip_prefix(b"\"").and_then(|it| it.strip_suffix(b"\"")).unwrap_or(key);
     let all = |name| head.headers.get_all(name).iter().map(http::HeaderValue::as_bytes);
     let cookies = all(header::COOKIE).flat_map(|it| it.split(|&byte| byte == b';'));
     let cookies =
         hash(cookies.map(<[u8]>::trim_ascii).filter(|it| !it.starts_with(COOKIE.as_bytes())));
-    let scope = if key.len() < UNIQUE_BYTES { cookies.as_bytes() } else { b"" };
+    let scope = if key.len() < UNIQUE_KEY_BYTES { cookies.as_bytes() } else { b"" };
     let target = head.uri.path_and_query().map_or("/", |it| it.as_str());
     let request = [head.method.as_str().as_bytes(), target.as_bytes(), body, cookies.as_bytes()];
     let is_credential = |name: &str| name.ends_with("api-key") || name.ends_with("auth-token");
@@ -51,13 +51,13 @@ pub(crate) fn identify(head: &Parts, body: &[u8]) -> Option<String> {
 }
 
 /// The key was used for another request.
-pub(crate) struct Reused;
+pub(crate) struct KeyReused;
 
 type Entry = Arc<Turn<Option<(String, Response<Bytes>)>>>;
 
 /// The answers that are kept.
 #[derive(Default)]
-pub(crate) struct Answers(Mutex<Inner>);
+pub(crate) struct ResponseCache(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
@@ -66,7 +66,7 @@ struct Inner {
     bytes: usize,
 }
 
-impl Answers {
+impl ResponseCache {
     /// The key's entry, which counts for so many more bytes from now on.
     fn entry(&self, key: &str, bytes: usize) -> Entry {
         let Inner { entries, order, bytes: all } =
@@ -87,22 +87,22 @@ impl Answers {
     }
 
     /// Answers a request once. A retry waits for the first attempt; one that failed is not kept.
-    pub(crate) async fn once(
+    pub(crate) async fn respond_once(
         &self,
         retry: Option<&str>,
-        answer: impl Future<Output = Response<Bytes>>,
-    ) -> Result<Response<Bytes>, Reused> {
+        respond: impl Future<Output = Response<Bytes>>,
+    ) -> Result<Response<Bytes>, KeyReused> {
         let Some((key, request)) = retry.and_then(|it| it.split_once(' ')) else {
-            return Ok(answer.await);
+            return Ok(respond.await);
         };
-        let mut kept = self.entry(key, 0).lock_owned().await;
-        if let Some((first, response)) = &*kept {
-            return if first == request { Ok(response.clone()) } else { Err(Reused) };
+        let mut cached = self.entry(key, 0).lock_owned().await;
+        if let Some((first, response)) = &*cached {
+            return if first == request { Ok(response.clone()) } else { Err(KeyReused) };
         }
-        let response = answer.await;
+        let response = respond.await;
         if !response.status().is_server_error() {
             self.entry(key, response.body().len());
-            *kept = Some((request.to_owned(), repeated(&response)));
+            *cached = Some((request.to_owned(), mark_repeated(&response)));
         }
         Ok(response)
     }
@@ -110,14 +110,14 @@ impl Answers {
 
 /// The answer for a retry. Another client may choose the same key, and must not join the first
 /// one's session.
-fn repeated(response: &Response<Bytes>) -> Response<Bytes> {
-    let mut kept = response.clone();
-    kept.headers_mut().insert(REPEATED, http::HeaderValue::from_static("1"));
-    kept.headers_mut().remove(header::SET_COOKIE);
+fn mark_repeated(response: &Response<Bytes>) -> Response<Bytes> {
+    let mut cached = response.clone();
+    cached.headers_mut().insert(REPEATED, http::HeaderValue::from_static("1"));
+    cached.headers_mut().remove(header::SET_COOKIE);
     for cookie in response.headers().get_all(header::SET_COOKIE) {
         if !cookie.as_bytes().starts_with(COOKIE.as_bytes()) {
-            kept.headers_mut().append(header::SET_COOKIE, cookie.clone());
+            cached.headers_mut().append(header::SET_COOKIE, cookie.clone());
         }
     }
-    kept
+    cached
 }

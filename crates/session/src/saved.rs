@@ -2,7 +2,7 @@
 
 use crate::{
     front::Reply,
-    seal::{ClientKey, answered_digest, request_digest},
+    seal::{ClientKey, exchange_digest, request_digest},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use quorate_types::{Committee, FaultModel, ReplicaId, Tally};
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Fields by their names, each byte of a value as the character of the same number.
-type Fields = Vec<(String, String)>;
+type TextHeaders = Vec<(String, String)>;
 
 /// See the module.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -22,11 +22,11 @@ pub struct Saved {
     pub method: String,
     /// Its path and query.
     pub target: String,
-    asked_fields: Fields,
+    asked_fields: TextHeaders,
     asked_body: String,
     /// The reply's status.
     pub status: u16,
-    fields: Fields,
+    fields: TextHeaders,
     body: String,
     /// The signatures, by the numbers of the middle tiers.
     pub(crate) signatures: BTreeMap<u16, String>,
@@ -34,34 +34,34 @@ pub struct Saved {
 
 /// A request as middle tiers got it.
 #[derive(Clone, Debug)]
-pub(crate) struct Asked {
+pub(crate) struct AuthenticatedRequest {
     pub(crate) method: String,
     pub(crate) target: String,
-    pub(crate) fields: Vec<(String, Vec<u8>)>,
+    pub(crate) headers: Vec<(String, Vec<u8>)>,
     pub(crate) body: bytes::Bytes,
 }
 
-fn to_text(fields: &[(String, Vec<u8>)]) -> Fields {
+fn to_text(headers: &[(String, Vec<u8>)]) -> TextHeaders {
     let text = |value: &[u8]| value.iter().copied().map(char::from).collect();
-    fields.iter().map(|(name, value)| (name.clone(), text(value))).collect()
+    headers.iter().map(|(name, value)| (name.clone(), text(value))).collect()
 }
 
-fn to_bytes(fields: &Fields) -> Option<Vec<(String, Vec<u8>)>> {
+fn to_bytes(headers: &TextHeaders) -> Option<Vec<(String, Vec<u8>)>> {
     let bytes =
         |text: &str| -> Option<Vec<u8>> { text.chars().map(|it| u8::try_from(it).ok()).collect() };
-    fields.iter().map(|(name, value)| Some((name.clone(), bytes(value)?))).collect()
+    headers.iter().map(|(name, value)| Some((name.clone(), bytes(value)?))).collect()
 }
 
 impl Saved {
-    pub(crate) fn new(request: &str, asked: &Asked, reply: &Reply) -> Self {
+    pub(crate) fn new(request: &str, authenticated: &AuthenticatedRequest, reply: &Reply) -> Self {
         Self {
             request: request.to_owned(),
-            method: asked.method.clone(),
-            target: asked.target.clone(),
-            asked_fields: to_text(&asked.fields),
-            asked_body: BASE64.encode(&asked.body),
+            method: authenticated.method.clone(),
+            target: authenticated.target.clone(),
+            asked_fields: to_text(&authenticated.headers),
+            asked_body: BASE64.encode(&authenticated.body),
             status: reply.status,
-            fields: to_text(&reply.fields),
+            fields: to_text(&reply.headers),
             body: BASE64.encode(&reply.body),
             signatures: BTreeMap::new(),
         }
@@ -71,21 +71,20 @@ impl Saved {
     #[must_use]
     pub fn check(&self, keys: &[ClientKey]) -> Option<Vec<u16>> {
         let committee = Committee::new(u16::try_from(keys.len()).ok()?, FaultModel::Hybrid).ok()?;
-        let line = (self.method.as_str(), self.target.as_str());
         let body = BASE64.decode(&self.asked_body).ok()?;
         let fields = to_bytes(&self.asked_fields)?;
         let name = ("quorate-request".to_owned(), self.request.clone().into_bytes());
         if !fields.contains(&name) {
             return None;
         }
-        let asked = request_digest(line, &fields, &body);
+        let request_hash = request_digest(&self.method, &self.target, &fields, &body);
         let (status, fields) = (self.status, to_bytes(&self.fields)?);
-        let reply = Reply { status, fields, body: BASE64.decode(&self.body).ok()?.into() };
-        let answered = answered_digest(&asked, &reply);
+        let reply = Reply { status, headers: fields, body: BASE64.decode(&self.body).ok()?.into() };
+        let digest = exchange_digest(&request_hash, &reply);
         let mut tally = Tally::new(committee);
         for (replica, signature) in &self.signatures {
             let key = keys.get(usize::from(*replica));
-            if key.is_some_and(|key| key.check_signature(signature, &answered)) {
+            if key.is_some_and(|key| key.check_signature(signature, &digest)) {
                 tally.add(ReplicaId(*replica));
             }
         }

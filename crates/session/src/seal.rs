@@ -80,9 +80,9 @@ pub struct PublicKey(VerifyingKey);
 ///
 /// # Errors
 /// [`KeysError::File`], also where a file is there already.
-pub fn make_keys(folder: &Path, replicas: u16) -> Result<(), KeysError> {
-    let failed = |reason| KeysError::File { path: folder.display().to_string(), reason };
-    fs::create_dir_all(folder).map_err(failed)?;
+pub fn make_keys(dir: &Path, replicas: u16) -> Result<(), KeysError> {
+    let failed = |reason| KeysError::File { path: dir.display().to_string(), reason };
+    fs::create_dir_all(dir).map_err(failed)?;
     let (mut client, mut gate) = (String::new(), String::new());
     for replica in 0..replicas {
         let (mut mac, mut seed) = ([0; 32], [0; 32]);
@@ -90,15 +90,18 @@ pub fn make_keys(folder: &Path, replicas: u16) -> Result<(), KeysError> {
             getrandom::fill(key).map_err(|error| failed(io::Error::other(error.to_string())))?;
         }
         let verify = SigningKey::from_bytes(&seed).verifying_key();
-        write(&folder.join(format!("r{replica}.key")), &format!("{} {}\n", hex(&mac), hex(&seed)))?;
+        write_key_file(
+            &dir.join(format!("r{replica}.key")),
+            &format!("{} {}\n", hex(&mac), hex(&seed)),
+        )?;
         client.push_str(&format!("{} {}\n", hex(&mac), hex(verify.as_bytes())));
         gate.push_str(&format!("{}\n", hex(verify.as_bytes())));
     }
-    write(&folder.join(GATE_KEYS), &gate)?;
-    write(&folder.join(CLIENT_KEYS), &client)
+    write_key_file(&dir.join(GATE_KEYS), &gate)?;
+    write_key_file(&dir.join(CLIENT_KEYS), &client)
 }
 
-fn write(path: &Path, text: &str) -> Result<(), KeysError> {
+fn write_key_file(path: &Path, text: &str) -> Result<(), KeysError> {
     let failed = |reason| KeysError::File { path: path.display().to_string(), reason };
     let mut file = OpenOptions::new();
     let mut file = file.write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
@@ -106,7 +109,7 @@ fn write(path: &Path, text: &str) -> Result<(), KeysError> {
 }
 
 /// The lines of a file, each with so many keys.
-fn read<const N: usize>(path: &Path) -> Result<Vec<[[u8; 32]; N]>, KeysError> {
+fn read_key_file<const N: usize>(path: &Path) -> Result<Vec<[[u8; 32]; N]>, KeysError> {
     let name = || path.display().to_string();
     let bytes = fs::read(path).map_err(|reason| KeysError::File { path: name(), reason })?;
     let text = plain_text(&bytes).map_err(|_| KeysError::Format(name()))?;
@@ -123,22 +126,22 @@ impl TierKey {
     /// # Errors
     /// [`KeysError`].
     pub fn read(path: &Path) -> Result<Self, KeysError> {
-        match read(path)?.as_slice() {
+        match read_key_file(path)?.as_slice() {
             [[mac, seed]] => Ok(Self { mac: *mac, sign: SigningKey::from_bytes(seed) }),
             _ => Err(KeysError::Format(path.display().to_string())),
         }
     }
 
     pub(crate) fn check_request(&self, mac: &str, request: &Digest) -> bool {
-        check(&self.mac, mac, request)
+        check_mac(&self.mac, mac, request)
     }
 
-    pub(crate) fn seal(&self, answered: &Digest) -> String {
-        seal(&self.mac, answered)
+    pub(crate) fn mac_reply(&self, exchange: &Digest) -> String {
+        compute_mac(&self.mac, exchange)
     }
 
-    pub(crate) fn sign(&self, answered: &Digest) -> String {
-        hex(&self.signature(answered))
+    pub(crate) fn sign(&self, exchange: &Digest) -> String {
+        hex(&self.signature(exchange))
     }
 
     pub(crate) fn signature(&self, digest: &Digest) -> [u8; 64] {
@@ -156,19 +159,19 @@ impl ClientKey {
         let key = |[mac, verify]: [[u8; 32]; 2]| {
             Ok(Self { mac, verify: PublicKey(VerifyingKey::from_bytes(&verify).map_err(format)?) })
         };
-        read(path)?.into_iter().map(key).collect()
+        read_key_file(path)?.into_iter().map(key).collect()
     }
 
-    pub(crate) fn seal(&self, request: &Digest) -> String {
-        seal(&self.mac, request)
+    pub(crate) fn mac_request(&self, request: &Digest) -> String {
+        compute_mac(&self.mac, request)
     }
 
-    pub(crate) fn check_reply(&self, mac: &str, answered: &Digest) -> bool {
-        check(&self.mac, mac, answered)
+    pub(crate) fn check_reply(&self, mac: &str, exchange: &Digest) -> bool {
+        check_mac(&self.mac, mac, exchange)
     }
 
-    pub(crate) fn check_signature(&self, signature: &str, answered: &Digest) -> bool {
-        self.verify.check_signature(signature, answered)
+    pub(crate) fn check_signature(&self, signature: &str, exchange: &Digest) -> bool {
+        self.verify.check_signature(signature, exchange)
     }
 }
 
@@ -178,14 +181,14 @@ impl PublicKey {
     /// # Errors
     /// [`KeysError`].
     pub fn read(path: &Path) -> Result<Vec<Self>, KeysError> {
-        let Ok(lines) = read::<1>(path) else {
+        let Ok(lines) = read_key_file::<1>(path) else {
             return Ok(ClientKey::read(path)?.into_iter().map(|it| it.verify).collect());
         };
         let format = |_| KeysError::Format(path.display().to_string());
         lines.iter().map(|[key]| VerifyingKey::from_bytes(key).map(Self).map_err(format)).collect()
     }
 
-    pub(crate) fn check_signature(&self, signature: &str, answered: &Digest) -> bool {
+    pub(crate) fn check_signature(&self, signature: &str, exchange: &Digest) -> bool {
         let Some([first, second]) =
             signature.split_at_checked(64).map(|(a, b)| [unhex(a), unhex(b)])
         else {
@@ -193,23 +196,24 @@ impl PublicKey {
         };
         let (Some(first), Some(second)) = (first, second) else { return false };
         let signature = Signature::from_components(first, second);
-        self.0.verify_strict(&answered.0, &signature).is_ok()
+        self.0.verify_strict(&exchange.0, &signature).is_ok()
     }
 }
 
-fn seal(key: &[u8; 32], digest: &Digest) -> String {
+fn compute_mac(key: &[u8; 32], digest: &Digest) -> String {
     hex(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), &digest.0).as_ref())
 }
 
-fn check(key: &[u8; 32], mac: &str, digest: &Digest) -> bool {
+fn check_mac(key: &[u8; 32], mac: &str, digest: &Digest) -> bool {
     let key = hmac::Key::new(hmac::HMAC_SHA256, key);
     unhex(mac).is_some_and(|mac| hmac::verify(&key, &digest.0, &mac).is_ok())
 }
 
 /// What is sealed of a request: all that decides what a middle tier does.
 pub(crate) fn request_digest(
-    (method, target): (&str, &str),
-    fields: &[(String, Vec<u8>)],
+    method: &str,
+    target: &str,
+    headers: &[(String, Vec<u8>)],
     body: &[u8],
 ) -> Digest {
     let mut hash = Sha256::new_with_prefix("quorate-session-request/1");
@@ -219,7 +223,7 @@ pub(crate) fn request_digest(
     };
     add(method.as_bytes());
     add(target.as_bytes());
-    for (name, value) in fields {
+    for (name, value) in headers {
         add(name.as_bytes());
         add(value);
     }
@@ -229,17 +233,18 @@ pub(crate) fn request_digest(
 }
 
 /// The fields of a request that are sealed, by their names; several of one name keep their order.
-pub(crate) fn sealed_fields(fields: &HeaderMap) -> Vec<(String, Vec<u8>)> {
-    const OURS: [&str; 5] = [MAC, SIGN, "host", "content-length", "connection"];
-    let sealed = fields.iter().filter(|(name, _)| !OURS.contains(&name.as_str()));
-    let sealed = sealed.map(|(name, value)| (name.as_str().to_owned(), value.as_bytes().to_vec()));
-    let mut sealed: Vec<_> = sealed.collect();
-    sealed.sort_by(|a, b| a.0.cmp(&b.0));
-    sealed
+pub(crate) fn covered_headers(headers: &HeaderMap) -> Vec<(String, Vec<u8>)> {
+    const NOT_COVERED: [&str; 5] = [MAC, SIGN, "host", "content-length", "connection"];
+    let covered = headers.iter().filter(|(name, _)| !NOT_COVERED.contains(&name.as_str()));
+    let covered =
+        covered.map(|(name, value)| (name.as_str().to_owned(), value.as_bytes().to_vec()));
+    let mut covered: Vec<_> = covered.collect();
+    covered.sort_by(|a, b| a.0.cmp(&b.0));
+    covered
 }
 
 /// What is sealed of a reply: it, and the request that it answers.
-pub(crate) fn answered_digest(request: &Digest, reply: &Reply) -> Digest {
+pub(crate) fn exchange_digest(request: &Digest, reply: &Reply) -> Digest {
     let hash = Sha256::new_with_prefix("quorate-session-answered/1").chain_update(request.0);
     Digest(hash.chain_update(reply.digest().0).finalize().into())
 }
@@ -254,8 +259,8 @@ fn unhex(text: &str) -> Option<[u8; 32]> {
     if text.len() != 64 || !text.is_ascii() {
         return None;
     }
-    for (at, byte) in bytes.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&text[2 * at..2 * at + 2], 16).ok()?;
+    for (index, byte) in bytes.iter_mut().enumerate() {
+        *byte = u8::from_str_radix(&text[2 * index..2 * index + 2], 16).ok()?;
     }
     Some(bytes)
 }
@@ -265,19 +270,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_sides_know_what_the_other_sealed_and_nobody_else_can() {
-        let folder = tempfile::tempdir().unwrap();
-        make_keys(folder.path(), 3).unwrap();
-        let tier = TierKey::read(&folder.path().join("r1.key")).unwrap();
-        let clients = ClientKey::read(&folder.path().join(CLIENT_KEYS)).unwrap();
+    fn a_mac_or_signature_is_valid_only_for_its_key_and_digest() {
+        let dir = tempfile::tempdir().unwrap();
+        make_keys(dir.path(), 3).unwrap();
+        let instance = TierKey::read(&dir.path().join("r1.key")).unwrap();
+        let clients = ClientKey::read(&dir.path().join(CLIENT_KEYS)).unwrap();
         let (digest, other) = (Digest([7; 32]), Digest([8; 32]));
-        assert!(tier.check_request(&clients[1].seal(&digest), &digest));
-        assert!(!tier.check_request(&clients[0].seal(&digest), &digest));
-        assert!(clients[1].check_reply(&tier.seal(&digest), &digest));
-        assert!(!clients[1].check_reply(&tier.seal(&digest), &other));
-        assert!(clients[1].check_signature(&tier.sign(&digest), &digest));
-        assert!(!clients[2].check_signature(&tier.sign(&digest), &digest));
+        assert!(instance.check_request(&clients[1].mac_request(&digest), &digest));
+        assert!(!instance.check_request(&clients[0].mac_request(&digest), &digest));
+        assert!(clients[1].check_reply(&instance.mac_reply(&digest), &digest));
+        assert!(!clients[1].check_reply(&instance.mac_reply(&digest), &other));
+        assert!(clients[1].check_signature(&instance.sign(&digest), &digest));
+        assert!(!clients[2].check_signature(&instance.sign(&digest), &digest));
         assert!(!clients[1].check_signature("zz", &digest));
-        assert!(make_keys(folder.path(), 3).is_err(), "keys were made anew over old ones");
+        assert!(make_keys(dir.path(), 3).is_err(), "keys were made anew over old ones");
     }
 }

@@ -56,11 +56,11 @@ def psycopg3():
                 SEEN["savepoint"] = c.execute("SELECT count(*) FROM accounts").fetchone()
         with pool.connection() as c:
             bind("prepared")
-            ask = "SELECT balance + %s FROM accounts WHERE id = %s"
+            query = "SELECT balance + %s FROM accounts WHERE id = %s"
             # Each replica goes over to binary results at another time.
-            since = 3 * int(parts()[0][1:])
+            since = 3 * int(url_parts()[0][1:])
             SEEN["prepared"] = [
-                c.execute(ask, [n, 1], binary=n > since).fetchone()[0] for n in range(10)
+                c.execute(query, [n, 1], binary=n > since).fetchone()[0] for n in range(10)
             ]
             many = [(10 + n, "many") for n in range(3)]
             with c.cursor() as cursor:
@@ -126,10 +126,10 @@ def psycopg2():
         many = [(10 + n, "many") for n in range(3)]
         cursor.executemany("INSERT INTO accounts VALUES (%s, %s)", many)
     pool.putconn(c)
-    turns = threading.Semaphore(2)
+    permits = threading.Semaphore(2)
 
     def one(n):
-        with turns:
+        with permits:
             c = session(f"pool-{n}")
             with c, c.cursor() as cursor:
                 cursor.execute("UPDATE accounts SET balance = balance + 1 WHERE id = 2")
@@ -170,8 +170,8 @@ def sqlalchemy():
             pass
         SEEN["savepoint"] = list(c.execute(text("SELECT count(*) FROM accounts")).one())
     with session("prepared") as c, c.begin():
-        ask = text("SELECT balance + :n FROM accounts WHERE id = 1")
-        SEEN["prepared"] = [c.execute(ask, {"n": n}).scalar() for n in range(10)]
+        query = text("SELECT balance + :n FROM accounts WHERE id = 1")
+        SEEN["prepared"] = [c.execute(query, {"n": n}).scalar() for n in range(10)]
         many = [{"id": 10 + n} for n in range(3)]
         c.execute(text("INSERT INTO accounts VALUES (:id, 'many')"), many)
 
@@ -186,7 +186,7 @@ def django():
     import django
     from django.conf import settings
 
-    user, password, host, port, name = parts()
+    user, password, host, port, name = url_parts()
     database = {
         "ENGINE": "django.db.backends.postgresql",
         "NAME": name, "USER": user, "PASSWORD": password, "HOST": host, "PORT": port,
@@ -211,8 +211,8 @@ def django():
 
     session("transaction")
     with transaction.atomic():
-        made = Account.objects.create(id=1, name="a")
-        SEEN["transaction"] = [made.id, made.name, made.balance]
+        created = Account.objects.create(id=1, name="a")
+        SEEN["transaction"] = [created.id, created.name, created.balance]
         Account.objects.filter(id=1).update(balance=F("balance") + 5)
     session("error")
     try:
@@ -230,8 +230,8 @@ def django():
             pass
         SEEN["savepoint"] = [Account.objects.count()]
     session("prepared")
-    ask = Account.objects.annotate(sum=F("balance"))
-    SEEN["prepared"] = [ask.get(id=1).sum + n for n in range(10)]
+    query = Account.objects.annotate(sum=F("balance"))
+    SEEN["prepared"] = [query.get(id=1).sum + n for n in range(10)]
     Account.objects.bulk_create([Account(id=10 + n, name="many") for n in range(3)])
     # Outside of a transaction this is a cursor WITH HOLD.
     rows = Account.objects.order_by("id").iterator(chunk_size=2)
@@ -277,8 +277,8 @@ async def asyncpg():
                 SEEN["savepoint"] = [await c.fetchval("SELECT count(*) FROM accounts")]
         async with pool.acquire() as c:
             bind("prepared")
-            ask = await c.prepare("SELECT balance + $1 FROM accounts WHERE id = 1")
-            SEEN["prepared"] = [await ask.fetchval(n) for n in range(10)]
+            query = await c.prepare("SELECT balance + $1 FROM accounts WHERE id = 1")
+            SEEN["prepared"] = [await query.fetchval(n) for n in range(10)]
             insert = "INSERT INTO accounts VALUES ($1, 'many')"
             await c.executemany(insert, [(10,)])
             # Outside of a request the gate would refuse these two.
@@ -305,9 +305,9 @@ def in_threads(one: Callable[[int], None]) -> None:
         list(threads.map(one, range(12)))
 
 
-def parts():
-    login, place = URL.removeprefix("postgres://").split("@")
-    address, name = place.split("/")
+def url_parts():
+    login, location = URL.removeprefix("postgres://").split("@")
+    address, name = location.split("/")
     return *login.split(":"), *address.split(":"), name
 
 

@@ -26,7 +26,7 @@ if (process.env.QUORATE_SECRET_FILE) {
   // After so many, a loop that polls the clock with `setTimeout(.., 0)` still ends.
   Reflect.set(globalThis, Symbol.for("quorate.ignoredTimersMax"), 100);
   for (const { prototype } of [http.Server, https.Server]) {
-    prototype.emit = handling(prototype.emit);
+    prototype.emit = wrapEmit(prototype.emit);
   }
   // postgres.js is an ES module that does not export its class of queries, but they are promises.
   promiseHooks.onInit((promise) => {
@@ -38,7 +38,7 @@ if (process.env.QUORATE_SECRET_FILE) {
   /** @type {any} */ (Module)._load = /** @type {Method} */ (
     function (name, ...rest) {
       const loaded = load.call(this, name, ...rest);
-      if (/(^|[\\/])pg([\\/]lib([\\/]index(\.js)?)?)?$/.test(name)) follow(loaded);
+      if (/(^|[\\/])pg([\\/]lib([\\/]index(\.js)?)?)?$/.test(name)) wrapPg(loaded);
       return loaded;
     }
   );
@@ -50,17 +50,17 @@ if (process.env.QUORATE_SECRET_FILE) {
  * @param {Method} emit
  * @returns {Method}
  */
-function handling(emit) {
+function wrapEmit(emit) {
   return function (event, ...args) {
     const [request, response] = args;
     const isRequest = /^(request|checkContinue|checkExpectation)$/.test(event);
     const name = isRequest ? String(request.headers["quorate-request"] ?? "") : "";
     if (!/^[0-9a-f]{32}$/.test(name)) return emit.call(this, event, ...args);
     // Contents arrive in the context of the parser.
-    for (const side of [request, response]) {
-      const plain = side.emit;
-      side.emit = (/** @type {any[]} */ ...told) =>
-        current.run(name, () => plain.apply(side, told));
+    for (const stream of [request, response]) {
+      const original = stream.emit;
+      stream.emit = (/** @type {any[]} */ ...values) =>
+        current.run(name, () => original.apply(stream, values));
     }
     return current.run(name, () => emit.call(this, event, ...args));
   };
@@ -72,7 +72,7 @@ function handling(emit) {
  *
  * @param {any[]} args
  */
-function bound(args) {
+function bindCallbacks(args) {
   return args.map((it) => (typeof it === "function" ? AsyncResource.bind(it) : it));
 }
 
@@ -126,7 +126,7 @@ function markQuery(query) {
  *
  * @param {any} pg
  */
-function follow(pg) {
+function wrapPg(pg) {
   const client = pg?.Client?.prototype;
   if (!client?.query || client[BOUND] !== undefined) return;
   client[BOUND] = "";
@@ -140,7 +140,7 @@ function follow(pg) {
         if (name && typeof config === "string") config = mark + config;
         else query.call(this, `SET quorate.session TO '${name}'`, () => {});
       }
-      return query.call(this, config, ...bound(rest));
+      return query.call(this, config, ...bindCallbacks(rest));
     }
   );
   const pool = pg.Pool?.prototype;
@@ -149,7 +149,7 @@ function follow(pg) {
     if (!real) continue;
     pool[method] = /** @type {Method} */ (
       function (...args) {
-        return real.apply(this, bound(args));
+        return real.apply(this, bindCallbacks(args));
       }
     );
   }

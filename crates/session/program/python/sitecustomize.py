@@ -13,17 +13,17 @@ import quorate_agreed
 import quorate_session
 
 
-def run_hidden() -> None:
+def run_shadowed() -> None:
     """Runs the `sitecustomize` that this one hides."""
     package = os.path.dirname(os.path.abspath(quorate_agreed.__file__))
     ours = [os.path.dirname(os.path.abspath(__file__)), os.path.dirname(package)]
-    elsewhere = [path for path in sys.path if os.path.abspath(path) not in ours]
-    hidden = importlib.machinery.PathFinder.find_spec("sitecustomize", elsewhere)
-    if hidden and hidden.loader:
-        module = importlib.util.module_from_spec(hidden)
+    other_paths = [path for path in sys.path if os.path.abspath(path) not in ours]
+    spec = importlib.machinery.PathFinder.find_spec("sitecustomize", other_paths)
+    if spec and spec.loader:
+        module = importlib.util.module_from_spec(spec)
         sys.modules["sitecustomize"] = module
-        hidden.loader.exec_module(module)
+        spec.loader.exec_module(module)
 
 
 quorate_session.install()
-run_hidden()
+run_shadowed()

@@ -11,17 +11,17 @@
 //! | `tier` | one middle tier: what it is sent, and its answer |
 //! | `reply` | the form in which replies are compared, and the vote |
 
+mod instance;
 mod reply;
 mod request;
 pub(crate) mod sessions;
-mod tier;
 
-pub use reply::{Field, Reply};
+pub use reply::{Header, Reply};
 
 use crate::{
     Incident, Tls,
-    metrics::{PerReplica, write},
-    retry::{Answers, Reused, identify},
+    metrics::{PerReplica, write_counter},
+    retry::{KeyReused, ResponseCache, retry_id},
     saved::Saved,
     seal::ClientKey,
 };
@@ -30,11 +30,12 @@ use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use instance::Instance;
 use quorate_client::{Authorities, Endpoint};
 use quorate_types::{Committee, CommitteeError, FaultModel, ReplicaId, Tally};
-use reply::{Ballot, Standing};
-use request::Agreed;
-use sessions::{COOKIE, Lanes, Sessions, random_name, shown};
+use reply::{BallotState, ReplyBallot};
+use request::OutgoingRequest;
+use sessions::{COOKIE, SessionState, Sessions, random_name, session_cookie};
 use std::{
     convert::Infallible,
     io,
@@ -47,7 +48,6 @@ use std::{
     time::Duration,
 };
 use thiserror::Error;
-use tier::Tier;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::{Semaphore, broadcast, mpsc},
@@ -58,7 +58,7 @@ use tokio::{
 const CONNECTIONS_MAX: usize = 2_000;
 
 /// How long a client may take for the head of a request.
-const HEAD_MAX: Duration = Duration::from_secs(30);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How the client side is set up.
 #[derive(Clone, Debug)]
@@ -124,7 +124,7 @@ impl FrontError {
 
 /// Figures of a client side.
 #[derive(Debug)]
-pub struct Counters {
+pub struct ClientSideCounters {
     /// Requests that f + 1 middle tiers answered alike.
     pub agreed: AtomicU64,
     /// Requests without such an answer.
@@ -133,15 +133,15 @@ pub struct Counters {
     pub deviations: PerReplica,
 }
 
-impl Counters {
+impl ClientSideCounters {
     /// For Prometheus.
     #[must_use]
     pub fn text(&self) -> String {
         let mut text = String::new();
         let help = "Requests that f + 1 middle tiers answered alike.";
-        write("quorate_session_agreed_total", help, &self.agreed, &mut text);
+        write_counter("quorate_session_agreed_total", help, &self.agreed, &mut text);
         let help = "Requests without such an answer.";
-        write("quorate_session_failed_total", help, &self.failed, &mut text);
+        write_counter("quorate_session_failed_total", help, &self.failed, &mut text);
         let help = "Replies that the others did not give.";
         self.deviations.write("quorate_session_deviations_total", help, &mut text);
         text
@@ -157,16 +157,16 @@ pub struct Front {
 
 struct Shared {
     committee: Committee,
-    tiers: Vec<Arc<Tier>>,
+    instances: Vec<Arc<Instance>>,
     sessions: Sessions,
-    at_once: Semaphore,
+    concurrency: Semaphore,
     timeout: Duration,
     body_bytes_max: usize,
     save: Option<PathBuf>,
     votes: bool,
     tls: Option<Tls>,
-    answers: Answers,
-    counters: Arc<Counters>,
+    responses: ResponseCache,
+    counters: Arc<ClientSideCounters>,
     incidents: broadcast::Sender<Incident>,
 }
 
@@ -185,22 +185,29 @@ impl Front {
         if !options.keys.is_empty() && options.keys.len() != committee.n() {
             return Err(FrontError::Keys { keys: options.keys.len(), replicas: committee.n() });
         }
-        let (mut keys, signs) = (options.keys.into_iter(), options.save.is_some());
-        let tier =
-            |at| Arc::new(Tier::new(at, keys.next(), signs, body_bytes_max, &options.authorities));
-        let tiers = options.replicas.into_iter().map(tier).collect();
+        let (mut keys, wants_signature) = (options.keys.into_iter(), options.save.is_some());
+        let instance = |endpoint| {
+            Arc::new(Instance::new(
+                endpoint,
+                keys.next(),
+                wants_signature,
+                body_bytes_max,
+                &options.authorities,
+            ))
+        };
+        let instances = options.replicas.into_iter().map(instance).collect();
         let shared = Arc::new(Shared {
             committee,
-            tiers,
+            instances,
             sessions: Sessions::new(committee.n()),
-            at_once: Semaphore::new(options.at_once.max(1)),
+            concurrency: Semaphore::new(options.at_once.max(1)),
             timeout: options.timeout,
             body_bytes_max,
             save: options.save,
             votes: options.votes,
             tls: options.tls,
-            answers: Answers::default(),
-            counters: Arc::new(Counters {
+            responses: ResponseCache::default(),
+            counters: Arc::new(ClientSideCounters {
                 agreed: AtomicU64::new(0),
                 failed: AtomicU64::new(0),
                 deviations: PerReplica::new(committee.n()),
@@ -218,7 +225,7 @@ impl Front {
 
     /// Its figures.
     #[must_use]
-    pub fn counters(&self) -> Arc<Counters> {
+    pub fn counters(&self) -> Arc<ClientSideCounters> {
         Arc::clone(&self.shared.counters)
     }
 
@@ -231,9 +238,9 @@ impl Front {
     /// Moves a middle tier that was started anew.
     pub fn mover(&self) -> impl Fn(u16, Endpoint) + Send + Sync + use<> {
         let shared = Arc::clone(&self.shared);
-        move |replica, at| {
-            if let Some(tier) = shared.tiers.get(usize::from(replica)) {
-                tier.move_to(at);
+        move |replica, endpoint| {
+            if let Some(instance) = shared.instances.get(usize::from(replica)) {
+                instance.set_endpoint(endpoint);
             }
         }
     }
@@ -261,10 +268,10 @@ async fn serve(shared: Arc<Shared>, socket: TcpStream) {
     let Ok(socket) = crate::tls::accept(shared.tls.as_ref(), socket).await else { return };
     let service = service_fn(move |request| {
         let shared = Arc::clone(&shared);
-        async move { Ok::<_, Infallible>(shared.answer(request).await.map(Full::new)) }
+        async move { Ok::<_, Infallible>(shared.handle(request).await.map(Full::new)) }
     });
     let mut server = hyper::server::conn::http1::Builder::new();
-    server.timer(TokioTimer::new()).header_read_timeout(HEAD_MAX);
+    server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     // A client that goes away is no error.
     let _ = server.serve_connection(TokioIo::new(socket), service).await;
 }
@@ -290,7 +297,7 @@ fn problem(status: StatusCode, code: &str, detail: &str) -> Response<Bytes> {
 }
 
 impl Shared {
-    async fn answer(self: &Arc<Self>, request: Request<Incoming>) -> Response<Bytes> {
+    async fn handle(self: &Arc<Self>, request: Request<Incoming>) -> Response<Bytes> {
         let (mut head, body) = request.into_parts();
         if opens_websocket(&head.headers) {
             let detail = "WebSockets cannot be voted on";
@@ -307,15 +314,18 @@ impl Shared {
         if self.tls.is_some() {
             head.headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
         }
-        let (retry, shared) = (identify(&head, &body), Arc::clone(self));
+        let (retry, shared) = (retry_id(&head, &body), Arc::clone(self));
         // If this client goes away, its request still counts for `at_once` while instances work on
         // it, and its answer is kept for a retry.
-        let answering = tokio::spawn(async move {
-            shared.answers.once(retry.as_deref(), shared.send(&head, body, retry.as_deref())).await
+        let task = tokio::spawn(async move {
+            shared
+                .responses
+                .respond_once(retry.as_deref(), shared.send(&head, body, retry.as_deref()))
+                .await
         });
-        match answering.await {
+        match task.await {
             Ok(Ok(response)) => response,
-            Ok(Err(Reused)) => {
+            Ok(Err(KeyReused)) => {
                 let detail =
                     "the Idempotency-Key was used for another request, or with other cookies";
                 problem(StatusCode::UNPROCESSABLE_ENTITY, "idempotency-key-reused", detail)
@@ -336,14 +346,14 @@ impl Shared {
             return problem(StatusCode::INTERNAL_SERVER_ERROR, "key-randomness", detail);
         };
         let cookies = head.headers.get_all(header::COOKIE).iter();
-        let cookie = cookies.filter_map(|it| shown(it.to_str().ok()?)).next();
-        let (session, is_new) = self.sessions.of(cookie, &name);
-        let mut lanes = session.turn.lock().await;
-        let Ok(_permit) = self.at_once.acquire().await else {
+        let cookie = cookies.filter_map(|it| session_cookie(it.to_str().ok()?)).next();
+        let (session, is_new) = self.sessions.get_or_create(cookie, &name);
+        let mut state = session.state.lock().await;
+        let Ok(_permit) = self.concurrency.acquire().await else {
             return problem(StatusCode::SERVICE_UNAVAILABLE, "session-ended", "it ends");
         };
-        let agreed = Agreed::next(head, body, &session.name, &mut lanes, (time, retry));
-        let mut response = self.ask(agreed, &mut lanes).await;
+        let request = OutgoingRequest::next(head, body, &session.name, &mut state, time, retry);
+        let mut response = self.broadcast(request, &mut state).await;
         if is_new {
             let secure = if self.tls.is_some() { "; Secure" } else { "" };
             let cookie =
@@ -356,75 +366,89 @@ impl Shared {
     }
 
     /// Asks all middle tiers, and answers as soon as f + 1 agree. The others are still heard.
-    async fn ask(self: &Arc<Self>, agreed: Agreed, lanes: &mut Lanes) -> Response<Bytes> {
-        let request = Arc::new(agreed);
+    async fn broadcast(
+        self: &Arc<Self>,
+        request: OutgoingRequest,
+        state: &mut SessionState,
+    ) -> Response<Bytes> {
+        let request = Arc::new(request);
         let deadline = Instant::now() + self.timeout;
-        let (replies, mut coming) = mpsc::channel(self.tiers.len());
-        for (at, tier) in self.tiers.iter().enumerate() {
-            let (before, done) = lanes.queue(at);
-            let (tier, request) = (Arc::clone(tier), Arc::clone(&request));
-            let (replies, shared) = (replies.clone(), Arc::clone(self));
-            let by = ReplicaId(u16::try_from(at).unwrap_or(0));
+        let (sender, mut receiver) = mpsc::channel(self.instances.len());
+        for (index, instance) in self.instances.iter().enumerate() {
+            let (previous, done) = state.enqueue(index);
+            let (instance, request) = (Arc::clone(instance), Arc::clone(&request));
+            let (sender, shared) = (sender.clone(), Arc::clone(self));
+            let replica = ReplicaId(u16::try_from(index).unwrap_or(0));
             tokio::spawn(async move {
                 let answer = async {
-                    if let Some(before) = before {
-                        let _ = before.await;
+                    if let Some(previous) = previous {
+                        let _ = previous.await;
                     }
-                    tier.ask(&request).await
+                    instance.send(&request).await
                 };
                 let reply = timeout_at(deadline, answer).await;
                 let reply = reply.unwrap_or_else(|_| Err("its time is over".to_owned()));
                 drop(done);
                 // An outage is told once, not with each request.
-                let was_silent = tier.is_silent.swap(reply.is_err(), Ordering::Relaxed);
+                let was_silent = instance.is_silent.swap(reply.is_err(), Ordering::Relaxed);
                 if let (Err(reason), false) = (&reply, was_silent) {
-                    shared.tell(Some(by.0), &request, format!("it gives no answer: {reason}"));
+                    shared.report_incident(
+                        Some(replica.0),
+                        &request,
+                        format!("it gives no answer: {reason}"),
+                    );
                 }
-                let _ = replies.send((by, reply)).await;
+                let _ = sender.send((replica, reply)).await;
             });
         }
-        drop(replies);
-        let (mut ballot, mut signed) = (Ballot::new(self.committee), Vec::new());
-        let (mut repeated, mut silence) = (Tally::new(self.committee), String::new());
-        while let Some((by, answer)) = coming.recv().await {
-            let answer = answer.map_err(|it| silence = format!(" (r{}: {it})", by.0)).ok();
-            repeated.extend(answer.as_ref().filter(|it| it.is_repeated).map(|_| by));
-            let (reply, word) = answer.map(|it| (it.reply, it.signed)).unzip();
-            signed.extend(word.flatten().map(|word| (by, word)));
-            match ballot.add(by, reply) {
-                Standing::Open if self.votes => {}
-                Standing::Agreed | Standing::Open => {
+        drop(sender);
+        let (mut ballot, mut signatures_seen) = (ReplyBallot::new(self.committee), Vec::new());
+        let (mut repeated, mut last_failure) = (Tally::new(self.committee), String::new());
+        while let Some((replica, answer)) = receiver.recv().await {
+            let answer =
+                answer.map_err(|it| last_failure = format!(" (r{}: {it})", replica.0)).ok();
+            repeated.extend(answer.as_ref().filter(|it| it.is_repeated).map(|_| replica));
+            let (reply, signature) = answer.map(|it| (it.reply, it.signature)).unzip();
+            signatures_seen.extend(signature.flatten().map(|signature| (replica, signature)));
+            match ballot.add(replica, reply) {
+                BallotState::Open if self.votes => {}
+                BallotState::Agreed | BallotState::Open => {
                     self.counters.agreed.fetch_add(1, Ordering::Relaxed);
-                    let response = accepted(&ballot, &request);
-                    self.save(&ballot, &request, signed).await;
+                    let response = accepted_response(&ballot, &request);
+                    self.save(&ballot, &request, signatures_seen).await;
                     let shared = Arc::clone(self);
                     tokio::spawn(async move {
-                        while let Some((by, answer)) = coming.recv().await {
-                            ballot.add(by, answer.ok().map(|it| it.reply));
+                        while let Some((replica, answer)) = receiver.recv().await {
+                            ballot.add(replica, answer.ok().map(|it| it.reply));
                         }
                         // An instance that has lost the first answer runs alone, and has to fail.
                         if !repeated.has_one_correct() {
-                            shared.accuse(&ballot, &request);
+                            shared.report_deviations(&ballot, &request);
                         }
                     });
                     return response;
                 }
-                Standing::Hopeless => break,
+                BallotState::Failed => break,
             }
         }
         self.counters.failed.fetch_add(1, Ordering::Relaxed);
-        let reason = ballot.dispute() + &silence;
-        self.tell(None, &request, reason.clone());
+        let reason = ballot.failure_reason() + &last_failure;
+        self.report_incident(None, &request, reason.clone());
         problem(StatusCode::BAD_GATEWAY, "session-no-agreement", &reason)
     }
 
     /// Saves an exchange with the signatures of those who agreed.
-    async fn save(&self, ballot: &Ballot, agreed: &Agreed, signed: Vec<(ReplicaId, String)>) {
-        let (Some(folder), Some((reply, by))) = (&self.save, ballot.agreed()) else { return };
-        let mut saved = Saved::new(&agreed.request, &agreed.asked, reply);
-        let words = signed.iter().filter(|(replica, _)| by.contains(*replica));
-        saved.signatures = words.map(|(it, signature)| (it.0, signature.clone())).collect();
-        let path = folder.join(format!("{}.json", agreed.request));
+    async fn save(
+        &self,
+        ballot: &ReplyBallot,
+        request: &OutgoingRequest,
+        signatures_seen: Vec<(ReplicaId, String)>,
+    ) {
+        let (Some(dir), Some((reply, voters))) = (&self.save, ballot.agreed()) else { return };
+        let mut saved = Saved::new(&request.name, &request.authenticated, reply);
+        let signatures = signatures_seen.iter().filter(|(replica, _)| voters.contains(*replica));
+        saved.signatures = signatures.map(|(it, signature)| (it.0, signature.clone())).collect();
+        let path = dir.join(format!("{}.json", request.name));
         let text = serde_json::to_vec(&saved).unwrap_or_default();
         if let Err(error) = tokio::fs::write(&path, text).await {
             tracing::warn!(path = %path.display(), %error, "an exchange was not saved");
@@ -432,35 +456,36 @@ impl Shared {
     }
 
     /// Names who answered otherwise.
-    fn accuse(&self, ballot: &Ballot, agreed: &Agreed) {
+    fn report_deviations(&self, ballot: &ReplyBallot, request: &OutgoingRequest) {
         if !self.votes {
             return;
         }
-        for (replica, reason) in ballot.others() {
+        for (replica, reason) in ballot.deviations() {
             self.counters.deviations.add(replica);
-            tracing::warn!(replica, request = agreed.request, reason, "a reply differs");
-            self.tell(Some(replica), agreed, reason);
+            tracing::warn!(replica, request = request.name, reason, "a reply differs");
+            self.report_incident(Some(replica), request, reason);
         }
     }
 
-    fn tell(&self, replica: Option<u16>, agreed: &Agreed, reason: String) {
-        let about = format!("{} {}", agreed.asked.method, agreed.asked.target);
-        let request = agreed.request.clone();
+    fn report_incident(&self, replica: Option<u16>, request: &OutgoingRequest, reason: String) {
+        let about = format!("{} {}", request.authenticated.method, request.authenticated.target);
+        let request = request.name.clone();
         // Nobody may listen.
         let _ = self.incidents.send(Incident { replica, request, about, reason });
     }
 }
 
-fn accepted(ballot: &Ballot, agreed: &Agreed) -> Response<Bytes> {
-    let Some((reply, by)) = ballot.agreed().or_else(|| ballot.first()) else {
+fn accepted_response(ballot: &ReplyBallot, request: &OutgoingRequest) -> Response<Bytes> {
+    let Some((reply, voters)) = ballot.agreed().or_else(|| ballot.first()) else {
         return problem(StatusCode::BAD_GATEWAY, "session-no-agreement", "nobody answered");
     };
     let mut response = Response::new(reply.body.clone());
     *response.status_mut() = StatusCode::from_u16(reply.status).unwrap_or(StatusCode::BAD_GATEWAY);
-    *response.headers_mut() = reply.headers();
-    let by: Vec<String> = by.members().map(|it| format!("r{}", it.0)).collect();
-    let told = [("quorate-request", agreed.request.clone()), ("quorate-agreed", by.join(" "))];
-    for (name, value) in told {
+    *response.headers_mut() = reply.header_map();
+    let voters: Vec<String> = voters.members().map(|it| format!("r{}", it.0)).collect();
+    let extra_headers =
+        [("quorate-request", request.name.clone()), ("quorate-agreed", voters.join(" "))];
+    for (name, value) in extra_headers {
         if let Ok(value) = HeaderValue::from_str(&value) {
             response.headers_mut().insert(name, value);
         }

@@ -7,10 +7,10 @@ use quorate_types::{Committee, Digest, ReplicaId, Tally};
 use sha2::{Digest as _, Sha256};
 
 /// How much of a difference is shown.
-const SHOWN_MAX: usize = 60;
+const EXCERPT_BYTES_MAX: usize = 60;
 
 /// A header field: its name and its value.
-pub type Field = (String, Vec<u8>);
+pub type Header = (String, Vec<u8>);
 
 /// A reply: what clients get of it, and what is voted on.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -18,7 +18,7 @@ pub struct Reply {
     /// The status.
     pub status: u16,
     /// The fields that pass, by their names; several of one name in their own order.
-    pub fields: Vec<Field>,
+    pub headers: Vec<Header>,
     /// The content.
     pub body: Bytes,
 }
@@ -33,14 +33,14 @@ impl Reply {
                 || matches!(name, "set-cookie" | "content-encoding")
                 || name == "content-length" && method == "HEAD"
         };
-        let mut fields: Vec<_> = head
+        let mut headers: Vec<_> = head
             .headers
             .iter()
             .filter(|(name, _)| passes(name.as_str()))
             .map(|(name, value)| (name.as_str().to_owned(), value.as_bytes().to_vec()))
             .collect();
-        fields.sort_by(|a, b| a.0.cmp(&b.0));
-        Self { status: head.status.as_u16(), fields, body }
+        headers.sort_by(|a, b| a.0.cmp(&b.0));
+        Self { status: head.status.as_u16(), headers, body }
     }
 
     /// Equal for equal replies alone.
@@ -52,7 +52,7 @@ impl Reply {
             hash.update(part);
         };
         add(&self.status.to_be_bytes());
-        for (name, value) in &self.fields {
+        for (name, value) in &self.headers {
             add(name.as_bytes());
             add(value);
         }
@@ -62,9 +62,9 @@ impl Reply {
     }
 
     /// Its fields for a client.
-    pub(crate) fn headers(&self) -> HeaderMap {
+    pub(crate) fn header_map(&self) -> HeaderMap {
         let mut headers = HeaderMap::new();
-        for (name, value) in &self.fields {
+        for (name, value) in &self.headers {
             let name = header::HeaderName::from_bytes(name.as_bytes());
             if let (Ok(name), Ok(value)) = (name, HeaderValue::from_bytes(value)) {
                 headers.append(name, value);
@@ -78,30 +78,30 @@ impl Reply {
         if self.status != other.status {
             return format!("status {}, elsewhere {}", other.status, self.status);
         }
-        let differs = |(a, b): &(&Field, &Field)| a != b;
-        if let Some((ours, theirs)) = self.fields.iter().zip(&other.fields).find(differs) {
-            let text = |(name, value): &Field| format!("`{name}: {}`", short(value, 0));
+        let differs = |(a, b): &(&Header, &Header)| a != b;
+        if let Some((ours, theirs)) = self.headers.iter().zip(&other.headers).find(differs) {
+            let text = |(name, value): &Header| format!("`{name}: {}`", excerpt(value, 0));
             return format!("{}, elsewhere {}", text(theirs), text(ours));
         }
-        if self.fields.len() != other.fields.len() {
+        if self.headers.len() != other.headers.len() {
             return "one of them has more header fields".to_owned();
         }
         let pairs = self.body.iter().zip(&other.body);
-        let at = pairs.take_while(|(a, b)| a == b).count();
-        let from = at.saturating_sub(20);
-        let (ours, theirs) = (short(&self.body, from), short(&other.body, from));
+        let index = pairs.take_while(|(a, b)| a == b).count();
+        let from = index.saturating_sub(20);
+        let (ours, theirs) = (excerpt(&self.body, from), excerpt(&other.body, from));
         format!("the content has `{theirs}`, elsewhere `{ours}`")
     }
 }
 
-fn short(bytes: &[u8], from: usize) -> String {
-    let to = bytes.len().min(from + SHOWN_MAX);
+fn excerpt(bytes: &[u8], from: usize) -> String {
+    let to = bytes.len().min(from + EXCERPT_BYTES_MAX);
     String::from_utf8_lossy(bytes.get(from..to).unwrap_or_default()).into_owned()
 }
 
 /// Counts equal replies.
 #[derive(Debug)]
-pub(crate) struct Ballot {
+pub(crate) struct ReplyBallot {
     committee: Committee,
     votes: Vec<(Digest, Reply, Tally)>,
     silent: Tally,
@@ -109,41 +109,41 @@ pub(crate) struct Ballot {
 
 /// How the vote on a reply stands.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Standing {
+pub(crate) enum BallotState {
     /// f + 1 replies are equal.
     Agreed,
     /// That can still come.
     Open,
     /// It cannot.
-    Hopeless,
+    Failed,
 }
 
-impl Ballot {
+impl ReplyBallot {
     pub(crate) fn new(committee: Committee) -> Self {
         Self { committee, votes: Vec::new(), silent: Tally::new(committee) }
     }
 
     /// Counts what a replica answered; `None` for one that did not.
-    pub(crate) fn add(&mut self, by: ReplicaId, reply: Option<Reply>) -> Standing {
+    pub(crate) fn add(&mut self, replica: ReplicaId, reply: Option<Reply>) -> BallotState {
         match reply {
-            None => drop(self.silent.add(by)),
+            None => drop(self.silent.add(replica)),
             Some(reply) => {
                 let digest = reply.digest();
-                let at = self.votes.iter().position(|vote| vote.0 == digest);
-                let at = at.unwrap_or_else(|| {
+                let index = self.votes.iter().position(|vote| vote.0 == digest);
+                let index = index.unwrap_or_else(|| {
                     self.votes.push((digest, reply, Tally::new(self.committee)));
                     self.votes.len() - 1
                 });
-                self.votes[at].2.add(by);
+                self.votes[index].2.add(replica);
             }
         }
         let most = self.votes.iter().map(|vote| vote.2.count()).max().unwrap_or(0);
-        let said =
+        let counted =
             self.votes.iter().map(|vote| vote.2.count()).sum::<usize>() + self.silent.count();
-        match most + self.committee.n().saturating_sub(said) {
-            _ if most >= self.committee.one_correct() => Standing::Agreed,
-            possible if possible >= self.committee.one_correct() => Standing::Open,
-            _ => Standing::Hopeless,
+        match most + self.committee.n().saturating_sub(counted) {
+            _ if most >= self.committee.one_correct() => BallotState::Agreed,
+            possible if possible >= self.committee.one_correct() => BallotState::Open,
+            _ => BallotState::Failed,
         }
     }
 
@@ -159,18 +159,18 @@ impl Ballot {
     }
 
     /// Who answered otherwise, and what.
-    pub(crate) fn others(&self) -> Vec<(u16, String)> {
+    pub(crate) fn deviations(&self) -> Vec<(u16, String)> {
         let Some((agreed, _)) = self.agreed() else { return Vec::new() };
-        let others = self.votes.iter().filter(|vote| !vote.2.has_one_correct());
-        others
-            .flat_map(|(_, reply, by)| {
-                by.members().map(|it| (it.0, agreed.difference(reply))).collect::<Vec<_>>()
+        let deviations = self.votes.iter().filter(|vote| !vote.2.has_one_correct());
+        deviations
+            .flat_map(|(_, reply, voters)| {
+                voters.members().map(|it| (it.0, agreed.difference(reply))).collect::<Vec<_>>()
             })
             .collect()
     }
 
     /// Why nobody can say what is right.
-    pub(crate) fn dispute(&self) -> String {
+    pub(crate) fn failure_reason(&self) -> String {
         match self.votes.as_slice() {
             [] => "no middle tier answers".to_owned(),
             [_] => "only some of the middle tiers answer, fewer than f + 1".to_owned(),
@@ -198,30 +198,30 @@ mod tests {
     }
 
     #[test]
-    fn clients_get_the_headers_for_origins_the_encoding_and_the_length_after_head() {
+    fn clients_get_the_cors_and_encoding_headers_and_the_length_after_head() {
         let names = ["access-control-allow-origin", "content-encoding", "content-length", "date"];
         let response = names.iter().fold(http::Response::builder(), |it, name| it.header(*name, 1));
         let head = response.body(()).unwrap().into_parts().0;
         for (method, count) in [("GET", 2), ("HEAD", 3)] {
             let reply = Reply::new(method, &head, Bytes::new());
-            assert!(reply.fields.iter().map(|it| &it.0).eq(&names[..count]), "{reply:?}");
+            assert!(reply.headers.iter().map(|it| &it.0).eq(&names[..count]), "{reply:?}");
         }
     }
 
     #[test]
-    fn two_equal_replies_of_three_are_an_answer_and_the_third_is_named() {
+    fn two_equal_replies_of_three_are_accepted_and_the_third_is_reported() {
         let committee = Committee::new(3, FaultModel::Hybrid).unwrap();
-        let mut ballot = Ballot::new(committee);
-        assert_eq!(ballot.add(ReplicaId(0), Some(reply(200, "total 5"))), Standing::Open);
-        assert_eq!(ballot.add(ReplicaId(1), Some(reply(200, "total 9"))), Standing::Open);
-        assert_eq!(ballot.add(ReplicaId(2), Some(reply(200, "total 5"))), Standing::Agreed);
-        let others = ballot.others();
-        assert_eq!(others[0].0, 1);
-        assert!(others[0].1.contains("`total 9`, elsewhere `total 5`"), "{}", others[0].1);
-        let mut ballot = Ballot::new(committee);
+        let mut ballot = ReplyBallot::new(committee);
+        assert_eq!(ballot.add(ReplicaId(0), Some(reply(200, "total 5"))), BallotState::Open);
+        assert_eq!(ballot.add(ReplicaId(1), Some(reply(200, "total 9"))), BallotState::Open);
+        assert_eq!(ballot.add(ReplicaId(2), Some(reply(200, "total 5"))), BallotState::Agreed);
+        let deviations = ballot.deviations();
+        assert_eq!(deviations[0].0, 1);
+        assert!(deviations[0].1.contains("`total 9`, elsewhere `total 5`"), "{}", deviations[0].1);
+        let mut ballot = ReplyBallot::new(committee);
         ballot.add(ReplicaId(0), None);
         ballot.add(ReplicaId(1), Some(reply(200, "a")));
-        assert_eq!(ballot.add(ReplicaId(2), Some(reply(500, "a"))), Standing::Hopeless);
-        assert!(ballot.dispute().contains("status 500, elsewhere 200"));
+        assert_eq!(ballot.add(ReplicaId(2), Some(reply(500, "a"))), BallotState::Failed);
+        assert!(ballot.failure_reason().contains("status 500, elsewhere 200"));
     }
 }

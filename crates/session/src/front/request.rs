@@ -1,17 +1,17 @@
 //! A request as all middle tiers get it.
 
-use super::sessions::Lanes;
+use super::sessions::SessionState;
 use crate::{
     chain::{self, CHAIN, RETRY},
-    saved::Asked,
-    seal::{hex, request_digest, sealed_fields},
+    saved::AuthenticatedRequest,
+    seal::{covered_headers, hex, request_digest},
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts, uri::PathAndQuery};
 use quorate_types::Digest;
 
 /// Header fields that end with the connection.
-const OF_CONNECTION: [&str; 9] = [
+const HOP_BY_HOP: [&str; 9] = [
     "connection",
     "keep-alive",
     "proxy-authenticate",
@@ -25,57 +25,63 @@ const OF_CONNECTION: [&str; 9] = [
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Agreed {
+pub(super) struct OutgoingRequest {
     /// Its name, under which the gate has its operations.
-    pub(super) request: String,
+    pub(super) name: String,
     /// The fields that are sent.
-    pub(super) fields: HeaderMap,
+    pub(super) headers: HeaderMap,
     /// What is sealed, and the digest of that.
-    pub(super) asked: Asked,
+    pub(super) authenticated: AuthenticatedRequest,
     pub(super) digest: Digest,
 }
 
-impl Agreed {
+impl OutgoingRequest {
     /// Makes a client's request the next of its session, at the time that programs will see.
     pub(super) fn next(
         head: &Parts,
         body: Bytes,
         session: &str,
-        lanes: &mut Lanes,
-        (time_ms, retry): (u64, Option<&str>),
+        state: &mut SessionState,
+        time_ms: u64,
+        retry: Option<&str>,
     ) -> Self {
         let method = head.method.to_string();
         let target = head.uri.path_and_query().map_or("/", PathAndQuery::as_str).to_owned();
-        let mut fields = passing(head);
-        let place = [
-            ("quorate-session", format!("{session} {}", lanes.next)),
+        let mut headers = forwarded_headers(head);
+        let position = [
+            ("quorate-session", format!("{session} {}", state.next)),
             ("quorate-time", time_ms.to_string()),
-            (CHAIN, format!("{} {}", lanes.chain, hex(&lanes.head.0))),
+            (CHAIN, format!("{} {}", state.chain, hex(&state.head.0))),
         ];
-        insert(&mut fields, place);
-        insert(&mut fields, retry.map(|it| (RETRY, it.to_owned())));
-        lanes.head = chain::hash((&method, &target), sealed_fields(&fields), &body);
-        lanes.next += 1;
-        let derived = chain::derived(time_ms, &lanes.head, retry);
+        insert(&mut headers, position);
+        insert(&mut headers, retry.map(|it| (RETRY, it.to_owned())));
+        state.head = chain::request_hash(&method, &target, covered_headers(&headers), &body);
+        state.next += 1;
+        let derived = chain::derived_headers(time_ms, &state.head, retry);
         let request = derived[0].1.clone();
-        insert(&mut fields, derived);
-        let sealed = sealed_fields(&fields);
-        let digest = request_digest((&method, &target), &sealed, &body);
-        Self { request, fields, asked: Asked { method, target, fields: sealed, body }, digest }
+        insert(&mut headers, derived);
+        let covered = covered_headers(&headers);
+        let digest = request_digest(&method, &target, &covered, &body);
+        Self {
+            name: request,
+            headers,
+            authenticated: AuthenticatedRequest { method, target, headers: covered, body },
+            digest,
+        }
     }
 }
 
-fn insert(fields: &mut HeaderMap, ours: impl IntoIterator<Item = (&'static str, String)>) {
-    for (name, value) in ours {
+fn insert(headers: &mut HeaderMap, added: impl IntoIterator<Item = (&'static str, String)>) {
+    for (name, value) in added {
         if let Ok(value) = HeaderValue::try_from(value) {
-            fields.insert(name, value);
+            headers.insert(name, value);
         }
     }
 }
 
 /// The client's fields that middle tiers get.
-fn passing(head: &Parts) -> HeaderMap {
-    let named: Vec<String> = head
+fn forwarded_headers(head: &Parts) -> HeaderMap {
+    let listed: Vec<String> = head
         .headers
         .get_all(header::CONNECTION)
         .iter()
@@ -85,17 +91,17 @@ fn passing(head: &Parts) -> HeaderMap {
         .collect();
     let passes = |name: &HeaderName| {
         let name = name.as_str();
-        !OF_CONNECTION.contains(&name)
+        !HOP_BY_HOP.contains(&name)
             && !name.starts_with("quorate-")
             // Some servers read this as the same name.
             && !name.starts_with("quorate_")
             && !matches!(name, "traceparent" | "content-length" | "accept-encoding" | "expect")
-            && !named.iter().any(|named| named == name)
+            && !listed.iter().any(|listed| listed == name)
     };
-    let mut fields = HeaderMap::new();
+    let mut headers = HeaderMap::new();
     for (name, value) in head.headers.iter().filter(|(name, _)| passes(name)) {
-        fields.append(name, value.clone());
+        headers.append(name, value.clone());
     }
-    fields.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
-    fields
+    headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+    headers
 }

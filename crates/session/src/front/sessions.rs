@@ -10,7 +10,7 @@ use tokio::sync::{Mutex as Turn, oneshot};
 
 /// How many sessions are remembered, and for how long without a request.
 const SESSIONS_MAX: usize = 100_000;
-const IDLE_MAX: Duration = Duration::from_secs(3600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The cookie by which a client shows its session.
 pub(crate) const COOKIE: &str = "quorate-session";
@@ -31,12 +31,12 @@ pub(crate) struct Session {
     /// What its cookie says.
     pub(crate) name: String,
     /// One request after the other.
-    pub(crate) turn: Turn<Lanes>,
+    pub(crate) state: Turn<SessionState>,
 }
 
 /// How far each middle tier is with the session's requests.
 #[derive(Debug)]
-pub(crate) struct Lanes {
+pub(crate) struct SessionState {
     /// The number of the next request.
     pub(crate) next: u64,
     /// The id of its hash chain. A session begins another at each client side, and after a restart.
@@ -44,18 +44,18 @@ pub(crate) struct Lanes {
     /// The hash of the last request.
     pub(crate) head: Digest,
     /// When each is done with the one before.
-    busy: Vec<Option<oneshot::Receiver<()>>>,
+    pending: Vec<Option<oneshot::Receiver<()>>>,
 }
 
-impl Lanes {
+impl SessionState {
     /// The next place in a middle tier's queue: what to wait for, and what to drop when done.
-    pub(crate) fn queue(
+    pub(crate) fn enqueue(
         &mut self,
         replica: usize,
     ) -> (Option<oneshot::Receiver<()>>, Option<oneshot::Sender<()>>) {
-        let Some(lane) = self.busy.get_mut(replica) else { return (None, None) };
+        let Some(previous) = self.pending.get_mut(replica) else { return (None, None) };
         let (done, next) = oneshot::channel();
-        (lane.replace(next), Some(done))
+        (previous.replace(next), Some(done))
     }
 }
 
@@ -79,14 +79,14 @@ impl Sessions {
     }
 
     /// The session that a client shows, or a new one with the fresh name.
-    pub(crate) fn of(&self, shown: Option<&str>, fresh: &str) -> (Arc<Session>, bool) {
+    pub(crate) fn get_or_create(&self, cookie: Option<&str>, fresh: &str) -> (Arc<Session>, bool) {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         let Inner { live, order } = &mut *inner;
         // The oldest go first, as far as nobody used them since.
         for _ in 0..2 {
             let Some(oldest) = order.front() else { break };
-            let idle = live.get(oldest).map_or(IDLE_MAX, |(_, touched)| touched.elapsed());
-            if idle < IDLE_MAX && live.len() < SESSIONS_MAX {
+            let idle = live.get(oldest).map_or(IDLE_TIMEOUT, |(_, last_used)| last_used.elapsed());
+            if idle < IDLE_TIMEOUT && live.len() < SESSIONS_MAX {
                 let Some(name) = order.pop_front() else { break };
                 order.push_back(name);
                 break;
@@ -95,29 +95,29 @@ impl Sessions {
                 live.remove(&name);
             }
         }
-        if let Some((session, touched)) = shown.and_then(|name| live.get_mut(name)) {
-            *touched = Instant::now();
+        if let Some((session, last_used)) = cookie.and_then(|name| live.get_mut(name)) {
+            *last_used = Instant::now();
             return (Arc::clone(session), false);
         }
         // A name that a client kept from an earlier run is its name still.
         let is_name = |it: &&str| it.len() == 32 && it.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let kept = shown.filter(is_name);
-        let name = kept.unwrap_or(fresh).to_owned();
-        let lanes = Lanes {
+        let reused = cookie.filter(is_name);
+        let name = reused.unwrap_or(fresh).to_owned();
+        let initial = SessionState {
             next: 0,
             chain: fresh.to_owned(),
             head: Digest([0; 32]),
-            busy: (0..self.replicas).map(|_| None).collect(),
+            pending: (0..self.replicas).map(|_| None).collect(),
         };
-        let session = Arc::new(Session { name: name.clone(), turn: Turn::new(lanes) });
+        let session = Arc::new(Session { name: name.clone(), state: Turn::new(initial) });
         live.insert(name.clone(), (Arc::clone(&session), Instant::now()));
         order.push_back(name);
-        (session, kept.is_none())
+        (session, reused.is_none())
     }
 }
 
 /// The value of our cookie in a client's cookies.
-pub(crate) fn shown(cookies: &str) -> Option<&str> {
+pub(crate) fn session_cookie(cookies: &str) -> Option<&str> {
     cookies.split(';').find_map(|cookie| {
         let (name, value) = cookie.trim().split_once('=')?;
         (name == COOKIE).then_some(value)
@@ -132,16 +132,17 @@ mod tests {
     fn a_session_is_named_at_its_first_request_and_found_by_its_cookie() {
         let sessions = Sessions::new(3);
         let (name, _) = random_name().unwrap();
-        let (first, is_new) = sessions.of(None, &name);
+        let (first, is_new) = sessions.get_or_create(None, &name);
         assert!(is_new && first.name == name);
         let cookies = format!("a=b; {COOKIE}={name}");
-        let (second, is_new) = sessions.of(shown(&cookies), &random_name().unwrap().0);
+        let (second, is_new) =
+            sessions.get_or_create(session_cookie(&cookies), &random_name().unwrap().0);
         assert!(!is_new && Arc::ptr_eq(&first, &second));
-        assert_eq!(shown("a=b"), None);
+        assert_eq!(session_cookie("a=b"), None);
     }
 
     #[test]
-    fn names_are_in_the_order_of_time_and_never_the_same() {
+    fn names_are_unique_and_ordered_by_time() {
         let names: Vec<_> = (0..100).map(|_| random_name().unwrap().0).collect();
         assert!(names.iter().all(|name| name.len() == 32));
         let different: std::collections::BTreeSet<_> = names.iter().collect();

@@ -11,27 +11,30 @@ use std::sync::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// What each request to a middle tier said: its number in the session, and its path.
-type Heard = Arc<Mutex<Vec<String>>>;
+type Received = Arc<Mutex<Vec<String>>>;
 
 /// A middle tier that answers each path with this text and the path, when it gets its turn.
-async fn tier(text: &'static str, turns: Option<Arc<Semaphore>>) -> (Endpoint, Heard) {
+async fn mock_instance(
+    text: &'static str,
+    permits: Option<Arc<Semaphore>>,
+) -> (Endpoint, Received) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = Endpoint::parse(&listener.local_addr().unwrap().to_string()).unwrap();
-    let heard = Heard::default();
-    let told = Arc::clone(&heard);
+    let received = Received::default();
+    let log = Arc::clone(&received);
     tokio::spawn(async move {
         loop {
             let (socket, _) = listener.accept().await.unwrap();
-            let (told, turns) = (Arc::clone(&told), turns.clone());
+            let (log, permits) = (Arc::clone(&log), permits.clone());
             let service = service_fn(move |request: Request<Incoming>| {
-                let (told, turns) = (Arc::clone(&told), turns.clone());
+                let (log, permits) = (Arc::clone(&log), permits.clone());
                 async move {
                     let path = request.uri().path().to_owned();
                     let session = request.headers()["quorate-session"].to_str().unwrap().to_owned();
                     let number = session.split(' ').nth(1).unwrap();
-                    told.lock().unwrap().push(format!("{number}{path}"));
-                    if let Some(turns) = turns {
-                        turns.acquire().await.unwrap().forget();
+                    log.lock().unwrap().push(format!("{number}{path}"));
+                    if let Some(permits) = permits {
+                        permits.acquire().await.unwrap().forget();
                     }
                     Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(format!(
                         "{text}{path}"
@@ -42,7 +45,7 @@ async fn tier(text: &'static str, turns: Option<Arc<Semaphore>>) -> (Endpoint, H
             tokio::spawn(server.serve_connection(TokioIo::new(socket), service));
         }
     });
-    (endpoint, heard)
+    (endpoint, received)
 }
 
 fn options(replicas: Vec<Endpoint>) -> Options {
@@ -61,7 +64,7 @@ fn options(replicas: Vec<Endpoint>) -> Options {
 }
 
 /// Asks as curl does, with a cookie; gives the whole answer.
-async fn ask(address: SocketAddr, path: &str, cookie: &str) -> String {
+async fn get(address: SocketAddr, path: &str, cookie: &str) -> String {
     let mut socket = TcpStream::connect(address).await.unwrap();
     let head = format!("GET {path} HTTP/1.1\r\nHost: a\r\nCookie: {cookie}\r\n");
     socket.write_all(format!("{head}Connection: close\r\n\r\n").as_bytes()).await.unwrap();
@@ -71,15 +74,15 @@ async fn ask(address: SocketAddr, path: &str, cookie: &str) -> String {
 }
 
 #[tokio::test]
-async fn one_that_answers_wrongly_is_outvoted_and_named() {
-    let mut tiers = Vec::new();
+async fn an_instance_with_a_wrong_reply_is_outvoted_and_reported() {
+    let mut instances = Vec::new();
     for text in ["right", "wrong", "right"] {
-        tiers.push(tier(text, None).await.0);
+        instances.push(mock_instance(text, None).await.0);
     }
-    let front = Front::open(options(tiers)).await.unwrap();
-    let (address, mut incidents) = (front.address(), front.incidents());
-    tokio::spawn(front.run());
-    let answer = ask(address, "/a", "").await;
+    let client_side = Front::open(options(instances)).await.unwrap();
+    let (address, mut incidents) = (client_side.address(), client_side.incidents());
+    tokio::spawn(client_side.run());
+    let answer = get(address, "/a", "").await;
     assert!(answer.starts_with("HTTP/1.1 200") && answer.ends_with("right/a"), "{answer}");
     let incident = incidents.recv().await.unwrap();
     assert_eq!(incident.replica, Some(1));
@@ -87,15 +90,16 @@ async fn one_that_answers_wrongly_is_outvoted_and_named() {
 }
 
 #[tokio::test]
-async fn with_more_than_f_wrong_there_is_no_answer_and_the_reason_is_told() {
+async fn with_more_than_f_faulty_instances_the_client_gets_an_error_with_the_reason() {
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let nobody = Endpoint::parse(&closed.local_addr().unwrap().to_string()).unwrap();
-    let tiers = vec![tier("a", None).await.0, tier("b", None).await.0, nobody];
-    let front = Front::open(options(tiers)).await.unwrap();
-    let (address, mut incidents) = (front.address(), front.incidents());
-    tokio::spawn(front.run());
-    let answer = ask(address, "/", "").await;
+    let unreachable = Endpoint::parse(&closed.local_addr().unwrap().to_string()).unwrap();
+    let instances =
+        vec![mock_instance("a", None).await.0, mock_instance("b", None).await.0, unreachable];
+    let client_side = Front::open(options(instances)).await.unwrap();
+    let (address, mut incidents) = (client_side.address(), client_side.incidents());
+    tokio::spawn(client_side.run());
+    let answer = get(address, "/", "").await;
     let silent = incidents.recv().await.unwrap();
     assert!(silent.replica == Some(2) && silent.reason.contains("no connection"), "{silent:?}");
     assert!(answer.starts_with("HTTP/1.1 502"), "{answer}");
@@ -103,50 +107,50 @@ async fn with_more_than_f_wrong_there_is_no_answer_and_the_reason_is_told() {
 }
 
 #[tokio::test]
-async fn a_slow_one_gets_all_requests_of_a_session_in_their_order_and_delays_nobody() {
-    let turns = Arc::new(Semaphore::new(0));
-    let (slow, heard) = tier("a", Some(Arc::clone(&turns))).await;
-    let tiers = vec![tier("a", None).await.0, slow, tier("a", None).await.0];
-    let front = Front::open(options(tiers)).await.unwrap();
-    let address = front.address();
-    tokio::spawn(front.run());
-    let first = ask(address, "/0", "").await;
+async fn a_slow_instance_gets_a_sessions_requests_in_order_and_delays_nobody() {
+    let permits = Arc::new(Semaphore::new(0));
+    let (slow, received) = mock_instance("a", Some(Arc::clone(&permits))).await;
+    let instances = vec![mock_instance("a", None).await.0, slow, mock_instance("a", None).await.0];
+    let client_side = Front::open(options(instances)).await.unwrap();
+    let address = client_side.address();
+    tokio::spawn(client_side.run());
+    let first = get(address, "/0", "").await;
     let cookie = first.split("set-cookie: ").nth(1).unwrap().split(';').next().unwrap().to_owned();
-    let began = Instant::now();
+    let start = Instant::now();
     for path in ["/1", "/2", "/3"] {
-        assert!(ask(address, path, &cookie).await.ends_with(path));
+        assert!(get(address, path, &cookie).await.ends_with(path));
     }
-    assert!(heard.lock().unwrap().len() <= 1);
-    turns.add_permits(4);
-    while heard.lock().unwrap().len() < 4 && began.elapsed().as_secs() < 120 {
+    assert!(received.lock().unwrap().len() <= 1);
+    permits.add_permits(4);
+    while received.lock().unwrap().len() < 4 && start.elapsed().as_secs() < 120 {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!(*heard.lock().unwrap(), ["0/0", "1/1", "2/2", "3/3"]);
+    assert_eq!(*received.lock().unwrap(), ["0/0", "1/1", "2/2", "3/3"]);
 }
 
 #[tokio::test]
-async fn an_exchange_behind_doors_is_saved_with_signatures_that_hold() {
+async fn an_exchange_through_sidecars_is_saved_with_valid_signatures() {
     let folder = tempfile::tempdir().unwrap();
     let (keys, saved) = (folder.path().join("keys"), folder.path().join("saved"));
     make_keys(&keys, 3).unwrap();
     std::fs::create_dir(&saved).unwrap();
-    let mut doors = Vec::new();
+    let mut sidecars = Vec::new();
     for (id, text) in ["a", "a", "b"].into_iter().enumerate() {
         let key = TierKey::read(&keys.join(format!("r{id}.key"))).unwrap();
-        let program = tier(text, None).await.0;
+        let program = mock_instance(text, None).await.0;
         let listen = "127.0.0.1:0".parse().unwrap();
-        let door = Door::open(listen, program, key, 1000).await.unwrap();
-        doors.push(Endpoint::parse(&door.address().to_string()).unwrap());
-        tokio::spawn(door.run());
+        let sidecar = Door::open(listen, program, key, 1000).await.unwrap();
+        sidecars.push(Endpoint::parse(&sidecar.address().to_string()).unwrap());
+        tokio::spawn(sidecar.run());
     }
     let keys = ClientKey::read(&keys.join(CLIENT_KEYS)).unwrap();
-    let door = doors[0].address().parse().unwrap();
-    let options = Options { keys: keys.clone(), save: Some(saved.clone()), ..options(doors) };
-    let front = Front::open(options).await.unwrap();
-    let address = front.address();
-    tokio::spawn(front.run());
-    assert!(ask(address, "/x", "").await.ends_with("a/x"));
-    assert!(ask(door, "/x", "").await.starts_with("HTTP/1.1 403"), "a door let a stranger in");
+    let sidecar = sidecars[0].address().parse().unwrap();
+    let options = Options { keys: keys.clone(), save: Some(saved.clone()), ..options(sidecars) };
+    let client_side = Front::open(options).await.unwrap();
+    let address = client_side.address();
+    tokio::spawn(client_side.run());
+    assert!(get(address, "/x", "").await.ends_with("a/x"));
+    assert!(get(sidecar, "/x", "").await.starts_with("HTTP/1.1 403"), "a door let a stranger in");
     let path = std::fs::read_dir(&saved).unwrap().next().unwrap().unwrap().path();
     let text = std::fs::read_to_string(path).unwrap();
     let exchange: Saved = serde_json::from_str(&text).unwrap();
@@ -156,61 +160,62 @@ async fn an_exchange_behind_doors_is_saved_with_signatures_that_hold() {
 }
 
 #[tokio::test]
-async fn a_door_finds_a_client_side_that_sends_different_requests() {
+async fn a_sidecar_detects_a_client_side_that_sends_different_requests() {
     let folder = tempfile::tempdir().unwrap();
     make_keys(folder.path(), 1).unwrap();
     let key = TierKey::read(&folder.path().join("r0.key")).unwrap();
-    let (program, heard) = tier("a", None).await;
-    let door = Door::open("127.0.0.1:0".parse().unwrap(), program, key, 1000).await.unwrap();
-    let at = Endpoint::parse(&door.address().to_string()).unwrap();
-    tokio::spawn(door.run());
+    let (program, received) = mock_instance("a", None).await;
+    let sidecar = Door::open("127.0.0.1:0".parse().unwrap(), program, key, 1000).await.unwrap();
+    let endpoint = Endpoint::parse(&sidecar.address().to_string()).unwrap();
+    tokio::spawn(sidecar.run());
     let key = ClientKey::read(&folder.path().join(CLIENT_KEYS)).unwrap().pop();
-    let tier = Tier::new(at, key, false, 1000, &Default::default());
+    let instance = Instance::new(endpoint, key, false, 1000, &Default::default());
     let chain = |paths: [&str; 5]| {
-        let session = Sessions::new(3).of(None, "ab").0;
-        let mut lanes = session.turn.try_lock().unwrap();
+        let session = Sessions::new(3).get_or_create(None, "ab").0;
+        let mut state = session.state.try_lock().unwrap();
         paths.map(|path| {
             let head = Request::get(path).body(()).unwrap().into_parts().0;
-            Agreed::next(&head, Bytes::new(), "ab", &mut lanes, (7, None))
+            OutgoingRequest::next(&head, Bytes::new(), "ab", &mut state, 7, None)
         })
     };
     let (ours, theirs) =
         (chain(["/a", "/b", "/c", "/d", "/e"]), chain(["/a", "/b", "/x", "/d", "/e"]));
-    assert!(ours[1].request == theirs[1].request && ours[3].request != theirs[3].request);
+    assert!(ours[1].name == theirs[1].name && ours[3].name != theirs[3].name);
     // To miss a request is no fault.
-    assert!(tier.ask(&ours[0]).await.is_ok() && tier.ask(&ours[2]).await.is_ok());
-    assert!(tier.ask(&theirs[3]).await.unwrap_err().contains("follows another one"));
-    assert!(tier.ask(&theirs[4]).await.unwrap_err().contains("chain is broken"));
-    assert_eq!(*heard.lock().unwrap(), ["0/a", "2/c"]);
+    assert!(instance.send(&ours[0]).await.is_ok() && instance.send(&ours[2]).await.is_ok());
+    assert!(instance.send(&theirs[3]).await.unwrap_err().contains("follows another one"));
+    assert!(instance.send(&theirs[4]).await.unwrap_err().contains("chain is broken"));
+    assert_eq!(*received.lock().unwrap(), ["0/a", "2/c"]);
 }
 
 #[tokio::test]
 async fn an_offer_to_upgrade_is_ignored_unless_it_opens_a_websocket() {
-    let mut tiers = Vec::new();
+    let mut instances = Vec::new();
     for _ in 0..3 {
-        tiers.push(tier("right", None).await.0);
+        instances.push(mock_instance("right", None).await.0);
     }
-    let front = Front::open(options(tiers)).await.unwrap();
-    let address = front.address();
-    tokio::spawn(front.run());
+    let client_side = Front::open(options(instances)).await.unwrap();
+    let address = client_side.address();
+    tokio::spawn(client_side.run());
     for (offer, status) in [("TLS/1.2", 200), ("h2c", 200), ("h2c, WebSocket", 501)] {
-        let answer = ask(address, "/a", &format!("a=1\r\nUpgrade: {offer}")).await;
+        let answer = get(address, "/a", &format!("a=1\r\nUpgrade: {offer}")).await;
         assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{offer}: {answer}");
     }
 }
 
 #[tokio::test]
-async fn a_retry_under_one_idempotency_key_gets_the_first_answer_and_runs_nowhere() {
-    let (first, heard) = tier("a", None).await;
-    let (second, also_heard) = tier("a", None).await;
-    let front = Front::open(options(vec![first, second, tier("b", None).await.0])).await.unwrap();
-    let address = front.address();
-    tokio::spawn(front.run());
+async fn a_retry_with_the_same_idempotency_key_gets_the_first_response_and_does_not_run() {
+    let (first, received) = mock_instance("a", None).await;
+    let (second, also_received) = mock_instance("a", None).await;
+    let client_side =
+        Front::open(options(vec![first, second, mock_instance("b", None).await.0])).await.unwrap();
+    let address = client_side.address();
+    tokio::spawn(client_side.run());
     for key in ["k", "\"k\""] {
-        let answer = ask(address, "/x", &format!("a=1\r\nIdempotency-Key: {key}")).await;
+        let answer = get(address, "/x", &format!("a=1\r\nIdempotency-Key: {key}")).await;
         assert!(answer.ends_with("a/x"), "{answer}");
     }
-    assert_eq!(heard.lock().unwrap().len() + also_heard.lock().unwrap().len(), 2);
-    let other = ask(address, "/y", "a=1\r\nIdempotency-Key: k").await;
+    assert_eq!(received.lock().unwrap().len() + also_received.lock().unwrap().len(), 2);
+    let other = get(address, "/y", "a=1\r\nIdempotency-Key: k").await;
     assert!(other.starts_with("HTTP/1.1 422"), "{other}");
 }

@@ -11,8 +11,8 @@
 
 use super::{
     operation::Batch,
-    sql::{Form, Script},
-    upstream::{Upstream, array},
+    sql::{Script, StatementForm},
+    upstream::{Upstream, array_literal},
 };
 use std::{
     collections::{BTreeSet, HashSet},
@@ -36,21 +36,22 @@ const KEYWORDS: &str = "all and any array as between by case cast coalesce decim
     when where";
 
 /// Functions that change nothing but the state of their connection.
-const OF_SESSION: [&str; 2] = ["set_config", "pg_advisory_unlock_all"];
+const SESSION_FUNCTIONS: [&str; 2] = ["set_config", "pg_advisory_unlock_all"];
 
 /// Operators that keywords such as `IN`, `LIKE` and `ORDER BY` stand for.
-const IMPLIED: [&str; 11] = ["=", "<>", "<", ">", "<=", ">=", "~~", "!~~", "~~*", "!~~*", "~"];
+const IMPLIED_OPERATORS: [&str; 11] =
+    ["=", "<>", "<", ">", "<=", ">=", "~~", "!~~", "~~*", "!~~*", "~"];
 
 /// Catalogs that drivers read for their caches.
-const LOOKED_UP: &str = "pg_type pg_class pg_attribute pg_namespace pg_range pg_enum pg_extension \
+const LOOKUP_CATALOGS: &str = "pg_type pg_class pg_attribute pg_namespace pg_range pg_enum pg_extension \
     pg_index pg_constraint pg_proc pg_collation pg_settings pg_database information_schema";
 
 /// Functions that drivers call when they connect.
-const CONSTANT: &str = "version current_schema current_schemas current_database current_setting \
+const CONSTANT_FUNCTIONS: &str = "version current_schema current_schemas current_database current_setting \
     pg_is_in_recovery to_regtype format_type cast set_config pg_advisory_unlock_all";
 
 /// Words whose value depends on the moment or on the connection.
-const UNSTABLE: &str = "now current_timestamp current_date current_time localtime localtimestamp \
+const UNSTABLE_WORDS: &str = "now current_timestamp current_date current_time localtime localtimestamp \
     clock_timestamp statement_timestamp transaction_timestamp timeofday random gen_random_uuid \
     uuidv4 uuidv7 pg_sleep pg_locks pg_cursors pg_backend_pid age timestamp timestamptz date time";
 
@@ -65,7 +66,7 @@ pub(crate) enum Risk {
     /// It calls a built-in function that may change something.
     BuiltIn,
     /// It may run code that somebody added to the database.
-    Added,
+    UserDefined,
 }
 
 /// An answer of the catalog.
@@ -73,20 +74,20 @@ pub(crate) enum Risk {
 pub(crate) struct Catalog {
     harmless: HashSet<String>,
     built_in: HashSet<String>,
-    added: HashSet<String>,
+    user_defined: HashSet<String>,
     /// Functions that are not harmless and that `a.f` can call.
-    fields: HashSet<String>,
+    field_functions: HashSet<String>,
     /// Relations and types that are not harmless.
-    objects: HashSet<String>,
-    operators: Vec<String>,
+    risky_objects: HashSet<String>,
+    risky_operators: Vec<String>,
     has_risky_cast: bool,
     tables: HashSet<String>,
     /// The settings that functions change.
     pub(crate) settings: BTreeSet<String>,
     /// Functions that change a setting whose name they compute, and all that calls them.
-    computing: HashSet<String>,
+    setting_computers: HashSet<String>,
     /// Functions that run `LISTEN`, and all that calls them.
-    listening: HashSet<String>,
+    listeners: HashSet<String>,
     /// Whether some function may change the schema or a setting.
     pub(crate) has_hidden_changes: bool,
     /// Relations that reach others: by a rule, policy, trigger, child table or cascade.
@@ -99,13 +100,13 @@ fn is_in(list: &str, word: &str) -> bool {
 
 /// Whether a text may read the database: by a table, or by a function that does so.
 pub(super) fn may_read(script: &Script) -> bool {
-    let is_constant = |name: &String| is_in(CONSTANT, name) || is_in(KEYWORDS, name);
+    let is_constant = |name: &String| is_in(CONSTANT_FUNCTIONS, name) || is_in(KEYWORDS, name);
     script.reads_tables()
-        || script.has_form(&[Form::Query]) && !script.calls.iter().all(is_constant)
+        || script.has_form(&[StatementForm::Query]) && !script.calls.iter().all(is_constant)
 }
 
 /// Whether a text has one of these names, also in code that the gate does not read.
-fn uses(script: &Script, names: &HashSet<String>) -> bool {
+fn mentions(script: &Script, names: &HashSet<String>) -> bool {
     let code = if script.has_code() { script.text.to_lowercase() } else { String::new() };
     names.iter().any(|it| script.words.contains(it) || code.contains(&it.to_lowercase()))
 }
@@ -116,27 +117,27 @@ impl Catalog {
         upstream: &mut Upstream,
         names: Option<BTreeSet<String>>,
     ) -> io::Result<Self> {
-        let names = names.map(|it| array(&it));
+        let names = names.map(|it| array_literal(&it));
         if names.is_none() {
-            upstream.put_own(include_str!("effects.sql"), &[])?;
+            upstream.put_internal(include_str!("effects.sql"), &[])?;
         }
         let values = [names.as_deref(), Some(HARMLESS), Some(NOT_HARMLESS)];
         let mut catalog = Self::default();
-        for row in upstream.ask(include_str!("catalog.sql"), &values).await? {
+        for row in upstream.query(include_str!("catalog.sql"), &values).await? {
             let Ok([kind, name]) = <[String; 2]>::try_from(row) else { continue };
             match kind.as_str() {
                 "h" => drop(catalog.harmless.insert(name)),
                 "f" => drop(catalog.built_in.insert(name)),
-                "u" => drop(catalog.added.insert(name)),
-                "a" => drop(catalog.fields.insert(name)),
-                "r" => drop(catalog.objects.insert(name)),
+                "u" => drop(catalog.user_defined.insert(name)),
+                "a" => drop(catalog.field_functions.insert(name)),
+                "r" => drop(catalog.risky_objects.insert(name)),
                 "t" => drop(catalog.tables.insert(name)),
                 "s" => drop(catalog.settings.insert(name)),
-                "x" => drop(catalog.computing.insert(name)),
-                "e" => drop(catalog.listening.insert(name)),
+                "x" => drop(catalog.setting_computers.insert(name)),
+                "e" => drop(catalog.listeners.insert(name)),
                 "n" => catalog.has_hidden_changes = true,
                 "l" => drop(catalog.linked.insert(name)),
-                "o" => catalog.operators.push(name),
+                "o" => catalog.risky_operators.push(name),
                 _ => catalog.has_risky_cast = true,
             }
         }
@@ -146,20 +147,21 @@ impl Catalog {
     pub(crate) fn risk(&self, script: &Script) -> Risk {
         let reads = script.reads_tables();
         let is_used = |operator: &String| {
-            script.operators.contains(operator) || reads && IMPLIED.contains(&operator.as_str())
+            script.operators.contains(operator)
+                || reads && IMPLIED_OPERATORS.contains(&operator.as_str())
         };
         let is_risky_cast = self.has_risky_cast && script.words.len() > 1;
         if is_risky_cast
-            || self.operators.iter().any(is_used)
-            || script.words.iter().any(|it| self.objects.contains(it))
+            || self.risky_operators.iter().any(is_used)
+            || script.words.iter().any(|it| self.risky_objects.contains(it))
         {
-            return Risk::Added;
+            return Risk::UserDefined;
         }
-        let fields = script.fields.iter().filter(|it| self.fields.contains(*it));
+        let fields = script.fields.iter().filter(|it| self.field_functions.contains(*it));
         let risks = script.calls.iter().chain(fields).map(|name| match name.as_str() {
-            "" => Risk::Added,
-            name if self.added.contains(name) => Risk::Added,
-            name if OF_SESSION.contains(&name) && !script.sets_unknown => Risk::Session,
+            "" => Risk::UserDefined,
+            name if self.user_defined.contains(name) => Risk::UserDefined,
+            name if SESSION_FUNCTIONS.contains(&name) && !script.sets_unknown => Risk::Session,
             name if self.built_in.contains(name) => Risk::BuiltIn,
             name if self.harmless.contains(name) || self.tables.contains(name) => Risk::Harmless,
             name if is_in(KEYWORDS, name) => Risk::Harmless,
@@ -170,18 +172,18 @@ impl Catalog {
 
     /// Whether a text may change a setting whose name the gate cannot know.
     pub(crate) fn computes_settings(&self, script: &Script) -> bool {
-        script.sets_unknown || uses(script, &self.computing)
+        script.sets_unknown || mentions(script, &self.setting_computers)
     }
 
     /// Whether a text calls a function that runs `LISTEN`.
     pub(crate) fn listens(&self, script: &Script) -> bool {
-        !script.has(&["create", "alter", "drop"]) && uses(script, &self.listening)
+        !script.has(&["create", "alter", "drop"]) && mentions(script, &self.listeners)
     }
 
     /// Whether a text may run code, or use relations, that it does not name.
     fn reaches_further(&self, script: &Script) -> bool {
-        script.has_form(&[Form::Other, Form::Unsure])
-            || self.risk(script) == Risk::Added
+        script.has_form(&[StatementForm::Other, StatementForm::Ambiguous])
+            || self.risk(script) == Risk::UserDefined
             || script.words.iter().any(|it| self.linked.contains(it))
     }
 
@@ -205,14 +207,14 @@ impl Catalog {
     /// Whether a query gives every instance the same result, whenever it asks: a ping, or what a
     /// driver looks up for its own cache.
     pub(crate) fn is_lookup(&self, script: &Script) -> bool {
-        let is_unstable = |it: &String| is_in(UNSTABLE, it) || it.starts_with("pg_stat");
+        let is_unstable = |it: &String| is_in(UNSTABLE_WORDS, it) || it.starts_with("pg_stat");
         if script.words.iter().any(is_unstable) {
             return false;
         }
         if !script.reads_tables() {
-            return script.calls.iter().all(|it| is_in(CONSTANT, it));
+            return script.calls.iter().all(|it| is_in(CONSTANT_FUNCTIONS, it));
         }
-        script.words.iter().any(|it| is_in(LOOKED_UP, it))
+        script.words.iter().any(|it| is_in(LOOKUP_CATALOGS, it))
             && !script.words.iter().any(|it| self.tables.contains(it))
     }
 }

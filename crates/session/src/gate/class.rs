@@ -3,12 +3,12 @@
 use super::{
     catalog::{Catalog, Risk},
     operation::{Action, Batch},
-    sql::Form,
+    sql::StatementForm,
 };
 
 /// The kind of a batch.
 #[derive(Clone, Copy)]
-pub(super) struct Class {
+pub(super) struct BatchClass {
     /// It only changes its connection.
     pub(super) is_session: bool,
     /// It has only queries.
@@ -20,11 +20,11 @@ pub(super) struct Class {
     pub(super) hides_change: bool,
 }
 
-impl Class {
+impl BatchClass {
     pub(super) fn of(batch: &Batch, catalog: &Catalog) -> Self {
-        use Form::{Begin, Commit, Query, Rollback, Savepoint, Session, Show};
+        use StatementForm::{Begin, Commit, Query, Rollback, Savepoint, Session, Show};
         let risk = batch.bound().map(|it| catalog.risk(it.0)).max().unwrap_or(Risk::Harmless);
-        let all = |forms: &[Form]| {
+        let all = |forms: &[StatementForm]| {
             !batch.any(|it| it.statements.iter().any(|it| !forms.contains(&it.form)))
         };
         let is_lookup = !batch.any(|it| it.has_form(&[Query]) && !catalog.is_lookup(it));
@@ -39,7 +39,7 @@ impl Class {
             && risk <= Risk::Session
             && !batch.any(|it| it.reads_tables() || it.sets_unknown)
             && !batch.0.iter().any(|it| matches!(it, Action::Copy { .. }));
-        let hides_change = risk == Risk::Added && catalog.has_hidden_changes;
+        let hides_change = risk == Risk::UserDefined && catalog.has_hidden_changes;
         Self { is_session, is_query, is_lookup, risk, hides_change }
     }
 

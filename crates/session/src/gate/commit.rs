@@ -9,16 +9,16 @@
 //! 4. Of all requests with one `Idempotency-Key`, only the first that commits a change may do so.
 
 use super::{
+    audit_log::TransactionId,
     catalog::Risk,
     core::Core,
-    execute::lost,
-    journal::Xid,
+    execute::database_error,
     operation::{Action, Batch, Operation, Outcome, Phase},
     signed::log_signatures,
     slots::Slot,
-    sql::Form,
-    upstream::{Upstream, texts},
-    vote::{Position, Trouble, Vote},
+    sql::StatementForm,
+    upstream::{Upstream, row_texts},
+    vote::{OperationError, Position, Vote},
     wire::{error_message, frames, put, put_complete, put_ready},
 };
 use bytes::BytesMut;
@@ -31,38 +31,38 @@ use std::{
 use tokio::time::sleep;
 
 /// Asks for the transaction's id, if it changed anything, and how far the write-ahead log is.
-const ASK_XID: &str = "SELECT xid::text, pg_catalog.pg_current_wal_flush_lsn() - '0/0' \
+const XID_IF_ASSIGNED: &str = "SELECT xid::text, pg_catalog.pg_current_wal_flush_lsn() - '0/0' \
     FROM pg_catalog.pg_current_xact_id_if_assigned() AS xid WHERE xid IS NOT NULL";
 
 /// The same, for a transaction that gets its id now.
-const TAKE_XID: &str = "SELECT pg_catalog.pg_current_xact_id()::text, \
+const ASSIGN_XID: &str = "SELECT pg_catalog.pg_current_xact_id()::text, \
     pg_catalog.pg_current_wal_flush_lsn() - '0/0'";
 
 /// How long the gate asks a database that went away what became of a commit.
-const SETTLE_MAX: Duration = Duration::from_secs(60);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What the log has yet to close for a slot's transaction.
 #[derive(Debug, Default)]
-pub(crate) struct Audit {
+pub(crate) struct AuditState {
     request: Arc<str>,
     transaction: usize,
     /// Whether something may have changed that has no id in the log.
     has_changed: bool,
     /// The line `changes` that has no outcome yet; its number is empty if the id is not known.
-    open: Option<Xid>,
+    pending_xid: Option<TransactionId>,
     /// Whether this transaction has claimed its request's key.
     has_claimed: bool,
     /// Whether the gate's question for the id began a transaction that commits by itself.
     is_implicit: bool,
 }
 
-impl Audit {
+impl AuditState {
     pub(crate) fn begin(&mut self, request: &Arc<str>, transaction: usize) {
         *self = Self { request: Arc::clone(request), transaction, ..Self::default() };
     }
 
-    fn line(&self, what: &str, mut line: Value) -> Value {
-        line["do"] = what.into();
+    fn line(&self, event: &str, mut line: Value) -> Value {
+        line["do"] = event.into();
         line["session"] = (*self.request).into();
         line["transaction"] = self.transaction.into();
         line
@@ -71,24 +71,24 @@ impl Audit {
 
 /// What has to happen around one batch.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Plan {
+pub(super) struct CommitPlan {
     may_commit: bool,
     /// Whether to ask for the transaction's id right behind the batch.
-    asks: bool,
+    queries_xid: bool,
 }
 
-fn unlogged(reason: String) -> Trouble {
-    Trouble::Aborted(format!("the gate's audit log cannot be written: {reason}"))
+fn log_error(reason: String) -> OperationError {
+    OperationError::Aborted(format!("the gate's audit log cannot be written: {reason}"))
 }
 
 impl Core {
-    pub(super) fn check_log(&self) -> Result<(), Trouble> {
-        self.journal.check().map_err(unlogged)
+    pub(super) fn check_log(&self) -> Result<(), OperationError> {
+        self.audit_log.check().map_err(log_error)
     }
 
     pub(super) fn log_operation(
         &self,
-        audit: &Audit,
+        audit: &AuditState,
         position: Position,
         operation: &Operation,
         votes: &[Vote],
@@ -97,7 +97,7 @@ impl Core {
         let prelude = operation.prelude.iter().filter(|_| position.step == 0);
         let begin: Vec<_> = prelude.flat_map(|it| it.logged()).map(|it| it.0).collect();
         let (sql, values) = logged.first().cloned().unwrap_or_default();
-        let mut voters: Vec<u16> = votes.iter().map(|it| it.by.0).collect();
+        let mut voters: Vec<u16> = votes.iter().map(|it| it.replica.0).collect();
         voters.sort_unstable();
         let mut line = json!({
             "operation": position.step, "sql": sql, "values": values, "voters": voters,
@@ -110,59 +110,66 @@ impl Core {
         if let Some(signatures) = log_signatures(&audit.request, &logged, votes) {
             line["signatures"] = signatures;
         }
-        self.journal.write(audit.line("operation", line));
+        self.audit_log.write(audit.line("operation", line));
     }
 
     /// Applies the rules before a batch runs.
-    pub(super) async fn before(
+    pub(super) async fn prepare_commit(
         &self,
         slot: &mut Slot,
         batch: &Batch,
         risk: Risk,
-    ) -> Result<Plan, Trouble> {
-        use Form::{Begin, Commit, Copy, Cursor, Other, Query, Rollback, Unsure, Write};
-        let (upstream, forms) = (&slot.taken.upstream, batch.forms());
+    ) -> Result<CommitPlan, OperationError> {
+        use StatementForm::{
+            Ambiguous, Begin, Commit, Copy, Cursor, Other, Query, Rollback, Write,
+        };
+        let (upstream, forms) = (&slot.pooled.upstream, batch.forms());
         let calls =
             risk >= Risk::Unknown && batch.has_form(&[Query, Cursor]) || risk > Risk::Unknown;
-        let changes = calls || batch.has_form(&[Write, Copy, Other, Unsure]);
+        let changes = calls || batch.has_form(&[Write, Copy, Other, Ambiguous]);
         // Until Sync, an earlier batch may have ended the block that the status tells of.
         let is_in_block = upstream.status != b'I' && upstream.phase != Phase::Unsynced
             || forms.first() == Some(&Begin);
         let ends_copy = batch.0.iter().any(|it| matches!(it, Action::Copy { end: Some(_), .. }));
         let is_last = batch.is_synced() || ends_copy || forms.contains(&Other);
         let may_commit = !is_in_block && is_last
-            || forms.iter().any(|it| matches!(it, Commit | Unsure))
+            || forms.iter().any(|it| matches!(it, Commit | Ambiguous))
             || forms.contains(&Rollback) && forms.len() > 1
             || ends_copy && upstream.phase == Phase::Copying { is_simple: true };
         slot.has_changed |= changes;
         slot.audit.has_changed |= changes;
-        if slot.audit.has_changed && self.keys.is_taken(&slot.audit.request) {
-            return Err(Trouble::Repeated);
+        if slot.audit.has_changed && self.idempotency_keys.is_taken(&slot.audit.request) {
+            return Err(OperationError::Repeated);
         }
-        if may_commit && slot.audit.has_changed && slot.audit.open.is_none() {
-            self.take_xid(slot, batch, changes).await?;
+        if may_commit && slot.audit.has_changed && slot.audit.pending_xid.is_none() {
+            self.assign_xid(slot, batch, changes).await?;
         }
-        let commits = may_commit && slot.audit.open.is_some();
+        let commits = may_commit && slot.audit.pending_xid.is_some();
         if commits && !slot.audit.has_claimed {
-            self.keys.claim(&slot.audit.request)?;
+            self.idempotency_keys.claim(&slot.audit.request)?;
             slot.audit.has_claimed = true;
         }
         match commits || calls {
-            true => self.journal.sync().await.map_err(unlogged)?,
+            true => self.audit_log.sync().await.map_err(log_error)?,
             false => self.check_log()?,
         }
         let is_plain = forms.iter().all(|it| matches!(it, Write | Query)) && batch.is_synced();
-        Ok(Plan {
+        Ok(CommitPlan {
             may_commit,
-            asks: changes && is_plain && !may_commit && slot.audit.open.is_none(),
+            queries_xid: changes && is_plain && !may_commit && slot.audit.pending_xid.is_none(),
         })
     }
 
     /// Asks for the id inside the transaction that the batch is about to use. That takes the
     /// snapshot, so the batch has to begin with a statement that would take it anyway.
-    async fn take_xid(&self, slot: &mut Slot, batch: &Batch, changes: bool) -> Result<(), Trouble> {
-        use Form::{Begin, Commit, Copy, Query, Write};
-        let (upstream, forms) = (&mut slot.taken.upstream, batch.forms());
+    async fn assign_xid(
+        &self,
+        slot: &mut Slot,
+        batch: &Batch,
+        changes: bool,
+    ) -> Result<(), OperationError> {
+        use StatementForm::{Begin, Commit, Copy, Query, Write};
+        let (upstream, forms) = (&mut slot.pooled.upstream, batch.forms());
         let rest = forms.strip_prefix(&[Begin]).unwrap_or(&forms);
         let rest = rest.strip_suffix(&[Commit]).unwrap_or(rest);
         let is_plain = rest.iter().all(|it| matches!(it, Write | Query | Copy))
@@ -175,8 +182,9 @@ impl Core {
         let mut row = Some(vec![String::new(); 2]);
         if is_plain && !is_failed {
             slot.audit.is_implicit = upstream.is_idle() && forms.first() != Some(&Begin);
-            let asked = ask_unsynced(upstream, if changes { TAKE_XID } else { ASK_XID }).await;
-            row = asked.map_err(|error| lost(&error))?;
+            let result =
+                query_unsynced(upstream, if changes { ASSIGN_XID } else { XID_IF_ASSIGNED }).await;
+            row = result.map_err(|error| database_error(&error))?;
         }
         self.log_changes(slot, row);
         Ok(())
@@ -184,10 +192,10 @@ impl Core {
 
     fn log_changes(&self, slot: &mut Slot, row: Option<Vec<String>>) {
         let Some(Ok([number, wal])) = row.map(<[String; 2]>::try_from) else { return };
-        let (server, wal) = (slot.taken.upstream.started.clone(), wal.parse().ok());
+        let (server, wal) = (slot.pooled.upstream.server_start.clone(), wal.parse().ok());
         let line = json!({ "xid": number, "server": server, "wal": wal });
-        self.journal.write(slot.audit.line("changes", line));
-        slot.audit.open = Some(Xid { number, server, wal });
+        self.audit_log.write(slot.audit.line("changes", line));
+        slot.audit.pending_xid = Some(TransactionId { number, server, wal });
     }
 
     /// Runs a batch, and logs what became of its transaction.
@@ -195,15 +203,15 @@ impl Core {
         &self,
         slot: &mut Slot,
         batch: &Arc<Batch>,
-        plan: Plan,
+        plan: CommitPlan,
         cancelled: impl Future<Output = ()>,
-    ) -> Result<Outcome, Trouble> {
-        let upstream = &mut slot.taken.upstream;
+    ) -> Result<Outcome, OperationError> {
+        let upstream = &mut slot.pooled.upstream;
         let (was_failed, is_implicit) = (upstream.has_failed, &mut slot.audit.is_implicit);
-        let ran = async {
+        let result = async {
             upstream.put_batch(batch)?;
-            if plan.asks {
-                upstream.put_own(ASK_XID, &[])?;
+            if plan.queries_xid {
+                upstream.put_internal(XID_IF_ASSIGNED, &[])?;
                 put(&mut upstream.out, b'S', |_| {});
             }
             let mut outcome = upstream.complete(batch, cancelled).await?;
@@ -211,7 +219,7 @@ impl Core {
             if !is_copying && std::mem::take(is_implicit) && is_left_open(&outcome) {
                 end_implicit(upstream, &mut outcome).await?;
             }
-            let rows = match plan.asks {
+            let rows = match plan.queries_xid {
                 // It fails where the batch did.
                 true if outcome.failed.is_some() => upstream.rows().await.unwrap_or_default(),
                 true => upstream.rows().await?,
@@ -219,45 +227,49 @@ impl Core {
             };
             Ok((outcome, rows.into_iter().next()))
         };
-        let (outcome, row) = match ran.await {
-            Ok(ran) => ran,
+        let (outcome, row) = match result.await {
+            Ok(result) => result,
             Err(error) if plan.may_commit => return self.recover(slot, batch, &error).await,
-            Err(error) => return Err(lost(&error)),
+            Err(error) => return Err(database_error(&error)),
         };
         self.log_changes(slot, row);
         let forms = batch.forms();
-        let ends = forms.iter().filter(|it| matches!(it, Form::Commit | Form::Rollback)).count();
-        let is_one =
-            ends == 0 || ends == 1 && matches!(forms.last(), Some(Form::Commit | Form::Rollback));
+        let ends = forms
+            .iter()
+            .filter(|it| matches!(it, StatementForm::Commit | StatementForm::Rollback))
+            .count();
+        let is_single_transaction = ends == 0
+            || ends == 1
+                && matches!(forms.last(), Some(StatementForm::Commit | StatementForm::Rollback));
         if outcome.is_idle() || ends > 0 && outcome.failed.is_none() {
             let tags = outcome.parts.iter().flat_map(frames).filter(|it| it.tag() == b'C');
             let is_rollback = tags.last().is_some_and(|it| it.body().starts_with(b"ROLLBACK"));
-            let is_kept = !is_rollback && !was_failed && outcome.failed.is_none();
+            let is_committed = !is_rollback && !was_failed && outcome.failed.is_none();
             // A procedure may commit before it fails.
-            let commits_inside = forms.contains(&Form::Unsure)
-                || batch.any(|it| it.has_form(&[Form::Other]) && it.has(&["call", "do"]));
-            let what = match is_kept {
-                _ if !is_one || !is_kept && commits_inside => "finished",
+            let commits_inside = forms.contains(&StatementForm::Ambiguous)
+                || batch.any(|it| it.has_form(&[StatementForm::Other]) && it.has(&["call", "do"]));
+            let event = match is_committed {
+                _ if !is_single_transaction || !is_committed && commits_inside => "finished",
                 true => "committed",
                 false => "aborted",
             };
-            self.log_end(&mut slot.audit, what);
-            slot.audit.has_changed &= !is_one;
+            self.log_end(&mut slot.audit, event);
+            slot.audit.has_changed &= !is_single_transaction;
         }
         Ok(outcome)
     }
 
-    fn log_end(&self, audit: &mut Audit, what: &str) {
+    fn log_end(&self, audit: &mut AuditState, event: &str) {
         let has_claimed = std::mem::take(&mut audit.has_claimed);
-        if what == "aborted" && has_claimed {
-            self.keys.release(&audit.request);
+        if event == "aborted" && has_claimed {
+            self.idempotency_keys.release(&audit.request);
         }
-        if let Some(xid) = audit.open.take() {
-            self.journal.write(audit.line(what, json!({ "xid": xid.number })));
+        if let Some(xid) = audit.pending_xid.take() {
+            self.audit_log.write(audit.line(event, json!({ "xid": xid.number })));
         }
     }
 
-    pub(super) fn log_aborted(&self, audit: &mut Audit) {
+    pub(super) fn log_aborted(&self, audit: &mut AuditState) {
         self.log_end(audit, "aborted");
     }
 
@@ -267,22 +279,24 @@ impl Core {
         slot: &mut Slot,
         batch: &Arc<Batch>,
         error: &io::Error,
-    ) -> Result<Outcome, Trouble> {
-        let Some(xid) = slot.audit.open.clone() else { return Err(lost(error)) };
-        slot.taken.upstream.close();
-        let Ok(what) = self.settle(&xid).await else {
+    ) -> Result<Outcome, OperationError> {
+        let Some(xid) = slot.audit.pending_xid.clone() else { return Err(database_error(error)) };
+        slot.pooled.upstream.close();
+        let Ok(event) = self.settle(&xid).await else {
             // The line stays open, and the next start of the gate asks again.
-            (slot.audit.open, slot.audit.has_claimed) = (None, false);
-            return Err(lost(error));
+            (slot.audit.pending_xid, slot.audit.has_claimed) = (None, false);
+            return Err(database_error(error));
         };
-        self.log_end(&mut slot.audit, what);
-        match (what, batch.0.as_slice(), batch.forms().as_slice()) {
-            ("committed", [Action::Query(_)], [Form::Commit]) => {
+        self.log_end(&mut slot.audit, event);
+        match (event, batch.0.as_slice(), batch.forms().as_slice()) {
+            ("committed", [Action::Query(_)], [StatementForm::Commit]) => {
                 slot.custom = None;
                 Ok(Outcome::completed(batch, "COMMIT"))
             }
-            ("aborted", ..) => Err(lost(error)),
-            _ => Err(Trouble::Database(format!("{error}; the transaction's outcome: {what}"))),
+            ("aborted", ..) => Err(database_error(error)),
+            _ => Err(OperationError::Database(format!(
+                "{error}; the transaction's outcome: {event}"
+            ))),
         }
     }
 
@@ -292,15 +306,15 @@ impl Core {
     /// before its last start counts only if it lies below those that it went on with.
     /// Where only one of its processes crashed the time of its start stays. Then a later checkpoint
     /// that needs no redo shows the recovery.
-    pub(crate) async fn settle(&self, xid: &Xid) -> io::Result<&'static str> {
-        let until = Instant::now() + SETTLE_MAX;
+    pub(crate) async fn settle(&self, xid: &TransactionId) -> io::Result<&'static str> {
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
         let Ok(number) = xid.number.parse::<u64>() else { return Ok("unknown") };
         let wal = xid.wal.unwrap_or(u64::MAX);
         loop {
             let status = async {
                 let mut upstream = Upstream::connect(self.pool.database()).await?;
-                let is_restarted = upstream.started != xid.server;
-                let ask = format!(
+                let is_restarted = upstream.server_start != xid.server;
+                let sql = format!(
                     "SELECT CASE WHEN ({is_restarted} \
                      OR redo_lsn = checkpoint_lsn AND redo_lsn - '0/0' >= {wal}) \
                      AND {number} >= split_part(next_xid, ':', 1)::int8 * 4294967296 \
@@ -308,16 +322,16 @@ impl Core {
                      ELSE pg_catalog.pg_xact_status('{number}'::xid8) END \
                      FROM pg_catalog.pg_control_checkpoint()"
                 );
-                upstream.text(&ask).await
+                upstream.query_text(&sql).await
             };
             match status.await.map(Option::unwrap_or_default).as_deref() {
                 Ok("committed") => return Ok("committed"),
                 Ok("aborted") => return Ok("aborted"),
                 Ok("") => return Ok("forgotten"),
-                Err(error) if Instant::now() > until => {
+                Err(error) if Instant::now() > deadline => {
                     return Err(io::Error::other(error.to_string()));
                 }
-                _ if Instant::now() > until => {
+                _ if Instant::now() > deadline => {
                     return Err(io::Error::other("a transaction is still in progress there"));
                 }
                 _ => sleep(Duration::from_millis(100)).await,
@@ -366,15 +380,15 @@ async fn end_implicit(upstream: &mut Upstream, outcome: &mut Outcome) -> io::Res
 }
 
 /// Runs a query without Sync, so that what follows runs in the same transaction.
-async fn ask_unsynced(upstream: &mut Upstream, sql: &str) -> io::Result<Option<Vec<String>>> {
-    upstream.put_own(sql, &[])?;
+async fn query_unsynced(upstream: &mut Upstream, sql: &str) -> io::Result<Option<Vec<String>>> {
+    upstream.put_internal(sql, &[])?;
     put(&mut upstream.out, b'H', |_| {});
     upstream.send().await?;
     let (mut row, mut is_complete) = (None, false);
     loop {
         let frame = upstream.next().await?;
         match frame.tag() {
-            b'D' => row = Some(texts(&frame)?),
+            b'D' => row = Some(row_texts(&frame)?),
             b'C' => is_complete = true,
             b'3' if is_complete => return Ok(row),
             b'E' => return Err(io::Error::other(error_message(&frame.body()))),

@@ -4,19 +4,19 @@
 //! the next messages mean. It never ends because of how bytes arrive, so instances make equal ones.
 
 use super::{
-    cancel::Cancel,
+    cancel::CancelListener,
     core::Core,
-    entry::Entered,
-    listen::Listening,
+    handshake::Accepted,
+    listen::Subscriptions,
     operation::{Action, Batch, Outcome, Phase},
-    plan::{Edits, Kind, Names, Plan, ends_batch},
-    private::Private,
-    settings::{Defaults, Settings},
-    signed::{Chunks, Claims},
-    sql::{Effect, Form, HIDDEN_LISTEN, Script, Space},
-    state::Leftovers,
+    plan::{BatchPlan, DriverNames, StepKind, TextEdits, ends_batch},
+    private::PrivateConnection,
+    settings::{Settings, StartupSettings},
+    signed::{CopyChunks, SignedStatements},
+    sql::{Effect, HIDDEN_LISTEN, Namespace, Script, StatementForm},
+    state::LocalState,
     transaction::Transaction,
-    wire::{Asked, Frames, MESSAGE_BYTES_MAX, Value, error, frames, put_ready},
+    wire::{FrameReader, FrontendMessage, MESSAGE_BYTES_MAX, Value, error, frames, put_ready},
 };
 use crate::tls::Socket;
 use bytes::{Bytes, BytesMut};
@@ -35,18 +35,18 @@ const MESSAGES_MAX: usize = 20_000;
 const LOST_MAX: usize = 1_000;
 
 /// The connection cannot go on.
-pub(super) enum Ended {
+pub(super) enum ConnectionEnd {
     Socket,
-    Told(Bytes),
+    Fatal(Bytes),
 }
 
-impl Ended {
-    pub(super) fn fatal(code: &str, message: &str, hint: &str) -> Self {
-        Self::Told(error("FATAL", code, message, hint))
+impl ConnectionEnd {
+    pub(super) fn fatal(code: &str, error_text: &str, hint: &str) -> Self {
+        Self::Fatal(error("FATAL", code, error_text, hint))
     }
 }
 
-impl From<io::Error> for Ended {
+impl From<io::Error> for ConnectionEnd {
     fn from(error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::InvalidData => Self::fatal("08P01", &error.to_string(), ""),
@@ -63,60 +63,60 @@ pub(super) struct Connection {
     pub(super) request: Option<String>,
     /// The database connection that it last used, and for which request.
     pub(super) slot: Option<(u64, Arc<str>)>,
-    pub(super) leftovers: Leftovers,
+    pub(super) leftovers: LocalState,
     /// Whether the program discarded the slot's state.
     pub(super) drops_slot: bool,
     /// What ended with earlier requests, although PostgreSQL would have kept it.
-    lost: Leftovers,
+    lost: LocalState,
     /// Whether an earlier request had a slot.
     pub(super) has_served: bool,
     pub(super) transaction: Transaction,
-    pub(super) private: Option<Private>,
-    pub(super) names: Names,
+    pub(super) private: Option<PrivateConnection>,
+    pub(super) names: DriverNames,
     /// The text that runs, and how many of its statements have completed.
     pub(super) running: Option<(Arc<Script>, usize)>,
-    pub(super) listening: Listening,
-    pub(super) cancel: Cancel,
-    pub(super) claims: Claims,
+    pub(super) listening: Subscriptions,
+    pub(super) cancel: CancelListener,
+    pub(super) claims: SignedStatements,
     pub(super) out: BytesMut,
-    frames: Frames<ReadHalf<Box<dyn Socket>>>,
+    frames: FrameReader<ReadHalf<Box<dyn Socket>>>,
     socket: WriteHalf<Box<dyn Socket>>,
     /// A Parse that took a snapshot, until the driver's next Sync.
     prepared: Option<Arc<Batch>>,
     /// The settings that PostgreSQL reported at a Sync of the gate's own.
-    reported: BytesMut,
-    ahead: Option<Asked>,
+    parameter_status: BytesMut,
+    peeked: Option<FrontendMessage>,
     /// After an error, messages are ignored until Sync.
     is_skipping: bool,
-    _defaults: Arc<Defaults>,
+    _defaults: Arc<StartupSettings>,
 }
 
 impl Connection {
-    pub(super) fn new(core: Arc<Core>, entered: Entered) -> Self {
-        let Entered { replica, frames, socket, defaults, settings, request, cancel } = entered;
+    pub(super) fn new(core: Arc<Core>, accepted: Accepted) -> Self {
+        let Accepted { replica, frames, socket, defaults, settings, request, cancel } = accepted;
         Self {
-            claims: Claims::new(core.verifying.get(replica.position()).copied()),
+            claims: SignedStatements::new(core.verifying_keys.get(replica.position()).copied()),
             core,
             replica,
             settings,
             request,
             slot: None,
-            leftovers: Leftovers::default(),
+            leftovers: LocalState::default(),
             drops_slot: false,
-            lost: Leftovers::default(),
+            lost: LocalState::default(),
             has_served: false,
             transaction: Transaction::default(),
             private: None,
-            names: Names::default(),
+            names: DriverNames::default(),
             running: None,
-            listening: Listening::default(),
+            listening: Subscriptions::default(),
             cancel,
             out: BytesMut::new(),
             frames,
             socket,
             prepared: None,
-            reported: BytesMut::new(),
-            ahead: None,
+            parameter_status: BytesMut::new(),
+            peeked: None,
             is_skipping: false,
             _defaults: defaults,
         }
@@ -124,20 +124,20 @@ impl Connection {
 
     /// Serves the instance until it goes.
     pub(super) async fn run(mut self) {
-        let ended = loop {
-            if let Err(ended) = Box::pin(self.serve_batch()).await {
-                break ended;
+        let end = loop {
+            if let Err(end) = Box::pin(self.serve_batch()).await {
+                break end;
             }
         };
         self.leave_transaction().await;
         self.leave_slot().await;
-        if let Ended::Told(error) = ended {
+        if let ConnectionEnd::Fatal(error) = end {
             self.out.extend_from_slice(&error);
             let _ = self.flush().await;
         }
     }
 
-    async fn flush(&mut self) -> Result<(), Ended> {
+    async fn flush(&mut self) -> Result<(), ConnectionEnd> {
         if !self.out.is_empty() {
             self.socket.write_all(&std::mem::take(&mut self.out)).await?;
             self.socket.flush().await?;
@@ -145,52 +145,59 @@ impl Connection {
         Ok(())
     }
 
-    async fn next(&mut self) -> Result<Asked, Ended> {
-        if let Some(asked) = self.ahead.take() {
-            return Ok(asked);
+    async fn next(&mut self) -> Result<FrontendMessage, ConnectionEnd> {
+        if let Some(message) = self.peeked.take() {
+            return Ok(message);
         }
         loop {
             let frame = tokio::select! {
                 biased;
-                frame = self.frames.next() => frame?.ok_or(Ended::Socket)?,
-                heard = self.listening.next(), if self.transaction.is_idle() => {
+                frame = self.frames.next() => frame?.ok_or(ConnectionEnd::Socket)?,
+                notification = self.listening.next(), if self.transaction.is_idle() => {
                     let reason = "notifications are lost: the database went away, or too many \
                                   were not read";
-                    let lost = || Ended::fatal("08006", reason, "connect and LISTEN again");
-                    self.out.extend_from_slice(&heard.ok_or_else(lost)?);
+                    let lost = || ConnectionEnd::fatal("08006", reason, "connect and LISTEN again");
+                    self.out.extend_from_slice(&notification.ok_or_else(lost)?);
                     self.flush().await?;
                     continue;
                 }
                 () = sleep(self.core.idle_timeout), if self.private.is_some() => {
                     let reason = "the transaction or cursor was idle for too long";
-                    return Err(Ended::fatal("25P03", reason, "see the gate's --idle-time"));
+                    return Err(ConnectionEnd::fatal("25P03", reason, "see the gate's --idle-time"));
                 }
             };
-            let message = format!("a message of kind `{}` makes no sense", char::from(frame.tag()));
-            match Asked::read(&frame) {
-                Ok(Asked::Terminate) => return Err(Ended::Socket),
-                Ok(Asked::Signature(signature)) => self.claims.add_signature(signature),
-                Ok(Asked::Other(tag)) if tag != b'F' => {
-                    return Err(Ended::fatal("08P01", &message, ""));
+            let error_text =
+                format!("a message of kind `{}` makes no sense", char::from(frame.tag()));
+            match FrontendMessage::parse(&frame) {
+                Ok(FrontendMessage::Terminate) => return Err(ConnectionEnd::Socket),
+                Ok(FrontendMessage::Signature(signature)) => self.claims.add_signature(signature),
+                Ok(FrontendMessage::Other(tag)) if tag != b'F' => {
+                    return Err(ConnectionEnd::fatal("08P01", &error_text, ""));
                 }
-                Ok(asked) => return Ok(asked),
-                Err(_) => return Err(Ended::fatal("08P01", &message, "texts have to be UTF-8")),
+                Ok(message) => return Ok(message),
+                Err(_) => {
+                    return Err(ConnectionEnd::fatal(
+                        "08P01",
+                        &error_text,
+                        "texts have to be UTF-8",
+                    ));
+                }
             }
         }
     }
 
-    async fn serve_batch(&mut self) -> Result<(), Ended> {
+    async fn serve_batch(&mut self) -> Result<(), ConnectionEnd> {
         let mut plan = self.read_batch().await?;
         let ends_query = self.transaction.phase == Phase::Copying { is_simple: true };
         let is_synced = plan.batch.is_synced() || ends_query;
-        self.follow_snapshot(&plan.batch);
+        self.track_snapshot(&plan.batch);
         let is_ready = self.transaction.phase == Phase::Ready;
         let is_empty = plan.batch.0.iter().all(|it| matches!(it, Action::Sync));
         // What needs no Sync gets one, so that instances that leave it out are in the same state.
         let is_complete = plan.batch.only_prepares()
-            || plan.batch.forms() == [Form::Begin] && plan.batch.is_closed();
+            || plan.batch.forms() == [StatementForm::Begin] && plan.batch.is_self_contained();
         if is_ready && !is_synced && is_complete {
-            plan.push(Action::Sync, &Edits::default());
+            plan.push(Action::Sync, &TextEdits::default());
         }
         let batch = Arc::new(std::mem::take(&mut plan.batch));
         self.listen_early(&batch).await?;
@@ -210,15 +217,15 @@ impl Connection {
                 false,
             ))
         } else {
-            self.cancel.forget_earlier();
+            self.cancel.clear_pending();
             self.route(&batch).await?
         };
         let has_failed = match outcome {
-            Ok((outcome, is_elsewhere)) => {
-                let outcome = self.in_own_protocol(outcome, &batch).await?;
-                self.report(&outcome, is_synced);
+            Ok((outcome, ran_elsewhere)) => {
+                let outcome = self.to_driver_protocol(outcome, &batch).await?;
+                self.buffer_parameter_status(&outcome, is_synced);
                 let has_failed = self.reply(&plan, &outcome).await?;
-                if is_elsewhere
+                if ran_elsewhere
                     && outcome.batch.0.iter().any(|it| matches!(it, Action::Bind { .. }))
                 {
                     self.names.portals.entry(String::new()).and_modify(|it| it.is_lost = true);
@@ -240,34 +247,36 @@ impl Connection {
         self.flush().await
     }
 
-    async fn listen_early(&mut self, batch: &Batch) -> Result<(), Ended> {
+    async fn listen_early(&mut self, batch: &Batch) -> Result<(), ConnectionEnd> {
         let is_in_block = self.transaction.status != b'I';
-        let listening = self.listening.anticipate(&self.core, self.replica, batch, is_in_block);
+        let listening =
+            self.listening.listen_before_commit(&self.core, self.replica, batch, is_in_block);
         listening.await.map_err(|reason| {
             let hint = "use one connection for all channels";
-            Ended::fatal("08006", &format!("LISTEN failed: {reason}"), hint)
+            ConnectionEnd::fatal("08006", &format!("LISTEN failed: {reason}"), hint)
         })
     }
 
     /// Keeps the settings that a Sync of the gate's own reported, until the driver sends its Sync.
-    fn report(&mut self, outcome: &Outcome, is_synced: bool) {
+    fn buffer_parameter_status(&mut self, outcome: &Outcome, is_synced: bool) {
         if is_synced {
-            self.out.extend_from_slice(&self.reported.split());
+            self.out.extend_from_slice(&self.parameter_status.split());
         } else if outcome.batch.is_synced() {
             let last = outcome.parts.last().into_iter().flat_map(frames);
-            last.filter(|it| it.tag() == b'S').for_each(|it| self.reported.extend(it.bytes()));
+            last.filter(|it| it.tag() == b'S')
+                .for_each(|it| self.parameter_status.extend(it.bytes()));
         }
     }
 
     /// Without a Sync between them, a Parse of a query keeps `BEGIN` from setting its modes.
-    fn follow_snapshot(&mut self, batch: &Batch) {
+    fn track_snapshot(&mut self, batch: &Batch) {
         let is_idle = self.transaction.is_idle();
         if let Some(prepared) = self.prepared.take_if(|_| is_idle && batch.any(|it| it.sets_modes))
         {
             self.transaction.remember(&prepared);
             self.transaction.phase = Phase::Unsynced;
         }
-        if is_idle && self.prepared.is_some() && batch.forms() == [Form::Begin] {
+        if is_idle && self.prepared.is_some() && batch.forms() == [StatementForm::Begin] {
             self.transaction.note_query_before_begin();
         }
         if batch.is_synced() || !batch.forms().is_empty() {
@@ -277,7 +286,7 @@ impl Connection {
         }
     }
 
-    async fn end_batch(&mut self, has_failed: bool) -> Result<(), Ended> {
+    async fn end_batch(&mut self, has_failed: bool) -> Result<(), ConnectionEnd> {
         self.claims.clear();
         self.transaction.has_failed |= has_failed;
         if !self.transaction.is_idle() {
@@ -289,59 +298,60 @@ impl Connection {
         if std::mem::take(&mut self.drops_slot) && self.leftovers.is_empty() {
             self.leave_slot().await;
         }
-        self.follow_request().await;
+        self.release_slot_of_old_request().await;
         self.listening.apply(&self.core, self.replica).await.map_err(|reason| {
-            let message = format!("the transaction is committed, but its LISTEN failed: {reason}");
-            Ended::fatal("08006", &message, "use one connection for all channels")
+            let error_text =
+                format!("the transaction is committed, but its LISTEN failed: {reason}");
+            ConnectionEnd::fatal("08006", &error_text, "use one connection for all channels")
         })
     }
 
     /// Gives the slot up once the connection works for another request.
-    async fn follow_request(&mut self) {
+    async fn release_slot_of_old_request(&mut self) {
         let is_other = self.slot.as_ref().is_some_and(|it| Some(&*it.1) != self.request.as_deref());
         if is_other && self.transaction.voted.is_none() {
-            let Leftovers { temporary, has_locks, has_settings, .. } = self.leftovers.clone();
+            let LocalState { temporary, has_locks, has_settings, .. } = self.leftovers.clone();
             self.lost.temporary.extend(temporary);
             self.lost.temporary.extend(
-                self.names.own.iter().filter(|it| it.1.1).map(|it| (it.0.1.clone(), false)),
+                self.names.aliases.iter().filter(|it| it.1.1).map(|it| (it.0.1.clone(), false)),
             );
             self.lost.temporary.truncate(LOST_MAX);
             self.lost.has_locks |= has_locks;
             self.lost.has_settings |= has_settings;
-            self.names.own.retain(|_, it| !it.1);
+            self.names.aliases.retain(|_, it| !it.1);
             self.has_served = true;
             self.leave_slot().await;
         }
     }
 
     pub(super) async fn leave_slot(&mut self) {
-        self.leftovers = Leftovers::default();
+        self.leftovers = LocalState::default();
         if let Some((id, _)) = self.slot.take() {
             self.core.slots.leave(id, self.replica).await;
         }
     }
 
     /// Takes the request that a text names, and refuses one that expects what an earlier one left.
-    async fn see(&mut self, plan: &mut Plan, script: &Script, values: &[Value]) {
+    async fn inspect(&mut self, plan: &mut BatchPlan, script: &Script, values: &[Value]) {
         if let Some(name) = script.request(values) {
             self.request = Some(name).filter(|it| !it.is_empty());
-            self.follow_request().await;
+            self.release_slot_of_old_request().await;
         }
         let catalog = self.core.catalog();
         if catalog.listens(script) {
             return plan.refuse_feature(HIDDEN_LISTEN);
         }
-        if self.lost.is_empty() || script.is_naming(values) {
+        if self.lost.is_empty() || script.only_names_the_request(values) {
             return;
         }
         if script.statements.iter().any(|it| it.effect == Effect::DiscardAll) {
-            self.lost = Leftovers::default();
+            self.lost = LocalState::default();
         }
         self.lost.has_locks &= !script.has(&["pg_advisory_unlock_all"]);
         let resets = script.has(&["reset"]) && script.has(&["all"]);
         self.lost.has_settings &= !resets && !catalog.computes_settings(script);
         let creates = script.has(&["create", "declare"])
-            || script.names.iter().any(|it| it.is_new && it.space == Space::Statement);
+            || script.names.iter().any(|it| it.is_new && it.space == Namespace::Statement);
         let keeps = script.has(&["exists"]) && !script.has(&["drop"]);
         self.lost.temporary.retain(|(name, has_rows)| {
             let is_replaced = creates && !(keeps && *has_rows)
@@ -349,11 +359,14 @@ impl Connection {
             !(script.words.contains(name) && is_replaced)
         });
         let named = self.lost.temporary.iter().position(|it| script.words.contains(&it.0));
-        let what = match named {
-            Some(at) => {
-                format!("the temporary object or cursor \"{}\"", self.lost.temporary.remove(at).0)
+        let description = match named {
+            Some(index) => {
+                format!(
+                    "the temporary object or cursor \"{}\"",
+                    self.lost.temporary.remove(index).0
+                )
             }
-            None if script.has_form(&[Form::Begin, Form::Rollback]) => return,
+            None if script.has_form(&[StatementForm::Begin, StatementForm::Rollback]) => return,
             None if std::mem::take(&mut self.lost.has_locks) => "an advisory lock".to_owned(),
             None if self.lost.has_settings && catalog.may_read_settings(script) => {
                 self.lost.has_settings = false;
@@ -361,34 +374,36 @@ impl Connection {
             }
             None => return,
         };
-        let message = format!("{what} belonged to an earlier request, and ended with it");
-        plan.refuse("QU005", &message, "keep state that outlives a request in a table");
+        let error_text = format!("{description} belonged to an earlier request, and ended with it");
+        plan.refuse("QU005", &error_text, "keep state that outlives a request in a table");
     }
 
-    async fn read_batch(&mut self) -> Result<Plan, Ended> {
+    async fn read_batch(&mut self) -> Result<BatchPlan, ConnectionEnd> {
         if matches!(self.transaction.phase, Phase::Copying { .. }) {
             return self.read_copy().await;
         }
-        let (mut plan, mut executions, mut bytes) = (Plan::default(), 0, 0);
-        self.claims.chunks = Chunks::default();
+        let (mut plan, mut executions, mut bytes) = (BatchPlan::default(), 0, 0);
+        self.claims.chunks = CopyChunks::default();
         for _ in 0..MESSAGES_MAX {
-            let asked = self.next().await?;
-            self.is_skipping &= asked != Asked::Sync;
-            match &asked {
+            let message = self.next().await?;
+            self.is_skipping &= message != FrontendMessage::Sync;
+            match &message {
                 _ if self.is_skipping => continue,
-                Asked::CopyData(_) | Asked::CopyEnd(_) => continue,
-                Asked::Query(_) | Asked::Other(_) if !plan.steps.is_empty() => {
-                    self.ahead = Some(asked);
+                FrontendMessage::CopyData(_) | FrontendMessage::CopyEnd(_) => continue,
+                FrontendMessage::Query(_) | FrontendMessage::Other(_) if !plan.steps.is_empty() => {
+                    self.peeked = Some(message);
                     break;
                 }
-                Asked::Query(_) | Asked::Other(_) => return Ok(self.plan_query(asked).await),
-                Asked::Flush => break,
-                Asked::Parse { sql, .. } => bytes += sql.len(),
-                Asked::Bind { statement, values, .. } => {
+                FrontendMessage::Query(_) | FrontendMessage::Other(_) => {
+                    return Ok(self.plan_query(message).await);
+                }
+                FrontendMessage::Flush => break,
+                FrontendMessage::Parse { sql, .. } => bytes += sql.len(),
+                FrontendMessage::Bind { statement, values, .. } => {
                     bytes += values.iter().flat_map(|it| &it.bytes).map(Bytes::len).sum::<usize>();
                     if let Some(prepared) = plan.prepared(&self.names, statement) {
                         bytes += prepared.script.text.len();
-                        self.see(&mut plan, &prepared.script, values).await;
+                        self.inspect(&mut plan, &prepared.script, values).await;
                         self.claims.add(
                             &self.request,
                             &prepared.script.text,
@@ -399,22 +414,25 @@ impl Connection {
                 }
                 _ => {}
             }
-            let (is_sync, is_parse) = (asked == Asked::Sync, matches!(asked, Asked::Parse { .. }));
-            let executed = plan.add(&mut self.names, asked);
+            let (is_sync, is_parse) = (
+                message == FrontendMessage::Sync,
+                matches!(message, FrontendMessage::Parse { .. }),
+            );
+            let executed = plan.add(&mut self.names, message);
             if is_parse && let Some(Action::Prepare(sql)) = plan.batch.0.last() {
                 let name = sql.script.request(&[]).filter(|_| !sql.script.sets);
                 self.request = name.or(self.request.take()).filter(|it| !it.is_empty());
-                self.follow_request().await;
+                self.release_slot_of_old_request().await;
             }
             executions += usize::from(executed.is_some());
             let is_long = executions == EXECUTIONS_MAX || bytes > MESSAGE_BYTES_MAX;
-            let is_copy = executed.as_ref().is_some_and(|it| it.has_form(&[Form::Copy]));
+            let is_copy = executed.as_ref().is_some_and(|it| it.has_form(&[StatementForm::Copy]));
             if is_sync || is_copy || bytes > 4 * MESSAGE_BYTES_MAX {
                 break;
             }
             if executed.is_some_and(|it| is_long || ends_batch(&it)) {
-                self.ahead = Some(self.next().await?);
-                if self.ahead != Some(Asked::Sync) {
+                self.peeked = Some(self.next().await?);
+                if self.peeked != Some(FrontendMessage::Sync) {
                     break;
                 }
             }
@@ -422,17 +440,17 @@ impl Connection {
         Ok(plan)
     }
 
-    async fn plan_query(&mut self, asked: Asked) -> Plan {
-        let mut plan = Plan::default();
-        let text = if let Asked::Query(text) = asked {
+    async fn plan_query(&mut self, message: FrontendMessage) -> BatchPlan {
+        let mut plan = BatchPlan::default();
+        let text = if let FrontendMessage::Query(text) = message {
             text
         } else {
             let hint = "large objects and calls by number are not possible: use `bytea`";
             plan.refuse("0A000", "the gate does not do this", hint);
             String::new()
         };
-        let script = Script::read(&text);
-        self.see(&mut plan, &script, &[]).await;
+        let script = Script::parse(&text);
+        self.inspect(&mut plan, &script, &[]).await;
         self.claims.add(&self.request, &text, &[], &[]);
         plan.query(&mut self.names, script);
         if let Some(Action::Query(sql)) = plan.batch.0.last() {
@@ -442,23 +460,25 @@ impl Connection {
     }
 
     /// The next piece of a `COPY`. Pieces have one length, however the driver cuts its data.
-    async fn read_copy(&mut self) -> Result<Plan, Ended> {
+    async fn read_copy(&mut self) -> Result<BatchPlan, ConnectionEnd> {
         let (data, end) = loop {
             if let Some(data) = self.claims.chunks.next() {
                 break (data, None);
             }
             match self.next().await? {
-                Asked::CopyData(data) => self.claims.chunks.add(&data),
-                Asked::CopyEnd(end) => break (self.claims.chunks.rest(), Some(end)),
-                Asked::Flush | Asked::Sync => {}
-                _ => return Err(Ended::fatal("08P01", "unexpected message during COPY", "")),
+                FrontendMessage::CopyData(data) => self.claims.chunks.add(&data),
+                FrontendMessage::CopyEnd(end) => break (self.claims.chunks.rest(), Some(end)),
+                FrontendMessage::Flush | FrontendMessage::Sync => {}
+                _ => {
+                    return Err(ConnectionEnd::fatal("08P01", "unexpected message during COPY", ""));
+                }
             }
         };
         self.claims.add_data(&self.request, &data);
-        let (mut plan, is_last) = (Plan::default(), end.is_some());
-        let part = plan.push(Action::Copy { data, end }, &Edits::default());
+        let (mut plan, is_last) = (BatchPlan::default(), end.is_some());
+        let part = plan.push(Action::Copy { data, end }, &TextEdits::default());
         if is_last {
-            plan.steps.push(super::plan::Step { part, kind: Kind::Plain });
+            plan.steps.push(super::plan::Step { part, kind: StepKind::Plain });
         }
         Ok(plan)
     }

@@ -1,21 +1,21 @@
 //! What all connections of the gate share.
 
 use super::{
-    cancel::Cancels,
+    audit_log::AuditLog,
+    cancel::CancelRegistry,
     catalog::Catalog,
-    journal::Journal,
-    keys::Keys,
-    operation::{Batch, Outcome, short},
-    pool::{Pool, Taken},
+    idempotency_keys::IdempotencyKeys,
+    operation::{Batch, Outcome, truncate_chars},
+    pool::{Pool, PooledConnection},
     requests::Requests,
-    settings::{Connected, Settings, Values},
+    settings::{OpenConnections, SettingValues, Settings},
     slots::Slots,
-    vote::Trouble,
+    vote::OperationError,
     wire::frames,
 };
 use crate::{
     Incident,
-    metrics::{PerReplica, write},
+    metrics::{PerReplica, write_counter},
     seal::PublicKey,
 };
 use quorate_types::{Committee, Digest, ReplicaId};
@@ -32,28 +32,28 @@ use std::{
 use tokio::sync::broadcast;
 
 /// How much of a statement is put on record that was not executed.
-const SQL_SHOWN_MAX: usize = 1000;
+const SQL_LOGGED_MAX: usize = 1000;
 
 /// How long the copy of the catalog is used.
-const CATALOG_KEPT: Duration = Duration::from_secs(10);
+const CATALOG_TTL: Duration = Duration::from_secs(10);
 
 /// Anybody can send a wrong password, so the gate warns of that at most once in this time.
 const WARNING_PERIOD: Duration = Duration::from_secs(10);
 
 /// How many reads are counted, and how many outcomes of its votes make a read a common one.
 const READS_MAX: usize = 100_000;
-const COMMON: u8 = 8;
+const COMMON_READ_COUNT: u8 = 8;
 
 /// For how many forms of `BEGIN` the reply is kept.
 const BEGINS_MAX: usize = 100;
 
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Figures of a gate.
 #[derive(Debug)]
-pub struct Counters {
+pub struct GateCounters {
     /// Operations that were executed.
     pub operations: AtomicU64,
     /// Statements that a replica had for itself.
@@ -64,7 +64,7 @@ pub struct Counters {
     pub no_agreement: AtomicU64,
 }
 
-impl Counters {
+impl GateCounters {
     pub(crate) fn new(replicas: usize) -> Self {
         let (operations, private, no_agreement) = Default::default();
         Self { operations, private, deviations: PerReplica::new(replicas), no_agreement }
@@ -80,7 +80,7 @@ impl Counters {
             ("quorate_gate_no_agreement_total", "Votes without f + 1.", &self.no_agreement),
         ];
         for (name, help, count) in plain {
-            write(name, help, count, &mut text);
+            write_counter(name, help, count, &mut text);
         }
         let help = "Operations that the others did not ask for.";
         self.deviations.write("quorate_gate_deviations_total", help, &mut text);
@@ -91,21 +91,21 @@ impl Counters {
 /// The state of a gate.
 pub(crate) struct Core {
     pub(crate) committee: Committee,
-    pub(crate) journal: Journal,
-    pub(crate) keys: Keys,
+    pub(crate) audit_log: AuditLog,
+    pub(crate) idempotency_keys: IdempotencyKeys,
     pub(crate) requests: Requests,
     pub(crate) slots: Slots,
     pub(crate) pool: Pool,
     /// One for each instance, so that none can have the connections of another.
-    pub(crate) private: Vec<Pool>,
+    pub(crate) private_pools: Vec<Pool>,
     /// The same under the login that can only read; empty without one.
-    pub(crate) readers: Vec<Pool>,
+    pub(crate) reader_pools: Vec<Pool>,
     /// What makes that login see the same as the gate's.
-    pub(crate) reader_settings: Values,
+    pub(crate) reader_settings: SettingValues,
     /// The same for connections that listen, which are never used again.
-    pub(crate) listeners: Vec<Pool>,
+    pub(crate) listener_pools: Vec<Pool>,
     /// For the gate's questions to the catalog.
-    pub(crate) service: Pool,
+    pub(crate) catalog_pool: Pool,
     /// The copy of the catalog, and when it has to be read again.
     pub(crate) catalog: Mutex<(Arc<Catalog>, Instant)>,
     /// PostgreSQL's reply to each form of `BEGIN`, which never changes.
@@ -113,29 +113,29 @@ pub(crate) struct Core {
     /// How often instances got each read after a vote, as the first operation of a request.
     pub(crate) reads: Mutex<HashMap<Digest, u8>>,
     /// The database's default modes of a transaction.
-    pub(crate) modes: Values,
+    pub(crate) modes: SettingValues,
     /// Each instance's key; empty where votes need no signatures.
-    pub(crate) verifying: Vec<PublicKey>,
-    pub(super) connected: Connected,
+    pub(crate) verifying_keys: Vec<PublicKey>,
+    pub(super) connected: OpenConnections,
     /// When the gate last warned of a wrong password.
-    pub(super) warned: Mutex<Option<Instant>>,
-    pub(super) cancels: Arc<Cancels>,
+    pub(super) last_warning: Mutex<Option<Instant>>,
+    pub(super) cancels: Arc<CancelRegistry>,
     pub(crate) vote_timeout: Duration,
     /// How long a read waits for a vote.
-    pub(crate) alone_after: Duration,
+    pub(crate) read_wait: Duration,
     pub(crate) idle_timeout: Duration,
-    pub(crate) counters: Arc<Counters>,
+    pub(crate) counters: Arc<GateCounters>,
     pub(crate) incidents: broadcast::Sender<Incident>,
 }
 
 impl Core {
     pub(crate) fn has_reader(&self) -> bool {
-        !self.readers.is_empty()
+        !self.reader_pools.is_empty()
     }
 
     /// An instance's own connections. Only a member of the committee gets in.
-    pub(crate) fn private(&self, by: ReplicaId, is_reader: bool) -> &Pool {
-        &(if is_reader { &self.readers } else { &self.private })[by.position()]
+    pub(crate) fn private_pool(&self, sender: ReplicaId, is_reader: bool) -> &Pool {
+        &(if is_reader { &self.reader_pools } else { &self.private_pools })[sender.position()]
     }
 
     /// A driver's settings, for the gate's login or the one that can only read.
@@ -147,32 +147,32 @@ impl Core {
         settings
     }
 
-    pub(crate) async fn service(&self) -> io::Result<Taken> {
+    pub(crate) async fn catalog_connection(&self) -> io::Result<PooledConnection> {
         let startup = [
             ("jit", "off"),
             ("search_path", "pg_catalog"),
             ("default_transaction_isolation", "read committed"),
         ];
         let startup = startup.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        self.service.take(&Settings { startup, ..Settings::default() }).await
+        self.catalog_pool.take(&Settings { startup, ..Settings::default() }).await
     }
 
     pub(crate) fn catalog(&self) -> Arc<Catalog> {
-        Arc::clone(&locked(&self.catalog).0)
+        Arc::clone(&lock(&self.catalog).0)
     }
 
     pub(crate) fn expire_catalog(&self) {
-        locked(&self.catalog).1 = Instant::now();
+        lock(&self.catalog).1 = Instant::now();
     }
 
     /// Reads the catalog again if the copy is too old.
     pub(crate) async fn refresh_catalog(&self) {
         {
-            let (mut catalog, now) = (locked(&self.catalog), Instant::now());
+            let (mut catalog, now) = (lock(&self.catalog), Instant::now());
             if now < catalog.1 {
                 return;
             }
-            catalog.1 = now + CATALOG_KEPT;
+            catalog.1 = now + CATALOG_TTL;
         }
         if let Err(error) = self.load_catalog().await {
             tracing::warn!(%error, "the catalog could not be read");
@@ -180,15 +180,15 @@ impl Core {
     }
 
     pub(crate) async fn load_catalog(&self) -> io::Result<()> {
-        let mut taken = self.service().await?;
-        let catalog = Catalog::load(&mut taken.upstream, None).await?;
-        taken.release().await;
-        *locked(&self.catalog) = (Arc::new(catalog), Instant::now() + CATALOG_KEPT);
+        let mut pooled = self.catalog_connection().await?;
+        let catalog = Catalog::load(&mut pooled.upstream, None).await?;
+        pooled.release().await;
+        *lock(&self.catalog) = (Arc::new(catalog), Instant::now() + CATALOG_TTL);
         Ok(())
     }
 
     pub(crate) fn count_read(&self, digest: Digest) {
-        let mut reads = locked(&self.reads);
+        let mut reads = lock(&self.reads);
         if reads.len() >= READS_MAX {
             reads.clear();
         }
@@ -198,38 +198,47 @@ impl Core {
 
     /// Whether f + 1 instances have asked for a read before, but seldom: it may fill a cache.
     pub(crate) fn is_rare(&self, batch: &Batch) -> bool {
-        locked(&self.reads).get(&batch.digest()).is_some_and(|count| *count < COMMON)
+        lock(&self.reads).get(&batch.digest()).is_some_and(|count| *count < COMMON_READ_COUNT)
     }
 
     /// What PostgreSQL replied when it last ran this `BEGIN`.
-    pub(crate) fn known_begin(&self, batch: &Batch) -> Option<Arc<Outcome>> {
-        locked(&self.begins).get(batch.title()).cloned()
+    pub(crate) fn cached_begin(&self, batch: &Batch) -> Option<Arc<Outcome>> {
+        lock(&self.begins).get(batch.first_statement()).cloned()
     }
 
-    pub(crate) fn learn_begin(&self, outcome: &Arc<Outcome>) {
-        let (mut begins, title) = (locked(&self.begins), outcome.batch.title());
+    pub(crate) fn cache_begin(&self, outcome: &Arc<Outcome>) {
+        let (mut begins, title) = (lock(&self.begins), outcome.batch.first_statement());
         let is_plain =
             matches!(&outcome.parts[..], [part] if frames(part).map(|it| it.tag()).eq(*b"CZ"));
-        if is_plain && begins.len() < BEGINS_MAX && outcome.batch.size() < SQL_SHOWN_MAX {
+        if is_plain && begins.len() < BEGINS_MAX && outcome.batch.size() < SQL_LOGGED_MAX {
             begins.insert(title.to_owned(), Arc::clone(outcome));
         }
     }
 
-    pub(crate) fn warn_of_password(&self, by: ReplicaId) {
-        let mut warned = locked(&self.warned);
-        if warned.is_none_or(|it| it.elapsed() > WARNING_PERIOD) {
-            *warned = Some(Instant::now());
-            tracing::warn!(replica = by.0, "wrong password: its --database needs this gate's URL");
+    pub(crate) fn warn_wrong_password(&self, sender: ReplicaId) {
+        let mut last_warning = lock(&self.last_warning);
+        if last_warning.is_none_or(|it| it.elapsed() > WARNING_PERIOD) {
+            *last_warning = Some(Instant::now());
+            tracing::warn!(
+                replica = sender.0,
+                "wrong password: its --database needs this gate's URL"
+            );
         }
     }
 
     /// Puts on record that a replica asked for something else than the others, or that no f + 1
     /// agreed.
-    pub(crate) fn accuse(&self, by: ReplicaId, session: &str, sql: &str, trouble: &Trouble) {
-        let sql = short(sql, SQL_SHOWN_MAX);
-        let (replica, reason) = match trouble {
-            Trouble::Differs(reason) => (Some(by.0), reason),
-            Trouble::NoAgreement(reason) => (None, reason),
+    pub(crate) fn report_disagreement(
+        &self,
+        sender: ReplicaId,
+        session: &str,
+        sql: &str,
+        failure: &OperationError,
+    ) {
+        let sql = truncate_chars(sql, SQL_LOGGED_MAX);
+        let (replica, reason) = match failure {
+            OperationError::Deviation(reason) => (Some(sender.0), reason),
+            OperationError::NoAgreement(reason) => (None, reason),
             _ => return,
         };
         let counters = &self.counters;
@@ -237,10 +246,16 @@ impl Core {
             Some(replica) => counters.deviations.add(replica),
             None => drop(counters.no_agreement.fetch_add(1, Ordering::Relaxed)),
         }
-        tracing::warn!(replica = by.0, session, sql, reason, "replicas asked for different things");
-        let what = if replica.is_some() { "deviation" } else { "no-agreement" };
-        self.journal.write(json!({
-            "do": what, "session": session, "replica": by.0, "sql": sql, "reason": reason,
+        tracing::warn!(
+            replica = sender.0,
+            session,
+            sql,
+            reason,
+            "replicas asked for different things"
+        );
+        let event = if replica.is_some() { "deviation" } else { "no-agreement" };
+        self.audit_log.write(json!({
+            "do": event, "session": session, "replica": sender.0, "sql": sql, "reason": reason,
         }));
         let (request, about, reason) = (session.to_owned(), sql.to_owned(), reason.clone());
         // Nobody may listen.

@@ -1,6 +1,6 @@
 //! The URL of a database or of a gate, and how to reach it.
 
-use super::tls::TlsChoice;
+use super::tls::TlsOptions;
 use crate::tls::Socket;
 use rustls::pki_types::ServerName;
 use std::{fmt, io, path::Path};
@@ -22,7 +22,7 @@ pub struct Database {
     name: String,
     /// Settings for the server, as `-c name=value`.
     pub(super) options: String,
-    tls: TlsChoice,
+    tls: TlsOptions,
 }
 
 /// A database's URL cannot be read.
@@ -53,35 +53,35 @@ impl Database {
     /// # Errors
     /// [`DatabaseUrlError`] says what is missing.
     pub fn parse(url: &str) -> Result<Self, DatabaseUrlError> {
-        let no = |reason| DatabaseUrlError { url: without_password(url), reason };
+        let invalid = |reason| DatabaseUrlError { url: without_password(url), reason };
         let rest = url.strip_prefix("postgres://").or_else(|| url.strip_prefix("postgresql://"));
-        let rest = rest.ok_or_else(|| no("it does not begin with postgres://"))?;
+        let rest = rest.ok_or_else(|| invalid("it does not begin with postgres://"))?;
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (server, name) = rest.split_once('/').unwrap_or((rest, ""));
-        let (user, address) = server.rsplit_once('@').ok_or_else(|| no("it names no user"))?;
+        let (user, address) = server.rsplit_once('@').ok_or_else(|| invalid("it names no user"))?;
         let (user, password) = match user.split_once(':') {
-            Some((user, password)) => (user, Some(decoded(password))),
+            Some((user, password)) => (user, Some(percent_decode(password))),
             None => (user, None),
         };
         let (mut host, port) = match address.rsplit_once(':') {
-            Some((host, port)) if !port.ends_with(']') => (decoded(host), port),
-            _ => (decoded(address), "5432"),
+            Some((host, port)) if !port.ends_with(']') => (percent_decode(host), port),
+            _ => (percent_decode(address), "5432"),
         };
-        let mut port = port.parse().map_err(|_| no("its port is no number"))?;
-        let (mut options, mut tls) = (String::new(), TlsChoice::default());
+        let mut port = port.parse().map_err(|_| invalid("its port is no number"))?;
+        let (mut options, mut tls) = (String::new(), TlsOptions::default());
         for (key, value) in query.split('&').filter_map(|pair| pair.split_once('=')) {
             match key {
-                "options" => options = decoded(value),
-                "host" => host = decoded(value),
-                "port" => port = value.parse().map_err(|_| no("its port is no number"))?,
-                _ => tls.set(key, decoded(value)).map_err(no)?,
+                "options" => options = percent_decode(value),
+                "host" => host = percent_decode(value),
+                "port" => port = value.parse().map_err(|_| invalid("its port is no number"))?,
+                _ => tls.set(key, percent_decode(value)).map_err(invalid)?,
             }
         }
         if host.is_empty() {
             "127.0.0.1".clone_into(&mut host);
         }
-        let user = decoded(user);
-        let name = if name.is_empty() { user.clone() } else { decoded(name) };
+        let user = percent_decode(user);
+        let name = if name.is_empty() { user.clone() } else { percent_decode(name) };
         let host = host.trim_matches(['[', ']']).to_owned();
         Ok(Self { host, port, user, password, name, options, tls })
     }
@@ -142,7 +142,7 @@ fn without_password(url: &str) -> String {
     }
 }
 
-fn decoded(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     let (mut out, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
     while let Some((&first, after)) = rest.split_first() {
         let pair = after.get(..2).and_then(|pair| std::str::from_utf8(pair).ok());
@@ -172,10 +172,10 @@ mod tests {
         let it = Database::parse("postgresql://me@/shop?host=/run/pg").unwrap();
         assert_eq!((it.host.as_str(), it.port), ("/run/pg", 5432));
         assert_eq!(Database::parse("postgres://me@%2Ftmp").unwrap().name, "me");
-        for wrong in
+        for invalid_url in
             ["shop", "postgres://db/shop", "postgres://me@db:x/", "postgres://a@b?sslmode=maybe"]
         {
-            assert!(Database::parse(wrong).is_err(), "{wrong}");
+            assert!(Database::parse(invalid_url).is_err(), "{invalid_url}");
         }
         let error = Database::parse("mysql://me:secret@db/shop").unwrap_err().to_string();
         assert!(!error.contains("secret"), "{error}");

@@ -4,12 +4,12 @@
 //! the other. So the gate needs to know no type, and the operation does not run again.
 
 use super::{
-    connection::{Connection, Ended},
+    connection::{Connection, ConnectionEnd},
     operation::{Action, Batch, Outcome, Sql},
-    private::synced,
-    sql::Form,
+    private::with_sync,
+    sql::StatementForm,
     upstream::Upstream,
-    wire::{Frame, Malformed, Parts, Value, error_message, frames, put},
+    wire::{BodyReader, Frame, Malformed, Value, error_message, frames, put},
 };
 use bytes::{BufMut as _, Bytes, BytesMut};
 use std::{future::pending, io, sync::Arc};
@@ -26,9 +26,9 @@ type Row = Vec<Option<Bytes>>;
 
 /// A column that a replica wants in the other format.
 #[derive(Debug)]
-pub(super) struct Change {
+pub(super) struct FormatChange {
     column: usize,
-    kind: u32,
+    type_oid: u32,
     from: i16,
     to: i16,
 }
@@ -40,28 +40,31 @@ const NO_PARAMETERS: &[u8] = b"t\0\0\0\x06\0\0";
 
 impl Connection {
     /// The outcome of a [single](Batch::single) statement, in the protocol that the driver used.
-    pub(super) async fn in_own_protocol(
+    pub(super) async fn to_driver_protocol(
         &self,
         outcome: Arc<Outcome>,
-        own: &Batch,
-    ) -> Result<Arc<Outcome>, Ended> {
-        let Some(ran) = outcome.batch.single().filter(|_| outcome.batch.0.len() != own.0.len())
+        driver_batch: &Batch,
+    ) -> Result<Arc<Outcome>, ConnectionEnd> {
+        let Some(executed) = outcome
+            .batch
+            .single_statement()
+            .filter(|_| outcome.batch.0.len() != driver_batch.0.len())
         else {
             return Ok(outcome);
         };
-        let mut batch = own.clone();
+        let mut batch = driver_batch.clone();
         if let Some(Action::Query(sql) | Action::Bind { sql, .. }) = batch.0.first_mut() {
-            sql.clone_from(ran);
+            sql.clone_from(executed);
         }
         let all: Vec<Frame> = outcome.parts.iter().flat_map(frames).collect();
-        let with = |holds: fn(u8) -> bool| -> Bytes {
-            all.iter().filter(|it| holds(it.tag())).flat_map(|it| it.bytes().to_vec()).collect()
+        let select = |keep: fn(u8) -> bool| -> Bytes {
+            all.iter().filter(|it| keep(it.tag())).flat_map(|it| it.bytes().to_vec()).collect()
         };
         let columns = all.iter().rfind(|it| it.tag() == b'T').map(|it| it.bytes().clone());
         let (mut rest, ready) =
-            (with(|it| !b"12tTnSZ".contains(&it)), with(|it| b"SZ".contains(&it)));
-        let (parts, failed) = if own.0.len() == 1 {
-            let described = columns.map(|it| described_as(&it, &[])).transpose();
+            (select(|it| !b"12tTnSZ".contains(&it)), select(|it| b"SZ".contains(&it)));
+        let (parts, failed) = if driver_batch.0.len() == 1 {
+            let described = columns.map(|it| with_formats(&it, &[])).transpose();
             let (columns, changes) = described.map_err(io::Error::from)?.unwrap_or_default();
             if !changes.is_empty() {
                 rest = self.convert(&rest, &changes).await?;
@@ -77,35 +80,40 @@ impl Connection {
     }
 
     /// A reply with these columns of its rows in the other format.
-    pub(super) async fn convert(&self, reply: &Bytes, changes: &[Change]) -> Result<Bytes, Ended> {
+    pub(super) async fn convert(
+        &self,
+        reply: &Bytes,
+        changes: &[FormatChange],
+    ) -> Result<Bytes, ConnectionEnd> {
         self.convert_rows(reply, changes).await.map_err(|reason| {
             let message = format!("the statement ran, but its result has another format: {reason}");
-            Ended::fatal("0A000", &message, "ask for this result as text at all instances")
+            ConnectionEnd::fatal("0A000", &message, "ask for this result as text at all instances")
         })
     }
 
     /// Gives a connection the settings of the driver's transaction, such as a local `DateStyle`.
-    async fn repeat_settings(&self, upstream: &mut Upstream) -> io::Result<()> {
+    async fn replay_settings(&self, upstream: &mut Upstream) -> io::Result<()> {
         let history = &self.transaction.history;
         let sets = history.iter().any(|it| it.any(|it| it.sets));
-        let has_ended = history.iter().any(|it| it.has_form(&[Form::Commit, Form::Rollback]));
+        let has_ended =
+            history.iter().any(|it| it.has_form(&[StatementForm::Commit, StatementForm::Rollback]));
         if self.transaction.has_hidden_change || sets && has_ended {
             return Err(io::Error::other("the settings of its transaction are not known"));
         }
         // No reset removes the name of a custom setting.
-        upstream.is_spent |= sets;
+        upstream.must_discard |= sets;
         for batch in history.iter().filter(|it| sets && !it.forms().is_empty()) {
-            upstream.run(&synced(batch), pending()).await?;
+            upstream.run(&with_sync(batch), pending()).await?;
         }
         Ok(())
     }
 
-    async fn convert_rows(&self, reply: &Bytes, changes: &[Change]) -> io::Result<Bytes> {
+    async fn convert_rows(&self, reply: &Bytes, changes: &[FormatChange]) -> io::Result<Bytes> {
         let (mut rest, mut out) = (frames(reply).peekable(), BytesMut::new());
         let rows_max = (VALUES_MAX / changes.len()).max(1);
-        let mut taken = self.core.private(self.replica, false).take(&self.settings).await?;
-        if !changes.iter().all(|it| PLAIN_TYPES.contains(&it.kind)) {
-            self.repeat_settings(&mut taken.upstream).await?;
+        let mut pooled = self.core.private_pool(self.replica, false).take(&self.settings).await?;
+        if !changes.iter().all(|it| PLAIN_TYPES.contains(&it.type_oid)) {
+            self.replay_settings(&mut pooled.upstream).await?;
         }
         loop {
             let (mut bytes, mut rows) = (0, Vec::new());
@@ -120,7 +128,7 @@ impl Connection {
                 out.extend_from_slice(other.bytes());
                 continue;
             }
-            let outcome = taken.upstream.run(&echo(&rows, changes), pending()).await?;
+            let outcome = pooled.upstream.run(&echo_batch(&rows, changes), pending()).await?;
             let mut replies = outcome.parts.iter().flat_map(frames);
             let mut converted = match replies.find(|it| matches!(it.tag(), b'D' | b'E')) {
                 Some(row) if row.tag() == b'D' => read_row(&row)?.into_iter(),
@@ -136,18 +144,18 @@ impl Connection {
                 put_row(&mut out, &row);
             }
         }
-        taken.release().await;
+        pooled.release().await;
         Ok(out.freeze())
     }
 }
 
 /// `SELECT $1, $2, ..` with the values that change.
-fn echo(rows: &[Row], changes: &[Change]) -> Arc<Batch> {
+fn echo_batch(rows: &[Row], changes: &[FormatChange]) -> Arc<Batch> {
     let list: Vec<_> = (1..=rows.len() * changes.len()).map(|n| format!("${n}")).collect();
     let (mut types, mut values, mut formats) = (Vec::new(), Vec::new(), Vec::new());
     for row in rows {
         for change in changes {
-            types.push(change.kind);
+            types.push(change.type_oid);
             values.push(Value {
                 format: change.from,
                 bytes: row.get(change.column).cloned().flatten(),
@@ -173,43 +181,43 @@ fn echo(rows: &[Row], changes: &[Change]) -> Arc<Batch> {
 /// The types of the parameters in a statement's description.
 pub(super) fn parameter_types(description: &Bytes) -> Option<Vec<u32>> {
     let parameters = frames(description).find(|it| it.tag() == b't')?;
-    Parts(parameters.body()).list(|it| Ok(it.long()?.cast_unsigned())).ok()
+    BodyReader(parameters.body()).list(|it| Ok(it.read_i32()?.cast_unsigned())).ok()
 }
 
 /// The types of the columns in a statement's description.
 pub(super) fn column_types(description: &Bytes) -> Option<Vec<u32>> {
     let columns = frames(description).find(|it| it.tag() == b'T')?;
-    Some(described_as(columns.bytes(), &[1]).ok()?.1.iter().map(|it| it.kind).collect())
+    Some(with_formats(columns.bytes(), &[1]).ok()?.1.iter().map(|it| it.type_oid).collect())
 }
 
 /// The description of columns with these formats, and the columns that have another one now.
-pub(super) fn described_as(
+pub(super) fn with_formats(
     columns: &Bytes,
     formats: &[i16],
-) -> Result<(Bytes, Vec<Change>), Malformed> {
-    let (mut parts, mut out) = (Parts(columns.clone()), columns.to_vec());
+) -> Result<(Bytes, Vec<FormatChange>), Malformed> {
+    let (mut reader, mut out) = (BodyReader(columns.clone()), columns.to_vec());
     let mut changes = Vec::new();
-    parts.bytes(5)?;
-    for column in 0..usize::from(parts.short()?) {
-        let (_name, _origin) = (parts.text()?, parts.bytes(6)?);
-        let (kind, _size) = (parts.long()?.cast_unsigned(), parts.bytes(6)?);
-        let from = parts.format()?;
+    reader.bytes(5)?;
+    for column in 0..usize::from(reader.read_u16()?) {
+        let (_name, _origin) = (reader.text()?, reader.bytes(6)?);
+        let (type_oid, _size) = (reader.read_i32()?.cast_unsigned(), reader.bytes(6)?);
+        let from = reader.format()?;
         let to = match formats {
             [] => 0,
             [all] => *all,
             each => *each.get(column).ok_or(Malformed)?,
         };
         if from != to {
-            let end = columns.len() - parts.0.len();
+            let end = columns.len() - reader.0.len();
             out[end - 2..end].copy_from_slice(&to.to_be_bytes());
-            changes.push(Change { column, kind, from, to });
+            changes.push(FormatChange { column, type_oid, from, to });
         }
     }
     Ok((out.into(), changes))
 }
 
 fn read_row(row: &Frame) -> Result<Row, Malformed> {
-    Parts(row.body()).list(Parts::value)
+    BodyReader(row.body()).list(BodyReader::value)
 }
 
 fn put_row(out: &mut BytesMut, row: &Row) {
@@ -228,7 +236,7 @@ mod tests {
     use proptest::{collection::vec, option, prelude::*};
 
     proptest! {
-        #![proptest_config(crate::seeded(300))]
+        #![proptest_config(crate::proptest_config(300))]
 
         #[test]
         fn a_row_is_read_as_it_was_written(row in vec(option::of(vec(any::<u8>(), 0..9)), 0..9)) {
@@ -239,12 +247,12 @@ mod tests {
         }
 
         #[test]
-        fn columns_are_refused_or_get_their_formats(
+        fn a_row_description_is_refused_or_gets_the_requested_formats(
             bytes in vec(0..2_u8, 0..60),
             formats in vec(0..2_i16, 0..3),
         ) {
-            if let Ok((columns, _)) = described_as(&bytes.into(), &formats) {
-                prop_assert!(described_as(&columns, &formats).unwrap().1.is_empty());
+            if let Ok((columns, _)) = with_formats(&bytes.into(), &formats) {
+                prop_assert!(with_formats(&columns, &formats).unwrap().1.is_empty());
             }
         }
     }

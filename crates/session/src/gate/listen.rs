@@ -6,10 +6,10 @@
 use super::{
     core::Core,
     operation::Batch,
-    pool::Taken,
+    pool::PooledConnection,
     settings::Settings,
-    sql::{Effect, Form},
-    wire::Parts,
+    sql::{Effect, StatementForm},
+    wire::BodyReader,
 };
 use bytes::Bytes;
 use quorate_types::ReplicaId;
@@ -21,32 +21,32 @@ use tokio::sync::{mpsc, oneshot};
 const NOTIFICATIONS_MAX: usize = 10_000;
 
 /// How many channels, and how many changes and savepoints of one transaction, are followed.
-const FOLLOWED_MAX: usize = 10_000;
+const TRACKED_MAX: usize = 10_000;
 
 /// Statements for the database, and whom to tell that they ran.
 type Command = (String, oneshot::Sender<()>);
 
 /// What a connection listens to.
 #[derive(Debug, Default)]
-pub(super) struct Listening {
+pub(super) struct Subscriptions {
     /// What takes effect with the commit, and the savepoints between.
     pending: Vec<Effect>,
     wanted: BTreeSet<String>,
     channels: BTreeSet<String>,
-    has_lost: bool,
+    has_overflowed: bool,
     relay: Option<(mpsc::Sender<Command>, mpsc::Receiver<Bytes>)>,
 }
 
-impl Listening {
+impl Subscriptions {
     /// The next notification; `None` where some are lost.
     pub(super) async fn next(&mut self) -> Option<Bytes> {
         match &mut self.relay {
             Some((_, notifications)) => loop {
-                let heard = notifications.recv().await?;
+                let notification = notifications.recv().await?;
                 // The channel follows the message's tag and length, and the sender's process id.
-                let channel = Parts(heard.slice(heard.len().min(9)..)).text();
+                let channel = BodyReader(notification.slice(notification.len().min(9)..)).text();
                 if channel.is_ok_and(|it| self.wanted.contains(&it)) {
-                    return Some(heard);
+                    return Some(notification);
                 }
             },
             None => std::future::pending().await,
@@ -54,21 +54,23 @@ impl Listening {
     }
 
     /// Follows a statement that completed.
-    pub(super) fn follow(&mut self, effect: &Effect) {
+    pub(super) fn track(&mut self, effect: &Effect) {
         let find = |name: &String| {
             self.pending.iter().rposition(|it| matches!(it, Effect::Savepoint(it) if it == name))
         };
         match effect {
-            Effect::RollbackTo(name) => self.pending.truncate(find(name).map_or(0, |at| at + 1)),
+            Effect::RollbackTo(name) => {
+                self.pending.truncate(find(name).map_or(0, |index| index + 1))
+            }
             Effect::Release(name) => {
                 let later = self.pending.split_off(find(name).unwrap_or(0));
                 self.pending
                     .extend(later.into_iter().filter(|it| !matches!(it, Effect::Savepoint(_))));
             }
-            Effect::Listen(_) | Effect::Unlisten(_) if self.pending.len() >= FOLLOWED_MAX => {
-                self.has_lost = true;
+            Effect::Listen(_) | Effect::Unlisten(_) if self.pending.len() >= TRACKED_MAX => {
+                self.has_overflowed = true;
             }
-            _ if self.pending.len() >= FOLLOWED_MAX => {}
+            _ if self.pending.len() >= TRACKED_MAX => {}
             Effect::Listen(_) | Effect::Unlisten(_) | Effect::Savepoint(_) => {
                 self.pending.push(effect.clone());
             }
@@ -90,34 +92,34 @@ impl Listening {
 
     /// Listens before a batch that may commit a `LISTEN`, so that the connection hears what the
     /// same transaction notifies.
-    pub(super) async fn anticipate(
+    pub(super) async fn listen_before_commit(
         &mut self,
         core: &Core,
-        by: ReplicaId,
+        replica: ReplicaId,
         batch: &Batch,
         is_in_block: bool,
     ) -> io::Result<()> {
-        let own = batch.bound().flat_map(|it| &it.0.statements).map(|it| &it.effect);
-        let listened = self.pending.iter().chain(own).filter_map(|it| match it {
+        let in_batch = batch.bound().flat_map(|it| &it.0.statements).map(|it| &it.effect);
+        let listened = self.pending.iter().chain(in_batch).filter_map(|it| match it {
             Effect::Listen(channel) => Some(channel.clone()),
             _ => None,
         });
-        let mut channels: BTreeSet<_> = listened.take(FOLLOWED_MAX).collect();
-        if channels.is_empty() || is_in_block && !batch.has_form(&[Form::Commit]) {
+        let mut channels: BTreeSet<_> = listened.take(TRACKED_MAX).collect();
+        if channels.is_empty() || is_in_block && !batch.has_form(&[StatementForm::Commit]) {
             return Ok(());
         }
         channels.extend(self.wanted.iter().cloned());
-        self.listen_to(channels, core, by).await
+        self.listen_to(channels, core, replica).await
     }
 
     /// Listens to the channels that were committed.
-    pub(super) async fn apply(&mut self, core: &Core, by: ReplicaId) -> io::Result<()> {
-        if self.has_lost || self.wanted.len() > FOLLOWED_MAX {
+    pub(super) async fn apply(&mut self, core: &Core, replica: ReplicaId) -> io::Result<()> {
+        if self.has_overflowed || self.wanted.len() > TRACKED_MAX {
             return Err(io::Error::other("it has too many channels"));
         }
         match self.wanted == self.channels {
             true => Ok(()),
-            false => self.listen_to(self.wanted.clone(), core, by).await,
+            false => self.listen_to(self.wanted.clone(), core, replica).await,
         }
     }
 
@@ -125,7 +127,7 @@ impl Listening {
         &mut self,
         channels: BTreeSet<String>,
         core: &Core,
-        by: ReplicaId,
+        replica: ReplicaId,
     ) -> io::Result<()> {
         let sql = |verb: &str, it: &String| format!("{verb} \"{}\";", it.replace('"', "\"\""));
         let added = channels.difference(&self.channels).map(|it| sql("LISTEN", it));
@@ -135,27 +137,28 @@ impl Listening {
         if self.channels.is_empty() {
             self.relay = None;
         } else if self.relay.is_none() {
-            let pool = core.listeners.get(by.position()).ok_or(io::ErrorKind::NotFound)?;
-            let taken = pool.take(&Settings::default()).await?;
-            let (commands, asked) = mpsc::channel(1);
-            let (heard, notifications) = mpsc::channel(NOTIFICATIONS_MAX);
-            tokio::spawn(relay(taken, asked, heard));
+            let pool =
+                core.listener_pools.get(replica.position()).ok_or(io::ErrorKind::NotFound)?;
+            let pooled = pool.take(&Settings::default()).await?;
+            let (commands, receiver) = mpsc::channel(1);
+            let (sender, notifications) = mpsc::channel(NOTIFICATIONS_MAX);
+            tokio::spawn(relay(pooled, receiver, sender));
             self.relay = Some((commands, notifications));
         }
         let Some((commands, _)) = &self.relay else { return Ok(()) };
-        let (done, ran) = oneshot::channel();
+        let (done, finished) = oneshot::channel();
         let _ = commands.send((sql, done)).await;
-        ran.await.map_err(|_| io::Error::other("the connection that listens broke"))
+        finished.await.map_err(|_| io::Error::other("the connection that listens broke"))
     }
 }
 
 /// Reads from the database whatever the instance does, until either is gone.
 async fn relay(
-    mut taken: Taken,
+    mut pooled: PooledConnection,
     mut commands: mpsc::Receiver<Command>,
-    heard: mpsc::Sender<Bytes>,
+    sender: mpsc::Sender<Bytes>,
 ) -> Option<()> {
-    let (upstream, mut waiting) = (&mut taken.upstream, None);
+    let (upstream, mut waiting) = (&mut pooled.upstream, None);
     loop {
         tokio::select! {
             command = commands.recv() => {
@@ -165,7 +168,7 @@ async fn relay(
                 waiting = Some(done);
             }
             frame = upstream.next() => match frame.ok()? {
-                frame if frame.tag() == b'A' => heard.try_send(frame.bytes().clone()).ok()?,
+                frame if frame.tag() == b'A' => sender.try_send(frame.bytes().clone()).ok()?,
                 frame if frame.tag() == b'Z' => waiting.take()?.send(()).ok()?,
                 frame if frame.tag() == b'E' => return None,
                 _ => {}

@@ -27,6 +27,7 @@
 //! | `database`, `tls`, `upstream`, `pool` | connections to the database |
 //! | `wire` | messages of PostgreSQL's protocol |
 
+mod audit_log;
 mod cancel;
 mod catalog;
 mod class;
@@ -34,13 +35,13 @@ mod commit;
 mod connection;
 mod core;
 mod database;
-mod entry;
 mod execute;
 mod format;
-mod journal;
-mod keys;
+mod handshake;
+mod idempotency_keys;
 mod lexer;
 mod listen;
+mod maintenance;
 mod operation;
 mod plan;
 mod pool;
@@ -59,24 +60,23 @@ mod tls;
 mod transaction;
 mod upstream;
 mod vote;
-mod watch;
 mod wire;
 
-pub use self::core::Counters;
+pub use self::core::GateCounters;
+pub use audit_log::{AUDIT_LOG, AuditLogError, Summary};
 pub use database::{Database, DatabaseUrlError};
-pub use journal::{AUDIT_LOG, JournalError, Summary};
 pub use relay::Relay;
 
 use self::core::Core;
 use crate::{Incident, Tls, seal::PublicKey};
+use audit_log::AuditLog;
 use connection::Connection;
-use journal::Journal;
 use pool::Pool;
 use quorate_types::{Committee, CommitteeError, FaultModel, plain_text};
 use requests::Requests;
-use scram::Verifier;
+use scram::ScramVerifier;
 use serde_json::json;
-use settings::Values;
+use settings::SettingValues;
 use slots::Slots;
 use std::{
     fs::{self, OpenOptions},
@@ -99,18 +99,18 @@ use upstream::Upstream;
 const PASSWORDS: &str = "passwords";
 
 /// How long somebody may take to show who it is, and how many may do so at once.
-const ENTRY_MAX: Duration = Duration::from_secs(10);
-const ENTERING_MAX: usize = 100;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+const HANDSHAKES_MAX: usize = 100;
 
 /// How many connections each replica may have, and how many to the database for itself.
 const CONNECTIONS_MAX: usize = 200;
 const PRIVATE_MAX: usize = 8;
 
 /// How many connections the gate's questions to the catalog share.
-const SERVICE_MAX: usize = 2;
+const CATALOG_CONNECTIONS_MAX: usize = 2;
 
 /// A read waits for a vote for this part of the vote timeout.
-const ALONE_PART: u32 = 40;
+const READ_WAIT_DIVISOR: u32 = 40;
 
 /// How many connections of each replica may listen.
 const LISTENERS_MAX: usize = 8;
@@ -184,7 +184,7 @@ pub enum GateError {
     },
     /// The audit log cannot.
     #[error(transparent)]
-    Journal(#[from] JournalError),
+    Journal(#[from] AuditLogError),
 }
 
 impl GateError {
@@ -196,12 +196,12 @@ impl GateError {
             Self::Database { .. } => "gate-database",
             Self::Keys(_) => "session-keys",
             Self::Reader(_) => "gate-reader",
-            Self::Journal(JournalError::Unsigned { .. }) => "gate-log-unsigned",
+            Self::Journal(AuditLogError::Unsigned { .. }) => "gate-log-unsigned",
             Self::TooOld(_) => "gate-database-old",
             Self::Listen { .. } => "gate-listen",
             Self::File { .. } => "file",
-            Self::Journal(JournalError::File { .. }) => "gate-log",
-            Self::Journal(JournalError::Changed { .. }) => "gate-log-changed",
+            Self::Journal(AuditLogError::File { .. }) => "gate-log",
+            Self::Journal(AuditLogError::Changed { .. }) => "gate-log-changed",
         }
     }
 }
@@ -210,7 +210,7 @@ impl GateError {
 pub struct Gate {
     core: Arc<Core>,
     listener: TcpListener,
-    verifiers: Arc<Vec<Verifier>>,
+    verifiers: Arc<Vec<ScramVerifier>>,
     passwords: Vec<String>,
     tls: Option<Tls>,
     address: SocketAddr,
@@ -227,15 +227,17 @@ impl Gate {
         let file = |path: &Path, reason| GateError::File { path: path.to_owned(), reason };
         fs::create_dir_all(&options.folder).map_err(|error| file(&options.folder, error))?;
         let path = options.folder.join(PASSWORDS);
-        let passwords = passwords(&path, committee.n()).map_err(|error| file(&path, error))?;
-        let verifiers = passwords.iter().map(|it| Verifier::new(it)).collect::<Result<_, _>>();
+        let passwords =
+            load_or_create_passwords(&path, committee.n()).map_err(|error| file(&path, error))?;
+        let verifiers = passwords.iter().map(|it| ScramVerifier::new(it)).collect::<Result<_, _>>();
         let verifiers =
             verifiers.map_err(|error| file(&path, io::Error::other(error.to_string())))?;
         if !options.keys.is_empty() && options.keys.len() != committee.n() {
             return Err(GateError::Keys(options.keys.len()));
         }
-        let (modes, reader_settings) = check(&options.upstream, options.reader.as_ref()).await?;
-        let (journal, summary) = Journal::open(&options.folder.join(AUDIT_LOG))?;
+        let (modes, reader_settings) =
+            check_database(&options.upstream, options.reader.as_ref()).await?;
+        let (audit_log, summary) = AuditLog::open(&options.folder.join(AUDIT_LOG))?;
         let listen = |reason| GateError::Listen { address: options.listen, reason };
         let listener = TcpListener::bind(options.listen).await.map_err(listen)?;
         let address = listener.local_addr().map_err(listen)?;
@@ -244,28 +246,28 @@ impl Gate {
         let pools = |database, max| (0..committee.n()).map(|_| Pool::new(database, max)).collect();
         let core = Core {
             committee,
-            journal,
-            keys: summary.keys,
+            audit_log,
+            idempotency_keys: summary.keys,
             requests: Requests::new(committee, REPLIES_BYTES_MAX, ended),
             slots: Slots::new(committee),
             pool: Pool::new(database, options.connections_max),
-            private: pools(database, PRIVATE_MAX),
-            readers: options.reader.as_ref().map_or(Vec::new(), |it| pools(it, PRIVATE_MAX)),
+            private_pools: pools(database, PRIVATE_MAX),
+            reader_pools: options.reader.as_ref().map_or(Vec::new(), |it| pools(it, PRIVATE_MAX)),
             reader_settings,
-            listeners: pools(database, LISTENERS_MAX),
-            service: Pool::new(database, SERVICE_MAX),
+            listener_pools: pools(database, LISTENERS_MAX),
+            catalog_pool: Pool::new(database, CATALOG_CONNECTIONS_MAX),
             catalog: Mutex::new((Arc::default(), Instant::now())),
             begins: Mutex::default(),
             reads: Mutex::default(),
             modes,
-            verifying: options.keys,
+            verifying_keys: options.keys,
             connected: Default::default(),
-            warned: Mutex::default(),
+            last_warning: Mutex::default(),
             cancels: Arc::default(),
             vote_timeout: options.vote_timeout,
-            alone_after: options.vote_timeout / ALONE_PART,
+            read_wait: options.vote_timeout / READ_WAIT_DIVISOR,
             idle_timeout: options.idle_timeout,
-            counters: Arc::new(Counters::new(committee.n())),
+            counters: Arc::new(GateCounters::new(committee.n())),
             incidents: broadcast::channel(1000).0,
         };
         let failed = |reason| GateError::Database { database: database.to_string(), reason };
@@ -273,11 +275,11 @@ impl Gate {
         for ((session, transaction), xid) in &summary.unsettled {
             let (what, xid) = (core.settle(xid).await.map_err(failed)?, &xid.number);
             tracing::info!(session, transaction, xid, what, "what a crash left open is settled");
-            core.journal.write(json!({
+            core.audit_log.write(json!({
                 "do": what, "session": session, "transaction": transaction, "xid": xid,
             }));
             if what != "aborted" {
-                let _ = core.keys.claim(session);
+                let _ = core.idempotency_keys.claim(session);
             }
         }
         let (core, verifiers) = (Arc::new(core), Arc::new(verifiers));
@@ -301,7 +303,7 @@ impl Gate {
 
     /// Its figures.
     #[must_use]
-    pub fn counters(&self) -> Arc<Counters> {
+    pub fn counters(&self) -> Arc<GateCounters> {
         Arc::clone(&self.core.counters)
     }
 
@@ -315,15 +317,15 @@ impl Gate {
     pub async fn run(self) {
         tokio::join!(
             self.accept(),
-            watch::tidy(Arc::clone(&self.core)),
-            watch::follow_catalog(&self.core),
-            watch::end_blockers(&self.core.private),
-            watch::end_blockers(&self.core.readers),
+            maintenance::expire_idle(Arc::clone(&self.core)),
+            maintenance::refresh_catalog(&self.core),
+            maintenance::terminate_blockers(&self.core.private_pools),
+            maintenance::terminate_blockers(&self.core.reader_pools),
         );
     }
 
     async fn accept(&self) {
-        let entering = Arc::new(Semaphore::new(ENTERING_MAX));
+        let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
         let limits = (0..self.core.committee.n()).map(|_| Semaphore::new(CONNECTIONS_MAX));
         let limits: Arc<Vec<_>> = Arc::new(limits.collect());
         loop {
@@ -332,11 +334,11 @@ impl Gate {
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             };
-            let Ok(permit) = Arc::clone(&entering).try_acquire_owned() else { continue };
+            let Ok(permit) = Arc::clone(&handshakes).try_acquire_owned() else { continue };
             let (core, verifiers) = (Arc::clone(&self.core), Arc::clone(&self.verifiers));
             let (limits, tls) = (Arc::clone(&limits), self.tls.clone());
             tokio::spawn(async move {
-                serve(core, (&verifiers, tls.as_ref()), &limits, socket, permit).await;
+                serve(core, &verifiers, tls.as_ref(), &limits, socket, permit).await;
             });
         }
     }
@@ -344,64 +346,70 @@ impl Gate {
 
 async fn serve(
     core: Arc<Core>,
-    identity: (&[Verifier], Option<&Tls>),
+    verifiers: &[ScramVerifier],
+    tls: Option<&Tls>,
     limits: &[Semaphore],
     socket: TcpStream,
     permit: tokio::sync::OwnedSemaphorePermit,
 ) {
-    let entered = timeout(ENTRY_MAX, Box::pin(entry::enter(&core, identity, socket))).await;
+    let accepted = timeout(
+        HANDSHAKE_TIMEOUT,
+        Box::pin(handshake::accept_instance(&core, verifiers, tls, socket)),
+    )
+    .await;
     drop(permit);
-    let Ok(Ok(Some(entered))) = entered else { return };
-    if let Some(Ok(_permit)) = limits.get(entered.replica.position()).map(Semaphore::try_acquire) {
-        Connection::new(core, entered).run().await;
+    let Ok(Ok(Some(accepted))) = accepted else { return };
+    if let Some(Ok(_permit)) = limits.get(accepted.replica.position()).map(Semaphore::try_acquire) {
+        Connection::new(core, accepted).run().await;
     } else {
-        tracing::warn!(replica = entered.replica.0, "an instance has too many connections");
+        tracing::warn!(replica = accepted.replica.0, "an instance has too many connections");
     }
 }
 
 /// The settings that the gate's login has of its own, and the schemas that it searches.
-const OF_LOGIN: &str = "SELECT lower(name), setting FROM pg_settings \
+const LOGIN_SETTINGS: &str = "SELECT lower(name), setting FROM pg_settings \
     WHERE source IN ('user', 'database user') AND context = 'user' UNION ALL SELECT 'search_path', \
     replace(current_setting('search_path'), '\"$user\"', quote_ident(current_user))";
 
 /// A table that a login can change, or the word that it is a superuser.
-const WRITABLE: &str = "SELECT 'everything' WHERE current_setting('is_superuser')::bool UNION ALL \
+const WRITABLE_TABLE: &str = "SELECT 'everything' WHERE current_setting('is_superuser')::bool UNION ALL \
     SELECT relname::text FROM pg_class WHERE oid >= 16384 AND relkind IN ('r', 'p') \
     AND has_table_privilege(oid, 'INSERT, UPDATE, DELETE, TRUNCATE') LIMIT 1";
 
 /// Checks that the database can be behind a gate. Gives its default modes, and the settings under
 /// which the login for reads sees what the gate's sees.
-async fn check(
+async fn check_database(
     database: &Database,
     reader: Option<&Database>,
-) -> Result<(Values, Values), GateError> {
+) -> Result<(SettingValues, SettingValues), GateError> {
     let failed = |reason| GateError::Database { database: database.to_string(), reason };
     let mut upstream = Upstream::connect(database).await.map_err(failed)?;
-    let version = upstream.text("SHOW server_version_num").await.map_err(failed)?;
+    let version = upstream.query_text("SHOW server_version_num").await.map_err(failed)?;
     if version.and_then(|it| it.parse().ok()).unwrap_or(0) < 130_000 {
         return Err(GateError::TooOld(database.to_string()));
     }
     if upstream.parameters.get("is_superuser").is_some_and(|it| it == "on") {
         tracing::warn!("the gate is a superuser of the database: one instance can read everything");
     }
-    let Some(reader) = reader else { return Ok((upstream.modes, Values::new())) };
-    let rows = upstream.ask(OF_LOGIN, &[]).await.map_err(failed)?.into_iter();
-    let mut settings: Values = rows.flat_map(<[String; 2]>::try_from).map(Into::into).collect();
+    let Some(reader) = reader else { return Ok((upstream.modes, SettingValues::new())) };
+    let rows = upstream.query(LOGIN_SETTINGS, &[]).await.map_err(failed)?.into_iter();
+    let mut settings: SettingValues =
+        rows.flat_map(<[String; 2]>::try_from).map(Into::into).collect();
     // Policies would show this login other rows: an error is better.
     settings.insert("row_security".to_owned(), "off".to_owned());
     let failed = |reason| GateError::Database { database: reader.to_string(), reason };
     let mut reading = Upstream::connect(reader).await.map_err(failed)?;
-    if reading.started != upstream.started || reader.name() != database.name() {
+    if reading.server_start != upstream.server_start || reader.name() != database.name() {
         return Err(GateError::Reader(format!("{reader} is not the database of {database}")));
     }
-    match reading.text(WRITABLE).await.map_err(failed)? {
+    match reading.query_text(WRITABLE_TABLE).await.map_err(failed)? {
         Some(table) => Err(GateError::Reader(format!("{reader} can change {table}"))),
         None => Ok((upstream.modes, settings)),
     }
 }
 
 /// The passwords of the replicas, made now where there are none.
-fn passwords(path: &Path, n: usize) -> io::Result<Vec<String>> {
+fn load_or_create_passwords(path: &Path, n: usize) -> io::Result<Vec<String>> {
     let text = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         bytes => plain_text(&bytes?).map_err(|error| io::Error::other(format!("it is {error}")))?,

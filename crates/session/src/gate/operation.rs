@@ -4,10 +4,10 @@
 //! is its text, whether or not the driver had prepared it, and names are the gate's own.
 
 use super::{
-    lexer::without_tags,
+    lexer::without_dollar_tags,
     settings::Settings,
-    sql::{Form, Script},
-    state::State,
+    sql::{Script, StatementForm},
+    state::ConnectionState,
     wire::Value,
 };
 use bytes::Bytes;
@@ -16,13 +16,13 @@ use sha2::{Digest as _, Sha256};
 use std::{borrow::Cow, ops::Range, sync::Arc};
 
 /// How much of a value is shown to people.
-pub(crate) const SHOWN_MAX: usize = 80;
+pub(crate) const DISPLAY_CHARS_MAX: usize = 80;
 
 /// What the audit log has in place of a statement for a piece of `COPY` data.
 pub(crate) const COPY_DATA: &str = "COPY data";
 
 /// A statement and its values, as the audit log has them.
-pub(crate) type Logged = (String, Vec<Option<String>>);
+pub(crate) type LoggedStatement = (String, Vec<Option<String>>);
 
 /// A text as PostgreSQL gets it.
 #[derive(Clone, Debug)]
@@ -76,7 +76,7 @@ pub(crate) enum Action {
 
 impl Action {
     /// The tags that end each of its replies.
-    pub(crate) fn parts(&self) -> &'static [&'static [u8]] {
+    pub(crate) fn reply_end_tags(&self) -> &'static [&'static [u8]] {
         match self {
             Self::Query(_) => &[b"ZG"],
             Self::Prepare(_) => &[b"1", b"Tn"],
@@ -101,7 +101,7 @@ impl Action {
 
     fn hash(&self, add: &mut impl FnMut(&[u8])) {
         if let Some(sql) = self.sql() {
-            add(without_tags(sql.core()).as_bytes());
+            add(without_dollar_tags(sql.core()).as_bytes());
             add(&sql.types.iter().flat_map(|it| it.to_be_bytes()).collect::<Vec<_>>());
         }
         let (kind, name): (&[u8], &str) = match self {
@@ -120,9 +120,10 @@ impl Action {
         add(name.as_bytes());
         match self {
             Self::Bind { sql, values, .. } => {
-                for (at, value) in values.iter().enumerate() {
-                    let (mark, text) = one_form(&sql.types, at, value).unwrap_or_default();
-                    add(&[mark]);
+                for (index, value) in values.iter().enumerate() {
+                    let (format_tag, text) =
+                        canonical_value(&sql.types, index, value).unwrap_or_default();
+                    add(&[format_tag]);
                     add(&text);
                 }
             }
@@ -161,7 +162,7 @@ pub(crate) struct Batch(pub(crate) Vec<Action>);
 
 impl Batch {
     pub(crate) fn query(text: &str) -> Self {
-        let script = Arc::new(Script::read(text));
+        let script = Arc::new(Script::parse(text));
         let (text, core) = (text.to_owned(), script.core.clone());
         Self(vec![Action::Query(Sql { text, core, types: Vec::new(), inferred: None, script })])
     }
@@ -176,16 +177,16 @@ impl Batch {
         })
     }
 
-    pub(crate) fn any(&self, holds: impl Fn(&Script) -> bool) -> bool {
-        self.bound().any(|(script, _)| holds(script))
+    pub(crate) fn any(&self, predicate: impl Fn(&Script) -> bool) -> bool {
+        self.bound().any(|(script, _)| predicate(script))
     }
 
-    pub(crate) fn has_form(&self, forms: &[Form]) -> bool {
+    pub(crate) fn has_form(&self, forms: &[StatementForm]) -> bool {
         self.any(|script| script.has_form(forms))
     }
 
     /// The forms of the statements that it runs, in their order.
-    pub(crate) fn forms(&self) -> Vec<Form> {
+    pub(crate) fn forms(&self) -> Vec<StatementForm> {
         let scripts = self.0.iter().filter_map(|action| match action {
             Action::Query(Sql { script, .. }) | Action::Execute { script, .. } => Some(script),
             _ => None,
@@ -201,7 +202,9 @@ impl Batch {
     /// Whether PostgreSQL takes the transaction's snapshot to parse or run it.
     pub(crate) fn takes_snapshot(&self) -> bool {
         let mut scripts = self.0.iter().filter_map(Action::sql).map(|it| &it.script);
-        scripts.any(|it| it.has_form(&[Form::Query, Form::Write]) || it.has(&["declare"]))
+        scripts.any(|it| {
+            it.has_form(&[StatementForm::Query, StatementForm::Write]) || it.has(&["declare"])
+        })
     }
 
     pub(crate) fn only_prepares(&self) -> bool {
@@ -210,7 +213,7 @@ impl Batch {
     }
 
     /// Whether it neither needs a portal of an earlier batch nor leaves a named one.
-    pub(crate) fn is_closed(&self) -> bool {
+    pub(crate) fn is_self_contained(&self) -> bool {
         let mut is_bound = false;
         for action in &self.0 {
             match action {
@@ -226,24 +229,25 @@ impl Batch {
 
     /// Its one statement, if that has no parameters and runs to its end. Drivers send such a
     /// statement as a Query until they have prepared it, so both ways are one operation.
-    pub(crate) fn single(&self) -> Option<&Sql> {
+    pub(crate) fn single_statement(&self) -> Option<&Sql> {
         let sql = match &self.0[..] {
             [Action::Query(sql)] => sql,
             [Action::Bind { sql, values, .. }, Action::Execute { rows: 0, .. }, Action::Sync]
-                if values.is_empty() && sql.types.is_empty() && self.is_closed() =>
+                if values.is_empty() && sql.types.is_empty() && self.is_self_contained() =>
             {
                 sql
             }
             _ => return None,
         };
         let is_one = sql.script.statements.len() == 1;
-        (is_one && !sql.script.has_form(&[Form::Copy, Form::Unsure])).then_some(sql)
+        (is_one && !sql.script.has_form(&[StatementForm::Copy, StatementForm::Ambiguous]))
+            .then_some(sql)
     }
 
     pub(crate) fn digest(&self) -> Digest {
         let mut hash = Sha256::new_with_prefix("quorate-operation/2");
-        if let Some(sql) = self.single() {
-            add(&mut hash, without_tags(sql.core()).as_bytes());
+        if let Some(sql) = self.single_statement() {
+            add(&mut hash, without_dollar_tags(sql.core()).as_bytes());
             return Digest(hash.finalize().into());
         }
         for action in &self.0 {
@@ -269,18 +273,20 @@ impl Batch {
             })
     }
 
-    pub(crate) fn logged(&self) -> Vec<Logged> {
+    pub(crate) fn logged(&self) -> Vec<LoggedStatement> {
         let logged = self.0.iter().filter_map(|action| match action {
             Action::Query(sql) => Some((sql.text.clone(), Vec::new())),
-            Action::Bind { sql, values, .. } => Some((sql.text.clone(), shown(&sql.types, values))),
-            Action::Copy { data, .. } => Some((COPY_DATA.to_owned(), shown_data(data))),
+            Action::Bind { sql, values, .. } => {
+                Some((sql.text.clone(), display_values(&sql.types, values)))
+            }
+            Action::Copy { data, .. } => Some((COPY_DATA.to_owned(), display_copy_data(data))),
             _ => None,
         });
         logged.collect()
     }
 
     /// Its first statement, for people.
-    pub(crate) fn title(&self) -> &str {
+    pub(crate) fn first_statement(&self) -> &str {
         self.0.iter().find_map(Action::sql).map_or("a message without a statement", Sql::core)
     }
 
@@ -299,20 +305,21 @@ impl Batch {
     fn difference(&self, other: &Self) -> String {
         let (ours, theirs) = (self.logged(), other.logged());
         for ((sql, values), (other_sql, other_values)) in ours.iter().zip(&theirs) {
-            let (script, other_script) = (Script::read(sql), Script::read(other_sql));
+            let (script, other_script) = (Script::parse(sql), Script::parse(other_sql));
             let (sql, other_sql) = (&sql[script.core], &other_sql[other_script.core]);
             if sql != other_sql {
-                let (ours, theirs) = apart(sql, other_sql);
+                let (ours, theirs) = differing_excerpts(sql, other_sql);
                 return format!("the statement has `{theirs}` where others have `{ours}`");
             }
-            if let Some(at) = values.iter().zip(other_values).position(|(a, b)| a != b) {
+            if let Some(index) = values.iter().zip(other_values).position(|(a, b)| a != b) {
                 let text = |value: &Option<String>| match value {
-                    Some(value) => format!("`{}`", short(value, SHOWN_MAX)),
+                    Some(value) => format!("`{}`", truncate_chars(value, DISPLAY_CHARS_MAX)),
                     None => "NULL".to_owned(),
                 };
-                let column = column(sql, at).map(|it| format!(" ({it})")).unwrap_or_default();
-                let (ours, theirs) = (text(&values[at]), text(&other_values[at]));
-                return format!("parameter {}{column} is {theirs}, elsewhere {ours}", at + 1);
+                let column =
+                    column_name(sql, index).map(|it| format!(" ({it})")).unwrap_or_default();
+                let (ours, theirs) = (text(&values[index]), text(&other_values[index]));
+                return format!("parameter {}{column} is {theirs}, elsewhere {ours}", index + 1);
             }
         }
         "the statements come in other messages, with other types or on another connection".into()
@@ -325,7 +332,7 @@ fn add(hash: &mut Sha256, part: &[u8]) {
 }
 
 fn merge(batch: &mut Arc<Batch>, other: &Batch) {
-    if let (Some(sql), Some(theirs)) = (batch.single(), other.single())
+    if let (Some(sql), Some(theirs)) = (batch.single_statement(), other.single_statement())
         && batch.0.len() != other.0.len()
     {
         let mut query = Action::Query(sql.clone());
@@ -349,7 +356,7 @@ pub(crate) struct Operation {
     pub(crate) prelude: Vec<Arc<Batch>>,
     /// Whether the prelude starts with a `BEGIN` that keeps the default modes. A driver writes that
     /// in several ways, depending on what its pooled connection did before.
-    pub(crate) begins_plainly: bool,
+    pub(crate) has_default_begin: bool,
     /// The transaction's status after the prelude.
     pub(crate) status: u8,
     /// The request's database connection that the driver's connection used last.
@@ -372,9 +379,11 @@ impl Operation {
 
     /// The batches of the prelude, each with what the vote covers of it.
     fn voted_prelude(&self) -> impl Iterator<Item = (Digest, &Batch)> {
-        self.prelude.iter().enumerate().map(|(at, batch)| match at == 0 && self.begins_plainly {
-            true => (Digest([0; 32]), &**batch),
-            false => (batch.digest(), &**batch),
+        self.prelude.iter().enumerate().map(|(index, batch)| {
+            match index == 0 && self.has_default_begin {
+                true => (Digest([0; 32]), &**batch),
+                false => (batch.digest(), &**batch),
+            }
         })
     }
 
@@ -403,23 +412,27 @@ impl Operation {
 }
 
 /// Values for people and logs: text as it is, all else in hexadecimal.
-pub(crate) fn shown(types: &[u32], values: &[Value]) -> Vec<Option<String>> {
-    let shown = |(at, value)| {
-        let (mark, text) = one_form(types, at, value)?;
+pub(crate) fn display_values(types: &[u32], values: &[Value]) -> Vec<Option<String>> {
+    let display = |(index, value)| {
+        let (format_tag, text) = canonical_value(types, index, value)?;
         Some(match std::str::from_utf8(&text) {
-            Ok(text) if mark == b't' => text.to_owned(),
+            Ok(text) if format_tag == b't' => text.to_owned(),
             _ => format!("\\x{}", crate::seal::hex(&text)),
         })
     };
-    values.iter().enumerate().map(shown).collect()
+    values.iter().enumerate().map(display).collect()
 }
 
-pub(crate) fn shown_data(data: &Bytes) -> Vec<Option<String>> {
-    shown(&[], &[Value { format: 0, bytes: Some(data.clone()) }])
+pub(crate) fn display_copy_data(data: &Bytes) -> Vec<Option<String>> {
+    display_values(&[], &[Value { format: 0, bytes: Some(data.clone()) }])
 }
 
 /// A value in the one form for its type, and whether that is text.
-fn one_form<'a>(types: &[u32], at: usize, value: &'a Value) -> Option<(u8, Cow<'a, [u8]>)> {
+fn canonical_value<'a>(
+    types: &[u32],
+    index: usize,
+    value: &'a Value,
+) -> Option<(u8, Cow<'a, [u8]>)> {
     let bytes = value.bytes.as_ref()?;
     if value.format == 0 {
         return Some((b't', Cow::Borrowed(bytes)));
@@ -428,7 +441,7 @@ fn one_form<'a>(types: &[u32], at: usize, value: &'a Value) -> Option<(u8, Cow<'
         let sign = bytes.first().map_or(0, |&first| if first & 0x80 == 0 { 0 } else { -1_i64 });
         bytes.iter().fold(sign, |sum, &byte| sum << 8 | i64::from(byte)).to_string()
     };
-    let text = match (types.get(at).copied().unwrap_or(0), bytes.len()) {
+    let text = match (types.get(index).copied().unwrap_or(0), bytes.len()) {
         (16, 1) => if bytes[0] == 0 { "f" } else { "t" }.to_owned(),
         (20, 8) | (21, 2) | (23, 4) => number(),
         // Texts are the same in both formats.
@@ -439,21 +452,21 @@ fn one_form<'a>(types: &[u32], at: usize, value: &'a Value) -> Option<(u8, Cow<'
 }
 
 /// Where two texts differ: a piece of each from a little before that.
-fn apart<'a>(a: &'a str, b: &'a str) -> (&'a str, &'a str) {
+fn differing_excerpts<'a>(a: &'a str, b: &'a str) -> (&'a str, &'a str) {
     let same = a.char_indices().zip(b.chars()).find(|((_, a), b)| a != b);
-    let at = same.map_or(a.len().min(b.len()), |((at, _), _)| at);
-    let from = a[..at].char_indices().rev().nth(15).map_or(0, |(at, _)| at);
-    (short(&a[from..], SHOWN_MAX), short(&b[from..], SHOWN_MAX))
+    let index = same.map_or(a.len().min(b.len()), |((index, _), _)| index);
+    let from = a[..index].char_indices().rev().nth(15).map_or(0, |(index, _)| index);
+    (truncate_chars(&a[from..], DISPLAY_CHARS_MAX), truncate_chars(&b[from..], DISPLAY_CHARS_MAX))
 }
 
-pub(crate) fn short(text: &str, chars_max: usize) -> &str {
-    text.char_indices().nth(chars_max).map_or(text, |(at, _)| &text[..at])
+pub(crate) fn truncate_chars(text: &str, chars_max: usize) -> &str {
+    text.char_indices().nth(chars_max).map_or(text, |(index, _)| &text[..index])
 }
 
 /// The column that an `INSERT INTO t (a, b) VALUES ($1, $2)` gives a value to, for messages.
-fn column(sql: &str, at: usize) -> Option<&str> {
+fn column_name(sql: &str, index: usize) -> Option<&str> {
     let (head, values) = sql.split_once('(')?.1.split_once(')')?;
-    let parameter = format!("${}", at + 1);
+    let parameter = format!("${}", index + 1);
     let position = values.split_once('(')?.1.split(')').next()?.split(',').position(|value| {
         let value = value.trim();
         value == parameter || value.starts_with(&format!("{parameter}:"))
@@ -488,7 +501,7 @@ pub(crate) struct Outcome {
     /// The request's database connection on which it ran.
     pub(crate) slot: Option<u64>,
     /// The connection's state afterwards, where that may have changed.
-    pub(crate) state: Option<State>,
+    pub(crate) state: Option<ConnectionState>,
 }
 
 impl Outcome {
@@ -523,7 +536,8 @@ mod tests {
 
     #[test]
     fn a_difference_names_the_column() {
-        let told = insert(&[(0, b"tea"), (0, b"3")]).difference(&insert(&[(0, b"tea"), (0, b"4")]));
-        assert_eq!(told, "parameter 2 (price) is `4`, elsewhere `3`");
+        let difference =
+            insert(&[(0, b"tea"), (0, b"3")]).difference(&insert(&[(0, b"tea"), (0, b"4")]));
+        assert_eq!(difference, "parameter 2 (price) is `4`, elsewhere `3`");
     }
 }

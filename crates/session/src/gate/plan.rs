@@ -6,8 +6,8 @@
 use super::{
     format::parameter_types,
     operation::{Action, Batch, Sql},
-    sql::{Effect, Form, Script, Space, truncated},
-    wire::{Asked, Value, error},
+    sql::{Effect, Namespace, Script, StatementForm, truncate_name},
+    wire::{FrontendMessage, Value, error},
 };
 use bytes::Bytes;
 use std::{
@@ -16,16 +16,16 @@ use std::{
 };
 
 /// How many statements, and how many names, a connection may keep.
-const KEPT_MAX: usize = 10_000;
+const ENTRIES_MAX: usize = 10_000;
 
 /// How many bytes of statements it may keep.
-const KEPT_BYTES_MAX: usize = 64 << 20;
+const STATEMENT_BYTES_MAX: usize = 64 << 20;
 
 const CLOSE_COMPLETE: Bytes = Bytes::from_static(b"3\0\0\0\x04");
 
 /// A statement that the driver prepared.
 #[derive(Clone, Debug)]
-pub(super) struct Prepared {
+pub(super) struct PreparedStatement {
     pub(super) script: Arc<Script>,
     pub(super) types: Vec<u32>,
     /// Its parameters and columns, as PostgreSQL described them then.
@@ -48,15 +48,15 @@ pub(super) struct Portal {
 pub(super) struct Step {
     /// The replies before this one have to be free of errors.
     pub(super) part: usize,
-    pub(super) kind: Kind,
+    pub(super) kind: StepKind,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Kind {
+pub(super) enum StepKind {
     /// The reply as it is.
     Plain,
     Query,
-    Parse(String, Prepared),
+    Parse(String, PreparedStatement),
     /// A Parse whose errors count, although a refusal follows.
     Hidden,
     Bind {
@@ -69,14 +69,14 @@ pub(super) enum Kind {
     ClosePortal(String),
     CloseStatement(String),
     /// A reply that the gate has from earlier.
-    Known(Bytes),
+    Cached(Bytes),
     /// An error of the gate in place of that of [`Action::Fail`].
     Refusal(Bytes),
 }
 
 /// How an instance's text differs from the one with the gate's names, for errors' positions.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Edits {
+pub(super) struct TextEdits {
     /// The characters before the part that is voted on.
     pub(super) lead: usize,
     /// Where each of the gate's names ends, and by how much the instance's own is longer.
@@ -85,13 +85,13 @@ pub(super) struct Edits {
 
 /// A batch, and how to answer the driver from its outcome.
 #[derive(Debug, Default)]
-pub(super) struct Plan {
+pub(super) struct BatchPlan {
     pub(super) batch: Batch,
     pub(super) steps: Vec<Step>,
     /// For each reply: its action, and the edits of that action's text.
-    pub(super) parts: Vec<(usize, Edits)>,
+    pub(super) parts: Vec<(usize, TextEdits)>,
     /// What the batch changes in the statements and portals, if it gets that far.
-    statements: HashMap<String, Option<Prepared>>,
+    statements: HashMap<String, Option<PreparedStatement>>,
     portals: HashMap<String, Option<Arc<Script>>>,
     /// The statement that the last action prepared or bound, and the first of its replies.
     last: Option<(String, usize)>,
@@ -102,52 +102,54 @@ pub(super) struct Plan {
 
 /// What a driver has named on its connection.
 #[derive(Debug, Default)]
-pub(super) struct Names {
-    pub(super) statements: HashMap<String, Prepared>,
+pub(super) struct DriverNames {
+    pub(super) statements: HashMap<String, PreparedStatement>,
     pub(super) portals: HashMap<String, Portal>,
     /// The gate's name for each of the instance's, and whether it outlives its transaction.
-    pub(super) own: BTreeMap<(Space, String), (String, bool)>,
+    pub(super) aliases: BTreeMap<(Namespace, String), (String, bool)>,
 }
 
-impl Names {
+impl DriverNames {
     /// The gate's name. It gives the lowest free number, so instances get equal ones.
-    fn substitute(&mut self, space: Space, name: &str, create: Option<bool>) -> Option<String> {
-        let key = (space, truncated(name).to_owned());
-        if let Some((own, lasts)) = self.own.get_mut(&key) {
-            *lasts |= create == Some(true);
-            return Some(own.clone());
+    fn substitute(&mut self, space: Namespace, name: &str, create: Option<bool>) -> Option<String> {
+        let key = (space, truncate_name(name).to_owned());
+        if let Some((alias, outlives_transaction)) = self.aliases.get_mut(&key) {
+            *outlives_transaction |= create == Some(true);
+            return Some(alias.clone());
         }
-        let lasts = create.filter(|_| self.own.len() < KEPT_MAX)?;
+        let outlives_transaction = create.filter(|_| self.aliases.len() < ENTRIES_MAX)?;
         let letter = ["s", "c", "p"][space as usize];
-        let count = self.own.keys().filter(|it| it.0 == space).count();
+        let count = self.aliases.keys().filter(|it| it.0 == space).count();
         let names = (count..).map(|number| format!("quorate_{letter}{number}"));
-        let own = names.take(KEPT_MAX + 1).find(|own| !self.own.values().any(|it| it.0 == *own))?;
-        self.own.insert(key, (own.clone(), lasts));
-        Some(own)
+        let alias = names
+            .take(ENTRIES_MAX + 1)
+            .find(|alias| !self.aliases.values().any(|it| it.0 == *alias))?;
+        self.aliases.insert(key, (alias.clone(), outlives_transaction));
+        Some(alias)
     }
 
     fn portal(&mut self, name: &str, create: Option<bool>) -> String {
-        let own = (!name.is_empty()).then(|| self.substitute(Space::Portal, name, create));
-        own.flatten().unwrap_or_else(|| name.to_owned())
+        let alias = (!name.is_empty()).then(|| self.substitute(Namespace::Portal, name, create));
+        alias.flatten().unwrap_or_else(|| name.to_owned())
     }
 
     /// Why the gate does not run a text. It cannot put its own names into one that it cannot read.
     fn refusal(&self, script: &Script) -> Option<&'static str> {
         const USES: &str = "savepoint release rollback declare fetch move close current prepare \
                             execute deallocate";
-        if script.refused.is_some() || !script.has_form(&[Form::Unsure]) {
+        if script.refused.is_some() || !script.has_form(&[StatementForm::Ambiguous]) {
             return script.refused;
         }
         let text = script.text.to_lowercase();
         let has = |word: &str| {
             let is_in_word = |it: char| it.is_alphanumeric() || it == '_';
-            text.match_indices(word).any(|(at, _)| {
-                !text[..at].ends_with(is_in_word)
-                    && !text[at + word.len()..].starts_with(is_in_word)
+            text.match_indices(word).any(|(offset, _)| {
+                !text[..offset].ends_with(is_in_word)
+                    && !text[offset + word.len()..].starts_with(is_in_word)
             })
         };
         let is_needed = script.has(&["declare", "savepoint"])
-            || USES.split(' ').any(has) && self.own.keys().any(|it| has(&it.1.to_lowercase()));
+            || USES.split(' ').any(has) && self.aliases.keys().any(|it| has(&it.1.to_lowercase()));
         is_needed.then_some(
             "a savepoint, cursor or statement name in one text with U& or \\': send it separately",
         )
@@ -155,31 +157,32 @@ impl Names {
 
     pub(super) fn end_transaction(&mut self) {
         self.portals.clear();
-        self.own.retain(|_, it| it.1);
+        self.aliases.retain(|_, it| it.1);
     }
 }
 
-impl Plan {
-    pub(super) fn push(&mut self, action: Action, edits: &Edits) -> usize {
+impl BatchPlan {
+    pub(super) fn push(&mut self, action: Action, edits: &TextEdits) -> usize {
         let first = self.parts.len();
-        self.parts.extend(action.parts().iter().map(|_| (self.batch.0.len(), edits.clone())));
+        self.parts
+            .extend(action.reply_end_tags().iter().map(|_| (self.batch.0.len(), edits.clone())));
         self.batch.0.push(action);
         (self.last, self.bound) = (None, None);
         first
     }
 
-    fn step(&mut self, part: usize, kind: Kind) {
+    fn step(&mut self, part: usize, kind: StepKind) {
         self.steps.push(Step { part, kind });
     }
 
-    pub(super) fn push_plain(&mut self, action: Action, kind: Kind) {
-        let part = self.push(action, &Edits::default());
+    pub(super) fn push_plain(&mut self, action: Action, kind: StepKind) {
+        let part = self.push(action, &TextEdits::default());
         self.step(part, kind);
     }
 
     pub(super) fn refuse(&mut self, code: &str, message: &str, hint: &str) {
         if !std::mem::replace(&mut self.is_refused, true) {
-            self.push_plain(Action::Fail, Kind::Refusal(error("ERROR", code, message, hint)));
+            self.push_plain(Action::Fail, StepKind::Refusal(error("ERROR", code, message, hint)));
         }
     }
 
@@ -187,8 +190,8 @@ impl Plan {
         self.refuse("0A000", "the gate does not do this", &format!("it refuses {what}"));
     }
 
-    fn statement(&self, names: &Names, name: &str) -> Option<Prepared> {
-        let name = truncated(name);
+    fn statement(&self, names: &DriverNames, name: &str) -> Option<PreparedStatement> {
+        let name = truncate_name(name);
         self.statements.get(name).cloned().unwrap_or_else(|| names.statements.get(name).cloned())
     }
 
@@ -201,96 +204,111 @@ impl Plan {
     }
 
     /// The text with the gate's names. `runs` is false for a text that is only described.
-    fn sql(&mut self, names: &mut Names, prepared: &Prepared, runs: bool) -> (Sql, Edits) {
+    fn sql(
+        &mut self,
+        names: &mut DriverNames,
+        prepared: &PreparedStatement,
+        runs: bool,
+    ) -> (Sql, TextEdits) {
         let script = &prepared.script;
         let lead = script.text[..script.core.start].chars().count();
-        let (mut text, mut at, mut edits) = (String::new(), 0, Edits { lead, shifts: Vec::new() });
+        let (mut text, mut offset, mut edits) =
+            (String::new(), 0, TextEdits { lead, shifts: Vec::new() });
         let mut chars = 0;
         for (number, name) in script.names.iter().enumerate() {
             // Only a cursor can exist without the gate's knowledge: a function may have opened it.
-            let create = (name.is_new || name.space == Space::Savepoint).then_some(name.lasts);
-            let mut own = names.substitute(name.space, &name.name, create);
-            if own.is_none() && name.space == Space::Statement {
-                let unknown = own.insert(format!("quorate_d{number}")).clone();
+            let create = (name.is_new || name.space == Namespace::Savepoint)
+                .then_some(name.outlives_transaction);
+            let mut alias = names.substitute(name.space, &name.name, create);
+            if alias.is_none() && name.space == Namespace::Statement {
+                let unknown = alias.insert(format!("quorate_d{number}")).clone();
                 let removes = Effect::Deallocate(Some(name.name.clone()));
                 let is_removed = runs && script.statements.iter().any(|it| it.effect == removes);
                 if is_removed && self.statement(names, &name.name).is_some() {
-                    self.push(Action::Define(unknown), &Edits::default());
+                    self.push(Action::Define(unknown), &TextEdits::default());
                 }
             }
-            let Some(own) = own else { continue };
-            text.push_str(&script.text[at..name.at.start]);
-            text.push_str(&own);
-            chars += script.text[at..name.at.start].chars().count() + own.len();
-            at = name.at.end;
-            let longer = script.text[name.at.clone()].chars().count().cast_signed();
-            edits.shifts.push((chars, longer - own.len().cast_signed()));
+            let Some(alias) = alias else { continue };
+            text.push_str(&script.text[offset..name.span.start]);
+            text.push_str(&alias);
+            chars += script.text[offset..name.span.start].chars().count() + alias.len();
+            offset = name.span.end;
+            let longer = script.text[name.span.clone()].chars().count().cast_signed();
+            edits.shifts.push((chars, longer - alias.len().cast_signed()));
         }
-        text.push_str(&script.text[at..]);
+        text.push_str(&script.text[offset..]);
         let core = script.core.start..text.len() - (script.text.len() - script.core.end);
         let (types, script) = (prepared.types.clone(), Arc::clone(script));
         let inferred = prepared.description.as_ref().and_then(parameter_types);
         (Sql { text, core, inferred: inferred.filter(|it| *it != types), types, script }, edits)
     }
 
-    pub(super) fn query(&mut self, names: &mut Names, script: Script) {
+    pub(super) fn query(&mut self, names: &mut DriverNames, script: Script) {
         names.statements.remove("");
         if let Some(what) = names.refusal(&script) {
             self.refuse_feature(what);
         }
         if self.is_refused {
-            return self.push_plain(Action::Sync, Kind::Plain);
+            return self.push_plain(Action::Sync, StepKind::Plain);
         }
-        let prepared = Prepared { script: Arc::new(script), types: Vec::new(), description: None };
+        let prepared =
+            PreparedStatement { script: Arc::new(script), types: Vec::new(), description: None };
         let (sql, edits) = self.sql(names, &prepared, true);
         let part = self.push(Action::Query(sql), &edits);
-        self.step(part, Kind::Query);
+        self.step(part, StepKind::Query);
     }
 
     /// The text that a Bind binds.
-    pub(super) fn prepared(&self, names: &Names, name: &str) -> Option<Prepared> {
+    pub(super) fn prepared(&self, names: &DriverNames, name: &str) -> Option<PreparedStatement> {
         self.statement(names, name)
     }
 
     /// Adds a message of the extended protocol, and gives the text if it executes one.
-    pub(super) fn add(&mut self, names: &mut Names, asked: Asked) -> Option<Arc<Script>> {
-        match asked {
-            Asked::Sync => self.push_plain(Action::Sync, Kind::Plain),
+    pub(super) fn add(
+        &mut self,
+        names: &mut DriverNames,
+        message: FrontendMessage,
+    ) -> Option<Arc<Script>> {
+        match message {
+            FrontendMessage::Sync => self.push_plain(Action::Sync, StepKind::Plain),
             _ if self.is_refused => {}
-            Asked::Parse { name, sql, types } => self.parse(names, &name, &sql, types),
-            Asked::Bind { portal, statement, values, formats } => {
-                self.bind(names, (&portal, &statement), values, formats);
+            FrontendMessage::Parse { name, sql, types } => self.parse(names, &name, &sql, types),
+            FrontendMessage::Bind { portal, statement, values, formats } => {
+                self.bind(names, &portal, &statement, values, formats);
             }
-            Asked::Describe { kind: b'S', name } => self.describe(names, &name),
-            Asked::Close { kind: b'S', name } => {
-                let name = truncated(&name).to_owned();
+            FrontendMessage::Describe { kind: b'S', name } => self.describe(names, &name),
+            FrontendMessage::Close { kind: b'S', name } => {
+                let name = truncate_name(&name).to_owned();
                 self.statements.insert(name.clone(), None);
                 self.last.take_if(|it| it.0 == name);
-                self.step(self.parts.len(), Kind::CloseStatement(name));
-                self.step(self.parts.len(), Kind::Known(CLOSE_COMPLETE));
+                self.step(self.parts.len(), StepKind::CloseStatement(name));
+                self.step(self.parts.len(), StepKind::Cached(CLOSE_COMPLETE));
             }
-            Asked::Describe { name, .. } if self.bound.as_ref() == Some(&name) => {
-                self.step(self.parts.len() - 1, Kind::Describe(name));
+            FrontendMessage::Describe { name, .. } if self.bound.as_ref() == Some(&name) => {
+                self.step(self.parts.len() - 1, StepKind::Describe(name));
             }
-            Asked::Describe { name, .. } => {
+            FrontendMessage::Describe { name, .. } => {
                 self.portal(names, &name)?;
-                self.push_plain(Action::Describe(names.portal(&name, None)), Kind::Describe(name));
+                self.push_plain(
+                    Action::Describe(names.portal(&name, None)),
+                    StepKind::Describe(name),
+                );
             }
-            Asked::Execute { portal: name, rows } => {
+            FrontendMessage::Execute { portal: name, rows } => {
                 let script = self.portal(names, &name)?;
-                let (portal, ran) = (names.portal(&name, None), Arc::clone(&script));
-                let kind = Kind::Execute(name, Arc::clone(&script));
-                self.push_plain(Action::Execute { portal, rows, script: ran }, kind);
+                let (portal, executed) = (names.portal(&name, None), Arc::clone(&script));
+                let kind = StepKind::Execute(name, Arc::clone(&script));
+                self.push_plain(Action::Execute { portal, rows, script: executed }, kind);
                 return Some(script);
             }
-            Asked::Close { name, .. } => self.close_portal(names, name),
+            FrontendMessage::Close { name, .. } => self.close_portal(names, name),
             _ => {}
         }
         None
     }
 
     /// The statement of a portal. One that SQL or a function opened may be anything.
-    fn portal(&mut self, names: &Names, name: &str) -> Option<Arc<Script>> {
+    fn portal(&mut self, names: &DriverNames, name: &str) -> Option<Arc<Script>> {
         let kept = names.portals.get(name).filter(|_| !self.portals.contains_key(name));
         if kept.is_some_and(|it| it.is_lost) {
             let message = "the portal ran without a vote, and cannot be continued";
@@ -303,56 +321,56 @@ impl Plan {
             self.refuse("34000", "portal \"\" does not exist", "");
             return None;
         }
-        Some(script.unwrap_or_else(|| Arc::new(Script::read("FETCH"))))
+        Some(script.unwrap_or_else(|| Arc::new(Script::parse("FETCH"))))
     }
 
-    fn close_portal(&mut self, names: &mut Names, name: String) {
+    fn close_portal(&mut self, names: &mut DriverNames, name: String) {
         let is_bound = self.portals.insert(name.clone(), None).flatten().is_some();
-        let own = names.portal(&name, None);
-        let is_kept = names.portals.get(&name).is_some_and(|it| !it.is_lost);
+        let alias = names.portal(&name, None);
+        let is_open = names.portals.get(&name).is_some_and(|it| !it.is_lost);
         // The next Bind replaces the unnamed portal, and nothing can reach it until then.
         let has_run = matches!(self.batch.0.last(), Some(Action::Execute { rows: 0, .. }));
-        let is_complete = name.is_empty() && has_run && self.batch.is_closed();
-        self.step(self.parts.len(), Kind::ClosePortal(name.clone()));
-        match !is_complete && (is_bound || is_kept || own != name) {
-            true => self.push_plain(Action::Close(own), Kind::Plain),
-            false => self.step(self.parts.len(), Kind::Known(CLOSE_COMPLETE)),
+        let is_complete = name.is_empty() && has_run && self.batch.is_self_contained();
+        self.step(self.parts.len(), StepKind::ClosePortal(name.clone()));
+        match !is_complete && (is_bound || is_open || alias != name) {
+            true => self.push_plain(Action::Close(alias), StepKind::Plain),
+            false => self.step(self.parts.len(), StepKind::Cached(CLOSE_COMPLETE)),
         }
     }
 
-    fn parse(&mut self, names: &mut Names, name: &str, text: &str, types: Vec<u32>) {
-        let script = Arc::new(Script::read(text));
+    fn parse(&mut self, names: &mut DriverNames, name: &str, text: &str, types: Vec<u32>) {
+        let script = Arc::new(Script::parse(text));
         if let Some(what) = names.refusal(&script) {
             return self.refuse_feature(what);
         }
-        let is_full = names.statements.len() + self.statements.len() >= KEPT_MAX
-            || text.len() > KEPT_BYTES_MAX / KEPT_MAX
+        let is_full = names.statements.len() + self.statements.len() >= ENTRIES_MAX
+            || text.len() > STATEMENT_BYTES_MAX / ENTRIES_MAX
                 && names.statements.values().map(|it| it.script.text.len()).sum::<usize>()
-                    > KEPT_BYTES_MAX;
+                    > STATEMENT_BYTES_MAX;
         if is_full && !name.is_empty() {
             let message = "the connection has too many prepared statements";
             return self.refuse("54000", message, "close statements that are no longer used");
         }
-        let prepared = Prepared { script, types, description: None };
+        let prepared = PreparedStatement { script, types, description: None };
         let (sql, edits) = self.sql(names, &prepared, false);
         if name.is_empty() {
-            self.step(self.parts.len(), Kind::CloseStatement(String::new()));
+            self.step(self.parts.len(), StepKind::CloseStatement(String::new()));
         }
         let part = self.push(Action::Prepare(sql), &edits);
         if !name.is_empty() && self.statement(names, name).is_some() {
-            self.step(part, Kind::Hidden);
+            self.step(part, StepKind::Hidden);
             let message = format!("prepared statement \"{name}\" already exists");
             return self.refuse("42P05", &message, "");
         }
-        let name = truncated(name).to_owned();
+        let name = truncate_name(name).to_owned();
         self.statements.insert(name.clone(), Some(prepared.clone()));
-        self.step(part, Kind::Parse(name.clone(), prepared));
+        self.step(part, StepKind::Parse(name.clone(), prepared));
         self.last = Some((name, part));
     }
 
-    fn describe(&mut self, names: &mut Names, name: &str) {
+    fn describe(&mut self, names: &mut DriverNames, name: &str) {
         if let Some((_, part)) = self.last.as_ref().filter(|it| it.0 == name) {
-            return self.step(part + 1, Kind::Plain);
+            return self.step(part + 1, StepKind::Plain);
         }
         let Some(prepared) = self.statement(names, name) else {
             return self.missing_statement(name);
@@ -360,25 +378,26 @@ impl Plan {
         // PostgreSQL describes a statement without columns even in a failed transaction.
         let has_no_columns = |it: &Bytes| it.ends_with(b"n\0\0\0\x04");
         if let Some(known) = prepared.description.clone().filter(has_no_columns) {
-            return self.step(self.parts.len(), Kind::Known(known));
+            return self.step(self.parts.len(), StepKind::Cached(known));
         }
         let (sql, edits) = self.sql(names, &prepared, false);
         let part = self.push(Action::Prepare(sql), &edits);
-        self.step(part + 1, Kind::Plain);
+        self.step(part + 1, StepKind::Plain);
         self.last = Some((name.to_owned(), part));
     }
 
     fn bind(
         &mut self,
-        names: &mut Names,
-        (name, statement): (&str, &str),
+        names: &mut DriverNames,
+        name: &str,
+        statement: &str,
         values: Vec<Value>,
         formats: Vec<i16>,
     ) {
         let Some(prepared) = self.statement(names, statement) else {
             return self.missing_statement(statement);
         };
-        if names.portals.len() + self.portals.len() >= KEPT_MAX {
+        if names.portals.len() + self.portals.len() >= ENTRIES_MAX {
             return self.refuse("54000", "the connection has too many portals", "");
         }
         let (sql, edits) = self.sql(names, &prepared, true);
@@ -395,14 +414,14 @@ impl Plan {
         let part = self.push(Action::Bind { portal, sql, values, formats }, &edits);
         let (portal, statement) = (name.to_owned(), statement.to_owned());
         (self.last, self.bound) = (Some((statement.clone(), part)), Some(portal.clone()));
-        self.step(part + 2, Kind::Bind { portal, statement, bound });
+        self.step(part + 2, StepKind::Bind { portal, statement, bound });
     }
 }
 
 /// Whether the batch has to end after this statement, because its outcome decides what the next
 /// messages mean, or because it belongs to the prelude.
 pub(super) fn ends_batch(script: &Script) -> bool {
-    script.has_form(&[Form::Begin])
+    script.has_form(&[StatementForm::Begin])
         || script.statements.iter().any(|it| {
             matches!(it.effect, Effect::Deallocate(_) | Effect::DiscardAll | Effect::Close(_))
         })

@@ -1,6 +1,6 @@
 //! Connections to the database that are reset and used again.
 
-use super::{core::locked, database::Database, settings::Settings, upstream::Upstream};
+use super::{core::lock, database::Database, settings::Settings, upstream::Upstream};
 use std::{
     collections::BTreeMap,
     io,
@@ -13,7 +13,7 @@ use tokio::{
 };
 
 /// How long an operation waits for a connection.
-const WAIT_MAX: Duration = Duration::from_secs(20);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How often it asks others to give one back meanwhile.
 const RECLAIM_PERIOD: Duration = Duration::from_millis(10);
@@ -25,13 +25,13 @@ pub(crate) struct Pool(Arc<Inner>);
 struct Inner {
     database: Database,
     permits: Arc<Semaphore>,
-    free: Mutex<Vec<Upstream>>,
+    idle: Mutex<Vec<Upstream>>,
     /// Since when each connection is in use, by the id of its server process.
-    taken: Mutex<BTreeMap<i32, Instant>>,
+    in_use_since: Mutex<BTreeMap<i32, Instant>>,
 }
 
 /// A connection that belongs to one user until it is released. One that is dropped is closed.
-pub(crate) struct Taken {
+pub(crate) struct PooledConnection {
     pub(crate) upstream: Upstream,
     lease: Lease,
 }
@@ -44,14 +44,19 @@ struct Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        locked(&self.pool.0.taken).remove(&self.process);
+        lock(&self.pool.0.in_use_since).remove(&self.process);
     }
 }
 
 impl Pool {
     pub(crate) fn new(database: &Database, connections_max: usize) -> Self {
         let (permits, database) = (Arc::new(Semaphore::new(connections_max)), database.clone());
-        Self(Arc::new(Inner { database, permits, free: Mutex::default(), taken: Mutex::default() }))
+        Self(Arc::new(Inner {
+            database,
+            permits,
+            idle: Mutex::default(),
+            in_use_since: Mutex::default(),
+        }))
     }
 
     pub(crate) fn database(&self) -> &Database {
@@ -59,7 +64,7 @@ impl Pool {
     }
 
     /// A connection that is like a new one with these settings.
-    pub(crate) async fn take(&self, settings: &Settings) -> io::Result<Taken> {
+    pub(crate) async fn take(&self, settings: &Settings) -> io::Result<PooledConnection> {
         self.take_or_reclaim(settings, || None).await
     }
 
@@ -67,15 +72,15 @@ impl Pool {
     pub(crate) async fn take_or_reclaim(
         &self,
         settings: &Settings,
-        reclaim: impl Fn() -> Option<Taken>,
-    ) -> io::Result<Taken> {
-        let permit = timeout(WAIT_MAX, async {
+        reclaim: impl Fn() -> Option<PooledConnection>,
+    ) -> io::Result<PooledConnection> {
+        let permit = timeout(ACQUIRE_TIMEOUT, async {
             let mut acquiring = std::pin::pin!(Arc::clone(&self.0.permits).acquire_owned());
             loop {
                 if self.0.permits.available_permits() == 0
-                    && let Some(taken) = reclaim()
+                    && let Some(pooled) = reclaim()
                 {
-                    taken.release().await;
+                    pooled.release().await;
                 }
                 if let Ok(permit) = timeout(RECLAIM_PERIOD, &mut acquiring).await {
                     return permit.ok();
@@ -85,7 +90,7 @@ impl Pool {
         let busy = || io::Error::other("all of the gate's connections to it are in use");
         let permit = permit.await.ok().flatten().ok_or_else(busy)?;
         let mut upstream = loop {
-            let Some(mut upstream) = self.free(settings) else {
+            let Some(mut upstream) = self.take_idle(settings) else {
                 break Upstream::connect_with(&self.0.database, &settings.startup).await?;
             };
             if upstream.finish_reset().await.is_ok() && !upstream.is_closed() {
@@ -93,43 +98,46 @@ impl Pool {
             }
         };
         upstream.apply(settings).await?;
-        let process = upstream.cancel_key.number;
-        locked(&self.0.taken).insert(process, Instant::now());
-        Ok(Taken { upstream, lease: Lease { pool: self.clone(), process, _permit: permit } })
+        let process = upstream.cancel_key.process_id;
+        lock(&self.0.in_use_since).insert(process, Instant::now());
+        Ok(PooledConnection {
+            upstream,
+            lease: Lease { pool: self.clone(), process, _permit: permit },
+        })
     }
 
     /// No reset changes the startup settings or removes the name of a custom setting.
-    fn free(&self, settings: &Settings) -> Option<Upstream> {
-        let mut free = locked(&self.0.free);
+    fn take_idle(&self, settings: &Settings) -> Option<Upstream> {
+        let mut idle = lock(&self.0.idle);
         let fits = |it: &Upstream| {
             it.settings.startup == settings.startup
                 && it.settings.defined.is_subset(&settings.defined)
         };
-        let best = free.iter().enumerate().filter(|it| fits(it.1));
-        if let Some((at, _)) = best.max_by_key(|it| it.1.settings.defined.len()) {
-            return Some(free.remove(at));
+        let best = idle.iter().enumerate().filter(|it| fits(it.1));
+        if let Some((index, _)) = best.max_by_key(|it| it.1.settings.defined.len()) {
+            return Some(idle.remove(index));
         }
-        if free.len() > self.0.permits.available_permits() {
-            free.remove(0);
+        if idle.len() > self.0.permits.available_permits() {
+            idle.remove(0);
         }
         None
     }
 
     /// The server processes that have been in use for longer than this.
     pub(crate) fn in_use(&self, longer_than: Duration) -> Vec<i32> {
-        let taken = locked(&self.0.taken);
-        taken.iter().filter(|it| it.1.elapsed() > longer_than).map(|it| *it.0).collect()
+        let in_use = lock(&self.0.in_use_since);
+        in_use.iter().filter(|it| it.1.elapsed() > longer_than).map(|it| *it.0).collect()
     }
 }
 
-impl Taken {
+impl PooledConnection {
     /// Rolls back, resets and keeps the connection for the next user.
     pub(crate) async fn release(self) {
         let Self { mut upstream, lease } = self;
         // A Sync would commit what an unsynced connection did.
-        let is_usable = upstream.phase == super::operation::Phase::Ready && !upstream.is_spent;
+        let is_usable = upstream.phase == super::operation::Phase::Ready && !upstream.must_discard;
         if is_usable && upstream.reset().await.is_ok() {
-            locked(&lease.pool.0.free).push(upstream);
+            lock(&lease.pool.0.idle).push(upstream);
         }
     }
 }

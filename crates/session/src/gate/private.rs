@@ -11,13 +11,13 @@
 
 use super::{
     catalog::{Catalog, Risk, may_read},
-    class::Class,
+    class::BatchClass,
     connection::Connection,
     operation::{Action, Batch, Outcome, Phase},
-    pool::Taken,
-    sql::{Form, Script, Space},
+    pool::PooledConnection,
+    sql::{Namespace, Script, StatementForm},
     upstream::Upstream,
-    vote::Fate,
+    vote::TransactionState,
 };
 use std::{
     collections::BTreeSet,
@@ -29,8 +29,8 @@ use std::{
 use tokio::time::{sleep, timeout};
 
 /// How long a statement without a vote may run, and how long on a borrowed connection.
-const RUN_MAX: Duration = Duration::from_secs(30);
-const BORROWED_MAX: Duration = Duration::from_secs(2);
+const RUN_TIMEOUT: Duration = Duration::from_secs(30);
+const BORROW_TIMEOUT: Duration = Duration::from_secs(2);
 
 const SAVEPOINT: &str = "SAVEPOINT quorate";
 const READ_ONLY: &str = "SET LOCAL transaction_read_only = on";
@@ -47,8 +47,8 @@ const OVERLAPS: &str = "WITH locks AS MATERIALIZED (SELECT * FROM pg_catalog.pg_
     (SELECT relation FROM locks WHERE pid = pg_catalog.pg_backend_pid()))";
 
 /// A private connection that a driver's connection holds until its transaction ends.
-pub(super) struct Private {
-    taken: Taken,
+pub(super) struct PrivateConnection {
+    pooled: PooledConnection,
     is_reader: bool,
     custom: Option<BTreeSet<String>>,
     /// Whether [`DEFAULTS`] are set.
@@ -58,13 +58,13 @@ pub(super) struct Private {
 }
 
 /// Whether a batch can neither leave a read-only transaction nor change how its texts are read.
-fn stays_guarded(batch: &Batch, may_begin: bool) -> bool {
-    use Form::{Begin, Commit, Cursor, Query, Rollback, Session, Show};
+fn stays_read_only(batch: &Batch, may_begin: bool) -> bool {
+    use StatementForm::{Begin, Commit, Cursor, Query, Rollback, Session, Show};
     let forms = batch.forms();
     let rest = forms.strip_prefix(&[Begin]).filter(|_| may_begin).unwrap_or(&forms);
     let is_end = matches!(rest.last(), Some(Commit | Rollback)) && batch.is_synced();
     let rest = &rest[..rest.len() - usize::from(is_end)];
-    let lifts = |it: &Script| {
+    let may_lift_guard = |it: &Script| {
         let text = it.text.to_ascii_lowercase();
         let is_control = it.sets || it.has_form(&[Begin, Commit, Rollback]);
         let words = ["write", "serializable", "chain", "characteristics", "all", "set_config"];
@@ -73,12 +73,18 @@ fn stays_guarded(batch: &Batch, may_begin: bool) -> bool {
     };
     let is_allowed = |it: &Script| {
         it.statements.iter().all(|it| {
-            it.form != Form::Savepoint
-                && !matches!(it.form, Form::Write | Form::Copy | Form::Other | Form::Unsure)
+            it.form != StatementForm::Savepoint
+                && !matches!(
+                    it.form,
+                    StatementForm::Write
+                        | StatementForm::Copy
+                        | StatementForm::Other
+                        | StatementForm::Ambiguous
+                )
         })
     };
     rest.iter().all(|it| matches!(it, Query | Show | Cursor | Session))
-        && !batch.any(|it| lifts(it) || !is_allowed(it))
+        && !batch.any(|it| may_lift_guard(it) || !is_allowed(it))
 }
 
 /// After a change of `client_encoding`, PostgreSQL would cut a text that is not ASCII differently.
@@ -88,26 +94,26 @@ fn is_read_as_sent(batch: &Batch, upstream: &Upstream) -> bool {
         || upstream.phase == Phase::Ready && (texts().count() == 1 || !batch.any(|it| it.sets))
 }
 
-impl Private {
+impl PrivateConnection {
     async fn run(
         &mut self,
         batch: &Arc<Batch>,
         interrupt: impl Future<Output = ()>,
     ) -> io::Result<Outcome> {
-        let upstream = &mut self.taken.upstream;
+        let upstream = &mut self.pooled.upstream;
         // Pools reset each connection that comes back, and asking for the settings is slow.
         let has_values = !upstream.settings.values.is_empty();
         if batch.any(|it| it.assigns || it.sets && has_values) {
-            upstream.note(batch, self.custom.get_or_insert_default());
+            upstream.track_custom_settings(batch, self.custom.get_or_insert_default());
         }
         upstream.run(batch, interrupt).await
     }
 
-    async fn guard(&mut self, is_serializable: bool) -> io::Result<()> {
-        let upstream = &mut self.taken.upstream;
+    async fn make_read_only(&mut self, is_serializable: bool) -> io::Result<()> {
+        let upstream = &mut self.pooled.upstream;
         if upstream.is_idle() {
             for (name, value) in &DEFAULTS[..1 + usize::from(is_serializable)] {
-                upstream.put_own(SET, &[Some(name), Some(value)])?;
+                upstream.put_internal(SET, &[Some(name), Some(value)])?;
             }
             (self.has_defaults, self.guard) = (true, Some(false));
             return upstream.sync().await.map(drop);
@@ -115,19 +121,19 @@ impl Private {
         let lower = is_serializable.then_some("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ");
         self.guard = Some(true);
         upstream
-            .ask_all(&lower.into_iter().chain([SAVEPOINT, READ_ONLY]).collect::<Vec<_>>())
+            .query_all(&lower.into_iter().chain([SAVEPOINT, READ_ONLY]).collect::<Vec<_>>())
             .await
             .map(drop)
     }
 
     /// Ends the guard after a Sync, and learns the settings after a transaction.
     async fn finish(&mut self, outcome: &mut Outcome, is_kept: bool) -> io::Result<()> {
-        let upstream = &mut self.taken.upstream;
+        let upstream = &mut self.pooled.upstream;
         if outcome.phase == Phase::Ready
             && self.guard.take() == Some(true)
             && outcome.status == b'T'
         {
-            upstream.ask_all(&["RELEASE quorate"]).await?;
+            upstream.query_all(&["RELEASE quorate"]).await?;
         }
         if !outcome.is_idle() || self.custom.is_none() && !is_kept {
             return Ok(());
@@ -135,13 +141,15 @@ impl Private {
         if std::mem::take(&mut self.has_defaults) {
             let settings = Arc::clone(&upstream.settings);
             for (name, _) in DEFAULTS {
-                upstream
-                    .put_own(SET, &[Some(name), settings.values.get(name).map(String::as_str)])?;
+                upstream.put_internal(
+                    SET,
+                    &[Some(name), settings.values.get(name).map(String::as_str)],
+                )?;
             }
             upstream.sync().await?;
         }
         if let Some(custom) = self.custom.take() {
-            outcome.state = Some(upstream.state(&custom).await?);
+            outcome.state = Some(upstream.query_state(&custom).await?);
         }
         Ok(())
     }
@@ -151,38 +159,38 @@ impl Connection {
     pub(super) async fn release_private(&mut self) {
         if let Some(mut private) = self.private.take() {
             // The next user must know the custom settings that this one may have defined.
-            let upstream = &mut private.taken.upstream;
+            let upstream = &mut private.pooled.upstream;
             if let Some(custom) = private.custom.filter(|it| !it.is_empty()) {
                 Arc::make_mut(&mut upstream.settings).defined.extend(custom);
-                upstream.is_unsure = true;
+                upstream.may_lack_settings = true;
             }
-            private.taken.release().await;
+            private.pooled.release().await;
         }
     }
 
     /// Runs a batch on a new private connection, outside of the driver's transaction.
-    pub(super) async fn run_aside(
+    pub(super) async fn run_outside_transaction(
         &mut self,
         batch: &Arc<Batch>,
         before: &[Arc<Batch>],
     ) -> io::Result<Outcome> {
-        let mut taken = self.core.private(self.replica, false).take(&self.settings).await?;
+        let mut pooled = self.core.private_pool(self.replica, false).take(&self.settings).await?;
         for batch in before {
-            taken.upstream.run(batch, pending()).await?;
+            pooled.upstream.run(batch, pending()).await?;
         }
-        let outcome = taken.upstream.run(&synced(batch), pending()).await?;
-        taken.release().await;
-        Ok(unsynced(outcome, batch))
+        let outcome = pooled.upstream.run(&with_sync(batch), pending()).await?;
+        pooled.release().await;
+        Ok(without_sync(outcome, batch))
     }
 
     /// Holds a private connection in the state of the driver's transaction.
-    async fn hold(&mut self, reads: bool) -> io::Result<Private> {
+    async fn acquire_private(&mut self, reads: bool) -> io::Result<PrivateConnection> {
         let is_reader = reads && self.core.has_reader();
-        self.transaction.has_read_alone |= reads;
+        self.transaction.has_read_unvoted |= reads;
         if self
             .private
             .as_mut()
-            .is_some_and(|it| is_reader && !it.is_reader || it.taken.upstream.is_closed())
+            .is_some_and(|it| is_reader && !it.is_reader || it.pooled.upstream.is_closed())
         {
             self.release_private().await;
             if self.transaction.is_opaque || self.transaction.is_isolated && !is_reader {
@@ -192,14 +200,14 @@ impl Connection {
         if let Some(private) = self.private.take() {
             return Ok(private);
         }
-        let pool = self.core.private(self.replica, is_reader);
-        let taken = pool.take(&self.core.settings_for(&self.settings, is_reader)).await?;
+        let pool = self.core.private_pool(self.replica, is_reader);
+        let pooled = pool.take(&self.core.settings_for(&self.settings, is_reader)).await?;
         let mut private =
-            Private { taken, is_reader, custom: None, has_defaults: false, guard: None };
+            PrivateConnection { pooled, is_reader, custom: None, has_defaults: false, guard: None };
         for batch in &self.transaction.history {
             private.run(batch, pending()).await?;
         }
-        match private.taken.upstream.status == self.transaction.status {
+        match private.pooled.upstream.status == self.transaction.status {
             true => Ok(private),
             false => Err(io::Error::other("the start of the transaction could not be repeated")),
         }
@@ -208,26 +216,27 @@ impl Connection {
     /// Asks the catalog about the names in a batch, as it is now.
     async fn is_harmless(&self, batch: &Batch, is_lookup: bool) -> io::Result<bool> {
         let is_lowered = self.transaction.is_serializable
-            && (self.transaction.has_read_alone || batch.any(may_read));
+            && (self.transaction.has_read_unvoted || batch.any(may_read));
         let shows_level = |it: &Script| {
-            it.has_form(&[Form::Query, Form::Show]) && it.text.to_lowercase().contains("isolation")
-                || it.has_form(&[Form::Show]) && it.has(&["all"])
+            it.has_form(&[StatementForm::Query, StatementForm::Show])
+                && it.text.to_lowercase().contains("isolation")
+                || it.has_form(&[StatementForm::Show]) && it.has(&["all"])
         };
         // It would show the level of the gate's own transaction.
         if is_lowered && batch.any(shows_level) {
             return Ok(false);
         }
-        let known = self.core.catalog();
-        let is_plain = |it: &Script| !it.reads_tables() && known.risk(it) <= Risk::Session;
+        let cached = self.core.catalog();
+        let is_plain = |it: &Script| !it.reads_tables() && cached.risk(it) <= Risk::Session;
         // The copy knows the names in a read that f + 1 instances have sent before.
-        let is_known = !batch.any(|it| known.risk(it) > Risk::Harmless) && !self.core.has_reader();
+        let is_known = !batch.any(|it| cached.risk(it) > Risk::Harmless) && !self.core.has_reader();
         if !batch.any(|it| !is_plain(it)) || is_known && self.core.is_rare(batch) {
             return Ok(true);
         }
         let words = batch.bound().flat_map(|it| it.0.words.iter().cloned()).collect();
-        let mut taken = self.core.service().await?;
-        let catalog = Catalog::load(&mut taken.upstream, Some(words)).await?;
-        taken.release().await;
+        let mut pooled = self.core.catalog_connection().await?;
+        let catalog = Catalog::load(&mut pooled.upstream, Some(words)).await?;
+        pooled.release().await;
         let shows_login = |it: &Script| {
             self.core.has_reader()
                 && it.reads_tables()
@@ -245,7 +254,7 @@ impl Connection {
     pub(super) async fn run_private(
         &mut self,
         batch: &Arc<Batch>,
-        class: Class,
+        class: BatchClass,
         is_refused: bool,
     ) -> io::Result<Option<Outcome>> {
         let is_ready = self.transaction.phase == Phase::Ready;
@@ -259,29 +268,34 @@ impl Connection {
         if !is_checked {
             let is_allowed = (is_ready || is_guarded || !needs_guard)
                 && (class.is_session && !reads && batch.forms().is_empty()
-                    || stays_guarded(batch, self.transaction.is_idle())
+                    || stays_read_only(batch, self.transaction.is_idle())
                     || !reads
                         && !is_guarded
-                        && !batch.has_form(&[Form::Write, Form::Copy, Form::Other, Form::Unsure]));
+                        && !batch.has_form(&[
+                            StatementForm::Write,
+                            StatementForm::Copy,
+                            StatementForm::Other,
+                            StatementForm::Ambiguous,
+                        ]));
             if !is_allowed || !self.is_harmless(batch, false).await? {
                 return Ok(None);
             }
         }
-        let mut private = self.hold(reads && !is_refused).await?;
-        if !is_read_as_sent(batch, &private.taken.upstream) {
+        let mut private = self.acquire_private(reads && !is_refused).await?;
+        if !is_read_as_sent(batch, &private.pooled.upstream) {
             return Ok(None);
         }
         if needs_guard && private.guard.is_none() {
-            private.guard(reads && self.transaction.is_serializable).await?;
+            private.make_read_only(reads && self.transaction.is_serializable).await?;
         }
         self.core.counters.private.fetch_add(1, Ordering::Relaxed);
         let interrupt = async {
-            tokio::select! { () = sleep(RUN_MAX) => {} () = self.cancel.requested() => {} }
+            tokio::select! { () = sleep(RUN_TIMEOUT) => {} () = self.cancel.requested() => {} }
         };
         let mut outcome = private.run(batch, interrupt).await?;
         let has_cursors = self.request.is_none()
             && self.leftovers.is_empty()
-            && self.names.own.values().any(|it| it.1);
+            && self.names.aliases.values().any(|it| it.1);
         private.finish(&mut outcome, has_cursors).await?;
         if let Some(state) = outcome.state.as_mut().filter(|_| private.is_reader) {
             Arc::make_mut(&mut state.settings).startup.clone_from(&self.settings.startup);
@@ -294,16 +308,17 @@ impl Connection {
     }
 
     /// Answers a read for this instance alone; `None` where that could give another result.
-    pub(super) async fn read_alone(
+    pub(super) async fn read_unvoted(
         &mut self,
         batch: &Arc<Batch>,
-        class: Class,
+        class: BatchClass,
     ) -> Option<Arc<Outcome>> {
-        if !stays_guarded(batch, false) || !self.is_harmless(batch, class.is_lookup).await.ok()? {
+        if !stays_read_only(batch, false) || !self.is_harmless(batch, class.is_lookup).await.ok()? {
             return None;
         }
         let transaction = &self.transaction;
-        let fate = transaction.voted.as_ref().map(|it| it.0.ballot().fate(it.1.transaction));
+        let state =
+            transaction.voted.as_ref().map(|it| it.0.ballot().transaction_state(it.1.transaction));
         let needs_slot = batch.0.iter().filter_map(Action::sql).any(|sql| {
             let is_listed =
                 class.is_lookup && sql.script.reads_tables() && !sql.script.has(&["pg_type"]);
@@ -311,75 +326,84 @@ impl Connection {
                 || self.leftovers.has_names && !sql.script.names.is_empty()
         });
         let is_pinned =
-            needs_slot || self.leftovers.has_settings || transaction.is_opaque && fate.is_some();
+            needs_slot || self.leftovers.has_settings || transaction.is_opaque && state.is_some();
         // A description depends only on what names mean. The Bind that follows checks its columns.
         let mut names = batch.0.iter().filter_map(Action::sql).flat_map(|it| &it.script.names);
-        let describes_alike = batch.only_prepares()
-            && names.all(|it| it.space == Space::Savepoint)
+        let has_same_description = batch.only_prepares()
+            && names.all(|it| it.space == Namespace::Savepoint)
             && !needs_slot
             && !self.leftovers.has_settings
             && !transaction.has_hidden_change;
-        let is_lost = fate == Some(Fate::Lost) && transaction.has_changed && !class.is_lookup;
-        let in_snapshot = transaction.is_isolated && !class.is_lookup && fate == Some(Fate::Open);
+        let is_lost =
+            state == Some(TransactionState::Aborted) && transaction.has_changed && !class.is_lookup;
+        let in_snapshot =
+            transaction.is_isolated && !class.is_lookup && state == Some(TransactionState::Open);
         let mut outcome = None;
         if is_pinned || in_snapshot {
-            outcome = self.read_borrowed(batch, fate).await;
+            outcome = self.read_on_slot(batch, state).await;
         }
-        if outcome.is_none() && is_pinned && describes_alike {
-            let described = self.read_beside(batch, fate).await.ok().flatten();
+        if outcome.is_none() && is_pinned && has_same_description {
+            let described = self.read_on_private(batch, state).await.ok().flatten();
             outcome = described.filter(|it| it.failed.is_none());
         }
         if outcome.is_none() && !is_pinned && !is_lost {
-            outcome = self.read_beside(batch, fate).await.ok().flatten();
-            if fate == Some(Fate::Open) && outcome.as_ref().is_none_or(|it| it.failed.is_some()) {
-                outcome = self.read_borrowed(batch, fate).await.or(outcome);
+            outcome = self.read_on_private(batch, state).await.ok().flatten();
+            if state == Some(TransactionState::Open)
+                && outcome.as_ref().is_none_or(|it| it.failed.is_some())
+            {
+                outcome = self.read_on_slot(batch, state).await.or(outcome);
             }
         }
         self.core.counters.private.fetch_add(1, Ordering::Relaxed);
-        Some(self.in_own_status(unsynced(outcome?, batch), batch))
+        Some(self.with_driver_status(without_sync(outcome?, batch), batch))
     }
 
     /// Reads on a private connection, unless that misses the transaction's writes.
-    async fn read_beside(
+    async fn read_on_private(
         &mut self,
         batch: &Arc<Batch>,
-        fate: Option<Fate>,
+        state: Option<TransactionState>,
     ) -> io::Result<Option<Outcome>> {
         let reads = batch.any(may_read);
-        let mut private = self.hold(reads).await?;
-        if private.taken.upstream.phase != Phase::Ready {
+        let mut private = self.acquire_private(reads).await?;
+        if private.pooled.upstream.phase != Phase::Ready {
             return Ok(None);
         }
         let process = self.slot.as_ref().and_then(|it| self.core.slots.process(it.0));
-        let is_checked = reads && self.transaction.has_changed && fate == Some(Fate::Open);
-        if is_checked && private.taken.upstream.is_idle() {
-            private.taken.upstream.ask_all(&["BEGIN"]).await?;
+        let is_checked =
+            reads && self.transaction.has_changed && state == Some(TransactionState::Open);
+        if is_checked && private.pooled.upstream.is_idle() {
+            private.pooled.upstream.query_all(&["BEGIN"]).await?;
         }
         if reads || batch.only_prepares() {
-            private.guard(reads && self.transaction.is_serializable).await?;
+            private.make_read_only(reads && self.transaction.is_serializable).await?;
         }
-        if fate == Some(Fate::Open) && private.guard == Some(true) {
+        if state == Some(TransactionState::Open) && private.guard == Some(true) {
             // The lock may be that of the driver's own transaction.
-            private.taken.upstream.ask_all(&["SET LOCAL lock_timeout = 200"]).await?;
+            private.pooled.upstream.query_all(&["SET LOCAL lock_timeout = 200"]).await?;
         }
         let interrupt = async {
-            tokio::select! { () = sleep(RUN_MAX) => {} () = self.cancel.requested() => {} }
+            tokio::select! { () = sleep(RUN_TIMEOUT) => {} () = self.cancel.requested() => {} }
         };
-        let mut outcome = private.run(&synced(batch), interrupt).await?;
+        let mut outcome = private.run(&with_sync(batch), interrupt).await?;
         let mut is_valid = true;
         if let Some(process) = process.filter(|_| is_checked && outcome.failed.is_none()) {
             is_valid = private
-                .taken
+                .pooled
                 .upstream
-                .ask(OVERLAPS, &[Some(&process.to_string())])
+                .query(OVERLAPS, &[Some(&process.to_string())])
                 .await?
                 .is_empty();
         }
         // The transaction may have ended meanwhile, and its locks with it.
-        let now = self.transaction.voted.as_ref().map(|it| it.0.ballot().fate(it.1.transaction));
-        is_valid &= !is_checked || now == fate && process.is_some();
+        let now = self
+            .transaction
+            .voted
+            .as_ref()
+            .map(|it| it.0.ballot().transaction_state(it.1.transaction));
+        is_valid &= !is_checked || now == state && process.is_some();
         // Later reads of an isolated transaction need the same snapshot.
-        let is_kept = self.transaction.is_isolated && fate.is_none() && outcome.status == b'T';
+        let is_kept = self.transaction.is_isolated && state.is_none() && outcome.status == b'T';
         if is_kept {
             private.finish(&mut outcome, false).await?;
         }
@@ -391,17 +415,22 @@ impl Connection {
     }
 
     /// Reads on the request's own connection, and undoes whatever that did to it.
-    async fn read_borrowed(&self, batch: &Arc<Batch>, fate: Option<Fate>) -> Option<Outcome> {
+    async fn read_on_slot(
+        &self,
+        batch: &Arc<Batch>,
+        state: Option<TransactionState>,
+    ) -> Option<Outcome> {
         let (transaction, only_prepares) = (&self.transaction, batch.only_prepares());
-        let is_open = fate == Some(Fate::Open) && transaction.has_voted_query;
-        let has_settings = transaction.history.iter().any(|it| it.forms() != [Form::Begin]);
+        let is_open = state == Some(TransactionState::Open) && transaction.has_voted_query;
+        let has_settings =
+            transaction.history.iter().any(|it| it.forms() != [StatementForm::Begin]);
         let may_borrow = !transaction.is_serializable && !self.core.has_reader();
-        if !(is_open || fate.is_none() && !has_settings) || !(only_prepares || may_borrow) {
+        if !(is_open || state.is_none() && !has_settings) || !(only_prepares || may_borrow) {
             return None;
         }
         let id = self.slot.as_ref()?.0;
         let mut slot = self.core.slots.borrow(id, self.replica)?;
-        let upstream = &mut slot.taken.upstream;
+        let upstream = &mut slot.pooled.upstream;
         let (before, after): (&[&str], &[&str]) = match (upstream.status, upstream.phase) {
             (b'T', Phase::Ready) if is_open && (only_prepares || !slot.has_portal) => {
                 (&[SAVEPOINT, READ_ONLY], &["ROLLBACK TO quorate", "RELEASE quorate"])
@@ -417,17 +446,19 @@ impl Connection {
             }
         };
         let mut is_interrupted = false;
-        let ran = async {
-            upstream.ask_all(before).await?;
+        let result = async {
+            upstream.query_all(before).await?;
             let interrupt = async {
-                let _ = timeout(BORROWED_MAX, self.core.slots.wanted(id, self.replica)).await;
+                let _ =
+                    timeout(BORROW_TIMEOUT, self.core.slots.wait_until_wanted(id, self.replica))
+                        .await;
                 is_interrupted = true;
             };
-            let outcome = upstream.run_bounded(&synced(batch), interrupt).await?;
-            upstream.ask_all(after).await.map(|_| outcome)
+            let outcome = upstream.run_bounded(&with_sync(batch), interrupt).await?;
+            upstream.query_all(after).await.map(|_| outcome)
         };
-        let Ok(outcome) = ran.await else {
-            slot.taken.upstream.is_spent = true;
+        let Ok(outcome) = result.await else {
+            slot.pooled.upstream.must_discard = true;
             self.core.abort(slot).await;
             return None;
         };
@@ -439,14 +470,14 @@ impl Connection {
 }
 
 /// The batch, with a Sync at its end.
-pub(super) fn synced(batch: &Arc<Batch>) -> Arc<Batch> {
+pub(super) fn with_sync(batch: &Arc<Batch>) -> Arc<Batch> {
     match batch.is_synced() {
         true => Arc::clone(batch),
         false => Arc::new(Batch(batch.0.iter().cloned().chain([Action::Sync]).collect())),
     }
 }
 
-fn unsynced(mut outcome: Outcome, batch: &Arc<Batch>) -> Outcome {
+fn without_sync(mut outcome: Outcome, batch: &Arc<Batch>) -> Outcome {
     outcome.parts.truncate(outcome.parts.len() - usize::from(!batch.is_synced()));
     Outcome { batch: Arc::clone(batch), ..outcome }
 }

@@ -6,11 +6,11 @@
 
 use super::{
     database::Database,
-    entry::{GSS, SSL, named_request},
-    operation::{COPY_DATA, Logged, shown, shown_data},
-    signed::{Chunks, NONCE_BYTES, SIGNED, digest},
-    sql::{Script, truncated},
-    wire::{Asked, Frame, Frames, Parts, SIGNATURE, Value, error, put},
+    handshake::{GSS, SSL, named_request},
+    operation::{COPY_DATA, LoggedStatement, display_copy_data, display_values},
+    signed::{CopyChunks, NONCE_BYTES, SIGNED, vote_digest},
+    sql::{Script, truncate_name},
+    wire::{BodyReader, Frame, FrameReader, FrontendMessage, SIGNATURE, Value, error, put},
 };
 use crate::seal::{TierKey, hex};
 use bytes::{BufMut as _, BytesMut};
@@ -36,7 +36,7 @@ const CONNECTIONS_MAX: usize = 500;
 const STATEMENTS_MAX: usize = 20_000;
 
 /// How long a program and the gate may take to begin a connection.
-const START_MAX: Duration = Duration::from_secs(15);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Passes a program's connections to the gate.
 pub struct Relay {
@@ -84,17 +84,17 @@ impl Relay {
 async fn relay(socket: TcpStream, gate: &Database, key: &TierKey) -> io::Result<()> {
     socket.set_nodelay(true)?;
     let (read, mut program) = socket.into_split();
-    let mut asked = Frames::new(read);
-    let started = timeout(START_MAX, async {
+    let mut from_program = FrameReader::new(read);
+    let started = timeout(STARTUP_TIMEOUT, async {
         loop {
-            let first = asked.first().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
-            if !matches!(Parts(first.clone()).long()?, SSL | GSS) {
+            let first = from_program.first().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
+            if !matches!(BodyReader(first.clone()).read_i32()?, SSL | GSS) {
                 return Ok::<_, io::Error>((first, gate.connect().await?));
             }
             program.write_all(b"N").await?;
         }
     });
-    let (first, socket) = match started.await.unwrap_or_else(|late| Err(late.into())) {
+    let (first, socket) = match started.await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
         Ok(started) => started,
         Err(reason) => {
             let message = format!("the gate at {gate}: {reason}");
@@ -109,29 +109,29 @@ async fn relay(socket: TcpStream, gate: &Database, key: &TierKey) -> io::Result<
     getrandom::fill(&mut nonce).map_err(|error| io::Error::other(error.to_string()))?;
     let (request, nonce) = (named_request(&first), u128::from_be_bytes(nonce));
     let mut signer =
-        Signer { key, request, nonce, statements: HashMap::new(), chunks: Chunks::default() };
-    let signs = AtomicBool::new(false);
+        Signer { key, request, nonce, statements: HashMap::new(), chunks: CopyChunks::default() };
+    let must_sign = AtomicBool::new(false);
     tokio::select! {
-        sent = pass(asked, socket, |frame, out| {
-            if signs.load(Ordering::Relaxed) {
+        sent = forward(from_program, socket, |frame, out| {
+            if must_sign.load(Ordering::Relaxed) {
                 signer.sign(frame, out);
             }
         }) => sent,
-        received = pass(Frames::new(read), program, |frame, _| {
+        received = forward(FrameReader::new(read), program, |frame, _| {
             if frame.tag() == b'S' && frame.body().starts_with(SIGNED.as_bytes()) {
-                signs.store(true, Ordering::Relaxed);
+                must_sign.store(true, Ordering::Relaxed);
             }
         }) => received,
     }
 }
 
 /// Passes messages on, each after what `before` adds.
-async fn pass(
-    mut from: Frames<impl AsyncRead + Unpin>,
+async fn forward(
+    mut from: FrameReader<impl AsyncRead + Unpin>,
     mut to: impl AsyncWrite + Unpin,
     mut before: impl FnMut(&Frame, &mut BytesMut),
 ) -> io::Result<()> {
-    from.trust_results();
+    from.allow_results();
     let mut out = BytesMut::new();
     while let Some(frame) = from.next().await? {
         before(&frame, &mut out);
@@ -150,43 +150,56 @@ struct Signer<'a> {
     request: String,
     nonce: u128,
     statements: HashMap<String, (Arc<Script>, Vec<u32>)>,
-    chunks: Chunks,
+    chunks: CopyChunks,
 }
 
 impl Signer<'_> {
     fn sign(&mut self, frame: &Frame, out: &mut BytesMut) {
-        match Asked::read(frame) {
-            Ok(Asked::Query(text)) => self.statement(&Script::read(&text), &[], &[], out),
-            Ok(Asked::Parse { name, sql, types }) => {
-                let script = Script::read(&sql);
+        match FrontendMessage::parse(frame) {
+            Ok(FrontendMessage::Query(text)) => {
+                self.sign_statement(&Script::parse(&text), &[], &[], out)
+            }
+            Ok(FrontendMessage::Parse { name, sql, types }) => {
+                let script = Script::parse(&sql);
                 if let Some(request) = script.request(&[]).filter(|_| !script.sets) {
                     self.request = request;
                 }
                 if self.statements.len() < STATEMENTS_MAX {
-                    self.statements.insert(truncated(&name).to_owned(), (Arc::new(script), types));
+                    self.statements
+                        .insert(truncate_name(&name).to_owned(), (Arc::new(script), types));
                 }
             }
-            Ok(Asked::Bind { statement, values, .. }) => {
-                if let Some((script, types)) = self.statements.get(truncated(&statement)).cloned() {
-                    self.statement(&script, &types, &values, out);
+            Ok(FrontendMessage::Bind { statement, values, .. }) => {
+                if let Some((script, types)) =
+                    self.statements.get(truncate_name(&statement)).cloned()
+                {
+                    self.sign_statement(&script, &types, &values, out);
                 }
             }
-            Ok(Asked::Close { kind: b'S', name }) => drop(self.statements.remove(truncated(&name))),
-            Ok(Asked::CopyData(data)) => {
+            Ok(FrontendMessage::Close { kind: b'S', name }) => {
+                drop(self.statements.remove(truncate_name(&name)))
+            }
+            Ok(FrontendMessage::CopyData(data)) => {
                 self.chunks.add(&data);
                 while let Some(data) = self.chunks.next() {
-                    self.put(&(COPY_DATA.to_owned(), shown_data(&data)), out);
+                    self.put_signature(&(COPY_DATA.to_owned(), display_copy_data(&data)), out);
                 }
             }
-            Ok(Asked::CopyEnd(_)) => {
+            Ok(FrontendMessage::CopyEnd(_)) => {
                 let data = self.chunks.rest();
-                self.put(&(COPY_DATA.to_owned(), shown_data(&data)), out);
+                self.put_signature(&(COPY_DATA.to_owned(), display_copy_data(&data)), out);
             }
             _ => {}
         }
     }
 
-    fn statement(&mut self, script: &Script, types: &[u32], values: &[Value], out: &mut BytesMut) {
+    fn sign_statement(
+        &mut self,
+        script: &Script,
+        types: &[u32],
+        values: &[Value],
+        out: &mut BytesMut,
+    ) {
         if let Some(request) = script.request(values) {
             self.request = request;
         }
@@ -195,13 +208,13 @@ impl Signer<'_> {
                 self.statements.remove(name);
             }
         }
-        self.put(&(script.text.clone(), shown(types, values)), out);
+        self.put_signature(&(script.text.clone(), display_values(types, values)), out);
     }
 
-    fn put(&mut self, logged: &Logged, out: &mut BytesMut) {
+    fn put_signature(&mut self, logged: &LoggedStatement, out: &mut BytesMut) {
         self.nonce = self.nonce.wrapping_add(1);
         let nonce = self.nonce.to_be_bytes();
-        let signature = self.key.signature(&digest(&self.request, &hex(&nonce), logged));
+        let signature = self.key.signature(&vote_digest(&self.request, &hex(&nonce), logged));
         put(out, SIGNATURE, |out| {
             out.put_slice(&nonce);
             out.put_slice(&signature);

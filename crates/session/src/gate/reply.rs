@@ -2,99 +2,112 @@
 //! statements that PostgreSQL completed.
 
 use super::{
-    connection::{Connection, Ended},
-    format::{column_types, described_as, parameter_types},
+    connection::{Connection, ConnectionEnd},
+    format::{column_types, parameter_types, with_formats},
     operation::{Outcome, Phase},
-    plan::{Kind, Plan, Portal, Step},
-    sql::{Effect, Form, Script, Space},
+    plan::{BatchPlan, Portal, Step, StepKind},
+    sql::{Effect, Namespace, Script, StatementForm},
     wire::{Frame, error, error_fields, frames, put_fields},
 };
 use bytes::Bytes;
 use std::sync::Arc;
 
-const OF_EARLIER_REQUEST: &str = "behind the gate, lastval() and currval() end with their request";
+const LASTVAL_HINT: &str = "behind the gate, lastval() and currval() end with their request";
 
 impl Connection {
     /// Adds the replies to what is sent, and tells whether one was an error.
-    pub(super) async fn reply(&mut self, plan: &Plan, outcome: &Outcome) -> Result<bool, Ended> {
-        let part = |at: usize| outcome.parts.get(at).cloned().unwrap_or_default();
+    pub(super) async fn reply(
+        &mut self,
+        plan: &BatchPlan,
+        outcome: &Outcome,
+    ) -> Result<bool, ConnectionEnd> {
+        let part = |index: usize| outcome.parts.get(index).cloned().unwrap_or_default();
         for step in &plan.steps {
-            let is_own = !matches!(
+            let has_reply = !matches!(
                 step.kind,
-                Kind::Known(_) | Kind::CloseStatement(_) | Kind::ClosePortal(_)
+                StepKind::Cached(_) | StepKind::CloseStatement(_) | StepKind::ClosePortal(_)
             );
-            let failed = outcome.failed.filter(|&at| at < step.part + usize::from(is_own));
-            if let Some(at) = failed {
+            let failed = outcome.failed.filter(|&index| index < step.part + usize::from(has_reply));
+            if let Some(index) = failed {
                 match &step.kind {
-                    Kind::Refusal(error) if at == step.part => self.out.extend_from_slice(error),
-                    _ => self.pass(plan, outcome, step, at),
+                    StepKind::Refusal(error) if index == step.part => {
+                        self.out.extend_from_slice(error)
+                    }
+                    _ => self.forward_reply(plan, outcome, step, index),
                 }
-                self.follow(step, &part(at), true);
+                self.track_statements(step, &part(index), true);
                 let last = outcome.parts.len() - 1;
-                let syncs = plan.steps.last().is_some_and(|it| it.part == last && it.part > at);
+                let syncs = plan.steps.last().is_some_and(|it| it.part == last && it.part > index);
                 if syncs
                     && outcome.batch.is_synced()
-                    && matches!(plan.steps.last(), Some(Step { kind: Kind::Plain, .. }))
+                    && matches!(plan.steps.last(), Some(Step { kind: StepKind::Plain, .. }))
                 {
                     self.out.extend_from_slice(&part(last));
                 }
                 return Ok(true);
             }
             match &step.kind {
-                Kind::Plain | Kind::Query => self.pass(plan, outcome, step, step.part),
-                Kind::Known(reply) => self.out.extend_from_slice(reply),
-                Kind::Hidden | Kind::Refusal(_) => {}
-                Kind::CloseStatement(name) => drop(self.names.statements.remove(name)),
-                Kind::ClosePortal(name) => drop(self.names.portals.remove(name)),
-                Kind::Parse(name, prepared) => {
-                    let description = Some(part(step.part + 1));
-                    let prepared = super::plan::Prepared { description, ..prepared.clone() };
-                    self.names.statements.insert(name.clone(), prepared);
-                    self.pass(plan, outcome, step, step.part);
+                StepKind::Plain | StepKind::Query => {
+                    self.forward_reply(plan, outcome, step, step.part)
                 }
-                Kind::Bind { portal, statement, bound } => {
+                StepKind::Cached(reply) => self.out.extend_from_slice(reply),
+                StepKind::Hidden | StepKind::Refusal(_) => {}
+                StepKind::CloseStatement(name) => drop(self.names.statements.remove(name)),
+                StepKind::ClosePortal(name) => drop(self.names.portals.remove(name)),
+                StepKind::Parse(name, prepared) => {
+                    let description = Some(part(step.part + 1));
+                    let prepared =
+                        super::plan::PreparedStatement { description, ..prepared.clone() };
+                    self.names.statements.insert(name.clone(), prepared);
+                    self.forward_reply(plan, outcome, step, step.part);
+                }
+                StepKind::Bind { portal, statement, bound } => {
                     if outcome.failed.is_none() {
                         self.check_columns(statement, &part(step.part - 1))?;
                     }
                     let columns = frames(&part(step.part + 1)).find(|it| it.tag() == b'T');
                     let columns = columns.map(|it| it.bytes().clone());
                     self.names.portals.insert(portal.clone(), Portal { columns, ..bound.clone() });
-                    self.pass(plan, outcome, step, step.part);
+                    self.forward_reply(plan, outcome, step, step.part);
                 }
-                Kind::Describe(name) => match self.formats(name)? {
+                StepKind::Describe(name) => match self.formats(name)? {
                     Some((columns, _)) => self.out.extend_from_slice(&columns),
-                    None => self.pass(plan, outcome, step, step.part),
+                    None => self.forward_reply(plan, outcome, step, step.part),
                 },
-                Kind::Execute(name, _) => match self.formats(name)? {
+                StepKind::Execute(name, _) => match self.formats(name)? {
                     Some((_, changes)) => {
                         let rows = self.convert(&part(step.part), &changes).await?;
                         self.out.extend_from_slice(&rows);
                     }
-                    None => self.pass(plan, outcome, step, step.part),
+                    None => self.forward_reply(plan, outcome, step, step.part),
                 },
             }
-            self.follow(step, &part(step.part), false);
+            self.track_statements(step, &part(step.part), false);
         }
         Ok(outcome.failed.is_some())
     }
 
     /// A portal's columns in the driver's formats, where the batch ran with others.
-    fn formats(&self, name: &str) -> Result<Option<(Bytes, Vec<super::format::Change>)>, Ended> {
+    fn formats(
+        &self,
+        name: &str,
+    ) -> Result<Option<(Bytes, Vec<super::format::FormatChange>)>, ConnectionEnd> {
         let Some(Portal { columns: Some(columns), formats, .. }) = self.names.portals.get(name)
         else {
             return Ok(None);
         };
-        let wrong = |_| Ended::fatal("08P01", "the result formats do not fit the columns", "");
-        Ok(Some(described_as(columns, formats).map_err(wrong)?).filter(|it| !it.1.is_empty()))
+        let mismatch =
+            |_| ConnectionEnd::fatal("08P01", "the result formats do not fit the columns", "");
+        Ok(Some(with_formats(columns, formats).map_err(mismatch)?).filter(|it| !it.1.is_empty()))
     }
 
     /// The driver would misread rows whose types changed since it prepared their statement.
-    fn check_columns(&self, statement: &str, now: &Bytes) -> Result<(), Ended> {
-        let then = self.names.statements.get(statement).and_then(|it| it.description.as_ref());
+    fn check_columns(&self, statement: &str, now: &Bytes) -> Result<(), ConnectionEnd> {
+        let prepared = self.names.statements.get(statement).and_then(|it| it.description.as_ref());
         let types = |it| (parameter_types(it), column_types(it));
-        match then.is_none_or(|then| then == now || types(then) == types(now)) {
+        match prepared.is_none_or(|prepared| prepared == now || types(prepared) == types(now)) {
             true => Ok(()),
-            false => Err(Ended::Told(error(
+            false => Err(ConnectionEnd::Fatal(error(
                 "FATAL",
                 "0A000",
                 "cached plan must not change result type",
@@ -104,9 +117,9 @@ impl Connection {
     }
 
     /// Passes a reply on. Errors and notices get the instance's own names and positions.
-    fn pass(&mut self, plan: &Plan, outcome: &Outcome, step: &Step, at: usize) {
-        let Some(part) = outcome.parts.get(at) else { return };
-        if outcome.failed != Some(at) && part.first() != Some(&b'N') {
+    fn forward_reply(&mut self, plan: &BatchPlan, outcome: &Outcome, step: &Step, index: usize) {
+        let Some(part) = outcome.parts.get(index) else { return };
+        if outcome.failed != Some(index) && part.first() != Some(&b'N') {
             return self.out.extend_from_slice(part);
         }
         for frame in frames(part) {
@@ -117,8 +130,10 @@ impl Connection {
             let mut fields = error_fields(&frame.body());
             for (field, text) in &mut fields {
                 match field {
-                    b'M' => *text = self.with_own_names(text, step),
-                    b'P' => *text = position(plan, outcome, at, text).unwrap_or(text.clone()),
+                    b'M' => *text = self.with_driver_names(text, step),
+                    b'P' => {
+                        *text = error_position(plan, outcome, index, text).unwrap_or(text.clone())
+                    }
                     _ => {}
                 }
             }
@@ -126,79 +141,83 @@ impl Connection {
                 it.0 == b'R' && matches!(it.1.as_str(), "lastval" | "currval_oid")
             };
             if self.has_served && fields.iter().any(is_unset) {
-                fields.push((b'H', OF_EARLIER_REQUEST.to_owned()));
+                fields.push((b'H', LASTVAL_HINT.to_owned()));
             }
             put_fields(&mut self.out, frame.tag(), &fields);
         }
     }
 
-    fn with_own_names(&self, message: &str, step: &Step) -> String {
+    fn with_driver_names(&self, message: &str, step: &Step) -> String {
         let mut message = message.to_owned();
-        if let Kind::Bind { statement, .. } = &step.kind {
+        if let StepKind::Bind { statement, .. } = &step.kind {
             message = message.replace("statement \"\"", &format!("statement \"{statement}\""));
         }
         if message.contains("\"quorate_") {
             let script = match &step.kind {
-                Kind::Execute(_, script) => Some(script),
+                StepKind::Execute(_, script) => Some(script),
                 _ => self.running.as_ref().map(|it| &it.0),
             };
-            for (at, it) in script.iter().flat_map(|it| it.names.iter().enumerate()) {
-                message = message.replace(&format!("quorate_d{at}\""), &format!("{}\"", it.name));
+            for (index, it) in script.iter().flat_map(|it| it.names.iter().enumerate()) {
+                message =
+                    message.replace(&format!("quorate_d{index}\""), &format!("{}\"", it.name));
             }
-            for ((_, name), (own, _)) in &self.names.own {
-                message = message.replace(&format!("\"{own}\""), &format!("\"{name}\""));
+            for ((_, name), (alias, _)) in &self.names.aliases {
+                message = message.replace(&format!("\"{alias}\""), &format!("\"{name}\""));
             }
         }
         message
     }
 
     /// Follows the statements of a reply: each that completed has a tag.
-    fn follow(&mut self, step: &Step, part: &Bytes, has_failed: bool) {
+    fn track_statements(&mut self, step: &Step, part: &Bytes, has_failed: bool) {
         match &step.kind {
-            Kind::Query => {
+            StepKind::Query => {
                 self.names.portals.remove("");
             }
-            Kind::Execute(_, script) => self.running = Some((Arc::clone(script), 0)),
+            StepKind::Execute(_, script) => self.running = Some((Arc::clone(script), 0)),
             _ if matches!(self.transaction.phase, Phase::Copying { .. }) => {}
             _ => return,
         }
         let Some((script, mut next)) = self.running.take() else { return };
-        let is_followed = |it: &super::sql::Statement| {
-            it.effect != Effect::None || matches!(it.form, Form::Commit | Form::Rollback)
+        let is_tracked = |it: &super::sql::Statement| {
+            it.effect != Effect::None
+                || matches!(it.form, StatementForm::Commit | StatementForm::Rollback)
         };
-        if script.statements.iter().any(is_followed) {
+        if script.statements.iter().any(is_tracked) {
             for tag in frames(part).filter(|it| it.tag() == b'C') {
-                self.completed(&script, next, &tag);
+                self.apply_completed(&script, next, &tag);
                 next += 1;
             }
         }
         self.running = (!has_failed).then_some((script, next));
     }
 
-    fn completed(&mut self, script: &Script, at: usize, tag: &Frame) {
-        let Some(statement) = script.statements.get(at) else { return };
-        if matches!(statement.form, Form::Commit | Form::Rollback) {
+    fn apply_completed(&mut self, script: &Script, index: usize, tag: &Frame) {
+        let Some(statement) = script.statements.get(index) else { return };
+        if matches!(statement.form, StatementForm::Commit | StatementForm::Rollback) {
             self.listening.end_transaction(tag.body().starts_with(b"COMMIT"));
         }
-        self.listening.follow(&statement.effect);
+        self.listening.track(&statement.effect);
         let names = &mut self.names;
-        let mut forget = |space: Space, name: Option<&String>| {
-            let is_meant = |it: &String| name.is_none_or(|name| name == it) && !it.is_empty();
+        let mut forget = |space: Namespace, name: Option<&String>| {
+            let is_affected = |it: &String| name.is_none_or(|name| name == it) && !it.is_empty();
             // A later statement of the same text may create the name again.
-            let is_made =
+            let is_recreated =
                 |name: &String| script.names.iter().any(|it| it.is_new && it.name == *name);
-            names.own.retain(|(kind, it), _| *kind != space || !is_meant(it) || is_made(it));
+            names
+                .aliases
+                .retain(|(kind, it), _| *kind != space || !is_affected(it) || is_recreated(it));
             match space {
-                Space::Statement => names.statements.retain(|it, _| !is_meant(it)),
-                _ => names.portals.retain(|it, _| !is_meant(it)),
+                Namespace::Statement => names.statements.retain(|it, _| !is_affected(it)),
+                _ => names.portals.retain(|it, _| !is_affected(it)),
             }
         };
         match &statement.effect {
-            Effect::Deallocate(name) => forget(Space::Statement, name.as_ref()),
-            Effect::Close(name) => forget(Space::Portal, name.as_ref()),
+            Effect::Deallocate(name) => forget(Namespace::Statement, name.as_ref()),
+            Effect::Close(name) => forget(Namespace::Portal, name.as_ref()),
             Effect::DiscardAll => {
-                forget(Space::Statement, None);
-                forget(Space::Portal, None);
+                forget(Namespace::Statement, None);
+                forget(Namespace::Portal, None);
                 self.drops_slot = true;
             }
             Effect::DiscardSequences => self.drops_slot = true,
@@ -208,11 +227,16 @@ impl Connection {
 }
 
 /// An error's position in the instance's own text.
-fn position(plan: &Plan, outcome: &Outcome, part: usize, told: &str) -> Option<String> {
+fn error_position(
+    plan: &BatchPlan,
+    outcome: &Outcome,
+    part: usize,
+    reported: &str,
+) -> Option<String> {
     let (action, edits) = plan.parts.get(part)?;
-    let ran = outcome.batch.0.get(*action)?.sql()?;
-    let lead = ran.text[..ran.core.start].chars().count();
-    let at = (told.parse::<usize>().ok()? + edits.lead).checked_sub(lead)?;
+    let executed = outcome.batch.0.get(*action)?.sql()?;
+    let lead = executed.text[..executed.core.start].chars().count();
+    let at = (reported.parse::<usize>().ok()? + edits.lead).checked_sub(lead)?;
     let shift = edits.shifts.iter().filter(|it| it.0 < at).map(|it| it.1).sum();
     Some(at.checked_add_signed(shift)?.to_string())
 }

@@ -4,9 +4,9 @@
 //! executed is not begun again: a lagging instance and a Byzantine one could repeat it.
 
 use super::{
-    core::locked,
-    journal::now_ms,
-    vote::{Ballot, Trouble},
+    audit_log::now_ms,
+    core::lock,
+    vote::{Ballot, OperationError},
 };
 use quorate_types::{Committee, ReplicaId};
 use sha2::{Digest as _, Sha256};
@@ -21,22 +21,22 @@ use std::{
 use tokio::sync::Notify;
 
 /// How long replies wait for a replica that lags.
-const REPLIES_KEPT: Duration = Duration::from_secs(60);
+const REPLIES_TTL: Duration = Duration::from_secs(60);
 
 /// How long a session's name counts. The client side puts the time into it.
 const NAME_AGE_MS_MAX: u64 = 300_000;
 
 /// How many sessions are remembered, and how many names of those that ended.
-const SESSIONS_MAX: usize = 50_000;
+const REQUESTS_MAX: usize = 50_000;
 const ENDED_MAX: usize = 1 << 20;
 
 /// How long a session is kept in which nothing was executed.
-const LONELY_KEPT: Duration = Duration::from_secs(15);
+const UNEXECUTED_TTL: Duration = Duration::from_secs(15);
 
 /// What one replica may add in a second, in bytes, and what a new session counts for: none can fill
 /// the memory that all share.
-const ADDED_MAX: usize = 32 << 20;
-const SESSION_BYTES: usize = 16 << 10;
+const ADDED_BYTES_MAX: usize = 32 << 20;
+const REQUEST_BYTES: usize = 16 << 10;
 
 /// The longest name of a session.
 const NAME_BYTES_MAX: usize = 200;
@@ -46,19 +46,19 @@ const NAME_BYTES_MAX: usize = 200;
 pub(crate) struct Request {
     pub(crate) name: Arc<str>,
     ballot: Mutex<Ballot>,
-    touched: Mutex<Instant>,
+    last_used: Mutex<Instant>,
     /// Wakes those who wait for a change of the ballot.
     pub(crate) changed: Notify,
 }
 
 impl Request {
     pub(crate) fn ballot(&self) -> MutexGuard<'_, Ballot> {
-        locked(&self.ballot)
+        lock(&self.ballot)
     }
 
     /// The ballot, for a change that keeps the request alive.
     pub(crate) fn touch(&self) -> MutexGuard<'_, Ballot> {
-        *locked(&self.touched) = Instant::now();
+        *lock(&self.last_used) = Instant::now();
         self.ballot()
     }
 }
@@ -97,16 +97,16 @@ impl Requests {
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        locked(&self.inner)
+        lock(&self.inner)
     }
 
     /// Waits until an instance may add so many bytes.
-    pub(crate) async fn admit(&self, by: ReplicaId, bytes: usize) {
-        let Some(added) = self.added.get(by.position()) else { return };
+    pub(crate) async fn throttle(&self, replica: ReplicaId, bytes: usize) {
+        let Some(added) = self.added.get(replica.position()) else { return };
         loop {
             let swept = self.swept.notified();
             // One batch alone may be as large as batches get.
-            if added.fetch_add(bytes, Ordering::Relaxed) < ADDED_MAX {
+            if added.fetch_add(bytes, Ordering::Relaxed) < ADDED_BYTES_MAX {
                 return;
             }
             swept.await;
@@ -114,30 +114,40 @@ impl Requests {
     }
 
     /// The session of this name, new or not.
-    pub(crate) fn enter(&self, name: &str, by: ReplicaId) -> Result<Arc<Request>, Trouble> {
+    pub(crate) fn get_or_create(
+        &self,
+        name: &str,
+        replica: ReplicaId,
+    ) -> Result<Arc<Request>, OperationError> {
         let mut inner = self.inner();
-        if let Some(session) = inner.live.get(name) {
-            return Ok(Arc::clone(session));
+        if let Some(request) = inner.live.get(name) {
+            return Ok(Arc::clone(request));
         }
         let is_old = time_of(name).is_some_and(|time| time + NAME_AGE_MS_MAX < now_ms());
-        if is_old || inner.ended.contains(&short(name)) {
+        if is_old || inner.ended.contains(&name_hash(name)) {
             let reason = "the session ended, and what it did is in the audit log: begin another";
-            return Err(Trouble::Aborted(reason.to_owned()));
+            return Err(OperationError::Aborted(reason.to_owned()));
         }
         if name.len() > NAME_BYTES_MAX {
-            return Err(Trouble::Full("the session's name is too long: 200 bytes will do"));
+            return Err(OperationError::Limit("the session's name is too long: 200 bytes will do"));
         }
-        if inner.live.len() >= SESSIONS_MAX || inner.ended.len() >= ENDED_MAX {
-            return Err(Trouble::Full("the gate remembers too many sessions: wait a minute"));
+        if inner.live.len() >= REQUESTS_MAX || inner.ended.len() >= ENDED_MAX {
+            return Err(OperationError::Limit(
+                "the gate remembers too many sessions: wait a minute",
+            ));
         }
-        self.added.get(by.position()).map(|it| it.fetch_add(SESSION_BYTES, Ordering::Relaxed));
+        self.added.get(replica.position()).map(|it| it.fetch_add(REQUEST_BYTES, Ordering::Relaxed));
         let name: Arc<str> = name.into();
-        let (ballot, touched) = (Mutex::new(Ballot::new(self.committee)), Instant::now().into());
-        let session =
-            Arc::new(Request { name: Arc::clone(&name), ballot, touched, changed: Notify::new() });
-        inner.live.insert(Arc::clone(&name), Arc::clone(&session));
+        let (ballot, last_used) = (Mutex::new(Ballot::new(self.committee)), Instant::now().into());
+        let request = Arc::new(Request {
+            name: Arc::clone(&name),
+            ballot,
+            last_used,
+            changed: Notify::new(),
+        });
+        inner.live.insert(Arc::clone(&name), Arc::clone(&request));
         inner.order.push_back(name);
-        Ok(session)
+        Ok(request)
     }
 
     /// Forgets what is too old, and the oldest where there is too much.
@@ -148,26 +158,26 @@ impl Requests {
         let size = |inner: &Inner| inner.live.values().map(|it| it.ballot().size).sum::<usize>();
         let mut bytes = size(&inner);
         if bytes > self.bytes_max {
-            inner.live.values().for_each(|it| it.ballot().shed_unvoted());
+            inner.live.values().for_each(|it| it.ballot().drop_unvoted_results());
             bytes = size(&inner);
         }
         for _ in 0..inner.order.len() {
             let Some(name) = inner.order.pop_front() else { break };
-            let Some(session) = inner.live.get(&name).cloned() else { continue };
+            let Some(request) = inner.live.get(&name).cloned() else { continue };
             let (age, size, is_executed) = {
-                let age = locked(&session.touched).elapsed();
-                let ballot = session.ballot();
+                let age = lock(&request.last_used).elapsed();
+                let ballot = request.ballot();
                 (age, ballot.size, ballot.is_executed())
             };
-            let kept = if is_executed { REPLIES_KEPT } else { LONELY_KEPT };
+            let ttl = if is_executed { REPLIES_TTL } else { UNEXECUTED_TTL };
             // Beside the map and this loop, somebody is in one of its transactions, or waits.
-            let is_used = Arc::strong_count(&session) > 2;
+            let is_used = Arc::strong_count(&request) > 2;
             if is_used && bytes > self.bytes_max {
-                let mut ballot = session.ballot();
-                ballot.shed();
+                let mut ballot = request.ballot();
+                ballot.drop_delivered_results();
                 bytes = (bytes + ballot.size).saturating_sub(size);
             }
-            if is_used || age < kept && bytes <= self.bytes_max {
+            if is_used || age < ttl && bytes <= self.bytes_max {
                 inner.order.push_back(name);
                 continue;
             }
@@ -177,8 +187,8 @@ impl Requests {
                 inner.end(&name);
             }
         }
-        let kept = Duration::from_millis(NAME_AGE_MS_MAX);
-        while inner.ended_order.front().is_some_and(|(at, _)| at.elapsed() > kept) {
+        let ttl = Duration::from_millis(NAME_AGE_MS_MAX);
+        while inner.ended_order.front().is_some_and(|(at, _)| at.elapsed() > ttl) {
             if let Some((_, name)) = inner.ended_order.pop_front() {
                 inner.ended.remove(&name);
             }
@@ -188,23 +198,23 @@ impl Requests {
 
 impl Inner {
     fn end(&mut self, name: &str) {
-        let short = short(name);
-        if self.ended.insert(short) && time_of(name).is_some() {
+        let hash = name_hash(name);
+        if self.ended.insert(hash) && time_of(name).is_some() {
             // Without a time in it, the name has to be remembered for good.
-            self.ended_order.push_back((Instant::now(), short));
+            self.ended_order.push_back((Instant::now(), hash));
         }
     }
 }
 
-fn short(name: &str) -> u128 {
+fn name_hash(name: &str) -> u128 {
     let hash = Sha256::digest(name.as_bytes());
     hash.iter().take(16).fold(0, |sum, &byte| sum << 8 | u128::from(byte))
 }
 
 /// The time in a name of 32 hexadecimal digits, which the client side makes: its first 12.
 fn time_of(name: &str) -> Option<u64> {
-    let is_made = name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let time = is_made.then(|| crate::chain::time_of(name)).flatten()?;
+    let is_generated = name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let time = is_generated.then(|| crate::chain::time_of(name)).flatten()?;
     // The id of a trace that others began holds any number.
     (time <= now_ms() + NAME_AGE_MS_MAX).then_some(time)
 }
@@ -216,46 +226,50 @@ mod tests {
 
     const R0: ReplicaId = ReplicaId(0);
 
-    fn sessions(bytes_max: usize) -> Requests {
+    fn requests(bytes_max: usize) -> Requests {
         let committee = Committee::new(3, FaultModel::Hybrid).unwrap();
         Requests::new(committee, bytes_max, ["before"].into_iter())
     }
 
     #[test]
-    fn a_session_in_which_something_was_executed_does_not_begin_again() {
-        let sessions = sessions(0);
+    fn a_request_that_executed_something_cannot_start_again() {
+        let requests = requests(0);
         for name in ["busy", "idle"] {
-            let session = sessions.enter(name, R0).unwrap();
+            let request = requests.get_or_create(name, R0).unwrap();
             if name == "busy" {
-                for by in [R0, ReplicaId(1)] {
+                for replica in [R0, ReplicaId(1)] {
                     let operation = Arc::default();
-                    let vote = Vote { by, at: None, operation, counts: true, signatures: None };
-                    session.ballot().ask(vote, false).unwrap();
+                    let vote =
+                        Vote { replica, position: None, operation, counts: true, signatures: None };
+                    request.ballot().submit(vote, false).unwrap();
                 }
-                session.ballot().size = 1;
-                session.ballot().advance();
+                request.ballot().size = 1;
+                request.ballot().advance();
             }
         }
-        sessions.sweep();
-        assert!(sessions.enter("busy", R0).is_err() && sessions.enter("idle", R0).is_ok());
-        assert!(sessions.enter("before", R0).is_err());
+        requests.sweep();
+        assert!(
+            requests.get_or_create("busy", R0).is_err()
+                && requests.get_or_create("idle", R0).is_ok()
+        );
+        assert!(requests.get_or_create("before", R0).is_err());
     }
 
     #[test]
     fn a_name_with_an_old_time_is_refused() {
         let name = |time: u64| format!("{time:012x}{:020x}", 7);
-        assert!(sessions(9).enter(&name(now_ms()), R0).is_ok());
-        assert!(sessions(9).enter(&name(now_ms() - 2 * NAME_AGE_MS_MAX), R0).is_err());
+        assert!(requests(9).get_or_create(&name(now_ms()), R0).is_ok());
+        assert!(requests(9).get_or_create(&name(now_ms() - 2 * NAME_AGE_MS_MAX), R0).is_err());
     }
 
     #[tokio::test]
-    async fn an_instance_that_floods_waits_and_the_others_go_on() {
-        let sessions = sessions(1 << 30);
-        sessions.admit(R0, ADDED_MAX).await;
-        let mut waiting = std::pin::pin!(sessions.admit(R0, 1));
+    async fn an_instance_that_floods_waits_and_the_others_continue() {
+        let requests = requests(1 << 30);
+        requests.throttle(R0, ADDED_BYTES_MAX).await;
+        let mut waiting = std::pin::pin!(requests.throttle(R0, 1));
         assert!(tokio::time::timeout(Duration::ZERO, &mut waiting).await.is_err());
-        sessions.admit(ReplicaId(1), 1).await;
-        sessions.sweep();
+        requests.throttle(ReplicaId(1), 1).await;
+        requests.sweep();
         waiting.await;
     }
 }

@@ -16,15 +16,15 @@
 
 use super::{
     catalog::Risk,
-    class::Class,
-    connection::{Connection, Ended},
+    class::BatchClass,
+    connection::{Connection, ConnectionEnd},
     operation::{Action, Batch, Operation, Outcome, Phase},
     requests::Request,
     settings::APPLICATION,
-    sql::{Effect, Form, Script},
-    transaction::{Modes, failing},
-    vote::{Ballot, Position, Ticket, Trouble, Verdict, Vote},
-    wire::{Parts, error, frames},
+    sql::{Effect, Script, StatementForm},
+    transaction::{TransactionModes, failed_transaction},
+    vote::{Ballot, OperationError, Position, Ticket, Vote, VoteState},
+    wire::{BodyReader, error, frames},
 };
 use bytes::Bytes;
 use std::{sync::Arc, time::Duration};
@@ -33,47 +33,50 @@ use tokio::time::{Instant, sleep_until};
 /// After this time an instance that waits alone is compared with what the others do.
 const COMPARE_AFTER: Duration = Duration::from_secs(1);
 
-const AGREE: &str = "values that a program makes, such as times and ids, have to be agreed on, or \
+const AGREEMENT_HINT: &str = "values that a program makes, such as times and ids, have to be agreed on, or \
     come from a default of the database";
 
 /// An outcome and whether its connection is gone, or an error of the gate.
-pub(super) type Routed = Result<Result<(Arc<Outcome>, bool), Bytes>, Ended>;
+pub(super) type Routed = Result<Result<(Arc<Outcome>, bool), Bytes>, ConnectionEnd>;
 
 impl Connection {
-    fn class(&self, batch: &Batch) -> Class {
-        Class::of(batch, &self.core.catalog())
+    fn classify(&self, batch: &Batch) -> BatchClass {
+        BatchClass::of(batch, &self.core.catalog())
     }
 
-    fn modes(&self) -> Modes {
-        Modes::new(&self.settings, &self.core.modes)
+    fn modes(&self) -> TransactionModes {
+        TransactionModes::new(&self.settings, &self.core.modes)
     }
 
     pub(super) async fn route(&mut self, batch: &Arc<Batch>) -> Routed {
-        let class = self.class(batch);
+        let class = self.classify(batch);
         if self.transaction.note_modes(&self.modes(), batch) {
             self.release_private().await;
         }
-        if let Some(outcome) = self.known(batch, class).await {
+        if let Some(outcome) = self.answer_directly(batch, class).await {
             return Ok(outcome.map(|it| (it, true)));
         }
         let is_unvoted = self.transaction.voted.is_none();
         let is_refused = self.transaction.refuses(batch);
         if is_refused && !is_unvoted {
-            return Ok(self.aside(batch, &failing()).await.map(|it| (it, true)));
+            return Ok(self
+                .answer_outside_transaction(batch, &failed_transaction())
+                .await
+                .map(|it| (it, true)));
         }
-        let is_own = class.is_session && batch.is_closed() && self.leftovers.is_empty();
-        if is_unvoted && (is_own || is_refused || self.request.is_none()) {
+        let is_local = class.is_session && batch.is_self_contained() && self.leftovers.is_empty();
+        if is_unvoted && (is_local || is_refused || self.request.is_none()) {
             return self.route_private(batch, class, is_refused).await;
         }
         let is_synced = batch.is_synced();
         let is_read = class.is_query
-            && batch.is_closed()
+            && batch.is_self_contained()
             && self.transaction.status != b'E'
             && match self.transaction.phase {
                 Phase::Ready => is_synced,
                 _ => !is_synced && batch.only_prepares(),
             };
-        let fixes_snapshot = !batch.has_form(&[Form::Show])
+        let fixes_snapshot = !batch.has_form(&[StatementForm::Show])
             && !self.transaction.has_voted_query
             && (!is_unvoted
                 || self.transaction.is_isolated
@@ -85,103 +88,117 @@ impl Connection {
             && class.risk <= Risk::Unknown
             && !fixes_snapshot
             && !has_limit
-            && let Some(outcome) = self.read_alone(batch, class).await
+            && let Some(outcome) = self.read_unvoted(batch, class).await
             && (outcome.failed.is_none() || self.transaction.is_idle() && self.leftovers.is_empty())
         {
-            return Ok(Ok(self.answered_alone(outcome, class).await));
+            return Ok(Ok(self.finish_unvoted_read(outcome, class).await));
         }
         self.vote(batch, class, is_read).await
     }
 
     /// Answers what needs neither the transaction's connection nor a wait.
-    async fn known(
+    async fn answer_directly(
         &mut self,
         batch: &Arc<Batch>,
-        class: Class,
+        class: BatchClass,
     ) -> Option<Result<Arc<Outcome>, Bytes>> {
         let (status, forms) = (self.transaction.status, batch.forms());
         let is_ready = self.transaction.phase == Phase::Ready;
         let is_simple = matches!(batch.0[..], [Action::Query(_)]);
         if is_simple
-            && forms == [Form::Begin]
+            && forms == [StatementForm::Begin]
             && self.transaction.is_idle()
             && self.private.is_none()
         {
-            let outcome = self.core.known_begin(batch)?;
+            let outcome = self.core.cached_begin(batch)?;
             self.transaction.status = outcome.status;
             self.transaction.remember(batch);
             return Some(Ok(outcome));
         }
         if is_simple
             && is_ready
-            && let Some(tag) = self.end_reading(batch, &forms)
+            && let Some(tag) = self.end_read_only_transaction(batch, &forms)
         {
             return Some(Ok(Arc::new(Outcome::completed(batch, tag))));
         }
-        let is_naming = batch.bound().next().is_some_and(|it| it.0.is_naming(it.1));
+        let is_naming = batch.bound().next().is_some_and(|it| it.0.only_names_the_request(it.1));
         let deallocates =
             |it: &Script| it.statements.iter().any(|it| matches!(it.effect, Effect::Deallocate(_)));
-        let has_own = self.names.own.keys().any(|it| it.0 == super::sql::Space::Statement);
+        let has_aliases =
+            self.names.aliases.keys().any(|it| it.0 == super::sql::Namespace::Statement);
         let defines = batch.0.iter().any(|it| matches!(it, Action::Define(_)));
-        let is_driver = batch.any(deallocates)
+        let is_driver_deallocate = batch.any(deallocates)
             && status != b'E'
-            && !has_own
+            && !has_aliases
             && (defines || batch.any(|it| it.names.is_empty()));
-        let is_one = forms.len() == 1 && class.is_session && batch.is_closed();
-        if !is_one || !(is_naming || is_driver) || !is_ready && batch.is_synced() && !is_simple {
+        let is_one = forms.len() == 1 && class.is_session && batch.is_self_contained();
+        if !is_one
+            || !(is_naming || is_driver_deallocate)
+            || !is_ready && batch.is_synced() && !is_simple
+        {
             return None;
         }
         // DEALLOCATE takes the transaction's snapshot.
-        if is_driver && status == b'T' {
+        if is_driver_deallocate && status == b'T' {
             self.transaction.note_private_query();
         }
-        if is_naming && is_simple && forms == [Form::Session] {
+        if is_naming && is_simple && forms == [StatementForm::Session] {
             let tag = if batch.any(|it| it.has(&["reset"])) { "RESET" } else { "SET" };
-            return Some(Ok(self.in_own_status(Outcome::completed(batch, tag), batch)));
+            return Some(Ok(self.with_driver_status(Outcome::completed(batch, tag), batch)));
         }
-        Some(self.aside(batch, &[]).await)
+        Some(self.answer_outside_transaction(batch, &[]).await)
     }
 
     /// Runs a batch outside of the transaction, on a connection that has run `before`.
-    async fn aside(
+    async fn answer_outside_transaction(
         &mut self,
         batch: &Arc<Batch>,
         before: &[Arc<Batch>],
     ) -> Result<Arc<Outcome>, Bytes> {
-        match self.run_aside(batch, before).await {
-            Ok(outcome) => Ok(self.in_own_status(outcome, batch)),
-            Err(lost) => Err(self.fail(batch, &super::execute::lost(&lost)).await),
+        match self.run_outside_transaction(batch, before).await {
+            Ok(outcome) => Ok(self.with_driver_status(outcome, batch)),
+            Err(cause) => Err(self.fail(batch, &super::execute::database_error(&cause)).await),
         }
     }
 
     /// A transaction that only read ends in the same way for everybody, so nobody waits for it.
-    fn end_reading(&mut self, batch: &Arc<Batch>, forms: &[Form]) -> Option<&'static str> {
+    fn end_read_only_transaction(
+        &mut self,
+        batch: &Arc<Batch>,
+        forms: &[StatementForm],
+    ) -> Option<&'static str> {
         let transaction = &self.transaction;
-        let tag = match batch.title().to_ascii_uppercase().as_str() {
+        let tag = match batch.first_statement().to_ascii_uppercase().as_str() {
             "COMMIT" if transaction.status == b'T' => "COMMIT",
             "ROLLBACK" if transaction.status == b'T' => "ROLLBACK",
             _ => return None,
         };
         let is_plain = forms.len() == 1
             && !(transaction.has_changed || transaction.is_opaque || transaction.is_serializable)
-            && transaction.history.iter().all(|it| it.forms() == [Form::Begin])
+            && transaction.history.iter().all(|it| it.forms() == [StatementForm::Begin])
             && self.private.is_none();
         if !is_plain {
             return None;
         }
-        if let Some((request, at)) = self.transaction.voted.clone() {
+        if let Some((request, position)) = self.transaction.voted.clone() {
             let operation =
                 Arc::new(Operation { batch: Arc::clone(batch), ..Operation::default() });
             let signatures = self.claims.check().ok()?;
-            let vote = Vote { by: self.replica, at: Some(at), operation, counts: true, signatures };
-            self.core.change(&request, |ballot| ballot.ask(vote, true)).ok()?;
+            let vote = Vote {
+                replica: self.replica,
+                position: Some(position),
+                operation,
+                counts: true,
+                signatures,
+            };
+            self.core.update_ballot(&request, |ballot| ballot.submit(vote, true)).ok()?;
         }
         self.transaction.status = b'I';
         Some(tag)
     }
 
     /// The outcome of another connection, with this one's status and phase.
-    pub(super) fn in_own_status(&self, mut outcome: Outcome, batch: &Batch) -> Arc<Outcome> {
+    pub(super) fn with_driver_status(&self, mut outcome: Outcome, batch: &Batch) -> Arc<Outcome> {
         let (status, phase) = (self.transaction.status, self.transaction.phase);
         let status = if outcome.failed.is_some() && status == b'T' { b'E' } else { status };
         if let Some(last) = outcome.parts.last_mut().filter(|_| batch.is_synced()) {
@@ -193,10 +210,10 @@ impl Connection {
     async fn route_private(
         &mut self,
         batch: &Arc<Batch>,
-        class: Class,
+        class: BatchClass,
         is_refused: bool,
     ) -> Routed {
-        let is_begin = batch.forms() == [Form::Begin] && self.transaction.is_idle();
+        let is_begin = batch.forms() == [StatementForm::Begin] && self.transaction.is_idle();
         let outcome = match self.run_private(batch, class, is_refused).await {
             Ok(Some(outcome)) => Arc::new(outcome),
             Ok(None) => {
@@ -207,10 +224,12 @@ impl Connection {
                 self.break_transaction(batch).await;
                 return Ok(Err(error("ERROR", "QU001", message, hint)));
             }
-            Err(lost) => return Ok(Err(self.fail(batch, &super::execute::lost(&lost)).await)),
+            Err(cause) => {
+                return Ok(Err(self.fail(batch, &super::execute::database_error(&cause)).await));
+            }
         };
         if is_begin {
-            self.core.learn_begin(&outcome);
+            self.core.cache_begin(&outcome);
         }
         if class.is_session {
             self.transaction.remember(batch);
@@ -220,14 +239,14 @@ impl Connection {
             if batch.takes_snapshot() {
                 self.transaction.note_private_query();
             }
-            self.transaction.is_opaque |= !class.is_query || !batch.is_closed();
+            self.transaction.is_opaque |= !class.is_query || !batch.is_self_contained();
         }
-        self.adopt(&outcome)?;
+        self.adopt_state(&outcome)?;
         Ok(Ok((outcome, false)))
     }
 
     /// Takes over the status and the state that PostgreSQL told.
-    fn adopt(&mut self, outcome: &Outcome) -> Result<(), Ended> {
+    fn adopt_state(&mut self, outcome: &Outcome) -> Result<(), ConnectionEnd> {
         self.transaction.status = outcome.status;
         if let Some(state) = &outcome.state {
             let before = std::mem::replace(&mut self.settings, Arc::clone(&state.settings));
@@ -243,28 +262,29 @@ impl Connection {
                 self.leftovers.clone_from(&state.leftovers);
             }
         }
-        let told = outcome.parts.last().into_iter().flat_map(frames).filter(|it| it.tag() == b'S');
-        for mut parts in told.map(|it| Parts(it.body())) {
+        let statuses =
+            outcome.parts.last().into_iter().flat_map(frames).filter(|it| it.tag() == b'S');
+        for mut parts in statuses.map(|it| BodyReader(it.body())) {
             if let (Ok("client_encoding"), Ok(value)) = (parts.text().as_deref(), parts.text())
-                && !super::entry::is_utf8(&value)
+                && !super::handshake::is_utf8(&value)
             {
                 let message = format!("client_encoding is {value}, and instances have to agree");
-                return Err(Ended::fatal("22023", &message, "set client_encoding to UTF8"));
+                return Err(ConnectionEnd::fatal("22023", &message, "set client_encoding to UTF8"));
             }
         }
         Ok(())
     }
 
-    async fn answered_alone(
+    async fn finish_unvoted_read(
         &mut self,
         outcome: Arc<Outcome>,
-        class: Class,
+        class: BatchClass,
     ) -> (Arc<Outcome>, bool) {
         let transaction = &mut self.transaction;
         if outcome.batch.takes_snapshot() {
             transaction.note_private_query();
         }
-        transaction.is_follower |=
+        transaction.has_left_snapshot |=
             transaction.is_isolated && !class.is_lookup && outcome.slot.is_none();
         if outcome.failed.is_none() {
             return (outcome, true);
@@ -277,7 +297,7 @@ impl Connection {
         self.release_private().await;
         let (fail, mut outcome) =
             (Arc::new(Batch(vec![Action::Fail, Action::Sync])), (*outcome).clone());
-        let failed = self.route_private(&fail, self.class(&fail), false).await;
+        let failed = self.route_private(&fail, self.classify(&fail), false).await;
         if let (Ok(Ok((failed, _))), Some(last)) = (failed, outcome.parts.last_mut()) {
             let before = frames(last).filter(|it| !matches!(it.tag(), b'S' | b'Z'));
             let ready = failed.parts.last().into_iter().flat_map(frames);
@@ -291,7 +311,7 @@ impl Connection {
         let is_first = self.transaction.voted.is_none();
         let prelude = if is_first { self.transaction.history.clone() } else { Vec::new() };
         Operation {
-            begins_plainly: prelude.first().is_some_and(|it| self.modes().are_kept_by(it)),
+            has_default_begin: prelude.first().is_some_and(|it| self.modes().match_begin(it)),
             prelude,
             status: self.transaction.status,
             slot: self.slot.as_ref().map(|it| it.0),
@@ -303,50 +323,57 @@ impl Connection {
         }
     }
 
-    async fn vote(&mut self, batch: &Arc<Batch>, class: Class, is_read: bool) -> Routed {
+    async fn vote(&mut self, batch: &Arc<Batch>, class: BatchClass, is_read: bool) -> Routed {
         let signatures = self.claims.check().map_err(|reason| {
-            Ended::fatal(
+            ConnectionEnd::fatal(
                 "28000",
                 reason,
                 "connect through `quorate session` with this tier's --key",
             )
         })?;
-        self.core.requests.admit(self.replica, batch.size()).await;
+        self.core.requests.throttle(self.replica, batch.size()).await;
         let (request, at) = match self.transaction.voted.clone() {
             Some((request, at)) => (Ok(request), Some(at)),
             None if self.transaction.is_opaque => {
                 let reason = "it used cursors or too many settings before its first vote";
-                (Err(Trouble::Aborted(reason.to_owned())), None)
+                (Err(OperationError::Aborted(reason.to_owned())), None)
             }
             None => (
-                self.core.requests.enter(self.request.as_deref().unwrap_or_default(), self.replica),
+                self.core
+                    .requests
+                    .get_or_create(self.request.as_deref().unwrap_or_default(), self.replica),
                 None,
             ),
         };
-        let counts = !self.transaction.is_follower;
+        let counts = !self.transaction.has_left_snapshot;
         if counts {
             self.release_private().await;
         }
         let operation = Arc::new(self.operation(batch, is_read && class.risk <= Risk::Unknown));
-        let vote = Vote { by: self.replica, at, operation, counts, signatures };
-        let asked =
-            request.and_then(|it| Ok((self.core.change(&it, |it| it.ask(vote, false))?, it)));
-        let (ticket, request) = match asked {
-            Ok(asked) => asked,
-            Err(trouble) => return Ok(Err(self.fail(batch, &trouble).await)),
+        let vote = Vote { replica: self.replica, position: at, operation, counts, signatures };
+        let submitted = request
+            .and_then(|it| Ok((self.core.update_ballot(&it, |it| it.submit(vote, false))?, it)));
+        let (ticket, request) = match submitted {
+            Ok(submitted) => submitted,
+            Err(failure) => return Ok(Err(self.fail(batch, &failure).await)),
         };
-        match self.wait((&request, ticket), batch, is_read.then_some(class)).await {
+        match self.wait(&request, ticket, batch, is_read.then_some(class)).await {
             Ok((Some(position), outcome)) => {
-                self.voted(&request, position, &outcome, class).await;
-                self.adopt(&outcome)?;
+                self.track_voted_step(&request, position, &outcome, class).await;
+                self.adopt_state(&outcome)?;
                 Ok(Ok((outcome, false)))
             }
-            Ok((None, outcome)) => Ok(Ok(self.answered_alone(outcome, class).await)),
-            Err(trouble) => {
-                self.core.accuse(self.replica, &request.name, batch.title(), &trouble);
-                let error = self.fail(batch, &trouble).await;
-                if matches!(trouble, Trouble::Differs(_)) {
-                    Err(Ended::Told(error))
+            Ok((None, outcome)) => Ok(Ok(self.finish_unvoted_read(outcome, class).await)),
+            Err(failure) => {
+                self.core.report_disagreement(
+                    self.replica,
+                    &request.name,
+                    batch.first_statement(),
+                    &failure,
+                );
+                let error = self.fail(batch, &failure).await;
+                if matches!(failure, OperationError::Deviation(_)) {
+                    Err(ConnectionEnd::Fatal(error))
                 } else {
                     Ok(Err(error))
                 }
@@ -355,58 +382,61 @@ impl Connection {
     }
 
     /// How long a read waits for a vote before it is answered alone.
-    fn alone_after(
+    fn read_wait(
         &self,
-        (request, ticket): (&Request, Ticket),
+        request: &Request,
+        ticket: Ticket,
         batch: &Batch,
-        read: Option<Class>,
+        read: Option<BatchClass>,
         is_first: bool,
     ) -> Duration {
         let (core, transaction) = (&self.core, &self.transaction);
         match read {
             None => core.vote_timeout,
-            Some(class) if transaction.is_follower || class.is_lookup => core.alone_after / 10,
+            Some(class) if transaction.has_left_snapshot || class.is_lookup => core.read_wait / 10,
             _ if transaction.is_isolated && !transaction.is_idle() => core.vote_timeout / 2,
             // A restarted instance should have its cache filled before its next request comes.
             _ if is_first && core.is_rare(batch) => Duration::ZERO,
-            _ if request.ballot().is_probably_alone(ticket) => core.alone_after / 10,
-            _ => core.alone_after,
+            _ if request.ballot().is_probably_alone(ticket) => core.read_wait / 10,
+            _ => core.read_wait,
         }
     }
 
     /// Waits for a vote's outcome. A read that finds no vote in time is answered alone.
     async fn wait(
         &mut self,
-        (request, ticket): (&Arc<Request>, Ticket),
+        request: &Arc<Request>,
+        ticket: Ticket,
         batch: &Arc<Batch>,
-        mut read: Option<Class>,
-    ) -> Result<(Option<Position>, Arc<Outcome>), Trouble> {
-        let (began, core) = (Instant::now(), Arc::clone(&self.core));
-        let (mut failed, deadline) = (None, began + core.vote_timeout);
+        mut read: Option<BatchClass>,
+    ) -> Result<(Option<Position>, Arc<Outcome>), OperationError> {
+        let (start, core) = (Instant::now(), Arc::clone(&self.core));
+        let (mut failed, deadline) = (None, start + core.vote_timeout);
         let is_first = request.ballot().is_first(self.replica) && self.transaction.is_idle();
-        let mut alone_at = began + self.alone_after((request, ticket), batch, read, is_first);
+        let mut read_deadline = start + self.read_wait(request, ticket, batch, read, is_first);
         let may_compare = read.is_none();
         loop {
             let changed = request.changed.notified();
             let (verdict, now) = (self.poll(&mut request.ballot(), ticket, batch), Instant::now());
-            let mut trouble = match verdict {
-                Verdict::Done(position, outcome) => {
+            let mut failure = match verdict {
+                VoteState::Done(position, outcome) => {
                     if is_first && !may_compare && position.is_some() {
                         core.count_read(batch.digest());
                     }
                     return Ok((position, outcome?));
                 }
-                Verdict::Passed(trouble) => Some(trouble),
-                Verdict::Open if now >= deadline => Some(request.ballot().timed_out(ticket)),
-                Verdict::Open if may_compare && now >= began + COMPARE_AFTER => {
-                    request.ballot().stuck(ticket)
+                VoteState::Skipped(failure) => Some(failure),
+                VoteState::Open if now >= deadline => Some(request.ballot().timeout_error(ticket)),
+                VoteState::Open if may_compare && now >= start + COMPARE_AFTER => {
+                    request.ballot().stuck_reason(ticket)
                 }
-                Verdict::Open | Verdict::Running => None,
+                VoteState::Open | VoteState::Running => None,
             };
-            let is_due = trouble.is_some() || now >= alone_at && request.ballot().is_open(ticket);
+            let is_due =
+                failure.is_some() || now >= read_deadline && request.ballot().is_open(ticket);
             if let Some(class) = read.take_if(|_| is_due) {
                 let tick = request.ballot().tick();
-                match self.read_alone(batch, class).await {
+                match self.read_unvoted(batch, class).await {
                     // The others may be about to get the same error, which fails the transaction.
                     Some(outcome)
                         if outcome.failed.is_some() && self.transaction.voted.is_some() =>
@@ -414,60 +444,63 @@ impl Connection {
                         failed = Some(outcome)
                     }
                     Some(outcome) => {
-                        let answer =
-                            |it: &mut Ballot| self.answer(it, ticket, tick, &outcome, class);
-                        if core.change(request, answer) {
+                        let answer = |it: &mut Ballot| {
+                            self.answer_unvoted(it, ticket, tick, &outcome, class)
+                        };
+                        if core.update_ballot(request, answer) {
                             return Ok((None, outcome));
                         }
                     }
                     // Another instance may have borrowed the connection just now.
-                    None if trouble.is_none() => {
-                        let pause = began.elapsed().max(core.alone_after / 10);
-                        (read, alone_at) = (Some(class), Instant::now() + pause);
+                    None if failure.is_none() => {
+                        let pause = start.elapsed().max(core.read_wait / 10);
+                        (read, read_deadline) = (Some(class), Instant::now() + pause);
                     }
                     None => {}
                 }
                 continue;
             }
-            if trouble.is_none() {
-                let next =
-                    [alone_at, began + COMPARE_AFTER, deadline].into_iter().filter(|it| *it > now);
+            if failure.is_none() {
+                let next = [read_deadline, start + COMPARE_AFTER, deadline]
+                    .into_iter()
+                    .filter(|it| *it > now);
                 tokio::select! {
                     () = changed => {}
                     () = sleep_until(next.min().unwrap_or(now + COMPARE_AFTER)) => {}
                     () = self.cancel.requested() => {
-                        core.change(request, |ballot| ballot.cancel(ticket));
-                        trouble = Some(Trouble::Cancelled);
+                        core.update_ballot(request, |ballot| ballot.cancel(ticket));
+                        failure = Some(OperationError::Cancelled);
                     }
                 }
             }
-            if let Some(trouble) = trouble
-                && core.change(request, |it| it.withdraw(ticket))
+            if let Some(failure) = failure
+                && core.update_ballot(request, |it| it.withdraw(ticket))
             {
-                return failed.map(|it| (None, it)).ok_or(trouble);
+                return failed.map(|it| (None, it)).ok_or(failure);
             }
         }
     }
 
     /// Tells how a vote stands, and applies rule 8 of the vote to a read that others asked for.
-    fn poll(&self, ballot: &mut Ballot, ticket: Ticket, batch: &Batch) -> Verdict {
+    fn poll(&self, ballot: &mut Ballot, ticket: Ticket, batch: &Batch) -> VoteState {
         let verdict = ballot.poll(ticket);
         let is_seen = |change: &Batch| self.core.catalog().may_overlap(batch, change);
-        if matches!(verdict, Verdict::Done(..)) && ballot.changes_passed(self.replica).any(is_seen)
+        if matches!(verdict, VoteState::Done(..))
+            && ballot.changes_passed(self.replica).any(is_seen)
         {
-            ballot.discount(self.replica);
+            ballot.disqualify(self.replica);
         }
         verdict
     }
 
     /// Ends a vote with a read that began at `tick`, unless the vote has another answer by now.
-    fn answer(
+    fn answer_unvoted(
         &self,
         ballot: &mut Ballot,
         ticket: Ticket,
         tick: u64,
         outcome: &Arc<Outcome>,
-        class: Class,
+        class: BatchClass,
     ) -> bool {
         let catalog = self.core.catalog();
         let is_seen = |change: &Batch| catalog.may_overlap(&outcome.batch, change);
@@ -483,15 +516,15 @@ impl Connection {
     }
 
     /// Follows a step that ran after a vote.
-    async fn voted(
+    async fn track_voted_step(
         &mut self,
         request: &Arc<Request>,
-        at: Position,
+        position: Position,
         outcome: &Outcome,
-        class: Class,
+        class: BatchClass,
     ) {
         self.release_private().await;
-        self.transaction.follow(request, at, outcome, class);
+        self.transaction.track_step(request, position, outcome, class);
         let is_read = class.changes_no_data();
         let has_state = outcome.state.as_ref().is_some_and(|it| !it.leftovers.is_empty());
         let is_other = self.slot.as_ref().map(|it| it.0) != outcome.slot;
@@ -504,42 +537,47 @@ impl Connection {
     /// Takes no further part in the transaction.
     pub(super) async fn leave_transaction(&mut self) {
         self.release_private().await;
-        if let Some((request, at)) = self.transaction.voted.take() {
-            self.core.change(&request, |ballot| ballot.leave(self.replica, at.transaction));
+        if let Some((request, position)) = self.transaction.voted.take() {
+            self.core
+                .update_ballot(&request, |ballot| ballot.leave(self.replica, position.transaction));
         }
     }
 
     async fn break_transaction(&mut self, batch: &Batch) {
         self.leave_transaction().await;
-        self.transaction.break_at(batch);
+        self.transaction.fail_at(batch);
     }
 
-    async fn fail(&mut self, batch: &Batch, trouble: &Trouble) -> Bytes {
+    async fn fail(&mut self, batch: &Batch, failure: &OperationError) -> Bytes {
         self.break_transaction(batch).await;
-        if matches!(trouble, Trouble::Aborted(_) | Trouble::Database(_)) {
+        if matches!(failure, OperationError::Aborted(_) | OperationError::Database(_)) {
             self.leave_slot().await;
         }
-        let told = |code, message: &str, hint| error("ERROR", code, message, hint);
-        match trouble {
-            Trouble::Differs(reason) => {
+        let error_with = |code, message: &str, hint| error("ERROR", code, message, hint);
+        match failure {
+            OperationError::Deviation(reason) => {
                 let message = format!("the other instances asked for something else: {reason}");
-                error("FATAL", "QU002", &message, AGREE)
+                error("FATAL", "QU002", &message, AGREEMENT_HINT)
             }
-            Trouble::NoAgreement(reason) => {
-                told("QU003", &format!("no f + 1 instances asked for the same: {reason}"), AGREE)
+            OperationError::NoAgreement(reason) => error_with(
+                "QU003",
+                &format!("no f + 1 instances asked for the same: {reason}"),
+                AGREEMENT_HINT,
+            ),
+            OperationError::Aborted(reason) => {
+                error_with("QU004", &format!("the transaction was ended: {reason}"), "")
             }
-            Trouble::Aborted(reason) => {
-                told("QU004", &format!("the transaction was ended: {reason}"), "")
-            }
-            Trouble::Repeated => {
+            OperationError::Repeated => {
                 let message = "an earlier request with this Idempotency-Key changed the database";
-                told("QU006", message, "its changes stand, and this request makes none")
+                error_with("QU006", message, "its changes stand, and this request makes none")
             }
-            Trouble::Database(reason) => {
-                told("08006", &format!("the database: {reason}"), "is it up?")
+            OperationError::Database(reason) => {
+                error_with("08006", &format!("the database: {reason}"), "is it up?")
             }
-            Trouble::Full(reason) => told("54000", reason, ""),
-            Trouble::Cancelled => told("57014", "canceling statement due to user request", ""),
+            OperationError::Limit(reason) => error_with("54000", reason, ""),
+            OperationError::Cancelled => {
+                error_with("57014", "canceling statement due to user request", "")
+            }
         }
     }
 }

@@ -12,23 +12,23 @@ pub(crate) const MECHANISM: &str = "SCRAM-SHA-256";
 
 /// What the gate keeps of a password.
 #[derive(Clone)]
-pub(crate) struct Verifier {
+pub(crate) struct ScramVerifier {
     salt: [u8; 16],
     stored_key: [u8; 32],
     server_key: [u8; 32],
 }
 
 /// An exchange of which the replica's first message came.
-pub(crate) struct Exchange {
-    verifier: Verifier,
+pub(crate) struct ScramExchange {
+    verifier: ScramVerifier,
     /// What both sides sign, up to the replica's last message.
-    said: String,
+    auth_message: String,
     nonce: String,
     /// How the replica's last message has to begin.
     binding: String,
 }
 
-impl Verifier {
+impl ScramVerifier {
     /// For a password.
     pub(crate) fn new(password: &str) -> Result<Self, getrandom::Error> {
         let mut salt = [0; 16];
@@ -41,21 +41,21 @@ impl Verifier {
     }
 
     /// Answers the replica's first message; `None` for one that makes no sense.
-    pub(crate) fn challenge(&self, first: &str) -> Option<(Exchange, String)> {
+    pub(crate) fn challenge(&self, first: &str) -> Option<(ScramExchange, String)> {
         // `n,,n=NAME,r=NONCE`: no channel binding, and the name of the connection's start counts.
-        let bare_at = first.match_indices(',').nth(1)?.0 + 1;
-        let (header, bare) = first.split_at(bare_at);
+        let bare_start = first.match_indices(',').nth(1)?.0 + 1;
+        let (header, bare) = first.split_at(bare_start);
         if !header.starts_with("n,") && !header.starts_with("y,") {
             return None;
         }
-        let theirs = bare.split(',').find_map(|part| part.strip_prefix("r="))?;
-        let mut ours = [0; 18];
-        getrandom::fill(&mut ours).ok()?;
-        let nonce = format!("{theirs}{}", BASE64.encode(ours));
+        let client_nonce = bare.split(',').find_map(|part| part.strip_prefix("r="))?;
+        let mut server_nonce = [0; 18];
+        getrandom::fill(&mut server_nonce).ok()?;
+        let nonce = format!("{client_nonce}{}", BASE64.encode(server_nonce));
         let answer = format!("r={nonce},s={},i={ITERATIONS}", BASE64.encode(self.salt));
-        let exchange = Exchange {
+        let exchange = ScramExchange {
             verifier: self.clone(),
-            said: format!("{bare},{answer}"),
+            auth_message: format!("{bare},{answer}"),
             binding: format!("c={}", BASE64.encode(header)),
             nonce,
         };
@@ -63,7 +63,7 @@ impl Verifier {
     }
 }
 
-impl Exchange {
+impl ScramExchange {
     /// Checks the replica's last message; gives the gate's, by which it shows who it is itself.
     pub(crate) fn finish(self, last: &str) -> Option<String> {
         let (unproven, proof) = last.rsplit_once(",p=")?;
@@ -71,13 +71,13 @@ impl Exchange {
         let mut parts = unproven.split(',');
         let is_bound = parts.next() == Some(self.binding.as_str());
         let is_ours = parts.next().and_then(|it| it.strip_prefix("r=")) == Some(&self.nonce);
-        let said = format!("{},{unproven}", self.said);
-        let signature = mac(&self.verifier.stored_key, said.as_bytes());
+        let auth_message = format!("{},{unproven}", self.auth_message);
+        let signature = mac(&self.verifier.stored_key, auth_message.as_bytes());
         let client_key: Vec<u8> = proof.iter().zip(signature).map(|(a, b)| a ^ b).collect();
         if !is_bound || !is_ours || hash(&client_key) != self.verifier.stored_key {
             return None;
         }
-        let signature = mac(&self.verifier.server_key, said.as_bytes());
+        let signature = mac(&self.verifier.server_key, auth_message.as_bytes());
         Some(format!("v={}", BASE64.encode(signature)))
     }
 }
@@ -97,7 +97,7 @@ mod tests {
     use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
 
     fn exchange(password: &str) -> Option<bool> {
-        let verifier = Verifier::new("right").unwrap();
+        let verifier = ScramVerifier::new("right").unwrap();
         let mut client = ScramSha256::new(password.as_bytes(), ChannelBinding::unsupported());
         let first = String::from_utf8(client.message().to_vec()).unwrap();
         let (exchange, answer) = verifier.challenge(&first)?;
@@ -108,14 +108,14 @@ mod tests {
     }
 
     #[test]
-    fn who_knows_the_password_gets_in_and_knows_the_gate() {
+    fn the_right_password_authenticates_both_sides() {
         assert_eq!(exchange("right"), Some(true));
         assert_eq!(exchange("wrong"), None);
     }
 
     #[test]
-    fn messages_that_make_no_sense_are_refused() {
-        let verifier = Verifier::new("right").unwrap();
+    fn malformed_messages_are_refused() {
+        let verifier = ScramVerifier::new("right").unwrap();
         for first in ["", "n,,", "p=tls-unique,,n=,r=abc", "n,,n=a"] {
             assert!(verifier.challenge(first).is_none(), "{first}");
         }

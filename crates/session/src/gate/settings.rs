@@ -3,7 +3,7 @@
 //! It takes f + 1 instances to keep another out, so a Byzantine one gains nothing by coming first.
 //! What passes here is still compared in each vote.
 
-use super::operation::{SHOWN_MAX, short};
+use super::operation::{DISPLAY_CHARS_MAX, truncate_chars};
 use quorate_types::{Committee, ReplicaId, Tally};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,15 +16,15 @@ use tokio::time::sleep;
 pub(crate) const APPLICATION: &str = "application_name";
 
 /// Values by the names of their settings, in lower case.
-pub(crate) type Values = BTreeMap<String, String>;
+pub(crate) type SettingValues = BTreeMap<String, String>;
 
 /// How a driver's connection differs from a new one of the gate's login.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Settings {
     /// What it connected with, to which `RESET` goes back.
-    pub(crate) startup: Values,
+    pub(crate) startup: SettingValues,
     /// What it has set since, as PostgreSQL reports it.
-    pub(crate) values: Values,
+    pub(crate) values: SettingValues,
     /// The custom settings that it has ever set. PostgreSQL never forgets their names.
     pub(crate) defined: BTreeSet<String>,
 }
@@ -32,7 +32,7 @@ pub(crate) struct Settings {
 impl Settings {
     /// The names and values that a vote covers.
     pub(crate) fn voted(&self) -> impl Iterator<Item = &str> {
-        fn pairs(values: &Values) -> impl Iterator<Item = &str> {
+        fn pairs(values: &SettingValues) -> impl Iterator<Item = &str> {
             let voted = values.iter().filter(|it| it.0 != APPLICATION);
             voted.flat_map(|(name, value)| [name.as_str(), value])
         }
@@ -48,20 +48,20 @@ impl Settings {
 
     /// The first setting that another instance has differently, in a few words.
     pub(crate) fn difference(&self, other: &Self) -> Option<String> {
-        let kept = " (a setting stays with the driver's connection, also for later requests)";
-        let set = || Some(difference(&self.values, &other.values)? + kept);
+        let note = " (a setting stays with the driver's connection, also for later requests)";
+        let set = || Some(difference(&self.values, &other.values)? + note);
         difference(&self.startup, &other.startup).or_else(set)
     }
 }
 
-fn difference(agreed: &Values, own: &Values) -> Option<String> {
+fn difference(agreed: &SettingValues, own: &SettingValues) -> Option<String> {
     let mut names = own.keys().chain(agreed.keys()).filter(|it| *it != APPLICATION);
     let name = names.find(|it| own.get(*it) != agreed.get(*it))?;
-    let shown = |values: &Values| match values.get(name) {
-        Some(value) => format!("`{}`", short(value, SHOWN_MAX)),
+    let display = |values: &SettingValues| match values.get(name) {
+        Some(value) => format!("`{}`", truncate_chars(value, DISPLAY_CHARS_MAX)),
         None => "the default".to_owned(),
     };
-    Some(format!("the setting {name} is {}, elsewhere {}", shown(own), shown(agreed)))
+    Some(format!("the setting {name} is {}, elsewhere {}", display(own), display(agreed)))
 }
 
 /// How often, and how long each time, a replica waits for others to connect as it does.
@@ -70,25 +70,25 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// A connection's settings at its start. They count as long as the connection holds them.
 #[derive(Debug)]
-pub(super) struct Defaults {
-    by: ReplicaId,
-    settings: Values,
+pub(super) struct StartupSettings {
+    replica: ReplicaId,
+    settings: SettingValues,
 }
 
 /// The connections that are open.
 #[derive(Debug, Default)]
-pub(super) struct Connected(Mutex<Vec<Weak<Defaults>>>);
+pub(super) struct OpenConnections(Mutex<Vec<Weak<StartupSettings>>>);
 
-impl Connected {
+impl OpenConnections {
     /// Counts a connection in, or says which of its settings differs.
     pub(super) async fn admit(
         &self,
         committee: Committee,
-        by: ReplicaId,
-        mut settings: Values,
-    ) -> Result<Arc<Defaults>, String> {
+        replica: ReplicaId,
+        mut settings: SettingValues,
+    ) -> Result<Arc<StartupSettings>, String> {
         settings.remove(APPLICATION);
-        let own = Arc::new(Defaults { by, settings });
+        let own = Arc::new(StartupSettings { replica, settings });
         self.open().push(Arc::downgrade(&own));
         for _ in 0..TRIES_MAX {
             if self.difference(committee, &own).is_none() {
@@ -99,21 +99,21 @@ impl Connected {
         self.difference(committee, &own).map_or(Ok(own), Err)
     }
 
-    fn open(&self) -> MutexGuard<'_, Vec<Weak<Defaults>>> {
+    fn open(&self) -> MutexGuard<'_, Vec<Weak<StartupSettings>>> {
         let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         open.retain(|it| it.strong_count() > 0);
         open
     }
 
-    fn difference(&self, committee: Committee, own: &Defaults) -> Option<String> {
+    fn difference(&self, committee: Committee, own: &StartupSettings) -> Option<String> {
         let open: Vec<_> = self.open().iter().filter_map(Weak::upgrade).collect();
         let mut holders = std::collections::BTreeMap::new();
         for it in &open {
-            holders.entry(&it.settings).or_insert_with(|| Tally::new(committee)).add(it.by);
+            holders.entry(&it.settings).or_insert_with(|| Tally::new(committee)).add(it.replica);
         }
         holders.retain(|_, tally| tally.has_one_correct());
         // A replica that agrees with the others in one pool may be the first to open a second.
-        if holders.values().any(|tally| tally.contains(own.by)) {
+        if holders.values().any(|tally| tally.contains(own.replica)) {
             return None;
         }
         difference(holders.keys().next()?, &own.settings)

@@ -5,7 +5,7 @@
 //! proves who asked, also to somebody who does not trust the gate.
 
 use super::{
-    operation::{COPY_DATA, Logged, shown, shown_data},
+    operation::{COPY_DATA, LoggedStatement, display_copy_data, display_values},
     sql::Script,
     vote::Vote,
     wire::Value,
@@ -30,16 +30,17 @@ const CHUNK_BYTES: usize = 1 << 20;
 const WAITING_MAX: usize = 32;
 
 /// What an instance signs.
-pub(crate) fn digest(request: &str, nonce: &str, (sql, values): &Logged) -> Digest {
+pub(crate) fn vote_digest(request: &str, nonce: &str, statement: &LoggedStatement) -> Digest {
+    let (sql, values) = statement;
     let text = json!(["quorate-vote/1", request, nonce, sql, values]).to_string();
     Digest(Sha256::digest(text).into())
 }
 
 /// Cuts `COPY` data into pieces of one length.
 #[derive(Debug, Default)]
-pub(crate) struct Chunks(BytesMut);
+pub(crate) struct CopyChunks(BytesMut);
 
-impl Chunks {
+impl CopyChunks {
     pub(crate) fn add(&mut self, data: &[u8]) {
         self.0.extend_from_slice(data);
     }
@@ -55,17 +56,22 @@ impl Chunks {
 
 /// What an instance sent in one batch, with its signatures.
 #[derive(Debug)]
-pub(super) struct Claims {
+pub(super) struct SignedStatements {
     key: Option<PublicKey>,
     signatures: VecDeque<Bytes>,
-    claims: Vec<(String, Logged, Option<Bytes>)>,
-    pub(super) chunks: Chunks,
+    statements: Vec<(String, LoggedStatement, Option<Bytes>)>,
+    pub(super) chunks: CopyChunks,
 }
 
-impl Claims {
+impl SignedStatements {
     /// Without a key nothing has to be signed.
     pub(super) fn new(key: Option<PublicKey>) -> Self {
-        Self { key, signatures: VecDeque::new(), claims: Vec::new(), chunks: Chunks::default() }
+        Self {
+            key,
+            signatures: VecDeque::new(),
+            statements: Vec::new(),
+            chunks: CopyChunks::default(),
+        }
     }
 
     pub(super) fn add_signature(&mut self, signature: Bytes) {
@@ -85,44 +91,48 @@ impl Claims {
         // Earlier signatures belong to messages that were skipped.
         let signature = std::mem::take(&mut self.signatures).pop_back();
         if self.key.is_some() {
-            let logged = (sql.to_owned(), shown(types, values));
-            self.claims.push((request.clone().unwrap_or_default(), logged, signature));
+            let logged = (sql.to_owned(), display_values(types, values));
+            self.statements.push((request.clone().unwrap_or_default(), logged, signature));
         }
     }
 
     pub(super) fn add_data(&mut self, request: &Option<String>, data: &Bytes) {
         if self.key.is_some() {
             let (logged, signature) =
-                ((COPY_DATA.to_owned(), shown_data(data)), self.signatures.pop_front());
-            self.claims.push((request.clone().unwrap_or_default(), logged, signature));
+                ((COPY_DATA.to_owned(), display_copy_data(data)), self.signatures.pop_front());
+            self.statements.push((request.clone().unwrap_or_default(), logged, signature));
         }
     }
 
     pub(super) fn clear(&mut self) {
-        self.claims.clear();
+        self.statements.clear();
     }
 
     /// The signatures for the audit log.
     pub(super) fn check(&self) -> Result<Option<Json>, &'static str> {
         let Some(key) = &self.key else { return Ok(None) };
-        let check = |(request, logged, signed): &(String, Logged, Option<Bytes>)| {
+        let check = |(request, logged, signed): &(String, LoggedStatement, Option<Bytes>)| {
             let signed = signed.as_ref().and_then(|it| it.split_at_checked(NONCE_BYTES));
             let (nonce, signature) = signed.ok_or("this gate takes only signed votes")?;
             let (nonce, signature) = (hex(nonce), hex(signature));
-            match key.check_signature(&signature, &digest(request, &nonce, logged)) {
+            match key.check_signature(&signature, &vote_digest(request, &nonce, logged)) {
                 true => Ok(json!({
                     "nonce": nonce, "signature": signature, "session": request, "sql": logged.0,
                 })),
                 false => Err("the vote's signature is not valid for this instance's key"),
             }
         };
-        self.claims.iter().map(check).collect::<Result<Json, _>>().map(Some)
+        self.statements.iter().map(check).collect::<Result<Json, _>>().map(Some)
     }
 }
 
 /// The voters' signatures. A request and a text are left out where the line has the same.
-pub(super) fn log_signatures(request: &str, logged: &[Logged], votes: &[Vote]) -> Option<Json> {
-    let mut all = Map::new();
+pub(super) fn log_signatures(
+    request: &str,
+    logged: &[LoggedStatement],
+    votes: &[Vote],
+) -> Option<Json> {
+    let mut by_voter = Map::new();
     for vote in votes {
         let mut signatures = vote.signatures.clone()?;
         for (signed, (sql, _)) in signatures.as_array_mut()?.iter_mut().zip(logged) {
@@ -131,9 +141,9 @@ pub(super) fn log_signatures(request: &str, logged: &[Logged], votes: &[Vote]) -
             };
             signed.as_object_mut()?.retain(|name, value| !is_same(name, value));
         }
-        all.insert(vote.by.0.to_string(), signatures);
+        by_voter.insert(vote.replica.0.to_string(), signatures);
     }
-    Some(all.into())
+    Some(by_voter.into())
 }
 
 /// Checks that f + 1 instances signed the statements of a line, and gives their nonces.
@@ -150,16 +160,18 @@ pub(super) fn check_line(line: &Map<String, Json>, keys: &[PublicKey]) -> Option
         if signatures.is_empty() && statements.len() == 1 && first["sql"] == "" {
             continue;
         }
-        for (at, statement) in statements.iter().enumerate() {
-            let (signed, sql) = (signatures.get(at)?, statement["sql"].as_str()?);
-            let (own, nonce) = (signed["sql"].as_str().unwrap_or(sql), signed["nonce"].as_str()?);
+        for (index, statement) in statements.iter().enumerate() {
+            let (signed, sql) = (signatures.get(index)?, statement["sql"].as_str()?);
+            let (signed_sql, nonce) =
+                (signed["sql"].as_str().unwrap_or(sql), signed["nonce"].as_str()?);
             // A driver may name another request while its transaction is open.
             let request =
                 signed["session"].as_str().filter(|_| line.get("operation") != Some(&json!(0)));
             let logged =
-                (own.to_owned(), serde_json::from_value(statement["values"].clone()).ok()?);
-            let digest = digest(request.unwrap_or(session), nonce, &logged);
-            let is_same = own == sql || Script::read(own).shape() == Script::read(sql).shape();
+                (signed_sql.to_owned(), serde_json::from_value(statement["values"].clone()).ok()?);
+            let digest = vote_digest(request.unwrap_or(session), nonce, &logged);
+            let is_same = signed_sql == sql
+                || Script::parse(signed_sql).shape() == Script::parse(sql).shape();
             (is_same && key.check_signature(signed["signature"].as_str()?, &digest))
                 .then_some(())?;
             nonces.push(format!("{voter} {nonce}"));

@@ -10,7 +10,7 @@
 //!
 //! [`Leftovers`]: super::state::Leftovers
 
-use super::{commit::Audit, core::locked, pool::Taken};
+use super::{commit::AuditState, core::lock, pool::PooledConnection};
 use quorate_types::{Committee, ReplicaId, Tally};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,13 +23,13 @@ use std::{
 use tokio::sync::Notify;
 
 /// How long a slot that may have a `lastval()` is safe from other requests.
-const GRACE: Duration = Duration::from_millis(100);
+const RECLAIM_GRACE: Duration = Duration::from_millis(100);
 
 /// A connection that a request owns.
 pub(crate) struct Slot {
     pub(crate) id: u64,
-    pub(crate) taken: Taken,
-    pub(crate) audit: Audit,
+    pub(crate) pooled: PooledConnection,
+    pub(crate) audit: AuditState,
     /// The custom settings to ask for, if the transaction may have changed the connection's state.
     pub(crate) custom: Option<BTreeSet<String>>,
     pub(crate) has_leftovers: bool,
@@ -63,18 +63,18 @@ impl Slots {
         Self { committee, next: 0.into(), entries: Mutex::default(), changed: Notify::new() }
     }
 
-    pub(crate) fn add(&self, taken: Taken) -> Slot {
+    pub(crate) fn add(&self, pooled: PooledConnection) -> Slot {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let [left, barred] = std::array::from_fn(|_| Tally::new(self.committee));
-        let process = taken.upstream.cancel_key.number;
+        let process = pooled.upstream.cancel_key.process_id;
         let entry =
             Entry { slot: None, process, since: Instant::now(), left, borrower: None, barred };
-        locked(&self.entries).insert(id, entry);
+        lock(&self.entries).insert(id, entry);
         let (audit, custom, has_leftovers, has_unknown_setting, has_changed, has_portal) =
             Default::default();
         Slot {
             id,
-            taken,
+            pooled,
             audit,
             custom,
             has_leftovers,
@@ -89,7 +89,7 @@ impl Slots {
         loop {
             let changed = self.changed.notified();
             {
-                let mut entries = locked(&self.entries);
+                let mut entries = lock(&self.entries);
                 let entry = entries.get_mut(&id)?;
                 if let Some(slot) = entry.slot.take() {
                     entry.since = Instant::now();
@@ -105,23 +105,23 @@ impl Slots {
 
     /// The server process of a slot.
     pub(crate) fn process(&self, id: u64) -> Option<i32> {
-        Some(locked(&self.entries).get(&id)?.process)
+        Some(lock(&self.entries).get(&id)?.process)
     }
 
     /// Lends a slot that nobody uses to one instance.
-    pub(crate) fn borrow(&self, id: u64, by: ReplicaId) -> Option<Slot> {
-        let mut entries = locked(&self.entries);
-        let entry = entries.get_mut(&id).filter(|it| !it.barred.contains(by))?;
+    pub(crate) fn borrow(&self, id: u64, replica: ReplicaId) -> Option<Slot> {
+        let mut entries = lock(&self.entries);
+        let entry = entries.get_mut(&id).filter(|it| !it.barred.contains(replica))?;
         let slot = entry.slot.take()?;
-        entry.borrower = Some(by);
+        entry.borrower = Some(replica);
         Some(slot)
     }
 
     /// Waits until a voted operation needs a borrowed slot.
-    pub(crate) async fn wanted(&self, id: u64, by: ReplicaId) {
+    pub(crate) async fn wait_until_wanted(&self, id: u64, replica: ReplicaId) {
         loop {
             let changed = self.changed.notified();
-            if locked(&self.entries).get(&id).is_none_or(|it| it.barred.contains(by)) {
+            if lock(&self.entries).get(&id).is_none_or(|it| it.barred.contains(replica)) {
                 return;
             }
             changed.await;
@@ -131,7 +131,7 @@ impl Slots {
     /// Puts a slot back, unless its request has given it up.
     pub(crate) async fn park(&self, slot: Slot) {
         let id = slot.id;
-        if let Some(entry) = locked(&self.entries).get_mut(&id) {
+        if let Some(entry) = lock(&self.entries).get_mut(&id) {
             if entry.borrower.take().is_none() {
                 entry.since = Instant::now();
             }
@@ -143,46 +143,46 @@ impl Slots {
 
     /// Forgets a slot that its user closes or releases.
     pub(crate) fn remove(&self, id: u64) {
-        locked(&self.entries).remove(&id);
+        lock(&self.entries).remove(&id);
         self.changed.notify_waiters();
     }
 
     /// An instance's connection no longer uses a slot.
-    pub(crate) async fn leave(&self, id: u64, by: ReplicaId) {
-        if let Some(entry) = locked(&self.entries).get_mut(&id) {
-            entry.left.add(by);
+    pub(crate) async fn leave(&self, id: u64, replica: ReplicaId) {
+        if let Some(entry) = lock(&self.entries).get_mut(&id) {
+            entry.left.add(replica);
         }
         self.release_if_left(id).await;
     }
 
     async fn release_if_left(&self, id: u64) {
-        let slot = locked(&self.entries).get_mut(&id).and_then(|entry| {
+        let slot = lock(&self.entries).get_mut(&id).and_then(|entry| {
             let has_left = entry.left.has_one_correct();
-            entry.slot.take_if(|slot| has_left && slot.taken.upstream.is_idle())
+            entry.slot.take_if(|slot| has_left && slot.pooled.upstream.is_idle())
         });
         if let Some(slot) = slot {
             self.remove(id);
-            slot.taken.release().await;
+            slot.pooled.release().await;
         }
     }
 
     /// Gives up the slot that its request will miss least.
-    pub(crate) fn reclaim(&self) -> Option<Taken> {
-        let mut entries = locked(&self.entries);
+    pub(crate) fn reclaim(&self) -> Option<PooledConnection> {
+        let mut entries = lock(&self.entries);
         let spare = entries.iter().filter_map(|(id, entry)| {
             let slot = entry.slot.as_ref()?;
-            let is_spare = slot.taken.upstream.is_idle()
+            let is_spare = slot.pooled.upstream.is_idle()
                 && !slot.has_leftovers
-                && (!slot.has_changed || entry.since.elapsed() > GRACE);
+                && (!slot.has_changed || entry.since.elapsed() > RECLAIM_GRACE);
             is_spare.then_some((entry.since, *id))
         });
         let id = spare.min()?.1;
-        Some(entries.remove(&id)?.slot?.taken)
+        Some(entries.remove(&id)?.slot?.pooled)
     }
 
     /// Takes out the slots that were not used for this long.
     pub(crate) fn expired(&self, idle_timeout: Duration) -> Vec<Slot> {
-        let mut entries = locked(&self.entries);
+        let mut entries = lock(&self.entries);
         let is_old = |it: &Entry| it.slot.is_some() && it.since.elapsed() > idle_timeout;
         let old: Vec<u64> = entries.iter().filter(|it| is_old(it.1)).map(|it| *it.0).collect();
         old.iter().filter_map(|id| entries.remove(id)?.slot).collect()

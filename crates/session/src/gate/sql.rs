@@ -2,10 +2,10 @@
 //!
 //! This is a strict list of forms, not a parser. It chooses where a text runs, and finds the names
 //! that differ between instances. It never decides what a statement does: whatever is not on the
-//! list is [`Form::Other`], and runs as it was sent once f + 1 instances voted for it.
+//! list is [`StatementForm::Other`], and runs as it was sent once f + 1 instances voted for it.
 
 use super::{
-    lexer::{Kind, Token, is_in_word, tokens, without_tags},
+    lexer::{Token, TokenKind, is_in_word, tokenize, without_dollar_tags},
     wire::Value,
 };
 use std::{collections::BTreeSet, ops::Range};
@@ -14,7 +14,7 @@ use std::{collections::BTreeSet, ops::Range};
 pub(crate) const SESSION: &str = "quorate.session";
 
 /// How a comment names the request: directly, or by the trace id that tracing libraries write.
-const MARKS: [(&str, char); 2] = [("quorate.session='", '\''), ("traceparent='00-", '-')];
+const COMMENT_MARKERS: [(&str, char); 2] = [("quorate.session='", '\''), ("traceparent='00-", '-')];
 
 /// Why a `LISTEN` in code is refused.
 pub(crate) const HIDDEN_LISTEN: &str = "LISTEN inside a function or DO: send it as a statement";
@@ -27,7 +27,7 @@ const CUSTOM_MAX: usize = 100;
 
 /// The form of a statement.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Form {
+pub(crate) enum StatementForm {
     Begin,
     Commit,
     Rollback,
@@ -45,7 +45,7 @@ pub(crate) enum Form {
     Copy,
     Other,
     /// It may hold any statements.
-    Unsure,
+    Ambiguous,
 }
 
 /// What the gate has to follow once PostgreSQL has completed a statement.
@@ -66,22 +66,24 @@ pub(crate) enum Effect {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Statement {
-    pub(crate) form: Form,
+    pub(crate) form: StatementForm,
     pub(crate) effect: Effect,
 }
 
 impl Statement {
     /// Whether PostgreSQL may execute it in a failed transaction.
     pub(crate) fn may_end_failure(&self) -> bool {
-        matches!(self.form, Form::Commit | Form::Rollback | Form::Unsure)
-            || self.form == Form::Savepoint
-                && !matches!(self.effect, Effect::Savepoint(_) | Effect::Release(_))
+        matches!(
+            self.form,
+            StatementForm::Commit | StatementForm::Rollback | StatementForm::Ambiguous
+        ) || self.form == StatementForm::Savepoint
+            && !matches!(self.effect, Effect::Savepoint(_) | Effect::Release(_))
     }
 }
 
 /// What a name names. Cursors and portals share their names.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) enum Space {
+pub(crate) enum Namespace {
     Savepoint,
     Portal,
     Statement,
@@ -89,14 +91,14 @@ pub(crate) enum Space {
 
 /// A name that each instance chooses for itself.
 #[derive(Clone, Debug)]
-pub(crate) struct Name {
-    pub(crate) space: Space,
+pub(crate) struct LocalName {
+    pub(crate) space: Namespace,
     pub(crate) name: String,
-    pub(crate) at: Range<usize>,
+    pub(crate) span: Range<usize>,
     /// Whether the statement creates it.
     pub(crate) is_new: bool,
     /// Whether it outlives its transaction.
-    pub(crate) lasts: bool,
+    pub(crate) outlives_transaction: bool,
 }
 
 /// An argument of `set_config`.
@@ -114,7 +116,7 @@ pub(crate) struct Script {
     /// The text without the comments, blanks and semicolons around it.
     pub(crate) core: Range<usize>,
     pub(crate) statements: Vec<Statement>,
-    pub(crate) names: Vec<Name>,
+    pub(crate) names: Vec<LocalName>,
     /// All keywords and names.
     pub(crate) words: BTreeSet<String>,
     /// The names before a parenthesis.
@@ -132,38 +134,41 @@ pub(crate) struct Script {
     /// Whether it sets the modes of a transaction.
     pub(crate) sets_modes: bool,
     /// Whether it does nothing but name the request.
-    pub(crate) only_names: bool,
+    pub(crate) only_names_request: bool,
     /// Why the gate does not run it.
     pub(crate) refused: Option<&'static str>,
-    marked: Option<String>,
+    comment_request: Option<String>,
     /// The settings that it names, with their values where those are plain.
     settings: Vec<(Argument, Option<Argument>)>,
 }
 
 impl Script {
-    pub(crate) fn read(text: &str) -> Self {
+    pub(crate) fn parse(text: &str) -> Self {
         let (comments, code): (Vec<_>, Vec<_>) =
-            tokens(text).into_iter().partition(|it| it.kind == Kind::Comment);
+            tokenize(text).into_iter().partition(|it| it.kind == TokenKind::Comment);
         let mut script = Self { text: text.to_owned(), ..Self::default() };
-        script.marked = comments.iter().find_map(|it| marked(&text[it.from..it.to]));
-        let mut inner = code.iter().filter(|it| it.kind != Kind::Mark(b';'));
+        script.comment_request =
+            comments.iter().find_map(|it| request_in_comment(&text[it.start..it.end]));
+        let mut inner = code.iter().filter(|it| it.kind != TokenKind::Symbol(b';'));
         if let Some(first) = inner.next() {
-            script.core = first.from..inner.next_back().unwrap_or(first).to;
+            script.core = first.start..inner.next_back().unwrap_or(first).end;
         }
-        let all = Reader { text, tokens: &code };
+        let all = TokenReader { text, tokens: &code };
         all.collect_words(&mut script);
         // The body of a function or of a rule holds semicolons that end no statement.
         let nests = script.has(&["create"]) && script.has(&["atomic", "rule"]);
-        if nests || code.last().is_some_and(|it| it.kind == Kind::Unsure) {
-            all.read_unsure(&mut script);
+        if nests || code.last().is_some_and(|it| it.kind == TokenKind::Ambiguous) {
+            all.read_ambiguous(&mut script);
         } else {
-            for tokens in code.split(|it| it.kind == Kind::Mark(b';')).filter(|it| !it.is_empty()) {
-                let statement = Reader { text, tokens }.statement(&mut script);
+            for tokens in
+                code.split(|it| it.kind == TokenKind::Symbol(b';')).filter(|it| !it.is_empty())
+            {
+                let statement = TokenReader { text, tokens }.statement(&mut script);
                 script.statements.push(statement);
             }
         }
         script.sets_unknown |= script.has_code() && computes_setting(text);
-        script.only_names &= script.statements.len() == 1;
+        script.only_names_request &= script.statements.len() == 1;
         if script.calls.contains("pg_listening_channels") {
             script.refused = Some("pg_listening_channels(): another connection listens for yours");
         }
@@ -177,19 +182,20 @@ impl Script {
         words.iter().any(|word| self.words.contains(*word))
     }
 
-    pub(crate) fn has_form(&self, forms: &[Form]) -> bool {
+    pub(crate) fn has_form(&self, forms: &[StatementForm]) -> bool {
         self.statements.iter().any(|it| forms.contains(&it.form))
     }
 
     /// Whether it may hold statements that the gate does not see.
     pub(crate) fn has_code(&self) -> bool {
-        self.has(&["do"]) && self.has_form(&[Form::Other]) || self.has_form(&[Form::Unsure])
+        self.has(&["do"]) && self.has_form(&[StatementForm::Other])
+            || self.has_form(&[StatementForm::Ambiguous])
     }
 
     /// Whether it may read a table.
     pub(crate) fn reads_tables(&self) -> bool {
-        self.has_form(&[Form::Cursor])
-            || self.has_form(&[Form::Query]) && self.has(&["from", "table"])
+        self.has_form(&[StatementForm::Cursor])
+            || self.has_form(&[StatementForm::Query]) && self.has(&["from", "table"])
     }
 
     /// The request that it names; an empty name means none.
@@ -197,13 +203,13 @@ impl Script {
         let is_ours =
             |name: &Argument| name.text(values).is_some_and(|it| it.eq_ignore_ascii_case(SESSION));
         let set = self.settings.iter().rev().find(|it| is_ours(&it.0));
-        set.and_then(|it| it.1.as_ref()?.text(values)).or_else(|| self.marked.clone())
+        set.and_then(|it| it.1.as_ref()?.text(values)).or_else(|| self.comment_request.clone())
     }
 
     /// Whether it does nothing but name the request, with these values.
-    pub(crate) fn is_naming(&self, values: &[Value]) -> bool {
+    pub(crate) fn only_names_the_request(&self, values: &[Value]) -> bool {
         let name = self.settings.first().and_then(|it| it.0.text(values));
-        self.only_names && name.is_some_and(|it| it.eq_ignore_ascii_case(SESSION))
+        self.only_names_request && name.is_some_and(|it| it.eq_ignore_ascii_case(SESSION))
     }
 
     /// The custom settings that it may change. PostgreSQL lists these nowhere.
@@ -219,13 +225,13 @@ impl Script {
 
     /// The text without what may differ between instances.
     pub(crate) fn shape(&self) -> String {
-        let (mut shape, mut at) = (String::new(), self.core.start);
+        let (mut shape, mut index) = (String::new(), self.core.start);
         for name in &self.names {
-            shape.push_str(&without_tags(&self.text[at..name.at.start]));
+            shape.push_str(&without_dollar_tags(&self.text[index..name.span.start]));
             shape.push('\0');
-            at = name.at.end;
+            index = name.span.end;
         }
-        shape + &without_tags(&self.text[at..self.core.end])
+        shape + &without_dollar_tags(&self.text[index..self.core.end])
     }
 }
 
@@ -233,8 +239,8 @@ impl Argument {
     fn text(&self, values: &[Value]) -> Option<String> {
         match self {
             Self::Text(text) => Some(text.clone()),
-            Self::Bound(at) => {
-                let bytes = values.get(*at)?.bytes.as_deref().unwrap_or_default();
+            Self::Bound(index) => {
+                let bytes = values.get(*index)?.bytes.as_deref().unwrap_or_default();
                 Some(String::from_utf8_lossy(bytes).into_owned())
             }
         }
@@ -257,63 +263,65 @@ fn computes_setting(code: &str) -> bool {
 fn listens(code: &str) -> bool {
     let code = code.to_ascii_lowercase();
     let starts = [";", "begin", "then", "else", "loop", "execute '"];
-    let mut before = code.match_indices("listen ").map(|(at, _)| code[..at].trim_end());
+    let mut before = code.match_indices("listen ").map(|(index, _)| code[..index].trim_end());
     before.any(|text| starts.iter().any(|it| text.ends_with(it)))
 }
 
-fn marked(comment: &str) -> Option<String> {
+fn request_in_comment(comment: &str) -> Option<String> {
     let find = |(mark, end): &(&str, char)| comment.split_once(mark)?.1.split(*end).next();
-    MARKS.iter().find_map(find).map(str::to_owned)
+    COMMENT_MARKERS.iter().find_map(find).map(str::to_owned)
 }
 
 /// A name as PostgreSQL keeps it.
-pub(crate) fn truncated(name: &str) -> &str {
-    let end = (0..=NAME_BYTES_MAX).rev().find(|&at| name.is_char_boundary(at));
+pub(crate) fn truncate_name(name: &str) -> &str {
+    let end = (0..=NAME_BYTES_MAX).rev().find(|&index| name.is_char_boundary(index));
     &name[..end.unwrap_or(0)]
 }
 
 /// Tokens without comments.
-struct Reader<'a> {
+struct TokenReader<'a> {
     text: &'a str,
     tokens: &'a [Token],
 }
 
-impl Reader<'_> {
-    fn kind(&self, at: usize) -> Option<Kind> {
-        self.tokens.get(at).map(|it| it.kind)
+impl TokenReader<'_> {
+    fn kind(&self, index: usize) -> Option<TokenKind> {
+        self.tokens.get(index).map(|it| it.kind)
     }
 
-    fn at(&self, at: usize) -> &str {
-        self.tokens.get(at).map_or("", |it| &self.text[it.from..it.to])
+    fn text_at(&self, text_at: usize) -> &str {
+        self.tokens.get(text_at).map_or("", |it| &self.text[it.start..it.end])
     }
 
     /// Whether this keyword or mark is at a position.
-    fn is(&self, at: usize, word: &str) -> bool {
-        self.at(at).eq_ignore_ascii_case(word)
+    fn is(&self, index: usize, word: &str) -> bool {
+        self.text_at(index).eq_ignore_ascii_case(word)
     }
 
     fn find(&self, word: &str) -> Option<usize> {
-        (0..self.tokens.len()).find(|&at| self.is(at, word))
+        (0..self.tokens.len()).find(|&index| self.is(index, word))
     }
 
     fn has(&self, words: &[&str]) -> bool {
         words.iter().any(|word| self.find(word).is_some())
     }
 
-    fn name(&self, at: usize) -> Option<String> {
-        let text = self.at(at);
-        let name = match self.kind(at)? {
-            Kind::Word => text.to_ascii_lowercase(),
-            Kind::Name if text.len() > 2 => text[1..text.len() - 1].replace("\"\"", "\""),
+    fn name(&self, index: usize) -> Option<String> {
+        let text = self.text_at(index);
+        let name = match self.kind(index)? {
+            TokenKind::Word => text.to_ascii_lowercase(),
+            TokenKind::QuotedName if text.len() > 2 => {
+                text[1..text.len() - 1].replace("\"\"", "\"")
+            }
             _ => return None,
         };
-        Some(truncated(&name).to_owned())
+        Some(truncate_name(&name).to_owned())
     }
 
     /// A parameter, or a string that means what it shows.
-    fn argument(&self, at: usize) -> Option<Argument> {
-        let text = self.at(at);
-        if self.kind(at)? == Kind::Parameter {
+    fn argument(&self, index: usize) -> Option<Argument> {
+        let text = self.text_at(index);
+        if self.kind(index)? == TokenKind::Parameter {
             return Some(Argument::Bound(text[1..].parse::<usize>().ok()?.checked_sub(1)?));
         }
         let inner = text.strip_prefix('\'')?.strip_suffix('\'')?;
@@ -321,30 +329,31 @@ impl Reader<'_> {
     }
 
     fn collect_words(&self, script: &mut Script) {
-        for at in 0..self.tokens.len() {
-            if let Some(Kind::Mark(mark)) = self.kind(at)
+        for index in 0..self.tokens.len() {
+            if let Some(TokenKind::Symbol(mark)) = self.kind(index)
                 && !b"(),;.[]".contains(&mark)
             {
                 script.operators.push(char::from(mark));
             }
-            let Some(name) = self.name(at) else { continue };
-            if self.is(at + 1, "(") {
+            let Some(name) = self.name(index) else { continue };
+            if self.is(index + 1, "(") {
                 script.calls.insert(name.clone());
-            } else if at > 0 && self.is(at - 1, ".") {
+            } else if index > 0 && self.is(index - 1, ".") {
                 script.fields.insert(name.clone());
             }
             if name == "set_config" {
-                self.set_config(at, script);
+                self.set_config(index, script);
             }
             script.words.insert(name);
         }
     }
 
-    fn set_config(&self, at: usize, script: &mut Script) {
+    fn set_config(&self, index: usize, script: &mut Script) {
         (script.sets, script.assigns) = (true, true);
-        let comma = at + if self.is(at + 3, ":") && self.is(at + 5, "text") { 6 } else { 3 };
-        let is_plain = self.is(at + 1, "(") && self.is(comma, ",");
-        let Some(name) = self.argument(at + 2).filter(|_| is_plain) else {
+        let comma =
+            index + if self.is(index + 3, ":") && self.is(index + 5, "text") { 6 } else { 3 };
+        let is_plain = self.is(index + 1, "(") && self.is(comma, ",");
+        let Some(name) = self.argument(index + 2).filter(|_| is_plain) else {
             script.sets_unknown = true;
             return;
         };
@@ -353,166 +362,190 @@ impl Reader<'_> {
             return;
         }
         let value = self.argument(comma + 1).filter(|_| !self.is(comma + 2, "|"));
-        let is_first = self.is(0, "select") && matches!(at, 1 | 3);
-        script.only_names = is_first && value.is_some() && self.tokens.len() <= comma + 11;
+        let is_first = self.is(0, "select") && matches!(index, 1 | 3);
+        script.only_names_request = is_first && value.is_some() && self.tokens.len() <= comma + 11;
         script.settings.push((name, value));
     }
 
-    fn read_unsure(&self, script: &mut Script) {
+    fn read_ambiguous(&self, script: &mut Script) {
         let is_one = !self.text.trim_end().trim_end_matches(';').contains(';');
         let lower = self.text.to_ascii_lowercase();
         let is_plain = !lower.contains("set_config") && !lower.contains("into");
         let is_dml = ["update", "delete", "select"].iter().any(|it| self.is(0, it)) && is_plain;
         let form = match is_one {
-            true if self.is(0, "copy") => Form::Copy,
-            true if is_dml || self.is(0, "insert") => Form::Write,
-            _ => Form::Unsure,
+            true if self.is(0, "copy") => StatementForm::Copy,
+            true if is_dml || self.is(0, "insert") => StatementForm::Write,
+            _ => StatementForm::Ambiguous,
         };
         let modes = ["isolation", "write", "deferrable", "snapshot", "transaction_"];
-        script.sets_modes |= form == Form::Unsure && modes.iter().any(|it| lower.contains(it));
+        script.sets_modes |=
+            form == StatementForm::Ambiguous && modes.iter().any(|it| lower.contains(it));
         // The words after the unsure token are unknown, so any function may be called.
         script.calls.insert(String::new());
         script.statements.push(Statement { form, effect: Effect::None });
     }
 
     /// Notes a name that differs between instances, unless the token is a keyword here.
-    fn own(&self, at: usize, space: Space, is_new: bool, script: &mut Script) -> Option<String> {
+    fn record_name(
+        &self,
+        index: usize,
+        space: Namespace,
+        is_new: bool,
+        script: &mut Script,
+    ) -> Option<String> {
         const KEYWORDS: [&str; 12] = [
             "all", "from", "in", "to", "for", "with", "select", "as", "end", "table", "user", "not",
         ];
-        let name = self.name(at).filter(|_| !KEYWORDS.iter().any(|word| self.is(at, word)))?;
-        let token = self.tokens.get(at)?;
+        let name =
+            self.name(index).filter(|_| !KEYWORDS.iter().any(|word| self.is(index, word)))?;
+        let token = self.tokens.get(index)?;
         let holds = self.has(&["hold"]) && !self.has(&["without"]);
-        let lasts = space == Space::Statement || space == Space::Portal && holds;
-        let at = token.from..token.to;
-        script.names.push(Name { space, name: name.clone(), at, is_new, lasts });
+        let outlives_transaction =
+            space == Namespace::Statement || space == Namespace::Portal && holds;
+        let index = token.start..token.end;
+        script.names.push(LocalName {
+            space,
+            name: name.clone(),
+            span: index,
+            is_new,
+            outlives_transaction,
+        });
         Some(name)
     }
 
     fn statement(&self, script: &mut Script) -> Statement {
         let last = self.tokens.len() - 1;
-        let first = self.at(0).to_ascii_lowercase();
-        let mut own = |at, space, is_new| self.own(at, space, is_new, script);
+        let first = self.text_at(0).to_ascii_lowercase();
+        let mut record = |index, space, is_new| self.record_name(index, space, is_new, script);
         let (form, effect) = match first.as_str() {
-            "savepoint" => (Form::Savepoint, own(1, Space::Savepoint, true).map(Effect::Savepoint)),
-            "release" if last > 0 => {
-                (Form::Savepoint, own(last, Space::Savepoint, false).map(Effect::Release))
-            }
-            "rollback" if self.has(&["to"]) => {
-                (Form::Savepoint, own(last, Space::Savepoint, false).map(Effect::RollbackTo))
-            }
-            "close" if self.is(1, "all") => (Form::Session, Some(Effect::Close(None))),
-            "close" => {
-                (Form::Cursor, own(1, Space::Portal, false).map(|it| Effect::Close(Some(it))))
-            }
-            "deallocate" if last > 0 => {
-                (Form::Session, Some(Effect::Deallocate(own(last, Space::Statement, false))))
-            }
-            "listen" => (Form::Session, self.name(1).map(Effect::Listen)),
-            "unlisten" => (Form::Session, Some(Effect::Unlisten(self.name(1)))),
-            "discard" if self.is(1, "all") => (Form::Session, Some(Effect::DiscardAll)),
-            "discard" => {
-                (Form::Session, self.is(1, "sequences").then_some(Effect::DiscardSequences))
-            }
+            "savepoint" => (
+                StatementForm::Savepoint,
+                record(1, Namespace::Savepoint, true).map(Effect::Savepoint),
+            ),
+            "release" if last > 0 => (
+                StatementForm::Savepoint,
+                record(last, Namespace::Savepoint, false).map(Effect::Release),
+            ),
+            "rollback" if self.has(&["to"]) => (
+                StatementForm::Savepoint,
+                record(last, Namespace::Savepoint, false).map(Effect::RollbackTo),
+            ),
+            "close" if self.is(1, "all") => (StatementForm::Session, Some(Effect::Close(None))),
+            "close" => (
+                StatementForm::Cursor,
+                record(1, Namespace::Portal, false).map(|it| Effect::Close(Some(it))),
+            ),
+            "deallocate" if last > 0 => (
+                StatementForm::Session,
+                Some(Effect::Deallocate(record(last, Namespace::Statement, false))),
+            ),
+            "listen" => (StatementForm::Session, self.name(1).map(Effect::Listen)),
+            "unlisten" => (StatementForm::Session, Some(Effect::Unlisten(self.name(1)))),
+            "discard" if self.is(1, "all") => (StatementForm::Session, Some(Effect::DiscardAll)),
+            "discard" => (
+                StatementForm::Session,
+                self.is(1, "sequences").then_some(Effect::DiscardSequences),
+            ),
             _ => (self.form(&first, script), None),
         };
         script.sets |= effect == Some(Effect::DiscardAll);
         Statement { form, effect: effect.unwrap_or(Effect::None) }
     }
 
-    fn form(&self, first: &str, script: &mut Script) -> Form {
+    fn form(&self, first: &str, script: &mut Script) -> StatementForm {
         let last = self.tokens.len() - 1;
         let is_two_phase = matches!(first, "commit" | "rollback") && self.is(1, "prepared")
             || first == "prepare" && self.is(1, "transaction") && last == 2;
         if is_two_phase {
             script.refused = Some("two-phase commits: the audit log could not tell their outcome");
-            return Form::Other;
+            return StatementForm::Other;
         }
         match first {
             "begin" | "start" => {
                 script.sets_modes |= self.has(&["isolation", "read", "deferrable"]);
-                Form::Begin
+                StatementForm::Begin
             }
-            "commit" | "end" => Form::Commit,
-            "rollback" | "abort" => Form::Rollback,
+            "commit" | "end" => StatementForm::Commit,
+            "rollback" | "abort" => StatementForm::Rollback,
             "set" | "reset" => self.set(script),
-            "show" => Form::Show,
+            "show" => StatementForm::Show,
             "select" | "with" | "values" | "table" | "(" => self.query(script),
             "insert" | "update" | "delete" | "merge" | "notify" => self.write(script),
-            "copy" => Form::Copy,
+            "copy" => StatementForm::Copy,
             "declare" => {
-                self.own(1, Space::Portal, true, script);
-                let query = self.find("for").map_or(&[][..], |at| &self.tokens[at + 1..]);
-                let query = Reader { text: self.text, tokens: query };
-                if query.changes() { Form::Other } else { Form::Cursor }
+                self.record_name(1, Namespace::Portal, true, script);
+                let query = self.find("for").map_or(&[][..], |index| &self.tokens[index + 1..]);
+                let query = TokenReader { text: self.text, tokens: query };
+                if query.changes() { StatementForm::Other } else { StatementForm::Cursor }
             }
             "fetch" | "move" if last > 0 => {
-                self.own(last, Space::Portal, false, script);
-                Form::Cursor
+                self.record_name(last, Namespace::Portal, false, script);
+                StatementForm::Cursor
             }
             "prepare" => {
-                self.own(1, Space::Statement, true, script);
-                Form::Other
+                self.record_name(1, Namespace::Statement, true, script);
+                StatementForm::Other
             }
             "execute" | "explain" | "create" => {
                 let is_trigger = self.has(&["trigger", "function", "grant"]);
-                if let Some(at) = self.find("execute").filter(|_| !is_trigger) {
-                    self.own(at + 1, Space::Statement, false, script);
+                if let Some(index) = self.find("execute").filter(|_| !is_trigger) {
+                    self.record_name(index + 1, Namespace::Statement, false, script);
                 }
-                Form::Other
+                StatementForm::Other
             }
-            _ => Form::Other,
+            _ => StatementForm::Other,
         }
     }
 
     fn changes(&self) -> bool {
-        let locks = (1..self.tokens.len())
-            .any(|at| self.is(at, "share") && (self.is(at - 1, "for") || self.is(at - 1, "key")));
+        let locks = (1..self.tokens.len()).any(|index| {
+            self.is(index, "share") && (self.is(index - 1, "for") || self.is(index - 1, "key"))
+        });
         locks || self.has(&["into", "insert", "update", "delete", "merge"])
     }
 
-    fn query(&self, script: &mut Script) -> Form {
+    fn query(&self, script: &mut Script) -> StatementForm {
         if self.has(&["into"]) && !self.has(&["insert", "merge"]) {
-            return Form::Other;
+            return StatementForm::Other;
         }
-        if self.changes() { self.write(script) } else { Form::Query }
+        if self.changes() { self.write(script) } else { StatementForm::Query }
     }
 
-    fn write(&self, script: &mut Script) -> Form {
-        let current = (0..self.tokens.len()).find(|&at| {
-            self.is(at, "where") && self.is(at + 1, "current") && self.is(at + 2, "of")
+    fn write(&self, script: &mut Script) -> StatementForm {
+        let current = (0..self.tokens.len()).find(|&index| {
+            self.is(index, "where") && self.is(index + 1, "current") && self.is(index + 2, "of")
         });
-        if let Some(at) = current {
-            self.own(at + 3, Space::Portal, false, script);
+        if let Some(index) = current {
+            self.record_name(index + 3, Namespace::Portal, false, script);
         }
-        Form::Write
+        StatementForm::Write
     }
 
-    fn set(&self, script: &mut Script) -> Form {
+    fn set(&self, script: &mut Script) -> StatementForm {
         script.sets = true;
         // The `RESET` of a custom setting defines its name.
         script.assigns |= !(self.is(0, "reset") && self.is(1, "all"));
-        script.sets_modes |= self.at(1).to_ascii_lowercase().starts_with("transaction")
-            || self.at(2).to_ascii_lowercase().starts_with("transaction");
+        script.sets_modes |= self.text_at(1).to_ascii_lowercase().starts_with("transaction")
+            || self.text_at(2).to_ascii_lowercase().starts_with("transaction");
         let has_scope = (self.is(1, "session") || self.is(1, "local")) && !self.is(2, ".");
-        let mut at = 1 + usize::from(has_scope);
-        let mut name = self.name(at).unwrap_or_default();
-        while self.is(at + 1, ".") {
-            at += 2;
-            name = format!("{name}.{}", self.name(at).unwrap_or_default());
+        let mut index = 1 + usize::from(has_scope);
+        let mut name = self.name(index).unwrap_or_default();
+        while self.is(index + 1, ".") {
+            index += 2;
+            name = format!("{name}.{}", self.name(index).unwrap_or_default());
         }
-        let is_reset = self.is(0, "reset") || self.is(at + 2, "default");
-        let value = match self.name(at + 2) {
+        let is_reset = self.is(0, "reset") || self.is(index + 2, "default");
+        let value = match self.name(index + 2) {
             _ if is_reset => Some(Argument::Text(String::new())),
             Some(word) => Some(Argument::Text(word)),
-            None => self.argument(at + 2),
+            None => self.argument(index + 2),
         };
-        script.only_names = value.is_some() && self.tokens.len() <= at + 3;
+        script.only_names_request = value.is_some() && self.tokens.len() <= index + 3;
         script.sets_unknown |= script.settings.len() == CUSTOM_MAX;
         if !script.sets_unknown {
             script.settings.push((Argument::Text(name), value));
         }
-        Form::Session
+        StatementForm::Session
     }
 }
 

@@ -4,7 +4,7 @@
 use super::{
     operation::Batch,
     settings::Settings,
-    upstream::{RESET_SETTINGS, Upstream, array},
+    upstream::{RESET_SETTINGS, Upstream, array_literal},
 };
 use std::{collections::BTreeSet, io, sync::Arc};
 
@@ -36,7 +36,7 @@ const STATE: &str = "\
 
 /// What only one database connection has, and what ends with its request.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Leftovers {
+pub(crate) struct LocalState {
     /// Temporary objects, and whether each may hold rows.
     pub(crate) temporary: Vec<(String, bool)>,
     pub(crate) has_locks: bool,
@@ -46,7 +46,7 @@ pub(crate) struct Leftovers {
     pub(crate) has_settings: bool,
 }
 
-impl Leftovers {
+impl LocalState {
     pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -54,39 +54,43 @@ impl Leftovers {
 
 /// A connection between two transactions.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct State {
+pub(crate) struct ConnectionState {
     pub(crate) settings: Arc<Settings>,
-    pub(crate) leftovers: Leftovers,
+    pub(crate) leftovers: LocalState,
 }
 
 impl Upstream {
-    /// Notes the custom settings that a batch may define, for [`Self::state`] and for the pool.
-    pub(crate) fn note(&mut self, batch: &Batch, custom: &mut BTreeSet<String>) {
+    /// Notes the custom settings that a batch may define, for [`Self::query_state`] and for the pool.
+    pub(crate) fn track_custom_settings(&mut self, batch: &Batch, custom: &mut BTreeSet<String>) {
         for (script, values) in batch.bound() {
             custom.extend(script.custom_settings(values));
-            self.is_spent |= script.sets_unknown || script.has(&["setseed", "seed", "load"]);
+            self.must_discard |= script.sets_unknown || script.has(&["setseed", "seed", "load"]);
         }
         if custom.len() > CUSTOM_MAX {
             custom.clear();
-            self.is_spent = true;
+            self.must_discard = true;
         }
     }
 
     /// Asks for the state, between two transactions.
-    pub(crate) async fn state(&mut self, custom: &BTreeSet<String>) -> io::Result<State> {
-        let names =
-            array(&custom.union(&self.settings.defined).take(CUSTOM_MAX).cloned().collect());
+    pub(crate) async fn query_state(
+        &mut self,
+        custom: &BTreeSet<String>,
+    ) -> io::Result<ConnectionState> {
+        let names = array_literal(
+            &custom.union(&self.settings.defined).take(CUSTOM_MAX).cloned().collect(),
+        );
         let mut rows = Err(io::ErrorKind::InvalidInput.into());
         for _ in 0..TRIES_MAX {
-            self.put_own("UNLISTEN *", &[])?;
-            rows = self.ask(STATE, &[Some(&names)]).await;
+            self.put_internal("UNLISTEN *", &[])?;
+            rows = self.query(STATE, &[Some(&names)]).await;
             if !rows.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::InvalidInput) {
                 break;
             }
         }
         let startup = self.settings.startup.clone();
         let (mut settings, mut leftovers) =
-            (Settings { startup, ..Settings::default() }, Leftovers::default());
+            (Settings { startup, ..Settings::default() }, LocalState::default());
         for row in rows? {
             let [kind, name, value]: [String; 3] = row.try_into().unwrap_or_default();
             if matches!(kind.as_str(), "c" | "d") {
@@ -103,31 +107,36 @@ impl Upstream {
             }
         }
         self.settings = Arc::new(settings);
-        Ok(State { settings: Arc::clone(&self.settings), leftovers })
+        Ok(ConnectionState { settings: Arc::clone(&self.settings), leftovers })
     }
 
     /// Gives an idle connection these settings.
     pub(crate) async fn apply(&mut self, settings: &Settings) -> io::Result<()> {
-        let own = Arc::clone(&self.settings);
-        let is_unsure = std::mem::take(&mut self.is_unsure);
-        if own.values == settings.values && own.defined.is_superset(&settings.defined) && !is_unsure
+        let current = Arc::clone(&self.settings);
+        let may_lack_settings = std::mem::take(&mut self.may_lack_settings);
+        if current.values == settings.values
+            && current.defined.is_superset(&settings.defined)
+            && !may_lack_settings
         {
             return Ok(());
         }
-        if !own.values.is_empty() {
-            RESET_SETTINGS.split("; ").try_for_each(|sql| self.put_own(sql, &[]))?;
+        if !current.values.is_empty() {
+            RESET_SETTINGS.split("; ").try_for_each(|sql| self.put_internal(sql, &[]))?;
         }
-        let defined = settings.defined.iter().filter(|it| is_unsure || !own.defined.contains(*it));
+        let defined = settings
+            .defined
+            .iter()
+            .filter(|it| may_lack_settings || !current.defined.contains(*it));
         let defined = defined.map(|name| (name, None));
         let mut values: Vec<_> = settings.values.iter().map(|it| (it.0, Some(&**it.1))).collect();
         // A role may lack the right to make the other settings.
         values.sort_by_key(|it| (it.0 == "role", it.0 == "session_authorization"));
         for (name, value) in defined.chain(values) {
-            self.put_own("SELECT pg_catalog.set_config($1, $2, false)", &[Some(name), value])?;
+            self.put_internal("SELECT pg_catalog.set_config($1, $2, false)", &[Some(name), value])?;
         }
-        let own = Arc::make_mut(&mut self.settings);
-        own.defined.extend(settings.defined.iter().cloned());
-        own.values.clone_from(&settings.values);
+        let current = Arc::make_mut(&mut self.settings);
+        current.defined.extend(settings.defined.iter().cloned());
+        current.values.clone_from(&settings.values);
         self.sync().await.map(drop)
     }
 }

@@ -15,11 +15,11 @@ use std::{env, fs, io, path::Path, sync::Arc};
 use tokio_rustls::TlsConnector;
 
 /// Where systems keep the certificates of the authorities that they trust.
-const OF_SYSTEMS: [&str; 3] =
+const SYSTEM_CA_FILES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-enum Mode {
+enum SslMode {
     Disable,
     Prefer,
     Require,
@@ -29,37 +29,37 @@ enum Mode {
 
 /// `sslmode`, `sslrootcert`, `sslcert` and `sslkey`.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(super) struct TlsChoice {
-    mode: Option<Mode>,
+pub(super) struct TlsOptions {
+    mode: Option<SslMode>,
     authorities: Option<String>,
     certificate: Option<String>,
     key: Option<String>,
 }
 
-fn failed(path: &str, reason: impl std::fmt::Display) -> io::Error {
+fn file_error(path: &str, reason: impl std::fmt::Display) -> io::Error {
     io::Error::other(format!("{path}: {reason}"))
 }
 
-fn pem(path: &str) -> io::Result<Vec<u8>> {
-    let bytes = fs::read(path).map_err(|error| failed(path, error))?;
-    pem_text(&bytes).map_err(|error| failed(path, format!("it is {error}")))
+fn read_pem(path: &str) -> io::Result<Vec<u8>> {
+    let bytes = fs::read(path).map_err(|error| file_error(path, error))?;
+    pem_text(&bytes).map_err(|error| file_error(path, format!("it is {error}")))
 }
 
-fn certificates(path: &str) -> io::Result<Vec<CertificateDer<'static>>> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem(path)?).collect();
-    let all = all.map_err(|error| failed(path, error))?;
-    if all.is_empty() { Err(failed(path, "it holds no certificate")) } else { Ok(all) }
+fn read_certificates(path: &str) -> io::Result<Vec<CertificateDer<'static>>> {
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read_pem(path)?).collect();
+    let all = all.map_err(|error| file_error(path, error))?;
+    if all.is_empty() { Err(file_error(path, "it holds no certificate")) } else { Ok(all) }
 }
 
-impl TlsChoice {
+impl TlsOptions {
     /// Takes a parameter of the URL, and ignores those that are not about TLS.
     pub(super) fn set(&mut self, name: &str, value: String) -> Result<(), &'static str> {
         match (name, value.as_str()) {
-            ("sslmode", "disable") => self.mode = Some(Mode::Disable),
-            ("sslmode", "allow" | "prefer") => self.mode = Some(Mode::Prefer),
-            ("sslmode", "require") => self.mode = Some(Mode::Require),
-            ("sslmode", "verify-ca") => self.mode = Some(Mode::VerifyCa),
-            ("sslmode", "verify-full") => self.mode = Some(Mode::VerifyFull),
+            ("sslmode", "disable") => self.mode = Some(SslMode::Disable),
+            ("sslmode", "allow" | "prefer") => self.mode = Some(SslMode::Prefer),
+            ("sslmode", "require") => self.mode = Some(SslMode::Require),
+            ("sslmode", "verify-ca") => self.mode = Some(SslMode::VerifyCa),
+            ("sslmode", "verify-full") => self.mode = Some(SslMode::VerifyFull),
             ("sslmode", _) => {
                 return Err("sslmode is disable, allow, prefer, require, verify-ca or verify-full");
             }
@@ -76,33 +76,35 @@ impl TlsChoice {
 
     /// A URL that names authorities has them checked, as in libpq. The system's authorities sign
     /// for anybody, so with them the name is checked too.
-    fn mode(&self) -> Option<Mode> {
+    fn mode(&self) -> Option<SslMode> {
         match (self.mode, self.authorities.as_deref()) {
             (None, Some(_))
-            | (Some(Mode::Require | Mode::VerifyCa), Some("system"))
-            | (Some(Mode::VerifyCa), None) => Some(Mode::VerifyFull),
-            (Some(Mode::Require), Some(_)) => Some(Mode::VerifyCa),
+            | (Some(SslMode::Require | SslMode::VerifyCa), Some("system"))
+            | (Some(SslMode::VerifyCa), None) => Some(SslMode::VerifyFull),
+            (Some(SslMode::Require), Some(_)) => Some(SslMode::VerifyCa),
             (mode, _) => mode,
         }
     }
 
     pub(super) fn is_required(&self) -> bool {
-        self.mode() >= Some(Mode::Require)
+        self.mode() >= Some(SslMode::Require)
     }
 
     /// `None` for no TLS. Without `sslmode`, it is used for other machines that offer it.
     pub(super) fn connector(&self, is_local: bool) -> io::Result<Option<TlsConnector>> {
-        let mode = self.mode().unwrap_or(if is_local { Mode::Disable } else { Mode::Prefer });
-        if mode == Mode::Disable {
+        let mode = self.mode().unwrap_or(if is_local { SslMode::Disable } else { SslMode::Prefer });
+        if mode == SslMode::Disable {
             return Ok(None);
         }
         let (provider, mut trusted) = (ring::default_provider(), Vec::new());
-        if mode >= Mode::VerifyCa {
-            let of_system = OF_SYSTEMS.into_iter().find(|it| Path::new(it).is_file());
+        if mode >= SslMode::VerifyCa {
+            let system_file = SYSTEM_CA_FILES.into_iter().find(|it| Path::new(it).is_file());
             let path = self.authorities.clone().filter(|it| it != "system");
             let path =
-                path.or_else(|| env::var("SSL_CERT_FILE").ok()).or(of_system.map(str::to_owned));
-            trusted = certificates(&path.ok_or_else(|| failed("sslrootcert", "it is missing"))?)?;
+                path.or_else(|| env::var("SSL_CERT_FILE").ok()).or(system_file.map(str::to_owned));
+            trusted = read_certificates(
+                &path.ok_or_else(|| file_error("sslrootcert", "it is missing"))?,
+            )?;
         }
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());
@@ -111,7 +113,7 @@ impl TlsChoice {
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Verifier {
+            .with_custom_certificate_verifier(Arc::new(CertificateVerifier {
                 mode,
                 trusted,
                 roots,
@@ -120,11 +122,11 @@ impl TlsChoice {
         let config = match (&self.certificate, &self.key) {
             (None, None) => builder.with_no_client_auth(),
             (Some(certificate), Some(path)) => {
-                let key =
-                    PrivateKeyDer::from_pem_slice(&pem(path)?).map_err(|it| failed(path, it))?;
+                let key = PrivateKeyDer::from_pem_slice(&read_pem(path)?)
+                    .map_err(|it| file_error(path, it))?;
                 builder
-                    .with_client_auth_cert(certificates(certificate)?, key)
-                    .map_err(|it| failed(path, it))?
+                    .with_client_auth_cert(read_certificates(certificate)?, key)
+                    .map_err(|it| file_error(path, it))?
             }
             _ => return Err(io::Error::other("sslcert and sslkey need each other")),
         };
@@ -134,14 +136,14 @@ impl TlsChoice {
 
 /// Checks as much of a certificate as the mode asks for.
 #[derive(Debug)]
-struct Verifier {
-    mode: Mode,
+struct CertificateVerifier {
+    mode: SslMode,
     trusted: Vec<CertificateDer<'static>>,
     roots: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for CertificateVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -151,7 +153,7 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let parsed = ParsedCertificate::try_from(certificate)?;
-        if self.mode >= Mode::VerifyCa {
+        if self.mode >= SslMode::VerifyCa {
             let all = self.algorithms.all;
             match verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, chain, now, all) {
                 // PostgreSQL's manual makes certificates that are their own authority.
@@ -160,7 +162,7 @@ impl ServerCertVerifier for Verifier {
                 verified => verified?,
             }
         }
-        if self.mode == Mode::VerifyFull {
+        if self.mode == SslMode::VerifyFull {
             verify_server_name(&parsed, name)?;
         }
         Ok(ServerCertVerified::assertion())
@@ -194,16 +196,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_systems_authorities_count_only_together_with_the_name() {
+    fn the_system_authorities_are_trusted_only_with_a_host_name_check() {
         let mode = |mode: &str, authorities: Option<&str>| {
             let authorities = authorities.map(str::to_owned);
-            let mut choice = TlsChoice { authorities, ..TlsChoice::default() };
-            choice.set("sslmode", mode.to_owned()).unwrap();
-            choice.mode().unwrap()
+            let mut options = TlsOptions { authorities, ..TlsOptions::default() };
+            options.set("sslmode", mode.to_owned()).unwrap();
+            options.mode().unwrap()
         };
-        assert_eq!(mode("require", Some("system")), Mode::VerifyFull);
-        assert_eq!(mode("verify-ca", None), Mode::VerifyFull);
-        assert_eq!(mode("require", Some("ca.pem")), Mode::VerifyCa);
-        assert_eq!(mode("require", None), Mode::Require);
+        assert_eq!(mode("require", Some("system")), SslMode::VerifyFull);
+        assert_eq!(mode("verify-ca", None), SslMode::VerifyFull);
+        assert_eq!(mode("require", Some("ca.pem")), SslMode::VerifyCa);
+        assert_eq!(mode("require", None), SslMode::Require);
     }
 }

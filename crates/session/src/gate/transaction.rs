@@ -2,11 +2,11 @@
 
 use super::{
     catalog::Risk,
-    class::Class,
+    class::BatchClass,
     operation::{Action, Batch, Outcome, Phase},
     requests::Request,
-    settings::{Settings, Values},
-    sql::Form,
+    settings::{SettingValues, Settings},
+    sql::StatementForm,
     vote::Position,
 };
 use std::sync::Arc;
@@ -23,11 +23,11 @@ pub(super) const MODES: [&str; 3] = [
 ];
 
 /// The values of [`MODES`] on one connection, in lower case.
-pub(super) struct Modes([String; 3]);
+pub(super) struct TransactionModes([String; 3]);
 
-impl Modes {
+impl TransactionModes {
     /// A driver's own settings come before the defaults of the database.
-    pub(super) fn new(settings: &Settings, database: &Values) -> Self {
+    pub(super) fn new(settings: &Settings, database: &SettingValues) -> Self {
         Self(MODES.map(|name| {
             let sources = [&settings.values, &settings.startup, database];
             let value = sources.into_iter().find_map(|it| it.get(name));
@@ -36,8 +36,8 @@ impl Modes {
     }
 
     /// Whether a batch is a `BEGIN` that names no other modes than these.
-    pub(super) fn are_kept_by(&self, batch: &Batch) -> bool {
-        let Some(sql) = batch.single() else { return false };
+    pub(super) fn match_begin(&self, batch: &Batch) -> bool {
+        let Some(sql) = batch.single_statement() else { return false };
         let text = sql.core().to_ascii_lowercase().replace(',', " ");
         let text = text.split_ascii_whitespace().collect::<Vec<_>>().join(" ");
         let starts = ["start transaction", "begin transaction", "begin work", "begin"];
@@ -75,9 +75,9 @@ pub(super) struct Transaction {
     /// Where in the history a query of this instance alone took the snapshot.
     private_query: Option<usize>,
     /// Whether its private connection has read tables.
-    pub(super) has_read_alone: bool,
+    pub(super) has_read_unvoted: bool,
     /// Whether it read outside its snapshot, so that its votes no longer count.
-    pub(super) is_follower: bool,
+    pub(super) has_left_snapshot: bool,
 }
 
 impl Default for Transaction {
@@ -95,14 +95,14 @@ impl Default for Transaction {
             has_failed: false,
             has_voted_query: false,
             private_query: None,
-            has_read_alone: false,
-            is_follower: false,
+            has_read_unvoted: false,
+            has_left_snapshot: false,
         }
     }
 }
 
 /// The batches that leave a new connection in a failed transaction.
-pub(super) fn failing() -> [Arc<Batch>; 2] {
+pub(super) fn failed_transaction() -> [Arc<Batch>; 2] {
     [Batch::query("BEGIN"), Batch(vec![Action::Fail, Action::Sync])].map(Arc::new)
 }
 
@@ -116,13 +116,16 @@ impl Transaction {
         // Only a Sync tells the status. A portal of an earlier batch could hold a ROLLBACK.
         self.status == b'E'
             && self.phase == Phase::Ready
-            && batch.is_closed()
+            && batch.is_self_contained()
             && !batch.any(|it| it.statements.iter().any(super::sql::Statement::may_end_failure))
     }
 
     pub(super) fn remember(&mut self, batch: &Arc<Batch>) {
         let bytes: usize = self.history.iter().chain([batch]).map(|it| it.size()).sum();
-        match self.history.len() < HISTORY_MAX && bytes <= HISTORY_BYTES_MAX && batch.is_closed() {
+        match self.history.len() < HISTORY_MAX
+            && bytes <= HISTORY_BYTES_MAX
+            && batch.is_self_contained()
+        {
             true => self.history.push(Arc::clone(batch)),
             false => (self.is_opaque, self.has_hidden_change) = (true, true),
         }
@@ -146,17 +149,17 @@ impl Transaction {
 
     /// Notes the isolation level that the transaction may have once a batch has run. Tells whether
     /// the history has changed, so that a private connection has to run it again.
-    pub(super) fn note_modes(&mut self, modes: &Modes, batch: &Batch) -> bool {
+    pub(super) fn note_modes(&mut self, modes: &TransactionModes, batch: &Batch) -> bool {
         self.note_isolation(&modes.0[0]);
-        let may_keep_snapshot = self.is_isolated && self.has_read_alone;
+        let may_keep_snapshot = self.is_isolated && self.has_read_unvoted;
         for (script, _) in batch.bound().filter(|it| it.0.sets || it.0.sets_modes) {
             self.note_isolation(&script.text.to_ascii_lowercase());
         }
-        let Some(at) = self.private_query.take_if(|_| batch.any(|it| it.sets_modes)) else {
+        let Some(index) = self.private_query.take_if(|_| batch.any(|it| it.sets_modes)) else {
             return false;
         };
         // PostgreSQL refuses to change the modes after a query.
-        self.history.insert(at.min(self.history.len()), Arc::new(Batch::query("SELECT")));
+        self.history.insert(index.min(self.history.len()), Arc::new(Batch::query("SELECT")));
         !may_keep_snapshot && !self.is_opaque
     }
 
@@ -166,46 +169,47 @@ impl Transaction {
     }
 
     /// Follows a step that ran after a vote.
-    pub(super) fn follow(
+    pub(super) fn track_step(
         &mut self,
         request: &Arc<Request>,
-        at: Position,
+        position: Position,
         outcome: &Outcome,
-        class: Class,
+        class: BatchClass,
     ) {
-        use Form::{
-            Begin, Commit, Cursor, Other, Query, Rollback, Savepoint, Session, Unsure, Write,
+        use StatementForm::{
+            Ambiguous, Begin, Commit, Cursor, Other, Query, Rollback, Savepoint, Session, Write,
         };
         let batch = &outcome.batch;
-        let next = Position { step: at.step + 1, ..at };
+        let next = Position { step: position.step + 1, ..position };
         self.voted = (!outcome.is_idle()).then(|| (Arc::clone(request), next));
         self.has_voted_query |= outcome.failed.is_none() && batch.has_form(&[Query, Write]);
         // A chained transaction has no snapshot yet.
-        self.has_voted_query &= !batch.has_form(&[Commit, Rollback, Unsure]);
+        self.has_voted_query &= !batch.has_form(&[Commit, Rollback, Ambiguous]);
         self.has_changed |= !class.changes_no_data();
-        if class.is_session && batch.is_closed() && outcome.failed.is_none() {
+        if class.is_session && batch.is_self_contained() && outcome.failed.is_none() {
             return self.remember(batch);
         }
         if outcome.failed.is_some() {
             self.remember_failure(outcome);
         }
         self.has_hidden_change |= class.hides_change
-            || batch.has_form(&[Session, Other, Unsure])
+            || batch.has_form(&[Session, Other, Ambiguous])
             || batch.any(|it| it.sets);
         // A function can change any setting, also one whose name it computes.
         self.is_opaque |= self.has_hidden_change
-            || class.risk == Risk::Added
+            || class.risk == Risk::UserDefined
             || batch.has_form(&[Begin, Commit, Rollback, Savepoint, Cursor]);
     }
 
     /// After an error of the gate, the program has a failed transaction that only it sees.
-    pub(super) fn break_at(&mut self, batch: &Batch) {
-        let ends = matches!(batch.forms()[..], [Form::Commit | Form::Rollback]);
+    pub(super) fn fail_at(&mut self, batch: &Batch) {
+        let ends = matches!(batch.forms()[..], [StatementForm::Commit | StatementForm::Rollback]);
         let is_open = self.status != b'I' && !ends
-            || batch.forms().first() == Some(&Form::Begin) && !batch.has_form(&[Form::Commit]);
+            || batch.forms().first() == Some(&StatementForm::Begin)
+                && !batch.has_form(&[StatementForm::Commit]);
         *self = Self { phase: self.phase, ..Self::default() };
         if is_open {
-            (self.status, self.history) = (b'E', failing().into());
+            (self.status, self.history) = (b'E', failed_transaction().into());
         }
     }
 }

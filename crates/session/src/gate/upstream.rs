@@ -6,10 +6,11 @@
 use super::{
     database::Database,
     operation::{Action, Batch, Outcome, Phase, Sql},
-    settings::{Settings, Values},
+    settings::{SettingValues, Settings},
     transaction::MODES,
     wire::{
-        Frame, Frames, Parts, RESULT_BYTES_MAX, Value, error_fields, error_message, put, put_text,
+        BodyReader, Frame, FrameReader, RESULT_BYTES_MAX, Value, error_fields, error_message, put,
+        put_text,
     },
 };
 use crate::tls::Socket;
@@ -35,7 +36,7 @@ use tokio::{
 };
 
 /// How long the database may take to let the gate in.
-const CONNECT_MAX: Duration = Duration::from_secs(15);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How often a statement is cancelled until it ends: a cancel that comes too early is lost.
 const CANCEL_PERIOD: Duration = Duration::from_millis(200);
@@ -43,7 +44,7 @@ const CANCEL_PERIOD: Duration = Duration::from_millis(200);
 /// The portal of the gate's own statements.
 const PORTAL: &str = "quorate";
 
-const FACTS: &str = "SELECT extract(epoch FROM pg_catalog.pg_postmaster_start_time())\
+const SERVER_INFO: &str = "SELECT extract(epoch FROM pg_catalog.pg_postmaster_start_time())\
     ::numeric(20, 3)::text, pg_catalog.current_setting('role'), \
     pg_catalog.current_setting($1), pg_catalog.current_setting($2), pg_catalog.current_setting($3)";
 
@@ -57,16 +58,16 @@ const RESET_REST: &str = "CLOSE ALL; DEALLOCATE ALL; UNLISTEN *; DISCARD TEMP; \
 /// By what a connection's statement can be cancelled.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 pub(crate) struct CancelKey {
-    pub(crate) number: i32,
+    pub(crate) process_id: i32,
     pub(crate) secret: i32,
 }
 
 /// Has the database cancel what runs on a connection, and waits until the signal is sent.
 pub(crate) async fn cancel(database: &Database, key: CancelKey) -> io::Result<()> {
-    let cancelled = timeout(CONNECT_MAX, async {
+    let cancelled = timeout(CONNECT_TIMEOUT, async {
         let mut socket = database.connect().await?;
         let mut out = BytesMut::new();
-        frontend::cancel_request(key.number, key.secret, &mut out);
+        frontend::cancel_request(key.process_id, key.secret, &mut out);
         socket.write_all(&out).await?;
         socket.flush().await?;
         let _ = socket.read_u8().await;
@@ -76,7 +77,7 @@ pub(crate) async fn cancel(database: &Database, key: CancelKey) -> io::Result<()
 }
 
 /// Names as an array of PostgreSQL.
-pub(crate) fn array(names: &BTreeSet<String>) -> String {
+pub(crate) fn array_literal(names: &BTreeSet<String>) -> String {
     let quoted = |it: &String| format!("\"{}\"", it.replace('\\', "\\\\").replace('"', "\\\""));
     format!("{{{}}}", names.iter().map(quoted).collect::<Vec<_>>().join(","))
 }
@@ -84,12 +85,12 @@ pub(crate) fn array(names: &BTreeSet<String>) -> String {
 /// An error with which the database refused a connection, as its message.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", error_message(&.0.body()))]
-pub(crate) struct Refusal(pub(crate) Frame);
+pub(crate) struct ConnectionRefusal(pub(crate) Frame);
 
 /// A connection. After an I/O error it is of no use any more.
 pub(crate) struct Upstream {
     pub(crate) database: Arc<Database>,
-    frames: Frames<ReadHalf<Box<dyn Socket>>>,
+    frames: FrameReader<ReadHalf<Box<dyn Socket>>>,
     socket: WriteHalf<Box<dyn Socket>>,
     pub(crate) out: BytesMut,
     /// The settings that it has when no transaction is open.
@@ -97,35 +98,38 @@ pub(crate) struct Upstream {
     /// What the server tells of itself and of the settings.
     pub(crate) parameters: BTreeMap<String, String>,
     /// How many replies to a reset are still to be read.
-    owed: usize,
+    pending_resets: usize,
     pub(crate) cancel_key: CancelKey,
     pub(crate) status: u8,
     pub(crate) phase: Phase,
     /// Whether it skips messages until Sync.
     pub(crate) has_failed: bool,
     /// Whether `settings` may list custom settings that it does not have.
-    pub(crate) is_unsure: bool,
+    pub(crate) may_lack_settings: bool,
     /// Whether a reset would leave something behind.
-    pub(crate) is_spent: bool,
+    pub(crate) must_discard: bool,
     /// When the server was started, in Unix seconds.
-    pub(crate) started: String,
+    pub(crate) server_start: String,
     /// The role with which it began, and its default modes of a transaction.
     pub(crate) role: String,
-    pub(crate) modes: Values,
+    pub(crate) modes: SettingValues,
 }
 
 impl Upstream {
     /// Connects without settings.
     pub(crate) async fn connect(database: &Database) -> io::Result<Self> {
-        Self::connect_with(database, &Values::new()).await
+        Self::connect_with(database, &SettingValues::new()).await
     }
 
-    pub(crate) async fn connect_with(database: &Database, startup: &Values) -> io::Result<Self> {
-        let connected = timeout(CONNECT_MAX, async {
-            let mut it = Self::enter(database, startup).await?;
-            let row = it.ask(FACTS, &MODES.map(Some)).await?.pop().unwrap_or_default();
-            let [started, role, modes @ ..]: [String; 5] = row.try_into().unwrap_or_default();
-            (it.started, it.role) = (started, role);
+    pub(crate) async fn connect_with(
+        database: &Database,
+        startup: &SettingValues,
+    ) -> io::Result<Self> {
+        let connected = timeout(CONNECT_TIMEOUT, async {
+            let mut it = Self::log_in(database, startup).await?;
+            let row = it.query(SERVER_INFO, &MODES.map(Some)).await?.pop().unwrap_or_default();
+            let [server_start, role, modes @ ..]: [String; 5] = row.try_into().unwrap_or_default();
+            (it.server_start, it.role) = (server_start, role);
             it.modes = MODES.map(str::to_owned).into_iter().zip(modes).collect();
             Ok(it)
         });
@@ -133,10 +137,10 @@ impl Upstream {
     }
 
     /// Logs in, and asks nothing.
-    pub(crate) async fn enter(database: &Database, startup: &Values) -> io::Result<Self> {
+    pub(crate) async fn log_in(database: &Database, startup: &SettingValues) -> io::Result<Self> {
         let (read, socket) = tokio::io::split(database.connect().await?);
-        let mut frames = Frames::new(read);
-        frames.trust_results();
+        let mut frames = FrameReader::new(read);
+        frames.allow_results();
         let mut it = Self {
             database: Arc::new(database.clone()),
             frames,
@@ -144,36 +148,37 @@ impl Upstream {
             out: BytesMut::new(),
             settings: Arc::new(Settings { startup: startup.clone(), ..Settings::default() }),
             parameters: BTreeMap::new(),
-            owed: 0,
+            pending_resets: 0,
             cancel_key: CancelKey::default(),
             status: b'I',
             phase: Phase::Ready,
             has_failed: false,
-            is_unsure: false,
-            is_spent: false,
-            started: String::new(),
+            may_lack_settings: false,
+            must_discard: false,
+            server_start: String::new(),
             role: String::new(),
-            modes: Values::new(),
+            modes: SettingValues::new(),
         };
-        let own = [
+        let fixed = [
             ("user", database.user.as_str()),
             ("database", database.name()),
             ("options", &database.options),
             ("client_encoding", "UTF8"),
         ];
-        let theirs = startup.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        frontend::startup_message(theirs.chain(own), &mut it.out)?;
+        let requested = startup.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        frontend::startup_message(requested.chain(fixed), &mut it.out)?;
         it.send().await?;
         it.authenticate(database).await?;
         loop {
             let frame = it.next().await?;
             match frame.tag() {
                 b'K' => {
-                    let mut parts = Parts(frame.body());
-                    it.cancel_key = CancelKey { number: parts.long()?, secret: parts.long()? };
+                    let mut parts = BodyReader(frame.body());
+                    it.cancel_key =
+                        CancelKey { process_id: parts.read_i32()?, secret: parts.read_i32()? };
                 }
                 b'Z' => return Ok(it),
-                b'E' => return Err(io::Error::other(Refusal(frame))),
+                b'E' => return Err(io::Error::other(ConnectionRefusal(frame))),
                 _ => {}
             }
         }
@@ -188,8 +193,8 @@ impl Upstream {
             if frame.tag() == b'E' {
                 return Err(io::Error::other(error_message(&frame.body())));
             }
-            let mut parts = Parts(frame.body());
-            let kind = parts.long()?;
+            let mut parts = BodyReader(frame.body());
+            let kind = parts.read_i32()?;
             match (kind, &mut scram) {
                 (0, _) => return Ok(()),
                 (3, _) => frontend::password_message(password()?.as_bytes(), &mut self.out)?,
@@ -225,10 +230,10 @@ impl Upstream {
         let frame = self.frames.next().await?.ok_or_else(closed)?;
         match frame.tag() {
             b'S' => {
-                let mut parts = Parts(frame.body());
+                let mut parts = BodyReader(frame.body());
                 self.parameters.insert(parts.text()?, parts.text()?);
             }
-            b'Z' => (self.status, self.phase) = (Parts(frame.body()).byte()?, Phase::Ready),
+            b'Z' => (self.status, self.phase) = (BodyReader(frame.body()).byte()?, Phase::Ready),
             _ => {}
         }
         Ok(frame)
@@ -266,9 +271,9 @@ impl Upstream {
 
     /// Hangs up, which ends its transaction.
     pub(crate) fn close(&mut self) {
-        (self.is_spent, self.status, self.phase) = (true, b'I', Phase::Ready);
+        (self.must_discard, self.status, self.phase) = (true, b'I', Phase::Ready);
         let (read, socket) = tokio::io::split(Box::new(tokio::io::empty()) as Box<dyn Socket>);
-        (self.frames, self.socket) = (Frames::new(read), socket);
+        (self.frames, self.socket) = (FrameReader::new(read), socket);
     }
 
     /// Begins to make it like a new connection; [`Self::finish_reset`] reads the replies.
@@ -276,7 +281,7 @@ impl Upstream {
         let rollback = (self.status != b'I').then_some("ROLLBACK");
         for sql in rollback.into_iter().chain([RESET_SETTINGS, RESET_REST]) {
             frontend::query(sql, &mut self.out)?;
-            self.owed += 1;
+            self.pending_resets += 1;
         }
         if !self.settings.values.is_empty() {
             Arc::make_mut(&mut self.settings).values.clear();
@@ -285,35 +290,35 @@ impl Upstream {
     }
 
     pub(crate) async fn finish_reset(&mut self) -> io::Result<()> {
-        for _ in 0..std::mem::take(&mut self.owed) {
+        for _ in 0..std::mem::take(&mut self.pending_resets) {
             self.rows().await?;
         }
         Ok(())
     }
 
     /// Adds a statement of the gate's own.
-    pub(crate) fn put_own(&mut self, sql: &str, values: &[Option<&str>]) -> io::Result<()> {
+    pub(crate) fn put_internal(&mut self, sql: &str, values: &[Option<&str>]) -> io::Result<()> {
         let value =
             |it: &Option<&str>| Value { format: 0, bytes: it.map(|it| it.to_owned().into()) };
         frontend::close(b'P', PORTAL, &mut self.out)?;
         frontend::parse("", sql, [], &mut self.out)?;
-        put_bind(&mut self.out, (PORTAL, ""), &values.iter().map(value).collect::<Vec<_>>(), &[]);
+        put_bind(&mut self.out, PORTAL, "", &values.iter().map(value).collect::<Vec<_>>(), &[]);
         frontend::execute(PORTAL, 0, &mut self.out)?;
         frontend::close(b'P', PORTAL, &mut self.out)
     }
 
     /// Runs statements of the gate's own, and gives the rows of all.
-    pub(crate) async fn ask_all(&mut self, statements: &[&str]) -> io::Result<Vec<Vec<String>>> {
-        statements.iter().try_for_each(|sql| self.put_own(sql, &[]))?;
+    pub(crate) async fn query_all(&mut self, statements: &[&str]) -> io::Result<Vec<Vec<String>>> {
+        statements.iter().try_for_each(|sql| self.put_internal(sql, &[]))?;
         self.sync().await
     }
 
-    pub(crate) async fn ask(
+    pub(crate) async fn query(
         &mut self,
         sql: &str,
         values: &[Option<&str>],
     ) -> io::Result<Vec<Vec<String>>> {
-        self.put_own(sql, values)?;
+        self.put_internal(sql, values)?;
         self.sync().await
     }
 
@@ -325,7 +330,7 @@ impl Upstream {
     }
 
     /// Runs a statement that gives one text, or none.
-    pub(crate) async fn text(&mut self, sql: &str) -> io::Result<Option<String>> {
+    pub(crate) async fn query_text(&mut self, sql: &str) -> io::Result<Option<String>> {
         frontend::query(sql, &mut self.out)?;
         self.send().await?;
         Ok(self.rows().await?.into_iter().flatten().next())
@@ -341,7 +346,7 @@ impl Upstream {
                 Ok(frame) => frame,
             };
             match (frame.tag(), &failed) {
-                (b'D', _) => rows.push(texts(&frame)?),
+                (b'D', _) => rows.push(row_texts(&frame)?),
                 (b'E', _) => failed = Some(error_message(&frame.body())),
                 (b'Z', None) => return Ok(rows),
                 (b'Z', Some(it)) => {
@@ -366,7 +371,7 @@ impl Upstream {
                 Action::Prepare(sql) => prepare(sql, out)?,
                 Action::Bind { portal, sql, values, formats } => {
                     prepare(sql, out)?;
-                    put_bind(out, (portal, ""), values, formats);
+                    put_bind(out, portal, "", values, formats);
                     frontend::describe(b'P', portal, out)?;
                 }
                 Action::Describe(portal) => frontend::describe(b'P', portal, out)?,
@@ -428,7 +433,7 @@ impl Upstream {
         let (database, key) = (Arc::clone(&self.database), self.cancel_key);
         let mut reading = pin!(async {
             self.send().await?;
-            self.outcome(batch).await
+            self.read_outcome(batch).await
         });
         tokio::select! {
             biased;
@@ -445,11 +450,13 @@ impl Upstream {
         }
     }
 
-    async fn outcome(&mut self, batch: &Arc<Batch>) -> io::Result<Outcome> {
+    async fn read_outcome(&mut self, batch: &Arc<Batch>) -> io::Result<Outcome> {
         let mut outcome = Outcome { batch: Arc::clone(batch), ..Outcome::default() };
-        let mut room = RESULT_BYTES_MAX;
-        let ends =
-            batch.0.iter().flat_map(|action| action.parts().iter().map(move |it| (action, it)));
+        let mut bytes_left = RESULT_BYTES_MAX;
+        let ends = batch
+            .0
+            .iter()
+            .flat_map(|action| action.reply_end_tags().iter().map(move |it| (action, it)));
         for (action, &ends) in ends.collect::<Vec<_>>() {
             let is_simple = self.phase == Phase::Copying { is_simple: true };
             let ends = if is_simple { b"ZG" } else { ends };
@@ -461,7 +468,7 @@ impl Upstream {
                 continue;
             }
             self.phase = Phase::Unsynced;
-            let (part, has_failed) = self.part(ends, &mut room).await?;
+            let (part, has_failed) = self.read_reply(ends, &mut bytes_left).await?;
             outcome.failed = outcome.failed.or(has_failed.then_some(outcome.parts.len()));
             outcome.parts.push(part);
         }
@@ -471,7 +478,11 @@ impl Upstream {
     }
 
     /// Reads one reply, and tells whether it has an error.
-    async fn part(&mut self, ends: &[u8], room: &mut usize) -> io::Result<(Bytes, bool)> {
+    async fn read_reply(
+        &mut self,
+        ends: &[u8],
+        bytes_left: &mut usize,
+    ) -> io::Result<(Bytes, bool)> {
         let (mut part, mut failed) = (BytesMut::new(), None);
         let ends_with_ready = ends.contains(&b'Z');
         loop {
@@ -486,7 +497,7 @@ impl Upstream {
             };
             // Whoever drops a long result waits for ReadyForQuery, so that must still be to come.
             let bytes = if frame.tag() == b'Z' { 0 } else { frame.bytes().len() };
-            *room = room.checked_sub(bytes).ok_or_else(|| {
+            *bytes_left = bytes_left.checked_sub(bytes).ok_or_else(|| {
                 let reason = format!("the result is longer than {RESULT_BYTES_MAX} bytes");
                 io::Error::new(io::ErrorKind::FileTooLarge, reason)
             })?;
@@ -508,16 +519,22 @@ impl Upstream {
 }
 
 /// The values of a row as texts.
-pub(crate) fn texts(row: &Frame) -> io::Result<Vec<String>> {
-    let values = Parts(row.body()).list(Parts::value)?.into_iter();
+pub(crate) fn row_texts(row: &Frame) -> io::Result<Vec<String>> {
+    let values = BodyReader(row.body()).list(BodyReader::value)?.into_iter();
     Ok(values.map(|it| String::from_utf8_lossy(&it.unwrap_or_default()).into_owned()).collect())
 }
 
-pub(crate) fn put_bind(out: &mut BytesMut, names: (&str, &str), values: &[Value], formats: &[i16]) {
+pub(crate) fn put_bind(
+    out: &mut BytesMut,
+    portal: &str,
+    statement: &str,
+    values: &[Value],
+    formats: &[i16],
+) {
     let count = |length: usize| u16::try_from(length).unwrap_or(u16::MAX);
     put(out, b'B', |out| {
-        put_text(out, names.0);
-        put_text(out, names.1);
+        put_text(out, portal);
+        put_text(out, statement);
         out.put_u16(count(values.len()));
         values.iter().for_each(|it| out.put_i16(it.format));
         out.put_u16(count(values.len()));

@@ -24,7 +24,7 @@
 
 use super::{
     operation::{Batch, Operation, Outcome},
-    sql::Form,
+    sql::StatementForm,
 };
 use quorate_types::{Committee, Digest, ReplicaId, Tally};
 use std::{collections::BTreeMap, sync::Arc};
@@ -34,7 +34,13 @@ const TRANSACTIONS_MAX: usize = 10_000;
 const STEPS_MAX: usize = 200_000;
 
 /// The forms that may change data, unless their step is a read.
-const CHANGING: [Form; 5] = [Form::Query, Form::Write, Form::Copy, Form::Other, Form::Unsure];
+const CHANGING_FORMS: [StatementForm; 5] = [
+    StatementForm::Query,
+    StatementForm::Write,
+    StatementForm::Copy,
+    StatementForm::Other,
+    StatementForm::Ambiguous,
+];
 
 /// The position of a step in its request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -45,29 +51,29 @@ pub(crate) struct Position {
 
 /// Why an operation was not executed, or not for this instance.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum Trouble {
+pub(crate) enum OperationError {
     /// Others agreed on something else.
-    Differs(String),
+    Deviation(String),
     NoAgreement(String),
     /// The gate ended the transaction.
     Aborted(String),
     /// The database is gone, or does not take the gate.
     Database(String),
     /// A bound was reached.
-    Full(&'static str),
+    Limit(&'static str),
     /// Another request with the same `Idempotency-Key` changed the database.
     Repeated,
     Cancelled,
 }
 
-pub(crate) type Executed = Result<Arc<Outcome>, Trouble>;
+pub(crate) type ExecutionResult = Result<Arc<Outcome>, OperationError>;
 
 /// What an instance asks for.
 #[derive(Clone, Debug)]
 pub(crate) struct Vote {
-    pub(crate) by: ReplicaId,
+    pub(crate) replica: ReplicaId,
     /// Its next step, once it is in a transaction.
-    pub(crate) at: Option<Position>,
+    pub(crate) position: Option<Position>,
     pub(crate) operation: Arc<Operation>,
     /// A vote that does not count still gets what others decide.
     pub(crate) counts: bool,
@@ -81,15 +87,15 @@ pub(crate) struct Ticket(u64);
 
 /// How a vote stands.
 #[derive(Clone, Debug)]
-pub(crate) enum Verdict {
+pub(crate) enum VoteState {
     /// It waits for other votes.
     Open,
     /// It is decided, and PostgreSQL has not replied yet.
     Running,
     /// The outcome, with the step unless it was an unvoted read.
-    Done(Option<Position>, Executed),
+    Done(Option<Position>, ExecutionResult),
     /// Others went on without this operation.
-    Passed(Trouble),
+    Skipped(OperationError),
 }
 
 /// What the caller has to do after a change.
@@ -101,7 +107,7 @@ pub(crate) enum Task {
 }
 
 #[derive(Clone, Debug)]
-struct Waiting {
+struct PendingVote {
     vote: Vote,
     context: Digest,
     digest: Digest,
@@ -119,7 +125,7 @@ struct Transaction {
     /// Whether a further step can follow the last outcome.
     is_open: bool,
     slot: Option<u64>,
-    aborted: Option<Trouble>,
+    aborted: Option<OperationError>,
 }
 
 #[derive(Clone, Debug)]
@@ -127,26 +133,26 @@ struct Step {
     digest: Digest,
     operation: Arc<Operation>,
     is_read: bool,
-    began: u64,
+    started: u64,
     ended: u64,
-    outcome: Option<Executed>,
-    takers: Tally,
+    outcome: Option<ExecutionResult>,
+    receivers: Tally,
     cancels: Tally,
 }
 
 /// A read that ran without a vote.
 #[derive(Clone, Debug)]
-struct Unvoted {
-    asked: Waiting,
-    began: u64,
+struct UnvotedRead {
+    pending: PendingVote,
+    started: u64,
     ended: u64,
     outcome: Arc<Outcome>,
-    takers: Tally,
+    receivers: Tally,
 }
 
 /// When the last change, and the last of all operations, ended whose outcome an instance has.
 #[derive(Clone, Copy, Debug, Default)]
-struct Seen {
+struct Progress {
     change: u64,
     any: u64,
     /// When the last of its operations began, if that was a read.
@@ -155,13 +161,13 @@ struct Seen {
 
 /// How often a change was decided, and how often each instance took part.
 #[derive(Clone, Debug, Default)]
-struct Repeats {
+struct ChangeCount {
     decided: usize,
     joined: BTreeMap<ReplicaId, usize>,
 }
 
 /// Where a vote leads in the steps of a transaction.
-enum Found {
+enum StepMatch {
     Step(usize),
     /// After the last step.
     End,
@@ -174,12 +180,12 @@ enum Found {
 pub(crate) struct Ballot {
     committee: Committee,
     transactions: Vec<Transaction>,
-    unvoted: Vec<Unvoted>,
-    waiting: BTreeMap<Ticket, Waiting>,
-    seen: Vec<Seen>,
-    changes: BTreeMap<Digest, Repeats>,
+    unvoted: Vec<UnvotedRead>,
+    waiting: BTreeMap<Ticket, PendingVote>,
+    seen: Vec<Progress>,
+    changes: BTreeMap<Digest, ChangeCount>,
     /// The instances of rule 8.
-    ahead: Tally,
+    disqualified: Tally,
     /// Orders the events of this request.
     clock: u64,
     /// When the last change ended.
@@ -192,7 +198,7 @@ pub(crate) struct Ballot {
 impl Ballot {
     pub(crate) fn new(committee: Committee) -> Self {
         let (transactions, unvoted, waiting, changes) = Default::default();
-        let seen = vec![Seen::default(); committee.n()];
+        let seen = vec![Progress::default(); committee.n()];
         Self {
             committee,
             transactions,
@@ -200,7 +206,7 @@ impl Ballot {
             waiting,
             seen,
             changes,
-            ahead: Tally::new(committee),
+            disqualified: Tally::new(committee),
             clock: 0,
             changed: 0,
             steps: 0,
@@ -215,16 +221,20 @@ impl Ballot {
     }
 
     /// Adds a vote. Call [`Self::advance`] after this and every other change.
-    pub(crate) fn ask(&mut self, vote: Vote, is_detached: bool) -> Result<Ticket, Trouble> {
+    pub(crate) fn submit(
+        &mut self,
+        vote: Vote,
+        is_detached: bool,
+    ) -> Result<Ticket, OperationError> {
         if self.steps >= STEPS_MAX
-            || vote.at.is_none() && self.transactions.len() >= TRANSACTIONS_MAX
+            || vote.position.is_none() && self.transactions.len() >= TRANSACTIONS_MAX
         {
-            return Err(Trouble::Full("the request has too many operations"));
+            return Err(OperationError::Limit("the request has too many operations"));
         }
-        let joined = vote.at.and_then(|at| self.transactions.get(at.transaction));
+        let joined = vote.position.and_then(|at| self.transactions.get(at.transaction));
         let context = joined.map_or_else(|| vote.operation.context(), |it| it.context);
         let (ticket, digest) = (Ticket(self.tick()), vote.operation.batch.digest());
-        self.waiting.insert(ticket, Waiting { vote, context, digest, step: None, is_detached });
+        self.waiting.insert(ticket, PendingVote { vote, context, digest, step: None, is_detached });
         Ok(ticket)
     }
 
@@ -240,54 +250,54 @@ impl Ballot {
                 None => tasks.extend(self.decide(ticket)),
             }
         }
-        let is_over = |it: &Waiting| it.step.is_some() || self.passed(it).is_some();
+        let is_over = |it: &PendingVote| it.step.is_some() || self.skip_reason(it).is_some();
         let over = self.waiting.iter().filter(|(_, it)| it.is_detached && is_over(it));
         for ticket in over.map(|it| *it.0).collect::<Vec<_>>() {
             self.waiting.remove(&ticket);
         }
         for number in 0..self.transactions.len() {
-            if let Some(trouble) = self.hopeless(number) {
+            if let Some(error) = self.abort_reason(number) {
                 let transaction = &mut self.transactions[number];
-                (transaction.is_open, transaction.aborted) = (false, Some(trouble));
+                (transaction.is_open, transaction.aborted) = (false, Some(error));
                 tasks.extend(transaction.slot.map(Task::Abort));
             }
         }
         tasks
     }
 
-    fn find(&self, waiting: &Waiting, number: usize) -> Option<Found> {
+    fn find(&self, waiting: &PendingVote, number: usize) -> Option<StepMatch> {
         let transaction = self.transactions.get(number)?;
         let vote = &waiting.vote;
-        let from = match vote.at {
+        let from = match vote.position {
             Some(at) if at.transaction == number => at.step,
             None if transaction.context == waiting.context
-                && !transaction.members.contains(vote.by) =>
+                && !transaction.members.contains(vote.replica) =>
             {
                 0
             }
             _ => return None,
         };
-        let change = self.seen.get(vote.by.position())?.change;
+        let change = self.seen.get(vote.replica.position())?.change;
         for (at, step) in transaction.steps.iter().enumerate().skip(from) {
-            let is_stale = vote.at.is_none() && step.is_read && step.began < change;
+            let is_stale = vote.position.is_none() && step.is_read && step.started < change;
             if step.digest == waiting.digest && !is_stale {
-                return Some(Found::Step(at));
+                return Some(StepMatch::Step(at));
             }
             if !step.is_read {
-                return Some(Found::Other(at));
+                return Some(StepMatch::Other(at));
             }
             if step.outcome.is_none() {
-                return Some(Found::Running);
+                return Some(StepMatch::Running);
             }
         }
-        Some(Found::End)
+        Some(StepMatch::End)
     }
 
-    fn decided(&self, waiting: &Waiting) -> Option<Position> {
+    fn decided(&self, waiting: &PendingVote) -> Option<Position> {
         let all = 0..self.transactions.len();
-        let numbers = waiting.vote.at.map_or(all, |at| at.transaction..at.transaction + 1);
+        let numbers = waiting.vote.position.map_or(all, |at| at.transaction..at.transaction + 1);
         numbers.into_iter().find_map(|transaction| match self.find(waiting, transaction)? {
-            Found::Step(step) => Some(Position { transaction, step }),
+            StepMatch::Step(step) => Some(Position { transaction, step }),
             _ => None,
         })
     }
@@ -295,39 +305,40 @@ impl Ballot {
     fn join(&mut self, ticket: Ticket, position: Position) {
         let Some(waiting) = self.waiting.get_mut(&ticket) else { return };
         waiting.step = Some(position);
-        self.transactions[position.transaction].members.add(waiting.vote.by);
+        self.transactions[position.transaction].members.add(waiting.vote.replica);
         if let Some(repeats) = self.changes.get_mut(&waiting.digest) {
-            *repeats.joined.entry(waiting.vote.by).or_default() += 1;
+            *repeats.joined.entry(waiting.vote.replica).or_default() += 1;
         }
     }
 
     /// Rules 7 and 8.
-    fn counts(&self, waiting: &Waiting) -> bool {
-        let has_joined_all = |it: &Repeats| {
-            it.joined.get(&waiting.vote.by).is_some_and(|count| *count >= it.decided)
+    fn counts(&self, waiting: &PendingVote) -> bool {
+        let has_joined_all = |it: &ChangeCount| {
+            it.joined.get(&waiting.vote.replica).is_some_and(|count| *count >= it.decided)
         };
         waiting.vote.counts
-            && !self.ahead.contains(waiting.vote.by)
+            && !self.disqualified.contains(waiting.vote.replica)
             && self.changes.get(&waiting.digest).is_none_or(has_joined_all)
     }
 
     fn decide(&mut self, ticket: Ticket) -> Option<Task> {
         let first = self.waiting.get(&ticket)?;
-        let number = first.vote.at.map(|at| at.transaction);
+        let number = first.vote.position.map(|at| at.transaction);
         if number.is_some_and(|it| !self.transactions.get(it).is_some_and(|it| it.is_open)) {
             return None;
         }
-        let is_here = |it: &Waiting| match number {
-            Some(number) => matches!(self.find(it, number), Some(Found::End)),
-            None => it.vote.at.is_none() && it.context == first.context,
+        let is_here = |it: &PendingVote| match number {
+            Some(number) => matches!(self.find(it, number), Some(StepMatch::End)),
+            None => it.vote.position.is_none() && it.context == first.context,
         };
         let (mut voters, mut tickets) = (Tally::new(self.committee), Vec::new());
         for (ticket, it) in &self.waiting {
             let is_equal = it.step.is_none()
                 && self.counts(it)
                 && it.digest == first.digest
-                && self.shared(it).is_none();
-            if is_equal && is_here(it) && self.decided(it).is_none() && voters.add(it.vote.by) {
+                && self.find_shared_read(it).is_none();
+            if is_equal && is_here(it) && self.decided(it).is_none() && voters.add(it.vote.replica)
+            {
                 tickets.push(*ticket);
             }
         }
@@ -338,49 +349,50 @@ impl Ballot {
         let mut operation = (*votes.first()?.operation).clone();
         votes.iter().skip(1).for_each(|vote| operation.merge(&vote.operation));
         let (operation, context, digest) = (Arc::new(operation), first.context, first.digest);
-        let [members, left, takers, cancels] = std::array::from_fn(|_| Tally::new(self.committee));
+        let [members, left, receivers, cancels] =
+            std::array::from_fn(|_| Tally::new(self.committee));
         let transaction = number.unwrap_or(self.transactions.len());
         if number.is_none() {
             let (steps, slot, aborted) = Default::default();
             let new = Transaction { context, members, left, steps, is_open: false, slot, aborted };
             self.transactions.push(new);
         }
-        let (is_read, began, kept) = (operation.is_read, self.tick(), Arc::clone(&operation));
+        let (is_read, started, kept) = (operation.is_read, self.tick(), Arc::clone(&operation));
         let open = &mut self.transactions[transaction];
         let position = Position { transaction, step: open.steps.len() };
         open.is_open = false;
         let (ended, outcome) = (0, None);
         let step =
-            Step { digest, operation: kept, is_read, began, ended, outcome, takers, cancels };
+            Step { digest, operation: kept, is_read, started, ended, outcome, receivers, cancels };
         open.steps.push(step);
         (self.steps, self.size) = (self.steps + 1, self.size + operation.batch.size());
-        if !is_read && operation.batch.has_form(&CHANGING) {
+        if !is_read && operation.batch.has_form(&CHANGING_FORMS) {
             self.changes.entry(digest).or_default().decided += 1;
         }
         tickets.into_iter().for_each(|ticket| self.join(ticket, position));
         Some(Task::Execute(position, operation, votes))
     }
 
-    fn hopeless(&self, number: usize) -> Option<Trouble> {
+    fn abort_reason(&self, number: usize) -> Option<OperationError> {
         let transaction = self.transactions.get(number).filter(|it| it.is_open)?;
         if transaction.left.has_one_correct() {
-            return Some(Trouble::Aborted("f + 1 instances gave it up".to_owned()));
+            return Some(OperationError::Aborted("f + 1 instances gave it up".to_owned()));
         }
-        let is_here = |it: &&Waiting| {
-            let is_member = it.vote.at.is_some() && it.step.is_none();
-            is_member && matches!(self.find(it, number), Some(Found::End))
+        let is_here = |it: &&PendingVote| {
+            let is_member = it.vote.position.is_some() && it.step.is_none();
+            is_member && matches!(self.find(it, number), Some(StepMatch::End))
         };
         let votes: Vec<_> =
             self.waiting.values().filter(is_here).filter(|it| !it.vote.operation.is_read).collect();
-        let equal = |one: &&Waiting| votes.iter().filter(|it| it.digest == one.digest).count();
+        let equal = |one: &&PendingVote| votes.iter().filter(|it| it.digest == one.digest).count();
         let possible = votes.iter().map(equal).max()? + self.committee.n() - votes.len();
         let (first, last) = (&votes.first()?.vote.operation, &votes.last()?.vote.operation);
-        let is_hopeless = possible < self.committee.one_correct();
-        is_hopeless.then(|| Trouble::NoAgreement(first.difference(last)))
+        let is_impossible = possible < self.committee.one_correct();
+        is_impossible.then(|| OperationError::NoAgreement(first.difference(last)))
     }
 
     /// Records what came of a step.
-    pub(crate) fn settle(&mut self, position: Position, outcome: Executed) {
+    pub(crate) fn record_outcome(&mut self, position: Position, outcome: ExecutionResult) {
         let now = self.tick();
         let Some(transaction) = self.transactions.get_mut(position.transaction) else { return };
         let Some(step) = transaction.steps.get_mut(position.step) else { return };
@@ -390,182 +402,201 @@ impl Ballot {
                 (transaction.is_open, transaction.slot) = (!outcome.is_idle(), outcome.slot);
                 self.size += outcome.size();
             }
-            Err(trouble) => transaction.aborted = Some(trouble.clone()),
+            Err(error) => transaction.aborted = Some(error.clone()),
         }
         self.changed = if step.is_read { self.changed } else { now };
         (step.ended, step.outcome) = (now, Some(outcome));
     }
 
-    /// Tells how a vote stands. [`Verdict::Done`] ends it.
-    pub(crate) fn poll(&mut self, ticket: Ticket) -> Verdict {
-        let Some(waiting) = self.waiting.get(&ticket) else { return Verdict::Open };
-        let by = waiting.vote.by;
+    /// Tells how a vote stands. [`VoteState::Done`] ends it.
+    pub(crate) fn poll(&mut self, ticket: Ticket) -> VoteState {
+        let Some(waiting) = self.waiting.get(&ticket) else { return VoteState::Open };
+        let replica = waiting.vote.replica;
         let Some(position) = waiting.step else {
-            return match self.shared(waiting) {
-                Some(at) => Verdict::Done(None, Ok(self.take_unvoted(ticket, by, at))),
-                None => self.passed(waiting).map_or(Verdict::Open, Verdict::Passed),
+            return match self.find_shared_read(waiting) {
+                Some(at) => VoteState::Done(None, Ok(self.take_unvoted(ticket, replica, at))),
+                None => self.skip_reason(waiting).map_or(VoteState::Open, VoteState::Skipped),
             };
         };
         let step = &mut self.transactions[position.transaction].steps[position.step];
-        let Some(outcome) = step.outcome.clone() else { return Verdict::Running };
-        step.takers.add(by);
-        if let Some(seen) = self.seen.get_mut(by.position()) {
+        let Some(outcome) = step.outcome.clone() else { return VoteState::Running };
+        step.receivers.add(replica);
+        if let Some(seen) = self.seen.get_mut(replica.position()) {
             seen.any = seen.any.max(step.ended);
-            seen.read = if step.is_read { step.began } else { 0 };
+            seen.read = if step.is_read { step.started } else { 0 };
             seen.change = seen.change.max(if step.is_read { 0 } else { step.ended });
         }
         self.waiting.remove(&ticket);
-        Verdict::Done(Some(position), outcome)
+        VoteState::Done(Some(position), outcome)
     }
 
-    fn passed(&self, waiting: &Waiting) -> Option<Trouble> {
-        let number = waiting.vote.at?.transaction;
+    fn skip_reason(&self, waiting: &PendingVote) -> Option<OperationError> {
+        let number = waiting.vote.position?.transaction;
         let transaction = self.transactions.get(number)?;
         match self.find(waiting, number)? {
-            Found::Other(at) => {
+            StepMatch::Other(at) => {
                 let agreed = &transaction.steps[at].operation.batch;
                 let agreed = Operation { batch: Arc::clone(agreed), ..Operation::default() };
                 let batch = Arc::clone(&waiting.vote.operation.batch);
                 let own = Operation { batch, ..Operation::default() };
-                Some(Trouble::Differs(agreed.difference(&own)))
+                Some(OperationError::Deviation(agreed.difference(&own)))
             }
-            Found::End => transaction.aborted.clone(),
-            Found::Step(_) | Found::Running => None,
+            StepMatch::End => transaction.aborted.clone(),
+            StepMatch::Step(_) | StepMatch::Running => None,
         }
     }
 
     /// Rule 4: the unvoted read that a vote may take.
-    fn shared(&self, waiting: &Waiting) -> Option<usize> {
-        let (vote, seen) = (&waiting.vote, self.seen.get(waiting.vote.by.position())?);
+    fn find_shared_read(&self, waiting: &PendingVote) -> Option<usize> {
+        let (vote, seen) = (&waiting.vote, self.seen.get(waiting.vote.replica.position())?);
         self.unvoted.iter().position(|it| {
-            let asked = &it.asked;
-            let floor = if it.takers.has_one_correct() { seen.change } else { seen.any };
-            (asked.digest, asked.context) == (waiting.digest, waiting.context)
-                && asked.vote.at.map(|at| at.transaction) == vote.at.map(|at| at.transaction)
-                && asked.vote.operation.batch.is_identical(&vote.operation.batch)
-                && !it.takers.contains(vote.by)
-                && it.began > floor
-                && self.has_seen_all(asked, vote)
+            let pending = &it.pending;
+            let floor = if it.receivers.has_one_correct() { seen.change } else { seen.any };
+            (pending.digest, pending.context) == (waiting.digest, waiting.context)
+                && pending.vote.position.map(|at| at.transaction)
+                    == vote.position.map(|at| at.transaction)
+                && pending.vote.operation.batch.is_identical(&vote.operation.batch)
+                && !it.receivers.contains(vote.replica)
+                && it.started > floor
+                && self.has_seen_all(pending, vote)
         })
     }
 
     /// Whether only reads lie between the positions of two instances in one transaction.
-    fn has_seen_all(&self, asked: &Waiting, vote: &Vote) -> bool {
-        let (Some(theirs), Some(ours)) = (asked.vote.at, vote.at) else { return true };
+    fn has_seen_all(&self, pending: &PendingVote, vote: &Vote) -> bool {
+        let (Some(theirs), Some(ours)) = (pending.vote.position, vote.position) else {
+            return true;
+        };
         let between = theirs.step.min(ours.step)..theirs.step.max(ours.step);
         let steps = self.transactions.get(ours.transaction).and_then(|it| it.steps.get(between));
         steps.is_some_and(|steps| steps.iter().all(|it| it.is_read))
     }
 
-    fn take_unvoted(&mut self, ticket: Ticket, by: ReplicaId, at: usize) -> Arc<Outcome> {
+    fn take_unvoted(&mut self, ticket: Ticket, replica: ReplicaId, at: usize) -> Arc<Outcome> {
         self.waiting.remove(&ticket);
         let unvoted = &mut self.unvoted[at];
-        unvoted.takers.add(by);
-        if let Some(seen) = self.seen.get_mut(by.position()) {
-            (seen.any, seen.read) = (seen.any.max(unvoted.ended), unvoted.began);
+        unvoted.receivers.add(replica);
+        if let Some(seen) = self.seen.get_mut(replica.position()) {
+            (seen.any, seen.read) = (seen.any.max(unvoted.ended), unvoted.started);
         }
         Arc::clone(&unvoted.outcome)
     }
 
     /// Answers a vote with a read that began at `began`, unless it has another answer by now.
-    pub(crate) fn answer(&mut self, ticket: Ticket, began: u64, outcome: &Arc<Outcome>) -> bool {
-        let is_free = |it: &&Waiting| it.step.is_none() && self.shared(it).is_none();
-        let Some(asked) = self.waiting.get(&ticket).filter(is_free).cloned() else { return false };
-        let (by, ended, takers) = (asked.vote.by, self.tick(), Tally::new(self.committee));
+    pub(crate) fn answer(&mut self, ticket: Ticket, started: u64, outcome: &Arc<Outcome>) -> bool {
+        let is_free = |it: &&PendingVote| it.step.is_none() && self.find_shared_read(it).is_none();
+        let Some(pending) = self.waiting.get(&ticket).filter(is_free).cloned() else {
+            return false;
+        };
+        let (replica, ended, receivers) =
+            (pending.vote.replica, self.tick(), Tally::new(self.committee));
         if outcome.failed.is_some() || self.unvoted.len() >= TRANSACTIONS_MAX {
             self.waiting.remove(&ticket);
             return true;
         }
-        self.size += outcome.size() + asked.vote.operation.batch.size();
-        self.unvoted.push(Unvoted { asked, began, ended, outcome: Arc::clone(outcome), takers });
-        self.take_unvoted(ticket, by, self.unvoted.len() - 1);
+        self.size += outcome.size() + pending.vote.operation.batch.size();
+        self.unvoted.push(UnvotedRead {
+            pending,
+            started,
+            ended,
+            outcome: Arc::clone(outcome),
+            receivers,
+        });
+        self.take_unvoted(ticket, replica, self.unvoted.len() - 1);
         true
     }
 
     /// The decided changes that an instance has not asked for yet.
-    fn steps_ahead(&self, by: ReplicaId) -> impl Iterator<Item = &Step> {
+    fn steps_ahead(&self, replica: ReplicaId) -> impl Iterator<Item = &Step> {
         let is_awaited = move |step: &Step| {
-            self.waiting.values().any(|it| it.vote.by == by && it.digest == step.digest)
+            self.waiting.values().any(|it| it.vote.replica == replica && it.digest == step.digest)
         };
         let steps = self.transactions.iter().flat_map(|it| &it.steps);
-        let ahead = steps.filter(move |it| !it.is_read && !it.takers.contains(by));
-        ahead.filter(move |it| !is_awaited(it) && it.operation.batch.has_form(&CHANGING))
+        let ahead = steps.filter(move |it| !it.is_read && !it.receivers.contains(replica));
+        ahead.filter(move |it| !is_awaited(it) && it.operation.batch.has_form(&CHANGING_FORMS))
     }
 
     /// The changes that an instance's own read may see too early.
-    pub(crate) fn changes_ahead(&self, by: ReplicaId) -> impl Iterator<Item = &Batch> {
-        self.steps_ahead(by).map(|it| &*it.operation.batch)
+    pub(crate) fn changes_ahead(&self, replica: ReplicaId) -> impl Iterator<Item = &Batch> {
+        self.steps_ahead(replica).map(|it| &*it.operation.batch)
     }
 
     /// Those of them that had ended before the read whose outcome the instance just got.
-    pub(crate) fn changes_passed(&self, by: ReplicaId) -> impl Iterator<Item = &Batch> {
+    pub(crate) fn changes_passed(&self, replica: ReplicaId) -> impl Iterator<Item = &Batch> {
         let seen =
-            self.seen.get(by.position()).filter(|it| it.read > 0 && it.change < self.changed);
+            self.seen.get(replica.position()).filter(|it| it.read > 0 && it.change < self.changed);
         let passed = seen.into_iter().flat_map(move |seen| {
-            self.steps_ahead(by).filter(|it| it.outcome.is_some() && it.ended < seen.read)
+            self.steps_ahead(replica).filter(|it| it.outcome.is_some() && it.ended < seen.read)
         });
         passed.map(|it| &*it.operation.batch)
     }
 
     /// Rule 8: an instance's later votes do not count.
-    pub(crate) fn discount(&mut self, by: ReplicaId) {
-        self.ahead.add(by);
+    pub(crate) fn disqualify(&mut self, replica: ReplicaId) {
+        self.disqualified.add(replica);
     }
 
     /// Rule 8: ends a vote whose read may have seen such a change, unless it is decided by now.
     pub(crate) fn answer_ahead(&mut self, ticket: Ticket) -> bool {
-        let is_free = |it: &&Waiting| it.step.is_none() && self.shared(it).is_none();
-        let Some(asked) = self.waiting.get(&ticket).filter(is_free) else { return false };
-        self.discount(asked.vote.by);
+        let is_free = |it: &&PendingVote| it.step.is_none() && self.find_shared_read(it).is_none();
+        let Some(pending) = self.waiting.get(&ticket).filter(is_free) else { return false };
+        self.disqualify(pending.vote.replica);
         self.withdraw(ticket)
     }
 
     /// Whether an instance has no outcome of this request yet.
-    pub(crate) fn is_first(&self, by: ReplicaId) -> bool {
-        self.seen.get(by.position()).is_some_and(|it| it.any == 0)
+    pub(crate) fn is_first(&self, replica: ReplicaId) -> bool {
+        self.seen.get(replica.position()).is_some_and(|it| it.any == 0)
     }
 
     /// Whether a read will probably find no vote: others are further, or the instance's last read
     /// found none.
     pub(crate) fn is_probably_alone(&self, ticket: Ticket) -> bool {
-        let Some(Waiting { vote, .. }) = self.waiting.get(&ticket) else { return false };
-        let is_own = |it: &Unvoted| it.takers.count() == 1 && it.takers.contains(vote.by);
-        vote.at.is_none() && self.missed(vote.by).is_some()
+        let Some(PendingVote { vote, .. }) = self.waiting.get(&ticket) else { return false };
+        let is_own =
+            |it: &UnvotedRead| it.receivers.count() == 1 && it.receivers.contains(vote.replica);
+        vote.position.is_none() && self.missed_transaction(vote.replica).is_some()
             || self.unvoted.last().is_some_and(is_own)
     }
 
     /// A step that is no read, in a transaction that ended without an instance.
-    fn missed(&self, by: ReplicaId) -> Option<&Transaction> {
+    fn missed_transaction(&self, replica: ReplicaId) -> Option<&Transaction> {
         self.transactions.iter().find(|it| {
             let has_ended = !it.is_open && it.steps.last().is_some_and(|it| it.outcome.is_some());
-            has_ended && !it.members.contains(by) && it.steps.iter().any(|it| !it.is_read)
+            has_ended && !it.members.contains(replica) && it.steps.iter().any(|it| !it.is_read)
         })
     }
 
     /// Why the first operation of a transaction will probably never be decided.
-    pub(crate) fn stuck(&self, ticket: Ticket) -> Option<Trouble> {
-        let own = self.waiting.get(&ticket).filter(|it| it.vote.at.is_none())?;
-        if let Some(missed) = self.missed(own.vote.by) {
+    pub(crate) fn stuck_reason(&self, ticket: Ticket) -> Option<OperationError> {
+        let own = self.waiting.get(&ticket).filter(|it| it.vote.position.is_none())?;
+        if let Some(missed) = self.missed_transaction(own.vote.replica) {
             let step = missed.steps.iter().find(|it| !it.is_read)?;
             let first = &missed.steps.first()?.operation;
             let agreed =
                 Operation { batch: Arc::clone(&step.operation.batch), ..(**first).clone() };
-            return Some(Trouble::Differs(agreed.difference(&own.vote.operation)));
+            return Some(OperationError::Deviation(agreed.difference(&own.vote.operation)));
         }
         let mut waiting = Tally::new(self.committee);
         let changes = self.waiting.values().filter(|it| !it.vote.operation.is_read);
-        waiting.extend(changes.filter(|it| it.vote.at.is_none()).map(|it| it.vote.by));
+        waiting.extend(changes.filter(|it| it.vote.position.is_none()).map(|it| it.vote.replica));
         let is_running = self.waiting.values().any(|it| it.step.is_some());
-        (waiting.count() == self.committee.n() && !is_running).then(|| self.timed_out(ticket))
+        (waiting.count() == self.committee.n() && !is_running).then(|| self.timeout_error(ticket))
     }
 
     /// The error for a vote that waited too long.
-    pub(crate) fn timed_out(&self, ticket: Ticket) -> Trouble {
-        let Some(own) = self.waiting.get(&ticket) else { return Trouble::Cancelled };
-        let other = self.waiting.values().find(|it| it.vote.by != own.vote.by && it.step.is_none());
+    pub(crate) fn timeout_error(&self, ticket: Ticket) -> OperationError {
+        let Some(own) = self.waiting.get(&ticket) else { return OperationError::Cancelled };
+        let other = self
+            .waiting
+            .values()
+            .find(|it| it.vote.replica != own.vote.replica && it.step.is_none());
         let other = other.map(|it| it.vote.operation.difference(&own.vote.operation));
         let other = other.map(|it| format!("; {it}")).unwrap_or_default();
-        Trouble::NoAgreement(format!("only r{} asked for it in time{other}", own.vote.by.0))
+        OperationError::NoAgreement(format!(
+            "only r{} asked for it in time{other}",
+            own.vote.replica.0
+        ))
     }
 
     pub(crate) fn is_open(&self, ticket: Ticket) -> bool {
@@ -582,16 +613,16 @@ impl Ballot {
         is_open
     }
 
-    pub(crate) fn leave(&mut self, by: ReplicaId, transaction: usize) {
+    pub(crate) fn leave(&mut self, replica: ReplicaId, transaction: usize) {
         if let Some(transaction) = self.transactions.get_mut(transaction) {
-            transaction.left.add(by);
+            transaction.left.add(replica);
         }
     }
 
     /// An instance wants the step cancelled that it waits for.
     pub(crate) fn cancel(&mut self, ticket: Ticket) {
-        if let Some(Waiting { vote, step: Some(at), .. }) = self.waiting.get(&ticket) {
-            self.transactions[at.transaction].steps[at.step].cancels.add(vote.by);
+        if let Some(PendingVote { vote, step: Some(at), .. }) = self.waiting.get(&ticket) {
+            self.transactions[at.transaction].steps[at.step].cancels.add(vote.replica);
         }
     }
 
@@ -601,32 +632,33 @@ impl Ballot {
     }
 
     /// Whether a transaction is still open at the database, or ended with a commit.
-    pub(crate) fn fate(&self, transaction: usize) -> Fate {
-        let Some(it) = self.transactions.get(transaction) else { return Fate::Lost };
+    pub(crate) fn transaction_state(&self, transaction: usize) -> TransactionState {
+        let Some(it) = self.transactions.get(transaction) else { return TransactionState::Aborted };
         match it.steps.last().map(|it| &it.outcome) {
-            _ if it.aborted.is_some() => Fate::Lost,
+            _ if it.aborted.is_some() => TransactionState::Aborted,
             Some(Some(Ok(outcome))) if outcome.is_idle() => {
                 let is_rollback = |part: &bytes::Bytes| part.starts_with(b"C\0\0\0\x0dROLLBACK");
                 let is_lost = outcome.failed.is_some() || outcome.parts.iter().any(is_rollback);
-                if is_lost { Fate::Lost } else { Fate::Committed }
+                if is_lost { TransactionState::Aborted } else { TransactionState::Committed }
             }
-            _ => Fate::Open,
+            _ => TransactionState::Open,
         }
     }
 
     /// Drops the results of reads without a vote, which one instance alone can make large.
-    pub(crate) fn shed_unvoted(&mut self) {
-        let size = |it: Unvoted| it.outcome.size() + it.asked.vote.operation.batch.size();
+    pub(crate) fn drop_unvoted_results(&mut self) {
+        let size = |it: UnvotedRead| it.outcome.size() + it.pending.vote.operation.batch.size();
         self.size = self.size.saturating_sub(self.unvoted.drain(..).map(size).sum());
     }
 
     /// Drops the results that f + 1 instances have, to free memory.
-    pub(crate) fn shed(&mut self) {
-        let lost = Trouble::Full("this instance lags too far: the result is no longer kept");
+    pub(crate) fn drop_delivered_results(&mut self) {
+        let lost =
+            OperationError::Limit("this instance lags too far: the result is no longer kept");
         self.unvoted.clear();
         self.size = 0;
         for step in self.transactions.iter_mut().flat_map(|it| &mut it.steps) {
-            if step.takers.has_one_correct() {
+            if step.receivers.has_one_correct() {
                 (step.operation, step.outcome) = (Arc::default(), Some(Err(lost.clone())));
             } else if let Some(Ok(outcome)) = &step.outcome {
                 self.size += outcome.size();
@@ -646,10 +678,10 @@ impl Ballot {
 
 /// What became of a transaction.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Fate {
+pub(crate) enum TransactionState {
     Open,
     Committed,
-    Lost,
+    Aborted,
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ pub(crate) const RESULT_BYTES_MAX: usize = 4 * MESSAGE_BYTES_MAX;
 pub(crate) const SIGNATURE: u8 = b'~';
 
 /// The longest message before a replica has shown who it is.
-const START_BYTES_MAX: usize = 10_000;
+const STARTUP_BYTES_MAX: usize = 10_000;
 
 /// A message with its tag and length, as it goes over the wire.
 #[derive(Clone, Debug)]
@@ -42,25 +42,25 @@ impl Frame {
 
 /// Reads messages from a socket.
 #[derive(Debug)]
-pub(crate) struct Frames<R> {
+pub(crate) struct FrameReader<R> {
     socket: R,
     buffer: BytesMut,
     bytes_max: usize,
 }
 
-impl<R: AsyncRead + Unpin> Frames<R> {
+impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Messages of a peer that is not known yet.
     pub(crate) fn new(socket: R) -> Self {
-        Self { socket, buffer: BytesMut::with_capacity(8 << 10), bytes_max: START_BYTES_MAX }
+        Self { socket, buffer: BytesMut::with_capacity(8 << 10), bytes_max: STARTUP_BYTES_MAX }
     }
 
     /// The peer showed who it is: it may send long messages.
-    pub(crate) fn trust(&mut self) {
+    pub(crate) fn allow_messages(&mut self) {
         self.bytes_max = MESSAGE_BYTES_MAX;
     }
 
     /// A relay passes on whatever its two ends take.
-    pub(crate) fn trust_results(&mut self) {
+    pub(crate) fn allow_results(&mut self) {
         self.bytes_max = RESULT_BYTES_MAX;
     }
 
@@ -99,7 +99,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
 
     /// Whether the next message is there already.
     pub(crate) fn has_next(&self) -> bool {
-        matches!(whole(&self.buffer, 1, self.bytes_max), Ok(Some(_)))
+        matches!(message_length(&self.buffer, 1, self.bytes_max), Ok(Some(_)))
     }
 
     /// The first message of a connection, which has no tag.
@@ -114,7 +114,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
 
     async fn message(&mut self, tag: usize) -> io::Result<Option<Bytes>> {
         loop {
-            if let Some(length) = whole(&self.buffer, tag, self.bytes_max)? {
+            if let Some(length) = message_length(&self.buffer, tag, self.bytes_max)? {
                 return Ok(Some(self.buffer.split_to(length).freeze()));
             }
             self.buffer.reserve(8 << 10);
@@ -127,7 +127,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
 }
 
 /// The length of the first message, where all of it is there.
-fn whole(buffer: &[u8], tag: usize, bytes_max: usize) -> io::Result<Option<usize>> {
+fn message_length(buffer: &[u8], tag: usize, bytes_max: usize) -> io::Result<Option<usize>> {
     let Some(length) = buffer.get(tag..tag + 4) else { return Ok(None) };
     let length = length.iter().fold(0, |sum, &byte| sum << 8 | usize::from(byte));
     if !(4..=bytes_max).contains(&length) {
@@ -149,9 +149,9 @@ impl From<Malformed> for io::Error {
 
 /// Reads the parts of a message.
 #[derive(Debug)]
-pub(crate) struct Parts(pub(crate) Bytes);
+pub(crate) struct BodyReader(pub(crate) Bytes);
 
-impl Parts {
+impl BodyReader {
     /// One byte.
     pub(crate) fn byte(&mut self) -> Result<u8, Malformed> {
         self.0.try_get_u8().map_err(|_| Malformed)
@@ -163,18 +163,18 @@ impl Parts {
     }
 
     /// A number of two bytes.
-    pub(crate) fn short(&mut self) -> Result<u16, Malformed> {
+    pub(crate) fn read_u16(&mut self) -> Result<u16, Malformed> {
         self.0.try_get_u16().map_err(|_| Malformed)
     }
 
     /// A number of four bytes.
-    pub(crate) fn long(&mut self) -> Result<i32, Malformed> {
+    pub(crate) fn read_i32(&mut self) -> Result<i32, Malformed> {
         self.0.try_get_i32().map_err(|_| Malformed)
     }
 
     /// A format: 0 is text, 1 is binary. Another would fail the operation of all replicas.
     pub(crate) fn format(&mut self) -> Result<i16, Malformed> {
-        Some(self.short()?.cast_signed()).filter(|it| matches!(it, 0 | 1)).ok_or(Malformed)
+        Some(self.read_u16()?.cast_signed()).filter(|it| matches!(it, 0 | 1)).ok_or(Malformed)
     }
 
     /// So many bytes.
@@ -184,7 +184,7 @@ impl Parts {
 
     /// Bytes whose length stands before them; `None` is NULL.
     pub(crate) fn value(&mut self) -> Result<Option<Bytes>, Malformed> {
-        usize::try_from(self.long()?).ok().map(|length| self.bytes(length)).transpose()
+        usize::try_from(self.read_i32()?).ok().map(|length| self.bytes(length)).transpose()
     }
 
     /// A text that ends with a zero.
@@ -200,14 +200,14 @@ impl Parts {
         &mut self,
         read: impl Fn(&mut Self) -> Result<T, Malformed>,
     ) -> Result<Vec<T>, Malformed> {
-        let length = self.short()?;
+        let length = self.read_u16()?;
         (0..length).map(|_| read(self)).collect()
     }
 }
 
 /// What a replica asks for.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum Asked {
+pub(crate) enum FrontendMessage {
     /// Statements in one text.
     Query(String),
     /// A statement to keep under a name.
@@ -245,21 +245,21 @@ pub(crate) struct Value {
     pub(crate) bytes: Option<Bytes>,
 }
 
-impl Asked {
+impl FrontendMessage {
     /// Reads a message.
-    pub(crate) fn read(frame: &Frame) -> Result<Self, Malformed> {
-        let mut parts = Parts(frame.body());
+    pub(crate) fn parse(frame: &Frame) -> Result<Self, Malformed> {
+        let mut reader = BodyReader(frame.body());
         Ok(match frame.tag() {
-            b'Q' => Self::Query(parts.text()?),
+            b'Q' => Self::Query(reader.text()?),
             b'P' => Self::Parse {
-                name: parts.text()?,
-                sql: parts.text()?,
-                types: parts.list(|it| Ok(it.long()?.cast_unsigned()))?,
+                name: reader.text()?,
+                sql: reader.text()?,
+                types: reader.list(|it| Ok(it.read_i32()?.cast_unsigned()))?,
             },
-            b'B' => bind(&mut parts)?,
-            b'D' => Self::Describe { kind: parts.kind()?, name: parts.text()? },
-            b'E' => Self::Execute { portal: parts.text()?, rows: parts.long()?.max(0) },
-            b'C' => Self::Close { kind: parts.kind()?, name: parts.text()? },
+            b'B' => parse_bind(&mut reader)?,
+            b'D' => Self::Describe { kind: reader.kind()?, name: reader.text()? },
+            b'E' => Self::Execute { portal: reader.text()?, rows: reader.read_i32()?.max(0) },
+            b'C' => Self::Close { kind: reader.kind()?, name: reader.text()? },
             b'H' => Self::Flush,
             b'S' => Self::Sync,
             b'X' => Self::Terminate,
@@ -271,33 +271,33 @@ impl Asked {
     }
 }
 
-fn bind(parts: &mut Parts) -> Result<Asked, Malformed> {
-    let (portal, statement) = (parts.text()?, parts.text()?);
-    let formats = parts.list(Parts::format)?;
-    let values = parts.list(Parts::value)?;
-    let format = |at: usize| match formats.as_slice() {
+fn parse_bind(reader: &mut BodyReader) -> Result<FrontendMessage, Malformed> {
+    let (portal, statement) = (reader.text()?, reader.text()?);
+    let formats = reader.list(BodyReader::format)?;
+    let values = reader.list(BodyReader::value)?;
+    let format = |index: usize| match formats.as_slice() {
         [] => Ok(0),
         [one] => Ok(*one),
-        each => each.get(at).copied().ok_or(Malformed),
+        each => each.get(index).copied().ok_or(Malformed),
     };
     let values = values.into_iter().enumerate();
-    let values = values.map(|(at, bytes)| Ok(Value { format: format(at)?, bytes }));
-    Ok(Asked::Bind {
+    let values = values.map(|(index, bytes)| Ok(Value { format: format(index)?, bytes }));
+    Ok(FrontendMessage::Bind {
         portal,
         statement,
         values: values.collect::<Result<_, Malformed>>()?,
-        formats: parts.list(Parts::format)?,
+        formats: reader.list(BodyReader::format)?,
     })
 }
 
 /// Adds a message to what is sent.
 pub(crate) fn put(out: &mut BytesMut, tag: u8, body: impl FnOnce(&mut BytesMut)) {
     out.put_u8(tag);
-    let at = out.len();
+    let index = out.len();
     out.put_u32(0);
     body(out);
-    let length = u32::try_from(out.len() - at).unwrap_or(u32::MAX);
-    out[at..at + 4].copy_from_slice(&length.to_be_bytes());
+    let length = u32::try_from(out.len() - index).unwrap_or(u32::MAX);
+    out[index..index + 4].copy_from_slice(&length.to_be_bytes());
 }
 
 /// Adds a text and the zero that ends it.
@@ -321,7 +321,7 @@ pub(crate) fn put_complete(out: &mut BytesMut, tag: &str) {
 pub(crate) fn frames(messages: &Bytes) -> impl Iterator<Item = Frame> + use<> {
     let mut rest = messages.clone();
     std::iter::from_fn(move || {
-        let length = whole(&rest, 1, usize::MAX / 2).ok()??;
+        let length = message_length(&rest, 1, usize::MAX / 2).ok()??;
         Some(Frame(rest.split_to(length)))
     })
 }
@@ -372,22 +372,22 @@ mod tests {
     fn a_bind_message_is_read_with_one_format_for_all_values() {
         let body = b"p\0s\0\0\x01\0\x01\0\x02\0\0\0\x02ab\xff\xff\xff\xff\0\0";
         let value = |bytes| Value { format: 1, bytes };
-        let expected = Asked::Bind {
+        let expected = FrontendMessage::Bind {
             portal: "p".to_owned(),
             statement: "s".to_owned(),
             values: vec![value(Some(Bytes::from_static(b"ab"))), value(None)],
             formats: Vec::new(),
         };
-        assert_eq!(Asked::read(&frame(b'B', body)), Ok(expected));
+        assert_eq!(FrontendMessage::parse(&frame(b'B', body)), Ok(expected));
     }
 
     proptest! {
-        #![proptest_config(crate::seeded(500))]
+        #![proptest_config(crate::proptest_config(500))]
 
         #[test]
-        fn whatever_comes_is_read_or_refused(tag in any::<u8>(), body in vec(any::<u8>(), 0..80)) {
-            let _ = Asked::read(&frame(tag, &body));
-            let _ = whole(&body, usize::from(tag & 1), 50);
+        fn any_message_is_parsed_or_refused(tag in any::<u8>(), body in vec(any::<u8>(), 0..80)) {
+            let _ = FrontendMessage::parse(&frame(tag, &body));
+            let _ = message_length(&body, usize::from(tag & 1), 50);
             let _ = error_fields(&body.clone().into());
             let _ = frames(&body.into()).count();
         }

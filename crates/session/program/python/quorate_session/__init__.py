@@ -15,7 +15,7 @@ from typing import Any, Iterable, Optional, Tuple
 
 from quorate_agreed import request
 
-_FIELDS = {"quorate-request", "quorate_request", "http_quorate_request"}
+_HEADER_NAMES = {"quorate-request", "quorate_request", "http_quorate_request"}
 """The field as servers name it, in lower case."""
 
 _NAME = re.compile("[0-9a-f]{32}")
@@ -28,15 +28,15 @@ def install() -> None:
     if not request._secret:
         return
     servers: Any = module
-    real = servers.of_fields
+    original = servers.of_fields
 
-    def of_fields(fields: Iterable[Tuple[Any, Any]]) -> Any:
+    def of_fields(headers: Iterable[Tuple[Any, Any]]) -> Any:
         """The stream of a request, which also knows its name: threads and tasks share that."""
-        fields = list(fields)
-        stream = real(fields)
+        headers = list(headers)
+        stream = original(headers)
         if stream is not request.NONE:
             lease: Any = stream.lease
-            lease.request = _name(fields)
+            lease.request = _request_name(headers)
         return stream
 
     servers.of_fields = of_fields
@@ -55,9 +55,9 @@ def current() -> str:
     return getattr(lease, "request", "")
 
 
-def _name(fields: Iterable[Tuple[Any, Any]]) -> Optional[str]:
-    for name, value in fields:
-        if _text(name).lower() in _FIELDS:
+def _request_name(headers: Iterable[Tuple[Any, Any]]) -> Optional[str]:
+    for name, value in headers:
+        if _text(name).lower() in _HEADER_NAMES:
             value = _text(value)
             return value if _NAME.fullmatch(value) else ""
     return ""

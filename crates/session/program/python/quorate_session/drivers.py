@@ -18,16 +18,16 @@ def install() -> None:
         "BaseConnection._exec_command": _exec_command,
     }
     wrap_when_imported("psycopg._connection_base", psycopg)
-    when_imported("psycopg2", _change_psycopg2)
-    asyncpg = {"Connection.execute": _bound, "Connection._get_statement": _bound}
-    asyncpg["Connection._copy_in"] = asyncpg["Connection._copy_out"] = _bound
+    when_imported("psycopg2", _patch_psycopg2)
+    asyncpg = {"Connection.execute": _with_request, "Connection._get_statement": _with_request}
+    asyncpg["Connection._copy_in"] = asyncpg["Connection._copy_out"] = _with_request
     asyncpg["_detect_server_capabilities"] = _without_jit
     wrap_when_imported("asyncpg.connection", asyncpg)
-    prepared = {"PreparedStatement._PreparedStatement__do_execute": _bound}
+    prepared = {"PreparedStatement._PreparedStatement__do_execute": _with_request}
     wrap_when_imported("asyncpg.prepared_stmt", prepared)
 
 
-def _renamed(connection: Any) -> Optional[str]:
+def _changed_request(connection: Any) -> Optional[str]:
     """The request's name, if the gate does not know it for this connection."""
     name = current()
     if getattr(connection, "_quorate_request", "") == name:
@@ -44,27 +44,27 @@ def _is_idle(connection: Any) -> bool:
     return int(connection.pgconn.transaction_status) == 0
 
 
-def _start_query(real: Function) -> Function:
-    @functools.wraps(real)
+def _start_query(original: Function) -> Function:
+    @functools.wraps(original)
     def start_query(self: Any) -> Generator[Any, Any, Any]:
         # Else the BEGIN that follows says it.
         if self._autocommit and _is_idle(self):
-            name = _renamed(self)
+            name = _changed_request(self)
             if name is not None:
                 yield from self._exec_command(f"SET quorate.session TO '{name}'".encode())
-        return (yield from real(self))
+        return (yield from original(self))
 
     return start_query
 
 
-def _exec_command(real: Function) -> Function:
-    @functools.wraps(real)
-    def exec_command(self: Any, command: Any, *args: Any, **named: Any) -> Any:
+def _exec_command(original: Function) -> Function:
+    @functools.wraps(original)
+    def exec_command(self: Any, command: Any, *args: Any, **kwargs: Any) -> Any:
         if isinstance(command, bytes) and _is_idle(self):
-            name = _renamed(self)
+            name = _changed_request(self)
             if name is not None:
                 command = f"/*quorate.session='{name}'*/".encode() + command
-        return (yield from real(self, command, *args, **named))
+        return (yield from original(self, command, *args, **kwargs))
 
     return exec_command
 
@@ -72,25 +72,25 @@ def _exec_command(real: Function) -> Function:
 # psycopg2 is written in C: connections and cursors get classes of their own.
 
 
-def _change_psycopg2(module: Any) -> None:
+def _patch_psycopg2(module: Any) -> None:
     from psycopg2 import extensions  # type: ignore[import-untyped]
 
     classes: Dict[Any, Any] = {}
 
     def bind(connection: Any) -> None:
         if connection.get_transaction_status() == extensions.TRANSACTION_STATUS_IDLE:
-            name = _renamed(connection)
+            name = _changed_request(connection)
             if name is not None:
                 extensions.cursor(connection).execute(f"SET quorate.session TO '{name}'")
 
     def cursor_class(base: Any) -> Any:
         def bound(name: str) -> Function:
-            real = getattr(base, name)
+            original = getattr(base, name)
 
-            @functools.wraps(real)
-            def call(self: Any, *args: Any, **named: Any) -> Any:
+            @functools.wraps(original)
+            def call(self: Any, *args: Any, **kwargs: Any) -> Any:
                 bind(self.connection)
-                return real(self, *args, **named)
+                return original(self, *args, **kwargs)
 
             return call
 
@@ -98,27 +98,27 @@ def _change_psycopg2(module: Any) -> None:
         return type(base.__name__, (base,), {name: bound(name) for name in names})
 
     def connection_class(base: Any) -> Any:
-        def cursor(self: Any, name: Any = None, cursor_factory: Any = None, **named: Any) -> Any:
+        def cursor(self: Any, name: Any = None, cursor_factory: Any = None, **kwargs: Any) -> Any:
             factory = cursor_factory or self.cursor_factory or extensions.cursor
             if isinstance(factory, type):
-                factory = made(factory, cursor_class)
-            return base.cursor(self, name, cursor_factory=factory, **named)
+                factory = subclass(factory, cursor_class)
+            return base.cursor(self, name, cursor_factory=factory, **kwargs)
 
         return type(base.__name__, (base,), {"cursor": cursor})
 
-    def made(base: Any, make: Function) -> Any:
+    def subclass(base: Any, make: Function) -> Any:
         if base not in classes:
             classes[base] = make(base)
         return classes[base]
 
-    real = module.connect
+    original = module.connect
 
-    @functools.wraps(real)
-    def connect(dsn: Any = None, connection_factory: Any = None, *args: Any, **named: Any) -> Any:
+    @functools.wraps(original)
+    def connect(dsn: Any = None, connection_factory: Any = None, *args: Any, **kwargs: Any) -> Any:
         factory = connection_factory or extensions.connection
         if isinstance(factory, type):
-            factory = made(factory, connection_class)
-        return real(dsn, factory, *args, **named)
+            factory = subclass(factory, connection_class)
+        return original(dsn, factory, *args, **kwargs)
 
     module.connect = connect
 
@@ -129,26 +129,27 @@ _names: "WeakKeyDictionary[Any, str]" = WeakKeyDictionary()
 """The request that the gate knows for each connection, which takes no attribute of ours."""
 
 
-def _bound(real: Function) -> Function:
-    @functools.wraps(real)
-    async def call(self: Any, *args: Any, **named: Any) -> Any:
+def _with_request(original: Function) -> Function:
+    @functools.wraps(original)
+    async def call(self: Any, *args: Any, **kwargs: Any) -> Any:
         name = current()
         # A prepared statement may outlive the request that prepared it.
-        it = getattr(self, "_connection", self)
-        if _names.get(it, "") != name and not it.is_closed() and not it.is_in_transaction():
-            await it._protocol.query(f"SET quorate.session TO '{name}'", None)
-            _names[it] = name
-        return await real(self, *args, **named)
+        connection = getattr(self, "_connection", self)
+        has_changed = _names.get(connection, "") != name
+        if has_changed and not connection.is_closed() and not connection.is_in_transaction():
+            await connection._protocol.query(f"SET quorate.session TO '{name}'", None)
+            _names[connection] = name
+        return await original(self, *args, **kwargs)
 
     return call
 
 
-def _without_jit(real: Function) -> Function:
+def _without_jit(original: Function) -> Function:
     """asyncpg would turn JIT off and on around a type lookup, which only one instance may need."""
 
-    @functools.wraps(real)
-    def detect(*args: Any, **named: Any) -> Any:
-        found = real(*args, **named)
+    @functools.wraps(original)
+    def detect(*args: Any, **kwargs: Any) -> Any:
+        found = original(*args, **kwargs)
         return found._replace(jit=False) if hasattr(found, "jit") else found
 
     return detect

@@ -3,14 +3,14 @@
 use super::*;
 use proptest::prelude::*;
 
-fn forms(text: &str) -> Vec<Form> {
-    Script::read(text).statements.iter().map(|it| it.form).collect()
+fn forms(text: &str) -> Vec<StatementForm> {
+    Script::parse(text).statements.iter().map(|it| it.form).collect()
 }
 
 #[test]
-fn only_a_plain_query_has_the_form_of_one() {
+fn only_a_plain_query_is_classified_as_a_query() {
     for text in ["TABLE t", "(select 1) union select 2", "with a as (select 1) table a -- into"] {
-        assert_eq!(forms(text), [Form::Query], "{text}");
+        assert_eq!(forms(text), [StatementForm::Query], "{text}");
     }
     for text in [
         "select 1 into t",
@@ -21,7 +21,7 @@ fn only_a_plain_query_has_the_form_of_one() {
         "select 1 --\r; delete from t",
         "explain analyze delete from t",
     ] {
-        assert!(forms(text).iter().any(|it| *it != Form::Query), "{text}");
+        assert!(forms(text).iter().any(|it| *it != StatementForm::Query), "{text}");
     }
 }
 
@@ -35,15 +35,15 @@ fn a_request_is_named_by_a_comment_or_a_setting() {
         ("SET quorate.session = a; select 1", false),
         ("SELECT pg_catalog.set_config('quorate.session', $1, false)", true),
     ] {
-        let script = Script::read(text);
+        let script = Script::parse(text);
         assert_eq!(script.request(&bound).as_deref(), Some("a"), "{text}");
-        assert_eq!(script.is_naming(&bound), is_naming, "{text}");
+        assert_eq!(script.only_names_the_request(&bound), is_naming, "{text}");
     }
 }
 
 #[test]
 fn texts_that_differ_in_names_and_outer_comments_have_one_shape() {
-    let shape = |text| Script::read(text).shape();
+    let shape = |text| Script::parse(text).shape();
     assert_eq!(shape("/* a */ SAVEPOINT a; FETCH \"c\";"), shape("SAVEPOINT \"b\"; FETCH d -- b"));
     assert_eq!(shape("DO $a$ x $a$"), shape("DO $$ x $$"));
     assert_ne!(shape("DO $a$ x $a$"), shape("DO $a$ y $a$"));
@@ -51,10 +51,10 @@ fn texts_that_differ_in_names_and_outer_comments_have_one_shape() {
 }
 
 proptest! {
-    #![proptest_config(crate::seeded(1000))]
+    #![proptest_config(crate::proptest_config(1000))]
 
     #[test]
-    fn any_words_in_any_order_are_read(
+    fn any_sequence_of_words_is_parsed(
         words in proptest::collection::vec(
             "select|cursor|for|from|set|to|=|,|\\(|\\)|begin|fetch|release|rollback|savepoint|\
              close|declare|deallocate|\\.|'é'|\"y\"|\"\"|\\$1|\\$0|;|set_config|where current of|\
@@ -62,7 +62,7 @@ proptest! {
             0..12,
         ),
     ) {
-        let script = Script::read(&words.join(" "));
+        let script = Script::parse(&words.join(" "));
         prop_assert!(script.shape().len() <= script.text.len());
     }
 }

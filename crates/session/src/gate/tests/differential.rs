@@ -158,9 +158,9 @@ impl Random {
                 // The gate refuses a name beside quotes that depend on a setting.
                 let has_name =
                     ["@", "DECLARE", "FETCH", "CLOSE"].iter().any(|it| both.contains(it));
-                let is_unsure = both.contains("'a\\'") && has_name;
+                let is_ambiguous = both.contains("'a\\'") && has_name;
                 let both = both.replace("/* @", "/*").replace("-- @", "--");
-                Group::Query(if is_unsure { self.statement() } else { both })
+                Group::Query(if is_ambiguous { self.statement() } else { both })
             }
             _ => Group::Extended((0..=self.below(2)).flat_map(|_| self.messages()).collect()),
         }
@@ -176,9 +176,10 @@ impl Random {
 
 fn encode(group: &Group, letter: &str, out: &mut BytesMut) {
     // The gate replaces nothing in a text whose quotes depend on a setting.
-    let own = |text: &str| text.replace('@', if text.contains("'a\\'") { "x" } else { letter });
+    let personalize =
+        |text: &str| text.replace('@', if text.contains("'a\\'") { "x" } else { letter });
     let messages = match group {
-        Group::Query(sql) => return frontend::query(&own(sql), out).unwrap(),
+        Group::Query(sql) => return frontend::query(&personalize(sql), out).unwrap(),
         Group::Copy(data) => {
             frontend::query("COPY t FROM STDIN", out).unwrap();
             let (first, second) = data.split_at(if letter == "x" { 1 } else { 3 });
@@ -189,14 +190,26 @@ fn encode(group: &Group, letter: &str, out: &mut BytesMut) {
     };
     for message in messages {
         match message {
-            Message::Parse(name, sql) => frontend::parse(&own(name), &own(sql), [], out).unwrap(),
+            Message::Parse(name, sql) => {
+                frontend::parse(&personalize(name), &personalize(sql), [], out).unwrap()
+            }
             Message::Bind(portal, name, has_value, format) => {
                 let value = has_value.then(|| Value { format: 0, bytes: Some("2".into()) });
-                put_bind(out, (&own(portal), &own(name)), value.as_slice(), &[*format]);
+                put_bind(
+                    out,
+                    &personalize(portal),
+                    &personalize(name),
+                    value.as_slice(),
+                    &[*format],
+                );
             }
-            Message::Describe(kind, name) => frontend::describe(*kind, &own(name), out).unwrap(),
-            Message::Execute(portal, rows) => frontend::execute(&own(portal), *rows, out).unwrap(),
-            Message::Close(kind, name) => frontend::close(*kind, &own(name), out).unwrap(),
+            Message::Describe(kind, name) => {
+                frontend::describe(*kind, &personalize(name), out).unwrap()
+            }
+            Message::Execute(portal, rows) => {
+                frontend::execute(&personalize(portal), *rows, out).unwrap()
+            }
+            Message::Close(kind, name) => frontend::close(*kind, &personalize(name), out).unwrap(),
             Message::Flush => put(out, b'H', |_| {}),
         }
     }
@@ -229,7 +242,7 @@ async fn replies(upstream: &mut Upstream, case: &[Group], letter: &str) -> Vec<S
 }
 
 /// Seeds that once showed a difference.
-const ONCE_WRONG: [u64; 10] =
+const REGRESSION_SEEDS: [u64; 10] =
     [2_604, 5_303, 27_323, 101_839, 109_364, 114_136, 200_013, 249_211, 341_575, 368_365];
 
 fn seeds(cases: u64) -> std::ops::Range<u64> {
@@ -238,58 +251,63 @@ fn seeds(cases: u64) -> std::ops::Range<u64> {
     first..first + number("QUORATE_GATE_CASES").unwrap_or(cases)
 }
 
-async fn prepared() -> Option<(Stage, Upstream)> {
+async fn setup() -> Option<(Fixture, Upstream)> {
     // The wait for the audit log's disk is most of a case's time.
-    let stage = Stage::in_memory().await?;
-    let mut owner = Upstream::connect(&stage.postgres.database()).await.unwrap();
-    owner.text(&format!("{SCHEMA}; {RESET}")).await.unwrap();
-    stage.core.load_catalog().await.unwrap();
-    Some((stage, owner))
+    let fixture = Fixture::in_memory().await?;
+    let mut owner = Upstream::connect(&fixture.postgres.database()).await.unwrap();
+    owner.query_text(&format!("{SCHEMA}; {RESET}")).await.unwrap();
+    fixture.core.load_catalog().await.unwrap();
+    Some((fixture, owner))
 }
 
 #[tokio::test]
-async fn any_messages_get_the_same_replies_and_leave_the_same_tables_as_directly() {
-    let Some((stage, mut owner)) = prepared().await else { return };
-    let mut direct = Upstream::connect(&stage.postgres.database()).await.unwrap();
-    let [mut r0, mut r1, mut r2] = stage.replicas("").await;
-    let (tables, mut wrong) = (format!("{TABLES}; {RESET}"), Vec::new());
+async fn any_messages_give_the_same_replies_and_tables_as_a_direct_connection() {
+    let Some((fixture, mut owner)) = setup().await else { return };
+    let mut direct = Upstream::connect(&fixture.postgres.database()).await.unwrap();
+    let [mut r0, mut r1, mut r2] = fixture.replicas("").await;
+    let (tables, mut failures) = (format!("{TABLES}; {RESET}"), Vec::new());
     for upstream in [&mut direct, &mut r0, &mut r1, &mut r2] {
-        upstream.text("SET app.who = ''").await.unwrap();
+        upstream.query_text("SET app.who = ''").await.unwrap();
     }
-    for (number, seed) in ONCE_WRONG.into_iter().chain(seeds(500)).enumerate() {
+    for (number, seed) in REGRESSION_SEEDS.into_iter().chain(seeds(500)).enumerate() {
         let (case, name) = (Random(seed).case(), format!("case-{number}"));
         let expected = replies(&mut direct, &case, "x").await;
-        let left = owner.text(&tables).await.unwrap();
+        let expected_tables = owner.query_text(&tables).await.unwrap();
         let gated = async |upstream: &mut Upstream, letter| {
-            upstream.text(&format!("SET quorate.session TO '{name}'")).await.unwrap();
+            upstream.query_text(&format!("SET quorate.session TO '{name}'")).await.unwrap();
             replies(upstream, &case, letter).await
         };
         let (first, second) = tokio::join!(gated(&mut r0, "x"), gated(&mut r1, "y"));
-        let now = owner.text(&tables).await.unwrap();
-        let at = expected.iter().zip(&first).position(|(a, b)| a != b);
-        if first != expected || second.len() != first.len() || now != left {
-            let at = at.unwrap_or(0);
-            let shown = |all: &[String]| all[at.saturating_sub(1)..all.len().min(at + 2)].to_vec();
-            let (expected, first) = (shown(&expected), shown(&first));
-            wrong.push(format!(
+        let actual_tables = owner.query_text(&tables).await.unwrap();
+        let index = expected.iter().zip(&first).position(|(a, b)| a != b);
+        if first != expected || second.len() != first.len() || actual_tables != expected_tables {
+            let index = index.unwrap_or(0);
+            let excerpt =
+                |all: &[String]| all[index.saturating_sub(1)..all.len().min(index + 2)].to_vec();
+            let (expected, first) = (excerpt(&expected), excerpt(&first));
+            failures.push(format!(
                 "seed {seed}: {case:?}\n  {expected:?}\n  {first:?} {}",
-                now == left
+                actual_tables == expected_tables
             ));
-            assert!(wrong.len() < 8 && !second.contains(&"closed".into()), "{}", wrong.join("\n"));
+            assert!(
+                failures.len() < 8 && !second.contains(&"closed".into()),
+                "{}",
+                failures.join("\n")
+            );
         }
         if seed % 1000 == 999 {
-            owner.text("VACUUM t, \"Other\".t").await.unwrap();
+            owner.query_text("VACUUM t, \"Other\".t").await.unwrap();
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    assert_eq!(stage.log().deviations, 0);
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert_eq!(fixture.log().deviations, 0);
 }
 
 #[tokio::test]
 async fn nothing_that_one_instance_sends_alone_changes_the_database() {
-    let Some((stage, mut owner)) = prepared().await else { return };
-    let before = owner.text(TABLES).await.unwrap();
-    let mut alone = stage.replica(2, "").await;
+    let Some((fixture, mut owner)) = setup().await else { return };
+    let before = owner.query_text(TABLES).await.unwrap();
+    let mut alone = fixture.replica(2, "").await;
     // A rollback without Sync leaves the status of the failed transaction behind.
     let run = |sql: &str| {
         [Message::Parse("", sql.into()), Message::Bind("", "", false, 0), Message::Execute("", 0)]
@@ -297,19 +315,19 @@ async fn nothing_that_one_instance_sends_alone_changes_the_database() {
     let late = [&run("ROLLBACK")[..], &[Message::Flush], &run("DELETE FROM t")].concat();
     let failed = ["BEGIN", "SELEC"].map(|it| Group::Query(it.into()));
     replies(&mut alone, &[&failed[..], &[Group::Extended(late)]].concat(), "x").await;
-    assert_eq!(owner.text(TABLES).await.unwrap(), before);
+    assert_eq!(owner.query_text(TABLES).await.unwrap(), before);
     // The same through a portal that the gate named.
     let bound = vec![Message::Parse("", "ROLLBACK".into()), Message::Bind("p", "", false, 0)];
     let late = [&[Message::Execute("quorate_c0", 0)][..], &run("DELETE FROM t")].concat();
     let groups = [bound, late].map(Group::Extended);
-    replies(&mut stage.replica(2, "").await, &[&failed[..], &groups].concat(), "x").await;
-    assert_eq!(owner.text(TABLES).await.unwrap(), before);
+    replies(&mut fixture.replica(2, "").await, &[&failed[..], &groups].concat(), "x").await;
+    assert_eq!(owner.query_text(TABLES).await.unwrap(), before);
     for seed in seeds(200) {
         let case = Random(seed).case();
         if replies(&mut alone, &case, "x").await.contains(&"closed".to_owned()) {
-            alone = stage.replica(2, "").await;
+            alone = fixture.replica(2, "").await;
         }
-        assert_eq!(owner.text(TABLES).await.unwrap(), before, "seed {seed}: {case:?}");
+        assert_eq!(owner.query_text(TABLES).await.unwrap(), before, "seed {seed}: {case:?}");
     }
-    assert_eq!(stage.log().operations, 0);
+    assert_eq!(fixture.log().operations, 0);
 }

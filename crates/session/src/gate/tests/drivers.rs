@@ -7,18 +7,18 @@ use tokio::process::Command;
 /// A driver and how it is run; `None` where it is not installed. `QUORATE_PYTHON` names an
 /// interpreter with the packages, `QUORATE_NODE_MODULES` a file in the folder of `node_modules`.
 fn command(driver: &str, url: &str) -> Option<Command> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata");
     let python = env::var("QUORATE_PYTHON").unwrap_or_else(|_| "python3".to_owned());
     let modules = env::var("QUORATE_NODE_MODULES").unwrap_or_default();
     let (mut command, probe) = if driver == "pg" {
         let mut command = Command::new("node");
-        command.arg(folder.join("drivers.mjs")).arg(url).env("DRIVERS", &modules);
+        command.arg(dir.join("drivers.mjs")).arg(url).env("DRIVERS", &modules);
         let probe = format!("require('module').createRequire('{modules}')('pg')");
         (command, std::process::Command::new("node").args(["-e", &probe]).output())
     } else {
         let mut command = Command::new(&python);
-        command.arg(folder.join("drivers.py")).args([driver, url]);
-        let modules = ["../program/python", "../../host/agreed/python"].map(|it| folder.join(it));
+        command.arg(dir.join("drivers.py")).args([driver, url]);
+        let modules = ["../program/python", "../../host/agreed/python"].map(|it| dir.join(it));
         command
             .env("PYTHONPATH", env::join_paths(modules).unwrap())
             .env("PYTHONDONTWRITEBYTECODE", "1");
@@ -29,7 +29,7 @@ fn command(driver: &str, url: &str) -> Option<Command> {
         let probe = format!("import {package}");
         (command, std::process::Command::new(&python).args(["-c", &probe]).output())
     };
-    if !probe.is_ok_and(|done| done.status.success()) {
+    if !probe.is_ok_and(|output| output.status.success()) {
         assert!(env::var("QUORATE_DRIVERS").as_deref() != Ok("required"), "no {driver} here");
         eprintln!("skipped: {driver} is not installed");
         return None;
@@ -38,16 +38,16 @@ fn command(driver: &str, url: &str) -> Option<Command> {
     Some(command)
 }
 
-async fn try_driver(driver: &str) {
-    let Some(stage) = Stage::new().await else { return };
-    let commands: Option<Vec<_>> = stage.urls.iter().map(|url| command(driver, url)).collect();
+async fn check_driver(driver: &str) {
+    let Some(fixture) = Fixture::new().await else { return };
+    let commands: Option<Vec<_>> = fixture.urls.iter().map(|url| command(driver, url)).collect();
     let Some(commands) = commands else { return };
     let running: Vec<_> = commands.into_iter().map(|mut it| it.spawn().unwrap()).collect();
     for (id, child) in running.into_iter().enumerate() {
-        let done = timeout(TIMEOUT, child.wait_with_output()).await;
-        let done = done.unwrap_or_else(|_| panic!("{driver}, r{id}: no end")).unwrap();
-        let errors = String::from_utf8_lossy(&done.stderr);
-        let seen: serde_json::Value = serde_json::from_slice(&done.stdout)
+        let output = timeout(TIMEOUT, child.wait_with_output()).await;
+        let output = output.unwrap_or_else(|_| panic!("{driver}, r{id}: no end")).unwrap();
+        let errors = String::from_utf8_lossy(&output.stderr);
+        let seen: serde_json::Value = serde_json::from_slice(&output.stdout)
             .unwrap_or_else(|_| panic!("{driver}, r{id}: {errors}"));
         let expected = json!({
             "transaction": [1, "a", 0],
@@ -58,16 +58,16 @@ async fn try_driver(driver: &str) {
         assert_eq!(seen, expected, "{driver}, r{id}: {errors}");
     }
     let rows = "SELECT string_agg(id || name || balance, ' ' ORDER BY id) FROM accounts";
-    let rows = stage.direct(rows).await.unwrap();
+    let rows = fixture.query_directly(rows).await.unwrap();
     assert_eq!(rows, "1a5 2retried12 3kept0 10many0 11many0 12many0", "{driver}");
-    assert_eq!(stage.log().deviations, 0, "{driver}");
+    assert_eq!(fixture.log().deviations, 0, "{driver}");
 }
 
 macro_rules! drivers {
     ($($test:ident: $driver:literal)*) => {$(
         #[tokio::test(flavor = "multi_thread")]
         async fn $test() {
-            try_driver($driver).await;
+            check_driver($driver).await;
         }
     )*};
 }

@@ -50,12 +50,12 @@ fn transfer(n: usize, behaviour: Behaviour) -> Vec<String> {
 }
 
 /// Runs a session at one replica; gives its connection back if all went well.
-async fn run(kept: Option<Upstream>, n: usize, behaviour: Behaviour) -> Option<Upstream> {
-    let mut upstream = kept?;
+async fn run(connection: Option<Upstream>, n: usize, behaviour: Behaviour) -> Option<Upstream> {
+    let mut upstream = connection?;
     for sql in transfer(n, behaviour) {
         match behaviour {
-            Behaviour::Floods => upstream.put_plain(&sql).ok()?,
-            _ => drop(upstream.text(&sql).await.ok()?),
+            Behaviour::Floods => upstream.put_query(&sql).ok()?,
+            _ => drop(upstream.query_text(&sql).await.ok()?),
         }
     }
     upstream.send().await.ok()?;
@@ -96,31 +96,31 @@ async fn client(gates: [Database; 3], progress: Arc<Progress>) {
 }
 
 /// A gate in a process of its own, which gets SIGKILL when this is dropped.
-struct Process(Child);
+struct GateProcess(Child);
 
-impl Process {
-    async fn start(stage: &Stage, listen: SocketAddr) -> (Self, [Database; 3]) {
-        let folder = stage.folder.path().join("process");
+impl GateProcess {
+    async fn start(fixture: &Fixture, listen: SocketAddr) -> (Self, [Database; 3]) {
+        let folder = fixture.dir.path().join("process");
         let child = Command::new(env::current_exe().unwrap())
             .args(["--exact", "gate::tests::faults::a_gate_in_a_process", "--ignored"])
-            .env("GATE", format!("{} {listen} {}", stage.postgres.url(), folder.display()))
+            .env("GATE", format!("{} {listen} {}", fixture.postgres.url(), folder.display()))
             .stdout(Stdio::null())
             .spawn();
         let process = Self(child.unwrap());
-        until("there are passwords", async || folder.join(PASSWORDS).exists()).await;
-        let passwords = passwords(&folder.join(PASSWORDS), 3).unwrap();
+        wait_until("there are passwords", async || folder.join(PASSWORDS).exists()).await;
+        let passwords = load_or_create_passwords(&folder.join(PASSWORDS), 3).unwrap();
         let url = |id: usize| format!("postgres://r{id}:{}@{listen}/shop", passwords[id]);
         let gates = [0, 1, 2].map(|id| Database::parse(&url(id)).unwrap());
-        until("the gate serves", async || Upstream::connect(&gates[0]).await.is_ok()).await;
+        wait_until("the gate serves", async || Upstream::connect(&gates[0]).await.is_ok()).await;
         (process, gates)
     }
 
-    fn log(stage: &Stage) -> Summary {
-        Summary::read(&stage.folder.path().join("process").join(AUDIT_LOG)).unwrap()
+    fn log(fixture: &Fixture) -> Summary {
+        Summary::read(&fixture.dir.path().join("process").join(AUDIT_LOG)).unwrap()
     }
 }
 
-impl Drop for Process {
+impl Drop for GateProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -130,16 +130,16 @@ impl Drop for Process {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "started by the tests that kill it"]
 async fn a_gate_in_a_process() {
-    let Ok(told) = env::var("GATE") else { return };
-    let told: Vec<&str> = told.splitn(3, ' ').collect();
+    let Ok(arguments) = env::var("GATE") else { return };
+    let arguments: Vec<&str> = arguments.splitn(3, ' ').collect();
     let options = Options {
-        listen: told[1].parse().unwrap(),
-        upstream: Database::parse(told[0]).unwrap(),
+        listen: arguments[1].parse().unwrap(),
+        upstream: Database::parse(arguments[0]).unwrap(),
         reader: None,
         tls: None,
         keys: Vec::new(),
         replicas: 3,
-        folder: told[2].into(),
+        folder: arguments[2].into(),
         connections_max: 20,
         vote_timeout: Duration::from_secs(20),
         idle_timeout: Duration::from_secs(20),
@@ -149,41 +149,46 @@ async fn a_gate_in_a_process() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_thousand_sessions_under_all_faults_leave_accounts_that_add_up() {
-    let Some(mut stage) = Stage::new().await else { return };
-    stage.direct("CREATE TABLE transfers (amount int, payer int, payee int)").await;
-    stage.direct(&format!("INSERT INTO accounts SELECT generate_series(0, {ACCOUNTS} - 1)")).await;
-    let port = Port::reserve();
-    let (mut gate, gates) = Process::start(&stage, port.address()).await;
+    let Some(mut fixture) = Fixture::new().await else { return };
+    fixture.query_directly("CREATE TABLE transfers (amount int, payer int, payee int)").await;
+    fixture
+        .query_directly(&format!("INSERT INTO accounts SELECT generate_series(0, {ACCOUNTS} - 1)"))
+        .await;
+    let port = ReservedPort::reserve();
+    let (mut gate, gates) = GateProcess::start(&fixture, port.address()).await;
     let progress = Arc::new(Progress::default());
     let clients: JoinSet<_> =
         (0..8).map(|_| client(gates.clone(), Arc::clone(&progress))).collect();
     for round in 1..=10 {
         let confirmed = || progress.confirmed.lock().unwrap().len();
-        until("sessions go on", async || confirmed() >= 100 * round).await;
+        wait_until("sessions go on", async || confirmed() >= 100 * round).await;
         match round {
-            3 | 7 => block_in_place(|| stage.postgres.crash()),
+            3 | 7 => block_in_place(|| fixture.postgres.crash()),
             10 => {}
             _ => {
                 drop(gate);
-                gate = Process::start(&stage, port.address()).await.0;
+                gate = GateProcess::start(&fixture, port.address()).await.0;
             }
         }
     }
-    until("r2 is named", async || Process::log(&stage).deviations > 0).await;
+    wait_until("r2 is named", async || GateProcess::log(&fixture).deviations > 0).await;
     progress.is_over.store(true, Ordering::Relaxed);
     drop(gate);
     clients.join_all().await;
     // What the log calls open is settled by the next start.
-    let _gate = Process::start(&stage, port.address()).await;
+    let _gate = GateProcess::start(&fixture, port.address()).await;
 
     let wrong = "SELECT count(*) FROM accounts WHERE balance <> \
                  (SELECT sum(amount * ((payee = id)::int - (payer = id)::int)) FROM transfers)";
-    assert_eq!(stage.direct(wrong).await.as_deref(), Some("0"));
-    let rows = stage.direct("SELECT string_agg(amount::text, ' ') FROM transfers").await.unwrap();
+    assert_eq!(fixture.query_directly(wrong).await.as_deref(), Some("0"));
+    let rows = fixture
+        .query_directly("SELECT string_agg(amount::text, ' ') FROM transfers")
+        .await
+        .unwrap();
     let once: BTreeSet<usize> = rows.split(' ').map(|it| it.parse().unwrap()).collect();
     assert_eq!(once.len(), rows.split(' ').count(), "a session was executed twice");
     assert!(progress.confirmed.lock().unwrap().is_subset(&once), "a confirmed session is missing");
-    let log = Process::log(&stage);
+    let log = GateProcess::log(&fixture);
     assert_eq!((log.unsettled.len(), log.committed), (0, once.len() as u64));
 }
 
@@ -191,58 +196,60 @@ async fn a_thousand_sessions_under_all_faults_leave_accounts_that_add_up() {
 const HELD: &str = "SELECT pid FROM pg_locks WHERE NOT granted";
 
 /// Has two replicas insert a row, and holds their COMMIT until the result is dropped.
-async fn hold_commit(stage: &Stage, replicas: &mut [Upstream]) -> Upstream {
-    let mut holder = Upstream::connect(&stage.postgres.database()).await.unwrap();
+async fn hold_commit(fixture: &Fixture, replicas: &mut [Upstream]) -> Upstream {
+    let mut holder = Upstream::connect(&fixture.postgres.database()).await.unwrap();
     let hold = "CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS \
                 'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN NULL; END'; \
                 CREATE CONSTRAINT TRIGGER hold AFTER INSERT ON accounts INITIALLY DEFERRED \
                 FOR EACH ROW EXECUTE FUNCTION hold(); SELECT pg_advisory_lock(1)";
-    holder.text(hold).await.unwrap();
+    holder.query_text(hold).await.unwrap();
     for upstream in replicas {
         send(upstream, INSERT).await;
     }
-    until("the commit waits", async || stage.direct(HELD).await.is_some()).await;
+    wait_until("the commit waits", async || fixture.query_directly(HELD).await.is_some()).await;
     holder
 }
 
 const INSERT: &str = "/*quorate.session='held'*/ BEGIN; INSERT INTO accounts VALUES (1); COMMIT";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rule_8_a_gate_that_is_killed_between_commit_and_its_answer_settles_it() {
-    let Some(stage) = Stage::new().await else { return };
-    let port = Port::reserve();
-    let (gate, gates) = Process::start(&stage, port.address()).await;
+async fn a_gate_killed_between_a_commit_and_its_reply_settles_it_on_restart() {
+    let Some(fixture) = Fixture::new().await else { return };
+    let port = ReservedPort::reserve();
+    let (gate, gates) = GateProcess::start(&fixture, port.address()).await;
     let connect = async |id: usize| Upstream::connect(&gates[id]).await.unwrap();
     let mut replicas = [connect(0).await, connect(1).await];
-    let holder = hold_commit(&stage, &mut replicas).await;
+    let holder = hold_commit(&fixture, &mut replicas).await;
     drop(gate);
     drop(holder);
-    assert_eq!(Process::log(&stage).unsettled.len(), 1);
-    let _gate = Process::start(&stage, port.address()).await;
-    let log = Process::log(&stage);
+    assert_eq!(GateProcess::log(&fixture).unsettled.len(), 1);
+    let _gate = GateProcess::start(&fixture, port.address()).await;
+    let log = GateProcess::log(&fixture);
     assert_eq!((log.operations, log.committed, log.unsettled.len()), (1, 1, 0));
     // One that lags and a Byzantine one cannot have it done again.
-    for answer in all(&mut [connect(1).await, connect(2).await], INSERT).await {
+    for answer in run_on_all(&mut [connect(1).await, connect(2).await], INSERT).await {
         assert!(answer.unwrap_err().contains("the session ended"));
     }
-    assert_eq!(stage.direct("SELECT count(*) FROM accounts").await.as_deref(), Some("1"));
+    assert_eq!(fixture.query_directly("SELECT count(*) FROM accounts").await.as_deref(), Some("1"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_commit_whose_server_process_is_killed_is_not_taken_for_another() {
-    let Some(stage) = Stage::new().await else { return };
-    let mut replicas = stage.replicas("").await;
-    let _holder = hold_commit(&stage, &mut replicas).await;
-    let xid = stage.log().unsettled.into_values().next().unwrap();
-    let process = stage.direct(HELD).await.unwrap();
+async fn a_commit_whose_server_process_is_killed_is_not_confused_with_a_later_one() {
+    let Some(fixture) = Fixture::new().await else { return };
+    let mut replicas = fixture.replicas("").await;
+    let _holder = hold_commit(&fixture, &mut replicas).await;
+    let xid = fixture.log().unsettled.into_values().next().unwrap();
+    let process = fixture.query_directly(HELD).await.unwrap();
     assert!(Command::new("kill").args(["-KILL", &process]).status().unwrap().success());
     assert!(replicas[0].read_text().await.is_err());
     // The server may give the id again, to a transaction that commits.
-    until("the server is back", async || {
-        let Ok(mut it) = Upstream::connect(&stage.postgres.database()).await else { return false };
-        it.text("SELECT pg_current_xact_id()").await.is_ok()
+    wait_until("the server is back", async || {
+        let Ok(mut it) = Upstream::connect(&fixture.postgres.database()).await else {
+            return false;
+        };
+        it.query_text("SELECT pg_current_xact_id()").await.is_ok()
     })
     .await;
-    assert_eq!(stage.core.settle(&xid).await.unwrap(), "aborted");
-    assert_eq!((stage.log().committed, stage.log().unsettled.len()), (0, 0));
+    assert_eq!(fixture.core.settle(&xid).await.unwrap(), "aborted");
+    assert_eq!((fixture.log().committed, fixture.log().unsettled.len()), (0, 0));
 }

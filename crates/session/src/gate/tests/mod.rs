@@ -10,7 +10,7 @@ mod rules;
 mod transactions;
 
 use super::*;
-use postgres::{Port, Postgres};
+use postgres::{Postgres, ReservedPort};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
@@ -18,22 +18,22 @@ use tokio::task::JoinHandle;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A gate before a database, both for one test.
-pub(crate) struct Stage {
+pub(crate) struct Fixture {
     pub(crate) postgres: Postgres,
-    folder: TempDir,
+    dir: TempDir,
     core: Arc<Core>,
     urls: Vec<String>,
     incidents: broadcast::Receiver<Incident>,
     running: JoinHandle<()>,
 }
 
-impl Drop for Stage {
+impl Drop for Fixture {
     fn drop(&mut self) {
         self.running.abort();
     }
 }
 
-fn options(postgres: &Postgres, folder: &TempDir) -> Options {
+fn options(postgres: &Postgres, dir: &TempDir) -> Options {
     Options {
         listen: "127.0.0.1:0".parse().unwrap(),
         upstream: postgres.database(),
@@ -41,53 +41,53 @@ fn options(postgres: &Postgres, folder: &TempDir) -> Options {
         tls: None,
         keys: Vec::new(),
         replicas: 3,
-        folder: folder.path().to_owned(),
+        folder: dir.path().to_owned(),
         connections_max: 20,
         vote_timeout: TIMEOUT,
         idle_timeout: TIMEOUT,
     }
 }
 
-impl Stage {
+impl Fixture {
     /// `None` where there is no PostgreSQL.
     async fn new() -> Option<Self> {
-        Self::with(|_| {}).await
+        Self::with_options(|_| {}).await
     }
 
     /// With its audit log in memory, where the system has a folder for that.
     async fn in_memory() -> Option<Self> {
-        let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-        Self::at(folder.unwrap(), |_| {}).await
+        let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+        Self::in_dir(dir.unwrap(), |_| {}).await
     }
 
     /// With other options.
-    async fn with(change: impl FnOnce(&mut Options)) -> Option<Self> {
-        Self::at(tempfile::tempdir().unwrap(), change).await
+    async fn with_options(change: impl FnOnce(&mut Options)) -> Option<Self> {
+        Self::in_dir(tempfile::tempdir().unwrap(), change).await
     }
 
-    async fn at(folder: TempDir, change: impl FnOnce(&mut Options)) -> Option<Self> {
+    async fn in_dir(dir: TempDir, change: impl FnOnce(&mut Options)) -> Option<Self> {
         let postgres = tokio::task::spawn_blocking(Postgres::start).await.unwrap()?;
-        let mut options = options(&postgres, &folder);
+        let mut options = options(&postgres, &dir);
         change(&mut options);
         let gate = Gate::open(options).await.unwrap();
         let urls = (0..3).map(|id| gate.url(id).unwrap()).collect();
         let (incidents, core) = (gate.incidents(), Arc::clone(&gate.core));
         let running = tokio::spawn(gate.run());
-        let it = Self { postgres, folder, core, urls, incidents, running };
+        let it = Self { postgres, dir, core, urls, incidents, running };
         let table = "CREATE TABLE accounts (id int PRIMARY KEY, name text, balance int DEFAULT 0)";
-        it.direct(table).await;
+        it.query_directly(table).await;
         Some(it)
     }
 
     /// Asks the database itself.
-    async fn direct(&self, sql: &str) -> Option<String> {
+    async fn query_directly(&self, sql: &str) -> Option<String> {
         let mut upstream = Upstream::connect(&self.postgres.database()).await.unwrap();
-        upstream.text(sql).await.unwrap()
+        upstream.query_text(sql).await.unwrap()
     }
 
     /// Waits until the database itself gives this answer.
-    async fn until(&self, sql: &str, answer: &str) {
-        until(sql, async || self.direct(sql).await.as_deref() == Some(answer)).await;
+    async fn wait_for_result(&self, sql: &str, answer: &str) {
+        wait_until(sql, async || self.query_directly(sql).await.as_deref() == Some(answer)).await;
     }
 
     /// A replica's connection with these settings.
@@ -101,7 +101,7 @@ impl Stage {
         let mut upstream = self.connect(id, "").await.unwrap();
         if !session.is_empty() {
             let set = format!("SELECT set_config('quorate.session', '{session}', false)");
-            upstream.text(&set).await.unwrap();
+            upstream.query_text(&set).await.unwrap();
         }
         upstream
     }
@@ -115,12 +115,12 @@ impl Stage {
     }
 
     fn log(&self) -> Summary {
-        Summary::read(&self.folder.path().join(AUDIT_LOG)).unwrap()
+        Summary::read(&self.dir.path().join(AUDIT_LOG)).unwrap()
     }
 }
 
 impl Upstream {
-    fn put_plain(&mut self, sql: &str) -> io::Result<()> {
+    fn put_query(&mut self, sql: &str) -> io::Result<()> {
         postgres_protocol::message::frontend::query(sql, &mut self.out)
     }
 
@@ -130,10 +130,10 @@ impl Upstream {
 }
 
 /// Has all of them do the same, at the same time.
-async fn all(replicas: &mut [Upstream], sql: &str) -> Vec<Result<Option<String>, String>> {
+async fn run_on_all(replicas: &mut [Upstream], sql: &str) -> Vec<Result<Option<String>, String>> {
     let mut answers = Vec::new();
     for upstream in replicas.iter_mut() {
-        upstream.put_plain(sql).unwrap();
+        upstream.put_query(sql).unwrap();
         upstream.send().await.unwrap();
     }
     for upstream in replicas {
@@ -142,24 +142,25 @@ async fn all(replicas: &mut [Upstream], sql: &str) -> Vec<Result<Option<String>,
     answers
 }
 
-fn good(text: &str) -> Vec<Result<Option<String>, String>> {
+fn all_ok(text: &str) -> Vec<Result<Option<String>, String>> {
     vec![Ok(Some(text.to_owned())); 3]
 }
 
 /// Waits for a condition.
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let began = std::time::Instant::now();
-    while !holds().await {
-        assert!(began.elapsed() < TIMEOUT, "never: {what}");
+async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let start = std::time::Instant::now();
+    while !condition().await {
+        assert!(start.elapsed() < TIMEOUT, "never: {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 /// Counts the transactions that the gate holds open.
-const OPEN: &str = "SELECT count(*) FROM pg_stat_activity WHERE state LIKE 'idle in transaction%'";
+const OPEN_TRANSACTIONS: &str =
+    "SELECT count(*) FROM pg_stat_activity WHERE state LIKE 'idle in transaction%'";
 
 /// Sends a statement, and does not wait.
 async fn send(upstream: &mut Upstream, sql: &str) {
-    upstream.put_plain(sql).unwrap();
+    upstream.put_query(sql).unwrap();
     upstream.send().await.unwrap();
 }

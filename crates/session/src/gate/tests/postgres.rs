@@ -17,7 +17,7 @@ const REQUIRED: &str = "required";
 pub(crate) struct Postgres {
     folder: TempDir,
     port: u16,
-    _reserved: Port,
+    _reserved: ReservedPort,
     owner: Option<(u32, u32)>,
     server: Child,
 }
@@ -25,7 +25,7 @@ pub(crate) struct Postgres {
 impl Postgres {
     /// A running server with a database `shop`; `None` where the machine has none.
     pub(crate) fn start() -> Option<Self> {
-        let missing = ["initdb", "postgres"].into_iter().find(|name| program(name).is_none());
+        let missing = ["initdb", "postgres"].into_iter().find(|name| find_program(name).is_none());
         if let Some(name) = missing {
             assert!(env::var("QUORATE_POSTGRES").as_deref() != Ok(REQUIRED), "no {name} here");
             eprintln!("skipped: there is no PostgreSQL server ({name}) on this machine");
@@ -33,24 +33,24 @@ impl Postgres {
         }
         let folder = tempfile::Builder::new().prefix("quorate-pg").tempdir().unwrap();
         // The server refuses to run as root.
-        let owner = is_of_root(folder.path()).then(other_user).flatten();
+        let owner = is_owned_by_root(folder.path()).then(other_user).flatten();
         if let Some((user, group)) = owner {
             chown(folder.path(), Some(user), Some(group)).unwrap();
         }
         let data = folder.path().join("data");
         let mut init = command("initdb", owner);
         let init = init.args(["-A", "trust", "-U", "shop", "-E", "UTF8", "--no-sync", "-D"]);
-        let made = init.arg(&data).output().unwrap();
-        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-        let reserved = Port::reserve();
+        let output = init.arg(&data).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let reserved = ReservedPort::reserve();
         let port = reserved.address().port();
         let server = serve(folder.path(), port, owner);
         let mut it = Self { folder, port, _reserved: reserved, owner, server };
         it.wait();
-        let mut psql = command("createdb", owner);
+        let mut createdb = command("createdb", owner);
         let port = port.to_string();
-        psql.args(["-h", "127.0.0.1", "-U", "shop", "-p", &port, "shop"]);
-        assert!(psql.status().unwrap().success());
+        createdb.args(["-h", "127.0.0.1", "-U", "shop", "-p", &port, "shop"]);
+        assert!(createdb.status().unwrap().success());
         Some(it)
     }
 
@@ -70,7 +70,7 @@ impl Postgres {
     }
 
     fn wait(&mut self) {
-        let until = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + TIMEOUT;
         let port = self.port.to_string();
         while !command("pg_isready", None)
             .args(["-q", "-h", "127.0.0.1", "-p", &port])
@@ -79,7 +79,7 @@ impl Postgres {
             .success()
         {
             let log = fs::read_to_string(self.folder.path().join("server.log")).unwrap();
-            assert!(Instant::now() < until, "the server does not start: {log}");
+            assert!(Instant::now() < deadline, "the server does not start: {log}");
             // After a crash it does not start before the last of its processes is gone.
             if self.server.try_wait().unwrap().is_some() {
                 self.server = serve(self.folder.path(), self.port, self.owner);
@@ -113,7 +113,7 @@ fn serve(folder: &Path, port: u16, owner: Option<(u32, u32)>) -> Child {
 }
 
 fn command(name: &str, owner: Option<(u32, u32)>) -> Command {
-    let mut command = Command::new(program(name).unwrap());
+    let mut command = Command::new(find_program(name).unwrap());
     command.env("LC_ALL", "C.UTF-8").current_dir("/");
     if let Some((user, group)) = owner {
         command.uid(user).gid(group);
@@ -122,7 +122,7 @@ fn command(name: &str, owner: Option<(u32, u32)>) -> Command {
 }
 
 /// Where a program of PostgreSQL lies: Debian keeps servers outside of `PATH`.
-fn program(name: &str) -> Option<PathBuf> {
+fn find_program(name: &str) -> Option<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
     let debian = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let debian = debian.map(|version| version.path().join("bin"));
@@ -131,9 +131,9 @@ fn program(name: &str) -> Option<PathBuf> {
 }
 
 /// A port that the system gives to nobody else, even while its server is down.
-pub(crate) struct Port(tokio::net::TcpSocket);
+pub(crate) struct ReservedPort(tokio::net::TcpSocket);
 
-impl Port {
+impl ReservedPort {
     pub(crate) fn reserve() -> Self {
         // A socket that does not listen shares its address with one that does.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
@@ -148,7 +148,7 @@ impl Port {
 }
 
 /// Whether a folder that this process made belongs to root.
-fn is_of_root(folder: &Path) -> bool {
+fn is_owned_by_root(folder: &Path) -> bool {
     use std::os::unix::fs::MetadataExt as _;
     folder.metadata().unwrap().uid() == 0
 }

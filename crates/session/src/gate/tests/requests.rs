@@ -4,63 +4,64 @@ use super::*;
 use crate::seal::{GATE_KEYS, TierKey, make_keys};
 
 async fn value(upstream: &mut Upstream, sql: &str) -> String {
-    upstream.text(sql).await.map_or_else(|it| it.to_string(), Option::unwrap_or_default)
+    upstream.query_text(sql).await.map_or_else(|it| it.to_string(), Option::unwrap_or_default)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_request_leaves_on_its_connection_ends_with_it_and_the_next_is_told() {
-    let Some(stage) = Stage::with(|it| it.connections_max = 1).await else { return };
-    let mut replicas = stage.replicas("first").await;
-    all(&mut replicas, "SET TIME ZONE 'Japan'").await;
-    all(&mut replicas, "CREATE TEMP TABLE accounts AS SELECT 7; SELECT pg_advisory_lock(1)").await;
-    assert_eq!(all(&mut replicas, "TABLE accounts").await, good("7"));
-    all(&mut replicas, "SET quorate.session TO 'second'").await;
+async fn connection_state_ends_with_its_request_and_the_next_request_gets_an_error() {
+    let Some(fixture) = Fixture::with_options(|it| it.connections_max = 1).await else { return };
+    let mut replicas = fixture.replicas("first").await;
+    run_on_all(&mut replicas, "SET TIME ZONE 'Japan'").await;
+    run_on_all(&mut replicas, "CREATE TEMP TABLE accounts AS SELECT 7; SELECT pg_advisory_lock(1)")
+        .await;
+    assert_eq!(run_on_all(&mut replicas, "TABLE accounts").await, all_ok("7"));
+    run_on_all(&mut replicas, "SET quorate.session TO 'second'").await;
     for what in ["\"accounts\"", "an advisory lock"] {
-        for answer in all(&mut replicas, "TABLE accounts").await {
+        for answer in run_on_all(&mut replicas, "TABLE accounts").await {
             assert!(
                 answer.unwrap_err().contains(&format!("{what} belonged to an earlier request"))
             );
         }
     }
     let zone = "SELECT current_setting('timezone'), count(*) FROM accounts";
-    assert_eq!(all(&mut replicas, zone).await, good("Japan"));
-    stage.until("SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'", "0").await;
+    assert_eq!(run_on_all(&mut replicas, zone).await, all_ok("Japan"));
+    fixture.wait_for_result("SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'", "0").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_of_one_instance_sees_its_transaction_and_cannot_abort_it() {
-    let Some(stage) = Stage::new().await else { return };
-    let mut replicas = stage.replicas("cold").await;
-    all(&mut replicas, "BEGIN; INSERT INTO accounts VALUES (1)").await;
-    all(&mut replicas[..2], "UPDATE accounts SET balance = 0").await;
+    let Some(fixture) = Fixture::new().await else { return };
+    let mut replicas = fixture.replicas("cold").await;
+    run_on_all(&mut replicas, "BEGIN; INSERT INTO accounts VALUES (1)").await;
+    run_on_all(&mut replicas[..2], "UPDATE accounts SET balance = 0").await;
     assert_eq!(value(&mut replicas[2], "SELECT count(*) FROM accounts").await, "1");
     assert!(value(&mut replicas[2], "SELECT 1 / balance FROM accounts").await.contains("by zero"));
-    all(&mut replicas[..2], "COMMIT").await;
-    assert_eq!(stage.direct("SELECT count(*) FROM accounts").await.as_deref(), Some("1"));
-    assert_eq!(stage.log().deviations, 0);
+    run_on_all(&mut replicas[..2], "COMMIT").await;
+    assert_eq!(fixture.query_directly("SELECT count(*) FROM accounts").await.as_deref(), Some("1"));
+    assert_eq!(fixture.log().deviations, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_of_one_instance_does_not_hold_up_the_others() {
-    let Some(stage) = Stage::new().await else { return };
-    let mut holder = stage.replica(2, "").await;
-    holder.text("BEGIN; TABLE accounts").await.unwrap();
-    let mut replicas = stage.replicas("truncate").await;
-    assert_eq!(all(&mut replicas[..2], "TRUNCATE accounts").await, vec![Ok(None); 2]);
+    let Some(fixture) = Fixture::new().await else { return };
+    let mut holder = fixture.replica(2, "").await;
+    holder.query_text("BEGIN; TABLE accounts").await.unwrap();
+    let mut replicas = fixture.replicas("truncate").await;
+    assert_eq!(run_on_all(&mut replicas[..2], "TRUNCATE accounts").await, vec![Ok(None); 2]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_request_with_one_idempotency_key_changes_nothing() {
-    let Some(stage) = Stage::new().await else { return };
+    let Some(fixture) = Fixture::new().await else { return };
     for attempt in 0..2_u8 {
         let (hash, key) = (quorate_types::Digest([attempt; 32]), Some("00000000000000ab"));
-        let name = crate::chain::derived(journal::now_ms(), &hash, key)[0].1.clone();
+        let name = crate::chain::derived_headers(audit_log::now_ms(), &hash, key)[0].1.clone();
         let sql = format!("INSERT INTO accounts VALUES ({attempt})");
-        for answer in all(&mut stage.replicas(&name).await, &sql).await {
+        for answer in run_on_all(&mut fixture.replicas(&name).await, &sql).await {
             assert_eq!(answer.is_err_and(|it| it.contains("Idempotency-Key")), attempt == 1);
         }
     }
-    assert!(stage.log().keys.is_taken("80000000000000000000000000ab0000"));
+    assert!(fixture.log().keys.is_taken("80000000000000000000000000ab0000"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -68,9 +69,9 @@ async fn the_audit_log_proves_who_voted_and_an_unsigned_vote_does_not_count() {
     let folder = tempfile::tempdir().unwrap();
     make_keys(folder.path(), 3).unwrap();
     let keys = PublicKey::read(&folder.path().join(GATE_KEYS)).unwrap();
-    let Some(stage) = Stage::with(|it| it.keys.clone_from(&keys)).await else { return };
+    let Some(fixture) = Fixture::with_options(|it| it.keys.clone_from(&keys)).await else { return };
     let mut signing = Vec::new();
-    for (id, url) in stage.urls.iter().enumerate() {
+    for (id, url) in fixture.urls.iter().enumerate() {
         let key = TierKey::read(&folder.path().join(format!("r{id}.key"))).unwrap();
         let listen = "127.0.0.1:0".parse().unwrap();
         let relay = Relay::open(listen, Database::parse(url).unwrap(), key).await.unwrap();
@@ -79,9 +80,9 @@ async fn the_audit_log_proves_who_voted_and_an_unsigned_vote_does_not_count() {
         signing.push(Upstream::connect(&database).await.unwrap());
     }
     let insert = "/*quorate.session='s'*/ INSERT INTO accounts VALUES (1) RETURNING id";
-    assert_eq!(all(&mut signing, insert).await, good("1"));
-    assert!(value(&mut stage.replica(0, "").await, insert).await.contains("only signed votes"));
-    let path = stage.folder.path().join(AUDIT_LOG);
+    assert_eq!(run_on_all(&mut signing, insert).await, all_ok("1"));
+    assert!(value(&mut fixture.replica(0, "").await, insert).await.contains("only signed votes"));
+    let path = fixture.dir.path().join(AUDIT_LOG);
     let earlier = keys.iter().rev().copied().collect::<Vec<_>>();
     assert!(Summary::check(&path, std::slice::from_ref(&earlier)).is_err());
     let keys = [earlier, keys];
@@ -89,45 +90,46 @@ async fn the_audit_log_proves_who_voted_and_an_unsigned_vote_does_not_count() {
     let first = fs::read_to_string(&path).unwrap().lines().next().unwrap().replace("(1)", "(2)");
     let forged = folder.path().join(AUDIT_LOG);
     fs::write(&forged, first + "\n").unwrap();
-    assert!(matches!(Summary::check(&forged, &keys), Err(JournalError::Unsigned { .. })));
+    assert!(matches!(Summary::check(&forged, &keys), Err(AuditLogError::Unsigned { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_change_runs_once_although_a_byzantine_instance_follows_a_warm_and_a_cold_one() {
-    let Some(stage) = Stage::with(|it| it.vote_timeout = Duration::from_secs(5)).await else {
+async fn a_change_runs_once_although_a_byzantine_instance_votes_with_a_warm_and_a_cold_one() {
+    let Some(fixture) = Fixture::with_options(|it| it.vote_timeout = Duration::from_secs(5)).await
+    else {
         return;
     };
-    stage.direct("INSERT INTO accounts VALUES (1)").await;
-    let pair = async |id| [stage.replica(id, "twice").await, stage.replica(2, "twice").await];
+    fixture.query_directly("INSERT INTO accounts VALUES (1)").await;
+    let pair = async |id| [fixture.replica(id, "twice").await, fixture.replica(2, "twice").await];
     let (mut warm, mut cold) = (pair(0).await, pair(1).await);
     let update = "UPDATE accounts SET balance = balance + 1";
     for (pair, first) in [(&mut warm, update), (&mut cold, "TABLE accounts")] {
-        all(pair, "BEGIN").await;
-        all(pair, first).await;
+        run_on_all(pair, "BEGIN").await;
+        run_on_all(pair, first).await;
     }
-    all(&mut warm, "COMMIT").await;
-    all(&mut cold, update).await;
-    all(&mut cold, "COMMIT").await;
-    assert_eq!(stage.direct("SELECT balance FROM accounts").await.as_deref(), Some("1"));
+    run_on_all(&mut warm, "COMMIT").await;
+    run_on_all(&mut cold, update).await;
+    run_on_all(&mut cold, "COMMIT").await;
+    assert_eq!(fixture.query_directly("SELECT balance FROM accounts").await.as_deref(), Some("1"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_error_that_quotes_a_severity_ends_no_connection() {
-    let Some(stage) = Stage::new().await else { return };
-    let mut replicas = stage.replicas("quoted").await;
-    all(&mut replicas, "BEGIN; INSERT INTO accounts VALUES (1)").await;
-    for answer in all(&mut replicas, "SAVEPOINT a; SELECT 'VFATAL'::json").await {
+    let Some(fixture) = Fixture::new().await else { return };
+    let mut replicas = fixture.replicas("quoted").await;
+    run_on_all(&mut replicas, "BEGIN; INSERT INTO accounts VALUES (1)").await;
+    for answer in run_on_all(&mut replicas, "SAVEPOINT a; SELECT 'VFATAL'::json").await {
         assert!(answer.unwrap_err().starts_with("invalid input syntax"));
     }
-    all(&mut replicas, "ROLLBACK TO a; COMMIT").await;
-    assert_eq!(stage.direct("SELECT count(*) FROM accounts").await.as_deref(), Some("1"));
+    run_on_all(&mut replicas, "ROLLBACK TO a; COMMIT").await;
+    assert_eq!(fixture.query_directly("SELECT count(*) FROM accounts").await.as_deref(), Some("1"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_without_a_vote_runs_under_the_login_that_can_only_read() {
-    let Some(plain) = Stage::new().await else { return };
-    plain.direct("CREATE ROLE reader LOGIN; CREATE TABLE secrets AS SELECT 7").await;
-    plain.direct("GRANT SELECT ON accounts TO reader").await;
+async fn a_read_without_a_vote_uses_the_read_only_login() {
+    let Some(plain) = Fixture::new().await else { return };
+    plain.query_directly("CREATE ROLE reader LOGIN; CREATE TABLE secrets AS SELECT 7").await;
+    plain.query_directly("GRANT SELECT ON accounts TO reader").await;
     let mut reader = plain.postgres.database();
     reader.user = "reader".to_owned();
     let folder = tempfile::tempdir().unwrap();
@@ -141,8 +143,8 @@ async fn a_read_without_a_vote_runs_under_the_login_that_can_only_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_setting_with_a_computed_name_lasts_for_its_request_and_the_next_is_told() {
-    let Some(stage) = Stage::new().await else { return };
+async fn a_setting_with_a_computed_name_ends_with_its_request_and_the_next_gets_an_error() {
+    let Some(fixture) = Fixture::new().await else { return };
     let function = |name: &str, body: &str| {
         format!("CREATE FUNCTION {name}(k text) RETURNS void LANGUAGE plpgsql AS $${body}$$")
     };
@@ -153,74 +155,79 @@ async fn a_setting_with_a_computed_name_lasts_for_its_request_and_the_next_is_to
         ("literal", "DECLARE s text := 'SET app.kept = ' || k; BEGIN EXECUTE s; END"),
         ("local", "BEGIN PERFORM set_config('app.' || k, 'v', true); END"),
     ] {
-        stage.direct(&function(name, body)).await;
+        fixture.query_directly(&function(name, body)).await;
     }
-    stage.core.load_catalog().await.unwrap();
+    fixture.core.load_catalog().await.unwrap();
     let block = "DO $$BEGIN PERFORM set_config('app.' || 'who', 'v', false); END$$";
     let sets = ["SELECT put('who')", "SELECT indirect('who')", "SELECT dynamic('who')", block];
     let read = "SELECT current_setting('app.who', true)";
-    let mut replicas = stage.replicas("").await;
-    for (at, set) in sets.into_iter().enumerate() {
+    let mut replicas = fixture.replicas("").await;
+    for (index, set) in sets.into_iter().enumerate() {
         // The second request sets it again, and so needs no warning.
         for name in ["first", "second"] {
-            all(&mut replicas, &format!("SET quorate.session TO '{name}{at}'")).await;
-            assert!(all(&mut replicas, set).await.iter().all(Result::is_ok), "{set}");
-            assert_eq!(all(&mut replicas, read).await, good("v"), "{set}");
+            run_on_all(&mut replicas, &format!("SET quorate.session TO '{name}{index}'")).await;
+            assert!(run_on_all(&mut replicas, set).await.iter().all(Result::is_ok), "{set}");
+            assert_eq!(run_on_all(&mut replicas, read).await, all_ok("v"), "{set}");
         }
-        all(&mut replicas, &format!("SET quorate.session TO 'third{at}'")).await;
-        assert_eq!(all(&mut replicas, "SELECT count(*) FROM accounts").await, good("0"));
-        for answer in all(&mut replicas, read).await {
+        run_on_all(&mut replicas, &format!("SET quorate.session TO 'third{index}'")).await;
+        assert_eq!(run_on_all(&mut replicas, "SELECT count(*) FROM accounts").await, all_ok("0"));
+        for answer in run_on_all(&mut replicas, read).await {
             assert!(answer.unwrap_err().contains("belonged to an earlier request"), "{set}");
         }
     }
-    all(&mut replicas, "SELECT local('who')").await;
-    all(&mut replicas, "SET quorate.session TO 'last'").await;
-    assert_eq!(all(&mut replicas, read).await, good(""));
-    all(&mut replicas, "SELECT literal('v')").await;
-    all(&mut replicas, "SET quorate.session TO 'next'").await;
-    assert_eq!(all(&mut replicas, "SELECT current_setting('app.kept')").await, good("v"));
+    run_on_all(&mut replicas, "SELECT local('who')").await;
+    run_on_all(&mut replicas, "SET quorate.session TO 'last'").await;
+    assert_eq!(run_on_all(&mut replicas, read).await, all_ok(""));
+    run_on_all(&mut replicas, "SELECT literal('v')").await;
+    run_on_all(&mut replicas, "SET quorate.session TO 'next'").await;
+    assert_eq!(run_on_all(&mut replicas, "SELECT current_setting('app.kept')").await, all_ok("v"));
 }
 
 #[test]
 fn a_key_stays_taken_if_one_of_two_commits_of_its_request_fails() {
     let name = |attempt| {
         let hash = quorate_types::Digest([attempt; 32]);
-        crate::chain::derived(1, &hash, Some("00000000000000ab"))[0].1.clone()
+        crate::chain::derived_headers(1, &hash, Some("00000000000000ab"))[0].1.clone()
     };
-    let keys = keys::Keys::default();
+    let keys = idempotency_keys::IdempotencyKeys::default();
     (0..2).for_each(|_| keys.claim(&name(0)).unwrap());
     keys.release(&name(0));
-    assert_eq!(keys.claim(&name(1)), Err(vote::Trouble::Repeated));
+    assert_eq!(keys.claim(&name(1)), Err(vote::OperationError::Repeated));
     keys.release(&name(0));
     assert_eq!(keys.claim(&name(1)), Ok(()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_hears_its_own_notification_and_a_hidden_listen_is_refused() {
-    let Some(stage) = Stage::new().await else { return };
-    let mut replicas = stage.replicas("hears").await;
+async fn a_transaction_receives_its_own_notification_and_a_hidden_listen_is_refused() {
+    let Some(fixture) = Fixture::new().await else { return };
+    let mut replicas = fixture.replicas("hears").await;
     for sql in ["BEGIN", "LISTEN news", "NOTIFY news, 'own'", "COMMIT"] {
-        all(&mut replicas[..2], sql).await;
+        run_on_all(&mut replicas[..2], sql).await;
     }
-    let heard = timeout(TIMEOUT, replicas[0].next()).await.unwrap().unwrap();
-    assert_eq!(heard.body().slice(4..), "news\0own\0");
-    stage.direct("CREATE FUNCTION hear() RETURNS void LANGUAGE sql AS 'LISTEN hidden'").await;
-    stage.core.load_catalog().await.unwrap();
+    let notification = timeout(TIMEOUT, replicas[0].next()).await.unwrap().unwrap();
+    assert_eq!(notification.body().slice(4..), "news\0own\0");
+    fixture
+        .query_directly("CREATE FUNCTION hear() RETURNS void LANGUAGE sql AS 'LISTEN hidden'")
+        .await;
+    fixture.core.load_catalog().await.unwrap();
     for sql in ["SELECT hear()", "DO $$BEGIN LISTEN hidden; END$$"] {
-        let mut replicas = stage.replicas(&sql[..2]).await;
+        let mut replicas = fixture.replicas(&sql[..2]).await;
         assert!(
-            all(&mut replicas, sql).await[0].as_ref().unwrap_err().contains("does not do this")
+            run_on_all(&mut replicas, sql).await[0]
+                .as_ref()
+                .unwrap_err()
+                .contains("does not do this")
         );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn begin_opens_a_transaction_also_beside_a_cursor_outside_of_requests() {
-    let Some(stage) = Stage::new().await else { return };
-    let mut alone = stage.replica(0, "").await;
+async fn begin_opens_a_transaction_outside_of_a_request_while_a_cursor_is_held() {
+    let Some(fixture) = Fixture::new().await else { return };
+    let mut alone = fixture.replica(0, "").await;
     let declare = "DECLARE c CURSOR WITH HOLD FOR TABLE accounts";
     for sql in ["BEGIN", "COMMIT", declare, "BEGIN", "TABLE accounts"] {
-        alone.text(sql).await.unwrap();
+        alone.query_text(sql).await.unwrap();
     }
     assert_eq!(alone.status, b'T');
 }

@@ -13,7 +13,7 @@ struct Instance {
     at: Option<Position>,
     ticket: Option<Ticket>,
     /// Each operation, with the number of the execution whose outcome it got.
-    got: Vec<(char, u64)>,
+    outcomes: Vec<(char, u64)>,
 }
 
 #[derive(Clone, Debug)]
@@ -35,15 +35,16 @@ impl World {
     fn settle(mut self, programs: [Program; 3]) -> Self {
         for task in self.ballot.advance() {
             if let Task::Execute(position, operation, _) = task {
-                self.running.push((position, operation.batch.title().chars().next().unwrap()));
+                self.running
+                    .push((position, operation.batch.first_statement().chars().next().unwrap()));
             }
         }
         for (instance, program) in self.instances.iter_mut().zip(programs) {
             let Some(ticket) = instance.ticket else { continue };
-            if let Verdict::Done(position, Ok(outcome)) = self.ballot.poll(ticket) {
+            if let VoteState::Done(position, Ok(outcome)) = self.ballot.poll(ticket) {
                 let next = position.map(|it| Position { step: it.step + 1, ..it });
                 instance.at = next.or(instance.at).filter(|_| !outcome.is_idle());
-                instance.got.push((letter(program, instance.next), outcome.slot.unwrap()));
+                instance.outcomes.push((letter(program, instance.next), outcome.slot.unwrap()));
                 (instance.next, instance.ticket) = (instance.next + 1, None);
             }
         }
@@ -56,7 +57,7 @@ impl World {
             let mut world = self.clone();
             let (position, letter) = world.running.remove(at);
             let outcome = world.outcome(letter, is_open);
-            world.ballot.settle(position, Ok(outcome));
+            world.ballot.record_outcome(position, Ok(outcome));
             all.push(world);
         }
         for (id, instance) in self.instances.iter().enumerate() {
@@ -70,15 +71,20 @@ impl World {
                     continue;
                 }
                 let instance = &mut world.instances[id];
-                instance.got.push((letter, outcome.slot.unwrap()));
+                instance.outcomes.push((letter, outcome.slot.unwrap()));
                 (instance.next, instance.ticket) = (instance.next + 1, None);
             } else {
                 let (batch, is_read) = (Batch::query(&letter.to_string()), letter.is_lowercase());
                 let operation = Operation { batch: batch.into(), is_read, ..Operation::default() };
                 let (by, at) = (ReplicaId(id as u16), instance.at);
-                let vote =
-                    Vote { by, at, operation: operation.into(), counts: true, signatures: None };
-                world.instances[id].ticket = Some(world.ballot.ask(vote, false).unwrap());
+                let vote = Vote {
+                    replica: by,
+                    position: at,
+                    operation: operation.into(),
+                    counts: true,
+                    signatures: None,
+                };
+                world.instances[id].ticket = Some(world.ballot.submit(vote, false).unwrap());
             }
             all.push(world);
         }
@@ -90,20 +96,26 @@ impl World {
             all.filter(|it| !it.is_lowercase()).collect()
         };
         let done = changes(&mut self.executed.iter().copied());
-        let meant = changes(&mut programs[0].chars());
-        assert!(meant.starts_with(&done), "{programs:?}: {done} ran");
+        let intended = changes(&mut programs[0].chars());
+        assert!(intended.starts_with(&done), "{programs:?}: {done} ran");
         for (instance, program) in self.instances.iter().zip(programs).take(2) {
             assert!(!is_final || instance.next == program.len(), "{programs:?}: stuck: {self:#?}");
             // No read is older than a change that the instance has seen.
-            for (at, (letter, number)) in instance.got.iter().enumerate() {
+            for (at, (letter, number)) in instance.outcomes.iter().enumerate() {
                 let is_newer = |it: &(char, u64)| !it.0.is_lowercase() && it.1 > *number;
-                assert!(!instance.got[..at].iter().any(is_newer), "{programs:?}: {letter} is old");
+                assert!(
+                    !instance.outcomes[..at].iter().any(is_newer),
+                    "{programs:?}: {letter} is old"
+                );
             }
         }
         let [a, b, _] = &self.instances;
         if programs[0] == programs[1] {
-            assert!(a.got.iter().zip(&b.got).all(|(a, b)| a == b), "{programs:?}: {a:?} {b:?}");
-            assert!(a.got.is_sorted_by_key(|it| it.1), "{programs:?}: {a:?} reads the past");
+            assert!(
+                a.outcomes.iter().zip(&b.outcomes).all(|(a, b)| a == b),
+                "{programs:?}: {a:?} {b:?}"
+            );
+            assert!(a.outcomes.is_sorted_by_key(|it| it.1), "{programs:?}: {a:?} reads the past");
         }
     }
 }
@@ -116,15 +128,15 @@ fn letter(program: Program, at: usize) -> char {
 fn explore(programs: [Program; 3]) -> usize {
     let ballot = Ballot::new(Committee::new(3, FaultModel::Hybrid).unwrap());
     let (instances, running, executed) = Default::default();
-    let mut ahead = vec![World { ballot, instances, running, executed }];
+    let mut frontier = vec![World { ballot, instances, running, executed }];
     let mut seen = HashSet::new();
-    while let Some(world) = ahead.pop() {
+    while let Some(world) = frontier.pop() {
         let successors = world.successors(programs, programs[0].ends_with('.'));
         world.check(programs, successors.is_empty());
-        ahead.extend(successors.into_iter().filter(|it| {
+        frontier.extend(successors.into_iter().filter(|it| {
             let mut order: Vec<_> = (0..3).collect();
             order.sort_by_key(|&id| it.instances[id].ticket);
-            let each = it.instances.each_ref().map(|it| (it.at, it.ticket.is_some(), &it.got));
+            let each = it.instances.each_ref().map(|it| (it.at, it.ticket.is_some(), &it.outcomes));
             seen.insert(format!("{each:?}{order:?}{:?}{:?}", it.running, it.executed))
         }));
     }

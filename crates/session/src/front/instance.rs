@@ -1,10 +1,10 @@
 //! One middle tier.
 
-use super::{Reply, request::Agreed};
+use super::{Reply, request::OutgoingRequest};
 use crate::{
-    exchange::{Client, PROGRAM_IDLE_MAX, SIDECAR_IDLE_MAX},
+    exchange::{HttpClient, PROGRAM_IDLE_TIMEOUT, SIDECAR_IDLE_TIMEOUT},
     retry::REPEATED,
-    seal::{ClientKey, MAC, SIGN, SIGNATURE, answered_digest},
+    seal::{ClientKey, MAC, SIGN, SIGNATURE, exchange_digest},
 };
 use bytes::Bytes;
 use http::{HeaderValue, Request, Uri};
@@ -24,10 +24,10 @@ const WAITING_MAX: usize = 1_000;
 
 /// What a middle tier answered.
 #[derive(Clone, Debug)]
-pub(super) struct Answer {
+pub(super) struct InstanceReply {
     pub(super) reply: Reply,
     /// Its signature, where it was to sign.
-    pub(super) signed: Option<String>,
+    pub(super) signature: Option<String>,
     /// Whether its sidecar repeated an earlier answer, so that the program did not run.
     pub(super) is_repeated: bool,
 }
@@ -55,75 +55,86 @@ impl tower::Service<Uri> for Connector {
 }
 
 /// The way to one instance.
-pub(super) struct Tier {
-    at: RwLock<Endpoint>,
+pub(super) struct Instance {
+    endpoint: RwLock<Endpoint>,
     /// What requests and replies are sealed with, where the middle tier has a door.
     key: Option<ClientKey>,
     /// Whether replies are to be signed.
-    signs: bool,
-    client: Client<Connector>,
+    wants_signature: bool,
+    client: HttpClient<Connector>,
     waiting: Arc<Semaphore>,
     /// Whether its last request got no answer.
     pub(super) is_silent: AtomicBool,
 }
 
-impl Tier {
+impl Instance {
     pub(super) fn new(
-        at: Endpoint,
+        endpoint: Endpoint,
         key: Option<ClientKey>,
-        signs: bool,
+        wants_signature: bool,
         body_bytes_max: usize,
         authorities: &Authorities,
     ) -> Self {
         let connector = Connector(authorities.clone());
-        let idle_max = if key.is_some() { SIDECAR_IDLE_MAX } else { PROGRAM_IDLE_MAX };
-        let client = Client::new(connector, idle_max, body_bytes_max);
+        let idle_timeout = if key.is_some() { SIDECAR_IDLE_TIMEOUT } else { PROGRAM_IDLE_TIMEOUT };
+        let client = HttpClient::new(connector, idle_timeout, body_bytes_max);
         let waiting = Arc::new(Semaphore::new(WAITING_MAX));
-        Self { at: RwLock::new(at), key, signs, client, waiting, is_silent: false.into() }
+        Self {
+            endpoint: RwLock::new(endpoint),
+            key,
+            wants_signature,
+            client,
+            waiting,
+            is_silent: false.into(),
+        }
     }
 
     /// It was started anew, elsewhere.
-    pub(super) fn move_to(&self, at: Endpoint) {
-        *self.at.write().unwrap_or_else(PoisonError::into_inner) = at;
+    pub(super) fn set_endpoint(&self, endpoint: Endpoint) {
+        *self.endpoint.write().unwrap_or_else(PoisonError::into_inner) = endpoint;
     }
 
     /// Has it answer a request, or says why there is no answer.
-    pub(super) async fn ask(&self, request: &Agreed) -> Result<Answer, String> {
+    pub(super) async fn send(&self, request: &OutgoingRequest) -> Result<InstanceReply, String> {
         let _permit = self.waiting.try_acquire().map_err(|_| "too many requests wait for it")?;
-        let message = self.message(request).map_err(|error| error.to_string())?;
+        let message = self.build_request(request).map_err(|error| error.to_string())?;
         let (head, body) = self.client.send(message).await?.into_parts();
-        let reply = Reply::new(&request.asked.method, &head, body);
+        let reply = Reply::new(&request.authenticated.method, &head, body);
         let is_repeated = head.headers.contains_key(REPEATED);
-        let Some(key) = &self.key else { return Ok(Answer { reply, signed: None, is_repeated }) };
-        let answered = answered_digest(&request.digest, &reply);
+        let Some(key) = &self.key else {
+            return Ok(InstanceReply { reply, signature: None, is_repeated });
+        };
+        let reply_hash = exchange_digest(&request.digest, &reply);
         let text = |name: &str| head.headers.get(name).and_then(|it| it.to_str().ok());
-        if !text(MAC).is_some_and(|mac| key.check_reply(mac, &answered)) {
-            let said = reply.body.get(..100).unwrap_or(&reply.body).trim_ascii().escape_ascii();
-            return Err(format!("its reply is not sealed: {} `{said}`", reply.status));
+        if !text(MAC).is_some_and(|mac| key.check_reply(mac, &reply_hash)) {
+            let excerpt = reply.body.get(..100).unwrap_or(&reply.body).trim_ascii().escape_ascii();
+            return Err(format!("its reply is not sealed: {} `{excerpt}`", reply.status));
         }
-        let signed = text(SIGNATURE).filter(|it| key.check_signature(it, &answered));
-        if self.signs && signed.is_none() {
+        let signature = text(SIGNATURE).filter(|it| key.check_signature(it, &reply_hash));
+        if self.wants_signature && signature.is_none() {
             // As a vote it would leave a saved exchange with too few signatures.
             return Err("its reply is not signed".to_owned());
         }
-        Ok(Answer { reply, signed: signed.map(str::to_owned), is_repeated })
+        Ok(InstanceReply { reply, signature: signature.map(str::to_owned), is_repeated })
     }
 
     /// The request as the middle tier gets it.
-    fn message(&self, request: &Agreed) -> http::Result<Request<Full<Bytes>>> {
-        let Agreed { asked, fields, digest, .. } = request;
-        let at = self.at.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let scheme = if at.is_by_tls() { "https" } else { "http" };
-        let uri =
-            Uri::builder().scheme(scheme).authority(at.address()).path_and_query(&*asked.target);
-        let message = Request::builder().method(&*asked.method).uri(uri.build()?);
-        let mut message = message.body(Full::new(asked.body.clone()))?;
-        message.headers_mut().clone_from(fields);
+    fn build_request(&self, request: &OutgoingRequest) -> http::Result<Request<Full<Bytes>>> {
+        let OutgoingRequest { authenticated, headers, digest, .. } = request;
+        let endpoint = self.endpoint.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let scheme = if endpoint.is_by_tls() { "https" } else { "http" };
+        let uri = Uri::builder()
+            .scheme(scheme)
+            .authority(endpoint.address())
+            .path_and_query(&*authenticated.target);
+        let message = Request::builder().method(&*authenticated.method).uri(uri.build()?);
+        let mut message = message.body(Full::new(authenticated.body.clone()))?;
+        message.headers_mut().clone_from(headers);
         if let Some(key) = &self.key {
-            if self.signs {
+            if self.wants_signature {
                 message.headers_mut().insert(SIGN, HeaderValue::from_static("1"));
             }
-            message.headers_mut().insert(MAC, key.seal(digest).try_into()?);
+            message.headers_mut().insert(MAC, key.mac_request(digest).try_into()?);
         }
         Ok(message)
     }

@@ -1,15 +1,15 @@
 //! How a replica connects: what it wants, and who it is.
 
 use super::{
-    cancel::Cancel,
+    cancel::CancelListener,
     core::Core,
-    scram::{MECHANISM, Verifier},
-    settings::{APPLICATION, Defaults, Settings, Values},
+    scram::{MECHANISM, ScramVerifier},
+    settings::{APPLICATION, SettingValues, Settings, StartupSettings},
     signed::SIGNED,
     sql,
-    upstream::{CancelKey, Refusal},
-    vote::Trouble,
-    wire::{Frames, Malformed, Parts, error, put, put_ready, put_text},
+    upstream::{CancelKey, ConnectionRefusal},
+    vote::OperationError,
+    wire::{BodyReader, FrameReader, Malformed, error, put, put_ready, put_text},
 };
 use crate::tls::{Socket, Tls, accept};
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -29,39 +29,39 @@ pub(super) const SSL: i32 = 80_877_103;
 pub(super) const GSS: i32 = 80_877_104;
 
 /// How an application's name can name its session.
-const SESSION_NAME: &str = "quorate.session=";
+const REQUEST_PREFIX: &str = "quorate.session=";
 
 /// A replica that showed who it is.
-pub(super) struct Entered {
+pub(super) struct Accepted {
     pub(super) replica: ReplicaId,
-    pub(super) frames: Frames<Reader>,
+    pub(super) frames: FrameReader<Reader>,
     pub(super) socket: Writer,
-    pub(super) defaults: Arc<Defaults>,
+    pub(super) defaults: Arc<StartupSettings>,
     pub(super) settings: Arc<Settings>,
     pub(super) request: Option<String>,
-    pub(super) cancel: Cancel,
+    pub(super) cancel: CancelListener,
 }
 
 /// Why a replica is not let in.
 #[derive(Debug)]
-pub(super) struct Refused(Bytes);
+pub(super) struct Rejection(Bytes);
 
-impl Refused {
+impl Rejection {
     fn new(code: &str, message: &str, hint: &str) -> Self {
         Self(error("FATAL", code, message, hint))
     }
 }
 
-impl From<Malformed> for Refused {
+impl From<Malformed> for Rejection {
     fn from(_: Malformed) -> Self {
         Self::new("08P01", "the message makes no sense", "is this a PostgreSQL driver?")
     }
 }
 
-impl From<io::Error> for Refused {
+impl From<io::Error> for Rejection {
     fn from(error: io::Error) -> Self {
-        match error.get_ref().and_then(|it| it.downcast_ref::<Refusal>()) {
-            Some(Refusal(frame)) => Self(frame.bytes().clone()),
+        match error.get_ref().and_then(|it| it.downcast_ref::<ConnectionRefusal>()) {
+            Some(ConnectionRefusal(frame)) => Self(frame.bytes().clone()),
             None => Self::new("08006", &error.to_string(), "is the database up?"),
         }
     }
@@ -69,28 +69,28 @@ impl From<io::Error> for Refused {
 
 /// What a replica says at the start.
 #[derive(Debug, Default, Eq, PartialEq)]
-struct Start {
+struct Startup {
     user: String,
     database: Option<String>,
-    settings: Values,
+    settings: SettingValues,
     session: Option<String>,
     /// The options of the protocol that it asks for, of which the gate knows none.
     unknown: Vec<String>,
 }
 
 /// Answers requests for TLS, and gives the first other message and whether it came with TLS.
-async fn secure(
+async fn negotiate_tls(
     tls: Option<&Tls>,
     socket: TcpStream,
-) -> io::Result<(Frames<Reader>, Writer, Bytes, bool)> {
-    let ended = || io::Error::from(io::ErrorKind::UnexpectedEof);
+) -> io::Result<(FrameReader<Reader>, Writer, Bytes, bool)> {
+    let eof = || io::Error::from(io::ErrorKind::UnexpectedEof);
     let mut plain = socket;
     // A driver may ask for GSSAPI first.
     for _ in 0..3 {
-        let mut frames = Frames::new(plain);
-        let first = frames.first().await?.ok_or_else(ended)?;
+        let mut frames = FrameReader::new(plain);
+        let first = frames.first().await?.ok_or_else(eof)?;
         plain = frames.into_socket().ok_or(Malformed)?;
-        let kind = Parts(first.clone()).long()?;
+        let kind = BodyReader(first.clone()).read_i32()?;
         let tls = tls.filter(|_| kind == SSL);
         if matches!(kind, SSL | GSS) {
             plain.write_all(if tls.is_some() { b"S" } else { b"N" }).await?;
@@ -99,60 +99,63 @@ async fn secure(
             }
         }
         let (read, socket) = tokio::io::split(accept(tls, plain).await?);
-        let mut frames = Frames::new(read);
-        let first = if tls.is_some() { frames.first().await?.ok_or_else(ended)? } else { first };
+        let mut frames = FrameReader::new(read);
+        let first = if tls.is_some() { frames.first().await?.ok_or_else(eof)? } else { first };
         return Ok((frames, socket, first, tls.is_some()));
     }
     Err(Malformed.into())
 }
 
 /// Lets an instance in, or tells it why not; `None` where there is nobody to go on with.
-pub(super) async fn enter(
+pub(super) async fn accept_instance(
     core: &Core,
-    (verifiers, tls): (&[Verifier], Option<&Tls>),
+    verifiers: &[ScramVerifier],
+    tls: Option<&Tls>,
     socket: TcpStream,
-) -> io::Result<Option<Entered>> {
-    let (mut frames, mut socket, first, is_secure) = secure(tls, socket).await?;
-    let mut parts = Parts(first);
-    let version = parts.long()?;
+) -> io::Result<Option<Accepted>> {
+    let (mut frames, mut socket, first, is_secure) = negotiate_tls(tls, socket).await?;
+    let mut reader = BodyReader(first);
+    let version = reader.read_i32()?;
     if version == CANCEL {
-        core.cancels.cancel(CancelKey { number: parts.long()?, secret: parts.long()? });
+        core.cancels
+            .cancel(CancelKey { process_id: reader.read_i32()?, secret: reader.read_i32()? });
         return Ok(None);
     }
     let mut out = BytesMut::new();
-    let entered = async {
+    let accepted = async {
         if tls.is_some() && !is_secure {
             let hint = "add sslmode=verify-full to the URL";
-            return Err(Refused::new("28000", "this gate takes only connections with TLS", hint));
+            return Err(Rejection::new("28000", "this gate takes only connections with TLS", hint));
         }
-        let start = start(&mut parts)?;
+        let startup = parse_startup(&mut reader)?;
         if version >> 16 != 3 {
             let hint = "use a driver that is younger than 2003";
-            return Err(Refused::new("0A000", "only version 3 of the protocol is spoken", hint));
+            return Err(Rejection::new("0A000", "only version 3 of the protocol is spoken", hint));
         }
-        if version & 0xffff > 0 || !start.unknown.is_empty() {
+        if version & 0xffff > 0 || !startup.unknown.is_empty() {
             put(&mut out, b'v', |out| {
                 out.put_i32(3 << 16);
-                out.put_i32(start.unknown.len().try_into().unwrap_or(0));
-                start.unknown.iter().for_each(|name| put_text(out, name));
+                out.put_i32(startup.unknown.len().try_into().unwrap_or(0));
+                startup.unknown.iter().for_each(|name| put_text(out, name));
             });
         }
-        let replica = authenticate(core, verifiers, &start, (&mut frames, &mut socket), &mut out);
+        let replica = authenticate(core, verifiers, &startup, &mut frames, &mut socket, &mut out);
         let replica = replica.await?;
-        let defaults = admit(core, replica, start.settings.clone()).await?;
-        let settings = Arc::new(Settings { startup: start.settings, ..Settings::default() });
-        let cancel = core.cancels.add().map_err(|error| io::Error::other(error.to_string()))?;
-        greet(core, replica, &settings, cancel.key, &mut out).await?;
-        Ok((replica, defaults, settings, start.session, cancel))
+        let defaults = check_settings(core, replica, startup.settings.clone()).await?;
+        let settings = Arc::new(Settings { startup: startup.settings, ..Settings::default() });
+        let cancel =
+            core.cancels.register().map_err(|error| io::Error::other(error.to_string()))?;
+        send_greeting(core, replica, &settings, cancel.key, &mut out).await?;
+        Ok((replica, defaults, settings, startup.session, cancel))
     };
-    let entered = entered.await;
-    if let Err(Refused(error)) = &entered {
+    let accepted = accepted.await;
+    if let Err(Rejection(error)) = &accepted {
         out.extend_from_slice(error);
     }
     socket.write_all(&out).await?;
     socket.flush().await?;
-    frames.trust();
-    Ok(entered.ok().map(|(replica, defaults, settings, request, cancel)| Entered {
+    frames.allow_messages();
+    Ok(accepted.ok().map(|(replica, defaults, settings, request, cancel)| Accepted {
         replica,
         frames,
         socket,
@@ -165,46 +168,55 @@ pub(super) async fn enter(
 
 /// The request that the first message of a connection names, or an empty name.
 pub(super) fn named_request(first: &Bytes) -> String {
-    let start = start(&mut Parts(first.slice(first.len().min(4)..)));
-    start.ok().and_then(|it| it.session).unwrap_or_default()
+    let startup = parse_startup(&mut BodyReader(first.slice(first.len().min(4)..)));
+    startup.ok().and_then(|it| it.session).unwrap_or_default()
 }
 
 /// Refuses a replica whose settings would lose it every vote.
-async fn admit(core: &Core, by: ReplicaId, settings: Values) -> Result<Arc<Defaults>, Refused> {
-    match core.connected.admit(core.committee, by, settings).await {
+async fn check_settings(
+    core: &Core,
+    replica: ReplicaId,
+    settings: SettingValues,
+) -> Result<Arc<StartupSettings>, Rejection> {
+    match core.connected.admit(core.committee, replica, settings).await {
         Ok(defaults) => Ok(defaults),
         Err(reason) => {
             let hint = "give all replicas the same settings: see their URLs, PGOPTIONS and PGTZ";
-            let refused = Refused::new("22023", &reason, hint);
-            core.accuse(by, "none", "the start of a connection", &Trouble::Differs(reason));
-            Err(refused)
+            let rejection = Rejection::new("22023", &reason, hint);
+            core.report_disagreement(
+                replica,
+                "none",
+                "the start of a connection",
+                &OperationError::Deviation(reason),
+            );
+            Err(rejection)
         }
     }
 }
 
-fn start(parts: &mut Parts) -> Result<Start, Refused> {
-    let mut start = Start::default();
+fn parse_startup(reader: &mut BodyReader) -> Result<Startup, Rejection> {
+    let mut startup = Startup::default();
     loop {
-        let name = parts.text()?;
+        let name = reader.text()?;
         if name.is_empty() {
-            return Ok(start);
+            return Ok(startup);
         }
-        let value = parts.text()?;
+        let value = reader.text()?;
         match name.as_str() {
-            "user" => start.user = value,
-            "database" => start.database = Some(value),
+            "user" => startup.user = value,
+            "database" => startup.database = Some(value),
             "replication" => {
                 let hint = "connect to the database itself for it";
-                return Err(Refused::new("0A000", "the gate does no replication", hint));
+                return Err(Rejection::new("0A000", "the gate does no replication", hint));
             }
-            "options" => options(&value, &mut start)?,
-            _ => set(&name, value, &mut start)?,
+            "options" => parse_options(&value, &mut startup)?,
+            _ => apply_parameter(&name, value, &mut startup)?,
         }
     }
 }
 
 /// `-c name=value`, as many as there are. A backslash keeps the next character in its word.
-fn options(text: &str, start: &mut Start) -> Result<(), Refused> {
+fn parse_options(text: &str, startup: &mut Startup) -> Result<(), Rejection> {
     let (mut words, mut characters) = (vec![String::new()], text.chars());
     while let Some(character) = characters.next() {
         match (character, words.last_mut()) {
@@ -221,21 +233,21 @@ fn options(text: &str, start: &mut Start) -> Result<(), Refused> {
         };
         let Some((name, value)) = setting.and_then(|it| it.split_once('=')) else {
             let hint = "options are `-c name=value`";
-            return Err(Refused::new("22023", &format!("the option `{word}` is unknown"), hint));
+            return Err(Rejection::new("22023", &format!("the option `{word}` is unknown"), hint));
         };
         let name = name.replace('-', "_").to_ascii_lowercase();
         if matches!(name.as_str(), "user" | "database" | "options" | "replication") {
             let message = format!("unrecognized configuration parameter \"{name}\"");
-            return Err(Refused::new("42704", &message, ""));
+            return Err(Rejection::new("42704", &message, ""));
         }
-        set(&name, value.to_owned(), start)?;
+        apply_parameter(&name, value.to_owned(), startup)?;
     }
     Ok(())
 }
 
-fn set(name: &str, value: String, start: &mut Start) -> Result<(), Refused> {
+fn apply_parameter(name: &str, value: String, startup: &mut Startup) -> Result<(), Rejection> {
     if name.starts_with("_pq_.") {
-        start.unknown.push(name.to_owned());
+        startup.unknown.push(name.to_owned());
         return Ok(());
     }
     let name = name.to_ascii_lowercase();
@@ -243,19 +255,19 @@ fn set(name: &str, value: String, start: &mut Start) -> Result<(), Refused> {
         "client_encoding" => {
             if !is_utf8(&value) {
                 let message = format!("client_encoding is {value}, and replicas have to agree");
-                return Err(Refused::new("22023", &message, "set client_encoding to UTF8"));
+                return Err(Rejection::new("22023", &message, "set client_encoding to UTF8"));
             }
         }
-        APPLICATION if value.starts_with(SESSION_NAME) => {
-            start.session = start
+        APPLICATION if value.starts_with(REQUEST_PREFIX) => {
+            startup.session = startup
                 .session
                 .take()
-                .or_else(|| value.strip_prefix(SESSION_NAME).map(str::to_owned));
+                .or_else(|| value.strip_prefix(REQUEST_PREFIX).map(str::to_owned));
         }
-        sql::SESSION => start.session = Some(value).filter(|it| !it.is_empty()),
+        sql::SESSION => startup.session = Some(value).filter(|it| !it.is_empty()),
         "user" | "database" | "options" | "replication" => return Err(Malformed.into()),
         _ => {
-            start.settings.insert(name, value);
+            startup.settings.insert(name, value);
         }
     }
     Ok(())
@@ -269,17 +281,18 @@ pub(super) fn is_utf8(encoding: &str) -> bool {
 
 async fn authenticate(
     core: &Core,
-    verifiers: &[Verifier],
-    start: &Start,
-    (frames, socket): (&mut Frames<Reader>, &mut Writer),
+    verifiers: &[ScramVerifier],
+    startup: &Startup,
+    frames: &mut FrameReader<Reader>,
+    socket: &mut Writer,
     out: &mut BytesMut,
-) -> Result<ReplicaId, Refused> {
+) -> Result<ReplicaId, Rejection> {
     let denied = || {
         let hint = "each replica has a user and a password of its own: see the gate's output";
-        let message = format!("password authentication failed for user \"{}\"", start.user);
-        Refused::new("28P01", &message, hint)
+        let message = format!("password authentication failed for user \"{}\"", startup.user);
+        Rejection::new("28P01", &message, hint)
     };
-    let number = start.user.strip_prefix('r').and_then(|it| it.parse::<u16>().ok());
+    let number = startup.user.strip_prefix('r').and_then(|it| it.parse::<u16>().ok());
     let verifier = number.and_then(|it| verifiers.get(usize::from(it)));
     let (Some(number), Some(verifier)) = (number, verifier) else { return Err(denied()) };
     put(out, b'R', |out| {
@@ -287,19 +300,19 @@ async fn authenticate(
         put_text(out, MECHANISM);
         out.put_u8(0);
     });
-    let first = answer(frames, socket, out).await?;
-    let mut parts = Parts(first);
-    let _mechanism = parts.text()?;
-    let length = usize::try_from(parts.long()?).map_err(|_| Malformed)?;
-    let first = String::from_utf8(parts.bytes(length)?.into()).map_err(|_| Malformed)?;
+    let first = exchange_message(frames, socket, out).await?;
+    let mut reader = BodyReader(first);
+    let _mechanism = reader.text()?;
+    let length = usize::try_from(reader.read_i32()?).map_err(|_| Malformed)?;
+    let first = String::from_utf8(reader.bytes(length)?.into()).map_err(|_| Malformed)?;
     let (exchange, challenge) = verifier.challenge(&first).ok_or_else(denied)?;
     put(out, b'R', |out| {
         out.put_i32(11);
         out.put_slice(challenge.as_bytes());
     });
-    let last = String::from_utf8(answer(frames, socket, out).await?.into());
+    let last = String::from_utf8(exchange_message(frames, socket, out).await?.into());
     let Some(proof) = exchange.finish(&last.map_err(|_| Malformed)?) else {
-        core.warn_of_password(ReplicaId(number));
+        core.warn_wrong_password(ReplicaId(number));
         return Err(denied());
     };
     put(out, b'R', |out| {
@@ -307,19 +320,20 @@ async fn authenticate(
         out.put_slice(proof.as_bytes());
     });
     put(out, b'R', |out| out.put_i32(0));
-    if let Some(name) = start.database.as_deref().filter(|it| *it != core.pool.database().name()) {
+    if let Some(name) = startup.database.as_deref().filter(|it| *it != core.pool.database().name())
+    {
         let message = format!("database \"{name}\" is not behind this gate");
         let hint = format!("it has `{}`", core.pool.database().name());
-        return Err(Refused::new("3D000", &message, &hint));
+        return Err(Rejection::new("3D000", &message, &hint));
     }
     Ok(ReplicaId(number))
 }
 
-async fn answer(
-    frames: &mut Frames<Reader>,
+async fn exchange_message(
+    frames: &mut FrameReader<Reader>,
     socket: &mut Writer,
     out: &mut BytesMut,
-) -> Result<Bytes, Refused> {
+) -> Result<Bytes, Rejection> {
     socket.write_all(out).await?;
     socket.flush().await?;
     out.clear();
@@ -330,23 +344,23 @@ async fn answer(
 }
 
 /// Tells what the server would, under the settings of this connection.
-async fn greet(
+async fn send_greeting(
     core: &Core,
     replica: ReplicaId,
     settings: &Arc<Settings>,
     key: CancelKey,
     out: &mut BytesMut,
-) -> Result<(), Refused> {
-    let taken = core.private(replica, false).take(settings).await?;
+) -> Result<(), Rejection> {
+    let taken = core.private_pool(replica, false).take(settings).await?;
     for (name, value) in &taken.upstream.parameters {
         put_parameter(out, name, value);
     }
     taken.release().await;
-    if !core.verifying.is_empty() {
+    if !core.verifying_keys.is_empty() {
         put_parameter(out, SIGNED, "on");
     }
     put(out, b'K', |out| {
-        out.put_i32(key.number);
+        out.put_i32(key.process_id);
         out.put_i32(key.secret);
     });
     put_ready(out, b'I');
@@ -366,32 +380,32 @@ mod tests {
     use super::*;
     use proptest::{collection::vec, prelude::*};
 
-    fn read(text: &str) -> Result<Start, Refused> {
-        start(&mut Parts(Bytes::copy_from_slice(text.as_bytes())))
+    fn parse(text: &str) -> Result<Startup, Rejection> {
+        parse_startup(&mut BodyReader(Bytes::copy_from_slice(text.as_bytes())))
     }
 
     #[test]
-    fn settings_and_the_session_are_read_from_the_start() {
+    fn settings_and_the_request_name_are_read_from_the_startup_message() {
         let text = "user\0r1\0options\0-c search_path=shop -cTimeZone=UTC\0\
                     application_name\0quorate.session=s1\0client_encoding\0'utf-8'\0\0";
-        let start = read(text).unwrap();
-        assert_eq!((start.user.as_str(), start.session.as_deref()), ("r1", Some("s1")));
+        let startup = parse(text).unwrap();
+        assert_eq!((startup.user.as_str(), startup.session.as_deref()), ("r1", Some("s1")));
         let settings = [("search_path", "shop"), ("timezone", "UTC")];
         let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        assert_eq!(start.settings, Values::from(settings));
+        assert_eq!(startup.settings, SettingValues::from(settings));
         for wrong in
             ["client_encoding\0LATIN1\0\0", "replication\0true\0\0", "options\0-x\0\0", "a"]
         {
-            assert!(read(wrong).is_err(), "{wrong}");
+            assert!(parse(wrong).is_err(), "{wrong}");
         }
     }
 
     proptest! {
-        #![proptest_config(crate::seeded(300))]
+        #![proptest_config(crate::proptest_config(300))]
 
         #[test]
-        fn whatever_comes_first_is_read_or_refused(bytes in vec(any::<u8>(), 0..60)) {
-            let _ = start(&mut Parts(bytes.into()));
+        fn any_startup_message_is_parsed_or_refused(bytes in vec(any::<u8>(), 0..60)) {
+            let _ = parse_startup(&mut BodyReader(bytes.into()));
         }
     }
 }

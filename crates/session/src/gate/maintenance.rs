@@ -7,12 +7,12 @@ use tokio::time::sleep;
 /// Well below PostgreSQL's `deadlock_timeout`, so that no private read makes a deadlock's victim.
 const LOCK_PERIOD: Duration = Duration::from_millis(100);
 
-const END_BLOCKERS: &str = "SELECT pg_catalog.pg_terminate_backend(blocker) FROM \
+const TERMINATE_BLOCKERS: &str = "SELECT pg_catalog.pg_terminate_backend(blocker) FROM \
     (SELECT DISTINCT pg_catalog.unnest(pg_catalog.pg_blocking_pids(pid)) AS blocker \
     FROM pg_catalog.pg_locks WHERE NOT granted) AS blockers WHERE blocker = ANY ($1::int[])";
 
 /// Ends transactions and forgets requests that are too old.
-pub(super) async fn tidy(core: Arc<Core>) {
+pub(super) async fn expire_idle(core: Arc<Core>) {
     loop {
         sleep(Duration::from_secs(1)).await;
         core.requests.sweep();
@@ -23,7 +23,7 @@ pub(super) async fn tidy(core: Arc<Core>) {
 }
 
 /// Keeps the copy of the catalog fresh.
-pub(super) async fn follow_catalog(core: &Core) {
+pub(super) async fn refresh_catalog(core: &Core) {
     loop {
         sleep(Duration::from_secs(1)).await;
         core.refresh_catalog().await;
@@ -31,21 +31,21 @@ pub(super) async fn follow_catalog(core: &Core) {
 }
 
 /// Ends connections of these pools that hold a lock for which somebody waits.
-pub(super) async fn end_blockers(pools: &[Pool]) {
+pub(super) async fn terminate_blockers(pools: &[Pool]) {
     let mut upstream = None;
     loop {
         sleep(LOCK_PERIOD).await;
         let processes = pools.iter().flat_map(|it| it.in_use(LOCK_PERIOD));
         let processes: Vec<String> = processes.map(|it| it.to_string()).collect();
         let Some(pool) = pools.first().filter(|_| !processes.is_empty()) else { continue };
-        let ended = async {
+        let result = async {
             let mut it = match upstream.take() {
                 Some(it) => it,
                 None => Upstream::connect(pool.database()).await?,
             };
-            it.ask(END_BLOCKERS, &[Some(&format!("{{{}}}", processes.join(",")))]).await?;
+            it.query(TERMINATE_BLOCKERS, &[Some(&format!("{{{}}}", processes.join(",")))]).await?;
             Ok::<_, io::Error>(it)
         };
-        upstream = ended.await.ok();
+        upstream = result.await.ok();
     }
 }

@@ -8,7 +8,7 @@
 //! Lines that a full disk does not take wait in memory, and nothing is executed until they are in
 //! the file. So the gate goes on by itself once there is room.
 
-use super::{keys::Keys, signed::check_line};
+use super::{idempotency_keys::IdempotencyKeys, signed::check_line};
 use crate::seal::PublicKey;
 use quorate_types::Digest;
 use serde_json::{Map, Value, json};
@@ -43,7 +43,7 @@ pub const AUDIT_LOG: &str = "audit.log";
 
 /// Why an audit log cannot be used.
 #[derive(Debug, Error)]
-pub enum JournalError {
+pub enum AuditLogError {
     /// The system said so.
     #[error("{}: {reason}", path.display())]
     File {
@@ -86,9 +86,9 @@ pub struct Summary {
     /// How many operations have signatures that were checked.
     pub signed: u64,
     /// The requests that committed a change under an `Idempotency-Key`.
-    pub(crate) keys: Keys,
+    pub(crate) keys: IdempotencyKeys,
     /// Changes without an outcome, by session and number.
-    pub(crate) unsettled: BTreeMap<(String, u64), Xid>,
+    pub(crate) unsettled: BTreeMap<(String, u64), TransactionId>,
     /// The sessions that had something executed lately.
     pub(crate) sessions: BTreeSet<String>,
     /// Where the last whole line ends.
@@ -97,7 +97,7 @@ pub struct Summary {
 
 /// What the database needs to tell whether a transaction was committed.
 #[derive(Clone, Debug)]
-pub(crate) struct Xid {
+pub(crate) struct TransactionId {
     /// The transaction's id.
     pub(crate) number: String,
     /// When the server was started.
@@ -110,9 +110,9 @@ impl Summary {
     /// Reads a log from its first line to its last.
     ///
     /// # Errors
-    /// [`JournalError`] where it cannot be read, or was changed. A last line that is not whole was
+    /// [`AuditLogError`] where it cannot be read, or was changed. A last line that is not whole was
     /// cut off by a crash, and is no error.
-    pub fn read(path: &Path) -> Result<Self, JournalError> {
+    pub fn read(path: &Path) -> Result<Self, AuditLogError> {
         Self::check(path, &[])
     }
 
@@ -121,33 +121,33 @@ impl Summary {
     /// gate has used, from the oldest on; no set counts once a later one has signed.
     ///
     /// # Errors
-    /// [`JournalError`].
-    pub fn check(path: &Path, mut keys: &[Vec<PublicKey>]) -> Result<Self, JournalError> {
+    /// [`AuditLogError`].
+    pub fn check(path: &Path, mut keys: &[Vec<PublicKey>]) -> Result<Self, AuditLogError> {
         let mut nonces = HashSet::new();
-        let failed = |reason| JournalError::File { path: path.to_owned(), reason };
-        let mut reader = BufReader::new(File::open(path).map_err(failed)?);
+        let file_error = |reason| AuditLogError::File { path: path.to_owned(), reason };
+        let mut reader = BufReader::new(File::open(path).map_err(file_error)?);
         let (mut summary, mut line) = (Self::default(), Vec::new());
         loop {
             line.clear();
             // A crash may cut a line within a character.
-            let length = reader.read_until(b'\n', &mut line).map_err(failed)?;
+            let length = reader.read_until(b'\n', &mut line).map_err(file_error)?;
             let Some(text) = line.strip_suffix(b"\n") else { return Ok(summary) };
             summary.lines += 1;
             let value: Map<String, Value> = serde_json::from_slice(text).unwrap_or_default();
             if value.get("previous") != Some(&json!(summary.head)) {
-                return Err(JournalError::Changed { path: path.to_owned(), line: summary.lines });
+                return Err(AuditLogError::Changed { path: path.to_owned(), line: summary.lines });
             }
             let is_operation = value.get("do") == Some(&json!("operation")) && !keys.is_empty();
             if is_operation && (summary.signed > 0 || value.contains_key("signatures")) {
                 if nonces.len() > NONCES_MAX {
                     nonces.clear();
                 }
-                let check = |(at, set): (_, &Vec<_>)| Some((at, check_line(&value, set)?));
-                let (at, used) = keys.iter().enumerate().find_map(check).unzip();
-                keys = &keys[at.unwrap_or(0)..];
+                let check = |(index, set): (_, &Vec<_>)| Some((index, check_line(&value, set)?));
+                let (index, used) = keys.iter().enumerate().find_map(check).unzip();
+                keys = &keys[index.unwrap_or(0)..];
                 if !used.is_some_and(|used| used.into_iter().all(|it| nonces.insert(it))) {
                     let (path, line) = (path.to_owned(), summary.lines);
-                    return Err(JournalError::Unsigned { path, line });
+                    return Err(AuditLogError::Unsigned { path, line });
                 }
                 summary.signed += 1;
             }
@@ -161,7 +161,7 @@ impl Summary {
         let text = |name: &str| line.get(name).and_then(Value::as_str).unwrap_or_default();
         let number = |name: &str| line.get(name).and_then(Value::as_u64).unwrap_or(0);
         let session = text("session").to_owned();
-        let place = (session.clone(), number("transaction"));
+        let position = (session.clone(), number("transaction"));
         match text("do") {
             "operation" => {
                 self.operations += 1;
@@ -172,15 +172,15 @@ impl Summary {
             "changes" => {
                 let (number, server) = (text("xid").to_owned(), text("server").to_owned());
                 let wal = line.get("wal").and_then(Value::as_u64);
-                self.unsettled.insert(place, Xid { number, server, wal });
+                self.unsettled.insert(position, TransactionId { number, server, wal });
             }
             "committed" | "forgotten" | "finished" | "unknown" => {
                 self.committed += u64::from(text("do") == "committed");
                 let _ = self.keys.claim(&session);
-                self.unsettled.remove(&place);
+                self.unsettled.remove(&position);
             }
             "aborted" => {
-                self.unsettled.remove(&place);
+                self.unsettled.remove(&position);
             }
             "deviation" => self.deviations += 1,
             _ => {}
@@ -190,7 +190,7 @@ impl Summary {
 
 /// Writes the log. A thread of its own waits for the disk.
 #[derive(Debug)]
-pub(crate) struct Journal {
+pub(crate) struct AuditLog {
     file: Arc<File>,
     /// The hash of the last line, or why there can be no further one.
     head: Mutex<Result<String, String>>,
@@ -199,13 +199,15 @@ pub(crate) struct Journal {
     syncs: mpsc::Sender<oneshot::Sender<Result<(), String>>>,
 }
 
-impl Journal {
+impl AuditLog {
     /// Opens a log, or begins one.
-    pub(crate) fn open(path: &Path) -> Result<(Self, Summary), JournalError> {
-        let failed = |reason| JournalError::File { path: path.to_owned(), reason };
-        let file = OpenOptions::new().append(true).create(true).open(path).map_err(failed)?;
+    pub(crate) fn open(path: &Path) -> Result<(Self, Summary), AuditLogError> {
+        let file_error = |reason| AuditLogError::File { path: path.to_owned(), reason };
+        let file = OpenOptions::new().append(true).create(true).open(path).map_err(file_error)?;
         if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
-            return Err(failed(io::Error::other("another gate writes to it: name another --dir")));
+            return Err(file_error(io::Error::other(
+                "another gate writes to it: name another --dir",
+            )));
         }
         let summary = Summary::read(path)?;
         if summary.lines == 0 {
@@ -213,13 +215,13 @@ impl Journal {
             tracing::info!(%path, "the audit log is new: no earlier Idempotency-Key is known");
         }
         // What a crash cut off is not part of the log.
-        file.set_len(summary.end).map_err(failed)?;
-        File::open(path.with_file_name(".")).and_then(|it| it.sync_all()).map_err(failed)?;
+        file.set_len(summary.end).map_err(file_error)?;
+        File::open(path.with_file_name(".")).and_then(|it| it.sync_all()).map_err(file_error)?;
         let (syncs, waiting) = mpsc::channel(WAITING_MAX);
         let file = Arc::new(file);
         let synced = Arc::clone(&file);
         let spawned = thread::Builder::new().name("audit-log".into());
-        spawned.spawn(move || sync_for(&synced, waiting)).map_err(failed)?;
+        spawned.spawn(move || run_syncs(&synced, waiting)).map_err(file_error)?;
         let head = Mutex::new(Ok(summary.head.clone()));
         Ok((Self { file, head, unwritten: Mutex::default(), syncs }, summary))
     }
@@ -269,7 +271,7 @@ impl Journal {
     }
 }
 
-impl Drop for Journal {
+impl Drop for AuditLog {
     fn drop(&mut self) {
         // The thread holds the file a moment longer.
         let _ = self.file.unlock();
@@ -290,7 +292,7 @@ fn drain_into(mut file: impl Write, bytes: &mut Vec<u8>) -> io::Result<()> {
 }
 
 /// One sync serves all who queued up. After one that failed, no other proves anything.
-fn sync_for(file: &File, mut waiting: mpsc::Receiver<oneshot::Sender<Result<(), String>>>) {
+fn run_syncs(file: &File, mut waiting: mpsc::Receiver<oneshot::Sender<Result<(), String>>>) {
     let (mut batch, mut synced) = (Vec::new(), Ok(()));
     while waiting.blocking_recv_many(&mut batch, WAITING_MAX) > 0 {
         synced = synced.and_then(|()| file.sync_data().map_err(|error| error.to_string()));
@@ -314,49 +316,49 @@ pub(crate) fn now_ms() -> u64 {
 mod tests {
     use super::*;
 
-    fn with_lines(path: &Path, lines: &[Value]) {
+    fn append_lines(path: &Path, lines: &[Value]) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
-            let (journal, _) = Journal::open(path).unwrap();
-            assert!(Journal::open(path).is_err(), "two gates share a log");
+            let (log, _) = AuditLog::open(path).unwrap();
+            assert!(AuditLog::open(path).is_err(), "two gates share a log");
             for line in lines {
-                journal.write(line.clone());
+                log.write(line.clone());
             }
-            journal.sync().await.unwrap();
+            log.sync().await.unwrap();
         });
     }
 
     #[test]
-    fn a_log_goes_on_after_a_crash_and_names_commits_without_an_outcome() {
+    fn a_log_continues_after_a_crash_and_lists_commits_without_an_outcome() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join(AUDIT_LOG);
-        let line = |what| json!({"do": what, "session": "s", "transaction": 3, "xid": "77"});
-        with_lines(&path, &[line("operation"), line("changes")]);
+        let line = |event| json!({"do": event, "session": "s", "transaction": 3, "xid": "77"});
+        append_lines(&path, &[line("operation"), line("changes")]);
         let mut file = OpenOptions::new().append(true).open(&path).unwrap();
         file.write_all(b"{\"do\":\"com\xc3").unwrap();
         let summary = Summary::read(&path).unwrap();
         assert_eq!(summary.unsettled[&("s".to_owned(), 3)].number, "77");
-        with_lines(&path, &[line("committed")]);
+        append_lines(&path, &[line("committed")]);
         let summary = Summary::read(&path).unwrap();
         assert_eq!((summary.lines, summary.committed, summary.unsettled.len()), (3, 1, 0));
     }
 
     #[test]
-    fn a_log_that_met_a_full_disk_goes_on_whole_when_there_is_room() {
+    fn a_log_loses_no_line_while_the_disk_is_full() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join(AUDIT_LOG);
-        let (mut journal, _) = Journal::open(&path).unwrap();
+        let (mut log, _) = AuditLog::open(&path).unwrap();
         let full = Arc::new(OpenOptions::new().write(true).open("/dev/full").unwrap());
-        let file = std::mem::replace(&mut journal.file, full);
-        journal.write(json!({"do": "operation"}));
-        journal.write(json!({"do": "committed"}));
-        assert!(journal.check().unwrap_err().contains("No space left"));
+        let file = std::mem::replace(&mut log.file, full);
+        log.write(json!({"do": "operation"}));
+        log.write(json!({"do": "committed"}));
+        assert!(log.check().unwrap_err().contains("No space left"));
         // The disk takes a part of a line, and later the rest.
         let mut part = [0; 7];
-        drain_into(&mut part[..], journal.unwritten.get_mut().unwrap()).unwrap_err();
+        drain_into(&mut part[..], log.unwritten.get_mut().unwrap()).unwrap_err();
         (&*file).write_all(&part).unwrap();
-        journal.file = file;
-        journal.check().unwrap();
+        log.file = file;
+        log.check().unwrap();
         let summary = Summary::read(&path).unwrap();
         assert_eq!((summary.lines, summary.operations, summary.committed), (2, 1, 1));
     }
@@ -364,25 +366,25 @@ mod tests {
     #[tokio::test]
     async fn nothing_commits_once_the_log_is_deleted() {
         let folder = tempfile::tempdir().unwrap();
-        let (journal, _) = Journal::open(&folder.path().join(AUDIT_LOG)).unwrap();
-        journal.sync().await.unwrap();
+        let (log, _) = AuditLog::open(&folder.path().join(AUDIT_LOG)).unwrap();
+        log.sync().await.unwrap();
         folder.close().unwrap();
-        assert!(journal.sync().await.unwrap_err().contains("it was deleted"));
+        assert!(log.sync().await.unwrap_err().contains("it was deleted"));
     }
 
     #[test]
-    fn a_line_that_was_changed_or_dropped_is_found() {
+    fn a_changed_or_removed_line_is_detected() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join(AUDIT_LOG);
         let lines: Vec<_> = (0..3).map(|n| json!({"do": "operation", "price": n})).collect();
-        with_lines(&path, &lines);
+        append_lines(&path, &lines);
         let text = std::fs::read_to_string(&path).unwrap();
         for changed in [
             text.replace("\"price\":1", "\"price\":9"),
             text[text.find('\n').unwrap() + 1..].to_owned(),
         ] {
             std::fs::write(&path, changed).unwrap();
-            assert!(matches!(Summary::read(&path), Err(JournalError::Changed { .. })));
+            assert!(matches!(Summary::read(&path), Err(AuditLogError::Changed { .. })));
         }
     }
 }

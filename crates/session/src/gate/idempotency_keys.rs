@@ -3,7 +3,7 @@
 //! The client side puts the key's hash into the request's name. So a retry has no second effect,
 //! even if it comes through another client side or after a restart: the audit log has the names.
 
-use super::{core::locked, vote::Trouble};
+use super::{core::lock, vote::OperationError};
 use crate::chain::key_of;
 use std::{
     collections::{HashMap, VecDeque, hash_map::Entry},
@@ -23,30 +23,29 @@ struct Owner {
 
 /// The owner of each key, and the keys from the oldest on.
 #[derive(Debug, Default)]
-pub(crate) struct Keys(Mutex<(HashMap<u64, Owner>, VecDeque<u64>)>);
+pub(crate) struct IdempotencyKeys(Mutex<(HashMap<u64, Owner>, VecDeque<u64>)>);
 
-fn read(request: &str) -> Option<(u64, u128)> {
+fn parse_name(request: &str) -> Option<(u64, u128)> {
     Some((key_of(request)?, u128::from_str_radix(request, 16).ok()?))
 }
 
-impl Keys {
+impl IdempotencyKeys {
     /// Whether another request has this one's key.
     pub(crate) fn is_taken(&self, request: &str) -> bool {
-        read(request).is_some_and(|(key, own)| {
-            locked(&self.0).0.get(&key).is_some_and(|it| it.request != own)
-        })
+        parse_name(request)
+            .is_some_and(|(key, id)| lock(&self.0).0.get(&key).is_some_and(|it| it.request != id))
     }
 
     /// Gives a request its key, for one more transaction.
-    pub(crate) fn claim(&self, request: &str) -> Result<(), Trouble> {
-        let Some((key, own)) = read(request) else { return Ok(()) };
-        let (owners, order) = &mut *locked(&self.0);
+    pub(crate) fn claim(&self, request: &str) -> Result<(), OperationError> {
+        let Some((key, id)) = parse_name(request) else { return Ok(()) };
+        let (owners, order) = &mut *lock(&self.0);
         if let Some(owner) = owners.get_mut(&key) {
-            (owner.request == own).then_some(()).ok_or(Trouble::Repeated)?;
+            (owner.request == id).then_some(()).ok_or(OperationError::Repeated)?;
             owner.claims = owner.claims.saturating_add(1);
             return Ok(());
         }
-        owners.insert(key, Owner { request: own, claims: 1 });
+        owners.insert(key, Owner { request: id, claims: 1 });
         order.push_back(key);
         if order.len() > KEYS_MAX {
             order.pop_front().map(|oldest| owners.remove(&oldest));
@@ -56,8 +55,8 @@ impl Keys {
 
     /// A commit that claimed its request's key failed. If it was the only one, the key is free.
     pub(crate) fn release(&self, request: &str) {
-        let Some((key, _)) = read(request) else { return };
-        if let Entry::Occupied(mut owner) = locked(&self.0).0.entry(key) {
+        let Some((key, _)) = parse_name(request) else { return };
+        if let Entry::Occupied(mut owner) = lock(&self.0).0.entry(key) {
             owner.get_mut().claims -= 1;
             if owner.get().claims == 0 {
                 owner.remove();
