@@ -1,8 +1,8 @@
-//! Clients of the shop in `examples/session`: `shoppers URL CLIENTS SESSIONS`.
+//! Load generator for the shop in `examples/session`: `shoppers URL CLIENTS SESSIONS`.
 //!
-//! Each goes through the paper's 20 steps again and again: begin a session, look at the items, put
-//! one into the cart, look at the cart, place the order (a transaction with three updates), end the
-//! session. It prints the median time of a session, and how many there are in a minute.
+//! Each client repeats the paper's 20 steps: it starts a session, lists the items, puts one into
+//! the cart, views the cart, places the order (a transaction with three updates) and ends the
+//! session. The output has the median time of a session and the number of sessions per minute.
 
 use bytes::Bytes;
 use http::{Method, Request, header};
@@ -22,7 +22,7 @@ use std::{
 
 type Shop = Client<HttpConnector, Full<Bytes>>;
 
-/// What a session asks for: method, path, content, and the status of the answer.
+/// The requests of a session: method, path, body and expected status.
 const STEPS: [(&str, &str, &str, u16); 6] = [
     ("POST", "/session", r#"{"customer": "ada"}"#, 201),
     ("GET", "/items", "", 200),

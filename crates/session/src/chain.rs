@@ -1,8 +1,8 @@
 //! The hash chain over a session's requests.
 //!
-//! Each request carries the hash of the one before it, and its name is made of its own hash. A door
-//! checks both. So middle tiers that got different requests from a faulty client side use different
-//! names at the gate: their votes never count together, and a correct one is not blamed there.
+//! Each request carries the hash of the previous one, and its name derives from its own hash. The
+//! sidecar checks both. If a faulty client side sends different requests, the instances therefore
+//! use different names at the gate: their votes never add up, and the gate blames none of them.
 
 use crate::{
     front::Header,
@@ -12,22 +12,22 @@ use quorate_types::Digest;
 use sha2::{Digest as _, Sha256};
 use std::collections::{HashMap, VecDeque};
 
-/// The field with a chain's id and the hash of the request before.
+/// The header with the chain's id and the hash of the previous request.
 pub(crate) const CHAIN: &str = "quorate-chain";
 
-/// The fields that follow from a request's hash, and so are no part of it.
+/// The headers that derive from a request's hash, and are therefore not hashed.
 const DERIVED: [&str; 3] = ["quorate-request", "quorate-seed", "traceparent"];
 
-/// The header with the hash of a request's `Idempotency-Key`, and with those of the request.
+/// The header with the hash of a request's `Idempotency-Key` and the hash of the request.
 pub(crate) const RETRY: &str = "quorate-retry";
 
-/// The bit of a name's time that says that the name holds the hash of a key.
+/// This bit is set in a name's time if the name contains the hash of an `Idempotency-Key`.
 const KEYED_BIT: u64 = 1 << 47;
 
-/// How many chains a door remembers.
+/// How many chains a sidecar remembers.
 const CHAINS_MAX: usize = 100_000;
 
-/// The hash of a request, and through its field `Quorate-Chain` of all before it.
+/// Hashes a request. Through the header `Quorate-Chain`, the hash covers all earlier ones.
 pub(crate) fn request_hash(
     method: &str,
     target: &str,
@@ -38,8 +38,8 @@ pub(crate) fn request_hash(
     request_digest(method, target, &headers, body)
 }
 
-/// A request's name, its seed and its trace. The name has 32 hexadecimal digits: 12 of the time,
-/// and 20 of the hash. With an `Idempotency-Key`, 16 of those 20 are the key's hash instead.
+/// Returns a request's name, seed and trace. The name has 32 hexadecimal digits: 12 for the time
+/// and 20 from the hash. With an `Idempotency-Key`, 16 of those 20 are the key's hash instead.
 pub(crate) fn derived_headers(
     time_ms: u64,
     hash: &Digest,
@@ -49,25 +49,25 @@ pub(crate) fn derived_headers(
         Some(key) => format!("{:012x}{key}{}", time_ms | KEYED_BIT, hex(&hash.0[..2])),
         None => format!("{time_ms:012x}{}", hex(&hash.0[..10])),
     };
-    // Randomness is made of this, together with a secret of the middle tiers.
+    // Instances derive their randomness from this seed and their common secret.
     let seed = hex(&Sha256::digest(format!("quorate-seed/1 {name}")));
-    // Programs that write the trace into their SQL need nothing else.
+    // A program that writes the trace into its SQL needs no other way to name the request.
     let trace = format!("00-{name}-{}-01", &seed[..16]);
     [(DERIVED[0], name), (DERIVED[1], seed), (DERIVED[2], trace)]
 }
 
-/// The time in a name that a client side made.
+/// Returns the time in a name that a client side generated.
 pub(crate) fn time_of(name: &str) -> Option<u64> {
     Some(u64::from_str_radix(name.get(..12)?, 16).ok()? & !KEYED_BIT)
 }
 
-/// The hash of the `Idempotency-Key` in such a name.
+/// Returns the hash of the `Idempotency-Key` in such a name.
 pub(crate) fn key_of(name: &str) -> Option<u64> {
     let is_keyed = name.len() == 32 && name.starts_with('8');
     u64::from_str_radix(name.get(12..28).filter(|_| is_keyed)?, 16).ok()
 }
 
-/// A request's place in its chain.
+/// A request's position in its chain.
 #[derive(Debug)]
 pub(crate) struct ChainLink {
     chain: u128,
@@ -77,7 +77,7 @@ pub(crate) struct ChainLink {
 }
 
 impl ChainLink {
-    /// `None` where a request has no such place, or a name that is not made of its hash.
+    /// Returns `None` if the request has no position, or if its name does not derive from its hash.
     pub(crate) fn parse(
         method: &str,
         target: &str,
@@ -98,7 +98,7 @@ impl ChainLink {
     }
 }
 
-/// The last request that a door saw of each chain.
+/// The last request of each chain that a sidecar received.
 #[derive(Debug, Default)]
 pub(crate) struct ChainHeads {
     heads: HashMap<u128, (u64, Digest)>,
@@ -106,8 +106,8 @@ pub(crate) struct ChainHeads {
 }
 
 impl ChainHeads {
-    /// Takes a request as the next of its chain, or says why it is not. A gap is no fault: a middle
-    /// tier misses requests while it is down.
+    /// Accepts a request as the next of its chain, or returns why not. A gap is allowed, because an
+    /// instance misses requests while it is down.
     pub(crate) fn advance(&mut self, link: &ChainLink) -> Result<(), &'static str> {
         match self.heads.get_mut(&link.chain) {
             Some((last, _)) if link.number <= *last => {

@@ -1,5 +1,5 @@
-//! The middle tier's side of a request: only what the client side sealed reaches the program, and
-//! the program's replies are sealed on their way back.
+//! The sidecar in front of an instance. It forwards only requests that the client side has
+//! authenticated, and authenticates the program's replies.
 
 use crate::{
     Tls,
@@ -28,17 +28,17 @@ use std::{
 };
 use tokio::{net::TcpListener, sync::Semaphore};
 
-/// How many connections are served, and how long a head may take.
+/// How many connections are served, and how long a request's headers may take to arrive.
 const CONNECTIONS_MAX: usize = 1_000;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a program may take: as long as any client side waits.
+/// How long a program may take to reply. No client side waits longer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// How many requests are remembered, so that none is passed on twice.
+/// How many request names are remembered, so that no request is forwarded twice.
 const SEEN_MAX: usize = 1 << 20;
 
-/// The sidecar before one instance.
+/// The sidecar in front of one instance.
 pub struct Door {
     shared: Arc<Shared>,
     listener: TcpListener,
@@ -57,10 +57,10 @@ struct Shared {
 }
 
 impl Door {
-    /// Takes an address, for a program that listens elsewhere.
+    /// Listens on `listen` for requests to forward to `program`.
     ///
     /// # Errors
-    /// What the system says of the address.
+    /// Fails if the address cannot be bound.
     pub async fn open(
         listen: SocketAddr,
         program: Endpoint,
@@ -78,25 +78,25 @@ impl Door {
         Ok(Self { shared: Arc::new(shared), listener, address, tls: None })
     }
 
-    /// Has the client side connect by TLS, where there is a certificate.
+    /// Requires TLS from the client side, if a certificate is given.
     #[must_use]
     pub fn with_tls(self, tls: Option<Tls>) -> Self {
         Self { tls, ..self }
     }
 
-    /// Where it listens.
+    /// Returns the address on which the sidecar listens.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Tells of a program that was started anew, elsewhere.
+    /// Returns a function that sets the program's endpoint after a restart.
     pub fn mover(&self) -> impl Fn(Endpoint) + Send + Sync + use<> {
         let shared = Arc::clone(&self.shared);
         move |endpoint| *shared.program.write().unwrap_or_else(PoisonError::into_inner) = endpoint
     }
 
-    /// Serves the client side until it is dropped.
+    /// Serves the client side until the future is dropped.
     pub async fn run(self) {
         let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
@@ -127,7 +127,7 @@ fn refusal(status: StatusCode, reason: impl Into<Bytes>) -> Response<Bytes> {
     response
 }
 
-/// Marks a response that is not the program's, and so gets no seal.
+/// Marks a response that does not come from the program, and therefore gets no MAC.
 #[derive(Clone)]
 struct Unauthenticated;
 
@@ -138,7 +138,7 @@ fn bad_gateway(reason: impl Into<Bytes>) -> Response<Bytes> {
 }
 
 impl Shared {
-    /// Whether a request comes for the first time.
+    /// Records a request's name. Returns whether it is new.
     fn mark_seen(&self, name: &str) -> bool {
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let (names, order) = &mut *seen;
@@ -180,7 +180,7 @@ impl Shared {
         head.headers.remove(MAC);
         let retry = head.headers.get(RETRY).and_then(|it| it.to_str().ok()).map(str::to_owned);
         let (shared, request) = (Arc::clone(&self), Request::from_parts(head, Full::new(body)));
-        // The answer is kept for a retry even if the client side gives up.
+        // The response is cached for a retry even if the client side gives up.
         let is_keyed = retry.is_some();
         let respond = async move {
             shared

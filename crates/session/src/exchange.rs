@@ -1,8 +1,8 @@
-//! One HTTP exchange with a program or a sidecar, over connections that are used again.
+//! One HTTP exchange with a program or a sidecar, over pooled connections.
 //!
 //! A request that meets a closing connection cannot be sent again, since the program may have read
-//! it. So a connection is not reused where its server is likely to close it: after an error of the
-//! server, and after a pause.
+//! it. So the client does not reuse a connection that the server is likely to close: one that
+//! returned a 5xx status, or was idle for long.
 
 use bytes::Bytes;
 use http::{Request, Response};
@@ -33,7 +33,7 @@ impl<C: Connect + Clone + Send + Sync + 'static> HttpClient<C> {
         Self { inner: builder.build(connector), body_bytes_max }
     }
 
-    /// Gives the response, or says why there is none.
+    /// Returns the response, or the reason why there is none.
     pub(crate) async fn send(
         &self,
         mut request: Request<Full<Bytes>>,
@@ -74,7 +74,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
         tokio::spawn(async move {
-            // It answers once per connection, and closes that when the next request comes.
+            // The server answers once per connection, and closes it when the next request comes.
             for answer in
                 ["500 \r\ncontent-length: 2\r\n\r\nno", "200 \r\ncontent-length: 3\r\n\r\nyes"]
             {

@@ -1,14 +1,14 @@
-//! What is told of a replica that does what the others do not.
+//! Reports about instances that disagree.
 
-/// A replica asked for something else than the others, or answered otherwise.
+/// An instance's statement or reply differed from those of the others, or it gave no reply.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Incident {
-    /// Which one; none where no f + 1 agreed, so that nobody can say who is wrong.
+    /// The instance; `None` if no f + 1 agreed, so that the faulty one is unknown.
     pub replica: Option<u16>,
-    /// In which request.
+    /// The request's name.
     pub request: String,
-    /// What it asked for or answered: a statement, or a method and a path.
+    /// The statement, or the request's method and path.
     pub about: String,
-    /// What was different.
+    /// A description of the difference.
     pub reason: String,
 }

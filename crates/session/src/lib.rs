@@ -1,28 +1,29 @@
-//! The session tier: unchanged middle tiers that share state only through a database.
+//! The session tier: unchanged instances of a middle tier that share state only through a database.
 //!
-//! Web applications keep sessions that belong to one client each. So nothing has to be ordered
-//! among sessions: 2f + 1 equal middle tiers get each session's requests in the client's own order,
-//! the database executes an operation once f + 1 of them asked for the same, and the client accepts
-//! f + 1 equal replies.
+//! Each session of a web application belongs to one client, so sessions need no order among each
+//! other. 2f + 1 equal instances get each session's requests in the client's order. The database
+//! executes an operation once f + 1 of them have voted for it, and the client accepts f + 1 equal
+//! replies. Flags and JSON call an instance a "replica". The rules that comments cite by name are
+//! in `docs/internals/rules.md`.
 //!
 //! ```text
-//! client -> front -> 2f + 1 middle tiers -> gate -> PostgreSQL
+//! client -> client side -> 2f + 1 instances -> gate -> PostgreSQL
 //! ```
 //!
 //! | module | holds |
 //! |---|---|
-//! | [`front`] | the client side: sends each request to all middle tiers, and votes on replies |
-//! | [`door`] | a middle tier's side of a request: checks who asks, seals what is answered |
-//! | [`gate`] | the voting gate before PostgreSQL |
-//! | [`program`] | what unchanged programs load, so that the gate knows their requests |
-//! | [`seal`] | keys between the client side and middle tiers |
-//! | [`saved`] | an exchange that f + 1 middle tiers signed, to be checked by anybody |
-//! | [`metrics`] | figures, in the text form that Prometheus reads |
+//! | [`client_side`] | sends each request to all instances, and votes on the replies |
+//! | [`sidecar`] | authenticates an instance's requests and replies |
+//! | [`gate`] | the voting gate in front of PostgreSQL |
+//! | [`program`] | the modules with which unchanged programs name their requests to the gate |
+//! | [`auth`] | keys, MACs and signatures between the client side and the instances |
+//! | [`saved`] | an exchange that f + 1 instances signed, which anybody can check |
+//! | [`metrics`] | metrics in Prometheus's text format |
 //! | `chain` | the hash chain over a session's requests |
 //! | `exchange` | one HTTP exchange with a program or a sidecar |
-//! | `retry` | one answer per `Idempotency-Key` |
+//! | `retry` | one response per `Idempotency-Key` |
 //! | `tls` | TLS for the listeners |
-//! | `incident` | what is told of a replica that does what the others do not |
+//! | `incident` | reports about instances that disagree |
 
 mod chain;
 pub mod door;
@@ -40,7 +41,7 @@ mod tls;
 pub use incident::Incident;
 pub use tls::Tls;
 
-/// So many cases of a property test, the same in every run.
+/// Configures a property test with this many cases, which are the same in every run.
 #[cfg(test)]
 fn proptest_config(cases: u32) -> proptest::test_runner::Config {
     use proptest::test_runner::{Config, RngSeed};

@@ -1,4 +1,4 @@
-//! Figures of a gate or a client side, in the text form that Prometheus reads.
+//! Serves the metrics of a gate or a client side in Prometheus's text format.
 
 use bytes::Bytes;
 use http::{Response, header};
@@ -16,11 +16,11 @@ use std::{
 };
 use tokio::{net::TcpListener, sync::Semaphore};
 
-/// How many readers there may be at once, and how long each may take to ask.
+/// How many connections are served at once, and how long a request's headers may take.
 const READERS_MAX: usize = 16;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Counts something for each replica.
+/// One counter per instance.
 #[derive(Debug)]
 pub struct PerReplica(Vec<AtomicU64>);
 
@@ -43,12 +43,11 @@ impl PerReplica {
     }
 }
 
-/// Adds a counter to the text.
 pub(crate) fn write_counter(name: &str, help: &str, count: &AtomicU64, text: &mut String) {
     single(text, name, Kind::Counter, help, count.load(Ordering::Relaxed));
 }
 
-/// Gives the text to whoever asks, until it is dropped.
+/// Answers every HTTP request with the text, until the future is dropped.
 pub async fn serve(listener: TcpListener, text: impl Fn() -> String + Send + Sync + 'static) {
     let (text, readers) = (Arc::new(text), Arc::new(Semaphore::new(READERS_MAX)));
     loop {

@@ -1,8 +1,8 @@
-//! What unchanged programs load, so that the gate knows for which request they ask.
+//! The modules with which unchanged programs tell the gate the request of each statement.
 //!
-//! Python and Node load a small module before the program, because the environment says so. The
-//! modules lie in `crates/session/program`, and say there how they work. They need those for agreed
-//! time and randomness beside them.
+//! Environment variables make Python and Node load a small module before the program. The modules
+//! are in `crates/session/program`, and document how they work. They need the modules for agreed
+//! time and randomness.
 
 use std::{fs, io, path::Path};
 
@@ -20,10 +20,10 @@ const MODULES: &[(&str, &str)] = embedded! {
     "node/session.cjs"
 };
 
-/// Writes the modules into a folder, and gives the command line that has a program load them.
+/// Writes the modules into a folder. Returns a command line that makes the program load them.
 ///
 /// # Errors
-/// What the system says of the folder.
+/// Fails if the folder cannot be written, or its path has a quote, a colon or a backslash.
 pub fn prepare(dir: &Path, line: &str) -> io::Result<String> {
     for (path, text) in MODULES {
         let path = dir.join(path);
@@ -47,7 +47,7 @@ pub fn prepare(dir: &Path, line: &str) -> io::Result<String> {
     Ok(exports + &line)
 }
 
-/// The command line, with a value put in front of what it sets a variable to.
+/// Prepends `value` to each assignment of the variable `name` in a command line.
 fn prepend_to_variable(line: &str, name: &str, value: &str) -> String {
     let assignment = format!("{name}=");
     let mut pieces = line.split(&assignment);

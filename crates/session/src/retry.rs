@@ -1,7 +1,7 @@
-//! One answer per `Idempotency-Key`.
+//! One response per `Idempotency-Key`.
 //!
-//! The client side and each sidecar keep the answers to requests with a key, and give a retry the
-//! same. Where all of them have lost it, the program runs again and the gate refuses its changes.
+//! The client side and each sidecar cache the response to a request with a key, and return it for a
+//! retry. If all of them have lost it, the program runs again and the gate refuses its changes.
 
 use crate::{front::sessions::COOKIE, seal::hex};
 use bytes::Bytes;
@@ -13,14 +13,14 @@ use std::{
 };
 use tokio::sync::Mutex as Turn;
 
-/// The header that marks an answer as the one that an earlier attempt got.
+/// The header that marks a cached response to an earlier attempt.
 pub(crate) const REPEATED: &str = "quorate-repeated";
 
-/// How many bytes of answers are kept, and what an answer counts for beside its body.
+/// How many bytes of responses are cached, and the cost of an entry in addition to its body.
 const BYTES_MAX: usize = 64 << 20;
 const ENTRY_BYTES: usize = 1 << 10;
 
-/// A shorter key may be chosen by several clients, so it counts together with their cookies.
+/// Several clients may choose the same key if it is shorter, so their cookies then count too.
 const UNIQUE_KEY_BYTES: usize = 22;
 
 fn hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> String {
@@ -32,7 +32,7 @@ fn hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> String {
     hex(&hash.finalize()[..16])
 }
 
-/// The value of `Quorate-Retry`: the hash of the key, and that of the request and its cookies.
+/// Returns the value of `Quorate-Retry`: hashes of the key, and of the request with its cookies.
 pub(crate) fn retry_id(head: &Parts, body: &[u8]) -> Option<String> {
     let key = head.headers.get("idempotency-key")?.as_bytes().trim_ascii();
     let key = key.strip_prefix(b"\"").and_then(|it| it.strip_suffix(b"\"")).unwrap_or(key);
@@ -55,7 +55,7 @@ pub(crate) struct KeyReused;
 
 type Entry = Arc<Turn<Option<(String, Response<Bytes>)>>>;
 
-/// The answers that are kept.
+/// The cached responses, by the hash of their key.
 #[derive(Default)]
 pub(crate) struct ResponseCache(Mutex<Inner>);
 
@@ -67,7 +67,8 @@ struct Inner {
 }
 
 impl ResponseCache {
-    /// The key's entry, which counts for so many more bytes from now on.
+    /// Returns the key's entry, adds `bytes` to its size, and evicts the oldest entries if
+    /// necessary.
     fn entry(&self, key: &str, bytes: usize) -> Entry {
         let Inner { entries, order, bytes: all } =
             &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -86,7 +87,7 @@ impl ResponseCache {
         entry
     }
 
-    /// Answers a request once. A retry waits for the first attempt; one that failed is not kept.
+    /// Answers a request once. A retry waits for the first attempt. A 5xx response is not cached.
     pub(crate) async fn respond_once(
         &self,
         retry: Option<&str>,
@@ -108,8 +109,8 @@ impl ResponseCache {
     }
 }
 
-/// The answer for a retry. Another client may choose the same key, and must not join the first
-/// one's session.
+/// Returns the response for a retry, without the session cookie: another client may choose the same
+/// key, and must not join the first one's session.
 fn mark_repeated(response: &Response<Bytes>) -> Response<Bytes> {
     let mut cached = response.clone();
     cached.headers_mut().insert(REPEATED, http::HeaderValue::from_static("1"));

@@ -1,4 +1,4 @@
-//! An exchange that f + 1 middle tiers signed, saved so that anybody can check it.
+//! An exchange that f + 1 instances signed, saved so that anybody can check it.
 
 use crate::{
     front::Reply,
@@ -9,18 +9,18 @@ use quorate_types::{Committee, FaultModel, ReplicaId, Tally};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Fields by their names, each byte of a value as the character of the same number.
+/// Headers as JSON strings: each byte of a value becomes the character with the same code.
 type TextHeaders = Vec<(String, String)>;
 
-/// See the module.
+/// A request, its reply, and the instances' signatures on both.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Saved {
-    /// The request's name, under which the gate's audit log has its operations.
+    /// The name under which the gate's audit log has the request's operations.
     pub request: String,
-    /// Its method.
+    /// The request's method.
     pub method: String,
-    /// Its path and query.
+    /// The request's path and query.
     pub target: String,
     asked_fields: TextHeaders,
     asked_body: String,
@@ -28,11 +28,11 @@ pub struct Saved {
     pub status: u16,
     fields: TextHeaders,
     body: String,
-    /// The signatures, by the numbers of the middle tiers.
+    /// The signatures, by instance id.
     pub(crate) signatures: BTreeMap<u16, String>,
 }
 
-/// A request as middle tiers got it.
+/// The part of a request that its MAC covers.
 #[derive(Clone, Debug)]
 pub(crate) struct AuthenticatedRequest {
     pub(crate) method: String,
@@ -67,7 +67,7 @@ impl Saved {
         }
     }
 
-    /// The middle tiers whose signatures hold, if they are f + 1.
+    /// Returns the instances whose signatures are valid, if there are at least f + 1.
     #[must_use]
     pub fn check(&self, keys: &[ClientKey]) -> Option<Vec<u16>> {
         let committee = Committee::new(u16::try_from(keys.len()).ok()?, FaultModel::Hybrid).ok()?;
@@ -91,7 +91,7 @@ impl Saved {
         tally.has_one_correct().then(|| tally.members().map(|it| it.0).collect())
     }
 
-    /// The reply's content.
+    /// Returns the reply's body.
     #[must_use]
     pub fn content(&self) -> Vec<u8> {
         BASE64.decode(&self.body).unwrap_or_default()

@@ -1,7 +1,7 @@
-//! Keys between the client side and each middle tier, and what is sealed with them.
+//! Keys, MACs and signatures between the client side and each instance.
 //!
-//! Requests and replies carry a MAC, which costs next to nothing. A reply that is to be shown to
-//! others is signed, too.
+//! Requests and replies carry a MAC, which is cheap. A reply that must convince a third party is
+//! also signed.
 
 use crate::front::Reply;
 use ed25519_dalek::{Signature, Signer as _, SigningKey, VerifyingKey};
@@ -20,34 +20,34 @@ use thiserror::Error;
 /// The file of the client side's keys.
 pub const CLIENT_KEYS: &str = "client.keys";
 
-/// The file of the middle tiers' public keys, for the gate and for auditors.
+/// The file of the instances' public keys, for the gate and for auditors.
 pub const GATE_KEYS: &str = "gate.keys";
 
-/// The field with the MAC of a request or a reply, in hexadecimal.
+/// The header with the MAC of a request or a reply, in hexadecimal.
 pub(crate) const MAC: &str = "quorate-mac";
 
-/// The field with a reply's signature, and the one that asks for it.
+/// The header with a reply's signature, and the header that asks for it.
 pub(crate) const SIGNATURE: &str = "quorate-signature";
 pub(crate) const SIGN: &str = "quorate-sign";
 
-/// A file of keys cannot be used.
+/// A key file cannot be used.
 #[derive(Debug, Error)]
 pub enum KeysError {
-    /// The system said so.
+    /// The file cannot be read or written.
     #[error("{path}: {reason}")]
     File {
-        /// Which file.
+        /// The file.
         path: String,
-        /// What it said.
+        /// The operating system's error.
         reason: io::Error,
     },
-    /// It holds something else.
+    /// The file does not have the expected format.
     #[error("{0} holds no keys of the session tier")]
     Format(String),
 }
 
 impl KeysError {
-    /// A stable code that `quorate explain` knows.
+    /// Returns the stable code for `quorate explain`.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -57,29 +57,29 @@ impl KeysError {
     }
 }
 
-/// What a middle tier holds.
+/// An instance's secret keys.
 #[derive(Clone)]
 pub struct TierKey {
     mac: [u8; 32],
     sign: SigningKey,
 }
 
-/// What the client side holds for a middle tier.
+/// The client side's keys for one instance.
 #[derive(Clone, Debug)]
 pub struct ClientKey {
     mac: [u8; 32],
     verify: PublicKey,
 }
 
-/// What checks a middle tier's signatures.
+/// The key that verifies an instance's signatures.
 #[derive(Clone, Copy, Debug)]
 pub struct PublicKey(VerifyingKey);
 
-/// Makes the keys of so many middle tiers: a file for each, `r0.key` and so on, and one for the
-/// client side.
+/// Generates the key files: one per instance (`r0.key` and so on), one for the client side and one
+/// for the gate.
 ///
 /// # Errors
-/// [`KeysError::File`], also where a file is there already.
+/// [`KeysError::File`], also if a file already exists.
 pub fn make_keys(dir: &Path, replicas: u16) -> Result<(), KeysError> {
     let failed = |reason| KeysError::File { path: dir.display().to_string(), reason };
     fs::create_dir_all(dir).map_err(failed)?;
@@ -108,7 +108,7 @@ fn write_key_file(path: &Path, text: &str) -> Result<(), KeysError> {
     file.write_all(text.as_bytes()).map_err(failed)
 }
 
-/// The lines of a file, each with so many keys.
+/// Reads a file that has `N` keys on each line.
 fn read_key_file<const N: usize>(path: &Path) -> Result<Vec<[[u8; 32]; N]>, KeysError> {
     let name = || path.display().to_string();
     let bytes = fs::read(path).map_err(|reason| KeysError::File { path: name(), reason })?;
@@ -121,10 +121,10 @@ fn read_key_file<const N: usize>(path: &Path) -> Result<Vec<[[u8; 32]; N]>, Keys
 }
 
 impl TierKey {
-    /// Reads a middle tier's file.
+    /// Reads an instance's key file.
     ///
     /// # Errors
-    /// [`KeysError`].
+    /// Fails if the file is unreadable or has another format.
     pub fn read(path: &Path) -> Result<Self, KeysError> {
         match read_key_file(path)?.as_slice() {
             [[mac, seed]] => Ok(Self { mac: *mac, sign: SigningKey::from_bytes(seed) }),
@@ -150,10 +150,10 @@ impl TierKey {
 }
 
 impl ClientKey {
-    /// Reads the client side's file: a key for each middle tier.
+    /// Reads the client side's file, which has one key per instance.
     ///
     /// # Errors
-    /// [`KeysError`].
+    /// Fails if the file is unreadable or has another format.
     pub fn read(path: &Path) -> Result<Vec<Self>, KeysError> {
         let format = |_| KeysError::Format(path.display().to_string());
         let key = |[mac, verify]: [[u8; 32]; 2]| {
@@ -176,10 +176,10 @@ impl ClientKey {
 }
 
 impl PublicKey {
-    /// Reads a key for each middle tier, from the gate's file or from the client side's.
+    /// Reads one key per instance, from the gate's file or from the client side's.
     ///
     /// # Errors
-    /// [`KeysError`].
+    /// Fails if the file is unreadable or has another format.
     pub fn read(path: &Path) -> Result<Vec<Self>, KeysError> {
         let Ok(lines) = read_key_file::<1>(path) else {
             return Ok(ClientKey::read(path)?.into_iter().map(|it| it.verify).collect());
@@ -209,7 +209,7 @@ fn check_mac(key: &[u8; 32], mac: &str, digest: &Digest) -> bool {
     unhex(mac).is_some_and(|mac| hmac::verify(&key, &digest.0, &mac).is_ok())
 }
 
-/// What is sealed of a request: all that decides what a middle tier does.
+/// Returns the digest that a request's MAC covers: everything that decides what an instance does.
 pub(crate) fn request_digest(
     method: &str,
     target: &str,
@@ -232,7 +232,7 @@ pub(crate) fn request_digest(
     Digest(hash.finalize().into())
 }
 
-/// The fields of a request that are sealed, by their names; several of one name keep their order.
+/// Returns the headers that the MAC covers, sorted by name. Equal names keep their order.
 pub(crate) fn covered_headers(headers: &HeaderMap) -> Vec<(String, Vec<u8>)> {
     const NOT_COVERED: [&str; 5] = [MAC, SIGN, "host", "content-length", "connection"];
     let covered = headers.iter().filter(|(name, _)| !NOT_COVERED.contains(&name.as_str()));
@@ -243,7 +243,7 @@ pub(crate) fn covered_headers(headers: &HeaderMap) -> Vec<(String, Vec<u8>)> {
     covered
 }
 
-/// What is sealed of a reply: it, and the request that it answers.
+/// Returns the digest that a reply's MAC and signature cover: the reply and its request.
 pub(crate) fn exchange_digest(request: &Digest, reply: &Reply) -> Digest {
     let hash = Sha256::new_with_prefix("quorate-session-answered/1").chain_update(request.0);
     Digest(hash.chain_update(reply.digest().0).finalize().into())

@@ -16,7 +16,7 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Socket for T {}
 
-/// The certificate that a listener shows.
+/// A listener's TLS configuration.
 #[derive(Clone, Debug)]
 pub struct Tls(Arc<ServerConfig>);
 
@@ -30,7 +30,7 @@ impl Tls {
     }
 }
 
-/// The server's side of a handshake, where there is a certificate.
+/// Performs the server's side of the handshake, if there is a certificate.
 pub(crate) async fn accept(tls: Option<&Tls>, socket: TcpStream) -> io::Result<Box<dyn Socket>> {
     socket.set_nodelay(true)?;
     let Some(Tls(config)) = tls else { return Ok(Box::new(socket)) };

@@ -1,4 +1,4 @@
-// The same as drivers.py with node-postgres: `node drivers.mjs URL`.
+// Runs the steps of drivers.py with node-postgres: `node drivers.mjs URL`.
 import { createRequire } from "node:module";
 
 const pg = createRequire(process.env.DRIVERS ?? import.meta.url)("pg");

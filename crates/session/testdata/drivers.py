@@ -1,6 +1,6 @@
-"""What one replica does with a driver: `drivers.py DRIVER URL`. It prints what it saw.
+"""Runs one instance's steps with a driver, and prints the results: `drivers.py DRIVER URL`.
 
-Each step belongs to a session of its own: a transaction, an error and its retry, a savepoint, a
+Each step belongs to its own session: a transaction, an error and its retry, a savepoint, a
 statement that is used ten times, and more sessions than the pool has connections.
 """
 
@@ -20,7 +20,7 @@ SEEN = {}
 
 
 def bind(session: str) -> None:
-    """Begins a request as a web server would. The modules that `--run` loads tell the gate."""
+    """Begins a request as a web server would. The modules of `--run` pass on its name."""
     lease = request.Lease(0)
     lease.request = session and f"{DRIVER}-{session}"
     request.current.set(request.Stream(0, b"", lease))
@@ -57,7 +57,7 @@ def psycopg3():
         with pool.connection() as c:
             bind("prepared")
             query = "SELECT balance + %s FROM accounts WHERE id = %s"
-            # Each replica goes over to binary results at another time.
+            # Each instance switches to binary results at a different time.
             since = 3 * int(url_parts()[0][1:])
             SEEN["prepared"] = [
                 c.execute(query, [n, 1], binary=n > since).fetchone()[0] for n in range(10)
@@ -262,7 +262,7 @@ async def asyncpg():
                 await c.execute("INSERT INTO accounts VALUES ($1, 'twice')", 1)
             except driver.UniqueViolationError as error:
                 SEEN["error"] = error.sqlstate
-        # The pool has reset the connection, and the request goes on.
+        # The pool has reset the connection, and the request continues.
         async with pool.acquire() as c:
             await c.execute("INSERT INTO accounts VALUES ($1, 'retried')", 2)
         async with pool.acquire() as c:
@@ -300,7 +300,7 @@ async def asyncpg():
 
 
 def in_threads(one: Callable[[int], None]) -> None:
-    """Lets sessions in as the client side does: in one order, and as many as the pool serves."""
+    """Admits sessions as the client side does: in a fixed order, and no more than the pool size."""
     with ThreadPoolExecutor(2) as threads:
         list(threads.map(one, range(12)))
 

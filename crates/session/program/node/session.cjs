@@ -1,10 +1,10 @@
 /**
- * An unchanged Node program tells the gate for which request it asks the database.
+ * Makes an unchanged Node program tell the gate the request of each database statement.
  *
- * The client side gives each request a name, in the field `Quorate-Request`. Before a connection of
- * node-postgres is used for another request than before, it sets `quorate.session` to that name.
+ * The client side names each request in the header `Quorate-Request`. When a connection of
+ * node-postgres switches to another request, this module sets `quorate.session` to that name.
  * With postgres.js, each query gets a comment with the name.
- * What a program does outside of requests has no name, and may only read.
+ * A statement outside of a request has no name, and may only read.
  */
 "use strict";
 
@@ -14,16 +14,16 @@ const https = require("node:https");
 const Module = require("node:module");
 const { promiseHooks } = require("node:v8");
 
-/** The name of the request that code works for. */
+/** The name of the request that the running code serves. */
 const current = new AsyncLocalStorage();
 
-/** What a connection was last bound to. */
+/** The property with the last request that a connection served. */
 const BOUND = Symbol("quorate.session");
 
 /** @typedef {(this: any, ...args: any[]) => any} Method */
 
 if (process.env.QUORATE_SECRET_FILE) {
-  // After so many, a loop that polls the clock with `setTimeout(.., 0)` still ends.
+  // This limit lets a loop end that polls the clock with `setTimeout(.., 0)`.
   Reflect.set(globalThis, Symbol.for("quorate.ignoredTimersMax"), 100);
   for (const { prototype } of [http.Server, https.Server]) {
     prototype.emit = wrapEmit(prototype.emit);
@@ -45,7 +45,7 @@ if (process.env.QUORATE_SECRET_FILE) {
 }
 
 /**
- * Wraps what tells a program of a request.
+ * Wraps a server's `emit`, so that the handlers of a request know its name.
  *
  * @param {Method} emit
  * @returns {Method}
@@ -56,7 +56,7 @@ function wrapEmit(emit) {
     const isRequest = /^(request|checkContinue|checkExpectation)$/.test(event);
     const name = isRequest ? String(request.headers["quorate-request"] ?? "") : "";
     if (!/^[0-9a-f]{32}$/.test(name)) return emit.call(this, event, ...args);
-    // Contents arrive in the context of the parser.
+    // Without this, a body's events would run in the context of the HTTP parser.
     for (const stream of [request, response]) {
       const original = stream.emit;
       stream.emit = (/** @type {any[]} */ ...values) =>
@@ -67,8 +67,8 @@ function wrapEmit(emit) {
 }
 
 /**
- * Callbacks go on for the request that gave them: connections call them in the context of whoever
- * opened or released them.
+ * Binds callbacks to the current request. Otherwise a connection would call them in the context of
+ * the request that opened or released it.
  *
  * @param {any[]} args
  */
@@ -115,7 +115,7 @@ function markQuery(query) {
       strings = marked(later);
     },
   });
-  // The driver keeps the text of a query whose `text` the program has read.
+  // The driver caches a query's text once the program has read `text`.
   if (query.built) query.built = null;
   // No other request has this text, so a prepared statement would never be used again.
   if (name) query.options = { ...query.options, prepare: false };

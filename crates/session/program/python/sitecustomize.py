@@ -1,7 +1,7 @@
-"""Python runs this file at its start, after that of the package `quorate_agreed`.
+"""Python runs this file at startup, after the `sitecustomize` of `quorate_agreed`.
 
-It has database drivers tell the gate for which request they ask, and then runs the `sitecustomize`
-that would have run without either: that of the system or of the operator.
+It makes database drivers tell the gate the request of each statement. Then it runs the system's or
+the operator's `sitecustomize`, which would have run without these two.
 """
 
 import importlib.machinery
@@ -14,7 +14,7 @@ import quorate_session
 
 
 def run_shadowed() -> None:
-    """Runs the `sitecustomize` that this one hides."""
+    """Runs the `sitecustomize` that this one shadows."""
     package = os.path.dirname(os.path.abspath(quorate_agreed.__file__))
     ours = [os.path.dirname(os.path.abspath(__file__)), os.path.dirname(package)]
     other_paths = [path for path in sys.path if os.path.abspath(path) not in ours]

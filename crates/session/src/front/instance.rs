@@ -1,4 +1,4 @@
-//! One middle tier.
+//! The client side's exchange with one instance.
 
 use super::{Reply, request::OutgoingRequest};
 use crate::{
@@ -19,20 +19,20 @@ use std::{
 };
 use tokio::sync::Semaphore;
 
-/// How many requests may wait for a middle tier that lags. It misses those beyond.
+/// How many requests may wait for a lagging instance. It misses any further ones.
 const WAITING_MAX: usize = 1_000;
 
-/// What a middle tier answered.
+/// An instance's reply, after its MAC was checked if there is a key.
 #[derive(Clone, Debug)]
 pub(super) struct InstanceReply {
     pub(super) reply: Reply,
-    /// Its signature, where it was to sign.
+    /// Its signature, if one was requested.
     pub(super) signature: Option<String>,
     /// Whether its sidecar repeated an earlier answer, so that the program did not run.
     pub(super) is_repeated: bool,
 }
 
-/// Connects to middle tiers, with TLS where their URLs say so.
+/// Connects to instances, with TLS for `https` URLs.
 #[derive(Clone)]
 struct Connector(Authorities);
 
@@ -54,16 +54,15 @@ impl tower::Service<Uri> for Connector {
     }
 }
 
-/// The way to one instance.
+/// The HTTP client for one instance.
 pub(super) struct Instance {
     endpoint: RwLock<Endpoint>,
-    /// What requests and replies are sealed with, where the middle tier has a door.
+    /// The key for requests and replies, if the instance has a sidecar.
     key: Option<ClientKey>,
-    /// Whether replies are to be signed.
     wants_signature: bool,
     client: HttpClient<Connector>,
     waiting: Arc<Semaphore>,
-    /// Whether its last request got no answer.
+    /// Whether its last request got no reply.
     pub(super) is_silent: AtomicBool,
 }
 
@@ -89,12 +88,11 @@ impl Instance {
         }
     }
 
-    /// It was started anew, elsewhere.
     pub(super) fn set_endpoint(&self, endpoint: Endpoint) {
         *self.endpoint.write().unwrap_or_else(PoisonError::into_inner) = endpoint;
     }
 
-    /// Has it answer a request, or says why there is no answer.
+    /// Sends a request. Returns the reply, or the reason why there is none.
     pub(super) async fn send(&self, request: &OutgoingRequest) -> Result<InstanceReply, String> {
         let _permit = self.waiting.try_acquire().map_err(|_| "too many requests wait for it")?;
         let message = self.build_request(request).map_err(|error| error.to_string())?;
@@ -112,13 +110,12 @@ impl Instance {
         }
         let signature = text(SIGNATURE).filter(|it| key.check_signature(it, &reply_hash));
         if self.wants_signature && signature.is_none() {
-            // As a vote it would leave a saved exchange with too few signatures.
+            // If this reply counted, the saved exchange could have too few signatures.
             return Err("its reply is not signed".to_owned());
         }
         Ok(InstanceReply { reply, signature: signature.map(str::to_owned), is_repeated })
     }
 
-    /// The request as the middle tier gets it.
     fn build_request(&self, request: &OutgoingRequest) -> http::Result<Request<Full<Bytes>>> {
         let OutgoingRequest { authenticated, headers, digest, .. } = request;
         let endpoint = self.endpoint.read().unwrap_or_else(PoisonError::into_inner).clone();

@@ -1,15 +1,15 @@
-//! The client side: clients on one side, 2f + 1 equal middle tiers on the other.
+//! The client side: an HTTP proxy between clients and 2f + 1 equal instances.
 //!
-//! Each request goes to all middle tiers, in the order of its session. A client gets what f + 1 of
-//! them answered alike.
+//! It sends each request to all instances, in the order of its session. The client gets the reply
+//! on which f + 1 of them agree.
 //!
 //! | file | holds |
 //! |---|---|
-//! | this | options, the server for clients, the way of a request |
-//! | `sessions` | who a request belongs to, and in which order middle tiers get it |
-//! | `request` | what all middle tiers get |
-//! | `tier` | one middle tier: what it is sent, and its answer |
-//! | `reply` | the form in which replies are compared, and the vote |
+//! | this | options, the server for clients, the path of a request |
+//! | `sessions` | the session of each request, and the order in which instances get it |
+//! | `request` | the request that all instances get |
+//! | `instance` | the exchange with one instance |
+//! | `reply` | the canonical form of a reply, and the vote |
 
 mod instance;
 mod reply;
@@ -57,61 +57,61 @@ use tokio::{
 /// How many clients may be connected.
 const CONNECTIONS_MAX: usize = 2_000;
 
-/// How long a client may take for the head of a request.
+/// How long a client may take to send a request's headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How the client side is set up.
+/// The configuration of a client side.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Where clients connect; port 0 takes a free one.
+    /// The address for clients; port 0 picks a free one.
     pub listen: SocketAddr,
-    /// The middle tiers, by their numbers.
+    /// The instances, in the order of their ids.
     pub replicas: Vec<Endpoint>,
-    /// How many requests are in progress at the same time. No more than the smallest connection
-    /// pool of a middle tier, or they could wait for each other.
+    /// How many requests may be in progress at once. This must not exceed the smallest connection
+    /// pool of an instance, or the instances could deadlock.
     pub at_once: usize,
-    /// How long middle tiers have for a request.
+    /// How long instances may take to reply.
     pub timeout: Duration,
-    /// The longest content of a request and of a reply, in bytes.
+    /// The size limit for the body of a request or a reply.
     pub body_bytes_max: usize,
-    /// A key for each middle tier, where requests and replies are sealed.
+    /// One key per instance. If empty, requests and replies are not authenticated.
     pub keys: Vec<ClientKey>,
-    /// A folder for each accepted exchange, signed by f + 1 middle tiers.
+    /// The folder in which each accepted exchange is saved, signed by f + 1 instances.
     pub save: Option<PathBuf>,
-    /// Whether replies are voted on. Without, the first one counts: that is for measuring alone.
+    /// Whether to vote on replies. If not, the first reply wins; this is only for benchmarks.
     pub votes: bool,
-    /// The certificate with which clients connect by TLS.
+    /// The certificate for clients, which then have to use TLS.
     pub tls: Option<Tls>,
-    /// Who vouches for middle tiers with `https` URLs.
+    /// The certificate authorities for instances with `https` URLs.
     pub authorities: Authorities,
 }
 
-/// Why the client side does not start.
+/// An error that keeps the client side from starting.
 #[derive(Debug, Error)]
 pub enum FrontError {
-    /// So many middle tiers survive no fault.
+    /// The number of instances is not valid.
     #[error("{0}")]
     Replicas(CommitteeError),
-    /// The keys are those of other middle tiers.
+    /// There is not exactly one key per instance.
     #[error("there are {keys} keys for {replicas} middle tiers")]
     Keys {
-        /// How many keys.
+        /// The number of keys.
         keys: usize,
-        /// How many middle tiers.
+        /// The number of instances.
         replicas: usize,
     },
-    /// The address is taken, or not ours.
+    /// The address cannot be bound.
     #[error("{address}: {reason}")]
     Listen {
-        /// Which one.
+        /// The address.
         address: SocketAddr,
-        /// What the system said.
+        /// The operating system's error.
         reason: io::Error,
     },
 }
 
 impl FrontError {
-    /// A stable code that `quorate explain` knows.
+    /// Returns the stable code for `quorate explain`.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -122,19 +122,19 @@ impl FrontError {
     }
 }
 
-/// Figures of a client side.
+/// The metrics of a client side.
 #[derive(Debug)]
 pub struct ClientSideCounters {
-    /// Requests that f + 1 middle tiers answered alike.
+    /// Requests that got f + 1 equal replies.
     pub agreed: AtomicU64,
-    /// Requests without such an answer.
+    /// Requests that did not.
     pub failed: AtomicU64,
-    /// Replies of each middle tier that differed from what the others answered.
+    /// For each instance, its replies that differed from the accepted one.
     pub deviations: PerReplica,
 }
 
 impl ClientSideCounters {
-    /// For Prometheus.
+    /// Returns the metrics in Prometheus's text format.
     #[must_use]
     pub fn text(&self) -> String {
         let mut text = String::new();
@@ -148,7 +148,7 @@ impl ClientSideCounters {
     }
 }
 
-/// See the module.
+/// The proxy that sends each request to all instances and votes on their replies.
 pub struct Front {
     shared: Arc<Shared>,
     listener: TcpListener,
@@ -171,10 +171,10 @@ struct Shared {
 }
 
 impl Front {
-    /// Takes the address.
+    /// Checks the options and binds the address.
     ///
     /// # Errors
-    /// [`FrontError`] names what is in the way.
+    /// [`ClientSideError`] names the cause.
     pub async fn open(options: Options) -> Result<Self, FrontError> {
         let n = u16::try_from(options.replicas.len()).unwrap_or(u16::MAX);
         let committee = Committee::new(n, FaultModel::Hybrid).map_err(FrontError::Replicas)?;
@@ -217,25 +217,25 @@ impl Front {
         Ok(Self { shared, listener, address })
     }
 
-    /// Where it listens.
+    /// Returns the address on which the client side listens.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Its figures.
+    /// Returns the metrics.
     #[must_use]
     pub fn counters(&self) -> Arc<ClientSideCounters> {
         Arc::clone(&self.shared.counters)
     }
 
-    /// What middle tiers do wrong from now on.
+    /// Subscribes to future incidents.
     #[must_use]
     pub fn incidents(&self) -> broadcast::Receiver<Incident> {
         self.shared.incidents.subscribe()
     }
 
-    /// Moves a middle tier that was started anew.
+    /// Returns a function that sets an instance's endpoint after a restart.
     pub fn mover(&self) -> impl Fn(u16, Endpoint) + Send + Sync + use<> {
         let shared = Arc::clone(&self.shared);
         move |replica, endpoint| {
@@ -245,11 +245,11 @@ impl Front {
         }
     }
 
-    /// Serves clients until it is dropped.
+    /// Serves clients until the future is dropped.
     pub async fn run(self) {
         let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
-            // Further clients wait until one goes.
+            // Further clients wait until one disconnects.
             let permit = Arc::clone(&connections).acquire_owned().await;
             let Ok((socket, _)) = self.listener.accept().await else {
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -272,7 +272,7 @@ async fn serve(shared: Arc<Shared>, socket: TcpStream) {
     });
     let mut server = hyper::server::conn::http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
-    // A client that goes away is no error.
+    // It is not an error if a client disconnects.
     let _ = server.serve_connection(TokioIo::new(socket), service).await;
 }
 
@@ -284,7 +284,7 @@ fn opens_websocket(headers: &http::HeaderMap) -> bool {
     names.any(|name| name.eq_ignore_ascii_case("websocket"))
 }
 
-/// An answer of our own.
+/// Builds an error response of the client side itself.
 fn problem(status: StatusCode, code: &str, detail: &str) -> Response<Bytes> {
     let body = serde_json::json!({
         "title": code, "status": status.as_u16(), "detail": detail, "code": code,
@@ -315,8 +315,8 @@ impl Shared {
             head.headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
         }
         let (retry, shared) = (retry_id(&head, &body), Arc::clone(self));
-        // If this client goes away, its request still counts for `at_once` while instances work on
-        // it, and its answer is kept for a retry.
+        // If the client disconnects, its request still counts against `concurrency` while instances
+        // work on it, and its response is cached for a retry.
         let task = tokio::spawn(async move {
             shared
                 .responses
@@ -334,7 +334,7 @@ impl Shared {
         }
     }
 
-    /// Makes a request the next of its session, and has it answered.
+    /// Appends a request to its session, and returns the response.
     async fn send(
         self: &Arc<Self>,
         head: &http::request::Parts,
@@ -365,7 +365,8 @@ impl Shared {
         response
     }
 
-    /// Asks all middle tiers, and answers as soon as f + 1 agree. The others are still heard.
+    /// Sends a request to all instances, and returns as soon as f + 1 replies are equal. Later
+    /// replies are still compared.
     async fn broadcast(
         self: &Arc<Self>,
         request: OutgoingRequest,
@@ -389,7 +390,7 @@ impl Shared {
                 let reply = timeout_at(deadline, answer).await;
                 let reply = reply.unwrap_or_else(|_| Err("its time is over".to_owned()));
                 drop(done);
-                // An outage is told once, not with each request.
+                // An outage is reported once, not for each request.
                 let was_silent = instance.is_silent.swap(reply.is_err(), Ordering::Relaxed);
                 if let (Err(reason), false) = (&reply, was_silent) {
                     shared.report_incident(
@@ -421,7 +422,8 @@ impl Shared {
                         while let Some((replica, answer)) = receiver.recv().await {
                             ballot.add(replica, answer.ok().map(|it| it.reply));
                         }
-                        // An instance that has lost the first answer runs alone, and has to fail.
+                        // An instance that lost the cached reply runs the retry alone, and must
+                        // fail.
                         if !repeated.has_one_correct() {
                             shared.report_deviations(&ballot, &request);
                         }
@@ -437,7 +439,7 @@ impl Shared {
         problem(StatusCode::BAD_GATEWAY, "session-no-agreement", &reason)
     }
 
-    /// Saves an exchange with the signatures of those who agreed.
+    /// Saves an exchange with the signatures of the instances that agreed.
     async fn save(
         &self,
         ballot: &ReplyBallot,
@@ -455,7 +457,7 @@ impl Shared {
         }
     }
 
-    /// Names who answered otherwise.
+    /// Reports the instances whose replies differ from the accepted one.
     fn report_deviations(&self, ballot: &ReplyBallot, request: &OutgoingRequest) {
         if !self.votes {
             return;
@@ -470,7 +472,7 @@ impl Shared {
     fn report_incident(&self, replica: Option<u16>, request: &OutgoingRequest, reason: String) {
         let about = format!("{} {}", request.authenticated.method, request.authenticated.target);
         let request = request.name.clone();
-        // Nobody may listen.
+        // Sending fails only if there is no subscriber.
         let _ = self.incidents.send(Incident { replica, request, about, reason });
     }
 }

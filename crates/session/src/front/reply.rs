@@ -1,4 +1,4 @@
-//! What a middle tier answers, in the form in which replies are compared.
+//! The canonical form of an instance's reply, and the vote on replies.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header, response::Parts};
@@ -6,27 +6,27 @@ use quorate_proof::passing::response_field_passes;
 use quorate_types::{Committee, Digest, ReplicaId, Tally};
 use sha2::{Digest as _, Sha256};
 
-/// How much of a difference is shown.
+/// How many bytes of a difference are shown.
 const EXCERPT_BYTES_MAX: usize = 60;
 
-/// A header field: its name and its value.
+/// A header's name and value.
 pub type Header = (String, Vec<u8>);
 
-/// A reply: what clients get of it, and what is voted on.
+/// The part of a response that is voted on and passed to the client.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Reply {
-    /// The status.
+    /// The status code.
     pub status: u16,
-    /// The fields that pass, by their names; several of one name in their own order.
+    /// The headers, sorted by name. Several with the same name keep their order.
     pub headers: Vec<Header>,
-    /// The content.
+    /// The body.
     pub body: Bytes,
 }
 
 impl Reply {
-    /// Takes a response without the headers of the connection, and those that differ by nature.
+    /// Drops the hop-by-hop headers, and those that differ between correct instances.
     pub(crate) fn new(method: &str, head: &Parts, body: Bytes) -> Self {
-        // Unlike a replica's gateway, the client side has no rules for origins and encodes nothing.
+        // Unlike a replica's gateway, the client side has no CORS rules and encodes nothing.
         let passes = |name: &str| {
             response_field_passes(name)
                 || name.starts_with("access-control-")
@@ -43,7 +43,7 @@ impl Reply {
         Self { status: head.status.as_u16(), headers, body }
     }
 
-    /// Equal for equal replies alone.
+    /// Returns the digest by which replies are compared.
     #[must_use]
     pub fn digest(&self) -> Digest {
         let mut hash = Sha256::new_with_prefix("quorate-reply/1");
@@ -61,7 +61,6 @@ impl Reply {
         Digest(hash.finalize().into())
     }
 
-    /// Its fields for a client.
     pub(crate) fn header_map(&self) -> HeaderMap {
         let mut headers = HeaderMap::new();
         for (name, value) in &self.headers {
@@ -73,7 +72,7 @@ impl Reply {
         headers
     }
 
-    /// What another replica answered instead, in a few words.
+    /// Describes briefly how `other` differs from this reply.
     pub(crate) fn difference(&self, other: &Self) -> String {
         if self.status != other.status {
             return format!("status {}, elsewhere {}", other.status, self.status);
@@ -107,14 +106,14 @@ pub(crate) struct ReplyBallot {
     silent: Tally,
 }
 
-/// How the vote on a reply stands.
+/// The state of the vote on a reply.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum BallotState {
     /// f + 1 replies are equal.
     Agreed,
-    /// That can still come.
+    /// f + 1 equal replies are still possible.
     Open,
-    /// It cannot.
+    /// They are no longer possible.
     Failed,
 }
 
@@ -123,7 +122,7 @@ impl ReplyBallot {
         Self { committee, votes: Vec::new(), silent: Tally::new(committee) }
     }
 
-    /// Counts what a replica answered; `None` for one that did not.
+    /// Counts an instance's reply; `None` if it gave none.
     pub(crate) fn add(&mut self, replica: ReplicaId, reply: Option<Reply>) -> BallotState {
         match reply {
             None => drop(self.silent.add(replica)),
@@ -147,18 +146,18 @@ impl ReplyBallot {
         }
     }
 
-    /// The reply that f + 1 gave, and who did.
+    /// Returns the reply that f + 1 instances gave, and those instances.
     pub(crate) fn agreed(&self) -> Option<(&Reply, &Tally)> {
         let vote = self.votes.iter().find(|vote| vote.2.has_one_correct())?;
         Some((&vote.1, &vote.2))
     }
 
-    /// The reply that came first.
+    /// Returns the reply that came first.
     pub(crate) fn first(&self) -> Option<(&Reply, &Tally)> {
         self.votes.first().map(|vote| (&vote.1, &vote.2))
     }
 
-    /// Who answered otherwise, and what.
+    /// Returns each instance that replied differently, with the difference.
     pub(crate) fn deviations(&self) -> Vec<(u16, String)> {
         let Some((agreed, _)) = self.agreed() else { return Vec::new() };
         let deviations = self.votes.iter().filter(|vote| !vote.2.has_one_correct());
@@ -169,7 +168,7 @@ impl ReplyBallot {
             .collect()
     }
 
-    /// Why nobody can say what is right.
+    /// Explains why there is no agreement.
     pub(crate) fn failure_reason(&self) -> String {
         match self.votes.as_slice() {
             [] => "no middle tier answers".to_owned(),

@@ -1,4 +1,4 @@
-//! A request as all middle tiers get it.
+//! The request that the client side sends to all instances.
 
 use super::sessions::SessionState;
 use crate::{
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts, uri::PathAndQuery};
 use quorate_types::Digest;
 
-/// Header fields that end with the connection.
+/// The headers that apply to one connection only.
 const HOP_BY_HOP: [&str; 9] = [
     "connection",
     "keep-alive",
@@ -23,20 +23,19 @@ const HOP_BY_HOP: [&str; 9] = [
     "upgrade",
 ];
 
-/// See the module.
+/// A client's request with the headers that the client side adds.
 #[derive(Debug)]
 pub(super) struct OutgoingRequest {
-    /// Its name, under which the gate has its operations.
+    /// The name under which the gate records the request's operations.
     pub(super) name: String,
-    /// The fields that are sent.
     pub(super) headers: HeaderMap,
-    /// What is sealed, and the digest of that.
+    /// The part that the MAC covers, and its digest.
     pub(super) authenticated: AuthenticatedRequest,
     pub(super) digest: Digest,
 }
 
 impl OutgoingRequest {
-    /// Makes a client's request the next of its session, at the time that programs will see.
+    /// Appends a client's request to its session. Programs see `time_ms` as the current time.
     pub(super) fn next(
         head: &Parts,
         body: Bytes,
@@ -79,7 +78,7 @@ fn insert(headers: &mut HeaderMap, added: impl IntoIterator<Item = (&'static str
     }
 }
 
-/// The client's fields that middle tiers get.
+/// Returns the client's headers that instances get.
 fn forwarded_headers(head: &Parts) -> HeaderMap {
     let listed: Vec<String> = head
         .headers
@@ -93,7 +92,7 @@ fn forwarded_headers(head: &Parts) -> HeaderMap {
         let name = name.as_str();
         !HOP_BY_HOP.contains(&name)
             && !name.starts_with("quorate-")
-            // Some servers read this as the same name.
+            // Some servers treat `_` and `-` in a header's name as equal.
             && !name.starts_with("quorate_")
             && !matches!(name, "traceparent" | "content-length" | "accept-encoding" | "expect")
             && !listed.iter().any(|listed| listed == name)

@@ -1,4 +1,4 @@
-//! The sessions of clients: who a request belongs to, and in which order middle tiers get it.
+//! Finds the session of each request, and keeps a session's requests in order for each instance.
 
 use quorate_types::Digest;
 use std::{
@@ -12,10 +12,10 @@ use tokio::sync::{Mutex as Turn, oneshot};
 const SESSIONS_MAX: usize = 100_000;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The cookie by which a client shows its session.
+/// The cookie that identifies a client's session.
 pub(crate) const COOKIE: &str = "quorate-session";
 
-/// A new name for a session: 32 hexadecimal digits, of which the first 12 are the time.
+/// Returns a new session name and the time in it: the first 12 of its 32 hexadecimal digits.
 pub(crate) fn random_name() -> Result<(String, u64), getrandom::Error> {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let time = u64::try_from(since.as_millis()).unwrap_or(u64::MAX) & 0xffff_ffff_ffff;
@@ -28,27 +28,28 @@ pub(crate) fn random_name() -> Result<(String, u64), getrandom::Error> {
 /// One client's session.
 #[derive(Debug)]
 pub(crate) struct Session {
-    /// What its cookie says.
+    /// The value of its cookie.
     pub(crate) name: String,
-    /// One request after the other.
+    /// The lock serialises the session's requests.
     pub(crate) state: Turn<SessionState>,
 }
 
-/// How far each middle tier is with the session's requests.
+/// A session's hash chain, and each instance's progress in it.
 #[derive(Debug)]
 pub(crate) struct SessionState {
     /// The number of the next request.
     pub(crate) next: u64,
-    /// The id of its hash chain. A session begins another at each client side, and after a restart.
+    /// The id of the hash chain. Each client side starts a new chain, also after a restart.
     pub(crate) chain: String,
     /// The hash of the last request.
     pub(crate) head: Digest,
-    /// When each is done with the one before.
+    /// For each instance, a channel that closes when it has finished the previous request.
     pending: Vec<Option<oneshot::Receiver<()>>>,
 }
 
 impl SessionState {
-    /// The next place in a middle tier's queue: what to wait for, and what to drop when done.
+    /// Queues a request for an instance. The caller awaits the receiver before it sends the
+    /// request, and drops the sender when it is done.
     pub(crate) fn enqueue(
         &mut self,
         replica: usize,
@@ -59,7 +60,7 @@ impl SessionState {
     }
 }
 
-/// See the module.
+/// The sessions that a client side remembers.
 #[derive(Debug)]
 pub(crate) struct Sessions {
     replicas: usize,
@@ -68,7 +69,7 @@ pub(crate) struct Sessions {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// With the time of the last request.
+    /// Each session with the time of its last request.
     live: HashMap<String, (Arc<Session>, Instant)>,
     order: VecDeque<String>,
 }
@@ -78,11 +79,12 @@ impl Sessions {
         Self { replicas, inner: Mutex::default() }
     }
 
-    /// The session that a client shows, or a new one with the fresh name.
+    /// Returns the session that the cookie names, and whether the client needs a new cookie. A
+    /// client without a valid cookie gets a session named `fresh`.
     pub(crate) fn get_or_create(&self, cookie: Option<&str>, fresh: &str) -> (Arc<Session>, bool) {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         let Inner { live, order } = &mut *inner;
-        // The oldest go first, as far as nobody used them since.
+        // Evict the oldest sessions if they are idle, or if the table is full.
         for _ in 0..2 {
             let Some(oldest) = order.front() else { break };
             let idle = live.get(oldest).map_or(IDLE_TIMEOUT, |(_, last_used)| last_used.elapsed());
@@ -99,7 +101,7 @@ impl Sessions {
             *last_used = Instant::now();
             return (Arc::clone(session), false);
         }
-        // A name that a client kept from an earlier run is its name still.
+        // A client keeps its session name from an earlier run.
         let is_name = |it: &&str| it.len() == 32 && it.bytes().all(|byte| byte.is_ascii_hexdigit());
         let reused = cookie.filter(is_name);
         let name = reused.unwrap_or(fresh).to_owned();
@@ -116,7 +118,7 @@ impl Sessions {
     }
 }
 
-/// The value of our cookie in a client's cookies.
+/// Returns the value of the session cookie in a `Cookie` header.
 pub(crate) fn session_cookie(cookies: &str) -> Option<&str> {
     cookies.split(';').find_map(|cookie| {
         let (name, value) = cookie.trim().split_once('=')?;

@@ -1,4 +1,4 @@
-//! The client side before middle tiers that answer as they are told.
+//! Tests of the client side with mock instances.
 
 use super::*;
 use crate::{
@@ -10,10 +10,10 @@ use http_body_util::Full;
 use std::sync::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-/// What each request to a middle tier said: its number in the session, and its path.
+/// The requests that an instance received: the number in the session, and the path.
 type Received = Arc<Mutex<Vec<String>>>;
 
-/// A middle tier that answers each path with this text and the path, when it gets its turn.
+/// Starts an instance that replies with `text` and the path. Each reply takes one of `permits`.
 async fn mock_instance(
     text: &'static str,
     permits: Option<Arc<Semaphore>>,
@@ -63,7 +63,7 @@ fn options(replicas: Vec<Endpoint>) -> Options {
     }
 }
 
-/// Asks as curl does, with a cookie; gives the whole answer.
+/// Sends a request with a cookie, and returns the raw response.
 async fn get(address: SocketAddr, path: &str, cookie: &str) -> String {
     let mut socket = TcpStream::connect(address).await.unwrap();
     let head = format!("GET {path} HTTP/1.1\r\nHost: a\r\nCookie: {cookie}\r\n");
@@ -181,7 +181,7 @@ async fn a_sidecar_detects_a_client_side_that_sends_different_requests() {
     let (ours, theirs) =
         (chain(["/a", "/b", "/c", "/d", "/e"]), chain(["/a", "/b", "/x", "/d", "/e"]));
     assert!(ours[1].name == theirs[1].name && ours[3].name != theirs[3].name);
-    // To miss a request is no fault.
+    // An instance may miss a request.
     assert!(instance.send(&ours[0]).await.is_ok() && instance.send(&ours[2]).await.is_ok());
     assert!(instance.send(&theirs[3]).await.unwrap_err().contains("follows another one"));
     assert!(instance.send(&theirs[4]).await.unwrap_err().contains("chain is broken"));

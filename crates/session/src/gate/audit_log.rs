@@ -1,12 +1,12 @@
-//! The audit log: what the gate executed, and who had asked for it.
+//! The audit log: the operations that the gate executed, and the instances that voted for them.
 //!
-//! One JSON object a line. Each holds the SHA-256 of the line before it, so nobody can change or
-//! drop a line in the middle unnoticed. Votes are in the file before their operation is executed,
-//! and on disk before it commits.
-//! After a crash the log says which commits have no outcome yet, and the database knows them.
+//! Each line is a JSON object with the SHA-256 of the previous line, so a changed or removed line
+//! in the middle is detected. Votes are written to the file before their operation runs, and are on
+//! disk before it commits. After a crash, the log lists the commits without an outcome, and the
+//! gate asks the database about them.
 //!
-//! Lines that a full disk does not take wait in memory, and nothing is executed until they are in
-//! the file. So the gate goes on by itself once there is room.
+//! If the disk is full, lines wait in memory, and nothing runs until they are written. So the gate
+//! continues by itself once there is space.
 
 use super::{idempotency_keys::IdempotencyKeys, signed::check_line};
 use crate::seal::PublicKey;
@@ -29,99 +29,98 @@ use tokio::sync::{mpsc, oneshot};
 /// How many operations may wait for the disk.
 const WAITING_MAX: usize = 10_000;
 
-/// How many bytes may wait for a full disk. Beyond that lines are lost, and the log ends.
+/// How many bytes may wait for a full disk. Beyond that, lines are lost and the log stops.
 const UNWRITTEN_BYTES_MAX: usize = 256 << 20;
 
-/// How long sessions that ended are remembered from the log.
+/// After a restart, the requests with an operation this recent count as ended.
 const REMEMBERED_MS: u64 = 600_000;
 
-/// How many signatures a check remembers, to find one that is used twice.
+/// How many nonces a check remembers, to detect a signature that is used twice.
 const NONCES_MAX: usize = 1 << 20;
 
 /// The file's name in the gate's folder.
 pub const AUDIT_LOG: &str = "audit.log";
 
-/// Why an audit log cannot be used.
+/// An error that makes an audit log unusable.
 #[derive(Debug, Error)]
 pub enum AuditLogError {
-    /// The system said so.
+    /// The file cannot be read or written.
     #[error("{}: {reason}", path.display())]
     File {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// What it said.
+        /// The operating system's error.
         reason: io::Error,
     },
-    /// Somebody changed it.
+    /// The hash chain is broken.
     #[error("{}: line {line} does not follow the one before it", path.display())]
     Changed {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// Counted from 1.
+        /// The line's number, from 1.
         line: u64,
     },
     /// An operation lacks the signatures of f + 1 instances.
     #[error("{}: f + 1 instances did not sign the operation in line {line}", path.display())]
     Unsigned {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// Counted from 1.
+        /// The line's number, from 1.
         line: u64,
     },
 }
 
-/// What an audit log holds.
+/// The summary of an audit log.
 #[derive(Debug, Default)]
 pub struct Summary {
-    /// How many lines.
+    /// The number of lines.
     pub lines: u64,
     /// How many operations were executed.
     pub operations: u64,
     /// How many transactions were committed.
     pub committed: u64,
-    /// How often a replica asked for something else than the others.
+    /// How often an instance asked for a different operation than the others.
     pub deviations: u64,
-    /// The hash of the last line: who keeps it can prove later that nothing before it was changed.
+    /// The hash of the last line. With it, an auditor can later prove that no earlier line changed.
     pub head: String,
     /// How many operations have signatures that were checked.
     pub signed: u64,
     /// The requests that committed a change under an `Idempotency-Key`.
     pub(crate) keys: IdempotencyKeys,
-    /// Changes without an outcome, by session and number.
+    /// The changes without an outcome, by request and transaction number.
     pub(crate) unsettled: BTreeMap<(String, u64), TransactionId>,
-    /// The sessions that had something executed lately.
+    /// The requests that executed something recently.
     pub(crate) sessions: BTreeSet<String>,
-    /// Where the last whole line ends.
+    /// The offset at which the last complete line ends.
     end: u64,
 }
 
-/// What the database needs to tell whether a transaction was committed.
+/// The data with which the database can determine whether a transaction committed.
 #[derive(Clone, Debug)]
 pub(crate) struct TransactionId {
-    /// The transaction's id.
     pub(crate) number: String,
-    /// When the server was started.
+    /// The server's start time.
     pub(crate) server: String,
     /// How many bytes of its write-ahead log were on disk.
     pub(crate) wal: Option<u64>,
 }
 
 impl Summary {
-    /// Reads a log from its first line to its last.
+    /// Reads a whole log and checks its hash chain.
     ///
     /// # Errors
-    /// [`AuditLogError`] where it cannot be read, or was changed. A last line that is not whole was
-    /// cut off by a crash, and is no error.
+    /// Fails if the log cannot be read or was changed. An incomplete last line is not an error: a
+    /// crash cut it off.
     pub fn read(path: &Path) -> Result<Self, AuditLogError> {
         Self::check(path, &[])
     }
 
-    /// The same, and with keys it checks the signatures of every operation from the first signed
-    /// one on. Earlier ones are from before the gate had keys. `keys` has each set of keys that the
-    /// gate has used, from the oldest on; no set counts once a later one has signed.
+    /// As [`Self::read`], and checks the signatures of every operation from the first signed one
+    /// on. Earlier ones are from before the gate had keys. `keys` has each key set that the gate
+    /// has used, oldest first. A set no longer counts once a later one has signed.
     ///
     /// # Errors
-    /// [`AuditLogError`].
+    /// Also fails if an operation lacks f + 1 valid signatures.
     pub fn check(path: &Path, mut keys: &[Vec<PublicKey>]) -> Result<Self, AuditLogError> {
         let mut nonces = HashSet::new();
         let file_error = |reason| AuditLogError::File { path: path.to_owned(), reason };
@@ -188,19 +187,19 @@ impl Summary {
     }
 }
 
-/// Writes the log. A thread of its own waits for the disk.
+/// Writes the log. A separate thread waits for the disk.
 #[derive(Debug)]
 pub(crate) struct AuditLog {
     file: Arc<File>,
-    /// The hash of the last line, or why there can be no further one.
+    /// The hash of the last line, or the error that stopped the log.
     head: Mutex<Result<String, String>>,
-    /// The end of the log that the file has not taken yet. It is locked after `head`.
+    /// The bytes that are not written yet. Lock this after `head`.
     unwritten: Mutex<Vec<u8>>,
     syncs: mpsc::Sender<oneshot::Sender<Result<(), String>>>,
 }
 
 impl AuditLog {
-    /// Opens a log, or begins one.
+    /// Opens or creates a log.
     pub(crate) fn open(path: &Path) -> Result<(Self, Summary), AuditLogError> {
         let file_error = |reason| AuditLogError::File { path: path.to_owned(), reason };
         let file = OpenOptions::new().append(true).create(true).open(path).map_err(file_error)?;
@@ -214,7 +213,7 @@ impl AuditLog {
             let path = path.display();
             tracing::info!(%path, "the audit log is new: no earlier Idempotency-Key is known");
         }
-        // What a crash cut off is not part of the log.
+        // Remove a line that a crash cut off.
         file.set_len(summary.end).map_err(file_error)?;
         File::open(path.with_file_name(".")).and_then(|it| it.sync_all()).map_err(file_error)?;
         let (syncs, waiting) = mpsc::channel(WAITING_MAX);
@@ -230,7 +229,7 @@ impl AuditLog {
         self.head.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a line, which outlives this process from now on. [`Self::check`] tells of a failure.
+    /// Appends a line, which then survives a crash of this process. [`Self::check`] reports errors.
     pub(crate) fn write(&self, line: Value) {
         let mut head = self.head();
         let (Value::Object(mut line), Ok(previous)) = (line, &*head) else { return };
@@ -247,19 +246,19 @@ impl AuditLog {
         };
     }
 
-    /// Whether all lines are in the file, after another try with those that waited.
+    /// Retries the unwritten lines, and fails unless all lines are now in the file.
     pub(crate) fn check(&self) -> Result<(), String> {
         self.head().as_ref().map_err(String::clone)?;
         let mut unwritten = self.unwritten.lock().unwrap_or_else(PoisonError::into_inner);
         drain_into(&*self.file, &mut unwritten).map_err(|error| error.to_string())
     }
 
-    /// The system goes on writing to a deleted file, and drops it when the gate ends.
+    /// Writes to a deleted file still succeed, but are lost when the gate exits.
     fn is_deleted(&self) -> bool {
         self.file.metadata().is_ok_and(|it| it.nlink() == 0)
     }
 
-    /// Waits until everything that was written before is on disk.
+    /// Waits until all earlier lines are on disk.
     pub(crate) async fn sync(&self) -> Result<(), String> {
         self.check()?;
         if self.is_deleted() {
@@ -278,7 +277,7 @@ impl Drop for AuditLog {
     }
 }
 
-/// Writes bytes, and leaves those that the file did not take.
+/// Writes `bytes`, and leaves in it those that could not be written.
 fn drain_into(mut file: impl Write, bytes: &mut Vec<u8>) -> io::Result<()> {
     while !bytes.is_empty() {
         match file.write(bytes) {
@@ -291,7 +290,7 @@ fn drain_into(mut file: impl Write, bytes: &mut Vec<u8>) -> io::Result<()> {
     Ok(())
 }
 
-/// One sync serves all who queued up. After one that failed, no other proves anything.
+/// Syncs once for all waiting callers. After a failed sync, no later one proves anything.
 fn run_syncs(file: &File, mut waiting: mpsc::Receiver<oneshot::Sender<Result<(), String>>>) {
     let (mut batch, mut synced) = (Vec::new(), Ok(()));
     while waiting.blocking_recv_many(&mut batch, WAITING_MAX) > 0 {
@@ -306,7 +305,7 @@ fn hash(line: &[u8]) -> String {
     Digest(Sha256::digest(line).into()).to_string()
 }
 
-/// Unix milliseconds.
+/// Returns the time in Unix milliseconds.
 pub(crate) fn now_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
@@ -353,7 +352,7 @@ mod tests {
         log.write(json!({"do": "operation"}));
         log.write(json!({"do": "committed"}));
         assert!(log.check().unwrap_err().contains("No space left"));
-        // The disk takes a part of a line, and later the rest.
+        // The disk accepts a part of a line, and later the rest.
         let mut part = [0; 7];
         drain_into(&mut part[..], log.unwritten.get_mut().unwrap()).unwrap_err();
         (&*file).write_all(&part).unwrap();

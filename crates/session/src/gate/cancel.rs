@@ -1,4 +1,4 @@
-//! Requests to cancel a statement. One that runs after a vote is cancelled once f + 1 ask for that.
+//! Cancel requests. A statement that runs after a vote is cancelled once f + 1 instances ask.
 
 use super::{core::lock, upstream::CancelKey};
 use std::{
@@ -10,14 +10,14 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// The open connections, by the keys that they got.
+/// The open connections, by their cancel keys.
 #[derive(Debug, Default)]
 pub(super) struct CancelRegistry {
     next: AtomicI32,
     connections: Mutex<HashMap<CancelKey, watch::Sender<()>>>,
 }
 
-/// Where a connection hears that its statement is to be cancelled.
+/// Receives the cancel requests for one connection.
 #[derive(Debug)]
 pub(super) struct CancelListener {
     pub(super) key: CancelKey,
@@ -44,7 +44,7 @@ impl CancelRegistry {
 }
 
 impl CancelListener {
-    /// A request that comes between two statements cancels nothing.
+    /// Drops earlier cancel requests: one that arrives between two statements cancels nothing.
     pub(super) fn clear_pending(&mut self) {
         self.receiver.mark_unchanged();
     }

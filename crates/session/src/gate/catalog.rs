@@ -1,12 +1,12 @@
-//! Which names are harmless, according to PostgreSQL's catalog.
+//! Decides which names are harmless, according to PostgreSQL's catalog.
 //!
-//! A function is harmless if it is built in or part of an extension, and is not volatile. One of an
-//! extension that takes a text must be immutable. A function that somebody wrote in SQL or PL/pgSQL
-//! never is harmless: it may call anything, whatever it declares. Views, policies, domains,
-//! operators and casts are as harmless as all that they call.
+//! A function is harmless if it is built in or part of an extension, and is not volatile. An
+//! extension's function with a text argument must be immutable. A user's function in SQL or
+//! PL/pgSQL is never harmless: it may call anything, whatever it declares. Views, policies,
+//! domains, operators and casts are harmless if everything that they call is.
 //!
-//! A copy of the answer for all names sorts voted statements into reads and changes. A statement
-//! that is about to run without a vote is judged by a fresh answer for its own names, unless it
+//! The gate caches the result for all names, and uses it to sort voted statements into reads and
+//! changes. Before a statement runs without a vote, the gate queries its names again, unless it
 //! reads no table or f + 1 instances have sent it before.
 
 use super::{
@@ -24,7 +24,7 @@ const HARMLESS: &str = "{random,random_normal,gen_random_uuid,uuidv4,uuidv7,cloc
     timeofday,pg_sleep,pg_is_in_recovery,pg_relation_size,pg_table_size,pg_indexes_size,\
     pg_total_relation_size,pg_database_size,system,bernoulli}";
 
-/// Stable functions that take a transaction id, or read relations that a value names.
+/// Stable functions that assign a transaction id, or read relations that an argument names.
 const NOT_HARMLESS: &str = "{txid_current,pg_current_xact_id,table_to_xml,schema_to_xml,\
     database_to_xml,table_to_xml_and_xmlschema,schema_to_xml_and_xmlschema,\
     database_to_xml_and_xmlschema}";
@@ -55,7 +55,7 @@ const UNSTABLE_WORDS: &str = "now current_timestamp current_date current_time lo
     clock_timestamp statement_timestamp transaction_timestamp timeofday random gen_random_uuid \
     uuidv4 uuidv7 pg_sleep pg_locks pg_cursors pg_backend_pid age timestamp timestamptz date time";
 
-/// How harmless the names in a text are, from best to worst.
+/// How much the names in a text could change, from least to most.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Risk {
     Harmless,
@@ -65,11 +65,11 @@ pub(crate) enum Risk {
     Unknown,
     /// It calls a built-in function that may change something.
     BuiltIn,
-    /// It may run code that somebody added to the database.
+    /// It may run code that a user added to the database.
     UserDefined,
 }
 
-/// An answer of the catalog.
+/// The result of querying the catalog.
 #[derive(Debug, Default)]
 pub(crate) struct Catalog {
     harmless: HashSet<String>,
@@ -84,13 +84,13 @@ pub(crate) struct Catalog {
     tables: HashSet<String>,
     /// The settings that functions change.
     pub(crate) settings: BTreeSet<String>,
-    /// Functions that change a setting whose name they compute, and all that calls them.
+    /// Functions that change a setting whose name they compute, and their callers.
     setting_computers: HashSet<String>,
-    /// Functions that run `LISTEN`, and all that calls them.
+    /// Functions that run `LISTEN`, and their callers.
     listeners: HashSet<String>,
     /// Whether some function may change the schema or a setting.
     pub(crate) has_hidden_changes: bool,
-    /// Relations that reach others: by a rule, policy, trigger, child table or cascade.
+    /// Relations that affect others through a rule, policy, trigger, child table or cascade.
     linked: HashSet<String>,
 }
 
@@ -98,21 +98,21 @@ fn is_in(list: &str, word: &str) -> bool {
     list.split(' ').any(|it| it == word)
 }
 
-/// Whether a text may read the database: by a table, or by a function that does so.
+/// Whether a text may read the database, directly or through a function.
 pub(super) fn may_read(script: &Script) -> bool {
     let is_constant = |name: &String| is_in(CONSTANT_FUNCTIONS, name) || is_in(KEYWORDS, name);
     script.reads_tables()
         || script.has_form(&[StatementForm::Query]) && !script.calls.iter().all(is_constant)
 }
 
-/// Whether a text has one of these names, also in code that the gate does not read.
+/// Whether a text contains one of these names, even in code that the gate does not parse.
 fn mentions(script: &Script, names: &HashSet<String>) -> bool {
     let code = if script.has_code() { script.text.to_lowercase() } else { String::new() };
     names.iter().any(|it| script.words.contains(it) || code.contains(&it.to_lowercase()))
 }
 
 impl Catalog {
-    /// Asks about these names, or about all.
+    /// Queries the catalog for these names, or for all.
     pub(crate) async fn load(
         upstream: &mut Upstream,
         names: Option<BTreeSet<String>>,
@@ -204,8 +204,8 @@ impl Catalog {
                 || change.any(|it| self.reaches_further(it)))
     }
 
-    /// Whether a query gives every instance the same result, whenever it asks: a ping, or what a
-    /// driver looks up for its own cache.
+    /// Whether a query gives every instance the same result at any time: a ping, or a lookup for a
+    /// driver's cache.
     pub(crate) fn is_lookup(&self, script: &Script) -> bool {
         let is_unstable = |it: &String| is_in(UNSTABLE_WORDS, it) || it.starts_with("pg_stat");
         if script.words.iter().any(is_unstable) {

@@ -1,4 +1,4 @@
-//! What kind of work a batch is, as far as its forms and the gate's copy of the catalog tell.
+//! Classifies a batch by the forms of its statements and the cached catalog.
 
 use super::{
     catalog::{Catalog, Risk},
@@ -13,7 +13,7 @@ pub(super) struct BatchClass {
     pub(super) is_session: bool,
     /// It has only queries.
     pub(super) is_query: bool,
-    /// Its queries give every instance the same result, whenever it asks.
+    /// Its queries give every instance the same result at any time.
     pub(super) is_lookup: bool,
     pub(super) risk: Risk,
     /// It calls a function that may change the schema or a setting.

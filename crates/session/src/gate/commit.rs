@@ -1,12 +1,12 @@
-//! What the audit log says of a transaction, before and after each of its operations.
+//! Records a transaction in the audit log, before and after each of its operations.
 //!
-//! 1. The votes for an operation are in the file before it runs.
-//! 2. They are on disk before anything that a rollback would not undo: a commit, and a call of a
+//! 1. The votes for an operation are written to the file before it runs.
+//! 2. They are on disk before anything that a rollback would not undo: a commit, or a call of a
 //!    function that is not harmless.
-//! 3. The transaction's id is on disk before its commit, so that PostgreSQL can say what became of
-//!    a commit whose reply was lost. A message that holds a whole transaction and does not begin
-//!    with a plain change leaves no moment to ask for the id; its outcome is then `unknown`.
-//! 4. Of all requests with one `Idempotency-Key`, only the first that commits a change may do so.
+//! 3. The transaction's id is on disk before its commit, so that PostgreSQL can report the outcome
+//!    of a commit whose reply was lost. If one message holds a whole transaction and does not begin
+//!    with a plain change, the gate cannot query the id; the outcome is then `unknown`.
+//! 4. Among the requests with one `Idempotency-Key`, only the first to commit a change may do so.
 
 use super::{
     audit_log::TransactionId,
@@ -30,29 +30,29 @@ use std::{
 };
 use tokio::time::sleep;
 
-/// Asks for the transaction's id, if it changed anything, and how far the write-ahead log is.
+/// Queries the transaction's id, if it changed anything, and the write-ahead log's position.
 const XID_IF_ASSIGNED: &str = "SELECT xid::text, pg_catalog.pg_current_wal_flush_lsn() - '0/0' \
     FROM pg_catalog.pg_current_xact_id_if_assigned() AS xid WHERE xid IS NOT NULL";
 
-/// The same, for a transaction that gets its id now.
+/// The same query, but it assigns an id if the transaction has none.
 const ASSIGN_XID: &str = "SELECT pg_catalog.pg_current_xact_id()::text, \
     pg_catalog.pg_current_wal_flush_lsn() - '0/0'";
 
-/// How long the gate asks a database that went away what became of a commit.
+/// How long the gate keeps asking an unreachable database for the outcome of a commit.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What the log has yet to close for a slot's transaction.
+/// The audit log's state for a slot's transaction.
 #[derive(Debug, Default)]
 pub(crate) struct AuditState {
     request: Arc<str>,
     transaction: usize,
-    /// Whether something may have changed that has no id in the log.
+    /// Whether the transaction may have changed something.
     has_changed: bool,
-    /// The line `changes` that has no outcome yet; its number is empty if the id is not known.
+    /// The id in a `changes` line that has no outcome yet. Its number is empty if it is unknown.
     pending_xid: Option<TransactionId>,
     /// Whether this transaction has claimed its request's key.
     has_claimed: bool,
-    /// Whether the gate's question for the id began a transaction that commits by itself.
+    /// Whether the gate's query for the id began an implicit transaction.
     is_implicit: bool,
 }
 
@@ -69,11 +69,11 @@ impl AuditState {
     }
 }
 
-/// What has to happen around one batch.
+/// The steps that the audit log needs around one batch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CommitPlan {
     may_commit: bool,
-    /// Whether to ask for the transaction's id right behind the batch.
+    /// Whether to query the transaction's id directly after the batch.
     queries_xid: bool,
 }
 
@@ -113,7 +113,7 @@ impl Core {
         self.audit_log.write(audit.line("operation", line));
     }
 
-    /// Applies the rules before a batch runs.
+    /// Applies the rules above before a batch runs.
     pub(super) async fn prepare_commit(
         &self,
         slot: &mut Slot,
@@ -127,7 +127,7 @@ impl Core {
         let calls =
             risk >= Risk::Unknown && batch.has_form(&[Query, Cursor]) || risk > Risk::Unknown;
         let changes = calls || batch.has_form(&[Write, Copy, Other, Ambiguous]);
-        // Until Sync, an earlier batch may have ended the block that the status tells of.
+        // The status is stale until Sync: an earlier batch may have ended the transaction block.
         let is_in_block = upstream.status != b'I' && upstream.phase != Phase::Unsynced
             || forms.first() == Some(&Begin);
         let ends_copy = batch.0.iter().any(|it| matches!(it, Action::Copy { end: Some(_), .. }));
@@ -160,7 +160,7 @@ impl Core {
         })
     }
 
-    /// Asks for the id inside the transaction that the batch is about to use. That takes the
+    /// Queries the id inside the transaction that the batch is about to use. The query takes the
     /// snapshot, so the batch has to begin with a statement that would take it anyway.
     async fn assign_xid(
         &self,
@@ -198,7 +198,7 @@ impl Core {
         slot.audit.pending_xid = Some(TransactionId { number, server, wal });
     }
 
-    /// Runs a batch, and logs what became of its transaction.
+    /// Runs a batch, and logs the outcome of its transaction if that ends.
     pub(super) async fn run_audited(
         &self,
         slot: &mut Slot,
@@ -220,7 +220,7 @@ impl Core {
                 end_implicit(upstream, &mut outcome).await?;
             }
             let rows = match plan.queries_xid {
-                // It fails where the batch did.
+                // The query for the id fails if the batch failed.
                 true if outcome.failed.is_some() => upstream.rows().await.unwrap_or_default(),
                 true => upstream.rows().await?,
                 false => Vec::new(),
@@ -273,7 +273,8 @@ impl Core {
         self.log_end(audit, "aborted");
     }
 
-    /// The reply to a batch that may have committed is lost: asks the database what became of it.
+    /// Asks the database for the outcome of a batch that may have committed, but whose reply is
+    /// lost.
     async fn recover(
         &self,
         slot: &mut Slot,
@@ -283,7 +284,7 @@ impl Core {
         let Some(xid) = slot.audit.pending_xid.clone() else { return Err(database_error(error)) };
         slot.pooled.upstream.close();
         let Ok(event) = self.settle(&xid).await else {
-            // The line stays open, and the next start of the gate asks again.
+            // The line keeps no outcome, so the gate asks again at its next start.
             (slot.audit.pending_xid, slot.audit.has_claimed) = (None, false);
             return Err(database_error(error));
         };
@@ -300,12 +301,12 @@ impl Core {
         }
     }
 
-    /// What became of a transaction whose commit was not answered, in the audit log's words.
+    /// Returns the outcome of a commit whose reply is lost, as the audit log's `do` value.
     ///
-    /// A server that crashed gives ids again that it had not written down. So one that it gave
-    /// before its last start counts only if it lies below those that it went on with.
-    /// Where only one of its processes crashed the time of its start stays. Then a later checkpoint
-    /// that needs no redo shows the recovery.
+    /// After a crash, the server reuses ids that it had not persisted. So an id from before its
+    /// last start counts only if it is below the first id after the recovery. If only one server
+    /// process crashed, the start time stays. A later checkpoint that needs no redo then shows the
+    /// recovery.
     pub(crate) async fn settle(&self, xid: &TransactionId) -> io::Result<&'static str> {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         let Ok(number) = xid.number.parse::<u64>() else { return Ok("unknown") };
@@ -341,7 +342,7 @@ impl Core {
 }
 
 impl Outcome {
-    /// The reply to a Query that ends its transaction with this tag.
+    /// Builds the reply to a Query that ends its transaction with this tag.
     pub(crate) fn completed(batch: &Arc<Batch>, tag: &str) -> Self {
         let mut part = BytesMut::new();
         put_complete(&mut part, tag);
@@ -355,12 +356,13 @@ impl Outcome {
     }
 }
 
-/// Newer versions keep a transaction that an Execute began open beyond a Query, until Sync.
+/// Whether the transaction that an Execute began is still open after a Query. Newer versions of
+/// PostgreSQL keep it open until Sync.
 fn is_left_open(outcome: &Outcome) -> bool {
     outcome.phase == Phase::Ready && outcome.status == b'T'
 }
 
-/// Commits such a transaction, and makes the reply that of a Query that commits by itself.
+/// Commits such a transaction, and rewrites the reply to that of a Query in autocommit mode.
 async fn end_implicit(upstream: &mut Upstream, outcome: &mut Outcome) -> io::Result<()> {
     // After a Query, a Sync commits only if another message comes before it.
     let batch = Arc::new(Batch(vec![Action::Define("quorate".to_owned()), Action::Sync]));

@@ -1,7 +1,7 @@
-//! An instance's connection: reads its messages in batches, and keeps what belongs to it.
+//! An instance's connection: reads its messages in batches, and holds its state.
 //!
 //! A batch ends at Sync, at Flush, after a Query, and after a statement whose outcome decides what
-//! the next messages mean. It never ends because of how bytes arrive, so instances make equal ones.
+//! the next messages mean. The timing of bytes never ends a batch, so instances form equal batches.
 
 use super::{
     cancel::CancelListener,
@@ -27,14 +27,14 @@ use tokio::{
     time::sleep,
 };
 
-/// After how many executions, and how many messages in all, a batch ends without a Sync.
+/// A batch ends without a Sync after this many executions, or this many messages.
 const EXECUTIONS_MAX: usize = 1_000;
 const MESSAGES_MAX: usize = 20_000;
 
-/// How many things of earlier requests are remembered.
+/// How many temporary objects of earlier requests are remembered.
 const LOST_MAX: usize = 1_000;
 
-/// The connection cannot go on.
+/// The reason why a connection closes: its socket, or a fatal error for the driver.
 pub(super) enum ConnectionEnd {
     Socket,
     Fatal(Bytes),
@@ -59,21 +59,21 @@ pub(super) struct Connection {
     pub(super) core: Arc<Core>,
     pub(super) replica: ReplicaId,
     pub(super) settings: Arc<Settings>,
-    /// The request for which it works.
+    /// The name of the request that it serves.
     pub(super) request: Option<String>,
-    /// The database connection that it last used, and for which request.
+    /// The slot that it last used, and that slot's request.
     pub(super) slot: Option<(u64, Arc<str>)>,
     pub(super) leftovers: LocalState,
     /// Whether the program discarded the slot's state.
     pub(super) drops_slot: bool,
-    /// What ended with earlier requests, although PostgreSQL would have kept it.
+    /// The state that ended with earlier requests, although PostgreSQL would have kept it.
     lost: LocalState,
     /// Whether an earlier request had a slot.
     pub(super) has_served: bool,
     pub(super) transaction: Transaction,
     pub(super) private: Option<PrivateConnection>,
     pub(super) names: DriverNames,
-    /// The text that runs, and how many of its statements have completed.
+    /// The text that is running, and how many of its statements have completed.
     pub(super) running: Option<(Arc<Script>, usize)>,
     pub(super) listening: Subscriptions,
     pub(super) cancel: CancelListener,
@@ -83,7 +83,7 @@ pub(super) struct Connection {
     socket: WriteHalf<Box<dyn Socket>>,
     /// A Parse that took a snapshot, until the driver's next Sync.
     prepared: Option<Arc<Batch>>,
-    /// The settings that PostgreSQL reported at a Sync of the gate's own.
+    /// The settings that PostgreSQL reported at a Sync that the gate added.
     parameter_status: BytesMut,
     peeked: Option<FrontendMessage>,
     /// After an error, messages are ignored until Sync.
@@ -122,7 +122,7 @@ impl Connection {
         }
     }
 
-    /// Serves the instance until it goes.
+    /// Serves the instance until the connection closes.
     pub(super) async fn run(mut self) {
         let end = loop {
             if let Err(end) = Box::pin(self.serve_batch()).await {
@@ -193,7 +193,7 @@ impl Connection {
         self.track_snapshot(&plan.batch);
         let is_ready = self.transaction.phase == Phase::Ready;
         let is_empty = plan.batch.0.iter().all(|it| matches!(it, Action::Sync));
-        // What needs no Sync gets one, so that instances that leave it out are in the same state.
+        // Add the optional Sync, so that instances that omit it reach the same state.
         let is_complete = plan.batch.only_prepares()
             || plan.batch.forms() == [StatementForm::Begin] && plan.batch.is_self_contained();
         if is_ready && !is_synced && is_complete {
@@ -257,7 +257,7 @@ impl Connection {
         })
     }
 
-    /// Keeps the settings that a Sync of the gate's own reported, until the driver sends its Sync.
+    /// Holds back the settings reported at a Sync that the gate added, until the driver's Sync.
     fn buffer_parameter_status(&mut self, outcome: &Outcome, is_synced: bool) {
         if is_synced {
             self.out.extend_from_slice(&self.parameter_status.split());
@@ -268,7 +268,7 @@ impl Connection {
         }
     }
 
-    /// Without a Sync between them, a Parse of a query keeps `BEGIN` from setting its modes.
+    /// Tracks a Parse of a query: it keeps `BEGIN` from setting modes, unless a Sync comes between.
     fn track_snapshot(&mut self, batch: &Batch) {
         let is_idle = self.transaction.is_idle();
         if let Some(prepared) = self.prepared.take_if(|_| is_idle && batch.any(|it| it.sets_modes))
@@ -306,7 +306,7 @@ impl Connection {
         })
     }
 
-    /// Gives the slot up once the connection works for another request.
+    /// Releases the slot once the connection serves another request.
     async fn release_slot_of_old_request(&mut self) {
         let is_other = self.slot.as_ref().is_some_and(|it| Some(&*it.1) != self.request.as_deref());
         if is_other && self.transaction.voted.is_none() {
@@ -331,7 +331,7 @@ impl Connection {
         }
     }
 
-    /// Takes the request that a text names, and refuses one that expects what an earlier one left.
+    /// Adopts the request that a text names. Refuses a text that needs an earlier request's state.
     async fn inspect(&mut self, plan: &mut BatchPlan, script: &Script, values: &[Value]) {
         if let Some(name) = script.request(values) {
             self.request = Some(name).filter(|it| !it.is_empty());
@@ -459,7 +459,8 @@ impl Connection {
         plan
     }
 
-    /// The next piece of a `COPY`. Pieces have one length, however the driver cuts its data.
+    /// Reads the next chunk of a `COPY`. Chunks have a fixed size, however the driver splits its
+    /// data.
     async fn read_copy(&mut self) -> Result<BatchPlan, ConnectionEnd> {
         let (data, end) = loop {
             if let Some(data) = self.claims.chunks.next() {
@@ -470,7 +471,11 @@ impl Connection {
                 FrontendMessage::CopyEnd(end) => break (self.claims.chunks.rest(), Some(end)),
                 FrontendMessage::Flush | FrontendMessage::Sync => {}
                 _ => {
-                    return Err(ConnectionEnd::fatal("08P01", "unexpected message during COPY", ""));
+                    return Err(ConnectionEnd::fatal(
+                        "08P01",
+                        "unexpected message during COPY",
+                        "",
+                    ));
                 }
             }
         };

@@ -1,4 +1,4 @@
-//! What all connections of the gate share.
+//! The state that all connections of the gate share.
 
 use super::{
     audit_log::AuditLog,
@@ -31,36 +31,36 @@ use std::{
 };
 use tokio::sync::broadcast;
 
-/// How much of a statement is put on record that was not executed.
+/// How many characters of a statement that was not executed are logged.
 const SQL_LOGGED_MAX: usize = 1000;
 
-/// How long the copy of the catalog is used.
+/// How long the cached catalog is used.
 const CATALOG_TTL: Duration = Duration::from_secs(10);
 
-/// Anybody can send a wrong password, so the gate warns of that at most once in this time.
+/// Anybody can send a wrong password, so the gate warns at most once in this time.
 const WARNING_PERIOD: Duration = Duration::from_secs(10);
 
-/// How many reads are counted, and how many outcomes of its votes make a read a common one.
+/// How many different reads are counted, and the count from which a read is common.
 const READS_MAX: usize = 100_000;
 const COMMON_READ_COUNT: u8 = 8;
 
-/// For how many forms of `BEGIN` the reply is kept.
+/// For how many spellings of `BEGIN` the reply is cached.
 const BEGINS_MAX: usize = 100;
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Figures of a gate.
+/// The metrics of a gate.
 #[derive(Debug)]
 pub struct GateCounters {
     /// Operations that were executed.
     pub operations: AtomicU64,
-    /// Statements that a replica had for itself.
+    /// Statements that ran for one instance without a vote.
     pub private: AtomicU64,
-    /// How often each replica asked for something else than the others.
+    /// For each instance, how often it asked for a different operation than the others.
     pub deviations: PerReplica,
-    /// How often no f + 1 replicas agreed.
+    /// How often no f + 1 instances agreed.
     pub no_agreement: AtomicU64,
 }
 
@@ -70,7 +70,7 @@ impl GateCounters {
         Self { operations, private, deviations: PerReplica::new(replicas), no_agreement }
     }
 
-    /// For Prometheus.
+    /// Returns the metrics in Prometheus's text format.
     #[must_use]
     pub fn text(&self) -> String {
         let mut text = String::new();
@@ -96,28 +96,27 @@ pub(crate) struct Core {
     pub(crate) requests: Requests,
     pub(crate) slots: Slots,
     pub(crate) pool: Pool,
-    /// One for each instance, so that none can have the connections of another.
+    /// One pool per instance, so that no instance can use up the connections of another.
     pub(crate) private_pools: Vec<Pool>,
-    /// The same under the login that can only read; empty without one.
+    /// The same for the read-only login; empty without one.
     pub(crate) reader_pools: Vec<Pool>,
-    /// What makes that login see the same as the gate's.
+    /// The settings under which the read-only login sees what the gate's login sees.
     pub(crate) reader_settings: SettingValues,
-    /// The same for connections that listen, which are never used again.
+    /// One pool per instance for connections that listen. These are never reused.
     pub(crate) listener_pools: Vec<Pool>,
-    /// For the gate's questions to the catalog.
     pub(crate) catalog_pool: Pool,
-    /// The copy of the catalog, and when it has to be read again.
+    /// The cached catalog, and when it expires.
     pub(crate) catalog: Mutex<(Arc<Catalog>, Instant)>,
-    /// PostgreSQL's reply to each form of `BEGIN`, which never changes.
+    /// PostgreSQL's reply to each spelling of `BEGIN`, which never changes.
     pub(crate) begins: Mutex<HashMap<String, Arc<Outcome>>>,
     /// How often instances got each read after a vote, as the first operation of a request.
     pub(crate) reads: Mutex<HashMap<Digest, u8>>,
-    /// The database's default modes of a transaction.
+    /// The database's default transaction modes.
     pub(crate) modes: SettingValues,
     /// Each instance's key; empty where votes need no signatures.
     pub(crate) verifying_keys: Vec<PublicKey>,
     pub(super) connected: OpenConnections,
-    /// When the gate last warned of a wrong password.
+    /// When the gate last warned about a wrong password.
     pub(super) last_warning: Mutex<Option<Instant>>,
     pub(super) cancels: Arc<CancelRegistry>,
     pub(crate) vote_timeout: Duration,
@@ -133,12 +132,12 @@ impl Core {
         !self.reader_pools.is_empty()
     }
 
-    /// An instance's own connections. Only a member of the committee gets in.
+    /// Returns an instance's pool. The index is valid, because only committee members can connect.
     pub(crate) fn private_pool(&self, sender: ReplicaId, is_reader: bool) -> &Pool {
         &(if is_reader { &self.reader_pools } else { &self.private_pools })[sender.position()]
     }
 
-    /// A driver's settings, for the gate's login or the one that can only read.
+    /// Returns a driver's settings, for the gate's login or for the read-only one.
     pub(crate) fn settings_for(&self, settings: &Settings, is_reader: bool) -> Settings {
         let mut settings = settings.clone();
         for (name, value) in self.reader_settings.iter().filter(|_| is_reader) {
@@ -165,7 +164,7 @@ impl Core {
         lock(&self.catalog).1 = Instant::now();
     }
 
-    /// Reads the catalog again if the copy is too old.
+    /// Reloads the catalog if the cache has expired.
     pub(crate) async fn refresh_catalog(&self) {
         {
             let (mut catalog, now) = (lock(&self.catalog), Instant::now());
@@ -196,12 +195,12 @@ impl Core {
         *count = count.saturating_add(1);
     }
 
-    /// Whether f + 1 instances have asked for a read before, but seldom: it may fill a cache.
+    /// Whether f + 1 instances have sent this read before, but rarely. It may fill a cache.
     pub(crate) fn is_rare(&self, batch: &Batch) -> bool {
         lock(&self.reads).get(&batch.digest()).is_some_and(|count| *count < COMMON_READ_COUNT)
     }
 
-    /// What PostgreSQL replied when it last ran this `BEGIN`.
+    /// Returns PostgreSQL's last reply to this `BEGIN`.
     pub(crate) fn cached_begin(&self, batch: &Batch) -> Option<Arc<Outcome>> {
         lock(&self.begins).get(batch.first_statement()).cloned()
     }
@@ -226,8 +225,7 @@ impl Core {
         }
     }
 
-    /// Puts on record that a replica asked for something else than the others, or that no f + 1
-    /// agreed.
+    /// Counts, logs and reports a deviation or a vote without agreement. Ignores other errors.
     pub(crate) fn report_disagreement(
         &self,
         sender: ReplicaId,
@@ -258,7 +256,7 @@ impl Core {
             "do": event, "session": session, "replica": sender.0, "sql": sql, "reason": reason,
         }));
         let (request, about, reason) = (session.to_owned(), sql.to_owned(), reason.clone());
-        // Nobody may listen.
+        // Sending fails only if there is no subscriber.
         let _ = self.incidents.send(Incident { replica, request, about, reason });
     }
 }

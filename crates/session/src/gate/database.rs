@@ -1,4 +1,4 @@
-//! The URL of a database or of a gate, and how to reach it.
+//! Parses the URL of a database or a gate, and connects to it.
 
 use super::tls::TlsOptions;
 use crate::tls::Socket;
@@ -12,7 +12,7 @@ use tokio::{
 /// The message that asks a server for TLS.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 
-/// Where the database is, and who the gate is there.
+/// The address of a database, and the login for it.
 #[derive(Clone, Eq, PartialEq)]
 pub struct Database {
     host: String,
@@ -25,7 +25,7 @@ pub struct Database {
     tls: TlsOptions,
 }
 
-/// A database's URL cannot be read.
+/// A database URL is invalid.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("`{url}` is no database: {reason}")]
 pub struct DatabaseUrlError {
@@ -40,18 +40,18 @@ impl fmt::Debug for Database {
 }
 
 impl fmt::Display for Database {
-    /// Without the password.
+    /// Omits the password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "postgres://{}@{}:{}/{}", self.user, self.host, self.port, self.name)
     }
 }
 
 impl Database {
-    /// Reads `postgres://USER:PASSWORD@HOST:PORT/NAME`. A host that is a folder, written with `%2F`
-    /// or as `?host=/run/postgresql`, holds a Unix socket.
+    /// Parses `postgres://USER:PASSWORD@HOST:PORT/NAME`. A host that is a path, written with `%2F`
+    /// or as `?host=/run/postgresql`, is the directory of a Unix socket.
     ///
     /// # Errors
-    /// [`DatabaseUrlError`] says what is missing.
+    /// [`DatabaseUrlError`] names the invalid part.
     pub fn parse(url: &str) -> Result<Self, DatabaseUrlError> {
         let invalid = |reason| DatabaseUrlError { url: without_password(url), reason };
         let rest = url.strip_prefix("postgres://").or_else(|| url.strip_prefix("postgresql://"));
@@ -86,18 +86,18 @@ impl Database {
         Ok(Self { host, port, user, password, name, options, tls })
     }
 
-    /// The login's name and password, as the URL has them.
+    /// Returns the user and the password.
     #[must_use]
     pub fn login(&self) -> (&str, &str) {
         (&self.user, self.password.as_deref().unwrap_or_default())
     }
 
-    /// Reads the certificates that the URL names, so that a wrong one shows at once.
+    /// Reads the certificates that the URL names, so that an invalid one is reported at once.
     pub(crate) fn check_tls(&self) -> io::Result<()> {
         self.tls.connector(false).map(drop)
     }
 
-    /// Opens a connection, with TLS where the URL asks for it.
+    /// Opens a connection, with TLS if the URL asks for it.
     pub(crate) async fn connect(&self) -> io::Result<Box<dyn Socket>> {
         if self.host.starts_with('/') {
             let path = Path::new(&self.host).join(format!(".s.PGSQL.{}", self.port));
@@ -119,13 +119,13 @@ impl Database {
         Ok(Box::new(secured.map_err(failed)?))
     }
 
-    /// The database's name.
+    /// Returns the database's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its TCP port; `None` where it listens at a Unix socket.
+    /// Returns the TCP port, or `None` for a Unix socket.
     #[must_use]
     pub fn tcp_port(&self) -> Option<u16> {
         (!self.host.starts_with('/')).then_some(self.port)

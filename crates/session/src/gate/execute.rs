@@ -1,4 +1,4 @@
-//! Runs what f + 1 instances voted for, once, on a connection of its request.
+//! Runs each operation that f + 1 instances voted for, once, on a connection of its request.
 
 use super::{
     catalog::Risk,
@@ -25,7 +25,7 @@ pub(super) fn database_error(error: &io::Error) -> OperationError {
 }
 
 impl Core {
-    /// Changes a request's ballot, wakes those who wait, and starts what was decided.
+    /// Updates a request's ballot, wakes the waiting connections, and starts the decided tasks.
     pub(crate) fn update_ballot<T>(
         self: &Arc<Self>,
         request: &Arc<Request>,
@@ -37,7 +37,7 @@ impl Core {
         };
         request.changed.notify_waiters();
         for task in tasks {
-            // A task goes on when the instance that decided it is gone.
+            // The task continues even if the instance that completed the vote disconnects.
             tokio::spawn(Arc::clone(self).run_task(Arc::clone(request), task));
         }
         result
@@ -62,7 +62,7 @@ impl Core {
         }
     }
 
-    /// Rolls back a slot's transaction, and takes the slot from its request.
+    /// Rolls back a slot's transaction, and takes the slot away from its request.
     pub(crate) async fn abort(&self, mut slot: Slot) {
         self.slots.remove(slot.id);
         self.log_aborted(&mut slot.audit);
@@ -100,14 +100,14 @@ impl Core {
         }
     }
 
-    /// The slot for a new transaction.
+    /// Returns the slot for a new transaction.
     async fn begin(
         &self,
         request: &Request,
         position: Position,
         operation: &Operation,
     ) -> Result<Slot, OperationError> {
-        // No new transaction adds to the lines that wait for a full disk.
+        // While the disk is full, a new transaction would only add to the unwritten lines.
         self.check_log()?;
         let mut slot = self.slots.claim(operation.slot.unwrap_or(u64::MAX)).await;
         if let Some(busy) = slot.take_if(|it| !it.pooled.upstream.is_idle()) {
@@ -171,7 +171,7 @@ impl Core {
         Ok(outcome)
     }
 
-    /// Brings a slot to where the voters' transactions were before their first vote.
+    /// Brings a slot to the state that the voters' transactions had before their first vote.
     async fn replay_prelude(&self, slot: &mut Slot, operation: &Operation) -> io::Result<()> {
         slot.pooled.upstream.apply(&operation.settings).await?;
         for batch in &operation.prelude {
@@ -186,7 +186,7 @@ impl Core {
         }
     }
 
-    /// Notes whether a batch may change the state of its connection.
+    /// Records whether a batch may change the state of its connection. Returns its risk.
     fn track_state(&self, slot: &mut Slot, batch: &Batch) -> Risk {
         let catalog = self.catalog();
         let risk = batch.bound().map(|it| catalog.risk(it.0)).max().unwrap_or(Risk::Harmless);
@@ -221,7 +221,7 @@ impl Core {
         risk
     }
 
-    /// Asks for the state that a transaction left on its connection.
+    /// Queries the state that a transaction left on its connection.
     async fn read_state(&self, slot: &mut Slot, outcome: &mut Outcome) -> io::Result<()> {
         let Some(mut custom) = slot.custom.take() else { return Ok(()) };
         let catalog = self.catalog();

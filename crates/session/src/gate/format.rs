@@ -1,7 +1,7 @@
-//! Each replica gets the one result in the formats for which it asked.
+//! Converts a result to the formats that each instance asked for.
 //!
-//! The database converts: it takes the values back as parameters in one format, and returns them in
-//! the other. So the gate needs to know no type, and the operation does not run again.
+//! The database does the conversion: it takes the values as parameters in one format, and returns
+//! them in the other. So the gate needs no knowledge of types, and the operation runs only once.
 
 use super::{
     connection::{Connection, ConnectionEnd},
@@ -14,7 +14,7 @@ use super::{
 use bytes::{BufMut as _, Bytes, BytesMut};
 use std::{future::pending, io, sync::Arc};
 
-/// How much is converted at once, unless one row has more. A query may have 1,664 columns.
+/// How much is converted at once, unless one row is larger. A query may have 1,664 columns.
 const VALUES_MAX: usize = 1_000;
 const BYTES_MAX: usize = 1 << 20;
 
@@ -24,7 +24,7 @@ const PLAIN_TYPES: [u32; 13] = [16, 19, 20, 21, 23, 25, 26, 114, 1042, 1043, 170
 /// The values of a row; `None` is NULL.
 type Row = Vec<Option<Bytes>>;
 
-/// A column that a replica wants in the other format.
+/// A column that an instance wants in the other format.
 #[derive(Debug)]
 pub(super) struct FormatChange {
     column: usize,
@@ -39,7 +39,8 @@ const NO_DATA: &[u8] = b"n\0\0\0\x04";
 const NO_PARAMETERS: &[u8] = b"t\0\0\0\x06\0\0";
 
 impl Connection {
-    /// The outcome of a [single](Batch::single) statement, in the protocol that the driver used.
+    /// Converts the outcome of a [single statement](Batch::single_statement) to the simple or the
+    /// extended protocol, whichever the driver used.
     pub(super) async fn to_driver_protocol(
         &self,
         outcome: Arc<Outcome>,
@@ -79,7 +80,7 @@ impl Connection {
         Ok(Arc::new(Outcome { batch, parts, failed, ..(*outcome).clone() }))
     }
 
-    /// A reply with these columns of its rows in the other format.
+    /// Converts these columns of a reply's rows to the other format.
     pub(super) async fn convert(
         &self,
         reply: &Bytes,
@@ -149,7 +150,7 @@ impl Connection {
     }
 }
 
-/// `SELECT $1, $2, ..` with the values that change.
+/// Builds `SELECT $1, $2, ..` with the values to convert.
 fn echo_batch(rows: &[Row], changes: &[FormatChange]) -> Arc<Batch> {
     let list: Vec<_> = (1..=rows.len() * changes.len()).map(|n| format!("${n}")).collect();
     let (mut types, mut values, mut formats) = (Vec::new(), Vec::new(), Vec::new());
@@ -178,19 +179,19 @@ fn echo_batch(rows: &[Row], changes: &[FormatChange]) -> Arc<Batch> {
     ]))
 }
 
-/// The types of the parameters in a statement's description.
+/// Returns the types of the parameters in a statement's description.
 pub(super) fn parameter_types(description: &Bytes) -> Option<Vec<u32>> {
     let parameters = frames(description).find(|it| it.tag() == b't')?;
     BodyReader(parameters.body()).list(|it| Ok(it.read_i32()?.cast_unsigned())).ok()
 }
 
-/// The types of the columns in a statement's description.
+/// Returns the types of the columns in a statement's description.
 pub(super) fn column_types(description: &Bytes) -> Option<Vec<u32>> {
     let columns = frames(description).find(|it| it.tag() == b'T')?;
     Some(with_formats(columns.bytes(), &[1]).ok()?.1.iter().map(|it| it.type_oid).collect())
 }
 
-/// The description of columns with these formats, and the columns that have another one now.
+/// Sets the formats in a RowDescription. Also returns the columns whose format changed.
 pub(super) fn with_formats(
     columns: &Bytes,
     formats: &[i16],

@@ -1,4 +1,4 @@
-//! How a replica connects: what it wants, and who it is.
+//! The start of an instance's connection: TLS, the startup message and authentication.
 
 use super::{
     cancel::CancelListener,
@@ -23,15 +23,15 @@ use tokio::{
 type Reader = ReadHalf<Box<dyn Socket>>;
 type Writer = WriteHalf<Box<dyn Socket>>;
 
-/// Requests that come in place of a version.
+/// The request codes that a first message may have instead of a protocol version.
 const CANCEL: i32 = 80_877_102;
 pub(super) const SSL: i32 = 80_877_103;
 pub(super) const GSS: i32 = 80_877_104;
 
-/// How an application's name can name its session.
+/// With this prefix, `application_name` names the request.
 const REQUEST_PREFIX: &str = "quorate.session=";
 
-/// A replica that showed who it is.
+/// The connection of an authenticated instance.
 pub(super) struct Accepted {
     pub(super) replica: ReplicaId,
     pub(super) frames: FrameReader<Reader>,
@@ -42,7 +42,7 @@ pub(super) struct Accepted {
     pub(super) cancel: CancelListener,
 }
 
-/// Why a replica is not let in.
+/// The error message for an instance that may not connect.
 #[derive(Debug)]
 pub(super) struct Rejection(Bytes);
 
@@ -67,18 +67,18 @@ impl From<io::Error> for Rejection {
     }
 }
 
-/// What a replica says at the start.
+/// The parameters of a startup message.
 #[derive(Debug, Default, Eq, PartialEq)]
 struct Startup {
     user: String,
     database: Option<String>,
     settings: SettingValues,
     session: Option<String>,
-    /// The options of the protocol that it asks for, of which the gate knows none.
+    /// The protocol options that the driver asks for. The gate supports none.
     unknown: Vec<String>,
 }
 
-/// Answers requests for TLS, and gives the first other message and whether it came with TLS.
+/// Answers requests for encryption. Returns the first other message, and whether it used TLS.
 async fn negotiate_tls(
     tls: Option<&Tls>,
     socket: TcpStream,
@@ -106,7 +106,7 @@ async fn negotiate_tls(
     Err(Malformed.into())
 }
 
-/// Lets an instance in, or tells it why not; `None` where there is nobody to go on with.
+/// Performs the handshake. Returns `None` after a cancel request or a rejection.
 pub(super) async fn accept_instance(
     core: &Core,
     verifiers: &[ScramVerifier],
@@ -166,13 +166,13 @@ pub(super) async fn accept_instance(
     }))
 }
 
-/// The request that the first message of a connection names, or an empty name.
+/// Returns the request that a startup message names, or an empty name.
 pub(super) fn named_request(first: &Bytes) -> String {
     let startup = parse_startup(&mut BodyReader(first.slice(first.len().min(4)..)));
     startup.ok().and_then(|it| it.session).unwrap_or_default()
 }
 
-/// Refuses a replica whose settings would lose it every vote.
+/// Refuses an instance that would lose every vote because of its settings.
 async fn check_settings(
     core: &Core,
     replica: ReplicaId,
@@ -215,7 +215,7 @@ fn parse_startup(reader: &mut BodyReader) -> Result<Startup, Rejection> {
     }
 }
 
-/// `-c name=value`, as many as there are. A backslash keeps the next character in its word.
+/// Parses any number of `-c name=value`. A backslash escapes the next character.
 fn parse_options(text: &str, startup: &mut Startup) -> Result<(), Rejection> {
     let (mut words, mut characters) = (vec![String::new()], text.chars());
     while let Some(character) = characters.next() {
@@ -343,7 +343,7 @@ async fn exchange_message(
     }
 }
 
-/// Tells what the server would, under the settings of this connection.
+/// Writes the messages that PostgreSQL would send after a login with these settings.
 async fn send_greeting(
     core: &Core,
     replica: ReplicaId,
@@ -367,7 +367,7 @@ async fn send_greeting(
     Ok(())
 }
 
-/// Adds the message that tells of a setting.
+/// Writes a ParameterStatus message.
 fn put_parameter(out: &mut BytesMut, name: &str, value: &str) {
     put(out, b'S', |out| {
         put_text(out, name);

@@ -1,7 +1,7 @@
-//! Which request has changed the database under each `Idempotency-Key`.
+//! Tracks which request has changed the database under each `Idempotency-Key`.
 //!
-//! The client side puts the key's hash into the request's name. So a retry has no second effect,
-//! even if it comes through another client side or after a restart: the audit log has the names.
+//! The client side puts the key's hash into the request's name, and the audit log stores the names.
+//! So a retry has no second effect, even through another client side or after a restart.
 
 use super::{core::lock, vote::OperationError};
 use crate::chain::key_of;
@@ -13,7 +13,7 @@ use std::{
 /// How many keys are remembered.
 const KEYS_MAX: usize = 1 << 20;
 
-/// The request that has a key.
+/// The request that owns a key.
 #[derive(Debug)]
 struct Owner {
     request: u128,
@@ -21,7 +21,7 @@ struct Owner {
     claims: u32,
 }
 
-/// The owner of each key, and the keys from the oldest on.
+/// The owner of each key, and the keys from oldest to newest.
 #[derive(Debug, Default)]
 pub(crate) struct IdempotencyKeys(Mutex<(HashMap<u64, Owner>, VecDeque<u64>)>);
 
@@ -30,13 +30,13 @@ fn parse_name(request: &str) -> Option<(u64, u128)> {
 }
 
 impl IdempotencyKeys {
-    /// Whether another request has this one's key.
+    /// Whether another request owns this request's key.
     pub(crate) fn is_taken(&self, request: &str) -> bool {
         parse_name(request)
             .is_some_and(|(key, id)| lock(&self.0).0.get(&key).is_some_and(|it| it.request != id))
     }
 
-    /// Gives a request its key, for one more transaction.
+    /// Claims a request's key for one more transaction.
     pub(crate) fn claim(&self, request: &str) -> Result<(), OperationError> {
         let Some((key, id)) = parse_name(request) else { return Ok(()) };
         let (owners, order) = &mut *lock(&self.0);
@@ -53,7 +53,7 @@ impl IdempotencyKeys {
         Ok(())
     }
 
-    /// A commit that claimed its request's key failed. If it was the only one, the key is free.
+    /// Releases the claim of a commit that failed. The key is free once it has no claims.
     pub(crate) fn release(&self, request: &str) {
         let Some((key, _)) = parse_name(request) else { return };
         if let Entry::Occupied(mut owner) = lock(&self.0).0.entry(key) {

@@ -1,9 +1,8 @@
-//! The tokens of SQL, cut as PostgreSQL's own scanner cuts them.
+//! Splits SQL into tokens, as PostgreSQL's own scanner does.
 //!
-//! Where versions of PostgreSQL or its settings cut a text differently, the token is
+//! Where PostgreSQL's versions or settings split a text differently, the token is
 //! [`TokenKind::Ambiguous`]. Such a text never runs without a vote, and no name in it is replaced.
 
-/// What a token is.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum TokenKind {
     /// A keyword or a plain name.
@@ -13,12 +12,12 @@ pub(super) enum TokenKind {
     /// A string in quotes of any kind.
     StringLiteral,
     Number,
-    /// `$1`.
+    /// A parameter such as `$1`.
     Parameter,
     Comment,
     /// Any other character.
     Symbol(u8),
-    /// Something that PostgreSQL may read in another way.
+    /// Text that PostgreSQL may split differently.
     Ambiguous,
 }
 
@@ -30,7 +29,7 @@ pub(super) struct Token {
     pub(super) end: usize,
 }
 
-/// The tokens of a text, with comments and without white space.
+/// Returns the tokens of a text, with comments and without white space.
 pub(super) fn tokenize(text: &str) -> Vec<Token> {
     let bytes = text.as_bytes();
     let (mut tokens, mut offset) = (Vec::new(), 0);
@@ -50,7 +49,7 @@ pub(super) fn tokenize(text: &str) -> Vec<Token> {
     tokens
 }
 
-/// A text without the tags of its dollar quotes. They mean nothing, and some are random.
+/// Removes the tags of dollar quotes. They have no meaning, and some are random.
 pub(super) fn without_dollar_tags(text: &str) -> String {
     let (mut plain, mut offset) = (String::new(), 0);
     for token in if text.contains('$') { tokenize(text) } else { Vec::new() } {
@@ -66,7 +65,7 @@ pub(super) fn without_dollar_tags(text: &str) -> String {
     plain + &text[offset..]
 }
 
-/// The first token and its length. `None` makes the rest of the text unsure.
+/// Returns the first token's kind and length, or `None` if the rest of the text is ambiguous.
 fn next_token(first: u8, rest: &[u8]) -> Option<(TokenKind, usize)> {
     let next = rest.get(1).copied().unwrap_or(0);
     Some(match first {
@@ -80,7 +79,7 @@ fn next_token(first: u8, rest: &[u8]) -> Option<(TokenKind, usize)> {
         b'$' => (TokenKind::StringLiteral, dollar_quote_length(rest)?),
         b'0'..=b'9' => (TokenKind::Number, number_length(rest)?),
         _ if is_in_word(first) => (TokenKind::Word, length_until(rest, |byte| !is_in_word(byte))),
-        // Only newer versions take a vertical tab for white space.
+        // Only newer versions treat a vertical tab as white space.
         _ if first.is_ascii_control() => return None,
         _ => (TokenKind::Symbol(first), 1),
     })
@@ -133,7 +132,7 @@ fn name_length(rest: &[u8]) -> Option<usize> {
     }
 }
 
-/// A string whose first character is at `at`.
+/// Returns the length of a string literal whose first character is at `offset`.
 fn string_length(rest: &[u8], mut offset: usize, has_escapes: bool) -> Option<usize> {
     loop {
         match (*rest.get(offset)?, rest.get(offset + 1)) {
@@ -149,7 +148,7 @@ fn string_length(rest: &[u8], mut offset: usize, has_escapes: bool) -> Option<us
     }
 }
 
-/// A string goes on after white space with a line break and another quote.
+/// A string continues after white space with a line break, followed by another quote.
 fn continuation_length(rest: &[u8]) -> Option<usize> {
     let (mut offset, mut has_break) = (0, false);
     loop {
@@ -163,7 +162,7 @@ fn continuation_length(rest: &[u8]) -> Option<usize> {
     }
 }
 
-/// `$tag$ .. $tag$`.
+/// Returns the length of `$tag$ .. $tag$`.
 fn dollar_quote_length(rest: &[u8]) -> Option<usize> {
     let length = 2 + length_until(&rest[1..], |byte| byte == b'$' || !is_in_word(byte));
     let (tag, inner) = rest.split_at_checked(length).filter(|it| it.0.ends_with(b"$"))?;

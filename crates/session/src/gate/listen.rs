@@ -1,7 +1,7 @@
-//! `LISTEN`: a driver's connection that listens has a connection to the database for that alone.
+//! `LISTEN`: each driver connection that listens gets a dedicated database connection.
 //!
-//! PostgreSQL runs `LISTEN` and `UNLISTEN` like other statements. The gate follows those that were
-//! committed, and listens to the same channels. `NOTIFY` is an operation like any other.
+//! PostgreSQL runs `LISTEN` and `UNLISTEN` like other statements. The gate tracks those that
+//! commit, and listens to the same channels. `NOTIFY` is an operation like any other.
 
 use super::{
     core::Core,
@@ -16,20 +16,20 @@ use quorate_types::ReplicaId;
 use std::{collections::BTreeSet, io};
 use tokio::sync::{mpsc, oneshot};
 
-/// How many notifications wait for an instance. Beyond that it loses its connection: otherwise it
-/// could fill the database's queue, and `NOTIFY` would fail for all.
+/// How many notifications may wait for an instance. Beyond that it loses its connection: otherwise
+/// it could fill the database's queue, and `NOTIFY` would fail for all.
 const NOTIFICATIONS_MAX: usize = 10_000;
 
-/// How many channels, and how many changes and savepoints of one transaction, are followed.
+/// How many channels are tracked, and how many changes and savepoints of one transaction.
 const TRACKED_MAX: usize = 10_000;
 
-/// Statements for the database, and whom to tell that they ran.
+/// Statements for the database, and the channel that confirms that they ran.
 type Command = (String, oneshot::Sender<()>);
 
-/// What a connection listens to.
+/// The channels to which a connection listens.
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
-    /// What takes effect with the commit, and the savepoints between.
+    /// The changes that take effect at the commit, and the savepoints between them.
     pending: Vec<Effect>,
     wanted: BTreeSet<String>,
     channels: BTreeSet<String>,
@@ -38,7 +38,7 @@ pub(super) struct Subscriptions {
 }
 
 impl Subscriptions {
-    /// The next notification; `None` where some are lost.
+    /// Waits for the next notification. Returns `None` if some were lost.
     pub(super) async fn next(&mut self) -> Option<Bytes> {
         match &mut self.relay {
             Some((_, notifications)) => loop {
@@ -53,7 +53,7 @@ impl Subscriptions {
         }
     }
 
-    /// Follows a statement that completed.
+    /// Tracks a statement that completed.
     pub(super) fn track(&mut self, effect: &Effect) {
         let find = |name: &String| {
             self.pending.iter().rposition(|it| matches!(it, Effect::Savepoint(it) if it == name))
@@ -90,8 +90,8 @@ impl Subscriptions {
         }
     }
 
-    /// Listens before a batch that may commit a `LISTEN`, so that the connection hears what the
-    /// same transaction notifies.
+    /// Listens before a batch that may commit a `LISTEN`, so that the connection receives the
+    /// notifications of the same transaction.
     pub(super) async fn listen_before_commit(
         &mut self,
         core: &Core,
@@ -152,7 +152,7 @@ impl Subscriptions {
     }
 }
 
-/// Reads from the database whatever the instance does, until either is gone.
+/// Forwards notifications until the instance or the database is gone. Never waits for the instance.
 async fn relay(
     mut pooled: PooledConnection,
     mut commands: mpsc::Receiver<Command>,

@@ -1,17 +1,17 @@
-//! What the gate does by the clock.
+//! The gate's periodic tasks.
 
 use super::{core::Core, pool::Pool, upstream::Upstream};
 use std::{io, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
-/// Well below PostgreSQL's `deadlock_timeout`, so that no private read makes a deadlock's victim.
+/// Well below PostgreSQL's `deadlock_timeout`, so that no private read causes a deadlock error.
 const LOCK_PERIOD: Duration = Duration::from_millis(100);
 
 const TERMINATE_BLOCKERS: &str = "SELECT pg_catalog.pg_terminate_backend(blocker) FROM \
     (SELECT DISTINCT pg_catalog.unnest(pg_catalog.pg_blocking_pids(pid)) AS blocker \
     FROM pg_catalog.pg_locks WHERE NOT granted) AS blockers WHERE blocker = ANY ($1::int[])";
 
-/// Ends transactions and forgets requests that are too old.
+/// Aborts idle transactions, and drops expired requests.
 pub(super) async fn expire_idle(core: Arc<Core>) {
     loop {
         sleep(Duration::from_secs(1)).await;
@@ -22,7 +22,7 @@ pub(super) async fn expire_idle(core: Arc<Core>) {
     }
 }
 
-/// Keeps the copy of the catalog fresh.
+/// Keeps the cached catalog fresh.
 pub(super) async fn refresh_catalog(core: &Core) {
     loop {
         sleep(Duration::from_secs(1)).await;
@@ -30,7 +30,7 @@ pub(super) async fn refresh_catalog(core: &Core) {
     }
 }
 
-/// Ends connections of these pools that hold a lock for which somebody waits.
+/// Terminates connections of these pools that hold a lock for which another connection waits.
 pub(super) async fn terminate_blockers(pools: &[Pool]) {
     let mut upstream = None;
     loop {

@@ -1,29 +1,29 @@
-//! The gate: a PostgreSQL server towards the instances, a client towards the database.
+//! The gate: a PostgreSQL server for the instances, and a client of the database.
 //!
-//! A program gets the same replies through the gate, and leaves the same tables, as it would when
-//! connected directly. Where the gate cannot keep that promise, the program gets an error.
+//! Through the gate, a program gets the same replies and leaves the same tables as over a direct
+//! connection. Where the gate cannot keep that promise, the program gets an error.
 //!
 //! PostgreSQL runs every statement as it was sent, and the gate learns the transaction's status and
-//! the settings from it. What may change the database runs once f + 1 instances voted for it, on a
-//! connection that its request owns. Read `route`, `vote`, `slots`, `private` and `commit` first:
-//! each holds the rules of one part.
+//! the settings from it. A statement that may change the database runs once f + 1 instances have
+//! voted for it, on a connection that its request owns. Read `route`, `vote`, `slots`, `private`
+//! and `commit` first: each states the rules of one part.
 //!
 //! | file | holds |
 //! |---|---|
-//! | this | a gate's options, its start and its end |
-//! | `entry`, `scram`, `settings` | how an instance connects, and who it is |
-//! | `connection` | its messages, in batches |
+//! | this | the gate's options, startup and listener |
+//! | `handshake`, `scram`, `settings` | how an instance connects and authenticates |
+//! | `connection` | an instance's messages, in batches |
 //! | `lexer`, `sql`, `catalog` | the forms and names that are harmless |
-//! | `plan`, `reply`, `format` | from its messages to an operation, and from the outcome back |
-//! | `operation` | what is voted on, and what comes of it |
+//! | `plan`, `reply`, `format` | from messages to an operation, and from its outcome to replies |
+//! | `operation` | the subject of a vote, and its outcome |
 //! | `class`, `transaction`, `route` | the kind of a batch, its transaction, and where it runs |
 //! | `vote`, `requests` | the vote, without I/O; the requests that are remembered |
-//! | `execute`, `slots`, `state` | the one execution, on a connection that the request owns |
-//! | `private`, `watch` | work without a vote, and what keeps it out of the way |
-//! | `commit`, `journal`, `keys` | the audit log, and one effect per `Idempotency-Key` |
-//! | `signed`, `relay` | signatures on votes, and who makes them |
-//! | `listen`, `cancel` | notifications, and requests to cancel |
-//! | `core` | what all connections share |
+//! | `execute`, `slots`, `state` | the single execution, on a connection that the request owns |
+//! | `private`, `maintenance` | work without a vote; periodic tasks, which also end its locks |
+//! | `commit`, `audit_log`, `idempotency_keys` | the audit log; one effect per `Idempotency-Key` |
+//! | `signed`, `relay` | signatures on votes, and the relay that creates them |
+//! | `listen`, `cancel` | notifications and cancel requests |
+//! | `core` | the state that all connections share |
 //! | `database`, `tls`, `upstream`, `pool` | connections to the database |
 //! | `wire` | messages of PostgreSQL's protocol |
 
@@ -95,100 +95,100 @@ use tokio::{
 };
 use upstream::Upstream;
 
-/// The file with the replicas' passwords in the gate's folder.
+/// The file with the instances' passwords in the gate's folder.
 const PASSWORDS: &str = "passwords";
 
-/// How long somebody may take to show who it is, and how many may do so at once.
+/// How long a handshake may take, and how many may run at once.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HANDSHAKES_MAX: usize = 100;
 
-/// How many connections each replica may have, and how many to the database for itself.
+/// How many connections each instance may have to the gate, and how many private ones.
 const CONNECTIONS_MAX: usize = 200;
 const PRIVATE_MAX: usize = 8;
 
-/// How many connections the gate's questions to the catalog share.
+/// How many connections the gate's catalog queries share.
 const CATALOG_CONNECTIONS_MAX: usize = 2;
 
-/// A read waits for a vote for this part of the vote timeout.
+/// A read waits for a vote for the vote timeout divided by this.
 const READ_WAIT_DIVISOR: u32 = 40;
 
-/// How many connections of each replica may listen.
+/// How many connections of each instance may listen.
 const LISTENERS_MAX: usize = 8;
 
-/// How many bytes of results wait for slow replicas.
+/// How many bytes of results are kept for slow instances.
 const REPLIES_BYTES_MAX: usize = 256 << 20;
 
-/// How a gate is set up.
+/// The configuration of a gate.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Where replicas connect; port 0 takes a free one.
+    /// The address for instances; port 0 picks a free one.
     pub listen: SocketAddr,
     /// The database.
     pub upstream: Database,
-    /// The same database under a login that can only read, for reads without a vote.
+    /// The same database with a read-only login, for reads without a vote.
     pub reader: Option<Database>,
-    /// The certificate with which the gate takes only connections with TLS.
+    /// The gate's certificate. If set, the gate accepts only connections with TLS.
     pub tls: Option<Tls>,
-    /// Each instance's key, with which the gate takes only signed votes; or none.
+    /// One public key per instance. Unless this is empty, the gate accepts only signed votes.
     pub keys: Vec<PublicKey>,
-    /// How many replicas there are: 2f + 1.
+    /// The number of instances: 2f + 1.
     pub replicas: u16,
-    /// Where the audit log and the replicas' passwords lie.
+    /// The folder for the audit log and the instances' passwords.
     pub folder: PathBuf,
     /// How many connections to the database requests may own.
     pub connections_max: usize,
-    /// How long a replica waits until others ask for the same.
+    /// How long an instance waits for equal votes.
     pub vote_timeout: Duration,
-    /// How long a transaction may stay open without a word.
+    /// How long an open transaction may be idle.
     pub idle_timeout: Duration,
 }
 
-/// Why a gate does not start.
+/// An error that keeps a gate from starting.
 #[derive(Debug, Error)]
 pub enum GateError {
-    /// So many replicas survive no fault.
+    /// The number of instances is not valid.
     #[error("{0}")]
     Replicas(CommitteeError),
-    /// The database does not take the gate.
+    /// The database is unreachable, or refuses the gate.
     #[error("{database}: {reason}")]
     Database {
-        /// Which one.
+        /// The database's URL, without the password.
         database: String,
-        /// What it said.
+        /// The cause.
         reason: io::Error,
     },
-    /// The keys are those of more or fewer instances.
+    /// There is not exactly one key per instance.
     #[error("there are {0} keys, and not one for each middle tier")]
     Keys(usize),
-    /// The login for reads is not fit for them.
+    /// The read-only login is for another database, or can write.
     #[error("{0}")]
     Reader(String),
-    /// It is older than version 13.
+    /// PostgreSQL is older than version 13.
     #[error("{0} is older than PostgreSQL 13, which the gate needs to know what was committed")]
     TooOld(String),
-    /// The address is taken, or not ours.
+    /// The address cannot be bound.
     #[error("{address}: {reason}")]
     Listen {
-        /// Which one.
+        /// The address.
         address: SocketAddr,
-        /// What the system said.
+        /// The operating system's error.
         reason: io::Error,
     },
-    /// A file of the folder cannot be used.
+    /// A file in the gate's folder cannot be used.
     #[error("{}: {reason}", path.display())]
     File {
-        /// Which one.
+        /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         reason: io::Error,
     },
-    /// The audit log cannot.
+    /// The audit log cannot be used.
     #[error(transparent)]
     Journal(#[from] AuditLogError),
 }
 
 impl GateError {
-    /// A stable code that `quorate explain` knows.
+    /// Returns the stable code for `quorate explain`.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -217,10 +217,10 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// Opens a gate: connects to the database, and settles what a crash left open.
+    /// Connects to the database, binds the address, and settles the commits that a crash left open.
     ///
     /// # Errors
-    /// [`GateError`] names what is in the way.
+    /// [`GateError`] names the cause.
     pub async fn open(options: Options) -> Result<Self, GateError> {
         let committee = Committee::new(options.replicas, FaultModel::Hybrid);
         let committee = committee.map_err(GateError::Replicas)?;
@@ -286,13 +286,13 @@ impl Gate {
         Ok(Self { core, listener, verifiers, passwords, tls: options.tls, address })
     }
 
-    /// Where it listens.
+    /// Returns the address on which the gate listens.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// The URL under which a replica finds its database.
+    /// Returns an instance's database URL, with its password.
     #[must_use]
     pub fn url(&self, replica: u16) -> Option<String> {
         let password = self.passwords.get(usize::from(replica))?;
@@ -301,19 +301,19 @@ impl Gate {
         Some(format!("postgres://r{replica}:{password}@{}/{name}{tls}", self.address))
     }
 
-    /// Its figures.
+    /// Returns the metrics.
     #[must_use]
     pub fn counters(&self) -> Arc<GateCounters> {
         Arc::clone(&self.core.counters)
     }
 
-    /// What replicas do wrong from now on.
+    /// Subscribes to future incidents.
     #[must_use]
     pub fn incidents(&self) -> broadcast::Receiver<Incident> {
         self.core.incidents.subscribe()
     }
 
-    /// Serves replicas until it is dropped.
+    /// Serves instances until the future is dropped.
     pub async fn run(self) {
         tokio::join!(
             self.accept(),
@@ -330,7 +330,7 @@ impl Gate {
         let limits: Arc<Vec<_>> = Arc::new(limits.collect());
         loop {
             let Ok((socket, _)) = self.listener.accept().await else {
-                // No file handle is free: others have to go first.
+                // No file descriptor is free, so wait until a connection closes.
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             };
@@ -366,18 +366,18 @@ async fn serve(
     }
 }
 
-/// The settings that the gate's login has of its own, and the schemas that it searches.
+/// Queries the settings that are specific to the gate's login, and its search path.
 const LOGIN_SETTINGS: &str = "SELECT lower(name), setting FROM pg_settings \
     WHERE source IN ('user', 'database user') AND context = 'user' UNION ALL SELECT 'search_path', \
     replace(current_setting('search_path'), '\"$user\"', quote_ident(current_user))";
 
-/// A table that a login can change, or the word that it is a superuser.
+/// Queries a table that the login can change, or `everything` for a superuser.
 const WRITABLE_TABLE: &str = "SELECT 'everything' WHERE current_setting('is_superuser')::bool UNION ALL \
     SELECT relname::text FROM pg_class WHERE oid >= 16384 AND relkind IN ('r', 'p') \
     AND has_table_privilege(oid, 'INSERT, UPDATE, DELETE, TRUNCATE') LIMIT 1";
 
-/// Checks that the database can be behind a gate. Gives its default modes, and the settings under
-/// which the login for reads sees what the gate's sees.
+/// Checks that the gate can use the database. Returns its default transaction modes, and the
+/// settings under which the read-only login sees what the gate's login sees.
 async fn check_database(
     database: &Database,
     reader: Option<&Database>,
@@ -395,7 +395,7 @@ async fn check_database(
     let rows = upstream.query(LOGIN_SETTINGS, &[]).await.map_err(failed)?.into_iter();
     let mut settings: SettingValues =
         rows.flat_map(<[String; 2]>::try_from).map(Into::into).collect();
-    // Policies would show this login other rows: an error is better.
+    // Row security would show this login different rows, which is worse than an error.
     settings.insert("row_security".to_owned(), "off".to_owned());
     let failed = |reason| GateError::Database { database: reader.to_string(), reason };
     let mut reading = Upstream::connect(reader).await.map_err(failed)?;
@@ -408,7 +408,7 @@ async fn check_database(
     }
 }
 
-/// The passwords of the replicas, made now where there are none.
+/// Reads the instances' passwords, and generates the missing ones.
 fn load_or_create_passwords(path: &Path, n: usize) -> io::Result<Vec<String>> {
     let text = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
@@ -423,7 +423,7 @@ fn load_or_create_passwords(path: &Path, n: usize) -> io::Result<Vec<String>> {
     }
     if known < n {
         let mut options = OpenOptions::new();
-        // A crash must not leave half a password, nor lose those that replicas have.
+        // A crash must not leave half a password, nor lose those that instances already have.
         let new = path.with_extension("new");
         let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&new)?;
         file.write_all((passwords.join("\n") + "\n").as_bytes())?;

@@ -1,7 +1,7 @@
-//! An operation: what instances vote on, and what comes of it.
+//! Operations, on which instances vote, and their outcomes.
 //!
 //! A [`Batch`] holds a driver's messages in a form that does not depend on its caches: a statement
-//! is its text, whether or not the driver had prepared it, and names are the gate's own.
+//! is its text, whether or not the driver had prepared it, and names are the gate's aliases.
 
 use super::{
     lexer::without_dollar_tags,
@@ -15,16 +15,16 @@ use quorate_types::Digest;
 use sha2::{Digest as _, Sha256};
 use std::{borrow::Cow, ops::Range, sync::Arc};
 
-/// How much of a value is shown to people.
+/// How many characters of a value an error message shows.
 pub(crate) const DISPLAY_CHARS_MAX: usize = 80;
 
-/// What the audit log has in place of a statement for a piece of `COPY` data.
+/// The audit log has this instead of a statement for a chunk of `COPY` data.
 pub(crate) const COPY_DATA: &str = "COPY data";
 
-/// A statement and its values, as the audit log has them.
+/// A statement and its values, as stored in the audit log.
 pub(crate) type LoggedStatement = (String, Vec<Option<String>>);
 
-/// A text as PostgreSQL gets it.
+/// A text in the form that is sent to PostgreSQL.
 #[derive(Clone, Debug)]
 pub(crate) struct Sql {
     pub(crate) text: String,
@@ -42,13 +42,13 @@ impl Sql {
     }
 }
 
-/// One step of a batch. Each has a fixed number of replies: see [`Action::parts`].
+/// One step of a batch. Each has a fixed number of replies: see [`Action::reply_end_tags`].
 #[derive(Clone, Debug)]
 pub(crate) enum Action {
     Query(Sql),
     /// Parse and Describe.
     Prepare(Sql),
-    /// The same, then Bind and Describe of the portal. The formats are no part of the vote.
+    /// Parse, Describe, Bind, and Describe of the portal. The vote does not cover the formats.
     Bind {
         portal: String,
         sql: Sql,
@@ -62,12 +62,12 @@ pub(crate) enum Action {
         script: Arc<Script>,
     },
     Close(String),
-    /// Makes a statement for `DEALLOCATE` to remove, in place of one that the gate keeps.
+    /// Creates a placeholder for `DEALLOCATE` to remove, since the gate holds the real statement.
     Define(String),
     /// Fails in PostgreSQL, so that an error of the gate has the effect of any other error.
     Fail,
     Sync,
-    /// Data for `COPY`; the last piece has the CopyDone or CopyFail message.
+    /// Data for `COPY`. The last chunk has the CopyDone or CopyFail message.
     Copy {
         data: Bytes,
         end: Option<Bytes>,
@@ -75,7 +75,7 @@ pub(crate) enum Action {
 }
 
 impl Action {
-    /// The tags that end each of its replies.
+    /// Returns, for each of its replies, the message tags that can end that reply.
     pub(crate) fn reply_end_tags(&self) -> &'static [&'static [u8]] {
         match self {
             Self::Query(_) => &[b"ZG"],
@@ -136,7 +136,7 @@ impl Action {
         }
     }
 
-    /// Keeps only what another voter has too, so that no instance alone chooses anything.
+    /// Keeps only what another voter has too, so that no single instance chooses anything.
     fn merge(&mut self, other: &Self) {
         if let (Self::Bind { formats, .. }, Self::Bind { formats: theirs, .. }) =
             (&mut *self, other)
@@ -167,7 +167,7 @@ impl Batch {
         Self(vec![Action::Query(Sql { text, core, types: Vec::new(), inferred: None, script })])
     }
 
-    /// The texts that it binds or runs, with their values.
+    /// Returns the texts that it binds or runs, with their values.
     pub(crate) fn bound(&self) -> impl Iterator<Item = (&Script, &[Value])> {
         self.0.iter().filter_map(|action| match action {
             Action::Query(sql) => Some((&*sql.script, &[][..])),
@@ -185,7 +185,7 @@ impl Batch {
         self.any(|script| script.has_form(forms))
     }
 
-    /// The forms of the statements that it runs, in their order.
+    /// Returns the forms of the statements that it runs, in order.
     pub(crate) fn forms(&self) -> Vec<StatementForm> {
         let scripts = self.0.iter().filter_map(|action| match action {
             Action::Query(Sql { script, .. }) | Action::Execute { script, .. } => Some(script),
@@ -227,8 +227,9 @@ impl Batch {
         !is_bound
     }
 
-    /// Its one statement, if that has no parameters and runs to its end. Drivers send such a
-    /// statement as a Query until they have prepared it, so both ways are one operation.
+    /// Returns its only statement, if that has no parameters and runs to its end. Drivers send such
+    /// a statement as a Query until they have prepared it, so both ways count as the same
+    /// operation.
     pub(crate) fn single_statement(&self) -> Option<&Sql> {
         let sql = match &self.0[..] {
             [Action::Query(sql)] => sql,
@@ -285,7 +286,7 @@ impl Batch {
         logged.collect()
     }
 
-    /// Its first statement, for people.
+    /// Returns its first statement, for logs and error messages.
     pub(crate) fn first_statement(&self) -> &str {
         self.0.iter().find_map(Action::sql).map_or("a message without a statement", Sql::core)
     }
@@ -301,7 +302,7 @@ impl Batch {
         self.0.iter().map(|it| 200 + size(it) + it.sql().map_or(0, |it| 3 * it.text.len())).sum()
     }
 
-    /// What another instance asked for instead, in a few words.
+    /// Describes briefly how `other` differs. The audit log stores this text.
     fn difference(&self, other: &Self) -> String {
         let (ours, theirs) = (self.logged(), other.logged());
         for ((sql, values), (other_sql, other_values)) in ours.iter().zip(&theirs) {
@@ -347,28 +348,28 @@ fn merge(batch: &mut Arc<Batch>, other: &Batch) {
     }
 }
 
-/// A batch, and what it runs on. All but the batch matter only where a transaction begins.
+/// A batch and its context. The context matters only at the start of a transaction.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Operation {
     pub(crate) batch: Arc<Batch>,
     pub(crate) settings: Arc<Settings>,
-    /// What the transaction did before its first vote, such as `BEGIN` and `SET LOCAL`.
+    /// The batches of the transaction before its first vote, such as `BEGIN` and `SET LOCAL`.
     pub(crate) prelude: Vec<Arc<Batch>>,
     /// Whether the prelude starts with a `BEGIN` that keeps the default modes. A driver writes that
     /// in several ways, depending on what its pooled connection did before.
     pub(crate) has_default_begin: bool,
     /// The transaction's status after the prelude.
     pub(crate) status: u8,
-    /// The request's database connection that the driver's connection used last.
+    /// The slot that the driver's connection used last.
     pub(crate) slot: Option<u64>,
-    /// Whether the operation depends on that connection's state, so that the vote covers it.
+    /// Whether the operation depends on that slot's state. If so, the vote covers the slot.
     pub(crate) is_pinned: bool,
     /// Whether it is a read, which an instance with a warm cache may leave out.
     pub(crate) is_read: bool,
 }
 
 impl Operation {
-    /// Equal for transactions that begin in the same way.
+    /// Returns a digest that is equal for transactions that begin in the same way.
     pub(crate) fn context(&self) -> Digest {
         let mut hash = Sha256::new_with_prefix("quorate-context/1");
         self.settings.voted().for_each(|part| add(&mut hash, part.as_bytes()));
@@ -377,7 +378,7 @@ impl Operation {
         Digest(hash.finalize().into())
     }
 
-    /// The batches of the prelude, each with what the vote covers of it.
+    /// Returns the batches of the prelude, each with the digest that the vote covers.
     fn voted_prelude(&self) -> impl Iterator<Item = (Digest, &Batch)> {
         self.prelude.iter().enumerate().map(|(index, batch)| {
             match index == 0 && self.has_default_begin {
@@ -398,7 +399,7 @@ impl Operation {
         self.is_read &= other.is_read;
     }
 
-    /// What another instance asked for instead, in a few words.
+    /// Describes briefly how `other` differs. The audit log stores this text.
     pub(crate) fn difference(&self, other: &Self) -> String {
         if let Some(difference) = self.settings.difference(&other.settings) {
             return difference;
@@ -411,7 +412,7 @@ impl Operation {
     }
 }
 
-/// Values for people and logs: text as it is, all else in hexadecimal.
+/// Formats values for logs and error messages: text unchanged, anything else in hexadecimal.
 pub(crate) fn display_values(types: &[u32], values: &[Value]) -> Vec<Option<String>> {
     let display = |(index, value)| {
         let (format_tag, text) = canonical_value(types, index, value)?;
@@ -427,7 +428,7 @@ pub(crate) fn display_copy_data(data: &Bytes) -> Vec<Option<String>> {
     display_values(&[], &[Value { format: 0, bytes: Some(data.clone()) }])
 }
 
-/// A value in the one form for its type, and whether that is text.
+/// Returns a value in the canonical form for its type, with `t` for text or `b` for binary.
 fn canonical_value<'a>(
     types: &[u32],
     index: usize,
@@ -451,7 +452,7 @@ fn canonical_value<'a>(
     Some((b't', Cow::Owned(text.into_bytes())))
 }
 
-/// Where two texts differ: a piece of each from a little before that.
+/// Returns an excerpt of each text, starting shortly before their first difference.
 fn differing_excerpts<'a>(a: &'a str, b: &'a str) -> (&'a str, &'a str) {
     let same = a.char_indices().zip(b.chars()).find(|((_, a), b)| a != b);
     let index = same.map_or(a.len().min(b.len()), |((index, _), _)| index);
@@ -463,7 +464,7 @@ pub(crate) fn truncate_chars(text: &str, chars_max: usize) -> &str {
     text.char_indices().nth(chars_max).map_or(text, |(index, _)| &text[..index])
 }
 
-/// The column that an `INSERT INTO t (a, b) VALUES ($1, $2)` gives a value to, for messages.
+/// Returns the column that a parameter fills in `INSERT INTO t (a, b) VALUES ($1, $2)`.
 fn column_name(sql: &str, index: usize) -> Option<&str> {
     let (head, values) = sql.split_once('(')?.1.split_once(')')?;
     let parameter = format!("${}", index + 1);
@@ -474,10 +475,10 @@ fn column_name(sql: &str, index: usize) -> Option<&str> {
     head.split(',').nth(position).map(str::trim)
 }
 
-/// Where a connection is in the protocol.
+/// A connection's phase in the protocol.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) enum Phase {
-    /// PostgreSQL said ReadyForQuery.
+    /// PostgreSQL sent ReadyForQuery.
     #[default]
     Ready,
     /// It waits for Sync, and has a transaction open until then.
@@ -486,21 +487,21 @@ pub(crate) enum Phase {
     Copying { is_simple: bool },
 }
 
-/// What PostgreSQL replied to a batch.
+/// PostgreSQL's replies to a batch.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outcome {
     /// The batch as it ran.
     pub(crate) batch: Arc<Batch>,
     /// The messages of each reply; empty for those that an error skipped.
     pub(crate) parts: Vec<Bytes>,
-    /// The first reply with an error.
+    /// The index of the first reply with an error.
     pub(crate) failed: Option<usize>,
-    /// The last status of the transaction that PostgreSQL told: `I`, `T` or `E`.
+    /// The last transaction status that PostgreSQL reported: `I`, `T` or `E`.
     pub(crate) status: u8,
     pub(crate) phase: Phase,
-    /// The request's database connection on which it ran.
+    /// The slot on which the batch ran.
     pub(crate) slot: Option<u64>,
-    /// The connection's state afterwards, where that may have changed.
+    /// The connection's state afterwards, if that may have changed.
     pub(crate) state: Option<ConnectionState>,
 }
 

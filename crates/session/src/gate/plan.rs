@@ -1,7 +1,7 @@
 //! Turns a driver's messages into a [`Batch`], without I/O.
 //!
-//! Prepared statements stay here, since each instance's driver prepares and closes them when its
-//! caches say so. Savepoints, portals, cursors and statements of SQL get the gate's names.
+//! The gate holds prepared statements itself, since each driver prepares and closes them according
+//! to its own cache. Savepoints, portals, cursors and `PREPARE` statements get the gate's aliases.
 
 use super::{
     format::parameter_types,
@@ -28,7 +28,7 @@ const CLOSE_COMPLETE: Bytes = Bytes::from_static(b"3\0\0\0\x04");
 pub(super) struct PreparedStatement {
     pub(super) script: Arc<Script>,
     pub(super) types: Vec<u32>,
-    /// Its parameters and columns, as PostgreSQL described them then.
+    /// Its parameters and columns, as PostgreSQL described them at the Parse.
     pub(super) description: Option<Bytes>,
 }
 
@@ -36,24 +36,24 @@ pub(super) struct PreparedStatement {
 #[derive(Clone, Debug)]
 pub(super) struct Portal {
     pub(super) script: Arc<Script>,
-    /// The formats that this instance wants, and the columns in those that the batch ran with.
+    /// The formats that this instance wants, and the row description from the batch as it ran.
     pub(super) formats: Vec<i16>,
     pub(super) columns: Option<Bytes>,
     /// Whether it was bound on a connection that is gone.
     pub(super) is_lost: bool,
 }
 
-/// One message of the driver, and which reply answers it.
+/// One message of the driver, and the reply that answers it.
 #[derive(Clone, Debug)]
 pub(super) struct Step {
-    /// The replies before this one have to be free of errors.
+    /// The reply's index. The step runs only if no earlier reply has an error.
     pub(super) part: usize,
     pub(super) kind: StepKind,
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum StepKind {
-    /// The reply as it is.
+    /// The reply is forwarded unchanged.
     Plain,
     Query,
     Parse(String, PreparedStatement),
@@ -68,18 +68,18 @@ pub(super) enum StepKind {
     Execute(String, Arc<Script>),
     ClosePortal(String),
     CloseStatement(String),
-    /// A reply that the gate has from earlier.
+    /// A reply that the gate already knows.
     Cached(Bytes),
-    /// An error of the gate in place of that of [`Action::Fail`].
+    /// An error of the gate, which replaces the error of [`Action::Fail`].
     Refusal(Bytes),
 }
 
-/// How an instance's text differs from the one with the gate's names, for errors' positions.
+/// How an instance's text differs from the one with aliases, to correct the positions in errors.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TextEdits {
-    /// The characters before the part that is voted on.
+    /// The number of characters before the part that is voted on.
     pub(super) lead: usize,
-    /// Where each of the gate's names ends, and by how much the instance's own is longer.
+    /// Where each alias ends, and how much longer the instance's name is.
     pub(super) shifts: Vec<(usize, isize)>,
 }
 
@@ -90,7 +90,7 @@ pub(super) struct BatchPlan {
     pub(super) steps: Vec<Step>,
     /// For each reply: its action, and the edits of that action's text.
     pub(super) parts: Vec<(usize, TextEdits)>,
-    /// What the batch changes in the statements and portals, if it gets that far.
+    /// The batch's changes to statements and portals, unless an error comes first.
     statements: HashMap<String, Option<PreparedStatement>>,
     portals: HashMap<String, Option<Arc<Script>>>,
     /// The statement that the last action prepared or bound, and the first of its replies.
@@ -100,17 +100,17 @@ pub(super) struct BatchPlan {
     pub(super) is_refused: bool,
 }
 
-/// What a driver has named on its connection.
+/// The statements, portals and other names of a driver's connection.
 #[derive(Debug, Default)]
 pub(super) struct DriverNames {
     pub(super) statements: HashMap<String, PreparedStatement>,
     pub(super) portals: HashMap<String, Portal>,
-    /// The gate's name for each of the instance's, and whether it outlives its transaction.
+    /// The alias for each of the instance's names, and whether it outlives its transaction.
     pub(super) aliases: BTreeMap<(Namespace, String), (String, bool)>,
 }
 
 impl DriverNames {
-    /// The gate's name. It gives the lowest free number, so instances get equal ones.
+    /// Returns a name's alias. New aliases are numbered in order, so instances get equal ones.
     fn substitute(&mut self, space: Namespace, name: &str, create: Option<bool>) -> Option<String> {
         let key = (space, truncate_name(name).to_owned());
         if let Some((alias, outlives_transaction)) = self.aliases.get_mut(&key) {
@@ -133,7 +133,7 @@ impl DriverNames {
         alias.flatten().unwrap_or_else(|| name.to_owned())
     }
 
-    /// Why the gate does not run a text. It cannot put its own names into one that it cannot read.
+    /// Returns why the gate refuses a text. It cannot put aliases into an ambiguous one.
     fn refusal(&self, script: &Script) -> Option<&'static str> {
         const USES: &str = "savepoint release rollback declare fetch move close current prepare \
                             execute deallocate";
@@ -203,7 +203,7 @@ impl BatchPlan {
         self.refuse("26000", &message, "");
     }
 
-    /// The text with the gate's names. `runs` is false for a text that is only described.
+    /// Returns the text with aliases. `runs` is false for a text that is only described.
     fn sql(
         &mut self,
         names: &mut DriverNames,
@@ -258,12 +258,12 @@ impl BatchPlan {
         self.step(part, StepKind::Query);
     }
 
-    /// The text that a Bind binds.
+    /// Returns the statement that a Bind refers to.
     pub(super) fn prepared(&self, names: &DriverNames, name: &str) -> Option<PreparedStatement> {
         self.statement(names, name)
     }
 
-    /// Adds a message of the extended protocol, and gives the text if it executes one.
+    /// Adds a message of the extended protocol. Returns the text if the message executes one.
     pub(super) fn add(
         &mut self,
         names: &mut DriverNames,
@@ -307,7 +307,7 @@ impl BatchPlan {
         None
     }
 
-    /// The statement of a portal. One that SQL or a function opened may be anything.
+    /// Returns a portal's statement. A portal that SQL or a function opened counts as a cursor.
     fn portal(&mut self, names: &DriverNames, name: &str) -> Option<Arc<Script>> {
         let kept = names.portals.get(name).filter(|_| !self.portals.contains_key(name));
         if kept.is_some_and(|it| it.is_lost) {
@@ -401,7 +401,7 @@ impl BatchPlan {
             return self.refuse("54000", "the connection has too many portals", "");
         }
         let (sql, edits) = self.sql(names, &prepared, true);
-        // One instance parses now and another did so earlier: both make the same action.
+        // Drop the Prepare, so that the action equals that of an instance that parsed earlier.
         if self.bound.is_none()
             && let Some((_, part)) = self.last.take_if(|it| it.0 == statement)
         {

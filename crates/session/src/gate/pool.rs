@@ -1,4 +1,4 @@
-//! Connections to the database that are reset and used again.
+//! A pool of database connections, which are reset between uses.
 
 use super::{core::lock, database::Database, settings::Settings, upstream::Upstream};
 use std::{
@@ -15,7 +15,7 @@ use tokio::{
 /// How long an operation waits for a connection.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How often it asks others to give one back meanwhile.
+/// How often it tries to reclaim a connection while it waits.
 const RECLAIM_PERIOD: Duration = Duration::from_millis(10);
 
 /// A bounded number of connections of one login.
@@ -26,11 +26,11 @@ struct Inner {
     database: Database,
     permits: Arc<Semaphore>,
     idle: Mutex<Vec<Upstream>>,
-    /// Since when each connection is in use, by the id of its server process.
+    /// When each connection was taken, by the id of its server process.
     in_use_since: Mutex<BTreeMap<i32, Instant>>,
 }
 
-/// A connection that belongs to one user until it is released. One that is dropped is closed.
+/// A connection that belongs to one user until it is released. Dropping the value closes it.
 pub(crate) struct PooledConnection {
     pub(crate) upstream: Upstream,
     lease: Lease,
@@ -63,12 +63,12 @@ impl Pool {
         &self.0.database
     }
 
-    /// A connection that is like a new one with these settings.
+    /// Returns a connection that behaves like a new one with these settings.
     pub(crate) async fn take(&self, settings: &Settings) -> io::Result<PooledConnection> {
         self.take_or_reclaim(settings, || None).await
     }
 
-    /// The same. While all are in use, `reclaim` may give up one that is not needed.
+    /// As [`Self::take`]. While all connections are in use, `reclaim` may give up a spare one.
     pub(crate) async fn take_or_reclaim(
         &self,
         settings: &Settings,
@@ -106,7 +106,8 @@ impl Pool {
         })
     }
 
-    /// No reset changes the startup settings or removes the name of a custom setting.
+    /// Takes a matching idle connection. A reset keeps the startup settings and custom settings'
+    /// names.
     fn take_idle(&self, settings: &Settings) -> Option<Upstream> {
         let mut idle = lock(&self.0.idle);
         let fits = |it: &Upstream| {
@@ -123,7 +124,7 @@ impl Pool {
         None
     }
 
-    /// The server processes that have been in use for longer than this.
+    /// Returns the server processes that have been in use for longer than this.
     pub(crate) fn in_use(&self, longer_than: Duration) -> Vec<i32> {
         let in_use = lock(&self.0.in_use_since);
         in_use.iter().filter(|it| it.1.elapsed() > longer_than).map(|it| *it.0).collect()

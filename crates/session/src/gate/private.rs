@@ -1,13 +1,13 @@
-//! Work without a vote.
+//! Runs statements without a vote.
 //!
-//! It runs on connections of the instance's own, under the read-only login if there is one. Three
-//! things keep it from changing the database: its form, the catalog's word on every name in it, and
-//! a read-only transaction. It is never `SERIALIZABLE`, so it cannot abort another transaction, and
-//! the gate ends it when it holds a lock that somebody waits for.
+//! They run on the instance's private connections, under the read-only login if there is one. Three
+//! checks keep a statement from changing the database: its form, the catalog's entry for every name
+//! in it, and a read-only transaction. That transaction is never `SERIALIZABLE`, so it cannot abort
+//! another one, and the gate ends it if another connection waits for one of its locks.
 //!
-//! A read inside a voted transaction has to see that transaction's writes. PostgreSQL's locks tell
+//! A read inside a voted transaction has to see that transaction's writes. PostgreSQL's locks show
 //! whether it touches any. If so, it borrows the transaction's connection, inside a savepoint that
-//! is always rolled back, and is cancelled as soon as a voted operation comes.
+//! is always rolled back, and is cancelled as soon as a voted operation arrives.
 
 use super::{
     catalog::{Catalog, Risk, may_read},
@@ -36,7 +36,7 @@ const SAVEPOINT: &str = "SAVEPOINT quorate";
 const READ_ONLY: &str = "SET LOCAL transaction_read_only = on";
 const SET: &str = "SELECT pg_catalog.set_config($1, $2, false)";
 
-/// What makes the next transaction read-only and not serializable.
+/// The settings that make the next transaction read-only and not serializable.
 const DEFAULTS: [(&str, &str); 2] =
     [("default_transaction_read_only", "on"), ("default_transaction_isolation", "repeatable read")];
 
@@ -53,7 +53,7 @@ pub(super) struct PrivateConnection {
     custom: Option<BTreeSet<String>>,
     /// Whether [`DEFAULTS`] are set.
     has_defaults: bool,
-    /// Whether it is read-only until the next Sync, and whether by a savepoint.
+    /// Set while it is read-only until the next Sync; `true` if a savepoint enforces that.
     guard: Option<bool>,
 }
 
@@ -87,7 +87,8 @@ fn stays_read_only(batch: &Batch, may_begin: bool) -> bool {
         && !batch.any(|it| may_lift_guard(it) || !is_allowed(it))
 }
 
-/// After a change of `client_encoding`, PostgreSQL would cut a text that is not ASCII differently.
+/// Whether the texts are safe from a change of `client_encoding`, which would make PostgreSQL split
+/// non-ASCII text differently.
 fn is_read_as_sent(batch: &Batch, upstream: &Upstream) -> bool {
     let texts = || batch.0.iter().filter_map(Action::sql);
     texts().all(|it| it.text.is_ascii())
@@ -101,7 +102,7 @@ impl PrivateConnection {
         interrupt: impl Future<Output = ()>,
     ) -> io::Result<Outcome> {
         let upstream = &mut self.pooled.upstream;
-        // Pools reset each connection that comes back, and asking for the settings is slow.
+        // Drivers' pools reset each returned connection, and querying the settings is slow.
         let has_values = !upstream.settings.values.is_empty();
         if batch.any(|it| it.assigns || it.sets && has_values) {
             upstream.track_custom_settings(batch, self.custom.get_or_insert_default());
@@ -126,7 +127,7 @@ impl PrivateConnection {
             .map(drop)
     }
 
-    /// Ends the guard after a Sync, and learns the settings after a transaction.
+    /// Ends read-only mode after a Sync, and queries the settings after a transaction.
     async fn finish(&mut self, outcome: &mut Outcome, is_kept: bool) -> io::Result<()> {
         let upstream = &mut self.pooled.upstream;
         if outcome.phase == Phase::Ready
@@ -183,7 +184,7 @@ impl Connection {
         Ok(without_sync(outcome, batch))
     }
 
-    /// Holds a private connection in the state of the driver's transaction.
+    /// Returns a private connection in the state of the driver's transaction.
     async fn acquire_private(&mut self, reads: bool) -> io::Result<PrivateConnection> {
         let is_reader = reads && self.core.has_reader();
         self.transaction.has_read_unvoted |= reads;
@@ -213,7 +214,7 @@ impl Connection {
         }
     }
 
-    /// Asks the catalog about the names in a batch, as it is now.
+    /// Whether a batch may run without a vote. Queries the catalog again unless the cache suffices.
     async fn is_harmless(&self, batch: &Batch, is_lookup: bool) -> io::Result<bool> {
         let is_lowered = self.transaction.is_serializable
             && (self.transaction.has_read_unvoted || batch.any(may_read));
@@ -222,13 +223,13 @@ impl Connection {
                 && it.text.to_lowercase().contains("isolation")
                 || it.has_form(&[StatementForm::Show]) && it.has(&["all"])
         };
-        // It would show the level of the gate's own transaction.
+        // The query would show the isolation level of the gate's own transaction.
         if is_lowered && batch.any(shows_level) {
             return Ok(false);
         }
         let cached = self.core.catalog();
         let is_plain = |it: &Script| !it.reads_tables() && cached.risk(it) <= Risk::Session;
-        // The copy knows the names in a read that f + 1 instances have sent before.
+        // The cache knows the names in a read that f + 1 instances have sent before.
         let is_known = !batch.any(|it| cached.risk(it) > Risk::Harmless) && !self.core.has_reader();
         if !batch.any(|it| !is_plain(it)) || is_known && self.core.is_rare(batch) {
             return Ok(true);
@@ -250,7 +251,7 @@ impl Connection {
         }))
     }
 
-    /// Runs a batch in the driver's own transaction; `None` where it needs a vote.
+    /// Runs a batch in the driver's own transaction. Returns `None` if it needs a vote.
     pub(super) async fn run_private(
         &mut self,
         batch: &Arc<Batch>,
@@ -307,7 +308,7 @@ impl Connection {
         Ok(Some(outcome))
     }
 
-    /// Answers a read for this instance alone; `None` where that could give another result.
+    /// Runs a read for this instance alone. Returns `None` if that could change its result.
     pub(super) async fn read_unvoted(
         &mut self,
         batch: &Arc<Batch>,
@@ -379,7 +380,7 @@ impl Connection {
             private.make_read_only(reads && self.transaction.is_serializable).await?;
         }
         if state == Some(TransactionState::Open) && private.guard == Some(true) {
-            // The lock may be that of the driver's own transaction.
+            // The driver's own transaction may hold the lock.
             private.pooled.upstream.query_all(&["SET LOCAL lock_timeout = 200"]).await?;
         }
         let interrupt = async {
@@ -414,7 +415,7 @@ impl Connection {
         Ok(is_valid.then_some(outcome))
     }
 
-    /// Reads on the request's own connection, and undoes whatever that did to it.
+    /// Reads on the request's slot, and undoes any effect on that connection.
     async fn read_on_slot(
         &self,
         batch: &Arc<Batch>,
@@ -469,7 +470,7 @@ impl Connection {
     }
 }
 
-/// The batch, with a Sync at its end.
+/// Appends a Sync to a batch that has none.
 pub(super) fn with_sync(batch: &Arc<Batch>) -> Arc<Batch> {
     match batch.is_synced() {
         true => Arc::clone(batch),

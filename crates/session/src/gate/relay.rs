@@ -1,8 +1,8 @@
-//! The relay beside an instance: its program's way to the gate.
+//! The relay next to an instance, through which its program reaches the gate.
 //!
-//! The program connects without TLS on its own machine. The relay speaks TLS to the gate where the
-//! URL asks for it, and signs the program's statements where the gate asks for that. So both work
-//! with every driver, and the program never has the instance's key.
+//! The program connects without TLS on its own machine. The relay uses TLS to the gate if the URL
+//! asks for it, and signs the program's statements if the gate asks for that. So both work with
+//! every driver, and the program never has the instance's key.
 
 use super::{
     database::Database,
@@ -35,35 +35,35 @@ use tokio::{
 const CONNECTIONS_MAX: usize = 500;
 const STATEMENTS_MAX: usize = 20_000;
 
-/// How long a program and the gate may take to begin a connection.
+/// How long the program and the gate may take to start a connection.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Passes a program's connections to the gate.
+/// Forwards a program's connections to the gate.
 pub struct Relay {
     listener: TcpListener,
     shared: Arc<(Database, TierKey)>,
 }
 
 impl Relay {
-    /// Takes an address.
+    /// Listens on `listen`.
     ///
     /// # Errors
-    /// What the system says of the address, or of the certificates that the URL names.
+    /// Fails if the address cannot be bound, or the certificates that the URL names are unusable.
     pub async fn open(listen: SocketAddr, gate: Database, key: TierKey) -> io::Result<Self> {
         gate.check_tls()?;
         Ok(Self { listener: TcpListener::bind(listen).await?, shared: Arc::new((gate, key)) })
     }
 
-    /// The URL under which the program finds its database.
+    /// Returns the database URL for the program.
     ///
     /// # Errors
-    /// What the system says of the socket.
+    /// Fails if the socket's address cannot be read.
     pub fn url(&self) -> io::Result<String> {
         let ((user, password), name) = (self.shared.0.login(), self.shared.0.name());
         Ok(format!("postgres://{user}:{password}@{}/{name}", self.listener.local_addr()?))
     }
 
-    /// Serves the program until it is dropped.
+    /// Serves the program until the future is dropped.
     pub async fn run(self) {
         let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
@@ -125,7 +125,7 @@ async fn relay(socket: TcpStream, gate: &Database, key: &TierKey) -> io::Result<
     }
 }
 
-/// Passes messages on, each after what `before` adds.
+/// Forwards messages. `before` may write something ahead of each.
 async fn forward(
     mut from: FrameReader<impl AsyncRead + Unpin>,
     mut to: impl AsyncWrite + Unpin,
@@ -144,7 +144,7 @@ async fn forward(
     Ok(())
 }
 
-/// Follows a connection as the gate does, to know each statement's text and request.
+/// Tracks a connection's messages, to know each statement's text and request.
 struct Signer<'a> {
     key: &'a TierKey,
     request: String,

@@ -1,4 +1,4 @@
-//! Answers a driver's messages from an outcome, in its own names and formats, and follows the
+//! Answers a driver's messages from an outcome, in the driver's names and formats, and tracks the
 //! statements that PostgreSQL completed.
 
 use super::{
@@ -15,7 +15,7 @@ use std::sync::Arc;
 const LASTVAL_HINT: &str = "behind the gate, lastval() and currval() end with their request";
 
 impl Connection {
-    /// Adds the replies to what is sent, and tells whether one was an error.
+    /// Adds the replies to the output. Returns whether one was an error.
     pub(super) async fn reply(
         &mut self,
         plan: &BatchPlan,
@@ -87,7 +87,7 @@ impl Connection {
         Ok(outcome.failed.is_some())
     }
 
-    /// A portal's columns in the driver's formats, where the batch ran with others.
+    /// Returns a portal's columns in the driver's formats, if the batch ran with others.
     fn formats(
         &self,
         name: &str,
@@ -101,7 +101,7 @@ impl Connection {
         Ok(Some(with_formats(columns, formats).map_err(mismatch)?).filter(|it| !it.1.is_empty()))
     }
 
-    /// The driver would misread rows whose types changed since it prepared their statement.
+    /// Fails if a statement's types changed since it was prepared: the driver would misread rows.
     fn check_columns(&self, statement: &str, now: &Bytes) -> Result<(), ConnectionEnd> {
         let prepared = self.names.statements.get(statement).and_then(|it| it.description.as_ref());
         let types = |it| (parameter_types(it), column_types(it));
@@ -116,7 +116,7 @@ impl Connection {
         }
     }
 
-    /// Passes a reply on. Errors and notices get the instance's own names and positions.
+    /// Forwards a reply. Errors and notices get the instance's own names and positions.
     fn forward_reply(&mut self, plan: &BatchPlan, outcome: &Outcome, step: &Step, index: usize) {
         let Some(part) = outcome.parts.get(index) else { return };
         if outcome.failed != Some(index) && part.first() != Some(&b'N') {
@@ -168,7 +168,7 @@ impl Connection {
         message
     }
 
-    /// Follows the statements of a reply: each that completed has a tag.
+    /// Tracks the statements of a reply. Each one that completed has a CommandComplete message.
     fn track_statements(&mut self, step: &Step, part: &Bytes, has_failed: bool) {
         match &step.kind {
             StepKind::Query => {
@@ -226,7 +226,7 @@ impl Connection {
     }
 }
 
-/// An error's position in the instance's own text.
+/// Maps an error's position to the instance's own text.
 fn error_position(
     plan: &BatchPlan,
     outcome: &Outcome,

@@ -1,7 +1,7 @@
-//! The requests that the gate remembers, within bounds.
+//! The bounded table of requests that the gate remembers.
 //!
-//! Outcomes wait for slow instances for a while. A request that is forgotten after something was
-//! executed is not begun again: a lagging instance and a Byzantine one could repeat it.
+//! The gate keeps outcomes for slow instances for a while. Once it drops a request that executed
+//! something, it refuses the name: a lagging instance and a Byzantine one could repeat the request.
 
 use super::{
     audit_log::now_ms,
@@ -20,34 +20,34 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// How long replies wait for a replica that lags.
+/// How long replies are kept for a lagging instance.
 const REPLIES_TTL: Duration = Duration::from_secs(60);
 
-/// How long a session's name counts. The client side puts the time into it.
+/// How long a request's name is valid. The client side puts the time into it.
 const NAME_AGE_MS_MAX: u64 = 300_000;
 
-/// How many sessions are remembered, and how many names of those that ended.
+/// How many requests are remembered, and how many names of ended ones.
 const REQUESTS_MAX: usize = 50_000;
 const ENDED_MAX: usize = 1 << 20;
 
-/// How long a session is kept in which nothing was executed.
+/// How long a request that executed nothing is kept.
 const UNEXECUTED_TTL: Duration = Duration::from_secs(15);
 
-/// What one replica may add in a second, in bytes, and what a new session counts for: none can fill
-/// the memory that all share.
+/// How many bytes one instance may add per second, and the cost of a new request. So no instance
+/// can fill the memory that all share.
 const ADDED_BYTES_MAX: usize = 32 << 20;
 const REQUEST_BYTES: usize = 16 << 10;
 
-/// The longest name of a session.
+/// The length limit for a request's name.
 const NAME_BYTES_MAX: usize = 200;
 
-/// One request, and its vote.
+/// One request, and its ballot.
 #[derive(Debug)]
 pub(crate) struct Request {
     pub(crate) name: Arc<str>,
     ballot: Mutex<Ballot>,
     last_used: Mutex<Instant>,
-    /// Wakes those who wait for a change of the ballot.
+    /// Wakes the tasks that wait for a change of the ballot.
     pub(crate) changed: Notify,
 }
 
@@ -56,19 +56,19 @@ impl Request {
         lock(&self.ballot)
     }
 
-    /// The ballot, for a change that keeps the request alive.
+    /// Locks the ballot, and marks the request as used.
     pub(crate) fn touch(&self) -> MutexGuard<'_, Ballot> {
         *lock(&self.last_used) = Instant::now();
         self.ballot()
     }
 }
 
-/// All requests that are in progress or ended lately.
+/// All requests that are in progress or ended recently.
 #[derive(Debug)]
 pub(crate) struct Requests {
     committee: Committee,
     bytes_max: usize,
-    /// What each instance added since the last sweep.
+    /// The bytes that each instance added since the last sweep.
     added: Vec<AtomicUsize>,
     swept: Notify,
     inner: Mutex<Inner>,
@@ -77,14 +77,14 @@ pub(crate) struct Requests {
 #[derive(Debug, Default)]
 struct Inner {
     live: HashMap<Arc<str>, Arc<Request>>,
-    /// From the one that began first.
+    /// The names from oldest to newest.
     order: VecDeque<Arc<str>>,
     ended: HashSet<u128>,
     ended_order: VecDeque<(Instant, u128)>,
 }
 
 impl Requests {
-    /// With the names of those that the audit log says ended lately.
+    /// Creates the table. `ended` has the recent requests from the audit log.
     pub(crate) fn new<'a>(
         committee: Committee,
         bytes_max: usize,
@@ -100,12 +100,12 @@ impl Requests {
         lock(&self.inner)
     }
 
-    /// Waits until an instance may add so many bytes.
+    /// Waits until an instance may add this many bytes.
     pub(crate) async fn throttle(&self, replica: ReplicaId, bytes: usize) {
         let Some(added) = self.added.get(replica.position()) else { return };
         loop {
             let swept = self.swept.notified();
-            // One batch alone may be as large as batches get.
+            // Only earlier bytes count, so that a batch above the limit still passes.
             if added.fetch_add(bytes, Ordering::Relaxed) < ADDED_BYTES_MAX {
                 return;
             }
@@ -113,7 +113,7 @@ impl Requests {
         }
     }
 
-    /// The session of this name, new or not.
+    /// Returns the request with this name, and creates it if necessary.
     pub(crate) fn get_or_create(
         &self,
         name: &str,
@@ -150,7 +150,7 @@ impl Requests {
         Ok(request)
     }
 
-    /// Forgets what is too old, and the oldest where there is too much.
+    /// Drops expired requests, and the oldest ones while the size limit is exceeded.
     pub(crate) fn sweep(&self) {
         self.added.iter().for_each(|added| added.store(0, Ordering::Relaxed));
         self.swept.notify_waiters();
@@ -170,7 +170,7 @@ impl Requests {
                 (age, ballot.size, ballot.is_executed())
             };
             let ttl = if is_executed { REPLIES_TTL } else { UNEXECUTED_TTL };
-            // Beside the map and this loop, somebody is in one of its transactions, or waits.
+            // The map and this loop hold two references. Any other is a connection that uses it.
             let is_used = Arc::strong_count(&request) > 2;
             if is_used && bytes > self.bytes_max {
                 let mut ballot = request.ballot();
@@ -200,7 +200,7 @@ impl Inner {
     fn end(&mut self, name: &str) {
         let hash = name_hash(name);
         if self.ended.insert(hash) && time_of(name).is_some() {
-            // Without a time in it, the name has to be remembered for good.
+            // Only a name with a time expires. Any other has to be remembered forever.
             self.ended_order.push_back((Instant::now(), hash));
         }
     }
@@ -211,11 +211,11 @@ fn name_hash(name: &str) -> u128 {
     hash.iter().take(16).fold(0, |sum, &byte| sum << 8 | u128::from(byte))
 }
 
-/// The time in a name of 32 hexadecimal digits, which the client side makes: its first 12.
+/// Returns the time in a name from the client side: the first 12 of 32 hexadecimal digits.
 fn time_of(name: &str) -> Option<u64> {
     let is_generated = name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
     let time = is_generated.then(|| crate::chain::time_of(name)).flatten()?;
-    // The id of a trace that others began holds any number.
+    // A trace id from another source may contain any number here.
     (time <= now_ms() + NAME_AGE_MS_MAX).then_some(time)
 }
 

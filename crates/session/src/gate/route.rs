@@ -1,18 +1,18 @@
-//! Where a batch runs.
+//! Decides where a batch runs.
 //!
 //! | the batch | where it runs |
 //! |---|---|
-//! | only names the request, or deallocates a driver's statement | aside: on a private connection |
+//! | only names the request, or deallocates a driver's statement | on a private connection, outside the transaction |
 //! | is refused because the transaction has failed | on a private connection in a failed transaction |
 //! | only changes its connection, before the transaction's first vote | on a private connection; it becomes the prelude of that vote |
 //! | is harmless, outside of a request | on a private connection |
 //! | is a lookup or a Describe | on a private connection; if that fails, it is voted on |
-//! | is any other read | it is voted on; if no vote comes, it is answered alone |
+//! | is any other read | it is voted on; if no equal vote comes, it runs without a vote |
 //! | is anything else | it is voted on; outside of a request it is refused |
 //!
-//! A read that is answered alone is outside its transaction's snapshot. At `REPEATABLE READ` and
-//! above the instance's later votes in that transaction therefore do not count. Nor do its later
-//! votes in a request whose own later changes the read may have seen.
+//! A read without a vote runs outside its transaction's snapshot. At `REPEATABLE READ` and above,
+//! the instance's later votes in that transaction therefore do not count. Nor do its later votes in
+//! the request, if the read may have seen later changes of that request.
 
 use super::{
     catalog::Risk,
@@ -30,7 +30,7 @@ use bytes::Bytes;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep_until};
 
-/// After this time an instance that waits alone is compared with what the others do.
+/// After this time, the gate compares a vote that has no match with those of other instances.
 const COMPARE_AFTER: Duration = Duration::from_secs(1);
 
 const AGREEMENT_HINT: &str = "values that a program makes, such as times and ids, have to be agreed on, or \
@@ -96,7 +96,7 @@ impl Connection {
         self.vote(batch, class, is_read).await
     }
 
-    /// Answers what needs neither the transaction's connection nor a wait.
+    /// Answers a batch that needs neither the transaction's connection nor a wait for votes.
     async fn answer_directly(
         &mut self,
         batch: &Arc<Batch>,
@@ -161,7 +161,7 @@ impl Connection {
         }
     }
 
-    /// A transaction that only read ends in the same way for everybody, so nobody waits for it.
+    /// Ends a read-only transaction at once: the result is the same for every instance.
     fn end_read_only_transaction(
         &mut self,
         batch: &Arc<Batch>,
@@ -197,7 +197,7 @@ impl Connection {
         Some(tag)
     }
 
-    /// The outcome of another connection, with this one's status and phase.
+    /// Gives the outcome from another connection this connection's status and phase.
     pub(super) fn with_driver_status(&self, mut outcome: Outcome, batch: &Batch) -> Arc<Outcome> {
         let (status, phase) = (self.transaction.status, self.transaction.phase);
         let status = if outcome.failed.is_some() && status == b'T' { b'E' } else { status };
@@ -245,7 +245,7 @@ impl Connection {
         Ok(Ok((outcome, false)))
     }
 
-    /// Takes over the status and the state that PostgreSQL told.
+    /// Adopts the status and the state that PostgreSQL reported.
     fn adopt_state(&mut self, outcome: &Outcome) -> Result<(), ConnectionEnd> {
         self.transaction.status = outcome.status;
         if let Some(state) = &outcome.state {
@@ -293,7 +293,7 @@ impl Connection {
             self.break_transaction(&outcome.batch).await;
             return (outcome, true);
         }
-        // The transaction fails in PostgreSQL too, so that its savepoints and settings behave.
+        // Fail the transaction in PostgreSQL too, so that savepoints and settings behave normally.
         self.release_private().await;
         let (fail, mut outcome) =
             (Arc::new(Batch(vec![Action::Fail, Action::Sync])), (*outcome).clone());
@@ -381,7 +381,7 @@ impl Connection {
         }
     }
 
-    /// How long a read waits for a vote before it is answered alone.
+    /// Returns how long a read waits for a vote before it runs without one.
     fn read_wait(
         &self,
         request: &Request,
@@ -402,7 +402,7 @@ impl Connection {
         }
     }
 
-    /// Waits for a vote's outcome. A read that finds no vote in time is answered alone.
+    /// Waits for a vote's outcome. A read that gets no equal vote in time runs without a vote.
     async fn wait(
         &mut self,
         request: &Arc<Request>,
@@ -437,7 +437,7 @@ impl Connection {
             if let Some(class) = read.take_if(|_| is_due) {
                 let tick = request.ballot().tick();
                 match self.read_unvoted(batch, class).await {
-                    // The others may be about to get the same error, which fails the transaction.
+                    // The others may soon get the same error, which fails the transaction.
                     Some(outcome)
                         if outcome.failed.is_some() && self.transaction.voted.is_some() =>
                     {
@@ -481,7 +481,7 @@ impl Connection {
         }
     }
 
-    /// Tells how a vote stands, and applies rule 8 of the vote to a read that others asked for.
+    /// Returns a vote's state. Applies rule `never-from-the-future` to a read that others ran.
     fn poll(&self, ballot: &mut Ballot, ticket: Ticket, batch: &Batch) -> VoteState {
         let verdict = ballot.poll(ticket);
         let is_seen = |change: &Batch| self.core.catalog().may_overlap(batch, change);
@@ -493,7 +493,7 @@ impl Connection {
         verdict
     }
 
-    /// Ends a vote with a read that began at `tick`, unless the vote has another answer by now.
+    /// Ends a vote with a read that began at `tick`, unless the vote has another result by now.
     fn answer_unvoted(
         &self,
         ballot: &mut Ballot,
@@ -507,7 +507,7 @@ impl Connection {
         if !class.is_lookup && ballot.changes_ahead(self.replica).any(is_seen) {
             return ballot.answer_ahead(ticket);
         }
-        // The instance chose when its own snapshot was taken, so others must not get what it shows.
+        // This instance alone chose the time of its snapshot, so others must not get the result.
         let transaction = &self.transaction;
         match transaction.is_isolated && !transaction.is_idle() && outcome.slot.is_none() {
             true => ballot.withdraw(ticket),
@@ -515,7 +515,7 @@ impl Connection {
         }
     }
 
-    /// Follows a step that ran after a vote.
+    /// Tracks a step that ran after a vote.
     async fn track_voted_step(
         &mut self,
         request: &Arc<Request>,
@@ -534,7 +534,7 @@ impl Connection {
         }
     }
 
-    /// Takes no further part in the transaction.
+    /// Leaves the transaction, and releases the private connection.
     pub(super) async fn leave_transaction(&mut self) {
         self.release_private().await;
         if let Some((request, position)) = self.transaction.voted.take() {

@@ -1,16 +1,16 @@
-//! How a replica shows who it is: SCRAM-SHA-256 (RFC 5802 and 7677), the server's side.
+//! The server side of SCRAM-SHA-256 (RFC 5802 and 7677), by which an instance authenticates.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use ring::{digest, hmac, pbkdf2};
 use std::num::NonZeroU32;
 
-/// What PostgreSQL takes, too.
+/// PostgreSQL uses the same number.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).unwrap();
 
 /// The name of the only mechanism.
 pub(crate) const MECHANISM: &str = "SCRAM-SHA-256";
 
-/// What the gate keeps of a password.
+/// The keys that the gate derives from a password.
 #[derive(Clone)]
 pub(crate) struct ScramVerifier {
     salt: [u8; 16],
@@ -18,18 +18,17 @@ pub(crate) struct ScramVerifier {
     server_key: [u8; 32],
 }
 
-/// An exchange of which the replica's first message came.
+/// An exchange after the instance's first message.
 pub(crate) struct ScramExchange {
     verifier: ScramVerifier,
-    /// What both sides sign, up to the replica's last message.
+    /// The text that both sides sign, without the instance's last message.
     auth_message: String,
     nonce: String,
-    /// How the replica's last message has to begin.
+    /// The required start of the instance's last message.
     binding: String,
 }
 
 impl ScramVerifier {
-    /// For a password.
     pub(crate) fn new(password: &str) -> Result<Self, getrandom::Error> {
         let mut salt = [0; 16];
         getrandom::fill(&mut salt)?;
@@ -40,9 +39,9 @@ impl ScramVerifier {
         Ok(Self { salt, stored_key: hash(&client_key), server_key: mac(&salted, b"Server Key") })
     }
 
-    /// Answers the replica's first message; `None` for one that makes no sense.
+    /// Answers the instance's first message. Returns `None` if it is malformed.
     pub(crate) fn challenge(&self, first: &str) -> Option<(ScramExchange, String)> {
-        // `n,,n=NAME,r=NONCE`: no channel binding, and the name of the connection's start counts.
+        // In `n,,n=NAME,r=NONCE`, NAME is ignored: the startup message names the user.
         let bare_start = first.match_indices(',').nth(1)?.0 + 1;
         let (header, bare) = first.split_at(bare_start);
         if !header.starts_with("n,") && !header.starts_with("y,") {
@@ -64,7 +63,7 @@ impl ScramVerifier {
 }
 
 impl ScramExchange {
-    /// Checks the replica's last message; gives the gate's, by which it shows who it is itself.
+    /// Checks the instance's last message. Returns the gate's, which authenticates the gate.
     pub(crate) fn finish(self, last: &str) -> Option<String> {
         let (unproven, proof) = last.rsplit_once(",p=")?;
         let proof: [u8; 32] = BASE64.decode(proof).ok()?.try_into().ok()?;

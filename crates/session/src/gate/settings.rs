@@ -1,7 +1,7 @@
-//! The settings of a driver's connection, and which instance connects with odd ones.
+//! The settings of a driver's connection, and the check that instances connect with equal ones.
 //!
-//! It takes f + 1 instances to keep another out, so a Byzantine one gains nothing by coming first.
-//! What passes here is still compared in each vote.
+//! It takes f + 1 instances to keep another out, so a Byzantine one gains nothing by connecting
+//! first. Each vote compares the settings again.
 
 use super::operation::{DISPLAY_CHARS_MAX, truncate_chars};
 use quorate_types::{Committee, ReplicaId, Tally};
@@ -15,22 +15,22 @@ use tokio::time::sleep;
 /// The one setting that may differ between instances.
 pub(crate) const APPLICATION: &str = "application_name";
 
-/// Values by the names of their settings, in lower case.
+/// Values by the lower-case names of their settings.
 pub(crate) type SettingValues = BTreeMap<String, String>;
 
 /// How a driver's connection differs from a new one of the gate's login.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Settings {
-    /// What it connected with, to which `RESET` goes back.
+    /// The settings from the startup message, which `RESET` restores.
     pub(crate) startup: SettingValues,
-    /// What it has set since, as PostgreSQL reports it.
+    /// The settings that it has changed since, as PostgreSQL reports them.
     pub(crate) values: SettingValues,
     /// The custom settings that it has ever set. PostgreSQL never forgets their names.
     pub(crate) defined: BTreeSet<String>,
 }
 
 impl Settings {
-    /// The names and values that a vote covers.
+    /// Returns the names and values that a vote covers.
     pub(crate) fn voted(&self) -> impl Iterator<Item = &str> {
         fn pairs(values: &SettingValues) -> impl Iterator<Item = &str> {
             let voted = values.iter().filter(|it| it.0 != APPLICATION);
@@ -46,7 +46,7 @@ impl Settings {
         self.defined.retain(|name| other.defined.contains(name));
     }
 
-    /// The first setting that another instance has differently, in a few words.
+    /// Describes the first setting in which `other` differs. The audit log stores this text.
     pub(crate) fn difference(&self, other: &Self) -> Option<String> {
         let note = " (a setting stays with the driver's connection, also for later requests)";
         let set = || Some(difference(&self.values, &other.values)? + note);
@@ -64,23 +64,23 @@ fn difference(agreed: &SettingValues, own: &SettingValues) -> Option<String> {
     Some(format!("the setting {name} is {}, elsewhere {}", display(own), display(agreed)))
 }
 
-/// How often, and how long each time, a replica waits for others to connect as it does.
+/// How often an instance waits for others to connect with its settings, and how long each time.
 const TRIES_MAX: usize = 40;
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A connection's settings at its start. They count as long as the connection holds them.
+/// A connection's startup settings. They count while the connection holds this value.
 #[derive(Debug)]
 pub(super) struct StartupSettings {
     replica: ReplicaId,
     settings: SettingValues,
 }
 
-/// The connections that are open.
+/// The startup settings of all open connections.
 #[derive(Debug, Default)]
 pub(super) struct OpenConnections(Mutex<Vec<Weak<StartupSettings>>>);
 
 impl OpenConnections {
-    /// Counts a connection in, or says which of its settings differs.
+    /// Registers a connection, or returns which of its settings differs.
     pub(super) async fn admit(
         &self,
         committee: Committee,
@@ -112,7 +112,7 @@ impl OpenConnections {
             holders.entry(&it.settings).or_insert_with(|| Tally::new(committee)).add(it.replica);
         }
         holders.retain(|_, tally| tally.has_one_correct());
-        // A replica that agrees with the others in one pool may be the first to open a second.
+        // An instance that agrees with the others in one pool may be the first to open a second.
         if holders.values().any(|tally| tally.contains(own.replica)) {
             return None;
         }

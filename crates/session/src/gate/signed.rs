@@ -1,8 +1,8 @@
 //! An instance's signatures on its votes.
 //!
-//! The relay beside an instance signs each statement with its values and its request, and each
-//! piece of `COPY` data. The gate checks the signatures of a vote and logs them, so the audit log
-//! proves who asked, also to somebody who does not trust the gate.
+//! The relay next to an instance signs each statement with its values and its request, and each
+//! chunk of `COPY` data. The gate checks the signatures of a vote and logs them. So the audit log
+//! proves who voted, even to an auditor who does not trust the gate.
 
 use super::{
     operation::{COPY_DATA, LoggedStatement, display_copy_data, display_values},
@@ -20,23 +20,23 @@ use std::collections::VecDeque;
 /// The setting by which a gate asks a relay to sign.
 pub(crate) const SIGNED: &str = "quorate.signed";
 
-/// The length of the number that makes each signature unique.
+/// The length of the nonce that makes each signature unique.
 pub(crate) const NONCE_BYTES: usize = 16;
 
-/// The length of a piece of `COPY` data.
+/// The length of a chunk of `COPY` data.
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// How many signatures may wait for their statements.
 const WAITING_MAX: usize = 32;
 
-/// What an instance signs.
+/// Returns the digest that an instance signs.
 pub(crate) fn vote_digest(request: &str, nonce: &str, statement: &LoggedStatement) -> Digest {
     let (sql, values) = statement;
     let text = json!(["quorate-vote/1", request, nonce, sql, values]).to_string();
     Digest(Sha256::digest(text).into())
 }
 
-/// Cuts `COPY` data into pieces of one length.
+/// Splits `COPY` data into chunks of a fixed length.
 #[derive(Debug, Default)]
 pub(crate) struct CopyChunks(BytesMut);
 
@@ -54,7 +54,7 @@ impl CopyChunks {
     }
 }
 
-/// What an instance sent in one batch, with its signatures.
+/// The statements that an instance sent in one batch, with their signatures.
 #[derive(Debug)]
 pub(super) struct SignedStatements {
     key: Option<PublicKey>,
@@ -64,7 +64,7 @@ pub(super) struct SignedStatements {
 }
 
 impl SignedStatements {
-    /// Without a key nothing has to be signed.
+    /// Without a key, no signatures are required.
     pub(super) fn new(key: Option<PublicKey>) -> Self {
         Self {
             key,
@@ -108,7 +108,7 @@ impl SignedStatements {
         self.statements.clear();
     }
 
-    /// The signatures for the audit log.
+    /// Checks the signatures, and returns them for the audit log.
     pub(super) fn check(&self) -> Result<Option<Json>, &'static str> {
         let Some(key) = &self.key else { return Ok(None) };
         let check = |(request, logged, signed): &(String, LoggedStatement, Option<Bytes>)| {
@@ -126,7 +126,7 @@ impl SignedStatements {
     }
 }
 
-/// The voters' signatures. A request and a text are left out where the line has the same.
+/// Returns the voters' signatures. Omits a request or a text that equals that of the line.
 pub(super) fn log_signatures(
     request: &str,
     logged: &[LoggedStatement],
@@ -146,7 +146,7 @@ pub(super) fn log_signatures(
     Some(by_voter.into())
 }
 
-/// Checks that f + 1 instances signed the statements of a line, and gives their nonces.
+/// Checks that f + 1 instances signed the statements of a line, and returns their nonces.
 pub(super) fn check_line(line: &Map<String, Json>, keys: &[PublicKey]) -> Option<Vec<String>> {
     let first = json!({ "sql": line.get("sql")?, "values": line.get("values")? });
     let more = line.get("more").and_then(Json::as_array).into_iter().flatten();

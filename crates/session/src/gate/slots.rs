@@ -6,9 +6,9 @@
 //!
 //! - The driver connections of f + 1 instances are closed, or name another request or none.
 //! - It was not used for the idle timeout. An open transaction is rolled back.
-//! - Other requests need a connection, and it has no transaction and no [`Leftovers`].
+//! - Other requests need a connection, and it has no transaction and no [`LocalState`].
 //!
-//! [`Leftovers`]: super::state::Leftovers
+//! [`LocalState`]: super::state::LocalState
 
 use super::{commit::AuditState, core::lock, pool::PooledConnection};
 use quorate_types::{Committee, ReplicaId, Tally};
@@ -22,7 +22,7 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// How long a slot that may have a `lastval()` is safe from other requests.
+/// How long a slot that may have a `lastval()` cannot be reclaimed for another request.
 const RECLAIM_GRACE: Duration = Duration::from_millis(100);
 
 /// A connection that a request owns.
@@ -30,7 +30,7 @@ pub(crate) struct Slot {
     pub(crate) id: u64,
     pub(crate) pooled: PooledConnection,
     pub(crate) audit: AuditState,
-    /// The custom settings to ask for, if the transaction may have changed the connection's state.
+    /// The custom settings to query, if the transaction may have changed the connection's state.
     pub(crate) custom: Option<BTreeSet<String>>,
     pub(crate) has_leftovers: bool,
     pub(crate) has_unknown_setting: bool,
@@ -40,14 +40,14 @@ pub(crate) struct Slot {
 }
 
 struct Entry {
-    /// `None` while somebody uses it.
+    /// `None` while the slot is in use.
     slot: Option<Slot>,
     process: i32,
     since: Instant,
     left: Tally,
     /// The instance that has borrowed it for a read without a vote.
     borrower: Option<ReplicaId>,
-    /// Those that had it when a voted operation came. They do not get it again.
+    /// The instances that held it when a voted operation came. They may not borrow it again.
     barred: Tally,
 }
 
@@ -84,7 +84,7 @@ impl Slots {
         }
     }
 
-    /// Takes a slot for a voted operation, and interrupts whoever has borrowed it.
+    /// Takes a slot for a voted operation, and interrupts an instance that has borrowed it.
     pub(crate) async fn claim(&self, id: u64) -> Option<Slot> {
         loop {
             let changed = self.changed.notified();
@@ -103,12 +103,12 @@ impl Slots {
         }
     }
 
-    /// The server process of a slot.
+    /// Returns the id of a slot's server process.
     pub(crate) fn process(&self, id: u64) -> Option<i32> {
         Some(lock(&self.entries).get(&id)?.process)
     }
 
-    /// Lends a slot that nobody uses to one instance.
+    /// Lends an unused slot to one instance.
     pub(crate) fn borrow(&self, id: u64, replica: ReplicaId) -> Option<Slot> {
         let mut entries = lock(&self.entries);
         let entry = entries.get_mut(&id).filter(|it| !it.barred.contains(replica))?;
@@ -147,7 +147,7 @@ impl Slots {
         self.changed.notify_waiters();
     }
 
-    /// An instance's connection no longer uses a slot.
+    /// Records that an instance's connection no longer uses a slot.
     pub(crate) async fn leave(&self, id: u64, replica: ReplicaId) {
         if let Some(entry) = lock(&self.entries).get_mut(&id) {
             entry.left.add(replica);
@@ -166,7 +166,7 @@ impl Slots {
         }
     }
 
-    /// Gives up the slot that its request will miss least.
+    /// Takes the connection of the spare slot that has been unused the longest.
     pub(crate) fn reclaim(&self) -> Option<PooledConnection> {
         let mut entries = lock(&self.entries);
         let spare = entries.iter().filter_map(|(id, entry)| {
@@ -180,7 +180,7 @@ impl Slots {
         Some(entries.remove(&id)?.slot?.pooled)
     }
 
-    /// Takes out the slots that were not used for this long.
+    /// Removes and returns the slots that were not used for this long.
     pub(crate) fn expired(&self, idle_timeout: Duration) -> Vec<Slot> {
         let mut entries = lock(&self.entries);
         let is_old = |it: &Entry| it.slot.is_some() && it.since.elapsed() > idle_timeout;

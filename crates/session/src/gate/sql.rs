@@ -1,8 +1,8 @@
-//! What the gate has to know of a text before PostgreSQL runs it.
+//! Extracts what the gate has to know about a text before PostgreSQL runs it.
 //!
 //! This is a strict list of forms, not a parser. It chooses where a text runs, and finds the names
-//! that differ between instances. It never decides what a statement does: whatever is not on the
-//! list is [`StatementForm::Other`], and runs as it was sent once f + 1 instances voted for it.
+//! that differ between instances. It never decides what a statement does: anything not on the list
+//! is [`StatementForm::Other`], and runs as it was sent once f + 1 instances have voted for it.
 
 use super::{
     lexer::{Token, TokenKind, is_in_word, tokenize, without_dollar_tags},
@@ -10,16 +10,16 @@ use super::{
 };
 use std::{collections::BTreeSet, ops::Range};
 
-/// The setting that names the request of what follows.
+/// The setting that names the request for the following statements.
 pub(crate) const SESSION: &str = "quorate.session";
 
 /// How a comment names the request: directly, or by the trace id that tracing libraries write.
 const COMMENT_MARKERS: [(&str, char); 2] = [("quorate.session='", '\''), ("traceparent='00-", '-')];
 
-/// Why a `LISTEN` in code is refused.
+/// The reason for refusing a `LISTEN` inside code.
 pub(crate) const HIDDEN_LISTEN: &str = "LISTEN inside a function or DO: send it as a statement";
 
-/// PostgreSQL cuts names to this many bytes.
+/// PostgreSQL truncates names to this many bytes.
 const NAME_BYTES_MAX: usize = 63;
 
 /// How many custom settings one text may name.
@@ -44,16 +44,16 @@ pub(crate) enum StatementForm {
     Write,
     Copy,
     Other,
-    /// It may hold any statements.
+    /// It may contain any statements.
     Ambiguous,
 }
 
-/// What the gate has to follow once PostgreSQL has completed a statement.
+/// The effect that the gate has to track once PostgreSQL has completed a statement.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Effect {
     None,
     Listen(String),
-    /// Without a name it means all, as in the next two.
+    /// `None` means all, here and in the next two variants.
     Unlisten(Option<String>),
     Deallocate(Option<String>),
     Close(Option<String>),
@@ -81,7 +81,7 @@ impl Statement {
     }
 }
 
-/// What a name names. Cursors and portals share their names.
+/// The kind of object that a name refers to. Cursors and portals share a namespace.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Namespace {
     Savepoint,
@@ -105,15 +105,15 @@ pub(crate) struct LocalName {
 #[derive(Clone, Debug)]
 enum Argument {
     Text(String),
-    /// The position of a parameter, from 0.
+    /// The index of a parameter, from 0.
     Bound(usize),
 }
 
-/// The text of one message, and what was found in it.
+/// The text of one message, and the facts that the gate extracted from it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Script {
     pub(crate) text: String,
-    /// The text without the comments, blanks and semicolons around it.
+    /// The range of the text without the comments, blanks and semicolons around it.
     pub(crate) core: Range<usize>,
     pub(crate) statements: Vec<Statement>,
     pub(crate) names: Vec<LocalName>,
@@ -127,18 +127,17 @@ pub(crate) struct Script {
     pub(crate) operators: String,
     /// Whether it may change a setting.
     pub(crate) sets: bool,
-    /// Whether it may give a setting another value than its default.
+    /// Whether it may give a setting a value other than its default.
     pub(crate) assigns: bool,
     /// Whether it may change a setting whose name it computes.
     pub(crate) sets_unknown: bool,
     /// Whether it sets the modes of a transaction.
     pub(crate) sets_modes: bool,
-    /// Whether it does nothing but name the request.
     pub(crate) only_names_request: bool,
-    /// Why the gate does not run it.
+    /// The reason why the gate refuses it.
     pub(crate) refused: Option<&'static str>,
     comment_request: Option<String>,
-    /// The settings that it names, with their values where those are plain.
+    /// The settings that it names, with their values if those are literals or parameters.
     settings: Vec<(Argument, Option<Argument>)>,
 }
 
@@ -186,7 +185,7 @@ impl Script {
         self.statements.iter().any(|it| forms.contains(&it.form))
     }
 
-    /// Whether it may hold statements that the gate does not see.
+    /// Whether it may contain statements that the gate does not see.
     pub(crate) fn has_code(&self) -> bool {
         self.has(&["do"]) && self.has_form(&[StatementForm::Other])
             || self.has_form(&[StatementForm::Ambiguous])
@@ -198,7 +197,7 @@ impl Script {
             || self.has_form(&[StatementForm::Query]) && self.has(&["from", "table"])
     }
 
-    /// The request that it names; an empty name means none.
+    /// Returns the request that it names. An empty name ends the current request.
     pub(crate) fn request(&self, values: &[Value]) -> Option<String> {
         let is_ours =
             |name: &Argument| name.text(values).is_some_and(|it| it.eq_ignore_ascii_case(SESSION));
@@ -212,7 +211,7 @@ impl Script {
         self.only_names_request && name.is_some_and(|it| it.eq_ignore_ascii_case(SESSION))
     }
 
-    /// The custom settings that it may change. PostgreSQL lists these nowhere.
+    /// Returns the custom settings that it may change. PostgreSQL lists these nowhere.
     pub(crate) fn custom_settings(&self, values: &[Value]) -> Vec<String> {
         let mut names: Vec<_> = self.settings.iter().filter_map(|it| it.0.text(values)).collect();
         if self.has_code() {
@@ -223,7 +222,7 @@ impl Script {
         names.filter(|it| it.contains('.') && it != SESSION).take(CUSTOM_MAX).collect()
     }
 
-    /// The text without what may differ between instances.
+    /// Returns the text without the parts that may differ between instances.
     pub(crate) fn shape(&self) -> String {
         let (mut shape, mut index) = (String::new(), self.core.start);
         for name in &self.names {
@@ -272,7 +271,7 @@ fn request_in_comment(comment: &str) -> Option<String> {
     COMMENT_MARKERS.iter().find_map(find).map(str::to_owned)
 }
 
-/// A name as PostgreSQL keeps it.
+/// Truncates a name as PostgreSQL does.
 pub(crate) fn truncate_name(name: &str) -> &str {
     let end = (0..=NAME_BYTES_MAX).rev().find(|&index| name.is_char_boundary(index));
     &name[..end.unwrap_or(0)]
@@ -293,7 +292,7 @@ impl TokenReader<'_> {
         self.tokens.get(text_at).map_or("", |it| &self.text[it.start..it.end])
     }
 
-    /// Whether this keyword or mark is at a position.
+    /// Whether the token at `index` is this keyword or symbol.
     fn is(&self, index: usize, word: &str) -> bool {
         self.text_at(index).eq_ignore_ascii_case(word)
     }
@@ -318,7 +317,7 @@ impl TokenReader<'_> {
         Some(truncate_name(&name).to_owned())
     }
 
-    /// A parameter, or a string that means what it shows.
+    /// Reads a parameter, or a string literal without escapes.
     fn argument(&self, index: usize) -> Option<Argument> {
         let text = self.text_at(index);
         if self.kind(index)? == TokenKind::Parameter {
@@ -380,12 +379,12 @@ impl TokenReader<'_> {
         let modes = ["isolation", "write", "deferrable", "snapshot", "transaction_"];
         script.sets_modes |=
             form == StatementForm::Ambiguous && modes.iter().any(|it| lower.contains(it));
-        // The words after the unsure token are unknown, so any function may be called.
+        // The words after the ambiguous token are unknown, so any function may be called.
         script.calls.insert(String::new());
         script.statements.push(Statement { form, effect: Effect::None });
     }
 
-    /// Notes a name that differs between instances, unless the token is a keyword here.
+    /// Records a name that differs between instances, unless the token is a keyword here.
     fn record_name(
         &self,
         index: usize,

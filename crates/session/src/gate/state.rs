@@ -1,5 +1,4 @@
-//! The state of a database connection: how the gate learns it from PostgreSQL, and how it gives
-//! a driver's settings to another connection.
+//! Queries the state of a database connection, and applies a driver's settings to another one.
 
 use super::{
     operation::Batch,
@@ -11,10 +10,11 @@ use std::{collections::BTreeSet, io, sync::Arc};
 /// How many custom settings a connection may have.
 const CUSTOM_MAX: usize = 1_000;
 
-/// How often the question is repeated: the program's `statement_timeout` applies to it.
+/// How often the query is tried, since the program's `statement_timeout` applies to it.
 const TRIES_MAX: usize = 3;
 
-/// A custom setting is compared with its default by resetting it until this statement ends.
+/// Queries the state. To compare a custom setting with its default, it resets it for this
+/// statement.
 const STATE: &str = "\
     SELECT 's', pg_catalog.lower(name), setting FROM pg_catalog.pg_settings \
     WHERE source = 'session' AND setting <> reset_val AND name NOT LIKE 'transaction\\_%' \
@@ -34,15 +34,15 @@ const STATE: &str = "\
     UNION ALL SELECT 'n', name, '' FROM pg_catalog.pg_cursors WHERE is_holdable \
     UNION ALL SELECT 'n', name, '' FROM pg_catalog.pg_prepared_statements WHERE from_sql";
 
-/// What only one database connection has, and what ends with its request.
+/// The state that only one database connection has, and that ends with its request.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct LocalState {
     /// Temporary objects, and whether each may hold rows.
     pub(crate) temporary: Vec<(String, bool)>,
     pub(crate) has_locks: bool,
-    /// Cursors `WITH HOLD`, or statements that SQL prepared.
+    /// Whether it has cursors `WITH HOLD`, or statements from `PREPARE`.
     pub(crate) has_names: bool,
-    /// A setting whose name the gate does not know.
+    /// Whether it has a setting whose name the gate does not know.
     pub(crate) has_settings: bool,
 }
 
@@ -52,7 +52,7 @@ impl LocalState {
     }
 }
 
-/// A connection between two transactions.
+/// The state of a connection between two transactions.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ConnectionState {
     pub(crate) settings: Arc<Settings>,
@@ -60,7 +60,7 @@ pub(crate) struct ConnectionState {
 }
 
 impl Upstream {
-    /// Notes the custom settings that a batch may define, for [`Self::query_state`] and for the pool.
+    /// Records the custom settings that a batch may define, for [`Self::query_state`] and the pool.
     pub(crate) fn track_custom_settings(&mut self, batch: &Batch, custom: &mut BTreeSet<String>) {
         for (script, values) in batch.bound() {
             custom.extend(script.custom_settings(values));
@@ -72,7 +72,7 @@ impl Upstream {
         }
     }
 
-    /// Asks for the state, between two transactions.
+    /// Queries the state, between two transactions.
     pub(crate) async fn query_state(
         &mut self,
         custom: &BTreeSet<String>,
@@ -129,7 +129,7 @@ impl Upstream {
             .filter(|it| may_lack_settings || !current.defined.contains(*it));
         let defined = defined.map(|name| (name, None));
         let mut values: Vec<_> = settings.values.iter().map(|it| (it.0, Some(&**it.1))).collect();
-        // A role may lack the right to make the other settings.
+        // Set the role last: it may lack the right to change the other settings.
         values.sort_by_key(|it| (it.0 == "role", it.0 == "session_authorization"));
         for (name, value) in defined.chain(values) {
             self.put_internal("SELECT pg_catalog.set_config($1, $2, false)", &[Some(name), value])?;

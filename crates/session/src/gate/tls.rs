@@ -14,7 +14,7 @@ use rustls::{
 use std::{env, fs, io, path::Path, sync::Arc};
 use tokio_rustls::TlsConnector;
 
-/// Where systems keep the certificates of the authorities that they trust.
+/// The files in which operating systems keep their trusted certificate authorities.
 const SYSTEM_CA_FILES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
@@ -27,7 +27,7 @@ enum SslMode {
     VerifyFull,
 }
 
-/// `sslmode`, `sslrootcert`, `sslcert` and `sslkey`.
+/// The parameters `sslmode`, `sslrootcert`, `sslcert` and `sslkey`.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct TlsOptions {
     mode: Option<SslMode>,
@@ -52,7 +52,7 @@ fn read_certificates(path: &str) -> io::Result<Vec<CertificateDer<'static>>> {
 }
 
 impl TlsOptions {
-    /// Takes a parameter of the URL, and ignores those that are not about TLS.
+    /// Sets a parameter from the URL. Ignores those that are not about TLS.
     pub(super) fn set(&mut self, name: &str, value: String) -> Result<(), &'static str> {
         match (name, value.as_str()) {
             ("sslmode", "disable") => self.mode = Some(SslMode::Disable),
@@ -74,8 +74,8 @@ impl TlsOptions {
         Ok(())
     }
 
-    /// A URL that names authorities has them checked, as in libpq. The system's authorities sign
-    /// for anybody, so with them the name is checked too.
+    /// Returns the effective mode. As in libpq, naming authorities turns verification on. The
+    /// system's authorities sign for anybody, so with them the host name is checked too.
     fn mode(&self) -> Option<SslMode> {
         match (self.mode, self.authorities.as_deref()) {
             (None, Some(_))
@@ -90,7 +90,7 @@ impl TlsOptions {
         self.mode() >= Some(SslMode::Require)
     }
 
-    /// `None` for no TLS. Without `sslmode`, it is used for other machines that offer it.
+    /// Returns `None` for no TLS. Without `sslmode`, TLS is used for remote hosts that offer it.
     pub(super) fn connector(&self, is_local: bool) -> io::Result<Option<TlsConnector>> {
         let mode = self.mode().unwrap_or(if is_local { SslMode::Disable } else { SslMode::Prefer });
         if mode == SslMode::Disable {
@@ -156,7 +156,7 @@ impl ServerCertVerifier for CertificateVerifier {
         if self.mode >= SslMode::VerifyCa {
             let all = self.algorithms.all;
             match verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, chain, now, all) {
-                // PostgreSQL's manual makes certificates that are their own authority.
+                // PostgreSQL's manual creates certificates that are their own authority.
                 Err(Error::InvalidCertificate(rustls::CertificateError::Other(_)))
                     if self.trusted.contains(certificate) => {}
                 verified => verified?,

@@ -1,4 +1,4 @@
-//! The transaction of a driver's connection, as far as the gate has to follow it.
+//! Tracks the transaction of a driver's connection.
 
 use super::{
     catalog::Risk,
@@ -11,7 +11,7 @@ use super::{
 };
 use std::sync::Arc;
 
-/// How many batches of a transaction, and how many bytes of them, are kept for running them again.
+/// How many batches of a transaction, and how many bytes of them, are kept for replay.
 const HISTORY_MAX: usize = 1_000;
 const HISTORY_BYTES_MAX: usize = 16 << 20;
 
@@ -26,7 +26,7 @@ pub(super) const MODES: [&str; 3] = [
 pub(super) struct TransactionModes([String; 3]);
 
 impl TransactionModes {
-    /// A driver's own settings come before the defaults of the database.
+    /// A driver's own settings override the defaults of the database.
     pub(super) fn new(settings: &Settings, database: &SettingValues) -> Self {
         Self(MODES.map(|name| {
             let sources = [&settings.values, &settings.startup, database];
@@ -35,7 +35,7 @@ impl TransactionModes {
         }))
     }
 
-    /// Whether a batch is a `BEGIN` that names no other modes than these.
+    /// Whether a batch is a `BEGIN` that names only these modes.
     pub(super) fn match_begin(&self, batch: &Batch) -> bool {
         let Some(sql) = batch.single_statement() else { return false };
         let text = sql.core().to_ascii_lowercase().replace(',', " ");
@@ -54,25 +54,25 @@ impl TransactionModes {
     }
 }
 
-/// What a driver's connection has done since it was last idle.
+/// The state of a driver's connection since it was last idle.
 #[derive(Debug)]
 pub(super) struct Transaction {
     pub(super) status: u8,
     pub(super) phase: Phase,
     /// Its request and its next step, from its first vote on.
     pub(super) voted: Option<(Arc<Request>, Position)>,
-    /// Its batches that only changed the connection: they give another one the same state.
+    /// Its batches that only changed the connection. Replaying them gives another the same state.
     pub(super) history: Vec<Arc<Batch>>,
-    /// Whether it did something to the connection or the schema that the history lacks.
+    /// Whether it changed the connection or the schema in a way that the history lacks.
     pub(super) is_opaque: bool,
-    /// Whether that may be a setting or DDL, which changes what names and texts of values mean.
+    /// Whether that may be a setting or DDL, which can change the meaning of names and values.
     pub(super) has_hidden_change: bool,
     pub(super) is_isolated: bool,
     pub(super) is_serializable: bool,
     pub(super) has_changed: bool,
     pub(super) has_failed: bool,
     pub(super) has_voted_query: bool,
-    /// Where in the history a query of this instance alone took the snapshot.
+    /// The index in the history at which a query of this instance alone took the snapshot.
     private_query: Option<usize>,
     /// Whether its private connection has read tables.
     pub(super) has_read_unvoted: bool,
@@ -101,7 +101,7 @@ impl Default for Transaction {
     }
 }
 
-/// The batches that leave a new connection in a failed transaction.
+/// Returns the batches that put a new connection into a failed transaction.
 pub(super) fn failed_transaction() -> [Arc<Batch>; 2] {
     [Batch::query("BEGIN"), Batch(vec![Action::Fail, Action::Sync])].map(Arc::new)
 }
@@ -113,7 +113,7 @@ impl Transaction {
 
     /// Whether the transaction has failed, so that PostgreSQL will execute nothing of a batch.
     pub(super) fn refuses(&self, batch: &Batch) -> bool {
-        // Only a Sync tells the status. A portal of an earlier batch could hold a ROLLBACK.
+        // Only a Sync reports the status. A portal of an earlier batch could hold a ROLLBACK.
         self.status == b'E'
             && self.phase == Phase::Ready
             && batch.is_self_contained()
@@ -131,24 +131,24 @@ impl Transaction {
         }
     }
 
-    /// A batch failed. That decides what a later `COMMIT AND CHAIN` keeps.
+    /// Records a failed batch, which decides what a later `COMMIT AND CHAIN` keeps.
     pub(super) fn remember_failure(&mut self, outcome: &Outcome) {
         let sync = (outcome.phase == Phase::Ready).then_some(Action::Sync);
         self.remember(&Arc::new(Batch([Action::Fail].into_iter().chain(sync).collect())));
     }
 
-    /// Notes a query that the history lacks, since other instances may not have sent it.
+    /// Records a query that the history lacks, since other instances may not have sent it.
     pub(super) fn note_private_query(&mut self) {
         self.private_query.get_or_insert(self.history.len());
     }
 
-    /// The same for a query before the `BEGIN` that comes now, without a Sync between them.
+    /// Records a query that came before the current `BEGIN`, without a Sync between them.
     pub(super) fn note_query_before_begin(&mut self) {
         self.private_query = Some(self.history.len() + 1);
     }
 
-    /// Notes the isolation level that the transaction may have once a batch has run. Tells whether
-    /// the history has changed, so that a private connection has to run it again.
+    /// Records the isolation level that the transaction may have after a batch. Returns whether the
+    /// history has changed, so that a private connection has to replay it.
     pub(super) fn note_modes(&mut self, modes: &TransactionModes, batch: &Batch) -> bool {
         self.note_isolation(&modes.0[0]);
         let may_keep_snapshot = self.is_isolated && self.has_read_unvoted;
@@ -168,7 +168,7 @@ impl Transaction {
         self.is_isolated |= self.is_serializable || level.contains("repeatable");
     }
 
-    /// Follows a step that ran after a vote.
+    /// Tracks a step that ran after a vote.
     pub(super) fn track_step(
         &mut self,
         request: &Arc<Request>,
@@ -201,7 +201,7 @@ impl Transaction {
             || batch.has_form(&[Begin, Commit, Rollback, Savepoint, Cursor]);
     }
 
-    /// After an error of the gate, the program has a failed transaction that only it sees.
+    /// Handles an error of the gate: an open transaction fails, but only for this instance.
     pub(super) fn fail_at(&mut self, batch: &Batch) {
         let ends = matches!(batch.forms()[..], [StatementForm::Commit | StatementForm::Rollback]);
         let is_open = self.status != b'I' && !ends

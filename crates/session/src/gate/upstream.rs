@@ -1,7 +1,7 @@
 //! A connection to the database.
 //!
-//! The gate's own statements use the extended protocol and a portal of their own, so they leave
-//! the program's unnamed portal alone.
+//! The gate's internal statements use the extended protocol and a separate portal, so they do not
+//! disturb the program's unnamed portal.
 
 use super::{
     database::Database,
@@ -35,34 +35,34 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// How long the database may take to let the gate in.
+/// How long connecting to the database may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How often a statement is cancelled until it ends: a cancel that comes too early is lost.
+/// How often a cancel request is repeated: one that comes too early is lost.
 const CANCEL_PERIOD: Duration = Duration::from_millis(200);
 
-/// The portal of the gate's own statements.
+/// The portal of the gate's internal statements.
 const PORTAL: &str = "quorate";
 
 const SERVER_INFO: &str = "SELECT extract(epoch FROM pg_catalog.pg_postmaster_start_time())\
     ::numeric(20, 3)::text, pg_catalog.current_setting('role'), \
     pg_catalog.current_setting($1), pg_catalog.current_setting($2), pg_catalog.current_setting($3)";
 
-/// `RESET ALL` leaves out who the user is.
+/// `RESET ALL` does not reset the user or the role.
 pub(crate) const RESET_SETTINGS: &str = "RESET ALL; RESET SESSION AUTHORIZATION; RESET ROLE";
 
-/// The rest of `DISCARD ALL`, but for the plans of triggers and functions, which hold no state.
+/// The rest of `DISCARD ALL`, except for the plans of triggers and functions, which hold no state.
 const RESET_REST: &str = "CLOSE ALL; DEALLOCATE ALL; UNLISTEN *; DISCARD TEMP; \
     DISCARD SEQUENCES; SELECT pg_catalog.pg_advisory_unlock_all()";
 
-/// By what a connection's statement can be cancelled.
+/// The key with which a connection's statement can be cancelled.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 pub(crate) struct CancelKey {
     pub(crate) process_id: i32,
     pub(crate) secret: i32,
 }
 
-/// Has the database cancel what runs on a connection, and waits until the signal is sent.
+/// Asks the database to cancel a connection's statement, and waits until it has sent the signal.
 pub(crate) async fn cancel(database: &Database, key: CancelKey) -> io::Result<()> {
     let cancelled = timeout(CONNECT_TIMEOUT, async {
         let mut socket = database.connect().await?;
@@ -76,18 +76,18 @@ pub(crate) async fn cancel(database: &Database, key: CancelKey) -> io::Result<()
     cancelled.await.map_err(|_| io::Error::other("it does not answer"))?
 }
 
-/// Names as an array of PostgreSQL.
+/// Formats names as a PostgreSQL array.
 pub(crate) fn array_literal(names: &BTreeSet<String>) -> String {
     let quoted = |it: &String| format!("\"{}\"", it.replace('\\', "\\\\").replace('"', "\\\""));
     format!("{{{}}}", names.iter().map(quoted).collect::<Vec<_>>().join(","))
 }
 
-/// An error with which the database refused a connection, as its message.
+/// The ErrorResponse with which the database refused a connection.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", error_message(&.0.body()))]
 pub(crate) struct ConnectionRefusal(pub(crate) Frame);
 
-/// A connection. After an I/O error it is of no use any more.
+/// A connection to the database. It is unusable after an I/O error.
 pub(crate) struct Upstream {
     pub(crate) database: Arc<Database>,
     frames: FrameReader<ReadHalf<Box<dyn Socket>>>,
@@ -95,7 +95,7 @@ pub(crate) struct Upstream {
     pub(crate) out: BytesMut,
     /// The settings that it has when no transaction is open.
     pub(crate) settings: Arc<Settings>,
-    /// What the server tells of itself and of the settings.
+    /// The parameters that the server has reported.
     pub(crate) parameters: BTreeMap<String, String>,
     /// How many replies to a reset are still to be read.
     pending_resets: usize,
@@ -108,9 +108,9 @@ pub(crate) struct Upstream {
     pub(crate) may_lack_settings: bool,
     /// Whether a reset would leave something behind.
     pub(crate) must_discard: bool,
-    /// When the server was started, in Unix seconds.
+    /// The server's start time, in Unix seconds.
     pub(crate) server_start: String,
-    /// The role with which it began, and its default modes of a transaction.
+    /// Its initial role, and its default transaction modes.
     pub(crate) role: String,
     pub(crate) modes: SettingValues,
 }
@@ -136,7 +136,7 @@ impl Upstream {
         connected.await.map_err(|_| io::Error::other("it does not answer"))?
     }
 
-    /// Logs in, and asks nothing.
+    /// Logs in without running a query.
     pub(crate) async fn log_in(database: &Database, startup: &SettingValues) -> io::Result<Self> {
         let (read, socket) = tokio::io::split(database.connect().await?);
         let mut frames = FrameReader::new(read);
@@ -224,7 +224,7 @@ impl Upstream {
         }
     }
 
-    /// The next message. Settings may change and notices may come at any time.
+    /// Reads the next message. Settings may change and notices may come at any time.
     pub(crate) async fn next(&mut self) -> io::Result<Frame> {
         let closed = || io::Error::other("it closed the connection");
         let frame = self.frames.next().await?.ok_or_else(closed)?;
@@ -243,7 +243,7 @@ impl Upstream {
         self.status == b'I' && self.phase == Phase::Ready
     }
 
-    /// Whether the server said something unasked, which means that it ends.
+    /// Whether the server closed the connection, or announced that with an unexpected message.
     pub(crate) fn is_closed(&mut self) -> bool {
         loop {
             match pin!(self.frames.next()).poll(&mut Context::from_waker(Waker::noop())) {
@@ -254,7 +254,7 @@ impl Upstream {
         }
     }
 
-    /// Sends what was put. It reads meanwhile, since the server may wait for that.
+    /// Sends the output. Reads meanwhile, since the server may be blocked on writing.
     pub(crate) async fn send(&mut self) -> io::Result<()> {
         while !self.out.is_empty() {
             tokio::select! {
@@ -269,14 +269,14 @@ impl Upstream {
         self.socket.flush().await
     }
 
-    /// Hangs up, which ends its transaction.
+    /// Closes the socket, which ends the transaction.
     pub(crate) fn close(&mut self) {
         (self.must_discard, self.status, self.phase) = (true, b'I', Phase::Ready);
         let (read, socket) = tokio::io::split(Box::new(tokio::io::empty()) as Box<dyn Socket>);
         (self.frames, self.socket) = (FrameReader::new(read), socket);
     }
 
-    /// Begins to make it like a new connection; [`Self::finish_reset`] reads the replies.
+    /// Starts to reset the connection; [`Self::finish_reset`] reads the replies.
     pub(crate) async fn reset(&mut self) -> io::Result<()> {
         let rollback = (self.status != b'I').then_some("ROLLBACK");
         for sql in rollback.into_iter().chain([RESET_SETTINGS, RESET_REST]) {
@@ -296,7 +296,7 @@ impl Upstream {
         Ok(())
     }
 
-    /// Adds a statement of the gate's own.
+    /// Adds an internal statement to the output.
     pub(crate) fn put_internal(&mut self, sql: &str, values: &[Option<&str>]) -> io::Result<()> {
         let value =
             |it: &Option<&str>| Value { format: 0, bytes: it.map(|it| it.to_owned().into()) };
@@ -307,7 +307,7 @@ impl Upstream {
         frontend::close(b'P', PORTAL, &mut self.out)
     }
 
-    /// Runs statements of the gate's own, and gives the rows of all.
+    /// Runs internal statements, and returns all their rows.
     pub(crate) async fn query_all(&mut self, statements: &[&str]) -> io::Result<Vec<Vec<String>>> {
         statements.iter().try_for_each(|sql| self.put_internal(sql, &[]))?;
         self.sync().await
@@ -322,14 +322,14 @@ impl Upstream {
         self.sync().await
     }
 
-    /// Runs what was put, and gives its rows.
+    /// Sends the output with a Sync, and returns the rows.
     pub(crate) async fn sync(&mut self) -> io::Result<Vec<Vec<String>>> {
         frontend::sync(&mut self.out);
         self.send().await?;
         self.rows().await
     }
 
-    /// Runs a statement that gives one text, or none.
+    /// Runs a simple query, and returns its first value, if any.
     pub(crate) async fn query_text(&mut self, sql: &str) -> io::Result<Option<String>> {
         frontend::query(sql, &mut self.out)?;
         self.send().await?;
@@ -357,7 +357,7 @@ impl Upstream {
         }
     }
 
-    /// Adds a batch.
+    /// Adds a batch to the output.
     pub(crate) fn put_batch(&mut self, batch: &Batch) -> io::Result<()> {
         let out = &mut self.out;
         let prepare = |sql: &Sql, out: &mut BytesMut| {
@@ -424,7 +424,7 @@ impl Upstream {
         }
     }
 
-    /// Sends what was put, and reads the replies to this batch.
+    /// Sends the output, and reads the replies to this batch.
     pub(crate) async fn complete(
         &mut self,
         batch: &Arc<Batch>,
@@ -441,7 +441,7 @@ impl Upstream {
             () = interrupt => {}
         }
         loop {
-            // No cancel is under way when this returns, so none can hit a later statement.
+            // No cancel request is in flight after this, so none can hit a later statement.
             cancel(&database, key).await?;
             tokio::select! {
                 outcome = &mut reading => return outcome,
@@ -477,7 +477,7 @@ impl Upstream {
         Ok(outcome)
     }
 
-    /// Reads one reply, and tells whether it has an error.
+    /// Reads one reply. Also returns whether it has an error.
     async fn read_reply(
         &mut self,
         ends: &[u8],
@@ -495,7 +495,7 @@ impl Upstream {
                 Ok(frame) if frame.tag() == b'A' => continue,
                 Ok(frame) => frame,
             };
-            // Whoever drops a long result waits for ReadyForQuery, so that must still be to come.
+            // Never fail on ReadyForQuery: the caller that drops a long result still waits for it.
             let bytes = if frame.tag() == b'Z' { 0 } else { frame.bytes().len() };
             *bytes_left = bytes_left.checked_sub(bytes).ok_or_else(|| {
                 let reason = format!("the result is longer than {RESULT_BYTES_MAX} bytes");
@@ -518,7 +518,7 @@ impl Upstream {
     }
 }
 
-/// The values of a row as texts.
+/// Returns the values of a row as texts.
 pub(crate) fn row_texts(row: &Frame) -> io::Result<Vec<String>> {
     let values = BodyReader(row.body()).list(BodyReader::value)?.into_iter();
     Ok(values.map(|it| String::from_utf8_lossy(&it.unwrap_or_default()).into_owned()).collect())

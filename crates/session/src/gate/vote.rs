@@ -1,20 +1,20 @@
 //! The vote on the operations of one request, without I/O.
 //!
-//! A request's operations form transactions; a statement that commits by itself is a transaction
-//! of one step. Instances may use several connections at once, and in any order.
+//! A request's operations form transactions; a statement in autocommit mode is a transaction of one
+//! step. Instances may use several connections at once, and in any order.
 //!
 //! 1. **Decide.** A step runs once f + 1 instances wait for an equal operation at the same
 //!    position: after the last step of one transaction, or at the start of a new one with an equal
 //!    context (settings and prelude). An instance counts once per step.
 //! 2. **Catch up.** An instance that asks for a decided step gets its outcome. With its first
-//!    operation it joins the oldest transaction that it is not in yet and that begins so.
-//! 3. **Reads may be left out.** An instance with a warm cache passes over reads that succeeded.
-//!    It never gets a read that began before a change whose outcome it has.
-//! 4. **Reads may be added.** A read that finds no vote is answered for its instance alone. Others
+//!    operation it joins the oldest transaction that begins that way and that it is not in yet.
+//! 3. **Reads may be left out.** An instance with a warm cache skips reads that succeeded. It never
+//!    gets a read that began before a change whose outcome it has.
+//! 4. **Reads may be added.** A read that gets no equal vote runs for its instance alone. Others
 //!    that ask for it at the same position get the same outcome, unless it is older than something
-//!    that they have seen. So a Byzantine instance cannot make a correct one read the past.
-//! 5. **Deviate.** Any other operation than the decided one is a deviation.
-//! 6. **Give up.** An instance that gets an error of the gate takes its vote back and leaves the
+//!    that they have seen. So a Byzantine instance cannot make a correct one read stale data.
+//! 5. **Deviate.** Any operation other than the decided one is a deviation.
+//! 6. **Give up.** An instance that gets an error of the gate withdraws its vote and leaves the
 //!    transaction. The transaction is aborted once f + 1 have left, or no operation can get f + 1.
 //! 7. **Once.** A vote for a change counts only if its instance took part in every equal change of
 //!    the request. Caches can put two correct instances into different transactions, and a
@@ -49,17 +49,17 @@ pub(crate) struct Position {
     pub(crate) step: usize,
 }
 
-/// Why an operation was not executed, or not for this instance.
+/// The reason why an operation was not executed, or not for this instance.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum OperationError {
-    /// Others agreed on something else.
+    /// The other instances agreed on a different operation.
     Deviation(String),
     NoAgreement(String),
     /// The gate ended the transaction.
     Aborted(String),
-    /// The database is gone, or does not take the gate.
+    /// The database is unreachable, or refuses the gate.
     Database(String),
-    /// A bound was reached.
+    /// A limit was reached.
     Limit(&'static str),
     /// Another request with the same `Idempotency-Key` changed the database.
     Repeated,
@@ -68,14 +68,14 @@ pub(crate) enum OperationError {
 
 pub(crate) type ExecutionResult = Result<Arc<Outcome>, OperationError>;
 
-/// What an instance asks for.
+/// An instance's vote for an operation.
 #[derive(Clone, Debug)]
 pub(crate) struct Vote {
     pub(crate) replica: ReplicaId,
     /// Its next step, once it is in a transaction.
     pub(crate) position: Option<Position>,
     pub(crate) operation: Arc<Operation>,
-    /// A vote that does not count still gets what others decide.
+    /// Whether the vote counts. If not, its instance still gets the outcome that others decide.
     pub(crate) counts: bool,
     /// The instance's signatures, for the audit log.
     pub(crate) signatures: Option<serde_json::Value>,
@@ -85,7 +85,7 @@ pub(crate) struct Vote {
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct Ticket(u64);
 
-/// How a vote stands.
+/// The state of a vote.
 #[derive(Clone, Debug)]
 pub(crate) enum VoteState {
     /// It waits for other votes.
@@ -94,15 +94,15 @@ pub(crate) enum VoteState {
     Running,
     /// The outcome, with the step unless it was an unvoted read.
     Done(Option<Position>, ExecutionResult),
-    /// Others went on without this operation.
+    /// The other instances continued without this operation.
     Skipped(OperationError),
 }
 
-/// What the caller has to do after a change.
+/// Work that the caller has to start after a change of the ballot.
 #[derive(Clone, Debug)]
 pub(crate) enum Task {
     Execute(Position, Arc<Operation>, Vec<Vote>),
-    /// Roll back the transaction on this database connection.
+    /// Roll back the transaction on this slot.
     Abort(u64),
 }
 
@@ -150,12 +150,12 @@ struct UnvotedRead {
     receivers: Tally,
 }
 
-/// When the last change, and the last of all operations, ended whose outcome an instance has.
+/// The times at which the last change and the last operation that an instance has seen ended.
 #[derive(Clone, Copy, Debug, Default)]
 struct Progress {
     change: u64,
     any: u64,
-    /// When the last of its operations began, if that was a read.
+    /// When its last operation began, if that was a read; otherwise 0.
     read: u64,
 }
 
@@ -166,12 +166,12 @@ struct ChangeCount {
     joined: BTreeMap<ReplicaId, usize>,
 }
 
-/// Where a vote leads in the steps of a transaction.
+/// The result of matching a vote against the steps of a transaction.
 enum StepMatch {
     Step(usize),
-    /// After the last step.
+    /// The vote comes after the last step.
     End,
-    /// At a read whose outcome decides whether it may be left out.
+    /// The vote has reached a running read, whose outcome decides whether it may be skipped.
     Running,
     Other(usize),
 }
@@ -184,9 +184,9 @@ pub(crate) struct Ballot {
     waiting: BTreeMap<Ticket, PendingVote>,
     seen: Vec<Progress>,
     changes: BTreeMap<Digest, ChangeCount>,
-    /// The instances of rule 8.
+    /// The instances whose votes no longer count, under rule 8.
     disqualified: Tally,
-    /// Orders the events of this request.
+    /// A logical clock that orders the events of this request.
     clock: u64,
     /// When the last change ended.
     changed: u64,
@@ -214,7 +214,7 @@ impl Ballot {
         }
     }
 
-    /// The request's next moment.
+    /// Advances the logical clock, and returns its value.
     pub(crate) fn tick(&mut self) -> u64 {
         self.clock += 1;
         self.clock
@@ -238,7 +238,7 @@ impl Ballot {
         Ok(ticket)
     }
 
-    /// Applies rules 1, 2 and 6 to all votes that wait.
+    /// Applies rules 1, 2 and 6 to all pending votes.
     pub(crate) fn advance(&mut self) -> Vec<Task> {
         let mut tasks = Vec::new();
         for ticket in self.waiting.keys().copied().collect::<Vec<_>>() {
@@ -311,7 +311,7 @@ impl Ballot {
         }
     }
 
-    /// Rules 7 and 8.
+    /// Whether a vote counts under rules 7 and 8.
     fn counts(&self, waiting: &PendingVote) -> bool {
         let has_joined_all = |it: &ChangeCount| {
             it.joined.get(&waiting.vote.replica).is_some_and(|count| *count >= it.decided)
@@ -391,7 +391,7 @@ impl Ballot {
         is_impossible.then(|| OperationError::NoAgreement(first.difference(last)))
     }
 
-    /// Records what came of a step.
+    /// Records the outcome of a step.
     pub(crate) fn record_outcome(&mut self, position: Position, outcome: ExecutionResult) {
         let now = self.tick();
         let Some(transaction) = self.transactions.get_mut(position.transaction) else { return };
@@ -408,7 +408,7 @@ impl Ballot {
         (step.ended, step.outcome) = (now, Some(outcome));
     }
 
-    /// Tells how a vote stands. [`VoteState::Done`] ends it.
+    /// Returns a vote's state. [`VoteState::Done`] ends the vote.
     pub(crate) fn poll(&mut self, ticket: Ticket) -> VoteState {
         let Some(waiting) = self.waiting.get(&ticket) else { return VoteState::Open };
         let replica = waiting.vote.replica;
@@ -446,7 +446,7 @@ impl Ballot {
         }
     }
 
-    /// Rule 4: the unvoted read that a vote may take.
+    /// Returns the index of an unvoted read whose outcome a vote may share, under rule 4.
     fn find_shared_read(&self, waiting: &PendingVote) -> Option<usize> {
         let (vote, seen) = (&waiting.vote, self.seen.get(waiting.vote.replica.position())?);
         self.unvoted.iter().position(|it| {
@@ -462,7 +462,7 @@ impl Ballot {
         })
     }
 
-    /// Whether only reads lie between the positions of two instances in one transaction.
+    /// Whether there are only reads between the positions of two instances in one transaction.
     fn has_seen_all(&self, pending: &PendingVote, vote: &Vote) -> bool {
         let (Some(theirs), Some(ours)) = (pending.vote.position, vote.position) else {
             return true;
@@ -482,7 +482,7 @@ impl Ballot {
         Arc::clone(&unvoted.outcome)
     }
 
-    /// Answers a vote with a read that began at `began`, unless it has another answer by now.
+    /// Answers a vote with a read that began at `started`, unless it has another result by now.
     pub(crate) fn answer(&mut self, ticket: Ticket, started: u64, outcome: &Arc<Outcome>) -> bool {
         let is_free = |it: &&PendingVote| it.step.is_none() && self.find_shared_read(it).is_none();
         let Some(pending) = self.waiting.get(&ticket).filter(is_free).cloned() else {
@@ -506,7 +506,7 @@ impl Ballot {
         true
     }
 
-    /// The decided changes that an instance has not asked for yet.
+    /// Returns the decided changes that an instance has not asked for yet.
     fn steps_ahead(&self, replica: ReplicaId) -> impl Iterator<Item = &Step> {
         let is_awaited = move |step: &Step| {
             self.waiting.values().any(|it| it.vote.replica == replica && it.digest == step.digest)
@@ -516,12 +516,12 @@ impl Ballot {
         ahead.filter(move |it| !is_awaited(it) && it.operation.batch.has_form(&CHANGING_FORMS))
     }
 
-    /// The changes that an instance's own read may see too early.
+    /// Returns the changes that an instance's unvoted read may see too early.
     pub(crate) fn changes_ahead(&self, replica: ReplicaId) -> impl Iterator<Item = &Batch> {
         self.steps_ahead(replica).map(|it| &*it.operation.batch)
     }
 
-    /// Those of them that had ended before the read whose outcome the instance just got.
+    /// Returns those of them that ended before the read whose outcome the instance just got.
     pub(crate) fn changes_passed(&self, replica: ReplicaId) -> impl Iterator<Item = &Batch> {
         let seen =
             self.seen.get(replica.position()).filter(|it| it.read > 0 && it.change < self.changed);
@@ -531,12 +531,12 @@ impl Ballot {
         passed.map(|it| &*it.operation.batch)
     }
 
-    /// Rule 8: an instance's later votes do not count.
+    /// Stops counting an instance's votes, under rule 8.
     pub(crate) fn disqualify(&mut self, replica: ReplicaId) {
         self.disqualified.add(replica);
     }
 
-    /// Rule 8: ends a vote whose read may have seen such a change, unless it is decided by now.
+    /// Ends a vote whose read may have seen such a change (rule 8), unless it is decided by now.
     pub(crate) fn answer_ahead(&mut self, ticket: Ticket) -> bool {
         let is_free = |it: &&PendingVote| it.step.is_none() && self.find_shared_read(it).is_none();
         let Some(pending) = self.waiting.get(&ticket).filter(is_free) else { return false };
@@ -549,8 +549,8 @@ impl Ballot {
         self.seen.get(replica.position()).is_some_and(|it| it.any == 0)
     }
 
-    /// Whether a read will probably find no vote: others are further, or the instance's last read
-    /// found none.
+    /// Whether a read will probably get no equal vote: the others are ahead, or the instance's last
+    /// read got none.
     pub(crate) fn is_probably_alone(&self, ticket: Ticket) -> bool {
         let Some(PendingVote { vote, .. }) = self.waiting.get(&ticket) else { return false };
         let is_own =
@@ -559,7 +559,7 @@ impl Ballot {
             || self.unvoted.last().is_some_and(is_own)
     }
 
-    /// A step that is no read, in a transaction that ended without an instance.
+    /// Returns a transaction that did more than read, and that ended without this instance.
     fn missed_transaction(&self, replica: ReplicaId) -> Option<&Transaction> {
         self.transactions.iter().find(|it| {
             let has_ended = !it.is_open && it.steps.last().is_some_and(|it| it.outcome.is_some());
@@ -567,7 +567,7 @@ impl Ballot {
         })
     }
 
-    /// Why the first operation of a transaction will probably never be decided.
+    /// Returns why the first operation of a transaction will probably never be decided.
     pub(crate) fn stuck_reason(&self, ticket: Ticket) -> Option<OperationError> {
         let own = self.waiting.get(&ticket).filter(|it| it.vote.position.is_none())?;
         if let Some(missed) = self.missed_transaction(own.vote.replica) {
@@ -584,7 +584,7 @@ impl Ballot {
         (waiting.count() == self.committee.n() && !is_running).then(|| self.timeout_error(ticket))
     }
 
-    /// The error for a vote that waited too long.
+    /// Returns the error for a vote that waited too long.
     pub(crate) fn timeout_error(&self, ticket: Ticket) -> OperationError {
         let Some(own) = self.waiting.get(&ticket) else { return OperationError::Cancelled };
         let other = self
@@ -603,8 +603,8 @@ impl Ballot {
         self.waiting.get(&ticket).is_none_or(|it| it.step.is_none())
     }
 
-    /// Takes a vote back, unless it is decided. Otherwise a Byzantine instance could complete both
-    /// this vote and the program's retry.
+    /// Withdraws a vote, unless it is decided. If the vote stayed, a Byzantine instance could
+    /// complete both it and the program's retry.
     pub(crate) fn withdraw(&mut self, ticket: Ticket) -> bool {
         let is_open = self.is_open(ticket);
         if is_open {
@@ -619,7 +619,7 @@ impl Ballot {
         }
     }
 
-    /// An instance wants the step cancelled that it waits for.
+    /// Records that an instance wants to cancel the step that it waits for.
     pub(crate) fn cancel(&mut self, ticket: Ticket) {
         if let Some(PendingVote { vote, step: Some(at), .. }) = self.waiting.get(&ticket) {
             self.transactions[at.transaction].steps[at.step].cancels.add(vote.replica);
@@ -631,7 +631,7 @@ impl Ballot {
         step.is_some_and(|it| it.cancels.has_one_correct())
     }
 
-    /// Whether a transaction is still open at the database, or ended with a commit.
+    /// Returns whether a transaction is open, committed or aborted.
     pub(crate) fn transaction_state(&self, transaction: usize) -> TransactionState {
         let Some(it) = self.transactions.get(transaction) else { return TransactionState::Aborted };
         match it.steps.last().map(|it| &it.outcome) {
@@ -666,7 +666,7 @@ impl Ballot {
         }
     }
 
-    /// The database connection of a transaction.
+    /// Returns the slot of a transaction.
     pub(crate) fn slot(&self, transaction: usize) -> Option<u64> {
         self.transactions.get(transaction)?.slot
     }
@@ -676,7 +676,7 @@ impl Ballot {
     }
 }
 
-/// What became of a transaction.
+/// The state of a transaction at the database.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum TransactionState {
     Open,

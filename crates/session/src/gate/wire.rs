@@ -1,22 +1,22 @@
-//! Messages of PostgreSQL's protocol, version 3: how they are framed, read and made.
+//! Frames, parses and writes the messages of PostgreSQL's protocol, version 3.
 //!
-//! Strings are taken as UTF-8 or not at all: a text that was changed on the way would be voted on
-//! as something that no program asked for.
+//! Strings must be valid UTF-8. After a lossy conversion, instances would vote on a text that no
+//! program sent.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-/// The longest message that is read, in bytes.
+/// The size limit for a message.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
-/// The longest result that is kept for the instances, in bytes.
+/// The size limit for a result that is kept for the instances.
 pub(crate) const RESULT_BYTES_MAX: usize = 4 * MESSAGE_BYTES_MAX;
 
 /// The tag of the message with an instance's signature, which PostgreSQL does not have.
 pub(crate) const SIGNATURE: u8 = b'~';
 
-/// The longest message before a replica has shown who it is.
+/// The size limit for a message before an instance has authenticated.
 const STARTUP_BYTES_MAX: usize = 10_000;
 
 /// A message with its tag and length, as it goes over the wire.
@@ -24,17 +24,15 @@ const STARTUP_BYTES_MAX: usize = 10_000;
 pub(crate) struct Frame(Bytes);
 
 impl Frame {
-    /// What kind of message it is.
     pub(crate) fn tag(&self) -> u8 {
         self.0.first().copied().unwrap_or(0)
     }
 
-    /// What follows tag and length.
+    /// Returns the bytes after the tag and the length.
     pub(crate) fn body(&self) -> Bytes {
         self.0.slice(self.0.len().min(5)..)
     }
 
-    /// All of it.
     pub(crate) fn bytes(&self) -> &Bytes {
         &self.0
     }
@@ -49,27 +47,27 @@ pub(crate) struct FrameReader<R> {
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    /// Messages of a peer that is not known yet.
+    /// Creates a reader with the size limit for an unauthenticated peer.
     pub(crate) fn new(socket: R) -> Self {
         Self { socket, buffer: BytesMut::with_capacity(8 << 10), bytes_max: STARTUP_BYTES_MAX }
     }
 
-    /// The peer showed who it is: it may send long messages.
+    /// Raises the size limit, after the peer has authenticated.
     pub(crate) fn allow_messages(&mut self) {
         self.bytes_max = MESSAGE_BYTES_MAX;
     }
 
-    /// A relay passes on whatever its two ends take.
+    /// Raises the size limit to that of a result, for the database and for both ends of a relay.
     pub(crate) fn allow_results(&mut self) {
         self.bytes_max = RESULT_BYTES_MAX;
     }
 
-    /// Gives the socket back, unless the peer sent more than was read: TLS must not follow that.
+    /// Returns the socket, unless unread bytes are buffered: TLS must not start after those.
     pub(crate) fn into_socket(self) -> Option<R> {
         self.buffer.is_empty().then_some(self.socket)
     }
 
-    /// Reads ahead while the peer waits to write.
+    /// Reads ahead, so that the peer is not blocked on writing.
     pub(crate) async fn fill(&mut self) -> io::Result<()> {
         if self.buffer.len() > RESULT_BYTES_MAX {
             return Err(io::Error::other("the result is too long"));
@@ -81,7 +79,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// Drops the next message, however long it is, and gives its tag.
+    /// Drops the next message, however long it is, and returns its tag.
     pub(crate) async fn skip(&mut self) -> io::Result<u8> {
         while self.buffer.len() < 5 {
             self.fill().await?;
@@ -97,17 +95,17 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Ok(tag)
     }
 
-    /// Whether the next message is there already.
+    /// Whether the next message is already buffered.
     pub(crate) fn has_next(&self) -> bool {
         matches!(message_length(&self.buffer, 1, self.bytes_max), Ok(Some(_)))
     }
 
-    /// The first message of a connection, which has no tag.
+    /// Reads the first message of a connection, which has no tag.
     pub(crate) async fn first(&mut self) -> io::Result<Option<Bytes>> {
         self.message(0).await.map(|it| it.map(|bytes| bytes.slice(4..)))
     }
 
-    /// The next message; `None` at the end.
+    /// Reads the next message. Returns `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> io::Result<Option<Frame>> {
         self.message(1).await.map(|it| it.map(Frame))
     }
@@ -126,7 +124,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 }
 
-/// The length of the first message, where all of it is there.
+/// Returns the length of the first message, if all of it is in the buffer.
 fn message_length(buffer: &[u8], tag: usize, bytes_max: usize) -> io::Result<Option<usize>> {
     let Some(length) = buffer.get(tag..tag + 4) else { return Ok(None) };
     let length = length.iter().fold(0, |sum, &byte| sum << 8 | usize::from(byte));
@@ -137,7 +135,7 @@ fn message_length(buffer: &[u8], tag: usize, bytes_max: usize) -> io::Result<Opt
     Ok((buffer.len() >= tag + length).then_some(tag + length))
 }
 
-/// A message does not hold what its kind has to.
+/// A message's body does not match its type.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Malformed;
 
@@ -147,47 +145,44 @@ impl From<Malformed> for io::Error {
     }
 }
 
-/// Reads the parts of a message.
+/// Reads the fields of a message's body.
 #[derive(Debug)]
 pub(crate) struct BodyReader(pub(crate) Bytes);
 
 impl BodyReader {
-    /// One byte.
     pub(crate) fn byte(&mut self) -> Result<u8, Malformed> {
         self.0.try_get_u8().map_err(|_| Malformed)
     }
 
-    /// `S` for a statement, `P` for a portal.
+    /// Reads `S` for a statement or `P` for a portal.
     fn kind(&mut self) -> Result<u8, Malformed> {
         Some(self.byte()?).filter(|it| matches!(it, b'S' | b'P')).ok_or(Malformed)
     }
 
-    /// A number of two bytes.
     pub(crate) fn read_u16(&mut self) -> Result<u16, Malformed> {
         self.0.try_get_u16().map_err(|_| Malformed)
     }
 
-    /// A number of four bytes.
     pub(crate) fn read_i32(&mut self) -> Result<i32, Malformed> {
         self.0.try_get_i32().map_err(|_| Malformed)
     }
 
-    /// A format: 0 is text, 1 is binary. Another would fail the operation of all replicas.
+    /// Reads a format: 0 is text, 1 is binary. Any other would fail the operation for all
+    /// instances.
     pub(crate) fn format(&mut self) -> Result<i16, Malformed> {
         Some(self.read_u16()?.cast_signed()).filter(|it| matches!(it, 0 | 1)).ok_or(Malformed)
     }
 
-    /// So many bytes.
     pub(crate) fn bytes(&mut self, length: usize) -> Result<Bytes, Malformed> {
         if self.0.len() < length { Err(Malformed) } else { Ok(self.0.split_to(length)) }
     }
 
-    /// Bytes whose length stands before them; `None` is NULL.
+    /// Reads length-prefixed bytes; `None` is NULL.
     pub(crate) fn value(&mut self) -> Result<Option<Bytes>, Malformed> {
         usize::try_from(self.read_i32()?).ok().map(|length| self.bytes(length)).transpose()
     }
 
-    /// A text that ends with a zero.
+    /// Reads a zero-terminated string.
     pub(crate) fn text(&mut self) -> Result<String, Malformed> {
         let length = self.0.iter().position(|&byte| byte == 0).ok_or(Malformed)?;
         let text = self.0.split_to(length);
@@ -195,7 +190,7 @@ impl BodyReader {
         String::from_utf8(text.into()).map_err(|_| Malformed)
     }
 
-    /// A list whose length stands before it.
+    /// Reads a length-prefixed list.
     pub(crate) fn list<T>(
         &mut self,
         read: impl Fn(&mut Self) -> Result<T, Malformed>,
@@ -205,38 +200,38 @@ impl BodyReader {
     }
 }
 
-/// What a replica asks for.
+/// A message from a driver.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum FrontendMessage {
-    /// Statements in one text.
+    /// Runs the statements in one text.
     Query(String),
-    /// A statement to keep under a name.
+    /// Prepares a statement under a name.
     Parse { name: String, sql: String, types: Vec<u32> },
-    /// Values for a statement, to keep under a name.
+    /// Binds values to a statement, which creates a portal.
     Bind { portal: String, statement: String, values: Vec<Value>, formats: Vec<i16> },
-    /// What a statement (`S`) or a portal (`P`) takes and gives.
+    /// Asks for the parameters and columns of a statement (`S`) or a portal (`P`).
     Describe { kind: u8, name: String },
-    /// Rows of a portal, so many at most; 0 for all.
+    /// Fetches at most `rows` rows from a portal; 0 means all.
     Execute { portal: String, rows: i32 },
-    /// A statement or a portal is not used any more.
+    /// Closes a statement or a portal.
     Close { kind: u8, name: String },
-    /// Send what is ready.
+    /// Asks for the pending replies.
     Flush,
-    /// The end of a group.
+    /// Ends a group of messages.
     Sync,
-    /// The end of the connection.
+    /// Ends the connection.
     Terminate,
     /// Data for a `COPY`.
     CopyData(Bytes),
-    /// CopyDone or CopyFail, whole.
+    /// The whole CopyDone or CopyFail message.
     CopyEnd(Bytes),
-    /// The instance's signature of what follows.
+    /// The instance's signature on the next statement or chunk.
     Signature(Bytes),
-    /// A call by number, or a message that makes no sense.
+    /// A FunctionCall, or a message of an unknown type.
     Other(u8),
 }
 
-/// A value that a statement is given.
+/// The value of a statement's parameter.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Value {
     /// 0 is text, 1 is binary.
@@ -246,7 +241,6 @@ pub(crate) struct Value {
 }
 
 impl FrontendMessage {
-    /// Reads a message.
     pub(crate) fn parse(frame: &Frame) -> Result<Self, Malformed> {
         let mut reader = BodyReader(frame.body());
         Ok(match frame.tag() {
@@ -290,7 +284,7 @@ fn parse_bind(reader: &mut BodyReader) -> Result<FrontendMessage, Malformed> {
     })
 }
 
-/// Adds a message to what is sent.
+/// Appends a message to the output.
 pub(crate) fn put(out: &mut BytesMut, tag: u8, body: impl FnOnce(&mut BytesMut)) {
     out.put_u8(tag);
     let index = out.len();
@@ -300,24 +294,24 @@ pub(crate) fn put(out: &mut BytesMut, tag: u8, body: impl FnOnce(&mut BytesMut))
     out[index..index + 4].copy_from_slice(&length.to_be_bytes());
 }
 
-/// Adds a text and the zero that ends it.
+/// Appends a zero-terminated string.
 pub(crate) fn put_text(out: &mut BytesMut, text: &str) {
-    // A zero within would end it early.
+    // A zero byte inside would end the string early.
     out.extend(text.bytes().filter(|&byte| byte != 0));
     out.put_u8(0);
 }
 
-/// Adds the message that ends a group.
+/// Appends ReadyForQuery.
 pub(crate) fn put_ready(out: &mut BytesMut, status: u8) {
     put(out, b'Z', |out| out.put_u8(status));
 }
 
-/// Adds the message that ends a statement.
+/// Appends CommandComplete.
 pub(crate) fn put_complete(out: &mut BytesMut, tag: &str) {
     put(out, b'C', |out| put_text(out, tag));
 }
 
-/// The messages in a reply.
+/// Returns the messages in a reply.
 pub(crate) fn frames(messages: &Bytes) -> impl Iterator<Item = Frame> + use<> {
     let mut rest = messages.clone();
     std::iter::from_fn(move || {
@@ -326,19 +320,19 @@ pub(crate) fn frames(messages: &Bytes) -> impl Iterator<Item = Frame> + use<> {
     })
 }
 
-/// The fields of an error or a notice.
+/// Returns the fields of an error or a notice.
 pub(crate) fn error_fields(body: &Bytes) -> Vec<(u8, String)> {
     let fields = body.split(|&byte| byte == 0).filter_map(<[u8]>::split_first);
     fields.map(|(kind, text)| (*kind, String::from_utf8_lossy(text).into_owned())).collect()
 }
 
-/// What an error says.
+/// Returns the message field of an error.
 pub(crate) fn error_message(body: &Bytes) -> String {
     let message = error_fields(body).into_iter().find(|it| it.0 == b'M');
     message.map_or_else(|| "it failed without a message".to_owned(), |it| it.1)
 }
 
-/// Adds an error or a notice.
+/// Appends an error or a notice.
 pub(crate) fn put_fields(out: &mut BytesMut, tag: u8, fields: &[(u8, impl AsRef<str>)]) {
     put(out, tag, |out| {
         for (field, text) in fields {
@@ -349,7 +343,7 @@ pub(crate) fn put_fields(out: &mut BytesMut, tag: u8, fields: &[(u8, impl AsRef<
     });
 }
 
-/// A message with an error of the gate's own.
+/// Builds an ErrorResponse of the gate itself.
 pub(crate) fn error(severity: &str, code: &str, message: &str, hint: &str) -> Bytes {
     let fields = [(b'S', severity), (b'V', severity), (b'C', code), (b'M', message), (b'H', hint)];
     let mut out = BytesMut::new();

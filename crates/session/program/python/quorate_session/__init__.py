@@ -1,12 +1,12 @@
-"""An unchanged Python program tells the gate for which request it asks the database.
+"""Makes an unchanged Python program tell the gate the request of each database statement.
 
-The client side gives each request a name, in the field `Quorate-Request`. Before a driver's
-connection is used for another request than before, it sets `quorate.session` to that name. What a
-program does outside of requests has no name, and may only read.
+The client side names each request in the header `Quorate-Request`. When a driver's connection
+switches to another request, this package sets `quorate.session` to that name. A statement outside
+of a request has no name, and may only read.
 
 | file | holds |
 |---|---|
-| this | the request that is handled |
+| this | the current request |
 | `drivers` | psycopg 3, psycopg2 and asyncpg |
 """
 
@@ -16,13 +16,13 @@ from typing import Any, Iterable, Optional, Tuple
 from quorate_agreed import request
 
 _HEADER_NAMES = {"quorate-request", "quorate_request", "http_quorate_request"}
-"""The field as servers name it, in lower case."""
+"""The servers' spellings of the header's name, in lower case."""
 
 _NAME = re.compile("[0-9a-f]{32}")
 
 
 def install() -> None:
-    """Follows requests and drivers, if this program's values are agreed on."""
+    """Wraps the servers and drivers, if this program has agreed time and randomness."""
     from quorate_agreed import servers as module
 
     if not request._secret:
@@ -31,7 +31,7 @@ def install() -> None:
     original = servers.of_fields
 
     def of_fields(headers: Iterable[Tuple[Any, Any]]) -> Any:
-        """The stream of a request, which also knows its name: threads and tasks share that."""
+        """Returns a request's stream, and stores its name where threads and tasks share it."""
         headers = list(headers)
         stream = original(headers)
         if stream is not request.NONE:
@@ -40,8 +40,8 @@ def install() -> None:
         return stream
 
     servers.of_fields = of_fields
-    # Nothing orders requests of different sessions here. Instances that each waited for another
-    # one to end would never ask the gate for the same.
+    # Requests of different sessions have no common order. If each instance waited for a different
+    # request to end, they would never send the gate the same statement.
     servers.OTHERS_MAX_S = 0.0
 
     from . import drivers
@@ -50,7 +50,7 @@ def install() -> None:
 
 
 def current() -> str:
-    """The name of the request that this code works for; empty outside of requests."""
+    """Returns the name of the current request, or an empty string outside of requests."""
     lease = getattr(request.current.get(), "lease", None)
     return getattr(lease, "request", "")
 

@@ -1,4 +1,4 @@
-"""Database drivers, which say for which request a connection is used."""
+"""Wraps database drivers, so that they tell the gate which request a connection serves."""
 
 import functools
 from typing import Any, Callable, Dict, Generator, Optional
@@ -12,7 +12,7 @@ Function = Callable[..., Any]
 
 
 def install() -> None:
-    """Wraps the functions, each when its driver is imported."""
+    """Wraps each driver's functions when the program imports it."""
     psycopg = {
         "BaseConnection._start_query": _start_query,
         "BaseConnection._exec_command": _exec_command,
@@ -28,7 +28,7 @@ def install() -> None:
 
 
 def _changed_request(connection: Any) -> Optional[str]:
-    """The request's name, if the gate does not know it for this connection."""
+    """Returns the request's name, if it has changed since this connection's last statement."""
     name = current()
     if getattr(connection, "_quorate_request", "") == name:
         return None
@@ -36,8 +36,8 @@ def _changed_request(connection: Any) -> Optional[str]:
     return name
 
 
-# psycopg 3: everything that it sends by itself goes through `_exec_command`, and `_start_query`
-# comes before all that a cursor sends.
+# psycopg 3: the driver's own commands go through `_exec_command`, and `_start_query` runs before
+# every statement of a cursor.
 
 
 def _is_idle(connection: Any) -> bool:
@@ -47,7 +47,7 @@ def _is_idle(connection: Any) -> bool:
 def _start_query(original: Function) -> Function:
     @functools.wraps(original)
     def start_query(self: Any) -> Generator[Any, Any, Any]:
-        # Else the BEGIN that follows says it.
+        # Without autocommit, the following BEGIN carries the name.
         if self._autocommit and _is_idle(self):
             name = _changed_request(self)
             if name is not None:
@@ -69,7 +69,7 @@ def _exec_command(original: Function) -> Function:
     return exec_command
 
 
-# psycopg2 is written in C: connections and cursors get classes of their own.
+# psycopg2 is written in C, so its connections and cursors are subclassed instead of patched.
 
 
 def _patch_psycopg2(module: Any) -> None:
@@ -126,7 +126,7 @@ def _patch_psycopg2(module: Any) -> None:
 # asyncpg: `SET` goes to the server directly, so that no statement is prepared for it.
 
 _names: "WeakKeyDictionary[Any, str]" = WeakKeyDictionary()
-"""The request that the gate knows for each connection, which takes no attribute of ours."""
+"""Each connection's last request. An asyncpg connection accepts no new attributes."""
 
 
 def _with_request(original: Function) -> Function:
@@ -145,7 +145,7 @@ def _with_request(original: Function) -> Function:
 
 
 def _without_jit(original: Function) -> Function:
-    """asyncpg would turn JIT off and on around a type lookup, which only one instance may need."""
+    """Keeps asyncpg from toggling JIT around a type lookup that other instances may not need."""
 
     @functools.wraps(original)
     def detect(*args: Any, **kwargs: Any) -> Any:

@@ -1,4 +1,4 @@
-//! Which text has which form.
+//! Tests of the forms and names that the gate finds in a text.
 
 use super::*;
 use proptest::prelude::*;

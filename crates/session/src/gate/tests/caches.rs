@@ -77,7 +77,7 @@ async fn no_change_is_based_on_a_read_that_saw_later_changes_of_its_request() {
     fixture.query_directly("CREATE TABLE prices AS SELECT 7; CREATE TABLE orders (id int)").await;
     fixture.query_directly("CREATE VIEW sums AS SELECT sum(id) FROM orders").await;
     fixture.core.load_catalog().await.unwrap();
-    // In the last case the read is also a later one of the others, whose outcome it then gets.
+    // In the last case the others also ran the read later, so the instance gets their outcome.
     let cases = [("prices", true), ("orders", false), ("sums", false), ("public.orders", false)];
     for (read, counts) in cases {
         let mut replicas = fixture.replicas(read).await;

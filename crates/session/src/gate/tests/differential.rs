@@ -1,5 +1,5 @@
-//! The promise: any messages get the same replies, and leave the same tables, through the gate as
-//! directly. And nothing that one instance sends alone changes the database.
+//! Checks the gate's promise: any messages get the same replies and leave the same tables as over a
+//! direct connection, and nothing that one instance sends alone changes the database.
 //!
 //! `QUORATE_GATE_CASES` sets the number of cases, `QUORATE_GATE_SEED` the first seed.
 
@@ -18,7 +18,7 @@ const SCHEMA: &str = "CREATE TABLE t (id int PRIMARY KEY, v text); CREATE SEQUEN
     CREATE VIEW counts AS SELECT nextval('s'); \
     CREATE FUNCTION sly(int) RETURNS int8 STABLE LANGUAGE sql AS 'SELECT setval(''s'', 77)'";
 
-/// Gives the tables and the sequence, and puts them back.
+/// `TABLES` reads the tables and the sequence, and `RESET` restores them.
 const TABLES: &str = "SELECT (SELECT array_agg(t ORDER BY id)::text FROM t) || last_value \
     || is_called || (SELECT array_agg(t ORDER BY id)::text FROM \"Other\".t) FROM s";
 const RESET: &str = "DELETE FROM t; DELETE FROM \"Other\".t; SELECT setval('s', 10); \
@@ -155,7 +155,7 @@ impl Random {
             20..26 => {
                 // Only the comments around a text may differ between instances.
                 let both = format!("{}\n; {}", self.statement(), self.statement());
-                // The gate refuses a name beside quotes that depend on a setting.
+                // The gate refuses a name in a text whose quotes depend on a setting.
                 let has_name =
                     ["@", "DECLARE", "FETCH", "CLOSE"].iter().any(|it| both.contains(it));
                 let is_ambiguous = both.contains("'a\\'") && has_name;
@@ -216,7 +216,7 @@ fn encode(group: &Group, letter: &str, out: &mut BytesMut) {
     frontend::sync(out);
 }
 
-/// Sends all groups at once, and gives the replies without the places in PostgreSQL's source.
+/// Sends all groups at once. Returns the replies without PostgreSQL's source locations.
 async fn replies(upstream: &mut Upstream, case: &[Group], letter: &str) -> Vec<String> {
     case.iter().for_each(|group| encode(group, letter, &mut upstream.out));
     upstream.send().await.unwrap();
@@ -236,7 +236,7 @@ async fn replies(upstream: &mut Upstream, case: &[Group], letter: &str) -> Vec<S
         };
         replies.push(format!("{} {body}", char::from(frame.tag())));
     }
-    // The order in which settings are reported means nothing.
+    // The order in which settings are reported does not matter.
     replies.chunk_by_mut(|a, b| a.starts_with('S') && b.starts_with('S')).for_each(<[_]>::sort);
     replies
 }
@@ -316,7 +316,7 @@ async fn nothing_that_one_instance_sends_alone_changes_the_database() {
     let failed = ["BEGIN", "SELEC"].map(|it| Group::Query(it.into()));
     replies(&mut alone, &[&failed[..], &[Group::Extended(late)]].concat(), "x").await;
     assert_eq!(owner.query_text(TABLES).await.unwrap(), before);
-    // The same through a portal that the gate named.
+    // Try the same through a portal's alias.
     let bound = vec![Message::Parse("", "ROLLBACK".into()), Message::Bind("p", "", false, 0)];
     let late = [&[Message::Execute("quorate_c0", 0)][..], &run("DELETE FROM t")].concat();
     let groups = [bound, late].map(Group::Extended);

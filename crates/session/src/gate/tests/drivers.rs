@@ -1,10 +1,10 @@
-//! Drivers as they are: three replicas do the same with each of them.
+//! Runs the same steps on three instances with each unchanged driver.
 
 use super::*;
 use std::{env, process::Stdio};
 use tokio::process::Command;
 
-/// A driver and how it is run; `None` where it is not installed. `QUORATE_PYTHON` names an
+/// Returns the command for a driver, or `None` if it is not installed. `QUORATE_PYTHON` names an
 /// interpreter with the packages, `QUORATE_NODE_MODULES` a file in the folder of `node_modules`.
 fn command(driver: &str, url: &str) -> Option<Command> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata");

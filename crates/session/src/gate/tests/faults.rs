@@ -1,4 +1,4 @@
-//! Byzantine replicas, and processes that are killed: accounts add up all the same.
+//! Checks that accounts add up despite a Byzantine instance and killed processes.
 
 use super::*;
 use std::{
@@ -12,10 +12,10 @@ use std::{
 };
 use tokio::task::{JoinSet, block_in_place};
 
-/// How many accounts there are; each begins with nothing.
+/// The number of accounts. Each starts at zero.
 const ACCOUNTS: usize = 10;
 
-/// What the replica with the highest number does.
+/// The behaviour of an instance.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Behaviour {
     Correct,
@@ -26,10 +26,10 @@ enum Behaviour {
     Dies,
 }
 
-/// The statements of session `n`: it writes down that it moves money, and does.
+/// Returns the statements of session `n`, which records a transfer and moves the money.
 fn transfer(n: usize, behaviour: Behaviour) -> Vec<String> {
     let (from, to) = (n % ACCOUNTS, (n / 7) % ACCOUNTS);
-    // Rows are taken in one order, so that no two sessions wait for each other.
+    // Rows are locked in a fixed order, so that sessions cannot deadlock.
     let mut moves = [(from, '-'), (to, '+')];
     moves.sort_unstable();
     let amount = if behaviour == Behaviour::ChangesTheAmount { n + 500 } else { n };
@@ -49,7 +49,7 @@ fn transfer(n: usize, behaviour: Behaviour) -> Vec<String> {
     all
 }
 
-/// Runs a session at one replica; gives its connection back if all went well.
+/// Runs a session on one instance. Returns the connection if all statements succeeded.
 async fn run(connection: Option<Upstream>, n: usize, behaviour: Behaviour) -> Option<Upstream> {
     let mut upstream = connection?;
     for sql in transfer(n, behaviour) {
@@ -62,7 +62,7 @@ async fn run(connection: Option<Upstream>, n: usize, behaviour: Behaviour) -> Op
     (behaviour != Behaviour::Dies).then_some(upstream)
 }
 
-/// What all clients share.
+/// The state that all clients share.
 #[derive(Default)]
 struct Progress {
     next: AtomicUsize,
@@ -70,13 +70,13 @@ struct Progress {
     is_over: AtomicBool,
 }
 
-/// Runs one session after the other. The third replica misbehaves in every eighth, and is silent
+/// Runs sessions one after the other. The third instance misbehaves in every eighth, and is silent
 /// in the others.
 async fn client(gates: [Database; 3], progress: Arc<Progress>) {
     use Behaviour::{ChangesTheAmount, Correct, Dies, Floods, HoldsOpen, Repeats};
     let (mut r0, mut r1, mut faulty) = (None, None, JoinSet::new());
     while !progress.is_over.load(Ordering::Relaxed) {
-        // Both connect first: one alone would wait for its whole time.
+        // Connect both first: one alone would wait until its vote times out.
         if r0.is_none() || r1.is_none() {
             tokio::time::sleep(Duration::from_millis(50)).await;
             r0 = Upstream::connect(&gates[0]).await.ok();
@@ -95,7 +95,7 @@ async fn client(gates: [Database; 3], progress: Arc<Progress>) {
     }
 }
 
-/// A gate in a process of its own, which gets SIGKILL when this is dropped.
+/// A gate in a separate process, which gets SIGKILL when this value is dropped.
 struct GateProcess(Child);
 
 impl GateProcess {
@@ -175,7 +175,7 @@ async fn a_thousand_sessions_under_all_faults_leave_accounts_that_add_up() {
     progress.is_over.store(true, Ordering::Relaxed);
     drop(gate);
     clients.join_all().await;
-    // What the log calls open is settled by the next start.
+    // The next start settles the commits without an outcome.
     let _gate = GateProcess::start(&fixture, port.address()).await;
 
     let wrong = "SELECT count(*) FROM accounts WHERE balance <> \
@@ -192,10 +192,10 @@ async fn a_thousand_sessions_under_all_faults_leave_accounts_that_add_up() {
     assert_eq!((log.unsettled.len(), log.committed), (0, once.len() as u64));
 }
 
-/// Finds the process of a commit that is held.
+/// Finds the process of a blocked commit.
 const HELD: &str = "SELECT pid FROM pg_locks WHERE NOT granted";
 
-/// Has two replicas insert a row, and holds their COMMIT until the result is dropped.
+/// Makes the instances insert a row, and blocks their COMMIT until the result is dropped.
 async fn hold_commit(fixture: &Fixture, replicas: &mut [Upstream]) -> Upstream {
     let mut holder = Upstream::connect(&fixture.postgres.database()).await.unwrap();
     let hold = "CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS \
@@ -212,6 +212,7 @@ async fn hold_commit(fixture: &Fixture, replicas: &mut [Upstream]) -> Upstream {
 
 const INSERT: &str = "/*quorate.session='held'*/ BEGIN; INSERT INTO accounts VALUES (1); COMMIT";
 
+/// Checks rule `log-before-execution`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gate_killed_between_a_commit_and_its_reply_settles_it_on_restart() {
     let Some(fixture) = Fixture::new().await else { return };
@@ -226,7 +227,7 @@ async fn a_gate_killed_between_a_commit_and_its_reply_settles_it_on_restart() {
     let _gate = GateProcess::start(&fixture, port.address()).await;
     let log = GateProcess::log(&fixture);
     assert_eq!((log.operations, log.committed, log.unsettled.len()), (1, 1, 0));
-    // One that lags and a Byzantine one cannot have it done again.
+    // A lagging instance and a Byzantine one cannot repeat the request.
     for answer in run_on_all(&mut [connect(1).await, connect(2).await], INSERT).await {
         assert!(answer.unwrap_err().contains("the session ended"));
     }
@@ -242,7 +243,7 @@ async fn a_commit_whose_server_process_is_killed_is_not_confused_with_a_later_on
     let process = fixture.query_directly(HELD).await.unwrap();
     assert!(Command::new("kill").args(["-KILL", &process]).status().unwrap().success());
     assert!(replicas[0].read_text().await.is_err());
-    // The server may give the id again, to a transaction that commits.
+    // The server may reuse the id for a transaction that commits.
     wait_until("the server is back", async || {
         let Ok(mut it) = Upstream::connect(&fixture.postgres.database()).await else {
             return false;

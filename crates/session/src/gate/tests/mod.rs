@@ -1,4 +1,4 @@
-//! The gate before a real database. Each numbered rule of its design has a test.
+//! Tests of the gate with a real database.
 
 mod caches;
 mod differential;
@@ -14,10 +14,10 @@ use postgres::{Postgres, ReservedPort};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
-/// A time that no test reaches, however busy the machine is.
+/// A timeout that no test reaches, however busy the machine is.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A gate before a database, both for one test.
+/// A gate and its database, both for one test.
 pub(crate) struct Fixture {
     pub(crate) postgres: Postgres,
     dir: TempDir,
@@ -49,18 +49,17 @@ fn options(postgres: &Postgres, dir: &TempDir) -> Options {
 }
 
 impl Fixture {
-    /// `None` where there is no PostgreSQL.
+    /// Returns `None` if PostgreSQL is not installed.
     async fn new() -> Option<Self> {
         Self::with_options(|_| {}).await
     }
 
-    /// With its audit log in memory, where the system has a folder for that.
+    /// Keeps the audit log in memory, if the system has a folder for that.
     async fn in_memory() -> Option<Self> {
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
         Self::in_dir(dir.unwrap(), |_| {}).await
     }
 
-    /// With other options.
     async fn with_options(change: impl FnOnce(&mut Options)) -> Option<Self> {
         Self::in_dir(tempfile::tempdir().unwrap(), change).await
     }
@@ -79,24 +78,24 @@ impl Fixture {
         Some(it)
     }
 
-    /// Asks the database itself.
+    /// Runs a statement on the database, without the gate.
     async fn query_directly(&self, sql: &str) -> Option<String> {
         let mut upstream = Upstream::connect(&self.postgres.database()).await.unwrap();
         upstream.query_text(sql).await.unwrap()
     }
 
-    /// Waits until the database itself gives this answer.
+    /// Waits until a direct query returns this result.
     async fn wait_for_result(&self, sql: &str, answer: &str) {
         wait_until(sql, async || self.query_directly(sql).await.as_deref() == Some(answer)).await;
     }
 
-    /// A replica's connection with these settings.
+    /// Connects an instance with these settings.
     async fn connect(&self, id: u16, options: &str) -> io::Result<Upstream> {
         let url = format!("{}?options={options}", self.urls[usize::from(id)]);
         Upstream::connect(&Database::parse(&url).unwrap()).await
     }
 
-    /// A replica's connection, bound to a session.
+    /// Connects an instance, and names its request.
     async fn replica(&self, id: u16, session: &str) -> Upstream {
         let mut upstream = self.connect(id, "").await.unwrap();
         if !session.is_empty() {
@@ -129,7 +128,7 @@ impl Upstream {
     }
 }
 
-/// Has all of them do the same, at the same time.
+/// Runs a statement on all these connections at the same time.
 async fn run_on_all(replicas: &mut [Upstream], sql: &str) -> Vec<Result<Option<String>, String>> {
     let mut answers = Vec::new();
     for upstream in replicas.iter_mut() {
@@ -159,7 +158,7 @@ async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
 const OPEN_TRANSACTIONS: &str =
     "SELECT count(*) FROM pg_stat_activity WHERE state LIKE 'idle in transaction%'";
 
-/// Sends a statement, and does not wait.
+/// Sends a statement without waiting for the reply.
 async fn send(upstream: &mut Upstream, sql: &str) {
     upstream.put_query(sql).unwrap();
     upstream.send().await.unwrap();

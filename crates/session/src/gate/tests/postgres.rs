@@ -1,4 +1,4 @@
-//! A PostgreSQL server for tests, in a folder of its own.
+//! A PostgreSQL server for tests, in a temporary folder.
 
 use super::{Database, TIMEOUT};
 use std::{
@@ -10,10 +10,10 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// With this value the variable `QUORATE_POSTGRES` has tests fail where there is no server.
+/// If `QUORATE_POSTGRES` has this value, tests fail when no server is installed.
 const REQUIRED: &str = "required";
 
-/// See the module. It ends with this value.
+/// A running server, which stops when this value is dropped.
 pub(crate) struct Postgres {
     folder: TempDir,
     port: u16,
@@ -23,7 +23,7 @@ pub(crate) struct Postgres {
 }
 
 impl Postgres {
-    /// A running server with a database `shop`; `None` where the machine has none.
+    /// Starts a server with a database `shop`. Returns `None` if PostgreSQL is not installed.
     pub(crate) fn start() -> Option<Self> {
         let missing = ["initdb", "postgres"].into_iter().find(|name| find_program(name).is_none());
         if let Some(name) = missing {
@@ -80,7 +80,7 @@ impl Postgres {
         {
             let log = fs::read_to_string(self.folder.path().join("server.log")).unwrap();
             assert!(Instant::now() < deadline, "the server does not start: {log}");
-            // After a crash it does not start before the last of its processes is gone.
+            // After a crash, the server does not start until all its old processes have exited.
             if self.server.try_wait().unwrap().is_some() {
                 self.server = serve(self.folder.path(), self.port, self.owner);
             }
@@ -91,7 +91,7 @@ impl Postgres {
 
 impl Drop for Postgres {
     fn drop(&mut self) {
-        // It ends its processes, which a killed one would leave behind for a moment.
+        // On SIGQUIT the server stops its processes. SIGKILL would leave them behind for a moment.
         let id = self.server.id().to_string();
         let _ = Command::new("kill").args(["-QUIT", &id]).status();
         let _ = self.server.wait();
@@ -121,7 +121,7 @@ fn command(name: &str, owner: Option<(u32, u32)>) -> Command {
     command
 }
 
-/// Where a program of PostgreSQL lies: Debian keeps servers outside of `PATH`.
+/// Finds a PostgreSQL program. Debian installs servers outside of `PATH`.
 fn find_program(name: &str) -> Option<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
     let debian = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
@@ -130,7 +130,7 @@ fn find_program(name: &str) -> Option<PathBuf> {
     folders.find_map(|folder| Some(folder.join(name)).filter(|path| path.is_file()))
 }
 
-/// A port that the system gives to nobody else, even while its server is down.
+/// A port that the system assigns to no other socket, even while its server is down.
 pub(crate) struct ReservedPort(tokio::net::TcpSocket);
 
 impl ReservedPort {
@@ -147,7 +147,7 @@ impl ReservedPort {
     }
 }
 
-/// Whether a folder that this process made belongs to root.
+/// Whether a folder that this process created belongs to root.
 fn is_owned_by_root(folder: &Path) -> bool {
     use std::os::unix::fs::MetadataExt as _;
     folder.metadata().unwrap().uid() == 0

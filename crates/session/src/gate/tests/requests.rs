@@ -1,4 +1,4 @@
-//! What belongs to a request, and what one instance may do alone.
+//! Tests of the state that belongs to a request, and of what one instance may do alone.
 
 use super::*;
 use crate::seal::{GATE_KEYS, TierKey, make_keys};

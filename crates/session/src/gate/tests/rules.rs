@@ -1,15 +1,16 @@
-//! One test for each rule.
+//! Tests of the gate's named rules.
 
 use super::{
     super::operation::{Action, Batch},
     *,
 };
 
+/// Checks rule `instance-credentials`.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_an_instance_with_its_own_password_can_connect() {
     let Some(fixture) = Fixture::new().await else { return };
     let (r0, r1) = (&fixture.urls[0], &fixture.urls[1]);
-    // With another's password, as nobody's replica, and as the database's own user.
+    // Try another instance's password, an unknown instance, and the database's own user.
     let invalid_urls =
         [r0.replace("r0:", "r1:"), r1.replace("r1:", "r9:"), r0.replace("r0:", "shop:")];
     for url in invalid_urls {
@@ -20,6 +21,7 @@ async fn only_an_instance_with_its_own_password_can_connect() {
     assert!(Upstream::connect(&Database::parse(r0).unwrap()).await.is_ok());
 }
 
+/// Checks rule `no-request-no-write`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_statement_without_a_request_may_only_read() {
     let Some(fixture) = Fixture::new().await else { return };
@@ -35,17 +37,18 @@ async fn a_statement_without_a_request_may_only_read() {
     assert_eq!(run_on_all(&mut replicas, marked).await, all_ok("1"));
 }
 
+/// Checks rule `execute-once`.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operation_runs_once_when_two_instances_vote_and_all_get_its_result() {
     let Some(fixture) = Fixture::new().await else { return };
     let mut replicas = fixture.replicas("s3").await;
-    // Values that the database makes are one for all.
+    // All instances get the same value from the database's random function.
     let insert = "INSERT INTO accounts VALUES (1, gen_random_uuid()::text) RETURNING name";
     let answers = run_on_all(&mut replicas, insert).await;
     let first = answers[0].clone().unwrap().unwrap();
     assert_eq!(answers, all_ok(&first));
     assert_eq!(fixture.query_directly("SELECT count(*) FROM accounts").await.as_deref(), Some("1"));
-    // Names of savepoints are each program's own.
+    // Each program chooses its own names for savepoints.
     run_on_all(&mut replicas, "BEGIN").await;
     for (index, upstream) in replicas.iter_mut().enumerate() {
         upstream.put_query(&format!("SAVEPOINT s{index}")).unwrap();
@@ -57,19 +60,20 @@ async fn an_operation_runs_once_when_two_instances_vote_and_all_get_its_result()
     assert_eq!(run_on_all(&mut replicas, "COMMIT").await, vec![Ok(None); 3]);
 }
 
+/// Checks rule `lookups-need-no-vote`.
 #[tokio::test(flavor = "multi_thread")]
 async fn lookups_inside_a_transaction_need_no_vote() {
     let Some(fixture) = Fixture::new().await else { return };
     let mut replicas = fixture.replicas("s4").await;
     run_on_all(&mut replicas, "BEGIN").await;
     run_on_all(&mut replicas, "INSERT INTO accounts VALUES (1, 'a')").await;
-    // Only one has to look this up.
+    // Only one instance needs these lookups.
     for sql in ["SELECT oid FROM pg_type WHERE typname = 'text'", "SHOW timezone", "SELECT 1", ""] {
         replicas[1].query_text(sql).await.unwrap();
     }
     run_on_all(&mut replicas, "COMMIT").await;
     assert_eq!(fixture.query_directly("SELECT count(*) FROM accounts").await.as_deref(), Some("1"));
-    // What it has for itself cannot write, whatever it looks like.
+    // A statement without a vote cannot write, even if it looks like a lookup.
     fixture.query_directly("CREATE SEQUENCE numbers").await;
     let sneaky = "SELECT nextval('numbers') FROM pg_class";
     let refused = fixture.replica(1, "").await.query_text(sneaky).await.unwrap_err().to_string();
@@ -79,6 +83,7 @@ async fn lookups_inside_a_transaction_need_no_vote() {
     assert!(refused.contains("belongs to no request"), "{refused}");
 }
 
+/// Checks rule `deviation-disconnects`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deviating_vote_closes_its_connection_and_is_reported() {
     let Some(mut fixture) = Fixture::new().await else { return };
@@ -97,6 +102,7 @@ async fn a_deviating_vote_closes_its_connection_and_is_reported() {
     assert!(byzantine[0].query_text("SELECT 1").await.is_err(), "its connection goes on");
 }
 
+/// Checks rule `own-formats`.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_instance_gets_the_same_result_in_its_own_formats() {
     let Some(fixture) = Fixture::new().await else { return };
@@ -131,10 +137,11 @@ async fn each_instance_gets_the_same_result_in_its_own_formats() {
     wait_until("each ran once", async || fixture.log().operations == 2).await;
 }
 
+/// Checks rule `equal-settings`.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_instance_with_different_settings_is_refused_when_it_connects() {
     let Some(mut fixture) = Fixture::new().await else { return };
-    // To come first keeps nobody out.
+    // An instance that connects first keeps nobody out.
     let _early = fixture.connect(2, "-c TimeZone=Japan").await.unwrap();
     let _r0 = fixture.connect(0, "-c TimeZone=CET").await.unwrap();
     let _r1 = fixture.connect(1, "-c timezone=CET").await.unwrap();
@@ -145,6 +152,7 @@ async fn an_instance_with_different_settings_is_refused_when_it_connects() {
     assert!(fixture.connect(0, "-c search_path=second_pool").await.is_ok());
 }
 
+/// Checks rule `equal-settings`.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_error_names_the_setting_that_differs() {
     let Some(mut fixture) = Fixture::new().await else { return };
@@ -163,6 +171,7 @@ async fn the_error_names_the_setting_that_differs() {
     assert_eq!(fixture.incidents.recv().await.unwrap().replica, Some(2));
 }
 
+/// Checks rule `errors-are-results`.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_error_is_a_result_and_the_transaction_stays_failed_until_it_ends() {
     let Some(fixture) = Fixture::new().await else { return };
@@ -181,6 +190,7 @@ async fn an_error_is_a_result_and_the_transaction_stays_failed_until_it_ends() {
     assert_eq!(fixture.query_directly("SELECT count(*) FROM accounts").await.as_deref(), Some("0"));
 }
 
+/// Checks rule `log-before-execution`.
 #[tokio::test(flavor = "multi_thread")]
 async fn votes_are_logged_before_execution_and_without_a_log_nothing_runs() {
     let Some(fixture) = Fixture::new().await else { return };
@@ -198,7 +208,7 @@ async fn votes_are_logged_before_execution_and_without_a_log_nothing_runs() {
 
     run_on_all(&mut replicas, "BEGIN; INSERT INTO accounts VALUES (1, 'a')").await;
     *fixture.core.audit_log.head() = Err("the disk is full".to_owned());
-    // No rollback would hide that a sequence moved.
+    // A rollback does not undo `nextval`.
     for sql in ["COMMIT", "SELECT nextval('numbers')", "BEGIN; SELECT nextval('numbers')"] {
         for answer in run_on_all(&mut replicas, sql).await {
             assert!(answer.unwrap_err().contains("audit log cannot be written: the disk is full"));
@@ -208,6 +218,7 @@ async fn votes_are_logged_before_execution_and_without_a_log_nothing_runs() {
     assert_eq!(fixture.query_directly(has_run).await.as_deref(), Some("f"));
 }
 
+/// Checks rule `slow-instance-delays-nobody`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_instance_delays_nobody_and_a_single_one_changes_nothing() {
     let Some(fixture) = Fixture::with_options(|it| it.vote_timeout = Duration::from_secs(1)).await
@@ -217,7 +228,7 @@ async fn a_slow_instance_delays_nobody_and_a_single_one_changes_nothing() {
     let mut replicas = fixture.replicas("s9").await;
     let (fast, slow) = replicas.split_at_mut(2);
     let insert = "INSERT INTO accounts VALUES (1, 'a') RETURNING id";
-    // On a busy machine the two may miss each other.
+    // On a busy machine, one vote may time out before the other arrives.
     wait_until("two agree", async || run_on_all(fast, insert).await.iter().any(Result::is_ok))
         .await;
     assert_eq!(slow[0].query_text(insert).await.unwrap().as_deref(), Some("1"));
@@ -226,6 +237,7 @@ async fn a_slow_instance_delays_nobody_and_a_single_one_changes_nothing() {
     assert_eq!(fixture.query_directly("SELECT count(*) FROM accounts").await.as_deref(), Some("1"));
 }
 
+/// Checks rule `refuse-unsupported`.
 #[tokio::test(flavor = "multi_thread")]
 async fn unsupported_statements_are_refused_and_a_cancel_needs_two_instances() {
     let Some(fixture) = Fixture::new().await else { return };
@@ -252,7 +264,7 @@ async fn unsupported_statements_are_refused_and_a_cancel_needs_two_instances() {
     for answer in answers {
         assert!(answer.unwrap_err().contains("user request"));
     }
-    // A result that is long is whole.
+    // A long result arrives complete.
     let mut replicas = fixture.replicas("s11").await;
     let long = "SELECT repeat('x', 3000000), count(*) FROM accounts";
     for answer in run_on_all(&mut replicas, long).await {
@@ -260,6 +272,7 @@ async fn unsupported_statements_are_refused_and_a_cancel_needs_two_instances() {
     }
 }
 
+/// Checks rule `notify-needs-votes`.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_instance_can_listen_and_it_takes_two_to_notify() {
     let Some(fixture) = Fixture::new().await else { return };

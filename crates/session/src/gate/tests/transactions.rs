@@ -1,4 +1,4 @@
-//! Transactions that go wrong leave nothing behind, in tables or in shared connections.
+//! Checks that failed transactions leave nothing behind, in tables or in shared connections.
 
 use super::*;
 

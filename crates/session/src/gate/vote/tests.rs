@@ -1,4 +1,4 @@
-//! Every order in which two correct instances and a Byzantine one can reach the gate.
+//! Explores every order in which two correct instances and a Byzantine one can reach the gate.
 
 use super::*;
 use quorate_types::FaultModel;
@@ -124,7 +124,7 @@ fn letter(program: Program, at: usize) -> char {
     char::from(program.as_bytes()[at])
 }
 
-/// Visits every state, and gives their number.
+/// Visits every state, and returns their number.
 fn explore(programs: [Program; 3]) -> usize {
     let ballot = Ballot::new(Committee::new(3, FaultModel::Hybrid).unwrap());
     let (instances, running, executed) = Default::default();
