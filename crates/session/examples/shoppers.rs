@@ -64,7 +64,7 @@ async fn session(shop: &Shop, url: &str) -> Result<(), Box<dyn Error + Send + Sy
 async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [url, clients, sessions] = arguments.as_slice() else {
-        return Err("shoppers URL CLIENTS SESSIONS".into());
+        return Err("usage: shoppers URL CLIENTS SESSIONS".into());
     };
     let (clients, sessions): (usize, usize) = (clients.parse()?, sessions.parse()?);
     let mut connector = HttpConnector::new();

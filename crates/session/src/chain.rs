@@ -111,11 +111,11 @@ impl ChainHeads {
     pub(crate) fn advance(&mut self, link: &ChainLink) -> Result<(), &'static str> {
         match self.heads.get_mut(&link.chain) {
             Some((last, _)) if link.number <= *last => {
-                return Err("the session is past this request, or its chain is broken");
+                return Err("the request is out of order, or its chain is broken");
             }
             Some((last, hash)) if link.number - 1 == *last && link.previous != hex(&hash.0) => {
                 *last = u64::MAX;
-                return Err("the request follows another one than this middle tier got");
+                return Err("this instance received a different previous request");
             }
             Some(_) => {}
             None => self.order.push_back(link.chain),
@@ -138,9 +138,10 @@ mod tests {
 
         #[test]
         fn a_name_matches_only_one_request(index in 0..6_usize, other in "[0-9a-f é]{0,40}") {
-            let headers_sent = [(CHAIN, "7 00"), ("quorate-session", "s 3"), ("quorate-time", "9")];
-            let mut headers: Vec<Header> = headers_sent.map(|(name, it)| (name.into(), it.into())).into();
-            let derived = derived_headers(9, &request_hash("POST", "/cart", headers.clone(), b"tea"), None);
+            let sent = [(CHAIN, "7 00"), ("quorate-session", "s 3"), ("quorate-time", "9")];
+            let mut headers: Vec<Header> = sent.map(|(name, it)| (name.into(), it.into())).into();
+            let hash = request_hash("POST", "/cart", headers.clone(), b"tea");
+            let derived = derived_headers(9, &hash, None);
             headers.extend(derived.map(|(name, it)| (name.into(), it.into())));
             prop_assert!(ChainLink::parse("POST", "/cart", &headers, b"tea").is_some());
             prop_assert!(ChainLink::parse("POST", "/cart", &headers, other.as_bytes()).is_none());

@@ -155,7 +155,7 @@ impl Shared {
     async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Response<Bytes> {
         let (mut head, body) = request.into_parts();
         let Ok(body) = Limited::new(body, self.body_bytes_max).collect().await else {
-            return refusal(StatusCode::PAYLOAD_TOO_LARGE, "the content is too long\n");
+            return refusal(StatusCode::PAYLOAD_TOO_LARGE, "the request body is too large\n");
         };
         let body = body.to_bytes();
         let target = head.uri.path_and_query().map_or("/", PathAndQuery::as_str).to_owned();
@@ -166,11 +166,11 @@ impl Shared {
         let is_authentic = text(MAC).is_some_and(|mac| self.key.check_request(mac, &request_hash));
         let name = text("quorate-request").unwrap_or_default().to_owned();
         if !is_authentic || !self.mark_seen(&name) {
-            let reason = "this middle tier takes new requests of its client side alone\n";
+            let reason = "this instance accepts only new requests from its client side\n";
             return refusal(StatusCode::FORBIDDEN, reason);
         }
         let link = ChainLink::parse(method.as_str(), &target, &headers, &body)
-            .ok_or("the request's name is not its hash");
+            .ok_or("the request's name does not match its hash");
         let heads = || self.heads.lock().unwrap_or_else(PoisonError::into_inner);
         if let Err(reason) = link.and_then(|link| heads().advance(&link)) {
             tracing::warn!(request = name, reason, "the client side broke a session's hash chain");
@@ -193,7 +193,9 @@ impl Shared {
                 })
         };
         let response = match is_keyed {
-            true => tokio::spawn(respond).await.unwrap_or_else(|_| bad_gateway("it ends\n")),
+            true => tokio::spawn(respond)
+                .await
+                .unwrap_or_else(|_| bad_gateway("the sidecar is stopping\n")),
             false => respond.await,
         };
         if response.extensions().get::<Unauthenticated>().is_some() {
@@ -220,11 +222,11 @@ impl Shared {
         let program = self.program.read().unwrap_or_else(PoisonError::into_inner).clone();
         let uri = Uri::builder().scheme("http").authority(program.address());
         let Ok(uri) = uri.path_and_query(target).build() else {
-            return bad_gateway("the path makes no sense\n");
+            return bad_gateway("the path is invalid\n");
         };
         *request.uri_mut() = uri;
         let result = tokio::time::timeout(RESPONSE_TIMEOUT, self.client.send(request)).await;
-        let result = result.unwrap_or_else(|_| Err("its time is over".to_owned()));
+        let result = result.unwrap_or_else(|_| Err("it timed out".to_owned()));
         result.unwrap_or_else(|reason| bad_gateway(format!("the program: {reason}\n")))
     }
 }

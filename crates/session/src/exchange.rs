@@ -41,7 +41,7 @@ impl<C: Connect + Clone + Send + Sync + 'static> HttpClient<C> {
         let connection = capture_connection(&mut request);
         let response = self.inner.request(request).await.map_err(|error| {
             match error.source().filter(|_| error.is_connect()) {
-                Some(reason) => format!("it takes no connection: {reason}"),
+                Some(reason) => format!("it accepts no connection: {reason}"),
                 None => "its connection broke".to_owned(),
             }
         })?;
@@ -56,7 +56,7 @@ impl<C: Connect + Clone + Send + Sync + 'static> HttpClient<C> {
             Err(error) if error.is::<LengthLimitError>() => {
                 Err(format!("its reply is longer than {} bytes", self.body_bytes_max))
             }
-            Err(_) => Err("its reply broke off".to_owned()),
+            Err(_) => Err("its reply is incomplete".to_owned()),
         }
     }
 }

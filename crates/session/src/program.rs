@@ -32,7 +32,7 @@ pub fn prepare(dir: &Path, line: &str) -> io::Result<String> {
     }
     let dir = dir.to_string_lossy();
     if dir.contains(['\'', '"', ':', '\\']) {
-        return Err(io::Error::other("a path with quotes or colons cannot be given to programs"));
+        return Err(io::Error::other("the path must not contain quotes, colons or backslashes"));
     }
     let variables = [
         ("PYTHONPATH", format!("{dir}/python"), ":"),

@@ -42,7 +42,7 @@ pub enum KeysError {
         reason: io::Error,
     },
     /// The file does not have the expected format.
-    #[error("{0} holds no keys of the session tier")]
+    #[error("{0} is not a valid key file of the session tier")]
     Format(String),
 }
 
@@ -283,6 +283,6 @@ mod tests {
         assert!(clients[1].check_signature(&instance.sign(&digest), &digest));
         assert!(!clients[2].check_signature(&instance.sign(&digest), &digest));
         assert!(!clients[1].check_signature("zz", &digest));
-        assert!(make_keys(dir.path(), 3).is_err(), "keys were made anew over old ones");
+        assert!(make_keys(dir.path(), 3).is_err(), "existing keys were overwritten");
     }
 }

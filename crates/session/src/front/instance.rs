@@ -106,7 +106,7 @@ impl Instance {
         let text = |name: &str| head.headers.get(name).and_then(|it| it.to_str().ok());
         if !text(MAC).is_some_and(|mac| key.check_reply(mac, &reply_hash)) {
             let excerpt = reply.body.get(..100).unwrap_or(&reply.body).trim_ascii().escape_ascii();
-            return Err(format!("its reply is not sealed: {} `{excerpt}`", reply.status));
+            return Err(format!("its reply has no valid MAC: {} `{excerpt}`", reply.status));
         }
         let signature = text(SIGNATURE).filter(|it| key.check_signature(it, &reply_hash));
         if self.wants_signature && signature.is_none() {

@@ -93,7 +93,7 @@ pub enum FrontError {
     #[error("{0}")]
     Replicas(CommitteeError),
     /// There is not exactly one key per instance.
-    #[error("there are {keys} keys for {replicas} middle tiers")]
+    #[error("there are {keys} keys for {replicas} instances")]
     Keys {
         /// The number of keys.
         keys: usize,
@@ -138,11 +138,11 @@ impl ClientSideCounters {
     #[must_use]
     pub fn text(&self) -> String {
         let mut text = String::new();
-        let help = "Requests that f + 1 middle tiers answered alike.";
+        let help = "Requests that got f + 1 equal replies.";
         write_counter("quorate_session_agreed_total", help, &self.agreed, &mut text);
-        let help = "Requests without such an answer.";
+        let help = "Requests that did not get f + 1 equal replies.";
         write_counter("quorate_session_failed_total", help, &self.failed, &mut text);
-        let help = "Replies that the others did not give.";
+        let help = "Replies that differed from the accepted one.";
         self.deviations.write("quorate_session_deviations_total", help, &mut text);
         text
     }
@@ -306,7 +306,8 @@ impl Shared {
         let body = match Limited::new(body, self.body_bytes_max).collect().await {
             Ok(body) => body.to_bytes(),
             Err(_) => {
-                let detail = format!("at most {} bytes are taken", self.body_bytes_max);
+                let detail =
+                    format!("the request body is larger than {} bytes", self.body_bytes_max);
                 let status = StatusCode::PAYLOAD_TOO_LARGE;
                 return problem(status, "session-too-large", &detail);
             }
@@ -330,7 +331,11 @@ impl Shared {
                     "the Idempotency-Key was used for another request, or with other cookies";
                 problem(StatusCode::UNPROCESSABLE_ENTITY, "idempotency-key-reused", detail)
             }
-            Err(_) => problem(StatusCode::SERVICE_UNAVAILABLE, "session-ended", "it ends"),
+            Err(_) => problem(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "session-ended",
+                "the client side is stopping",
+            ),
         }
     }
 
@@ -342,7 +347,7 @@ impl Shared {
         retry: Option<&str>,
     ) -> Response<Bytes> {
         let Ok((name, time)) = random_name() else {
-            let detail = "the system gives no randomness";
+            let detail = "the operating system provides no randomness";
             return problem(StatusCode::INTERNAL_SERVER_ERROR, "key-randomness", detail);
         };
         let cookies = head.headers.get_all(header::COOKIE).iter();
@@ -350,7 +355,11 @@ impl Shared {
         let (session, is_new) = self.sessions.get_or_create(cookie, &name);
         let mut state = session.state.lock().await;
         let Ok(_permit) = self.concurrency.acquire().await else {
-            return problem(StatusCode::SERVICE_UNAVAILABLE, "session-ended", "it ends");
+            return problem(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "session-ended",
+                "the client side is stopping",
+            );
         };
         let request = OutgoingRequest::next(head, body, &session.name, &mut state, time, retry);
         let mut response = self.broadcast(request, &mut state).await;
@@ -388,7 +397,7 @@ impl Shared {
                     instance.send(&request).await
                 };
                 let reply = timeout_at(deadline, answer).await;
-                let reply = reply.unwrap_or_else(|_| Err("its time is over".to_owned()));
+                let reply = reply.unwrap_or_else(|_| Err("it timed out".to_owned()));
                 drop(done);
                 // An outage is reported once, not for each request.
                 let was_silent = instance.is_silent.swap(reply.is_err(), Ordering::Relaxed);
@@ -396,7 +405,7 @@ impl Shared {
                     shared.report_incident(
                         Some(replica.0),
                         &request,
-                        format!("it gives no answer: {reason}"),
+                        format!("it did not reply: {reason}"),
                     );
                 }
                 let _ = sender.send((replica, reply)).await;
@@ -453,7 +462,7 @@ impl Shared {
         let path = dir.join(format!("{}.json", request.name));
         let text = serde_json::to_vec(&saved).unwrap_or_default();
         if let Err(error) = tokio::fs::write(&path, text).await {
-            tracing::warn!(path = %path.display(), %error, "an exchange was not saved");
+            tracing::warn!(path = %path.display(), %error, "could not save an exchange");
         }
     }
 
@@ -479,7 +488,7 @@ impl Shared {
 
 fn accepted_response(ballot: &ReplyBallot, request: &OutgoingRequest) -> Response<Bytes> {
     let Some((reply, voters)) = ballot.agreed().or_else(|| ballot.first()) else {
-        return problem(StatusCode::BAD_GATEWAY, "session-no-agreement", "nobody answered");
+        return problem(StatusCode::BAD_GATEWAY, "session-no-agreement", "no instance replied");
     };
     let mut response = Response::new(reply.body.clone());
     *response.status_mut() = StatusCode::from_u16(reply.status).unwrap_or(StatusCode::BAD_GATEWAY);

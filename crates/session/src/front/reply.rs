@@ -75,21 +75,21 @@ impl Reply {
     /// Describes briefly how `other` differs from this reply.
     pub(crate) fn difference(&self, other: &Self) -> String {
         if self.status != other.status {
-            return format!("status {}, elsewhere {}", other.status, self.status);
+            return format!("status {} instead of {}", other.status, self.status);
         }
         let differs = |(a, b): &(&Header, &Header)| a != b;
         if let Some((ours, theirs)) = self.headers.iter().zip(&other.headers).find(differs) {
             let text = |(name, value): &Header| format!("`{name}: {}`", excerpt(value, 0));
-            return format!("{}, elsewhere {}", text(theirs), text(ours));
+            return format!("{} instead of {}", text(theirs), text(ours));
         }
         if self.headers.len() != other.headers.len() {
-            return "one of them has more header fields".to_owned();
+            return "the number of headers differs".to_owned();
         }
         let pairs = self.body.iter().zip(&other.body);
         let index = pairs.take_while(|(a, b)| a == b).count();
         let from = index.saturating_sub(20);
         let (ours, theirs) = (excerpt(&self.body, from), excerpt(&other.body, from));
-        format!("the content has `{theirs}`, elsewhere `{ours}`")
+        format!("the body has `{theirs}` instead of `{ours}`")
     }
 }
 
@@ -171,10 +171,10 @@ impl ReplyBallot {
     /// Explains why there is no agreement.
     pub(crate) fn failure_reason(&self) -> String {
         match self.votes.as_slice() {
-            [] => "no middle tier answers".to_owned(),
-            [_] => "only some of the middle tiers answer, fewer than f + 1".to_owned(),
+            [] => "no instance replied".to_owned(),
+            [_] => "fewer than f + 1 instances replied".to_owned(),
             [first, .., last] => {
-                format!("the middle tiers answer differently: {}", first.1.difference(&last.1))
+                format!("the instances replied differently: {}", first.1.difference(&last.1))
             }
         }
     }
@@ -216,11 +216,11 @@ mod tests {
         assert_eq!(ballot.add(ReplicaId(2), Some(reply(200, "total 5"))), BallotState::Agreed);
         let deviations = ballot.deviations();
         assert_eq!(deviations[0].0, 1);
-        assert!(deviations[0].1.contains("`total 9`, elsewhere `total 5`"), "{}", deviations[0].1);
+        assert!(deviations[0].1.contains("`total 9` instead of `total 5`"), "{}", deviations[0].1);
         let mut ballot = ReplyBallot::new(committee);
         ballot.add(ReplicaId(0), None);
         ballot.add(ReplicaId(1), Some(reply(200, "a")));
         assert_eq!(ballot.add(ReplicaId(2), Some(reply(500, "a"))), BallotState::Failed);
-        assert!(ballot.failure_reason().contains("status 500, elsewhere 200"));
+        assert!(ballot.failure_reason().contains("status 500 instead of 200"));
     }
 }

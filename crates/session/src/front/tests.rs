@@ -86,7 +86,7 @@ async fn an_instance_with_a_wrong_reply_is_outvoted_and_reported() {
     assert!(answer.starts_with("HTTP/1.1 200") && answer.ends_with("right/a"), "{answer}");
     let incident = incidents.recv().await.unwrap();
     assert_eq!(incident.replica, Some(1));
-    assert!(incident.reason.contains("`wrong/a`, elsewhere `right/a`"), "{incident:?}");
+    assert!(incident.reason.contains("`wrong/a` instead of `right/a`"), "{incident:?}");
 }
 
 #[tokio::test]
@@ -103,7 +103,7 @@ async fn with_more_than_f_faulty_instances_the_client_gets_an_error_with_the_rea
     let silent = incidents.recv().await.unwrap();
     assert!(silent.replica == Some(2) && silent.reason.contains("no connection"), "{silent:?}");
     assert!(answer.starts_with("HTTP/1.1 502"), "{answer}");
-    assert!(answer.contains("session-no-agreement") && answer.contains("elsewhere"), "{answer}");
+    assert!(answer.contains("session-no-agreement") && answer.contains("instead of"), "{answer}");
 }
 
 #[tokio::test]
@@ -150,7 +150,10 @@ async fn an_exchange_through_sidecars_is_saved_with_valid_signatures() {
     let address = client_side.address();
     tokio::spawn(client_side.run());
     assert!(get(address, "/x", "").await.ends_with("a/x"));
-    assert!(get(sidecar, "/x", "").await.starts_with("HTTP/1.1 403"), "a door let a stranger in");
+    assert!(
+        get(sidecar, "/x", "").await.starts_with("HTTP/1.1 403"),
+        "a request without a MAC passed"
+    );
     let path = std::fs::read_dir(&saved).unwrap().next().unwrap().unwrap().path();
     let text = std::fs::read_to_string(path).unwrap();
     let exchange: Saved = serde_json::from_str(&text).unwrap();
@@ -183,7 +186,7 @@ async fn a_sidecar_detects_a_client_side_that_sends_different_requests() {
     assert!(ours[1].name == theirs[1].name && ours[3].name != theirs[3].name);
     // An instance may miss a request.
     assert!(instance.send(&ours[0]).await.is_ok() && instance.send(&ours[2]).await.is_ok());
-    assert!(instance.send(&theirs[3]).await.unwrap_err().contains("follows another one"));
+    assert!(instance.send(&theirs[3]).await.unwrap_err().contains("different previous request"));
     assert!(instance.send(&theirs[4]).await.unwrap_err().contains("chain is broken"));
     assert_eq!(*received.lock().unwrap(), ["0/a", "2/c"]);
 }

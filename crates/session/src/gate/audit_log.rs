@@ -53,7 +53,7 @@ pub enum AuditLogError {
         reason: io::Error,
     },
     /// The hash chain is broken.
-    #[error("{}: line {line} does not follow the one before it", path.display())]
+    #[error("{}: the hash chain is broken at line {line}", path.display())]
     Changed {
         /// The file.
         path: PathBuf,
@@ -205,7 +205,7 @@ impl AuditLog {
         let file = OpenOptions::new().append(true).create(true).open(path).map_err(file_error)?;
         if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
             return Err(file_error(io::Error::other(
-                "another gate writes to it: name another --dir",
+                "another gate writes to it: choose another --dir",
             )));
         }
         let summary = Summary::read(path)?;

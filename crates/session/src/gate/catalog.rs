@@ -43,17 +43,20 @@ const IMPLIED_OPERATORS: [&str; 11] =
     ["=", "<>", "<", ">", "<=", ">=", "~~", "!~~", "~~*", "!~~*", "~"];
 
 /// Catalogs that drivers read for their caches.
-const LOOKUP_CATALOGS: &str = "pg_type pg_class pg_attribute pg_namespace pg_range pg_enum pg_extension \
-    pg_index pg_constraint pg_proc pg_collation pg_settings pg_database information_schema";
+const LOOKUP_CATALOGS: &str = "pg_type pg_class pg_attribute pg_namespace pg_range pg_enum \
+    pg_extension pg_index pg_constraint pg_proc pg_collation pg_settings pg_database \
+    information_schema";
 
 /// Functions that drivers call when they connect.
-const CONSTANT_FUNCTIONS: &str = "version current_schema current_schemas current_database current_setting \
-    pg_is_in_recovery to_regtype format_type cast set_config pg_advisory_unlock_all";
+const CONSTANT_FUNCTIONS: &str = "version current_schema current_schemas current_database \
+    current_setting pg_is_in_recovery to_regtype format_type cast set_config \
+    pg_advisory_unlock_all";
 
 /// Words whose value depends on the moment or on the connection.
-const UNSTABLE_WORDS: &str = "now current_timestamp current_date current_time localtime localtimestamp \
-    clock_timestamp statement_timestamp transaction_timestamp timeofday random gen_random_uuid \
-    uuidv4 uuidv7 pg_sleep pg_locks pg_cursors pg_backend_pid age timestamp timestamptz date time";
+const UNSTABLE_WORDS: &str = "now current_timestamp current_date current_time localtime \
+    localtimestamp clock_timestamp statement_timestamp transaction_timestamp timeofday random \
+    gen_random_uuid uuidv4 uuidv7 pg_sleep pg_locks pg_cursors pg_backend_pid age timestamp \
+    timestamptz date time";
 
 /// How much the names in a text could change, from least to most.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]

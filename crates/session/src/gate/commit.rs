@@ -333,7 +333,7 @@ impl Core {
                     return Err(io::Error::other(error.to_string()));
                 }
                 _ if Instant::now() > deadline => {
-                    return Err(io::Error::other("a transaction is still in progress there"));
+                    return Err(io::Error::other("an earlier transaction is still in progress"));
                 }
                 _ => sleep(Duration::from_millis(100)).await,
             }

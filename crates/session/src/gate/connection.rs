@@ -154,7 +154,7 @@ impl Connection {
                 biased;
                 frame = self.frames.next() => frame?.ok_or(ConnectionEnd::Socket)?,
                 notification = self.listening.next(), if self.transaction.is_idle() => {
-                    let reason = "notifications are lost: the database went away, or too many \
+                    let reason = "notifications are lost: the database disconnected, or too many \
                                   were not read";
                     let lost = || ConnectionEnd::fatal("08006", reason, "connect and LISTEN again");
                     self.out.extend_from_slice(&notification.ok_or_else(lost)?);
@@ -166,8 +166,7 @@ impl Connection {
                     return Err(ConnectionEnd::fatal("25P03", reason, "see the gate's --idle-time"));
                 }
             };
-            let error_text =
-                format!("a message of kind `{}` makes no sense", char::from(frame.tag()));
+            let error_text = format!("invalid message of type `{}`", char::from(frame.tag()));
             match FrontendMessage::parse(&frame) {
                 Ok(FrontendMessage::Terminate) => return Err(ConnectionEnd::Socket),
                 Ok(FrontendMessage::Signature(signature)) => self.claims.add_signature(signature),
@@ -179,7 +178,7 @@ impl Connection {
                     return Err(ConnectionEnd::fatal(
                         "08P01",
                         &error_text,
-                        "texts have to be UTF-8",
+                        "strings must be valid UTF-8",
                     ));
                 }
             }
@@ -445,8 +444,8 @@ impl Connection {
         let text = if let FrontendMessage::Query(text) = message {
             text
         } else {
-            let hint = "large objects and calls by number are not possible: use `bytea`";
-            plan.refuse("0A000", "the gate does not do this", hint);
+            let hint = "large objects and FunctionCall are not supported: use `bytea`";
+            plan.refuse("0A000", "the gate does not support this", hint);
             String::new()
         };
         let script = Script::parse(&text);

@@ -76,13 +76,13 @@ impl GateCounters {
         let mut text = String::new();
         let plain = [
             ("quorate_gate_operations_total", "Operations executed.", &self.operations),
-            ("quorate_gate_private_total", "Statements of one replica alone.", &self.private),
-            ("quorate_gate_no_agreement_total", "Votes without f + 1.", &self.no_agreement),
+            ("quorate_gate_private_total", "Statements run without a vote.", &self.private),
+            ("quorate_gate_no_agreement_total", "Votes without agreement.", &self.no_agreement),
         ];
         for (name, help, count) in plain {
             write_counter(name, help, count, &mut text);
         }
-        let help = "Operations that the others did not ask for.";
+        let help = "Operations that differed from the agreed one.";
         self.deviations.write("quorate_gate_deviations_total", help, &mut text);
         text
     }
@@ -174,7 +174,7 @@ impl Core {
             catalog.1 = now + CATALOG_TTL;
         }
         if let Err(error) = self.load_catalog().await {
-            tracing::warn!(%error, "the catalog could not be read");
+            tracing::warn!(%error, "could not read the catalog");
         }
     }
 
@@ -249,7 +249,7 @@ impl Core {
             session,
             sql,
             reason,
-            "replicas asked for different things"
+            "instances sent different operations"
         );
         let event = if replica.is_some() { "deviation" } else { "no-agreement" };
         self.audit_log.write(json!({

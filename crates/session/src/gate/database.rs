@@ -27,7 +27,7 @@ pub struct Database {
 
 /// A database URL is invalid.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("`{url}` is no database: {reason}")]
+#[error("`{url}` is not a database URL: {reason}")]
 pub struct DatabaseUrlError {
     url: String,
     reason: &'static str,
@@ -67,13 +67,13 @@ impl Database {
             Some((host, port)) if !port.ends_with(']') => (percent_decode(host), port),
             _ => (percent_decode(address), "5432"),
         };
-        let mut port = port.parse().map_err(|_| invalid("its port is no number"))?;
+        let mut port = port.parse().map_err(|_| invalid("its port is not a number"))?;
         let (mut options, mut tls) = (String::new(), TlsOptions::default());
         for (key, value) in query.split('&').filter_map(|pair| pair.split_once('=')) {
             match key {
                 "options" => options = percent_decode(value),
                 "host" => host = percent_decode(value),
-                "port" => port = value.parse().map_err(|_| invalid("its port is no number"))?,
+                "port" => port = value.parse().map_err(|_| invalid("its port is not a number"))?,
                 _ => tls.set(key, percent_decode(value)).map_err(invalid)?,
             }
         }
@@ -111,7 +111,9 @@ impl Database {
         match socket.read_u8().await? {
             b'S' => {}
             b'N' if !self.tls.is_required() => return Ok(Box::new(socket)),
-            _ => return Err(io::Error::other("it offers no TLS, which the URL's sslmode needs")),
+            _ => {
+                return Err(io::Error::other("it offers no TLS, but the URL's sslmode requires it"));
+            }
         }
         let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
         let secured = connector.connect(name, socket).await;

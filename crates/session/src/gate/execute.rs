@@ -17,9 +17,9 @@ use std::{
 
 pub(super) fn database_error(error: &io::Error) -> OperationError {
     match error.kind() {
-        io::ErrorKind::FileTooLarge => {
-            OperationError::Limit("the result is longer than 64 MiB: ask for less, or use a cursor")
-        }
+        io::ErrorKind::FileTooLarge => OperationError::Limit(
+            "the result is longer than 64 MiB: select fewer rows, or use a cursor",
+        ),
         _ => OperationError::Database(error.to_string()),
     }
 }
@@ -48,7 +48,8 @@ impl Core {
             Task::Execute(position, operation, votes) => {
                 let outcome = Box::pin(self.execute(&request, position, &operation, &votes)).await;
                 if let Err(failure) = &outcome {
-                    tracing::warn!(session = %request.name, trouble = ?failure, "an operation failed");
+                    let session = &request.name;
+                    tracing::warn!(%session, trouble = ?failure, "an operation failed");
                 }
                 self.update_ballot(&request, |ballot| {
                     ballot.record_outcome(position, outcome.map(Arc::new))
@@ -182,7 +183,7 @@ impl Core {
         let is_skipped = slot.pooled.upstream.has_failed && !operation.batch.forms().is_empty();
         match slot.pooled.upstream.status == operation.status && !is_skipped {
             true => Ok(()),
-            false => Err(io::Error::other("the start of the transaction could not be repeated")),
+            false => Err(io::Error::other("could not replay the start of the transaction")),
         }
     }
 

@@ -87,8 +87,8 @@ impl Connection {
         changes: &[FormatChange],
     ) -> Result<Bytes, ConnectionEnd> {
         self.convert_rows(reply, changes).await.map_err(|reason| {
-            let message = format!("the statement ran, but its result has another format: {reason}");
-            ConnectionEnd::fatal("0A000", &message, "ask for this result as text at all instances")
+            let message = format!("the statement ran, but converting its result failed: {reason}");
+            ConnectionEnd::fatal("0A000", &message, "request this result as text on all instances")
         })
     }
 

@@ -54,7 +54,7 @@ impl Rejection {
 
 impl From<Malformed> for Rejection {
     fn from(_: Malformed) -> Self {
-        Self::new("08P01", "the message makes no sense", "is this a PostgreSQL driver?")
+        Self::new("08P01", "invalid message", "is this a PostgreSQL driver?")
     }
 }
 
@@ -125,12 +125,16 @@ pub(super) async fn accept_instance(
     let accepted = async {
         if tls.is_some() && !is_secure {
             let hint = "add sslmode=verify-full to the URL";
-            return Err(Rejection::new("28000", "this gate takes only connections with TLS", hint));
+            return Err(Rejection::new(
+                "28000",
+                "this gate accepts only connections with TLS",
+                hint,
+            ));
         }
         let startup = parse_startup(&mut reader)?;
         if version >> 16 != 3 {
-            let hint = "use a driver that is younger than 2003";
-            return Err(Rejection::new("0A000", "only version 3 of the protocol is spoken", hint));
+            let hint = "use a driver from 2003 or later";
+            return Err(Rejection::new("0A000", "only protocol version 3 is supported", hint));
         }
         if version & 0xffff > 0 || !startup.unknown.is_empty() {
             put(&mut out, b'v', |out| {
@@ -181,7 +185,7 @@ async fn check_settings(
     match core.connected.admit(core.committee, replica, settings).await {
         Ok(defaults) => Ok(defaults),
         Err(reason) => {
-            let hint = "give all replicas the same settings: see their URLs, PGOPTIONS and PGTZ";
+            let hint = "give all instances the same settings: check their URLs, PGOPTIONS and PGTZ";
             let rejection = Rejection::new("22023", &reason, hint);
             core.report_disagreement(
                 replica,
@@ -206,8 +210,8 @@ fn parse_startup(reader: &mut BodyReader) -> Result<Startup, Rejection> {
             "user" => startup.user = value,
             "database" => startup.database = Some(value),
             "replication" => {
-                let hint = "connect to the database itself for it";
-                return Err(Rejection::new("0A000", "the gate does no replication", hint));
+                let hint = "connect to the database directly";
+                return Err(Rejection::new("0A000", "the gate does not support replication", hint));
             }
             "options" => parse_options(&value, &mut startup)?,
             _ => apply_parameter(&name, value, &mut startup)?,
@@ -254,7 +258,7 @@ fn apply_parameter(name: &str, value: String, startup: &mut Startup) -> Result<(
     match name.as_str() {
         "client_encoding" => {
             if !is_utf8(&value) {
-                let message = format!("client_encoding is {value}, and replicas have to agree");
+                let message = format!("client_encoding is {value}, but the gate requires UTF-8");
                 return Err(Rejection::new("22023", &message, "set client_encoding to UTF8"));
             }
         }
@@ -288,7 +292,7 @@ async fn authenticate(
     out: &mut BytesMut,
 ) -> Result<ReplicaId, Rejection> {
     let denied = || {
-        let hint = "each replica has a user and a password of its own: see the gate's output";
+        let hint = "each instance has its own user and password: see the gate's output";
         let message = format!("password authentication failed for user \"{}\"", startup.user);
         Rejection::new("28P01", &message, hint)
     };
@@ -323,7 +327,7 @@ async fn authenticate(
     if let Some(name) = startup.database.as_deref().filter(|it| *it != core.pool.database().name())
     {
         let message = format!("database \"{name}\" is not behind this gate");
-        let hint = format!("it has `{}`", core.pool.database().name());
+        let hint = format!("the gate serves `{}`", core.pool.database().name());
         return Err(Rejection::new("3D000", &message, &hint));
     }
     Ok(ReplicaId(number))

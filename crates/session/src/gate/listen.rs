@@ -148,7 +148,7 @@ impl Subscriptions {
         let Some((commands, _)) = &self.relay else { return Ok(()) };
         let (done, finished) = oneshot::channel();
         let _ = commands.send((sql, done)).await;
-        finished.await.map_err(|_| io::Error::other("the connection that listens broke"))
+        finished.await.map_err(|_| io::Error::other("the listening connection broke"))
     }
 }
 

@@ -158,7 +158,7 @@ pub enum GateError {
         reason: io::Error,
     },
     /// There is not exactly one key per instance.
-    #[error("there are {0} keys, and not one for each middle tier")]
+    #[error("there are {0} keys, but the gate needs one per instance")]
     Keys(usize),
     /// The read-only login is for another database, or can write.
     #[error("{0}")]
@@ -274,7 +274,7 @@ impl Gate {
         core.load_catalog().await.map_err(failed)?;
         for ((session, transaction), xid) in &summary.unsettled {
             let (what, xid) = (core.settle(xid).await.map_err(failed)?, &xid.number);
-            tracing::info!(session, transaction, xid, what, "what a crash left open is settled");
+            tracing::info!(session, transaction, xid, what, "settled a commit after a crash");
             core.audit_log.write(json!({
                 "do": what, "session": session, "transaction": transaction, "xid": xid,
             }));
@@ -372,8 +372,8 @@ const LOGIN_SETTINGS: &str = "SELECT lower(name), setting FROM pg_settings \
     replace(current_setting('search_path'), '\"$user\"', quote_ident(current_user))";
 
 /// Queries a table that the login can change, or `everything` for a superuser.
-const WRITABLE_TABLE: &str = "SELECT 'everything' WHERE current_setting('is_superuser')::bool UNION ALL \
-    SELECT relname::text FROM pg_class WHERE oid >= 16384 AND relkind IN ('r', 'p') \
+const WRITABLE_TABLE: &str = "SELECT 'everything' WHERE current_setting('is_superuser')::bool \
+    UNION ALL SELECT relname::text FROM pg_class WHERE oid >= 16384 AND relkind IN ('r', 'p') \
     AND has_table_privilege(oid, 'INSERT, UPDATE, DELETE, TRUNCATE') LIMIT 1";
 
 /// Checks that the gate can use the database. Returns its default transaction modes, and the
@@ -400,7 +400,7 @@ async fn check_database(
     let failed = |reason| GateError::Database { database: reader.to_string(), reason };
     let mut reading = Upstream::connect(reader).await.map_err(failed)?;
     if reading.server_start != upstream.server_start || reader.name() != database.name() {
-        return Err(GateError::Reader(format!("{reader} is not the database of {database}")));
+        return Err(GateError::Reader(format!("{reader} is not the same database as {database}")));
     }
     match reading.query_text(WRITABLE_TABLE).await.map_err(failed)? {
         Some(table) => Err(GateError::Reader(format!("{reader} can change {table}"))),

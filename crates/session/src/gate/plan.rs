@@ -187,7 +187,7 @@ impl BatchPlan {
     }
 
     pub(super) fn refuse_feature(&mut self, what: &str) {
-        self.refuse("0A000", "the gate does not do this", &format!("it refuses {what}"));
+        self.refuse("0A000", "the gate does not support this", &format!("it refuses {what}"));
     }
 
     fn statement(&self, names: &DriverNames, name: &str) -> Option<PreparedStatement> {

@@ -210,7 +210,7 @@ impl Connection {
         }
         match private.pooled.upstream.status == self.transaction.status {
             true => Ok(private),
-            false => Err(io::Error::other("the start of the transaction could not be repeated")),
+            false => Err(io::Error::other("could not replay the start of the transaction")),
         }
     }
 

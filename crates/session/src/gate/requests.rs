@@ -125,15 +125,17 @@ impl Requests {
         }
         let is_old = time_of(name).is_some_and(|time| time + NAME_AGE_MS_MAX < now_ms());
         if is_old || inner.ended.contains(&name_hash(name)) {
-            let reason = "the session ended, and what it did is in the audit log: begin another";
+            let reason = "the request has ended; see the audit log, and start a new one";
             return Err(OperationError::Aborted(reason.to_owned()));
         }
         if name.len() > NAME_BYTES_MAX {
-            return Err(OperationError::Limit("the session's name is too long: 200 bytes will do"));
+            return Err(OperationError::Limit(
+                "the request's name is too long: the limit is 200 bytes",
+            ));
         }
         if inner.live.len() >= REQUESTS_MAX || inner.ended.len() >= ENDED_MAX {
             return Err(OperationError::Limit(
-                "the gate remembers too many sessions: wait a minute",
+                "the gate remembers too many requests: wait a minute",
             ));
         }
         self.added.get(replica.position()).map(|it| it.fetch_add(REQUEST_BYTES, Ordering::Relaxed));

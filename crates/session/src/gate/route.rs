@@ -33,8 +33,8 @@ use tokio::time::{Instant, sleep_until};
 /// After this time, the gate compares a vote that has no match with those of other instances.
 const COMPARE_AFTER: Duration = Duration::from_secs(1);
 
-const AGREEMENT_HINT: &str = "values that a program makes, such as times and ids, have to be agreed on, or \
-    come from a default of the database";
+const AGREEMENT_HINT: &str = "values that a program generates, such as times and ids, must be \
+    agreed on, or come from a database default";
 
 /// An outcome and whether its connection is gone, or an error of the gate.
 pub(super) type Routed = Result<Result<(Arc<Outcome>, bool), Bytes>, ConnectionEnd>;
@@ -218,7 +218,7 @@ impl Connection {
             Ok(Some(outcome)) => Arc::new(outcome),
             Ok(None) => {
                 let message = "the statement belongs to no request, so instances cannot vote on it";
-                let hint = "run it against the database itself, as for migrations; a program that \
+                let hint = "run it directly on the database, as for migrations; a program that \
                             Quorate does not start names its request with \
                             set_config('quorate.session', .., false)";
                 self.break_transaction(batch).await;
@@ -268,7 +268,7 @@ impl Connection {
             if let (Ok("client_encoding"), Ok(value)) = (parts.text().as_deref(), parts.text())
                 && !super::handshake::is_utf8(&value)
             {
-                let message = format!("client_encoding is {value}, and instances have to agree");
+                let message = format!("client_encoding is {value}, but the gate requires UTF-8");
                 return Err(ConnectionEnd::fatal("22023", &message, "set client_encoding to UTF8"));
             }
         }
@@ -328,7 +328,7 @@ impl Connection {
             ConnectionEnd::fatal(
                 "28000",
                 reason,
-                "connect through `quorate session` with this tier's --key",
+                "connect through `quorate session` with this instance's --key",
             )
         })?;
         self.core.requests.throttle(self.replica, batch.size()).await;
@@ -556,23 +556,23 @@ impl Connection {
         let error_with = |code, message: &str, hint| error("ERROR", code, message, hint);
         match failure {
             OperationError::Deviation(reason) => {
-                let message = format!("the other instances asked for something else: {reason}");
+                let message = format!("the other instances sent a different operation: {reason}");
                 error("FATAL", "QU002", &message, AGREEMENT_HINT)
             }
             OperationError::NoAgreement(reason) => error_with(
                 "QU003",
-                &format!("no f + 1 instances asked for the same: {reason}"),
+                &format!("no f + 1 instances sent the same operation: {reason}"),
                 AGREEMENT_HINT,
             ),
             OperationError::Aborted(reason) => {
-                error_with("QU004", &format!("the transaction was ended: {reason}"), "")
+                error_with("QU004", &format!("the gate aborted the transaction: {reason}"), "")
             }
             OperationError::Repeated => {
                 let message = "an earlier request with this Idempotency-Key changed the database";
-                error_with("QU006", message, "its changes stand, and this request makes none")
+                error_with("QU006", message, "its changes remain, and this request makes none")
             }
             OperationError::Database(reason) => {
-                error_with("08006", &format!("the database: {reason}"), "is it up?")
+                error_with("08006", &format!("the database: {reason}"), "is the database up?")
             }
             OperationError::Limit(reason) => error_with("54000", reason, ""),
             OperationError::Cancelled => {

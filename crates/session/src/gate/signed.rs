@@ -113,7 +113,7 @@ impl SignedStatements {
         let Some(key) = &self.key else { return Ok(None) };
         let check = |(request, logged, signed): &(String, LoggedStatement, Option<Bytes>)| {
             let signed = signed.as_ref().and_then(|it| it.split_at_checked(NONCE_BYTES));
-            let (nonce, signature) = signed.ok_or("this gate takes only signed votes")?;
+            let (nonce, signature) = signed.ok_or("this gate accepts only signed votes")?;
             let (nonce, signature) = (hex(nonce), hex(signature));
             match key.check_signature(&signature, &vote_digest(request, &nonce, logged)) {
                 true => Ok(json!({

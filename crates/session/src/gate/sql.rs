@@ -456,7 +456,7 @@ impl TokenReader<'_> {
         let is_two_phase = matches!(first, "commit" | "rollback") && self.is(1, "prepared")
             || first == "prepare" && self.is(1, "transaction") && last == 2;
         if is_two_phase {
-            script.refused = Some("two-phase commits: the audit log could not tell their outcome");
+            script.refused = Some("two-phase commits: the audit log cannot record their outcome");
             return StatementForm::Other;
         }
         match first {

@@ -48,7 +48,7 @@ fn read_pem(path: &str) -> io::Result<Vec<u8>> {
 fn read_certificates(path: &str) -> io::Result<Vec<CertificateDer<'static>>> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read_pem(path)?).collect();
     let all = all.map_err(|error| file_error(path, error))?;
-    if all.is_empty() { Err(file_error(path, "it holds no certificate")) } else { Ok(all) }
+    if all.is_empty() { Err(file_error(path, "it contains no certificate")) } else { Ok(all) }
 }
 
 impl TlsOptions {
@@ -61,7 +61,9 @@ impl TlsOptions {
             ("sslmode", "verify-ca") => self.mode = Some(SslMode::VerifyCa),
             ("sslmode", "verify-full") => self.mode = Some(SslMode::VerifyFull),
             ("sslmode", _) => {
-                return Err("sslmode is disable, allow, prefer, require, verify-ca or verify-full");
+                return Err(
+                    "sslmode must be disable, allow, prefer, require, verify-ca or verify-full",
+                );
             }
             ("sslrootcert", _) => self.authorities = Some(value),
             ("sslcert", _) => self.certificate = Some(value),
@@ -128,7 +130,7 @@ impl TlsOptions {
                     .with_client_auth_cert(read_certificates(certificate)?, key)
                     .map_err(|it| file_error(path, it))?
             }
-            _ => return Err(io::Error::other("sslcert and sslkey need each other")),
+            _ => return Err(io::Error::other("sslcert and sslkey must be set together")),
         };
         Ok(Some(TlsConnector::from(Arc::new(config))))
     }

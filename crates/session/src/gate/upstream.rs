@@ -185,7 +185,7 @@ impl Upstream {
     }
 
     async fn authenticate(&mut self, database: &Database) -> io::Result<()> {
-        let no_password = || io::Error::other("it wants a password, and the URL has none");
+        let no_password = || io::Error::other("it requires a password, but the URL has none");
         let password = || database.password.as_deref().ok_or_else(no_password);
         let mut scram: Option<ScramSha256> = None;
         loop {
@@ -218,7 +218,7 @@ impl Upstream {
                     it.finish(&parts.0)?;
                     continue;
                 }
-                _ => return Err(io::Error::other("it wants a way to log in that is not known")),
+                _ => return Err(io::Error::other("its authentication method is not supported")),
             }
             self.send().await?;
         }

@@ -376,7 +376,7 @@ impl Ballot {
     fn abort_reason(&self, number: usize) -> Option<OperationError> {
         let transaction = self.transactions.get(number).filter(|it| it.is_open)?;
         if transaction.left.has_one_correct() {
-            return Some(OperationError::Aborted("f + 1 instances gave it up".to_owned()));
+            return Some(OperationError::Aborted("f + 1 instances left it".to_owned()));
         }
         let is_here = |it: &&PendingVote| {
             let is_member = it.vote.position.is_some() && it.step.is_none();

@@ -129,7 +129,7 @@ fn message_length(buffer: &[u8], tag: usize, bytes_max: usize) -> io::Result<Opt
     let Some(length) = buffer.get(tag..tag + 4) else { return Ok(None) };
     let length = length.iter().fold(0, |sum, &byte| sum << 8 | usize::from(byte));
     if !(4..=bytes_max).contains(&length) {
-        let reason = format!("a message of {length} bytes; at most {bytes_max} are read");
+        let reason = format!("invalid message length {length}: the limit is {bytes_max} bytes");
         return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     }
     Ok((buffer.len() >= tag + length).then_some(tag + length))

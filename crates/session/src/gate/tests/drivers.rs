@@ -30,7 +30,7 @@ fn command(driver: &str, url: &str) -> Option<Command> {
         (command, std::process::Command::new(&python).args(["-c", &probe]).output())
     };
     if !probe.is_ok_and(|output| output.status.success()) {
-        assert!(env::var("QUORATE_DRIVERS").as_deref() != Ok("required"), "no {driver} here");
+        assert!(env::var("QUORATE_DRIVERS").as_deref() != Ok("required"), "{driver} is required");
         eprintln!("skipped: {driver} is not installed");
         return None;
     }
@@ -45,7 +45,7 @@ async fn check_driver(driver: &str) {
     let running: Vec<_> = commands.into_iter().map(|mut it| it.spawn().unwrap()).collect();
     for (id, child) in running.into_iter().enumerate() {
         let output = timeout(TIMEOUT, child.wait_with_output()).await;
-        let output = output.unwrap_or_else(|_| panic!("{driver}, r{id}: no end")).unwrap();
+        let output = output.unwrap_or_else(|_| panic!("{driver}, r{id}: timed out")).unwrap();
         let errors = String::from_utf8_lossy(&output.stderr);
         let seen: serde_json::Value = serde_json::from_slice(&output.stdout)
             .unwrap_or_else(|_| panic!("{driver}, r{id}: {errors}"));

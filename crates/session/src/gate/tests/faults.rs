@@ -161,7 +161,7 @@ async fn a_thousand_sessions_under_all_faults_leave_accounts_that_add_up() {
         (0..8).map(|_| client(gates.clone(), Arc::clone(&progress))).collect();
     for round in 1..=10 {
         let confirmed = || progress.confirmed.lock().unwrap().len();
-        wait_until("sessions go on", async || confirmed() >= 100 * round).await;
+        wait_until("more sessions are confirmed", async || confirmed() >= 100 * round).await;
         match round {
             3 | 7 => block_in_place(|| fixture.postgres.crash()),
             10 => {}
@@ -171,7 +171,7 @@ async fn a_thousand_sessions_under_all_faults_leave_accounts_that_add_up() {
             }
         }
     }
-    wait_until("r2 is named", async || GateProcess::log(&fixture).deviations > 0).await;
+    wait_until("r2 is reported", async || GateProcess::log(&fixture).deviations > 0).await;
     progress.is_over.store(true, Ordering::Relaxed);
     drop(gate);
     clients.join_all().await;
@@ -229,7 +229,7 @@ async fn a_gate_killed_between_a_commit_and_its_reply_settles_it_on_restart() {
     assert_eq!((log.operations, log.committed, log.unsettled.len()), (1, 1, 0));
     // A lagging instance and a Byzantine one cannot repeat the request.
     for answer in run_on_all(&mut [connect(1).await, connect(2).await], INSERT).await {
-        assert!(answer.unwrap_err().contains("the session ended"));
+        assert!(answer.unwrap_err().contains("the request has ended"));
     }
     assert_eq!(fixture.query_directly("SELECT count(*) FROM accounts").await.as_deref(), Some("1"));
 }

@@ -149,7 +149,7 @@ fn all_ok(text: &str) -> Vec<Result<Option<String>, String>> {
 async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let start = std::time::Instant::now();
     while !condition().await {
-        assert!(start.elapsed() < TIMEOUT, "never: {what}");
+        assert!(start.elapsed() < TIMEOUT, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

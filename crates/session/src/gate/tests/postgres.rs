@@ -27,7 +27,7 @@ impl Postgres {
     pub(crate) fn start() -> Option<Self> {
         let missing = ["initdb", "postgres"].into_iter().find(|name| find_program(name).is_none());
         if let Some(name) = missing {
-            assert!(env::var("QUORATE_POSTGRES").as_deref() != Ok(REQUIRED), "no {name} here");
+            assert!(env::var("QUORATE_POSTGRES").as_deref() != Ok(REQUIRED), "{name} is required");
             eprintln!("skipped: there is no PostgreSQL server ({name}) on this machine");
             return None;
         }

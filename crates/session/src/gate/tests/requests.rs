@@ -216,7 +216,7 @@ async fn a_transaction_receives_its_own_notification_and_a_hidden_listen_is_refu
             run_on_all(&mut replicas, sql).await[0]
                 .as_ref()
                 .unwrap_err()
-                .contains("does not do this")
+                .contains("does not support this")
         );
     }
 }

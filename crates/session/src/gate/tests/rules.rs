@@ -99,7 +99,7 @@ async fn a_deviating_vote_closes_its_connection_and_is_reported() {
     assert_eq!(fixture.query_directly("SELECT balance FROM accounts").await.as_deref(), Some("5"));
     let incident = fixture.incidents.recv().await.unwrap();
     assert_eq!((incident.replica, incident.request.as_str()), (Some(2), "s5"));
-    assert!(byzantine[0].query_text("SELECT 1").await.is_err(), "its connection goes on");
+    assert!(byzantine[0].query_text("SELECT 1").await.is_err(), "its connection is still open");
 }
 
 /// Checks rule `own-formats`.
@@ -245,7 +245,7 @@ async fn unsupported_statements_are_refused_and_a_cancel_needs_two_instances() {
     replica.query_text("BEGIN; SAVEPOINT a").await.unwrap();
     for sql in ["SELECT 'b\\'; ROLLBACK TO a", "COMMIT PREPARED 'x'", "PREPARE TRANSACTION 'x'"] {
         let refused = replica.query_text(sql).await.unwrap_err().to_string();
-        assert!(refused.contains("the gate does not do this"), "{sql}: {refused}");
+        assert!(refused.contains("the gate does not support this"), "{sql}: {refused}");
     }
     // Two of three can cancel a statement, one cannot.
     let mut replicas = fixture.replicas("s10b").await;
