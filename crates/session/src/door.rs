@@ -6,27 +6,25 @@ use crate::{
     chain::{ChainHeads, ChainLink, RETRY},
     exchange::{HttpClient, PROGRAM_IDLE_TIMEOUT},
     front::Reply,
+    listener::{serve_connections, serve_http},
+    lock,
     retry::ResponseCache,
     seal::{MAC, SIGN, SIGNATURE, TierKey, covered_headers, exchange_digest, request_digest},
 };
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, header, uri::PathAndQuery};
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::{body::Incoming, service::service_fn};
-use hyper_util::{
-    client::legacy::connect::HttpConnector,
-    rt::{TokioIo, TokioTimer},
-};
+use hyper::body::Incoming;
+use hyper_util::client::legacy::connect::HttpConnector;
 use quorate_client::Endpoint;
 use std::{
     collections::{HashSet, VecDeque},
-    convert::Infallible,
     io,
     net::SocketAddr,
     sync::{Arc, Mutex, PoisonError, RwLock},
     time::Duration,
 };
-use tokio::{net::TcpListener, sync::Semaphore};
+use tokio::net::TcpListener;
 
 /// How many connections are served, and how long a request's headers may take to arrive.
 const CONNECTIONS_MAX: usize = 1_000;
@@ -98,26 +96,15 @@ impl Door {
 
     /// Serves the client side until the future is dropped.
     pub async fn run(self) {
-        let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        loop {
-            let permit = Arc::clone(&connections).acquire_owned().await;
-            let Ok((socket, _)) = self.listener.accept().await else {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-                continue;
-            };
+        let serve = |socket| {
             let (shared, tls) = (Arc::clone(&self.shared), self.tls.clone());
-            tokio::spawn(async move {
+            async move {
                 let Ok(socket) = crate::tls::accept(tls.as_ref(), socket).await else { return };
-                let service = service_fn(move |request| {
-                    let shared = Arc::clone(&shared);
-                    async move { Ok::<_, Infallible>(shared.handle(request).await.map(Full::new)) }
-                });
-                let mut server = hyper::server::conn::http1::Builder::new();
-                server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
-                let _ = server.serve_connection(TokioIo::new(socket), service).await;
-                drop(permit);
-            });
-        }
+                let handle = |request| Arc::clone(&shared).handle(request);
+                serve_http(socket, HEADER_TIMEOUT, true, handle).await;
+            }
+        };
+        serve_connections(self.listener, CONNECTIONS_MAX, serve).await;
     }
 }
 
@@ -140,7 +127,7 @@ fn bad_gateway(reason: impl Into<Bytes>) -> Response<Bytes> {
 impl Shared {
     /// Records a request's name. Returns whether it is new.
     fn mark_seen(&self, name: &str) -> bool {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = lock(&self.seen);
         let (names, order) = &mut *seen;
         if !names.insert(name.to_owned()) {
             return false;
@@ -171,7 +158,7 @@ impl Shared {
         }
         let link = ChainLink::parse(method.as_str(), &target, &headers, &body)
             .ok_or("the request's name does not match its hash");
-        let heads = || self.heads.lock().unwrap_or_else(PoisonError::into_inner);
+        let heads = || lock(&self.heads);
         if let Err(reason) = link.and_then(|link| heads().advance(&link)) {
             tracing::warn!(request = name, reason, "the client side broke a session's hash chain");
             return refusal(StatusCode::CONFLICT, reason);

@@ -22,7 +22,7 @@
 //! | `chain` | the hash chain over a session's requests |
 //! | `exchange` | one HTTP exchange with a program or a sidecar |
 //! | `retry` | one response per `Idempotency-Key` |
-//! | `tls` | TLS for the listeners |
+//! | `listener`, `tls` | the accept loop, the HTTP server and TLS for the listeners |
 //! | `incident` | reports about instances that disagree |
 
 mod chain;
@@ -31,6 +31,7 @@ mod exchange;
 pub mod front;
 pub mod gate;
 mod incident;
+mod listener;
 pub mod metrics;
 pub mod program;
 mod retry;
@@ -40,6 +41,20 @@ mod tls;
 
 pub use incident::Incident;
 pub use tls::Tls;
+
+use sha2::{Digest as _, Sha256};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Adds bytes to a hash, after their length, so that the boundaries between parts count.
+fn hash_part(hash: &mut Sha256, part: &[u8]) {
+    hash.update((part.len() as u64).to_be_bytes());
+    hash.update(part);
+}
+
+/// Locks a mutex, even if a task panicked while it held the lock.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// Configures a property test with this many cases, which are the same in every run.
 #[cfg(test)]

@@ -1,20 +1,17 @@
 //! Serves the metrics of a gate or a client side in Prometheus's text format.
 
-use bytes::Bytes;
+use crate::listener::{serve_connections, serve_http};
 use http::{Response, header};
-use http_body_util::Full;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_system::metrics::{Kind, declare, sample, single};
 use std::{
-    convert::Infallible,
+    future::ready,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
-use tokio::{net::TcpListener, sync::Semaphore};
+use tokio::net::TcpListener;
 
 /// How many connections are served at once, and how long a request's headers may take.
 const READERS_MAX: usize = 16;
@@ -49,27 +46,16 @@ pub(crate) fn write_counter(name: &str, help: &str, count: &AtomicU64, text: &mu
 
 /// Answers every HTTP request with the text, until the future is dropped.
 pub async fn serve(listener: TcpListener, text: impl Fn() -> String + Send + Sync + 'static) {
-    let (text, readers) = (Arc::new(text), Arc::new(Semaphore::new(READERS_MAX)));
-    loop {
-        let permit = Arc::clone(&readers).acquire_owned().await;
-        let Ok((socket, _)) = listener.accept().await else {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-            continue;
-        };
+    let text = Arc::new(text);
+    let serve = |socket| {
         let text = Arc::clone(&text);
-        tokio::spawn(async move {
-            let service = service_fn(move |_| {
-                let kind = "text/plain; version=0.0.4";
-                let response = Response::builder().header(header::CONTENT_TYPE, kind);
-                let response = response.body(Full::new(Bytes::from(text())));
-                async move { Ok::<_, Infallible>(response.unwrap_or_default()) }
-            });
-            let mut server = hyper::server::conn::http1::Builder::new();
-            server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).keep_alive(false);
-            let _ = server.serve_connection(TokioIo::new(socket), service).await;
-            drop(permit);
-        });
-    }
+        serve_http(socket, HEADER_TIMEOUT, false, move |_| {
+            let kind = "text/plain; version=0.0.4";
+            let response = Response::builder().header(header::CONTENT_TYPE, kind);
+            ready(response.body(text().into()).unwrap_or_default())
+        })
+    };
+    serve_connections(listener, READERS_MAX, serve).await;
 }
 
 #[cfg(test)]

@@ -3,13 +3,13 @@
 //! The client side and each sidecar cache the response to a request with a key, and return it for a
 //! retry. If all of them have lost it, the program runs again and the gate refuses its changes.
 
-use crate::{front::sessions::COOKIE, seal::hex};
+use crate::{front::sessions::COOKIE, hash_part, lock, seal::hex};
 use bytes::Bytes;
 use http::{Response, header, request::Parts};
 use sha2::{Digest as _, Sha256};
 use std::{
     collections::{HashMap, VecDeque},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 use tokio::sync::Mutex as Turn;
 
@@ -25,10 +25,7 @@ const UNIQUE_KEY_BYTES: usize = 22;
 
 fn hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> String {
     let mut hash = Sha256::new_with_prefix("quorate-retry/1");
-    for part in parts {
-        hash.update((part.len() as u64).to_be_bytes());
-        hash.update(part);
-    }
+    parts.into_iter().for_each(|part| hash_part(&mut hash, part));
     hex(&hash.finalize()[..16])
 }
 
@@ -70,8 +67,7 @@ impl ResponseCache {
     /// Returns the key's entry, adds `bytes` to its size, and evicts the oldest entries if
     /// necessary.
     fn entry(&self, key: &str, bytes: usize) -> Entry {
-        let Inner { entries, order, bytes: all } =
-            &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Inner { entries, order, bytes: all } = &mut *lock(&self.0);
         let added = bytes + if entries.contains_key(key) { 0 } else { ENTRY_BYTES };
         let entry = entries.entry(key.to_owned()).or_insert_with(|| {
             order.push_back(key.to_owned());

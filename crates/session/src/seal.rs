@@ -3,7 +3,10 @@
 //! Requests and replies carry a MAC, which is cheap. A reply that must convince a third party is
 //! also signed.
 
-use crate::front::Reply;
+use crate::{
+    front::{Header, Reply},
+    hash_part,
+};
 use ed25519_dalek::{Signature, Signer as _, SigningKey, VerifyingKey};
 use http::HeaderMap;
 use quorate_types::{Digest, plain_text};
@@ -189,14 +192,8 @@ impl PublicKey {
     }
 
     pub(crate) fn check_signature(&self, signature: &str, exchange: &Digest) -> bool {
-        let Some([first, second]) =
-            signature.split_at_checked(64).map(|(a, b)| [unhex(a), unhex(b)])
-        else {
-            return false;
-        };
-        let (Some(first), Some(second)) = (first, second) else { return false };
-        let signature = Signature::from_components(first, second);
-        self.0.verify_strict(&exchange.0, &signature).is_ok()
+        let Some(signature) = unhex(signature) else { return false };
+        self.0.verify_strict(&exchange.0, &Signature::from_bytes(&signature)).is_ok()
     }
 }
 
@@ -206,34 +203,37 @@ fn compute_mac(key: &[u8; 32], digest: &Digest) -> String {
 
 fn check_mac(key: &[u8; 32], mac: &str, digest: &Digest) -> bool {
     let key = hmac::Key::new(hmac::HMAC_SHA256, key);
-    unhex(mac).is_some_and(|mac| hmac::verify(&key, &digest.0, &mac).is_ok())
+    unhex::<32>(mac).is_some_and(|mac| hmac::verify(&key, &digest.0, &mac).is_ok())
 }
 
 /// Returns the digest that a request's MAC covers: everything that decides what an instance does.
 pub(crate) fn request_digest(
     method: &str,
     target: &str,
-    headers: &[(String, Vec<u8>)],
+    headers: &[Header],
     body: &[u8],
 ) -> Digest {
-    let mut hash = Sha256::new_with_prefix("quorate-session-request/1");
-    let mut add = |part: &[u8]| {
-        hash.update((part.len() as u64).to_be_bytes());
-        hash.update(part);
-    };
-    add(method.as_bytes());
-    add(target.as_bytes());
-    for (name, value) in headers {
-        add(name.as_bytes());
-        add(value);
+    let line = [method.as_bytes(), target.as_bytes()];
+    message_digest("quorate-session-request/1", &line, headers, body)
+}
+
+/// Hashes an HTTP message: the parts of its first line, its headers and its body.
+pub(crate) fn message_digest(
+    domain: &str,
+    line: &[&[u8]],
+    headers: &[Header],
+    body: &[u8],
+) -> Digest {
+    let mut hash = Sha256::new_with_prefix(domain);
+    let headers = headers.iter().flat_map(|(name, value)| [name.as_bytes(), value]);
+    for part in line.iter().copied().chain(headers).chain([b"", body]) {
+        hash_part(&mut hash, part);
     }
-    add(b"");
-    add(body);
     Digest(hash.finalize().into())
 }
 
 /// Returns the headers that the MAC covers, sorted by name. Equal names keep their order.
-pub(crate) fn covered_headers(headers: &HeaderMap) -> Vec<(String, Vec<u8>)> {
+pub(crate) fn covered_headers(headers: &HeaderMap) -> Vec<Header> {
     const NOT_COVERED: [&str; 5] = [MAC, SIGN, "host", "content-length", "connection"];
     let covered = headers.iter().filter(|(name, _)| !NOT_COVERED.contains(&name.as_str()));
     let covered =
@@ -254,9 +254,9 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
     digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
 }
 
-fn unhex(text: &str) -> Option<[u8; 32]> {
-    let mut bytes = [0; 32];
-    if text.len() != 64 || !text.is_ascii() {
+fn unhex<const N: usize>(text: &str) -> Option<[u8; N]> {
+    let mut bytes = [0; N];
+    if text.len() != 2 * N || !text.is_ascii() {
         return None;
     }
     for (index, byte) in bytes.iter_mut().enumerate() {

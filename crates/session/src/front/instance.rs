@@ -59,7 +59,7 @@ pub(super) struct Instance {
     endpoint: RwLock<Endpoint>,
     /// The key for requests and replies, if the instance has a sidecar.
     key: Option<ClientKey>,
-    wants_signature: bool,
+    must_sign: bool,
     client: HttpClient<Connector>,
     waiting: Arc<Semaphore>,
     /// Whether its last request got no reply.
@@ -70,7 +70,7 @@ impl Instance {
     pub(super) fn new(
         endpoint: Endpoint,
         key: Option<ClientKey>,
-        wants_signature: bool,
+        must_sign: bool,
         body_bytes_max: usize,
         authorities: &Authorities,
     ) -> Self {
@@ -81,7 +81,7 @@ impl Instance {
         Self {
             endpoint: RwLock::new(endpoint),
             key,
-            wants_signature,
+            must_sign,
             client,
             waiting,
             is_silent: false.into(),
@@ -109,7 +109,7 @@ impl Instance {
             return Err(format!("its reply has no valid MAC: {} `{excerpt}`", reply.status));
         }
         let signature = text(SIGNATURE).filter(|it| key.check_signature(it, &reply_hash));
-        if self.wants_signature && signature.is_none() {
+        if self.must_sign && signature.is_none() {
             // If this reply counted, the saved exchange could have too few signatures.
             return Err("its reply is not signed".to_owned());
         }
@@ -128,7 +128,7 @@ impl Instance {
         let mut message = message.body(Full::new(authenticated.body.clone()))?;
         message.headers_mut().clone_from(headers);
         if let Some(key) = &self.key {
-            if self.wants_signature {
+            if self.must_sign {
                 message.headers_mut().insert(SIGN, HeaderValue::from_static("1"));
             }
             message.headers_mut().insert(MAC, key.mac_request(digest).try_into()?);

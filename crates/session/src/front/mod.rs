@@ -20,6 +20,7 @@ pub use reply::{Header, Reply};
 
 use crate::{
     Incident, Tls,
+    listener::{serve_connections, serve_http},
     metrics::{PerReplica, write_counter},
     retry::{KeyReused, ResponseCache, retry_id},
     saved::Saved,
@@ -27,9 +28,8 @@ use crate::{
 };
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, header};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::{body::Incoming, service::service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use http_body_util::{BodyExt as _, Limited};
+use hyper::body::Incoming;
 use instance::Instance;
 use quorate_client::{Authorities, Endpoint};
 use quorate_types::{Committee, CommitteeError, FaultModel, ReplicaId, Tally};
@@ -37,7 +37,6 @@ use reply::{BallotState, ReplyBallot};
 use request::OutgoingRequest;
 use sessions::{COOKIE, SessionState, Sessions, random_name, session_cookie};
 use std::{
-    convert::Infallible,
     io,
     net::SocketAddr,
     path::PathBuf,
@@ -185,17 +184,11 @@ impl Front {
         if !options.keys.is_empty() && options.keys.len() != committee.n() {
             return Err(FrontError::Keys { keys: options.keys.len(), replicas: committee.n() });
         }
-        let (mut keys, wants_signature) = (options.keys.into_iter(), options.save.is_some());
+        let (mut keys, must_sign) = (options.keys.into_iter(), options.save.is_some());
         let instance = |endpoint| {
-            Arc::new(Instance::new(
-                endpoint,
-                keys.next(),
-                wants_signature,
-                body_bytes_max,
-                &options.authorities,
-            ))
+            Instance::new(endpoint, keys.next(), must_sign, body_bytes_max, &options.authorities)
         };
-        let instances = options.replicas.into_iter().map(instance).collect();
+        let instances = options.replicas.into_iter().map(instance).map(Arc::new).collect();
         let shared = Arc::new(Shared {
             committee,
             instances,
@@ -247,33 +240,14 @@ impl Front {
 
     /// Serves clients until the future is dropped.
     pub async fn run(self) {
-        let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        loop {
-            // Further clients wait until one disconnects.
-            let permit = Arc::clone(&connections).acquire_owned().await;
-            let Ok((socket, _)) = self.listener.accept().await else {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-                continue;
-            };
-            let shared = Arc::clone(&self.shared);
-            tokio::spawn(async move {
-                serve(shared, socket).await;
-                drop(permit);
-            });
-        }
+        let serve = |socket| serve(Arc::clone(&self.shared), socket);
+        serve_connections(self.listener, CONNECTIONS_MAX, serve).await;
     }
 }
 
 async fn serve(shared: Arc<Shared>, socket: TcpStream) {
     let Ok(socket) = crate::tls::accept(shared.tls.as_ref(), socket).await else { return };
-    let service = service_fn(move |request| {
-        let shared = Arc::clone(&shared);
-        async move { Ok::<_, Infallible>(shared.handle(request).await.map(Full::new)) }
-    });
-    let mut server = hyper::server::conn::http1::Builder::new();
-    server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
-    // It is not an error if a client disconnects.
-    let _ = server.serve_connection(TokioIo::new(socket), service).await;
+    serve_http(socket, HEADER_TIMEOUT, true, |request| shared.handle(request)).await;
 }
 
 /// Whether a request is a WebSocket's handshake. Other offers to upgrade, such as h2c and TLS, come
@@ -294,6 +268,10 @@ fn problem(status: StatusCode, code: &str, detail: &str) -> Response<Bytes> {
     let kind = HeaderValue::from_static("application/problem+json");
     response.headers_mut().insert(header::CONTENT_TYPE, kind);
     response
+}
+
+fn stopping() -> Response<Bytes> {
+    problem(StatusCode::SERVICE_UNAVAILABLE, "session-ended", "the client side is stopping")
 }
 
 impl Shared {
@@ -319,10 +297,8 @@ impl Shared {
         // If the client disconnects, its request still counts against `concurrency` while instances
         // work on it, and its response is cached for a retry.
         let task = tokio::spawn(async move {
-            shared
-                .responses
-                .respond_once(retry.as_deref(), shared.send(&head, body, retry.as_deref()))
-                .await
+            let retry = retry.as_deref();
+            shared.responses.respond_once(retry, shared.send(&head, body, retry)).await
         });
         match task.await {
             Ok(Ok(response)) => response,
@@ -331,11 +307,7 @@ impl Shared {
                     "the Idempotency-Key was used for another request, or with other cookies";
                 problem(StatusCode::UNPROCESSABLE_ENTITY, "idempotency-key-reused", detail)
             }
-            Err(_) => problem(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "session-ended",
-                "the client side is stopping",
-            ),
+            Err(_) => stopping(),
         }
     }
 
@@ -355,11 +327,7 @@ impl Shared {
         let (session, is_new) = self.sessions.get_or_create(cookie, &name);
         let mut state = session.state.lock().await;
         let Ok(_permit) = self.concurrency.acquire().await else {
-            return problem(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "session-ended",
-                "the client side is stopping",
-            );
+            return stopping();
         };
         let request = OutgoingRequest::next(head, body, &session.name, &mut state, time, retry);
         let mut response = self.broadcast(request, &mut state).await;
@@ -402,30 +370,27 @@ impl Shared {
                 // An outage is reported once, not for each request.
                 let was_silent = instance.is_silent.swap(reply.is_err(), Ordering::Relaxed);
                 if let (Err(reason), false) = (&reply, was_silent) {
-                    shared.report_incident(
-                        Some(replica.0),
-                        &request,
-                        format!("it did not reply: {reason}"),
-                    );
+                    let reason = format!("it did not reply: {reason}");
+                    shared.report_incident(Some(replica.0), &request, reason);
                 }
                 let _ = sender.send((replica, reply)).await;
             });
         }
         drop(sender);
-        let (mut ballot, mut signatures_seen) = (ReplyBallot::new(self.committee), Vec::new());
+        let (mut ballot, mut signed) = (ReplyBallot::new(self.committee), Vec::new());
         let (mut repeated, mut last_failure) = (Tally::new(self.committee), String::new());
         while let Some((replica, answer)) = receiver.recv().await {
             let answer =
                 answer.map_err(|it| last_failure = format!(" (r{}: {it})", replica.0)).ok();
             repeated.extend(answer.as_ref().filter(|it| it.is_repeated).map(|_| replica));
             let (reply, signature) = answer.map(|it| (it.reply, it.signature)).unzip();
-            signatures_seen.extend(signature.flatten().map(|signature| (replica, signature)));
+            signed.extend(signature.flatten().map(|signature| (replica, signature)));
             match ballot.add(replica, reply) {
                 BallotState::Open if self.votes => {}
                 BallotState::Agreed | BallotState::Open => {
                     self.counters.agreed.fetch_add(1, Ordering::Relaxed);
                     let response = accepted_response(&ballot, &request);
-                    self.save(&ballot, &request, signatures_seen).await;
+                    self.save(&ballot, &request, signed).await;
                     let shared = Arc::clone(self);
                     tokio::spawn(async move {
                         while let Some((replica, answer)) = receiver.recv().await {
@@ -453,11 +418,11 @@ impl Shared {
         &self,
         ballot: &ReplyBallot,
         request: &OutgoingRequest,
-        signatures_seen: Vec<(ReplicaId, String)>,
+        signed: Vec<(ReplicaId, String)>,
     ) {
         let (Some(dir), Some((reply, voters))) = (&self.save, ballot.agreed()) else { return };
         let mut saved = Saved::new(&request.name, &request.authenticated, reply);
-        let signatures = signatures_seen.iter().filter(|(replica, _)| voters.contains(*replica));
+        let signatures = signed.iter().filter(|(replica, _)| voters.contains(*replica));
         saved.signatures = signatures.map(|(it, signature)| (it.0, signature.clone())).collect();
         let path = dir.join(format!("{}.json", request.name));
         let text = serde_json::to_vec(&saved).unwrap_or_default();

@@ -1,10 +1,10 @@
 //! The canonical form of an instance's reply, and the vote on replies.
 
+use crate::seal::message_digest;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header, response::Parts};
 use quorate_proof::passing::response_field_passes;
 use quorate_types::{Committee, Digest, ReplicaId, Tally};
-use sha2::{Digest as _, Sha256};
 
 /// How many bytes of a difference are shown.
 const EXCERPT_BYTES_MAX: usize = 60;
@@ -46,19 +46,7 @@ impl Reply {
     /// Returns the digest by which replies are compared.
     #[must_use]
     pub fn digest(&self) -> Digest {
-        let mut hash = Sha256::new_with_prefix("quorate-reply/1");
-        let mut add = |part: &[u8]| {
-            hash.update((part.len() as u64).to_be_bytes());
-            hash.update(part);
-        };
-        add(&self.status.to_be_bytes());
-        for (name, value) in &self.headers {
-            add(name.as_bytes());
-            add(value);
-        }
-        add(b"");
-        add(&self.body);
-        Digest(hash.finalize().into())
+        message_digest("quorate-reply/1", &[&self.status.to_be_bytes()], &self.headers, &self.body)
     }
 
     pub(crate) fn header_map(&self) -> HeaderMap {

@@ -57,16 +57,12 @@ impl OutgoingRequest {
         state.head = chain::request_hash(&method, &target, covered_headers(&headers), &body);
         state.next += 1;
         let derived = chain::derived_headers(time_ms, &state.head, retry);
-        let request = derived[0].1.clone();
+        let name = derived[0].1.clone();
         insert(&mut headers, derived);
         let covered = covered_headers(&headers);
         let digest = request_digest(&method, &target, &covered, &body);
-        Self {
-            name: request,
-            headers,
-            authenticated: AuthenticatedRequest { method, target, headers: covered, body },
-            digest,
-        }
+        let authenticated = AuthenticatedRequest { method, target, headers: covered, body };
+        Self { name, headers, authenticated, digest }
     }
 }
 

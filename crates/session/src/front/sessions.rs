@@ -1,10 +1,12 @@
 //! Finds the session of each request, and keeps a session's requests in order for each instance.
 
+use crate::lock;
+use quorate_system::clock::wall_clock;
 use quorate_types::Digest;
 use std::{
     collections::{HashMap, VecDeque},
-    sync::{Arc, Mutex, PoisonError},
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
 };
 use tokio::sync::{Mutex as Turn, oneshot};
 
@@ -17,8 +19,7 @@ pub(crate) const COOKIE: &str = "quorate-session";
 
 /// Returns a new session name and the time in it: the first 12 of its 32 hexadecimal digits.
 pub(crate) fn random_name() -> Result<(String, u64), getrandom::Error> {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let time = u64::try_from(since.as_millis()).unwrap_or(u64::MAX) & 0xffff_ffff_ffff;
+    let time = wall_clock().0 & 0xffff_ffff_ffff;
     let mut random = [0; 16];
     getrandom::fill(&mut random)?;
     let random = u128::from_be_bytes(random) >> 48;
@@ -82,20 +83,17 @@ impl Sessions {
     /// Returns the session that the cookie names, and whether the client needs a new cookie. A
     /// client without a valid cookie gets a session named `fresh`.
     pub(crate) fn get_or_create(&self, cookie: Option<&str>, fresh: &str) -> (Arc<Session>, bool) {
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = lock(&self.inner);
         let Inner { live, order } = &mut *inner;
         // Evict the oldest sessions if they are idle, or if the table is full.
         for _ in 0..2 {
-            let Some(oldest) = order.front() else { break };
-            let idle = live.get(oldest).map_or(IDLE_TIMEOUT, |(_, last_used)| last_used.elapsed());
+            let Some(oldest) = order.pop_front() else { break };
+            let idle = live.get(&oldest).map_or(IDLE_TIMEOUT, |(_, last_used)| last_used.elapsed());
             if idle < IDLE_TIMEOUT && live.len() < SESSIONS_MAX {
-                let Some(name) = order.pop_front() else { break };
-                order.push_back(name);
+                order.push_back(oldest);
                 break;
             }
-            if let Some(name) = order.pop_front() {
-                live.remove(&name);
-            }
+            live.remove(&oldest);
         }
         if let Some((session, last_used)) = cookie.and_then(|name| live.get_mut(name)) {
             *last_used = Instant::now();

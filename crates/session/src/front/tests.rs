@@ -6,7 +6,6 @@ use crate::{
     saved::Saved,
     seal::{CLIENT_KEYS, ClientKey, TierKey, make_keys},
 };
-use http_body_util::Full;
 use std::sync::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -26,7 +25,7 @@ async fn mock_instance(
         loop {
             let (socket, _) = listener.accept().await.unwrap();
             let (log, permits) = (Arc::clone(&log), permits.clone());
-            let service = service_fn(move |request: Request<Incoming>| {
+            let handle = move |request: Request<Incoming>| {
                 let (log, permits) = (Arc::clone(&log), permits.clone());
                 async move {
                     let path = request.uri().path().to_owned();
@@ -36,13 +35,10 @@ async fn mock_instance(
                     if let Some(permits) = permits {
                         permits.acquire().await.unwrap().forget();
                     }
-                    Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(format!(
-                        "{text}{path}"
-                    )))))
+                    Response::new(Bytes::from(format!("{text}{path}")))
                 }
-            });
-            let server = hyper::server::conn::http1::Builder::new();
-            tokio::spawn(server.serve_connection(TokioIo::new(socket), service));
+            };
+            tokio::spawn(serve_http(socket, HEADER_TIMEOUT, true, handle));
         }
     });
     (endpoint, received)

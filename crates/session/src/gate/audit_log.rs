@@ -9,7 +9,8 @@
 //! continues by itself once there is space.
 
 use super::{idempotency_keys::IdempotencyKeys, signed::check_line};
-use crate::seal::PublicKey;
+use crate::{lock, seal::PublicKey};
+use quorate_system::{clock::wall_clock, files::sync_parent};
 use quorate_types::Digest;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
@@ -19,9 +20,8 @@ use std::{
     io::{self, BufRead as _, BufReader, Write},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     thread,
-    time::{SystemTime, UNIX_EPOCH},
 };
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
@@ -164,7 +164,7 @@ impl Summary {
         match text("do") {
             "operation" => {
                 self.operations += 1;
-                if number("at") >= now_ms().saturating_sub(REMEMBERED_MS) {
+                if number("at") >= wall_clock().0.saturating_sub(REMEMBERED_MS) {
                     self.sessions.insert(session);
                 }
             }
@@ -204,9 +204,7 @@ impl AuditLog {
         let file_error = |reason| AuditLogError::File { path: path.to_owned(), reason };
         let file = OpenOptions::new().append(true).create(true).open(path).map_err(file_error)?;
         if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
-            return Err(file_error(io::Error::other(
-                "another gate writes to it: choose another --dir",
-            )));
+            return Err(file_error(io::Error::other("another gate uses it: use another --dir")));
         }
         let summary = Summary::read(path)?;
         if summary.lines == 0 {
@@ -215,7 +213,7 @@ impl AuditLog {
         }
         // Remove a line that a crash cut off.
         file.set_len(summary.end).map_err(file_error)?;
-        File::open(path.with_file_name(".")).and_then(|it| it.sync_all()).map_err(file_error)?;
+        sync_parent(path).map_err(file_error)?;
         let (syncs, waiting) = mpsc::channel(WAITING_MAX);
         let file = Arc::new(file);
         let synced = Arc::clone(&file);
@@ -226,19 +224,19 @@ impl AuditLog {
     }
 
     pub(super) fn head(&self) -> MutexGuard<'_, Result<String, String>> {
-        self.head.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.head)
     }
 
     /// Appends a line, which then survives a crash of this process. [`Self::check`] reports errors.
     pub(crate) fn write(&self, line: Value) {
         let mut head = self.head();
         let (Value::Object(mut line), Ok(previous)) = (line, &*head) else { return };
-        line.insert("at".to_owned(), now_ms().into());
+        line.insert("at".to_owned(), wall_clock().0.into());
         line.insert("previous".to_owned(), previous.as_str().into());
         let mut text = Value::Object(line).to_string().into_bytes();
         let next = hash(&text);
         text.push(b'\n');
-        let mut unwritten = self.unwritten.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unwritten = lock(&self.unwritten);
         unwritten.append(&mut text);
         *head = match drain_into(&*self.file, &mut unwritten) {
             Err(error) if unwritten.len() > UNWRITTEN_BYTES_MAX => Err(error.to_string()),
@@ -249,7 +247,7 @@ impl AuditLog {
     /// Retries the unwritten lines, and fails unless all lines are now in the file.
     pub(crate) fn check(&self) -> Result<(), String> {
         self.head().as_ref().map_err(String::clone)?;
-        let mut unwritten = self.unwritten.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unwritten = lock(&self.unwritten);
         drain_into(&*self.file, &mut unwritten).map_err(|error| error.to_string())
     }
 
@@ -303,12 +301,6 @@ fn run_syncs(file: &File, mut waiting: mpsc::Receiver<oneshot::Sender<Result<(),
 
 fn hash(line: &[u8]) -> String {
     Digest(Sha256::digest(line).into()).to_string()
-}
-
-/// Returns the time in Unix milliseconds.
-pub(crate) fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Cancel requests. A statement that runs after a vote is cancelled once f + 1 instances ask.
 
-use super::{core::lock, upstream::CancelKey};
+use super::upstream::CancelKey;
+use crate::lock;
 use std::{
     collections::HashMap,
     sync::{

@@ -11,7 +11,7 @@
 
 use super::{
     operation::Batch,
-    sql::{Script, StatementForm},
+    sql::{Script, SqlForm},
     upstream::{Upstream, array_literal},
 };
 use std::{
@@ -105,7 +105,7 @@ fn is_in(list: &str, word: &str) -> bool {
 pub(super) fn may_read(script: &Script) -> bool {
     let is_constant = |name: &String| is_in(CONSTANT_FUNCTIONS, name) || is_in(KEYWORDS, name);
     script.reads_tables()
-        || script.has_form(&[StatementForm::Query]) && !script.calls.iter().all(is_constant)
+        || script.has_form(&[SqlForm::Query]) && !script.calls.iter().all(is_constant)
 }
 
 /// Whether a text contains one of these names, even in code that the gate does not parse.
@@ -185,7 +185,7 @@ impl Catalog {
 
     /// Whether a text may run code, or use relations, that it does not name.
     fn reaches_further(&self, script: &Script) -> bool {
-        script.has_form(&[StatementForm::Other, StatementForm::Ambiguous])
+        script.has_form(&[SqlForm::Other, SqlForm::Ambiguous])
             || self.risk(script) == Risk::UserDefined
             || script.words.iter().any(|it| self.linked.contains(it))
     }

@@ -3,7 +3,7 @@
 use super::{
     catalog::{Catalog, Risk},
     operation::{Action, Batch},
-    sql::StatementForm,
+    sql::SqlForm,
 };
 
 /// The kind of a batch.
@@ -22,9 +22,9 @@ pub(super) struct BatchClass {
 
 impl BatchClass {
     pub(super) fn of(batch: &Batch, catalog: &Catalog) -> Self {
-        use StatementForm::{Begin, Commit, Query, Rollback, Savepoint, Session, Show};
+        use SqlForm::{Begin, Commit, Query, Rollback, Savepoint, Session, Show};
         let risk = batch.bound().map(|it| catalog.risk(it.0)).max().unwrap_or(Risk::Harmless);
-        let all = |forms: &[StatementForm]| {
+        let all = |forms: &[SqlForm]| {
             !batch.any(|it| it.statements.iter().any(|it| !forms.contains(&it.form)))
         };
         let is_lookup = !batch.any(|it| it.has_form(&[Query]) && !catalog.is_lookup(it));

@@ -16,7 +16,7 @@ use super::{
     operation::{Action, Batch, Operation, Outcome, Phase},
     signed::log_signatures,
     slots::Slot,
-    sql::StatementForm,
+    sql::{SqlForm, WRITING_FORMS},
     upstream::{Upstream, row_texts},
     vote::{OperationError, Position, Vote},
     wire::{error_message, frames, put, put_complete, put_ready},
@@ -120,13 +120,11 @@ impl Core {
         batch: &Batch,
         risk: Risk,
     ) -> Result<CommitPlan, OperationError> {
-        use StatementForm::{
-            Ambiguous, Begin, Commit, Copy, Cursor, Other, Query, Rollback, Write,
-        };
+        use SqlForm::{Ambiguous, Begin, Commit, Cursor, Other, Query, Rollback, Write};
         let (upstream, forms) = (&slot.pooled.upstream, batch.forms());
         let calls =
             risk >= Risk::Unknown && batch.has_form(&[Query, Cursor]) || risk > Risk::Unknown;
-        let changes = calls || batch.has_form(&[Write, Copy, Other, Ambiguous]);
+        let changes = calls || batch.has_form(WRITING_FORMS);
         // The status is stale until Sync: an earlier batch may have ended the transaction block.
         let is_in_block = upstream.status != b'I' && upstream.phase != Phase::Unsynced
             || forms.first() == Some(&Begin);
@@ -168,7 +166,7 @@ impl Core {
         batch: &Batch,
         changes: bool,
     ) -> Result<(), OperationError> {
-        use StatementForm::{Begin, Commit, Copy, Query, Write};
+        use SqlForm::{Begin, Commit, Copy, Query, Write};
         let (upstream, forms) = (&mut slot.pooled.upstream, batch.forms());
         let rest = forms.strip_prefix(&[Begin]).unwrap_or(&forms);
         let rest = rest.strip_suffix(&[Commit]).unwrap_or(rest);
@@ -234,20 +232,17 @@ impl Core {
         };
         self.log_changes(slot, row);
         let forms = batch.forms();
-        let ends = forms
-            .iter()
-            .filter(|it| matches!(it, StatementForm::Commit | StatementForm::Rollback))
-            .count();
+        let ends =
+            forms.iter().filter(|it| matches!(it, SqlForm::Commit | SqlForm::Rollback)).count();
         let is_single_transaction = ends == 0
-            || ends == 1
-                && matches!(forms.last(), Some(StatementForm::Commit | StatementForm::Rollback));
+            || ends == 1 && matches!(forms.last(), Some(SqlForm::Commit | SqlForm::Rollback));
         if outcome.is_idle() || ends > 0 && outcome.failed.is_none() {
             let tags = outcome.parts.iter().flat_map(frames).filter(|it| it.tag() == b'C');
             let is_rollback = tags.last().is_some_and(|it| it.body().starts_with(b"ROLLBACK"));
             let is_committed = !is_rollback && !was_failed && outcome.failed.is_none();
             // A procedure may commit before it fails.
-            let commits_inside = forms.contains(&StatementForm::Ambiguous)
-                || batch.any(|it| it.has_form(&[StatementForm::Other]) && it.has(&["call", "do"]));
+            let commits_inside = forms.contains(&SqlForm::Ambiguous)
+                || batch.any(|it| it.has_form(&[SqlForm::Other]) && it.has(&["call", "do"]));
             let event = match is_committed {
                 _ if !is_single_transaction || !is_committed && commits_inside => "finished",
                 true => "committed",
@@ -290,7 +285,7 @@ impl Core {
         };
         self.log_end(&mut slot.audit, event);
         match (event, batch.0.as_slice(), batch.forms().as_slice()) {
-            ("committed", [Action::Query(_)], [StatementForm::Commit]) => {
+            ("committed", [Action::Query(_)], [SqlForm::Commit]) => {
                 slot.custom = None;
                 Ok(Outcome::completed(batch, "COMMIT"))
             }

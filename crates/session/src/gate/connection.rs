@@ -13,10 +13,10 @@ use super::{
     private::PrivateConnection,
     settings::{Settings, StartupSettings},
     signed::{CopyChunks, SignedStatements},
-    sql::{Effect, HIDDEN_LISTEN, Namespace, Script, StatementForm},
+    sql::{Effect, HIDDEN_LISTEN, Namespace, Script, SqlForm},
     state::LocalState,
     transaction::Transaction,
-    wire::{FrameReader, FrontendMessage, MESSAGE_BYTES_MAX, Value, error, frames, put_ready},
+    wire::{FrameReader, MESSAGE_BYTES_MAX, PgMessage, Value, error, frames, put_ready},
 };
 use crate::tls::Socket;
 use bytes::{Bytes, BytesMut};
@@ -35,18 +35,18 @@ const MESSAGES_MAX: usize = 20_000;
 const LOST_MAX: usize = 1_000;
 
 /// The reason why a connection closes: its socket, or a fatal error for the driver.
-pub(super) enum ConnectionEnd {
+pub(super) enum Disconnect {
     Socket,
     Fatal(Bytes),
 }
 
-impl ConnectionEnd {
+impl Disconnect {
     pub(super) fn fatal(code: &str, error_text: &str, hint: &str) -> Self {
         Self::Fatal(error("FATAL", code, error_text, hint))
     }
 }
 
-impl From<io::Error> for ConnectionEnd {
+impl From<io::Error> for Disconnect {
     fn from(error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::InvalidData => Self::fatal("08P01", &error.to_string(), ""),
@@ -85,7 +85,7 @@ pub(super) struct Connection {
     prepared: Option<Arc<Batch>>,
     /// The settings that PostgreSQL reported at a Sync that the gate added.
     parameter_status: BytesMut,
-    peeked: Option<FrontendMessage>,
+    peeked: Option<PgMessage>,
     /// After an error, messages are ignored until Sync.
     is_skipping: bool,
     _defaults: Arc<StartupSettings>,
@@ -131,13 +131,13 @@ impl Connection {
         };
         self.leave_transaction().await;
         self.leave_slot().await;
-        if let ConnectionEnd::Fatal(error) = end {
+        if let Disconnect::Fatal(error) = end {
             self.out.extend_from_slice(&error);
             let _ = self.flush().await;
         }
     }
 
-    async fn flush(&mut self) -> Result<(), ConnectionEnd> {
+    async fn flush(&mut self) -> Result<(), Disconnect> {
         if !self.out.is_empty() {
             self.socket.write_all(&std::mem::take(&mut self.out)).await?;
             self.socket.flush().await?;
@@ -145,37 +145,37 @@ impl Connection {
         Ok(())
     }
 
-    async fn next(&mut self) -> Result<FrontendMessage, ConnectionEnd> {
+    async fn next(&mut self) -> Result<PgMessage, Disconnect> {
         if let Some(message) = self.peeked.take() {
             return Ok(message);
         }
         loop {
             let frame = tokio::select! {
                 biased;
-                frame = self.frames.next() => frame?.ok_or(ConnectionEnd::Socket)?,
+                frame = self.frames.next() => frame?.ok_or(Disconnect::Socket)?,
                 notification = self.listening.next(), if self.transaction.is_idle() => {
                     let reason = "notifications are lost: the database disconnected, or too many \
                                   were not read";
-                    let lost = || ConnectionEnd::fatal("08006", reason, "connect and LISTEN again");
+                    let lost = || Disconnect::fatal("08006", reason, "connect and LISTEN again");
                     self.out.extend_from_slice(&notification.ok_or_else(lost)?);
                     self.flush().await?;
                     continue;
                 }
                 () = sleep(self.core.idle_timeout), if self.private.is_some() => {
                     let reason = "the transaction or cursor was idle for too long";
-                    return Err(ConnectionEnd::fatal("25P03", reason, "see the gate's --idle-time"));
+                    return Err(Disconnect::fatal("25P03", reason, "see the gate's --idle-time"));
                 }
             };
             let error_text = format!("invalid message of type `{}`", char::from(frame.tag()));
-            match FrontendMessage::parse(&frame) {
-                Ok(FrontendMessage::Terminate) => return Err(ConnectionEnd::Socket),
-                Ok(FrontendMessage::Signature(signature)) => self.claims.add_signature(signature),
-                Ok(FrontendMessage::Other(tag)) if tag != b'F' => {
-                    return Err(ConnectionEnd::fatal("08P01", &error_text, ""));
+            match PgMessage::parse(&frame) {
+                Ok(PgMessage::Terminate) => return Err(Disconnect::Socket),
+                Ok(PgMessage::Signature(signature)) => self.claims.add_signature(signature),
+                Ok(PgMessage::Other(tag)) if tag != b'F' => {
+                    return Err(Disconnect::fatal("08P01", &error_text, ""));
                 }
                 Ok(message) => return Ok(message),
                 Err(_) => {
-                    return Err(ConnectionEnd::fatal(
+                    return Err(Disconnect::fatal(
                         "08P01",
                         &error_text,
                         "strings must be valid UTF-8",
@@ -185,7 +185,7 @@ impl Connection {
         }
     }
 
-    async fn serve_batch(&mut self) -> Result<(), ConnectionEnd> {
+    async fn serve_batch(&mut self) -> Result<(), Disconnect> {
         let mut plan = self.read_batch().await?;
         let ends_query = self.transaction.phase == Phase::Copying { is_simple: true };
         let is_synced = plan.batch.is_synced() || ends_query;
@@ -194,7 +194,7 @@ impl Connection {
         let is_empty = plan.batch.0.iter().all(|it| matches!(it, Action::Sync));
         // Add the optional Sync, so that instances that omit it reach the same state.
         let is_complete = plan.batch.only_prepares()
-            || plan.batch.forms() == [StatementForm::Begin] && plan.batch.is_self_contained();
+            || plan.batch.forms() == [SqlForm::Begin] && plan.batch.is_self_contained();
         if is_ready && !is_synced && is_complete {
             plan.push(Action::Sync, &TextEdits::default());
         }
@@ -246,13 +246,13 @@ impl Connection {
         self.flush().await
     }
 
-    async fn listen_early(&mut self, batch: &Batch) -> Result<(), ConnectionEnd> {
+    async fn listen_early(&mut self, batch: &Batch) -> Result<(), Disconnect> {
         let is_in_block = self.transaction.status != b'I';
         let listening =
             self.listening.listen_before_commit(&self.core, self.replica, batch, is_in_block);
         listening.await.map_err(|reason| {
             let hint = "use one connection for all channels";
-            ConnectionEnd::fatal("08006", &format!("LISTEN failed: {reason}"), hint)
+            Disconnect::fatal("08006", &format!("LISTEN failed: {reason}"), hint)
         })
     }
 
@@ -275,7 +275,7 @@ impl Connection {
             self.transaction.remember(&prepared);
             self.transaction.phase = Phase::Unsynced;
         }
-        if is_idle && self.prepared.is_some() && batch.forms() == [StatementForm::Begin] {
+        if is_idle && self.prepared.is_some() && batch.forms() == [SqlForm::Begin] {
             self.transaction.note_query_before_begin();
         }
         if batch.is_synced() || !batch.forms().is_empty() {
@@ -285,7 +285,7 @@ impl Connection {
         }
     }
 
-    async fn end_batch(&mut self, has_failed: bool) -> Result<(), ConnectionEnd> {
+    async fn end_batch(&mut self, has_failed: bool) -> Result<(), Disconnect> {
         self.claims.clear();
         self.transaction.has_failed |= has_failed;
         if !self.transaction.is_idle() {
@@ -301,7 +301,7 @@ impl Connection {
         self.listening.apply(&self.core, self.replica).await.map_err(|reason| {
             let error_text =
                 format!("the transaction is committed, but its LISTEN failed: {reason}");
-            ConnectionEnd::fatal("08006", &error_text, "use one connection for all channels")
+            Disconnect::fatal("08006", &error_text, "use one connection for all channels")
         })
     }
 
@@ -360,12 +360,10 @@ impl Connection {
         let named = self.lost.temporary.iter().position(|it| script.words.contains(&it.0));
         let description = match named {
             Some(index) => {
-                format!(
-                    "the temporary object or cursor \"{}\"",
-                    self.lost.temporary.remove(index).0
-                )
+                let (name, _) = self.lost.temporary.remove(index);
+                format!("the temporary object or cursor \"{name}\"")
             }
-            None if script.has_form(&[StatementForm::Begin, StatementForm::Rollback]) => return,
+            None if script.has_form(&[SqlForm::Begin, SqlForm::Rollback]) => return,
             None if std::mem::take(&mut self.lost.has_locks) => "an advisory lock".to_owned(),
             None if self.lost.has_settings && catalog.may_read_settings(script) => {
                 self.lost.has_settings = false;
@@ -377,7 +375,7 @@ impl Connection {
         plan.refuse("QU005", &error_text, "keep state that outlives a request in a table");
     }
 
-    async fn read_batch(&mut self) -> Result<BatchPlan, ConnectionEnd> {
+    async fn read_batch(&mut self) -> Result<BatchPlan, Disconnect> {
         if matches!(self.transaction.phase, Phase::Copying { .. }) {
             return self.read_copy().await;
         }
@@ -385,22 +383,22 @@ impl Connection {
         self.claims.chunks = CopyChunks::default();
         for _ in 0..MESSAGES_MAX {
             let message = self.next().await?;
-            self.is_skipping &= message != FrontendMessage::Sync;
+            self.is_skipping &= message != PgMessage::Sync;
             match &message {
                 _ if self.is_skipping => continue,
-                FrontendMessage::CopyData(_) | FrontendMessage::CopyEnd(_) => continue,
-                FrontendMessage::Query(_) | FrontendMessage::Other(_) if !plan.steps.is_empty() => {
+                PgMessage::CopyData(_) | PgMessage::CopyEnd(_) => continue,
+                PgMessage::Query(_) | PgMessage::Other(_) if !plan.steps.is_empty() => {
                     self.peeked = Some(message);
                     break;
                 }
-                FrontendMessage::Query(_) | FrontendMessage::Other(_) => {
+                PgMessage::Query(_) | PgMessage::Other(_) => {
                     return Ok(self.plan_query(message).await);
                 }
-                FrontendMessage::Flush => break,
-                FrontendMessage::Parse { sql, .. } => bytes += sql.len(),
-                FrontendMessage::Bind { statement, values, .. } => {
+                PgMessage::Flush => break,
+                PgMessage::Parse { sql, .. } => bytes += sql.len(),
+                PgMessage::Bind { statement, values, .. } => {
                     bytes += values.iter().flat_map(|it| &it.bytes).map(Bytes::len).sum::<usize>();
-                    if let Some(prepared) = plan.prepared(&self.names, statement) {
+                    if let Some(prepared) = plan.statement(&self.names, statement) {
                         bytes += prepared.script.text.len();
                         self.inspect(&mut plan, &prepared.script, values).await;
                         self.claims.add(
@@ -413,10 +411,8 @@ impl Connection {
                 }
                 _ => {}
             }
-            let (is_sync, is_parse) = (
-                message == FrontendMessage::Sync,
-                matches!(message, FrontendMessage::Parse { .. }),
-            );
+            let is_sync = message == PgMessage::Sync;
+            let is_parse = matches!(message, PgMessage::Parse { .. });
             let executed = plan.add(&mut self.names, message);
             if is_parse && let Some(Action::Prepare(sql)) = plan.batch.0.last() {
                 let name = sql.script.request(&[]).filter(|_| !sql.script.sets);
@@ -425,13 +421,13 @@ impl Connection {
             }
             executions += usize::from(executed.is_some());
             let is_long = executions == EXECUTIONS_MAX || bytes > MESSAGE_BYTES_MAX;
-            let is_copy = executed.as_ref().is_some_and(|it| it.has_form(&[StatementForm::Copy]));
+            let is_copy = executed.as_ref().is_some_and(|it| it.has_form(&[SqlForm::Copy]));
             if is_sync || is_copy || bytes > 4 * MESSAGE_BYTES_MAX {
                 break;
             }
             if executed.is_some_and(|it| is_long || ends_batch(&it)) {
                 self.peeked = Some(self.next().await?);
-                if self.peeked != Some(FrontendMessage::Sync) {
+                if self.peeked != Some(PgMessage::Sync) {
                     break;
                 }
             }
@@ -439,9 +435,9 @@ impl Connection {
         Ok(plan)
     }
 
-    async fn plan_query(&mut self, message: FrontendMessage) -> BatchPlan {
+    async fn plan_query(&mut self, message: PgMessage) -> BatchPlan {
         let mut plan = BatchPlan::default();
-        let text = if let FrontendMessage::Query(text) = message {
+        let text = if let PgMessage::Query(text) = message {
             text
         } else {
             let hint = "large objects and FunctionCall are not supported: use `bytea`";
@@ -460,21 +456,17 @@ impl Connection {
 
     /// Reads the next chunk of a `COPY`. Chunks have a fixed size, however the driver splits its
     /// data.
-    async fn read_copy(&mut self) -> Result<BatchPlan, ConnectionEnd> {
+    async fn read_copy(&mut self) -> Result<BatchPlan, Disconnect> {
         let (data, end) = loop {
             if let Some(data) = self.claims.chunks.next() {
                 break (data, None);
             }
             match self.next().await? {
-                FrontendMessage::CopyData(data) => self.claims.chunks.add(&data),
-                FrontendMessage::CopyEnd(end) => break (self.claims.chunks.rest(), Some(end)),
-                FrontendMessage::Flush | FrontendMessage::Sync => {}
+                PgMessage::CopyData(data) => self.claims.chunks.add(&data),
+                PgMessage::CopyEnd(end) => break (self.claims.chunks.rest(), Some(end)),
+                PgMessage::Flush | PgMessage::Sync => {}
                 _ => {
-                    return Err(ConnectionEnd::fatal(
-                        "08P01",
-                        "unexpected message during COPY",
-                        "",
-                    ));
+                    return Err(Disconnect::fatal("08P01", "unexpected message during COPY", ""));
                 }
             }
         };

@@ -14,7 +14,7 @@ use super::{
     wire::frames,
 };
 use crate::{
-    Incident,
+    Incident, lock,
     metrics::{PerReplica, write_counter},
     seal::PublicKey,
 };
@@ -24,7 +24,7 @@ use std::{
     collections::HashMap,
     io,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -46,10 +46,6 @@ const COMMON_READ_COUNT: u8 = 8;
 
 /// For how many spellings of `BEGIN` the reply is cached.
 const BEGINS_MAX: usize = 100;
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The metrics of a gate.
 #[derive(Debug)]
@@ -214,14 +210,11 @@ impl Core {
         }
     }
 
-    pub(crate) fn warn_wrong_password(&self, sender: ReplicaId) {
+    pub(crate) fn warn_wrong_password(&self, replica: u16) {
         let mut last_warning = lock(&self.last_warning);
         if last_warning.is_none_or(|it| it.elapsed() > WARNING_PERIOD) {
             *last_warning = Some(Instant::now());
-            tracing::warn!(
-                replica = sender.0,
-                "wrong password: its --database needs this gate's URL"
-            );
+            tracing::warn!(replica, "wrong password: its --database needs this gate's URL");
         }
     }
 
@@ -244,13 +237,7 @@ impl Core {
             Some(replica) => counters.deviations.add(replica),
             None => drop(counters.no_agreement.fetch_add(1, Ordering::Relaxed)),
         }
-        tracing::warn!(
-            replica = sender.0,
-            session,
-            sql,
-            reason,
-            "instances sent different operations"
-        );
+        tracing::warn!(replica = sender.0, session, sql, reason, "the instances disagree");
         let event = if replica.is_some() { "deviation" } else { "no-agreement" };
         self.audit_log.write(json!({
             "do": event, "session": session, "replica": sender.0, "sql": sql, "reason": reason,

@@ -112,7 +112,7 @@ impl Database {
             b'S' => {}
             b'N' if !self.tls.is_required() => return Ok(Box::new(socket)),
             _ => {
-                return Err(io::Error::other("it offers no TLS, but the URL's sslmode requires it"));
+                return Err(io::Error::other("it offers no TLS, but sslmode requires it"));
             }
         }
         let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;

@@ -6,7 +6,7 @@ use super::{
     operation::{Action, Batch, Operation, Outcome},
     requests::Request,
     slots::Slot,
-    sql::{Effect, StatementForm},
+    sql::{Effect, SqlForm},
     vote::{OperationError, Position, Task, Vote},
 };
 use std::{
@@ -51,8 +51,8 @@ impl Core {
                     let session = &request.name;
                     tracing::warn!(%session, trouble = ?failure, "an operation failed");
                 }
-                self.update_ballot(&request, |ballot| {
-                    ballot.record_outcome(position, outcome.map(Arc::new))
+                self.update_ballot(&request, |it| {
+                    it.record_outcome(position, outcome.map(Arc::new))
                 });
             }
             Task::Abort(id) => {
@@ -189,22 +189,17 @@ impl Core {
 
     /// Records whether a batch may change the state of its connection. Returns its risk.
     fn track_state(&self, slot: &mut Slot, batch: &Batch) -> Risk {
+        use SqlForm::{Ambiguous, Copy, Cursor, Other, Query, Session, Write};
         let catalog = self.catalog();
         let risk = batch.bound().map(|it| catalog.risk(it.0)).max().unwrap_or(Risk::Harmless);
-        let has_triggers = !catalog.settings.is_empty()
-            && batch.has_form(&[StatementForm::Write, StatementForm::Copy]);
+        let has_triggers = !catalog.settings.is_empty() && batch.has_form(&[Write, Copy]);
         let computes = batch.any(|it| catalog.computes_settings(it));
         slot.pooled.upstream.must_discard |= computes;
-        let may_change = risk >= Risk::Unknown && batch.has_form(&[StatementForm::Query])
+        let may_change = risk >= Risk::Unknown && batch.has_form(&[Query])
             || computes
             || risk == Risk::UserDefined
             || has_triggers
-            || batch.has_form(&[
-                StatementForm::Session,
-                StatementForm::Cursor,
-                StatementForm::Other,
-                StatementForm::Ambiguous,
-            ])
+            || batch.has_form(&[Session, Cursor, Other, Ambiguous])
             || batch.any(|it| {
                 let is_lasting = |it: &String| it.contains("advisory") && !it.contains("xact");
                 it.sets || it.has(&["pg_settings"]) || it.calls.iter().any(is_lasting)

@@ -4,12 +4,12 @@
 //! them in the other. So the gate needs no knowledge of types, and the operation runs only once.
 
 use super::{
-    connection::{Connection, ConnectionEnd},
+    connection::{Connection, Disconnect},
     operation::{Action, Batch, Outcome, Sql},
     private::with_sync,
-    sql::StatementForm,
+    sql::SqlForm,
     upstream::Upstream,
-    wire::{BodyReader, Frame, Malformed, Value, error_message, frames, put},
+    wire::{BodyReader, Frame, Malformed, Value, error_message, frames, put, put_value},
 };
 use bytes::{BufMut as _, Bytes, BytesMut};
 use std::{future::pending, io, sync::Arc};
@@ -45,12 +45,9 @@ impl Connection {
         &self,
         outcome: Arc<Outcome>,
         driver_batch: &Batch,
-    ) -> Result<Arc<Outcome>, ConnectionEnd> {
-        let Some(executed) = outcome
-            .batch
-            .single_statement()
-            .filter(|_| outcome.batch.0.len() != driver_batch.0.len())
-        else {
+    ) -> Result<Arc<Outcome>, Disconnect> {
+        let differs = outcome.batch.0.len() != driver_batch.0.len();
+        let Some(executed) = outcome.batch.single_statement().filter(|_| differs) else {
             return Ok(outcome);
         };
         let mut batch = driver_batch.clone();
@@ -85,10 +82,10 @@ impl Connection {
         &self,
         reply: &Bytes,
         changes: &[FormatChange],
-    ) -> Result<Bytes, ConnectionEnd> {
+    ) -> Result<Bytes, Disconnect> {
         self.convert_rows(reply, changes).await.map_err(|reason| {
             let message = format!("the statement ran, but converting its result failed: {reason}");
-            ConnectionEnd::fatal("0A000", &message, "request this result as text on all instances")
+            Disconnect::fatal("0A000", &message, "request this result as text on all instances")
         })
     }
 
@@ -96,8 +93,7 @@ impl Connection {
     async fn replay_settings(&self, upstream: &mut Upstream) -> io::Result<()> {
         let history = &self.transaction.history;
         let sets = history.iter().any(|it| it.any(|it| it.sets));
-        let has_ended =
-            history.iter().any(|it| it.has_form(&[StatementForm::Commit, StatementForm::Rollback]));
+        let has_ended = history.iter().any(|it| it.has_form(&[SqlForm::Commit, SqlForm::Rollback]));
         if self.transaction.has_hidden_change || sets && has_ended {
             return Err(io::Error::other("the settings of its transaction are not known"));
         }
@@ -224,10 +220,7 @@ fn read_row(row: &Frame) -> Result<Row, Malformed> {
 fn put_row(out: &mut BytesMut, row: &Row) {
     put(out, b'D', |out| {
         out.put_u16(u16::try_from(row.len()).unwrap_or(u16::MAX));
-        for value in row {
-            out.put_i32(value.as_ref().and_then(|it| it.len().try_into().ok()).unwrap_or(-1));
-            out.put_slice(value.as_deref().unwrap_or_default());
-        }
+        row.iter().for_each(|it| put_value(out, it.as_deref()));
     });
 }
 

@@ -159,15 +159,8 @@ pub(super) async fn accept_instance(
     socket.write_all(&out).await?;
     socket.flush().await?;
     frames.allow_messages();
-    Ok(accepted.ok().map(|(replica, defaults, settings, request, cancel)| Accepted {
-        replica,
-        frames,
-        socket,
-        defaults,
-        settings,
-        request,
-        cancel,
-    }))
+    let Ok((replica, defaults, settings, request, cancel)) = accepted else { return Ok(None) };
+    Ok(Some(Accepted { replica, frames, socket, defaults, settings, request, cancel }))
 }
 
 /// Returns the request that a startup message names, or an empty name.
@@ -316,7 +309,7 @@ async fn authenticate(
     });
     let last = String::from_utf8(exchange_message(frames, socket, out).await?.into());
     let Some(proof) = exchange.finish(&last.map_err(|_| Malformed)?) else {
-        core.warn_wrong_password(ReplicaId(number));
+        core.warn_wrong_password(number);
         return Err(denied());
     };
     put(out, b'R', |out| {

@@ -3,8 +3,8 @@
 //! The client side puts the key's hash into the request's name, and the audit log stores the names.
 //! So a retry has no second effect, even through another client side or after a restart.
 
-use super::{core::lock, vote::OperationError};
-use crate::chain::key_of;
+use super::vote::OperationError;
+use crate::{chain::key_of, lock};
 use std::{
     collections::{HashMap, VecDeque, hash_map::Entry},
     sync::Mutex,

@@ -8,7 +8,7 @@ use super::{
     operation::Batch,
     pool::PooledConnection,
     settings::Settings,
-    sql::{Effect, StatementForm},
+    sql::{Effect, SqlForm},
     wire::BodyReader,
 };
 use bytes::Bytes;
@@ -105,7 +105,7 @@ impl Subscriptions {
             _ => None,
         });
         let mut channels: BTreeSet<_> = listened.take(TRACKED_MAX).collect();
-        if channels.is_empty() || is_in_block && !batch.has_form(&[StatementForm::Commit]) {
+        if channels.is_empty() || is_in_block && !batch.has_form(&[SqlForm::Commit]) {
             return Ok(());
         }
         channels.extend(self.wanted.iter().cloned());

@@ -79,10 +79,8 @@ use serde_json::json;
 use settings::SettingValues;
 use slots::Slots;
 use std::{
-    fs::{self, OpenOptions},
-    io::{self, Write as _},
+    fs, io,
     net::SocketAddr,
-    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
     time::{Duration, Instant},
@@ -329,11 +327,7 @@ impl Gate {
         let limits = (0..self.core.committee.n()).map(|_| Semaphore::new(CONNECTIONS_MAX));
         let limits: Arc<Vec<_>> = Arc::new(limits.collect());
         loop {
-            let Ok((socket, _)) = self.listener.accept().await else {
-                // No file descriptor is free, so wait until a connection closes.
-                tokio::time::sleep(Duration::from_millis(50)).await;
-                continue;
-            };
+            let socket = crate::listener::accept(&self.listener).await;
             let Ok(permit) = Arc::clone(&handshakes).try_acquire_owned() else { continue };
             let (core, verifiers) = (Arc::clone(&self.core), Arc::clone(&self.verifiers));
             let (limits, tls) = (Arc::clone(&limits), self.tls.clone());
@@ -352,11 +346,8 @@ async fn serve(
     socket: TcpStream,
     permit: tokio::sync::OwnedSemaphorePermit,
 ) {
-    let accepted = timeout(
-        HANDSHAKE_TIMEOUT,
-        Box::pin(handshake::accept_instance(&core, verifiers, tls, socket)),
-    )
-    .await;
+    let handshake = Box::pin(handshake::accept_instance(&core, verifiers, tls, socket));
+    let accepted = timeout(HANDSHAKE_TIMEOUT, handshake).await;
     drop(permit);
     let Ok(Ok(Some(accepted))) = accepted else { return };
     if let Some(Ok(_permit)) = limits.get(accepted.replica.position()).map(Semaphore::try_acquire) {
@@ -422,13 +413,8 @@ fn load_or_create_passwords(path: &Path, n: usize) -> io::Result<Vec<String>> {
         passwords.push(format!("{:032x}", u128::from_be_bytes(random)));
     }
     if known < n {
-        let mut options = OpenOptions::new();
         // A crash must not leave half a password, nor lose those that instances already have.
-        let new = path.with_extension("new");
-        let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-        file.write_all((passwords.join("\n") + "\n").as_bytes())?;
-        file.sync_all()?;
-        fs::rename(new, path)?;
+        quorate_system::files::write_private(path, passwords.join("\n") + "\n")?;
     }
     passwords.truncate(n);
     Ok(passwords)

@@ -6,10 +6,11 @@
 use super::{
     lexer::without_dollar_tags,
     settings::Settings,
-    sql::{Script, StatementForm},
+    sql::{Script, SqlForm},
     state::ConnectionState,
     wire::Value,
 };
+use crate::hash_part;
 use bytes::Bytes;
 use quorate_types::Digest;
 use sha2::{Digest as _, Sha256};
@@ -17,9 +18,6 @@ use std::{borrow::Cow, ops::Range, sync::Arc};
 
 /// How many characters of a value an error message shows.
 pub(crate) const DISPLAY_CHARS_MAX: usize = 80;
-
-/// The audit log has this instead of a statement for a chunk of `COPY` data.
-pub(crate) const COPY_DATA: &str = "COPY data";
 
 /// A statement and its values, as stored in the audit log.
 pub(crate) type LoggedStatement = (String, Vec<Option<String>>);
@@ -181,12 +179,12 @@ impl Batch {
         self.bound().any(|(script, _)| predicate(script))
     }
 
-    pub(crate) fn has_form(&self, forms: &[StatementForm]) -> bool {
+    pub(crate) fn has_form(&self, forms: &[SqlForm]) -> bool {
         self.any(|script| script.has_form(forms))
     }
 
     /// Returns the forms of the statements that it runs, in order.
-    pub(crate) fn forms(&self) -> Vec<StatementForm> {
+    pub(crate) fn forms(&self) -> Vec<SqlForm> {
         let scripts = self.0.iter().filter_map(|action| match action {
             Action::Query(Sql { script, .. }) | Action::Execute { script, .. } => Some(script),
             _ => None,
@@ -202,9 +200,7 @@ impl Batch {
     /// Whether PostgreSQL takes the transaction's snapshot to parse or run it.
     pub(crate) fn takes_snapshot(&self) -> bool {
         let mut scripts = self.0.iter().filter_map(Action::sql).map(|it| &it.script);
-        scripts.any(|it| {
-            it.has_form(&[StatementForm::Query, StatementForm::Write]) || it.has(&["declare"])
-        })
+        scripts.any(|it| it.has_form(&[SqlForm::Query, SqlForm::Write]) || it.has(&["declare"]))
     }
 
     pub(crate) fn only_prepares(&self) -> bool {
@@ -241,18 +237,17 @@ impl Batch {
             _ => return None,
         };
         let is_one = sql.script.statements.len() == 1;
-        (is_one && !sql.script.has_form(&[StatementForm::Copy, StatementForm::Ambiguous]))
-            .then_some(sql)
+        (is_one && !sql.script.has_form(&[SqlForm::Copy, SqlForm::Ambiguous])).then_some(sql)
     }
 
     pub(crate) fn digest(&self) -> Digest {
         let mut hash = Sha256::new_with_prefix("quorate-operation/2");
         if let Some(sql) = self.single_statement() {
-            add(&mut hash, without_dollar_tags(sql.core()).as_bytes());
+            hash_part(&mut hash, without_dollar_tags(sql.core()).as_bytes());
             return Digest(hash.finalize().into());
         }
         for action in &self.0 {
-            action.hash(&mut |part| add(&mut hash, part));
+            action.hash(&mut |part| hash_part(&mut hash, part));
             hash.update(u64::MAX.to_be_bytes());
         }
         Digest(hash.finalize().into())
@@ -280,7 +275,7 @@ impl Batch {
             Action::Bind { sql, values, .. } => {
                 Some((sql.text.clone(), display_values(&sql.types, values)))
             }
-            Action::Copy { data, .. } => Some((COPY_DATA.to_owned(), display_copy_data(data))),
+            Action::Copy { data, .. } => Some(logged_chunk(data)),
             _ => None,
         });
         logged.collect()
@@ -327,11 +322,6 @@ impl Batch {
     }
 }
 
-fn add(hash: &mut Sha256, part: &[u8]) {
-    hash.update((part.len() as u64).to_be_bytes());
-    hash.update(part);
-}
-
 fn merge(batch: &mut Arc<Batch>, other: &Batch) {
     if let (Some(sql), Some(theirs)) = (batch.single_statement(), other.single_statement())
         && batch.0.len() != other.0.len()
@@ -372,7 +362,7 @@ impl Operation {
     /// Returns a digest that is equal for transactions that begin in the same way.
     pub(crate) fn context(&self) -> Digest {
         let mut hash = Sha256::new_with_prefix("quorate-context/1");
-        self.settings.voted().for_each(|part| add(&mut hash, part.as_bytes()));
+        self.settings.voted().for_each(|part| hash_part(&mut hash, part.as_bytes()));
         hash.update(self.slot.filter(|_| self.is_pinned).unwrap_or(u64::MAX).to_be_bytes());
         self.voted_prelude().for_each(|(digest, _)| hash.update(digest.0));
         Digest(hash.finalize().into())
@@ -424,8 +414,9 @@ pub(crate) fn display_values(types: &[u32], values: &[Value]) -> Vec<Option<Stri
     values.iter().enumerate().map(display).collect()
 }
 
-pub(crate) fn display_copy_data(data: &Bytes) -> Vec<Option<String>> {
-    display_values(&[], &[Value { format: 0, bytes: Some(data.clone()) }])
+/// Returns a chunk of `COPY` data in the form that is logged and signed.
+pub(crate) fn logged_chunk(data: &Bytes) -> LoggedStatement {
+    ("COPY data".to_owned(), display_values(&[], &[Value { format: 0, bytes: Some(data.clone()) }]))
 }
 
 /// Returns a value in the canonical form for its type, with `t` for text or `b` for binary.

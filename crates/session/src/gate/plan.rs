@@ -6,8 +6,8 @@
 use super::{
     format::parameter_types,
     operation::{Action, Batch, Sql},
-    sql::{Effect, Namespace, Script, StatementForm, truncate_name},
-    wire::{FrontendMessage, Value, error},
+    sql::{Effect, Namespace, Script, SqlForm, truncate_name},
+    wire::{PgMessage, Value, error},
 };
 use bytes::Bytes;
 use std::{
@@ -137,7 +137,7 @@ impl DriverNames {
     fn refusal(&self, script: &Script) -> Option<&'static str> {
         const USES: &str = "savepoint release rollback declare fetch move close current prepare \
                             execute deallocate";
-        if script.refused.is_some() || !script.has_form(&[StatementForm::Ambiguous]) {
+        if script.refused.is_some() || !script.has_form(&[SqlForm::Ambiguous]) {
             return script.refused;
         }
         let text = script.text.to_lowercase();
@@ -190,7 +190,8 @@ impl BatchPlan {
         self.refuse("0A000", "the gate does not support this", &format!("it refuses {what}"));
     }
 
-    fn statement(&self, names: &DriverNames, name: &str) -> Option<PreparedStatement> {
+    /// Returns a prepared statement, as it is after the messages in this batch.
+    pub(super) fn statement(&self, names: &DriverNames, name: &str) -> Option<PreparedStatement> {
         let name = truncate_name(name);
         self.statements.get(name).cloned().unwrap_or_else(|| names.statements.get(name).cloned())
     }
@@ -258,50 +259,43 @@ impl BatchPlan {
         self.step(part, StepKind::Query);
     }
 
-    /// Returns the statement that a Bind refers to.
-    pub(super) fn prepared(&self, names: &DriverNames, name: &str) -> Option<PreparedStatement> {
-        self.statement(names, name)
-    }
-
     /// Adds a message of the extended protocol. Returns the text if the message executes one.
     pub(super) fn add(
         &mut self,
         names: &mut DriverNames,
-        message: FrontendMessage,
+        message: PgMessage,
     ) -> Option<Arc<Script>> {
         match message {
-            FrontendMessage::Sync => self.push_plain(Action::Sync, StepKind::Plain),
+            PgMessage::Sync => self.push_plain(Action::Sync, StepKind::Plain),
             _ if self.is_refused => {}
-            FrontendMessage::Parse { name, sql, types } => self.parse(names, &name, &sql, types),
-            FrontendMessage::Bind { portal, statement, values, formats } => {
+            PgMessage::Parse { name, sql, types } => self.parse(names, &name, &sql, types),
+            PgMessage::Bind { portal, statement, values, formats } => {
                 self.bind(names, &portal, &statement, values, formats);
             }
-            FrontendMessage::Describe { kind: b'S', name } => self.describe(names, &name),
-            FrontendMessage::Close { kind: b'S', name } => {
+            PgMessage::Describe { kind: b'S', name } => self.describe(names, &name),
+            PgMessage::Close { kind: b'S', name } => {
                 let name = truncate_name(&name).to_owned();
                 self.statements.insert(name.clone(), None);
                 self.last.take_if(|it| it.0 == name);
                 self.step(self.parts.len(), StepKind::CloseStatement(name));
                 self.step(self.parts.len(), StepKind::Cached(CLOSE_COMPLETE));
             }
-            FrontendMessage::Describe { name, .. } if self.bound.as_ref() == Some(&name) => {
+            PgMessage::Describe { name, .. } if self.bound.as_ref() == Some(&name) => {
                 self.step(self.parts.len() - 1, StepKind::Describe(name));
             }
-            FrontendMessage::Describe { name, .. } => {
+            PgMessage::Describe { name, .. } => {
                 self.portal(names, &name)?;
-                self.push_plain(
-                    Action::Describe(names.portal(&name, None)),
-                    StepKind::Describe(name),
-                );
+                let portal = names.portal(&name, None);
+                self.push_plain(Action::Describe(portal), StepKind::Describe(name));
             }
-            FrontendMessage::Execute { portal: name, rows } => {
+            PgMessage::Execute { portal: name, rows } => {
                 let script = self.portal(names, &name)?;
                 let (portal, executed) = (names.portal(&name, None), Arc::clone(&script));
                 let kind = StepKind::Execute(name, Arc::clone(&script));
                 self.push_plain(Action::Execute { portal, rows, script: executed }, kind);
                 return Some(script);
             }
-            FrontendMessage::Close { name, .. } => self.close_portal(names, name),
+            PgMessage::Close { name, .. } => self.close_portal(names, name),
             _ => {}
         }
         None
@@ -421,7 +415,7 @@ impl BatchPlan {
 /// Whether the batch has to end after this statement, because its outcome decides what the next
 /// messages mean, or because it belongs to the prelude.
 pub(super) fn ends_batch(script: &Script) -> bool {
-    script.has_form(&[StatementForm::Begin])
+    script.has_form(&[SqlForm::Begin])
         || script.statements.iter().any(|it| {
             matches!(it.effect, Effect::Deallocate(_) | Effect::DiscardAll | Effect::Close(_))
         })

@@ -1,6 +1,7 @@
 //! A pool of database connections, which are reset between uses.
 
-use super::{core::lock, database::Database, settings::Settings, upstream::Upstream};
+use super::{database::Database, settings::Settings, upstream::Upstream};
+use crate::lock;
 use std::{
     collections::BTreeMap,
     io,
@@ -27,7 +28,7 @@ struct Inner {
     permits: Arc<Semaphore>,
     idle: Mutex<Vec<Upstream>>,
     /// When each connection was taken, by the id of its server process.
-    in_use_since: Mutex<BTreeMap<i32, Instant>>,
+    in_use: Mutex<BTreeMap<i32, Instant>>,
 }
 
 /// A connection that belongs to one user until it is released. Dropping the value closes it.
@@ -44,7 +45,7 @@ struct Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        lock(&self.pool.0.in_use_since).remove(&self.process);
+        lock(&self.pool.0.in_use).remove(&self.process);
     }
 }
 
@@ -55,7 +56,7 @@ impl Pool {
             database,
             permits,
             idle: Mutex::default(),
-            in_use_since: Mutex::default(),
+            in_use: Mutex::default(),
         }))
     }
 
@@ -99,11 +100,9 @@ impl Pool {
         };
         upstream.apply(settings).await?;
         let process = upstream.cancel_key.process_id;
-        lock(&self.0.in_use_since).insert(process, Instant::now());
-        Ok(PooledConnection {
-            upstream,
-            lease: Lease { pool: self.clone(), process, _permit: permit },
-        })
+        lock(&self.0.in_use).insert(process, Instant::now());
+        let lease = Lease { pool: self.clone(), process, _permit: permit };
+        Ok(PooledConnection { upstream, lease })
     }
 
     /// Takes a matching idle connection. A reset keeps the startup settings and custom settings'
@@ -126,7 +125,7 @@ impl Pool {
 
     /// Returns the server processes that have been in use for longer than this.
     pub(crate) fn in_use(&self, longer_than: Duration) -> Vec<i32> {
-        let in_use = lock(&self.0.in_use_since);
+        let in_use = lock(&self.0.in_use);
         in_use.iter().filter(|it| it.1.elapsed() > longer_than).map(|it| *it.0).collect()
     }
 }

@@ -15,7 +15,7 @@ use super::{
     connection::Connection,
     operation::{Action, Batch, Outcome, Phase},
     pool::PooledConnection,
-    sql::{Namespace, Script, StatementForm},
+    sql::{Namespace, Script, SqlForm, WRITING_FORMS},
     upstream::Upstream,
     vote::TransactionState,
 };
@@ -59,7 +59,7 @@ pub(super) struct PrivateConnection {
 
 /// Whether a batch can neither leave a read-only transaction nor change how its texts are read.
 fn stays_read_only(batch: &Batch, may_begin: bool) -> bool {
-    use StatementForm::{Begin, Commit, Cursor, Query, Rollback, Session, Show};
+    use SqlForm::{Begin, Commit, Cursor, Query, Rollback, Session, Show};
     let forms = batch.forms();
     let rest = forms.strip_prefix(&[Begin]).filter(|_| may_begin).unwrap_or(&forms);
     let is_end = matches!(rest.last(), Some(Commit | Rollback)) && batch.is_synced();
@@ -71,18 +71,8 @@ fn stays_read_only(batch: &Batch, may_begin: bool) -> bool {
         text.contains("transaction_read_only")
             || is_control && (it.has(&words) || text.contains("transaction_"))
     };
-    let is_allowed = |it: &Script| {
-        it.statements.iter().all(|it| {
-            it.form != StatementForm::Savepoint
-                && !matches!(
-                    it.form,
-                    StatementForm::Write
-                        | StatementForm::Copy
-                        | StatementForm::Other
-                        | StatementForm::Ambiguous
-                )
-        })
-    };
+    let is_allowed =
+        |it: &Script| !it.has_form(&[SqlForm::Savepoint]) && !it.has_form(WRITING_FORMS);
     rest.iter().all(|it| matches!(it, Query | Show | Cursor | Session))
         && !batch.any(|it| may_lift_guard(it) || !is_allowed(it))
 }
@@ -142,10 +132,8 @@ impl PrivateConnection {
         if std::mem::take(&mut self.has_defaults) {
             let settings = Arc::clone(&upstream.settings);
             for (name, _) in DEFAULTS {
-                upstream.put_internal(
-                    SET,
-                    &[Some(name), settings.values.get(name).map(String::as_str)],
-                )?;
+                let value = settings.values.get(name).map(String::as_str);
+                upstream.put_internal(SET, &[Some(name), value])?;
             }
             upstream.sync().await?;
         }
@@ -170,7 +158,7 @@ impl Connection {
     }
 
     /// Runs a batch on a new private connection, outside of the driver's transaction.
-    pub(super) async fn run_outside_transaction(
+    pub(super) async fn run_separately(
         &mut self,
         batch: &Arc<Batch>,
         before: &[Arc<Batch>],
@@ -219,9 +207,9 @@ impl Connection {
         let is_lowered = self.transaction.is_serializable
             && (self.transaction.has_read_unvoted || batch.any(may_read));
         let shows_level = |it: &Script| {
-            it.has_form(&[StatementForm::Query, StatementForm::Show])
+            it.has_form(&[SqlForm::Query, SqlForm::Show])
                 && it.text.to_lowercase().contains("isolation")
-                || it.has_form(&[StatementForm::Show]) && it.has(&["all"])
+                || it.has_form(&[SqlForm::Show]) && it.has(&["all"])
         };
         // The query would show the isolation level of the gate's own transaction.
         if is_lowered && batch.any(shows_level) {
@@ -270,14 +258,7 @@ impl Connection {
             let is_allowed = (is_ready || is_guarded || !needs_guard)
                 && (class.is_session && !reads && batch.forms().is_empty()
                     || stays_read_only(batch, self.transaction.is_idle())
-                    || !reads
-                        && !is_guarded
-                        && !batch.has_form(&[
-                            StatementForm::Write,
-                            StatementForm::Copy,
-                            StatementForm::Other,
-                            StatementForm::Ambiguous,
-                        ]));
+                    || !reads && !is_guarded && !batch.has_form(WRITING_FORMS));
             if !is_allowed || !self.is_harmless(batch, false).await? {
                 return Ok(None);
             }
@@ -318,8 +299,7 @@ impl Connection {
             return None;
         }
         let transaction = &self.transaction;
-        let state =
-            transaction.voted.as_ref().map(|it| it.0.ballot().transaction_state(it.1.transaction));
+        let state = transaction.voted_state();
         let needs_slot = batch.0.iter().filter_map(Action::sql).any(|sql| {
             let is_listed =
                 class.is_lookup && sql.script.reads_tables() && !sql.script.has(&["pg_type"]);
@@ -337,8 +317,8 @@ impl Connection {
             && !transaction.has_hidden_change;
         let is_lost =
             state == Some(TransactionState::Aborted) && transaction.has_changed && !class.is_lookup;
-        let in_snapshot =
-            transaction.is_isolated && !class.is_lookup && state == Some(TransactionState::Open);
+        let is_open = state == Some(TransactionState::Open);
+        let in_snapshot = transaction.is_isolated && !class.is_lookup && is_open;
         let mut outcome = None;
         if is_pinned || in_snapshot {
             outcome = self.read_on_slot(batch, state).await;
@@ -349,9 +329,7 @@ impl Connection {
         }
         if outcome.is_none() && !is_pinned && !is_lost {
             outcome = self.read_on_private(batch, state).await.ok().flatten();
-            if state == Some(TransactionState::Open)
-                && outcome.as_ref().is_none_or(|it| it.failed.is_some())
-            {
+            if is_open && outcome.as_ref().is_none_or(|it| it.failed.is_some()) {
                 outcome = self.read_on_slot(batch, state).await.or(outcome);
             }
         }
@@ -397,11 +375,7 @@ impl Connection {
                 .is_empty();
         }
         // The transaction may have ended meanwhile, and its locks with it.
-        let now = self
-            .transaction
-            .voted
-            .as_ref()
-            .map(|it| it.0.ballot().transaction_state(it.1.transaction));
+        let now = self.transaction.voted_state();
         is_valid &= !is_checked || now == state && process.is_some();
         // Later reads of an isolated transaction need the same snapshot.
         let is_kept = self.transaction.is_isolated && state.is_none() && outcome.status == b'T';
@@ -423,8 +397,7 @@ impl Connection {
     ) -> Option<Outcome> {
         let (transaction, only_prepares) = (&self.transaction, batch.only_prepares());
         let is_open = state == Some(TransactionState::Open) && transaction.has_voted_query;
-        let has_settings =
-            transaction.history.iter().any(|it| it.forms() != [StatementForm::Begin]);
+        let has_settings = transaction.history.iter().any(|it| it.forms() != [SqlForm::Begin]);
         let may_borrow = !transaction.is_serializable && !self.core.has_reader();
         if !(is_open || state.is_none() && !has_settings) || !(only_prepares || may_borrow) {
             return None;
@@ -451,8 +424,7 @@ impl Connection {
             upstream.query_all(before).await?;
             let interrupt = async {
                 let _ =
-                    timeout(BORROW_TIMEOUT, self.core.slots.wait_until_wanted(id, self.replica))
-                        .await;
+                    timeout(BORROW_TIMEOUT, self.core.slots.wait_for_claim(id, self.replica)).await;
                 is_interrupted = true;
             };
             let outcome = upstream.run_bounded(&with_sync(batch), interrupt).await?;

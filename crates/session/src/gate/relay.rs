@@ -7,12 +7,15 @@
 use super::{
     database::Database,
     handshake::{GSS, SSL, named_request},
-    operation::{COPY_DATA, LoggedStatement, display_copy_data, display_values},
+    operation::{LoggedStatement, display_values, logged_chunk},
     signed::{CopyChunks, NONCE_BYTES, SIGNED, vote_digest},
     sql::{Script, truncate_name},
-    wire::{BodyReader, Frame, FrameReader, FrontendMessage, SIGNATURE, Value, error, put},
+    wire::{BodyReader, Frame, FrameReader, PgMessage, SIGNATURE, Value, error, put},
 };
-use crate::seal::{TierKey, hex};
+use crate::{
+    listener::serve_connections,
+    seal::{TierKey, hex},
+};
 use bytes::{BufMut as _, BytesMut};
 use std::{
     collections::HashMap,
@@ -27,8 +30,7 @@ use std::{
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
-    sync::Semaphore,
-    time::{sleep, timeout},
+    time::timeout,
 };
 
 /// How many connections are served, and how many statements each may keep.
@@ -65,19 +67,11 @@ impl Relay {
 
     /// Serves the program until the future is dropped.
     pub async fn run(self) {
-        let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        loop {
-            let permit = Arc::clone(&connections).acquire_owned().await;
-            let Ok((socket, _)) = self.listener.accept().await else {
-                sleep(Duration::from_millis(50)).await;
-                continue;
-            };
+        let serve = |socket| {
             let shared = Arc::clone(&self.shared);
-            tokio::spawn(async move {
-                let _ = relay(socket, &shared.0, &shared.1).await;
-                drop(permit);
-            });
-        }
+            async move { relay(socket, &shared.0, &shared.1).await }
+        };
+        serve_connections(self.listener, CONNECTIONS_MAX, serve).await;
     }
 }
 
@@ -155,11 +149,9 @@ struct Signer<'a> {
 
 impl Signer<'_> {
     fn sign(&mut self, frame: &Frame, out: &mut BytesMut) {
-        match FrontendMessage::parse(frame) {
-            Ok(FrontendMessage::Query(text)) => {
-                self.sign_statement(&Script::parse(&text), &[], &[], out)
-            }
-            Ok(FrontendMessage::Parse { name, sql, types }) => {
+        match PgMessage::parse(frame) {
+            Ok(PgMessage::Query(text)) => self.sign_sql(&Script::parse(&text), &[], &[], out),
+            Ok(PgMessage::Parse { name, sql, types }) => {
                 let script = Script::parse(&sql);
                 if let Some(request) = script.request(&[]).filter(|_| !script.sets) {
                     self.request = request;
@@ -169,37 +161,31 @@ impl Signer<'_> {
                         .insert(truncate_name(&name).to_owned(), (Arc::new(script), types));
                 }
             }
-            Ok(FrontendMessage::Bind { statement, values, .. }) => {
+            Ok(PgMessage::Bind { statement, values, .. }) => {
                 if let Some((script, types)) =
                     self.statements.get(truncate_name(&statement)).cloned()
                 {
-                    self.sign_statement(&script, &types, &values, out);
+                    self.sign_sql(&script, &types, &values, out);
                 }
             }
-            Ok(FrontendMessage::Close { kind: b'S', name }) => {
+            Ok(PgMessage::Close { kind: b'S', name }) => {
                 drop(self.statements.remove(truncate_name(&name)))
             }
-            Ok(FrontendMessage::CopyData(data)) => {
+            Ok(PgMessage::CopyData(data)) => {
                 self.chunks.add(&data);
                 while let Some(data) = self.chunks.next() {
-                    self.put_signature(&(COPY_DATA.to_owned(), display_copy_data(&data)), out);
+                    self.put_signature(&logged_chunk(&data), out);
                 }
             }
-            Ok(FrontendMessage::CopyEnd(_)) => {
+            Ok(PgMessage::CopyEnd(_)) => {
                 let data = self.chunks.rest();
-                self.put_signature(&(COPY_DATA.to_owned(), display_copy_data(&data)), out);
+                self.put_signature(&logged_chunk(&data), out);
             }
             _ => {}
         }
     }
 
-    fn sign_statement(
-        &mut self,
-        script: &Script,
-        types: &[u32],
-        values: &[Value],
-        out: &mut BytesMut,
-    ) {
+    fn sign_sql(&mut self, script: &Script, types: &[u32], values: &[Value], out: &mut BytesMut) {
         if let Some(request) = script.request(values) {
             self.request = request;
         }

@@ -2,11 +2,11 @@
 //! statements that PostgreSQL completed.
 
 use super::{
-    connection::{Connection, ConnectionEnd},
-    format::{column_types, parameter_types, with_formats},
+    connection::{Connection, Disconnect},
+    format::{FormatChange, column_types, parameter_types, with_formats},
     operation::{Outcome, Phase},
-    plan::{BatchPlan, Portal, Step, StepKind},
-    sql::{Effect, Namespace, Script, StatementForm},
+    plan::{BatchPlan, Portal, PreparedStatement, Step, StepKind},
+    sql::{Effect, Namespace, Script, SqlForm},
     wire::{Frame, error, error_fields, frames, put_fields},
 };
 use bytes::Bytes;
@@ -20,7 +20,7 @@ impl Connection {
         &mut self,
         plan: &BatchPlan,
         outcome: &Outcome,
-    ) -> Result<bool, ConnectionEnd> {
+    ) -> Result<bool, Disconnect> {
         let part = |index: usize| outcome.parts.get(index).cloned().unwrap_or_default();
         for step in &plan.steps {
             let has_reply = !matches!(
@@ -56,8 +56,7 @@ impl Connection {
                 StepKind::ClosePortal(name) => drop(self.names.portals.remove(name)),
                 StepKind::Parse(name, prepared) => {
                     let description = Some(part(step.part + 1));
-                    let prepared =
-                        super::plan::PreparedStatement { description, ..prepared.clone() };
+                    let prepared = PreparedStatement { description, ..prepared.clone() };
                     self.names.statements.insert(name.clone(), prepared);
                     self.forward_reply(plan, outcome, step, step.part);
                 }
@@ -88,26 +87,23 @@ impl Connection {
     }
 
     /// Returns a portal's columns in the driver's formats, if the batch ran with others.
-    fn formats(
-        &self,
-        name: &str,
-    ) -> Result<Option<(Bytes, Vec<super::format::FormatChange>)>, ConnectionEnd> {
+    fn formats(&self, name: &str) -> Result<Option<(Bytes, Vec<FormatChange>)>, Disconnect> {
         let Some(Portal { columns: Some(columns), formats, .. }) = self.names.portals.get(name)
         else {
             return Ok(None);
         };
         let mismatch =
-            |_| ConnectionEnd::fatal("08P01", "the result formats do not fit the columns", "");
+            |_| Disconnect::fatal("08P01", "the result formats do not fit the columns", "");
         Ok(Some(with_formats(columns, formats).map_err(mismatch)?).filter(|it| !it.1.is_empty()))
     }
 
     /// Fails if a statement's types changed since it was prepared: the driver would misread rows.
-    fn check_columns(&self, statement: &str, now: &Bytes) -> Result<(), ConnectionEnd> {
+    fn check_columns(&self, statement: &str, now: &Bytes) -> Result<(), Disconnect> {
         let prepared = self.names.statements.get(statement).and_then(|it| it.description.as_ref());
         let types = |it| (parameter_types(it), column_types(it));
         match prepared.is_none_or(|prepared| prepared == now || types(prepared) == types(now)) {
             true => Ok(()),
-            false => Err(ConnectionEnd::Fatal(error(
+            false => Err(Disconnect::Fatal(error(
                 "FATAL",
                 "0A000",
                 "cached plan must not change result type",
@@ -132,7 +128,7 @@ impl Connection {
                 match field {
                     b'M' => *text = self.with_driver_names(text, step),
                     b'P' => {
-                        *text = error_position(plan, outcome, index, text).unwrap_or(text.clone())
+                        *text = map_position(plan, outcome, index, text).unwrap_or(text.clone())
                     }
                     _ => {}
                 }
@@ -180,8 +176,7 @@ impl Connection {
         }
         let Some((script, mut next)) = self.running.take() else { return };
         let is_tracked = |it: &super::sql::Statement| {
-            it.effect != Effect::None
-                || matches!(it.form, StatementForm::Commit | StatementForm::Rollback)
+            it.effect != Effect::None || matches!(it.form, SqlForm::Commit | SqlForm::Rollback)
         };
         if script.statements.iter().any(is_tracked) {
             for tag in frames(part).filter(|it| it.tag() == b'C') {
@@ -194,22 +189,22 @@ impl Connection {
 
     fn apply_completed(&mut self, script: &Script, index: usize, tag: &Frame) {
         let Some(statement) = script.statements.get(index) else { return };
-        if matches!(statement.form, StatementForm::Commit | StatementForm::Rollback) {
+        if matches!(statement.form, SqlForm::Commit | SqlForm::Rollback) {
             self.listening.end_transaction(tag.body().starts_with(b"COMMIT"));
         }
         self.listening.track(&statement.effect);
         let names = &mut self.names;
         let mut forget = |space: Namespace, name: Option<&String>| {
-            let is_affected = |it: &String| name.is_none_or(|name| name == it) && !it.is_empty();
+            let matches = |it: &String| name.is_none_or(|name| name == it) && !it.is_empty();
             // A later statement of the same text may create the name again.
             let is_recreated =
                 |name: &String| script.names.iter().any(|it| it.is_new && it.name == *name);
             names
                 .aliases
-                .retain(|(kind, it), _| *kind != space || !is_affected(it) || is_recreated(it));
+                .retain(|(kind, it), _| *kind != space || !matches(it) || is_recreated(it));
             match space {
-                Namespace::Statement => names.statements.retain(|it, _| !is_affected(it)),
-                _ => names.portals.retain(|it, _| !is_affected(it)),
+                Namespace::Statement => names.statements.retain(|it, _| !matches(it)),
+                _ => names.portals.retain(|it, _| !matches(it)),
             }
         };
         match &statement.effect {
@@ -227,7 +222,7 @@ impl Connection {
 }
 
 /// Maps an error's position to the instance's own text.
-fn error_position(
+fn map_position(
     plan: &BatchPlan,
     outcome: &Outcome,
     part: usize,

@@ -3,11 +3,9 @@
 //! The gate keeps outcomes for slow instances for a while. Once it drops a request that executed
 //! something, it refuses the name: a lagging instance and a Byzantine one could repeat the request.
 
-use super::{
-    audit_log::now_ms,
-    core::lock,
-    vote::{Ballot, OperationError},
-};
+use super::vote::{Ballot, OperationError};
+use crate::lock;
+use quorate_system::clock::wall_clock;
 use quorate_types::{Committee, ReplicaId};
 use sha2::{Digest as _, Sha256};
 use std::{
@@ -123,20 +121,16 @@ impl Requests {
         if let Some(request) = inner.live.get(name) {
             return Ok(Arc::clone(request));
         }
-        let is_old = time_of(name).is_some_and(|time| time + NAME_AGE_MS_MAX < now_ms());
+        let is_old = time_of(name).is_some_and(|time| time + NAME_AGE_MS_MAX < wall_clock().0);
         if is_old || inner.ended.contains(&name_hash(name)) {
             let reason = "the request has ended; see the audit log, and start a new one";
             return Err(OperationError::Aborted(reason.to_owned()));
         }
         if name.len() > NAME_BYTES_MAX {
-            return Err(OperationError::Limit(
-                "the request's name is too long: the limit is 200 bytes",
-            ));
+            return Err(OperationError::Limit("the request's name is longer than 200 bytes"));
         }
         if inner.live.len() >= REQUESTS_MAX || inner.ended.len() >= ENDED_MAX {
-            return Err(OperationError::Limit(
-                "the gate remembers too many requests: wait a minute",
-            ));
+            return Err(OperationError::Limit("the gate has too many requests: wait a minute"));
         }
         self.added.get(replica.position()).map(|it| it.fetch_add(REQUEST_BYTES, Ordering::Relaxed));
         let name: Arc<str> = name.into();
@@ -218,7 +212,7 @@ fn time_of(name: &str) -> Option<u64> {
     let is_generated = name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
     let time = is_generated.then(|| crate::chain::time_of(name)).flatten()?;
     // A trace id from another source may contain any number here.
-    (time <= now_ms() + NAME_AGE_MS_MAX).then_some(time)
+    (time <= wall_clock().0 + NAME_AGE_MS_MAX).then_some(time)
 }
 
 #[cfg(test)]
@@ -260,8 +254,10 @@ mod tests {
     #[test]
     fn a_name_with_an_old_time_is_refused() {
         let name = |time: u64| format!("{time:012x}{:020x}", 7);
-        assert!(requests(9).get_or_create(&name(now_ms()), R0).is_ok());
-        assert!(requests(9).get_or_create(&name(now_ms() - 2 * NAME_AGE_MS_MAX), R0).is_err());
+        assert!(requests(9).get_or_create(&name(wall_clock().0), R0).is_ok());
+        assert!(
+            requests(9).get_or_create(&name(wall_clock().0 - 2 * NAME_AGE_MS_MAX), R0).is_err()
+        );
     }
 
     #[tokio::test]

@@ -17,11 +17,12 @@
 use super::{
     catalog::Risk,
     class::BatchClass,
-    connection::{Connection, ConnectionEnd},
+    connection::{Connection, Disconnect},
+    execute::database_error,
     operation::{Action, Batch, Operation, Outcome, Phase},
     requests::Request,
     settings::APPLICATION,
-    sql::{Effect, Script, StatementForm},
+    sql::{Effect, Script, SqlForm},
     transaction::{TransactionModes, failed_transaction},
     vote::{Ballot, OperationError, Position, Ticket, Vote, VoteState},
     wire::{BodyReader, error, frames},
@@ -37,7 +38,7 @@ const AGREEMENT_HINT: &str = "values that a program generates, such as times and
     agreed on, or come from a database default";
 
 /// An outcome and whether its connection is gone, or an error of the gate.
-pub(super) type Routed = Result<Result<(Arc<Outcome>, bool), Bytes>, ConnectionEnd>;
+pub(super) type Routed = Result<Result<(Arc<Outcome>, bool), Bytes>, Disconnect>;
 
 impl Connection {
     fn classify(&self, batch: &Batch) -> BatchClass {
@@ -59,10 +60,8 @@ impl Connection {
         let is_unvoted = self.transaction.voted.is_none();
         let is_refused = self.transaction.refuses(batch);
         if is_refused && !is_unvoted {
-            return Ok(self
-                .answer_outside_transaction(batch, &failed_transaction())
-                .await
-                .map(|it| (it, true)));
+            let outcome = self.answer_separately(batch, &failed_transaction()).await;
+            return Ok(outcome.map(|it| (it, true)));
         }
         let is_local = class.is_session && batch.is_self_contained() && self.leftovers.is_empty();
         if is_unvoted && (is_local || is_refused || self.request.is_none()) {
@@ -76,7 +75,7 @@ impl Connection {
                 Phase::Ready => is_synced,
                 _ => !is_synced && batch.only_prepares(),
             };
-        let fixes_snapshot = !batch.has_form(&[StatementForm::Show])
+        let fixes_snapshot = !batch.has_form(&[SqlForm::Show])
             && !self.transaction.has_voted_query
             && (!is_unvoted
                 || self.transaction.is_isolated
@@ -106,7 +105,7 @@ impl Connection {
         let is_ready = self.transaction.phase == Phase::Ready;
         let is_simple = matches!(batch.0[..], [Action::Query(_)]);
         if is_simple
-            && forms == [StatementForm::Begin]
+            && forms == [SqlForm::Begin]
             && self.transaction.is_idle()
             && self.private.is_none()
         {
@@ -117,7 +116,7 @@ impl Connection {
         }
         if is_simple
             && is_ready
-            && let Some(tag) = self.end_read_only_transaction(batch, &forms)
+            && let Some(tag) = self.end_read_only(batch, &forms)
         {
             return Some(Ok(Arc::new(Outcome::completed(batch, tag))));
         }
@@ -127,46 +126,39 @@ impl Connection {
         let has_aliases =
             self.names.aliases.keys().any(|it| it.0 == super::sql::Namespace::Statement);
         let defines = batch.0.iter().any(|it| matches!(it, Action::Define(_)));
-        let is_driver_deallocate = batch.any(deallocates)
+        let is_eviction = batch.any(deallocates)
             && status != b'E'
             && !has_aliases
             && (defines || batch.any(|it| it.names.is_empty()));
         let is_one = forms.len() == 1 && class.is_session && batch.is_self_contained();
-        if !is_one
-            || !(is_naming || is_driver_deallocate)
-            || !is_ready && batch.is_synced() && !is_simple
-        {
+        if !is_one || !(is_naming || is_eviction) || !is_ready && batch.is_synced() && !is_simple {
             return None;
         }
         // DEALLOCATE takes the transaction's snapshot.
-        if is_driver_deallocate && status == b'T' {
+        if is_eviction && status == b'T' {
             self.transaction.note_private_query();
         }
-        if is_naming && is_simple && forms == [StatementForm::Session] {
+        if is_naming && is_simple && forms == [SqlForm::Session] {
             let tag = if batch.any(|it| it.has(&["reset"])) { "RESET" } else { "SET" };
             return Some(Ok(self.with_driver_status(Outcome::completed(batch, tag), batch)));
         }
-        Some(self.answer_outside_transaction(batch, &[]).await)
+        Some(self.answer_separately(batch, &[]).await)
     }
 
     /// Runs a batch outside of the transaction, on a connection that has run `before`.
-    async fn answer_outside_transaction(
+    async fn answer_separately(
         &mut self,
         batch: &Arc<Batch>,
         before: &[Arc<Batch>],
     ) -> Result<Arc<Outcome>, Bytes> {
-        match self.run_outside_transaction(batch, before).await {
+        match self.run_separately(batch, before).await {
             Ok(outcome) => Ok(self.with_driver_status(outcome, batch)),
-            Err(cause) => Err(self.fail(batch, &super::execute::database_error(&cause)).await),
+            Err(cause) => Err(self.fail(batch, &database_error(&cause)).await),
         }
     }
 
     /// Ends a read-only transaction at once: the result is the same for every instance.
-    fn end_read_only_transaction(
-        &mut self,
-        batch: &Arc<Batch>,
-        forms: &[StatementForm],
-    ) -> Option<&'static str> {
+    fn end_read_only(&mut self, batch: &Arc<Batch>, forms: &[SqlForm]) -> Option<&'static str> {
         let transaction = &self.transaction;
         let tag = match batch.first_statement().to_ascii_uppercase().as_str() {
             "COMMIT" if transaction.status == b'T' => "COMMIT",
@@ -175,7 +167,7 @@ impl Connection {
         };
         let is_plain = forms.len() == 1
             && !(transaction.has_changed || transaction.is_opaque || transaction.is_serializable)
-            && transaction.history.iter().all(|it| it.forms() == [StatementForm::Begin])
+            && transaction.history.iter().all(|it| it.forms() == [SqlForm::Begin])
             && self.private.is_none();
         if !is_plain {
             return None;
@@ -184,13 +176,8 @@ impl Connection {
             let operation =
                 Arc::new(Operation { batch: Arc::clone(batch), ..Operation::default() });
             let signatures = self.claims.check().ok()?;
-            let vote = Vote {
-                replica: self.replica,
-                position: Some(position),
-                operation,
-                counts: true,
-                signatures,
-            };
+            let (replica, position) = (self.replica, Some(position));
+            let vote = Vote { replica, position, operation, counts: true, signatures };
             self.core.update_ballot(&request, |ballot| ballot.submit(vote, true)).ok()?;
         }
         self.transaction.status = b'I';
@@ -213,7 +200,7 @@ impl Connection {
         class: BatchClass,
         is_refused: bool,
     ) -> Routed {
-        let is_begin = batch.forms() == [StatementForm::Begin] && self.transaction.is_idle();
+        let is_begin = batch.forms() == [SqlForm::Begin] && self.transaction.is_idle();
         let outcome = match self.run_private(batch, class, is_refused).await {
             Ok(Some(outcome)) => Arc::new(outcome),
             Ok(None) => {
@@ -225,7 +212,7 @@ impl Connection {
                 return Ok(Err(error("ERROR", "QU001", message, hint)));
             }
             Err(cause) => {
-                return Ok(Err(self.fail(batch, &super::execute::database_error(&cause)).await));
+                return Ok(Err(self.fail(batch, &database_error(&cause)).await));
             }
         };
         if is_begin {
@@ -246,7 +233,7 @@ impl Connection {
     }
 
     /// Adopts the status and the state that PostgreSQL reported.
-    fn adopt_state(&mut self, outcome: &Outcome) -> Result<(), ConnectionEnd> {
+    fn adopt_state(&mut self, outcome: &Outcome) -> Result<(), Disconnect> {
         self.transaction.status = outcome.status;
         if let Some(state) = &outcome.state {
             let before = std::mem::replace(&mut self.settings, Arc::clone(&state.settings));
@@ -269,7 +256,7 @@ impl Connection {
                 && !super::handshake::is_utf8(&value)
             {
                 let message = format!("client_encoding is {value}, but the gate requires UTF-8");
-                return Err(ConnectionEnd::fatal("22023", &message, "set client_encoding to UTF8"));
+                return Err(Disconnect::fatal("22023", &message, "set client_encoding to UTF8"));
             }
         }
         Ok(())
@@ -325,7 +312,7 @@ impl Connection {
 
     async fn vote(&mut self, batch: &Arc<Batch>, class: BatchClass, is_read: bool) -> Routed {
         let signatures = self.claims.check().map_err(|reason| {
-            ConnectionEnd::fatal(
+            Disconnect::fatal(
                 "28000",
                 reason,
                 "connect through `quorate session` with this instance's --key",
@@ -338,12 +325,10 @@ impl Connection {
                 let reason = "it used cursors or too many settings before its first vote";
                 (Err(OperationError::Aborted(reason.to_owned())), None)
             }
-            None => (
-                self.core
-                    .requests
-                    .get_or_create(self.request.as_deref().unwrap_or_default(), self.replica),
-                None,
-            ),
+            None => {
+                let name = self.request.as_deref().unwrap_or_default();
+                (self.core.requests.get_or_create(name, self.replica), None)
+            }
         };
         let counts = !self.transaction.has_left_snapshot;
         if counts {
@@ -365,15 +350,11 @@ impl Connection {
             }
             Ok((None, outcome)) => Ok(Ok(self.finish_unvoted_read(outcome, class).await)),
             Err(failure) => {
-                self.core.report_disagreement(
-                    self.replica,
-                    &request.name,
-                    batch.first_statement(),
-                    &failure,
-                );
+                let sql = batch.first_statement();
+                self.core.report_disagreement(self.replica, &request.name, sql, &failure);
                 let error = self.fail(batch, &failure).await;
                 if matches!(failure, OperationError::Deviation(_)) {
-                    Err(ConnectionEnd::Fatal(error))
+                    Err(Disconnect::Fatal(error))
                 } else {
                     Ok(Err(error))
                 }

@@ -1,7 +1,8 @@
 //! The server side of SCRAM-SHA-256 (RFC 5802 and 7677), by which an instance authenticates.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use ring::{digest, hmac, pbkdf2};
+use ring::{hmac, pbkdf2};
+use sha2::{Digest as _, Sha256};
 use std::num::NonZeroU32;
 
 /// PostgreSQL uses the same number.
@@ -35,8 +36,8 @@ impl ScramVerifier {
         let mut salted = [0; 32];
         let algorithm = pbkdf2::PBKDF2_HMAC_SHA256;
         pbkdf2::derive(algorithm, ITERATIONS, &salt, password.as_bytes(), &mut salted);
-        let client_key = mac(&salted, b"Client Key");
-        Ok(Self { salt, stored_key: hash(&client_key), server_key: mac(&salted, b"Server Key") })
+        let stored_key = Sha256::digest(mac(&salted, b"Client Key")).into();
+        Ok(Self { salt, stored_key, server_key: mac(&salted, b"Server Key") })
     }
 
     /// Answers the instance's first message. Returns `None` if it is malformed.
@@ -73,7 +74,7 @@ impl ScramExchange {
         let auth_message = format!("{},{unproven}", self.auth_message);
         let signature = mac(&self.verifier.stored_key, auth_message.as_bytes());
         let client_key: Vec<u8> = proof.iter().zip(signature).map(|(a, b)| a ^ b).collect();
-        if !is_bound || !is_ours || hash(&client_key) != self.verifier.stored_key {
+        if !is_bound || !is_ours || Sha256::digest(client_key)[..] != self.verifier.stored_key {
             return None;
         }
         let signature = mac(&self.verifier.server_key, auth_message.as_bytes());
@@ -84,10 +85,6 @@ impl ScramExchange {
 fn mac(key: &[u8], text: &[u8]) -> [u8; 32] {
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text);
     tag.as_ref().try_into().unwrap_or([0; 32])
-}
-
-fn hash(bytes: &[u8]) -> [u8; 32] {
-    digest::digest(&digest::SHA256, bytes).as_ref().try_into().unwrap_or([0; 32])
 }
 
 #[cfg(test)]

@@ -4,10 +4,11 @@
 //! first. Each vote compares the settings again.
 
 use super::operation::{DISPLAY_CHARS_MAX, truncate_chars};
+use crate::lock;
 use quorate_types::{Committee, ReplicaId, Tally};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, Weak},
     time::Duration,
 };
 use tokio::time::sleep;
@@ -100,7 +101,7 @@ impl OpenConnections {
     }
 
     fn open(&self) -> MutexGuard<'_, Vec<Weak<StartupSettings>>> {
-        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = lock(&self.0);
         open.retain(|it| it.strong_count() > 0);
         open
     }

@@ -5,7 +5,7 @@
 //! proves who voted, even to an auditor who does not trust the gate.
 
 use super::{
-    operation::{COPY_DATA, LoggedStatement, display_copy_data, display_values},
+    operation::{LoggedStatement, display_values, logged_chunk},
     sql::Script,
     vote::Vote,
     wire::Value,
@@ -55,7 +55,7 @@ impl CopyChunks {
 }
 
 /// The statements that an instance sent in one batch, with their signatures.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct SignedStatements {
     key: Option<PublicKey>,
     signatures: VecDeque<Bytes>,
@@ -66,12 +66,7 @@ pub(super) struct SignedStatements {
 impl SignedStatements {
     /// Without a key, no signatures are required.
     pub(super) fn new(key: Option<PublicKey>) -> Self {
-        Self {
-            key,
-            signatures: VecDeque::new(),
-            statements: Vec::new(),
-            chunks: CopyChunks::default(),
-        }
+        Self { key, ..Self::default() }
     }
 
     pub(super) fn add_signature(&mut self, signature: Bytes) {
@@ -98,8 +93,7 @@ impl SignedStatements {
 
     pub(super) fn add_data(&mut self, request: &Option<String>, data: &Bytes) {
         if self.key.is_some() {
-            let (logged, signature) =
-                ((COPY_DATA.to_owned(), display_copy_data(data)), self.signatures.pop_front());
+            let (logged, signature) = (logged_chunk(data), self.signatures.pop_front());
             self.statements.push((request.clone().unwrap_or_default(), logged, signature));
         }
     }

@@ -10,7 +10,8 @@
 //!
 //! [`LocalState`]: super::state::LocalState
 
-use super::{commit::AuditState, core::lock, pool::PooledConnection};
+use super::{commit::AuditState, pool::PooledConnection};
+use crate::lock;
 use quorate_types::{Committee, ReplicaId, Tally};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -118,7 +119,7 @@ impl Slots {
     }
 
     /// Waits until a voted operation needs a borrowed slot.
-    pub(crate) async fn wait_until_wanted(&self, id: u64, replica: ReplicaId) {
+    pub(crate) async fn wait_for_claim(&self, id: u64, replica: ReplicaId) {
         loop {
             let changed = self.changed.notified();
             if lock(&self.entries).get(&id).is_none_or(|it| it.barred.contains(replica)) {

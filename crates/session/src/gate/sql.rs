@@ -2,7 +2,7 @@
 //!
 //! This is a strict list of forms, not a parser. It chooses where a text runs, and finds the names
 //! that differ between instances. It never decides what a statement does: anything not on the list
-//! is [`StatementForm::Other`], and runs as it was sent once f + 1 instances have voted for it.
+//! is [`SqlForm::Other`], and runs as it was sent once f + 1 instances have voted for it.
 
 use super::{
     lexer::{Token, TokenKind, is_in_word, tokenize, without_dollar_tags},
@@ -27,7 +27,7 @@ const CUSTOM_MAX: usize = 100;
 
 /// The form of a statement.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum StatementForm {
+pub(crate) enum SqlForm {
     Begin,
     Commit,
     Rollback,
@@ -48,6 +48,10 @@ pub(crate) enum StatementForm {
     Ambiguous,
 }
 
+/// The forms that may write even if all their functions are harmless.
+pub(crate) const WRITING_FORMS: &[SqlForm] =
+    &[SqlForm::Write, SqlForm::Copy, SqlForm::Other, SqlForm::Ambiguous];
+
 /// The effect that the gate has to track once PostgreSQL has completed a statement.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Effect {
@@ -66,18 +70,16 @@ pub(crate) enum Effect {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Statement {
-    pub(crate) form: StatementForm,
+    pub(crate) form: SqlForm,
     pub(crate) effect: Effect,
 }
 
 impl Statement {
     /// Whether PostgreSQL may execute it in a failed transaction.
     pub(crate) fn may_end_failure(&self) -> bool {
-        matches!(
-            self.form,
-            StatementForm::Commit | StatementForm::Rollback | StatementForm::Ambiguous
-        ) || self.form == StatementForm::Savepoint
-            && !matches!(self.effect, Effect::Savepoint(_) | Effect::Release(_))
+        matches!(self.form, SqlForm::Commit | SqlForm::Rollback | SqlForm::Ambiguous)
+            || self.form == SqlForm::Savepoint
+                && !matches!(self.effect, Effect::Savepoint(_) | Effect::Release(_))
     }
 }
 
@@ -181,20 +183,20 @@ impl Script {
         words.iter().any(|word| self.words.contains(*word))
     }
 
-    pub(crate) fn has_form(&self, forms: &[StatementForm]) -> bool {
+    pub(crate) fn has_form(&self, forms: &[SqlForm]) -> bool {
         self.statements.iter().any(|it| forms.contains(&it.form))
     }
 
     /// Whether it may contain statements that the gate does not see.
     pub(crate) fn has_code(&self) -> bool {
-        self.has(&["do"]) && self.has_form(&[StatementForm::Other])
-            || self.has_form(&[StatementForm::Ambiguous])
+        self.has(&["do"]) && self.has_form(&[SqlForm::Other])
+            || self.has_form(&[SqlForm::Ambiguous])
     }
 
     /// Whether it may read a table.
     pub(crate) fn reads_tables(&self) -> bool {
-        self.has_form(&[StatementForm::Cursor])
-            || self.has_form(&[StatementForm::Query]) && self.has(&["from", "table"])
+        self.has_form(&[SqlForm::Cursor])
+            || self.has_form(&[SqlForm::Query]) && self.has(&["from", "table"])
     }
 
     /// Returns the request that it names. An empty name ends the current request.
@@ -224,13 +226,13 @@ impl Script {
 
     /// Returns the text without the parts that may differ between instances.
     pub(crate) fn shape(&self) -> String {
-        let (mut shape, mut index) = (String::new(), self.core.start);
+        let (mut shape, mut offset) = (String::new(), self.core.start);
         for name in &self.names {
-            shape.push_str(&without_dollar_tags(&self.text[index..name.span.start]));
+            shape.push_str(&without_dollar_tags(&self.text[offset..name.span.start]));
             shape.push('\0');
-            index = name.span.end;
+            offset = name.span.end;
         }
-        shape + &without_dollar_tags(&self.text[index..self.core.end])
+        shape + &without_dollar_tags(&self.text[offset..self.core.end])
     }
 }
 
@@ -372,13 +374,13 @@ impl TokenReader<'_> {
         let is_plain = !lower.contains("set_config") && !lower.contains("into");
         let is_dml = ["update", "delete", "select"].iter().any(|it| self.is(0, it)) && is_plain;
         let form = match is_one {
-            true if self.is(0, "copy") => StatementForm::Copy,
-            true if is_dml || self.is(0, "insert") => StatementForm::Write,
-            _ => StatementForm::Ambiguous,
+            true if self.is(0, "copy") => SqlForm::Copy,
+            true if is_dml || self.is(0, "insert") => SqlForm::Write,
+            _ => SqlForm::Ambiguous,
         };
         let modes = ["isolation", "write", "deferrable", "snapshot", "transaction_"];
         script.sets_modes |=
-            form == StatementForm::Ambiguous && modes.iter().any(|it| lower.contains(it));
+            form == SqlForm::Ambiguous && modes.iter().any(|it| lower.contains(it));
         // The words after the ambiguous token are unknown, so any function may be called.
         script.calls.insert(String::new());
         script.statements.push(Statement { form, effect: Effect::None });
@@ -401,98 +403,90 @@ impl TokenReader<'_> {
         let holds = self.has(&["hold"]) && !self.has(&["without"]);
         let outlives_transaction =
             space == Namespace::Statement || space == Namespace::Portal && holds;
-        let index = token.start..token.end;
-        script.names.push(LocalName {
-            space,
-            name: name.clone(),
-            span: index,
-            is_new,
-            outlives_transaction,
-        });
+        let span = token.start..token.end;
+        let local = LocalName { space, name: name.clone(), span, is_new, outlives_transaction };
+        script.names.push(local);
         Some(name)
     }
 
     fn statement(&self, script: &mut Script) -> Statement {
         let last = self.tokens.len() - 1;
         let first = self.text_at(0).to_ascii_lowercase();
-        let mut record = |index, space, is_new| self.record_name(index, space, is_new, script);
+        let mut note = |index, space, is_new| self.record_name(index, space, is_new, script);
         let (form, effect) = match first.as_str() {
-            "savepoint" => (
-                StatementForm::Savepoint,
-                record(1, Namespace::Savepoint, true).map(Effect::Savepoint),
-            ),
-            "release" if last > 0 => (
-                StatementForm::Savepoint,
-                record(last, Namespace::Savepoint, false).map(Effect::Release),
-            ),
+            "savepoint" => {
+                (SqlForm::Savepoint, note(1, Namespace::Savepoint, true).map(Effect::Savepoint))
+            }
+            "release" if last > 0 => {
+                (SqlForm::Savepoint, note(last, Namespace::Savepoint, false).map(Effect::Release))
+            }
             "rollback" if self.has(&["to"]) => (
-                StatementForm::Savepoint,
-                record(last, Namespace::Savepoint, false).map(Effect::RollbackTo),
+                SqlForm::Savepoint,
+                note(last, Namespace::Savepoint, false).map(Effect::RollbackTo),
             ),
-            "close" if self.is(1, "all") => (StatementForm::Session, Some(Effect::Close(None))),
+            "close" if self.is(1, "all") => (SqlForm::Session, Some(Effect::Close(None))),
             "close" => (
-                StatementForm::Cursor,
-                record(1, Namespace::Portal, false).map(|it| Effect::Close(Some(it))),
+                SqlForm::Cursor,
+                note(1, Namespace::Portal, false).map(|it| Effect::Close(Some(it))),
             ),
             "deallocate" if last > 0 => (
-                StatementForm::Session,
-                Some(Effect::Deallocate(record(last, Namespace::Statement, false))),
+                SqlForm::Session,
+                Some(Effect::Deallocate(note(last, Namespace::Statement, false))),
             ),
-            "listen" => (StatementForm::Session, self.name(1).map(Effect::Listen)),
-            "unlisten" => (StatementForm::Session, Some(Effect::Unlisten(self.name(1)))),
-            "discard" if self.is(1, "all") => (StatementForm::Session, Some(Effect::DiscardAll)),
-            "discard" => (
-                StatementForm::Session,
-                self.is(1, "sequences").then_some(Effect::DiscardSequences),
-            ),
+            "listen" => (SqlForm::Session, self.name(1).map(Effect::Listen)),
+            "unlisten" => (SqlForm::Session, Some(Effect::Unlisten(self.name(1)))),
+            "discard" if self.is(1, "all") => (SqlForm::Session, Some(Effect::DiscardAll)),
+            "discard" => {
+                (SqlForm::Session, self.is(1, "sequences").then_some(Effect::DiscardSequences))
+            }
             _ => (self.form(&first, script), None),
         };
         script.sets |= effect == Some(Effect::DiscardAll);
         Statement { form, effect: effect.unwrap_or(Effect::None) }
     }
 
-    fn form(&self, first: &str, script: &mut Script) -> StatementForm {
+    fn form(&self, first: &str, script: &mut Script) -> SqlForm {
         let last = self.tokens.len() - 1;
         let is_two_phase = matches!(first, "commit" | "rollback") && self.is(1, "prepared")
             || first == "prepare" && self.is(1, "transaction") && last == 2;
         if is_two_phase {
             script.refused = Some("two-phase commits: the audit log cannot record their outcome");
-            return StatementForm::Other;
+            return SqlForm::Other;
         }
         match first {
             "begin" | "start" => {
                 script.sets_modes |= self.has(&["isolation", "read", "deferrable"]);
-                StatementForm::Begin
+                SqlForm::Begin
             }
-            "commit" | "end" => StatementForm::Commit,
-            "rollback" | "abort" => StatementForm::Rollback,
+            "commit" | "end" => SqlForm::Commit,
+            "rollback" | "abort" => SqlForm::Rollback,
             "set" | "reset" => self.set(script),
-            "show" => StatementForm::Show,
+            "show" => SqlForm::Show,
             "select" | "with" | "values" | "table" | "(" => self.query(script),
             "insert" | "update" | "delete" | "merge" | "notify" => self.write(script),
-            "copy" => StatementForm::Copy,
+            "copy" => SqlForm::Copy,
             "declare" => {
                 self.record_name(1, Namespace::Portal, true, script);
                 let query = self.find("for").map_or(&[][..], |index| &self.tokens[index + 1..]);
                 let query = TokenReader { text: self.text, tokens: query };
-                if query.changes() { StatementForm::Other } else { StatementForm::Cursor }
+                if query.changes() { SqlForm::Other } else { SqlForm::Cursor }
             }
             "fetch" | "move" if last > 0 => {
                 self.record_name(last, Namespace::Portal, false, script);
-                StatementForm::Cursor
+                SqlForm::Cursor
             }
             "prepare" => {
                 self.record_name(1, Namespace::Statement, true, script);
-                StatementForm::Other
+                SqlForm::Other
             }
             "execute" | "explain" | "create" => {
                 let is_trigger = self.has(&["trigger", "function", "grant"]);
                 if let Some(index) = self.find("execute").filter(|_| !is_trigger) {
                     self.record_name(index + 1, Namespace::Statement, false, script);
                 }
-                StatementForm::Other
+                SqlForm::Other
             }
-            _ => StatementForm::Other,
+            _ => SqlForm::Other,
         }
     }
 
@@ -503,24 +497,24 @@ impl TokenReader<'_> {
         locks || self.has(&["into", "insert", "update", "delete", "merge"])
     }
 
-    fn query(&self, script: &mut Script) -> StatementForm {
+    fn query(&self, script: &mut Script) -> SqlForm {
         if self.has(&["into"]) && !self.has(&["insert", "merge"]) {
-            return StatementForm::Other;
+            return SqlForm::Other;
         }
-        if self.changes() { self.write(script) } else { StatementForm::Query }
+        if self.changes() { self.write(script) } else { SqlForm::Query }
     }
 
-    fn write(&self, script: &mut Script) -> StatementForm {
+    fn write(&self, script: &mut Script) -> SqlForm {
         let current = (0..self.tokens.len()).find(|&index| {
             self.is(index, "where") && self.is(index + 1, "current") && self.is(index + 2, "of")
         });
         if let Some(index) = current {
             self.record_name(index + 3, Namespace::Portal, false, script);
         }
-        StatementForm::Write
+        SqlForm::Write
     }
 
-    fn set(&self, script: &mut Script) -> StatementForm {
+    fn set(&self, script: &mut Script) -> SqlForm {
         script.sets = true;
         // The `RESET` of a custom setting defines its name.
         script.assigns |= !(self.is(0, "reset") && self.is(1, "all"));
@@ -544,7 +538,7 @@ impl TokenReader<'_> {
         if !script.sets_unknown {
             script.settings.push((Argument::Text(name), value));
         }
-        StatementForm::Session
+        SqlForm::Session
     }
 }
 

@@ -77,9 +77,8 @@ impl Upstream {
         &mut self,
         custom: &BTreeSet<String>,
     ) -> io::Result<ConnectionState> {
-        let names = array_literal(
-            &custom.union(&self.settings.defined).take(CUSTOM_MAX).cloned().collect(),
-        );
+        let names = custom.union(&self.settings.defined).take(CUSTOM_MAX).cloned().collect();
+        let names = array_literal(&names);
         let mut rows = Err(io::ErrorKind::InvalidInput.into());
         for _ in 0..TRIES_MAX {
             self.put_internal("UNLISTEN *", &[])?;
@@ -113,20 +112,18 @@ impl Upstream {
     /// Gives an idle connection these settings.
     pub(crate) async fn apply(&mut self, settings: &Settings) -> io::Result<()> {
         let current = Arc::clone(&self.settings);
-        let may_lack_settings = std::mem::take(&mut self.may_lack_settings);
+        let is_uncertain = std::mem::take(&mut self.may_lack_settings);
         if current.values == settings.values
             && current.defined.is_superset(&settings.defined)
-            && !may_lack_settings
+            && !is_uncertain
         {
             return Ok(());
         }
         if !current.values.is_empty() {
             RESET_SETTINGS.split("; ").try_for_each(|sql| self.put_internal(sql, &[]))?;
         }
-        let defined = settings
-            .defined
-            .iter()
-            .filter(|it| may_lack_settings || !current.defined.contains(*it));
+        let defined =
+            settings.defined.iter().filter(|it| is_uncertain || !current.defined.contains(*it));
         let defined = defined.map(|name| (name, None));
         let mut values: Vec<_> = settings.values.iter().map(|it| (it.0, Some(&**it.1))).collect();
         // Set the role last: it may lack the right to change the other settings.

@@ -61,9 +61,7 @@ impl TlsOptions {
             ("sslmode", "verify-ca") => self.mode = Some(SslMode::VerifyCa),
             ("sslmode", "verify-full") => self.mode = Some(SslMode::VerifyFull),
             ("sslmode", _) => {
-                return Err(
-                    "sslmode must be disable, allow, prefer, require, verify-ca or verify-full",
-                );
+                return Err("sslmode is disable, allow, prefer, require, verify-ca or verify-full");
             }
             ("sslrootcert", _) => self.authorities = Some(value),
             ("sslcert", _) => self.certificate = Some(value),
@@ -104,9 +102,8 @@ impl TlsOptions {
             let path = self.authorities.clone().filter(|it| it != "system");
             let path =
                 path.or_else(|| env::var("SSL_CERT_FILE").ok()).or(system_file.map(str::to_owned));
-            trusted = read_certificates(
-                &path.ok_or_else(|| file_error("sslrootcert", "it is missing"))?,
-            )?;
+            let path = path.ok_or_else(|| file_error("sslrootcert", "it is missing"))?;
+            trusted = read_certificates(&path)?;
         }
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());

@@ -6,8 +6,8 @@ use super::{
     operation::{Action, Batch, Outcome, Phase},
     requests::Request,
     settings::{SettingValues, Settings},
-    sql::StatementForm,
-    vote::Position,
+    sql::SqlForm,
+    vote::{Position, TransactionState},
 };
 use std::sync::Arc;
 
@@ -111,6 +111,12 @@ impl Transaction {
         self.status == b'I' && self.phase == Phase::Ready
     }
 
+    /// Returns its state at the database, from its first vote on.
+    pub(super) fn voted_state(&self) -> Option<TransactionState> {
+        let (request, position) = self.voted.as_ref()?;
+        Some(request.ballot().transaction_state(position.transaction))
+    }
+
     /// Whether the transaction has failed, so that PostgreSQL will execute nothing of a batch.
     pub(super) fn refuses(&self, batch: &Batch) -> bool {
         // Only a Sync reports the status. A portal of an earlier batch could hold a ROLLBACK.
@@ -122,10 +128,8 @@ impl Transaction {
 
     pub(super) fn remember(&mut self, batch: &Arc<Batch>) {
         let bytes: usize = self.history.iter().chain([batch]).map(|it| it.size()).sum();
-        match self.history.len() < HISTORY_MAX
-            && bytes <= HISTORY_BYTES_MAX
-            && batch.is_self_contained()
-        {
+        let fits = self.history.len() < HISTORY_MAX && bytes <= HISTORY_BYTES_MAX;
+        match fits && batch.is_self_contained() {
             true => self.history.push(Arc::clone(batch)),
             false => (self.is_opaque, self.has_hidden_change) = (true, true),
         }
@@ -176,7 +180,7 @@ impl Transaction {
         outcome: &Outcome,
         class: BatchClass,
     ) {
-        use StatementForm::{
+        use SqlForm::{
             Ambiguous, Begin, Commit, Cursor, Other, Query, Rollback, Savepoint, Session, Write,
         };
         let batch = &outcome.batch;
@@ -203,10 +207,10 @@ impl Transaction {
 
     /// Handles an error of the gate: an open transaction fails, but only for this instance.
     pub(super) fn fail_at(&mut self, batch: &Batch) {
-        let ends = matches!(batch.forms()[..], [StatementForm::Commit | StatementForm::Rollback]);
+        let ends = matches!(batch.forms()[..], [SqlForm::Commit | SqlForm::Rollback]);
         let is_open = self.status != b'I' && !ends
-            || batch.forms().first() == Some(&StatementForm::Begin)
-                && !batch.has_form(&[StatementForm::Commit]);
+            || batch.forms().first() == Some(&SqlForm::Begin)
+                && !batch.has_form(&[SqlForm::Commit]);
         *self = Self { phase: self.phase, ..Self::default() };
         if is_open {
             (self.status, self.history) = (b'E', failed_transaction().into());

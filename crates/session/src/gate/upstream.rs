@@ -10,7 +10,7 @@ use super::{
     transaction::MODES,
     wire::{
         BodyReader, Frame, FrameReader, RESULT_BYTES_MAX, Value, error_fields, error_message, put,
-        put_text,
+        put_text, put_value,
     },
 };
 use crate::tls::Socket;
@@ -538,10 +538,7 @@ pub(crate) fn put_bind(
         out.put_u16(count(values.len()));
         values.iter().for_each(|it| out.put_i16(it.format));
         out.put_u16(count(values.len()));
-        for Value { bytes, .. } in values {
-            out.put_i32(bytes.as_ref().and_then(|it| it.len().try_into().ok()).unwrap_or(-1));
-            out.put_slice(bytes.as_deref().unwrap_or_default());
-        }
+        values.iter().for_each(|it| put_value(out, it.bytes.as_deref()));
         out.put_u16(count(formats.len()));
         formats.iter().for_each(|it| out.put_i16(*it));
     });

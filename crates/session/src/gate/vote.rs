@@ -24,7 +24,7 @@
 
 use super::{
     operation::{Batch, Operation, Outcome},
-    sql::StatementForm,
+    sql::SqlForm,
 };
 use quorate_types::{Committee, Digest, ReplicaId, Tally};
 use std::{collections::BTreeMap, sync::Arc};
@@ -34,13 +34,8 @@ const TRANSACTIONS_MAX: usize = 10_000;
 const STEPS_MAX: usize = 200_000;
 
 /// The forms that may change data, unless their step is a read.
-const CHANGING_FORMS: [StatementForm; 5] = [
-    StatementForm::Query,
-    StatementForm::Write,
-    StatementForm::Copy,
-    StatementForm::Other,
-    StatementForm::Ambiguous,
-];
+const CHANGING_FORMS: [SqlForm; 5] =
+    [SqlForm::Query, SqlForm::Write, SqlForm::Copy, SqlForm::Other, SqlForm::Ambiguous];
 
 /// The position of a step in its request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -482,10 +477,16 @@ impl Ballot {
         Arc::clone(&unvoted.outcome)
     }
 
+    /// Returns a pending vote, unless it is decided or can share an unvoted read.
+    fn unanswered(&self, ticket: Ticket) -> Option<&PendingVote> {
+        self.waiting
+            .get(&ticket)
+            .filter(|it| it.step.is_none() && self.find_shared_read(it).is_none())
+    }
+
     /// Answers a vote with a read that began at `started`, unless it has another result by now.
     pub(crate) fn answer(&mut self, ticket: Ticket, started: u64, outcome: &Arc<Outcome>) -> bool {
-        let is_free = |it: &&PendingVote| it.step.is_none() && self.find_shared_read(it).is_none();
-        let Some(pending) = self.waiting.get(&ticket).filter(is_free).cloned() else {
+        let Some(pending) = self.unanswered(ticket).cloned() else {
             return false;
         };
         let (replica, ended, receivers) =
@@ -495,13 +496,8 @@ impl Ballot {
             return true;
         }
         self.size += outcome.size() + pending.vote.operation.batch.size();
-        self.unvoted.push(UnvotedRead {
-            pending,
-            started,
-            ended,
-            outcome: Arc::clone(outcome),
-            receivers,
-        });
+        let outcome = Arc::clone(outcome);
+        self.unvoted.push(UnvotedRead { pending, started, ended, outcome, receivers });
         self.take_unvoted(ticket, replica, self.unvoted.len() - 1);
         true
     }
@@ -538,8 +534,7 @@ impl Ballot {
 
     /// Ends a vote whose read may have seen such a change (rule 8), unless it is decided by now.
     pub(crate) fn answer_ahead(&mut self, ticket: Ticket) -> bool {
-        let is_free = |it: &&PendingVote| it.step.is_none() && self.find_shared_read(it).is_none();
-        let Some(pending) = self.waiting.get(&ticket).filter(is_free) else { return false };
+        let Some(pending) = self.unanswered(ticket) else { return false };
         self.disqualify(pending.vote.replica);
         self.withdraw(ticket)
     }
@@ -587,16 +582,11 @@ impl Ballot {
     /// Returns the error for a vote that waited too long.
     pub(crate) fn timeout_error(&self, ticket: Ticket) -> OperationError {
         let Some(own) = self.waiting.get(&ticket) else { return OperationError::Cancelled };
-        let other = self
-            .waiting
-            .values()
-            .find(|it| it.vote.replica != own.vote.replica && it.step.is_none());
+        let voter = own.vote.replica;
+        let other = self.waiting.values().find(|it| it.vote.replica != voter && it.step.is_none());
         let other = other.map(|it| it.vote.operation.difference(&own.vote.operation));
         let other = other.map(|it| format!("; {it}")).unwrap_or_default();
-        OperationError::NoAgreement(format!(
-            "only r{} asked for it in time{other}",
-            own.vote.replica.0
-        ))
+        OperationError::NoAgreement(format!("only r{} asked for it in time{other}", voter.0))
     }
 
     pub(crate) fn is_open(&self, ticket: Ticket) -> bool {

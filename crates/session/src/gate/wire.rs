@@ -202,7 +202,7 @@ impl BodyReader {
 
 /// A message from a driver.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum FrontendMessage {
+pub(crate) enum PgMessage {
     /// Runs the statements in one text.
     Query(String),
     /// Prepares a statement under a name.
@@ -240,7 +240,7 @@ pub(crate) struct Value {
     pub(crate) bytes: Option<Bytes>,
 }
 
-impl FrontendMessage {
+impl PgMessage {
     pub(crate) fn parse(frame: &Frame) -> Result<Self, Malformed> {
         let mut reader = BodyReader(frame.body());
         Ok(match frame.tag() {
@@ -265,7 +265,7 @@ impl FrontendMessage {
     }
 }
 
-fn parse_bind(reader: &mut BodyReader) -> Result<FrontendMessage, Malformed> {
+fn parse_bind(reader: &mut BodyReader) -> Result<PgMessage, Malformed> {
     let (portal, statement) = (reader.text()?, reader.text()?);
     let formats = reader.list(BodyReader::format)?;
     let values = reader.list(BodyReader::value)?;
@@ -276,7 +276,7 @@ fn parse_bind(reader: &mut BodyReader) -> Result<FrontendMessage, Malformed> {
     };
     let values = values.into_iter().enumerate();
     let values = values.map(|(index, bytes)| Ok(Value { format: format(index)?, bytes }));
-    Ok(FrontendMessage::Bind {
+    Ok(PgMessage::Bind {
         portal,
         statement,
         values: values.collect::<Result<_, Malformed>>()?,
@@ -299,6 +299,12 @@ pub(crate) fn put_text(out: &mut BytesMut, text: &str) {
     // A zero byte inside would end the string early.
     out.extend(text.bytes().filter(|&byte| byte != 0));
     out.put_u8(0);
+}
+
+/// Appends length-prefixed bytes; `None` is NULL.
+pub(crate) fn put_value(out: &mut BytesMut, value: Option<&[u8]>) {
+    out.put_i32(value.and_then(|it| it.len().try_into().ok()).unwrap_or(-1));
+    out.put_slice(value.unwrap_or_default());
 }
 
 /// Appends ReadyForQuery.
@@ -366,13 +372,13 @@ mod tests {
     fn a_bind_message_is_read_with_one_format_for_all_values() {
         let body = b"p\0s\0\0\x01\0\x01\0\x02\0\0\0\x02ab\xff\xff\xff\xff\0\0";
         let value = |bytes| Value { format: 1, bytes };
-        let expected = FrontendMessage::Bind {
+        let expected = PgMessage::Bind {
             portal: "p".to_owned(),
             statement: "s".to_owned(),
             values: vec![value(Some(Bytes::from_static(b"ab"))), value(None)],
             formats: Vec::new(),
         };
-        assert_eq!(FrontendMessage::parse(&frame(b'B', body)), Ok(expected));
+        assert_eq!(PgMessage::parse(&frame(b'B', body)), Ok(expected));
     }
 
     proptest! {
@@ -380,7 +386,7 @@ mod tests {
 
         #[test]
         fn any_message_is_parsed_or_refused(tag in any::<u8>(), body in vec(any::<u8>(), 0..80)) {
-            let _ = FrontendMessage::parse(&frame(tag, &body));
+            let _ = PgMessage::parse(&frame(tag, &body));
             let _ = message_length(&body, usize::from(tag & 1), 50);
             let _ = error_fields(&body.clone().into());
             let _ = frames(&body.into()).count();

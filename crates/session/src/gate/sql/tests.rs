@@ -3,14 +3,14 @@
 use super::*;
 use proptest::prelude::*;
 
-fn forms(text: &str) -> Vec<StatementForm> {
+fn forms(text: &str) -> Vec<SqlForm> {
     Script::parse(text).statements.iter().map(|it| it.form).collect()
 }
 
 #[test]
 fn only_a_plain_query_is_classified_as_a_query() {
     for text in ["TABLE t", "(select 1) union select 2", "with a as (select 1) table a -- into"] {
-        assert_eq!(forms(text), [StatementForm::Query], "{text}");
+        assert_eq!(forms(text), [SqlForm::Query], "{text}");
     }
     for text in [
         "select 1 into t",
@@ -21,7 +21,7 @@ fn only_a_plain_query_is_classified_as_a_query() {
         "select 1 --\r; delete from t",
         "explain analyze delete from t",
     ] {
-        assert!(forms(text).iter().any(|it| *it != StatementForm::Query), "{text}");
+        assert!(forms(text).iter().any(|it| *it != SqlForm::Query), "{text}");
     }
 }
 

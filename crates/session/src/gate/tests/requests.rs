@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::seal::{GATE_KEYS, TierKey, make_keys};
+use quorate_system::clock::wall_clock;
 
 async fn value(upstream: &mut Upstream, sql: &str) -> String {
     upstream.query_text(sql).await.map_or_else(|it| it.to_string(), Option::unwrap_or_default)
@@ -55,7 +56,7 @@ async fn a_second_request_with_one_idempotency_key_changes_nothing() {
     let Some(fixture) = Fixture::new().await else { return };
     for attempt in 0..2_u8 {
         let (hash, key) = (quorate_types::Digest([attempt; 32]), Some("00000000000000ab"));
-        let name = crate::chain::derived_headers(audit_log::now_ms(), &hash, key)[0].1.clone();
+        let name = crate::chain::derived_headers(wall_clock().0, &hash, key)[0].1.clone();
         let sql = format!("INSERT INTO accounts VALUES ({attempt})");
         for answer in run_on_all(&mut fixture.replicas(&name).await, &sql).await {
             assert_eq!(answer.is_err_and(|it| it.contains("Idempotency-Key")), attempt == 1);
