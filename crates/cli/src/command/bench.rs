@@ -20,7 +20,7 @@ use crate::{
     runtime::block_on,
     trust,
 };
-use connection::{Connection, Judge, Pace, SOFT};
+use connection::{Connection, SOFT_RECEIPT, Schedule, SuccessRule};
 use load::Load;
 use quorate_client::Endpoint;
 use quorate_crypto::{Role, SecretKey};
@@ -29,7 +29,7 @@ use std::{
     rc::Rc,
     time::{Duration, Instant},
 };
-use tally::{Setting, Tally};
+use tally::{Settings, Tally};
 
 /// Arguments.
 #[derive(clap::Args)]
@@ -132,32 +132,38 @@ impl Bench {
             return Ok(Exit::Done);
         }
         let start = Instant::now() + self.warm_up;
-        let pace = Rc::new(Pace::new(self.rate, Instant::now(), start, start + self.duration));
+        let pace = Rc::new(Schedule::new(self.rate, Instant::now(), start, start + self.duration));
         let local = tokio::task::LocalSet::new();
-        let (authorities, mut running) = (self.policy.authorities(), Vec::new());
+        let (authorities, mut tasks) = (self.policy.authorities(), Vec::new());
         for number in 0..self.connections as usize {
-            let place = number % targets.len();
-            let endpoint = targets[place].clone();
-            let judge = match self.unproven {
-                true => Judge::Unproven { telltale: self.telltale.clone() },
-                false => Judge::Proven,
+            let target_index = number % targets.len();
+            let endpoint = targets[target_index].clone();
+            let success = match self.unproven {
+                true => SuccessRule::Unproven { telltale: self.telltale.clone() },
+                false => SuccessRule::Proven,
             };
             let load = load.clone();
-            let connection =
-                Connection::new(place, endpoint, authorities.clone(), load, self.timeout, judge);
-            running.push(local.spawn_local(connection.run(pace.clone())));
+            let connection = Connection::new(
+                target_index,
+                endpoint,
+                authorities.clone(),
+                load,
+                self.timeout,
+                success,
+            );
+            tasks.push(local.spawn_local(connection.run(pace.clone())));
         }
         let mut tally = Tally::new(targets.len());
         local
             .run_until(async {
-                for connection in running {
-                    if let Ok(one) = connection.await {
-                        tally.add(one);
+                for connection in tasks {
+                    if let Ok(measured) = connection.await {
+                        tally.add(measured);
                     }
                 }
             })
             .await;
-        let setting = Setting {
+        let setting = Settings {
             targets: targets.iter().map(ToString::to_string).collect(),
             connections: self.connections,
             duration: self.duration,
@@ -177,7 +183,7 @@ impl Bench {
                 "bench-not-verified",
                 format!("{} answers did not verify", report.unverified),
             )),
-            (0, 0) if report.errors.contains_key(SOFT) => {
+            (0, 0) if report.errors.contains_key(SOFT_RECEIPT) => {
                 let message = "the target is a sequencer, whose answers have no proof yet";
                 Err(Failure::failed("bench-no-answers", message)
                     .hint("measure a sequencer with --unproven"))
@@ -201,14 +207,14 @@ impl Bench {
             true => Some(signer_of(SecretKey::generate(Role::Client).map_err(key_failure)?)),
             false => None,
         };
-        let content = match &self.body {
-            Some(text) => load::Content::Text { text, media_type: &self.content_type },
-            None => load::Content::Bytes(self.payload),
+        let body = match &self.body {
+            Some(text) => load::BodyTemplate::Text { text, media_type: &self.content_type },
+            None => load::BodyTemplate::Bytes(self.payload),
         };
         let mut seed = [0; 16];
         getrandom::fill(&mut seed).map_err(|error| Failure::failed("no-randomness", error))?;
         Load::new(
-            &load::Shape { method: &self.method, path: &self.path, content },
+            &load::Template { method: &self.method, path: &self.path, body },
             policy,
             signer,
             self.verify,

@@ -51,7 +51,7 @@ pub(crate) struct Curl {
     method: Option<String>,
     /// A header field, `Name: value`
     #[arg(short = 'H', long = "header", value_name = "FIELD")]
-    fields: Vec<String>,
+    headers: Vec<String>,
     /// Data to send, `@FILE` without its line ends, `@-` for standard input; several are joined
     /// by `&`, and `Content-Type: application/x-www-form-urlencoded` is the default, as with curl
     #[arg(short = 'd', long = "data", value_name = "DATA", allow_hyphen_values = true)]
@@ -97,12 +97,13 @@ pub(crate) struct Curl {
 }
 
 #[derive(Serialize)]
-struct Shown<'a, R> {
+struct ResponseReport<'a, R> {
     #[serde(flatten)]
     report: &'a R,
     endpoint: String,
     status: u16,
-    fields: &'a [(String, String)],
+    #[serde(rename = "fields")]
+    headers: &'a [(String, String)],
     /// The content, where it is text.
     #[serde(skip_serializing_if = "Option::is_none")]
     body: Option<&'a str>,
@@ -138,8 +139,7 @@ impl Curl {
         }
         let has_layer2 = layer_members(trusted.policy.text()).is_ok_and(|it| !it.is_empty());
         let answer = if has_layer2 {
-            let asked = (call, &endpoints[..]);
-            match self.ask_sequencers((url, &trusted, &client), asked, console).await? {
+            match self.ask_sequencers(url, &trusted, &client, call, &endpoints, console).await? {
                 Ok(exit) => return Ok(exit),
                 Err(sent) => client.send_prepared(sent).await,
             }
@@ -155,8 +155,8 @@ impl Curl {
     /// Unless it is given, there is time for two tries of a large request.
     fn deadline(&self, bytes: usize) -> Duration {
         let mebibytes = u32::try_from(bytes >> 20).unwrap_or(u32::MAX);
-        let usual = Options::default().deadline + PER_MEBIBYTE * 2 * mebibytes;
-        self.max_time.map_or(usual, Duration::from_secs)
+        let default = Options::default().deadline + PER_MEBIBYTE * 2 * mebibytes;
+        self.max_time.map_or(default, Duration::from_secs)
     }
 
     fn show(
@@ -194,11 +194,11 @@ impl Curl {
         console: &Console,
     ) {
         let body = std::str::from_utf8(&response.body).ok();
-        console.json(&Shown {
+        console.json(&ResponseReport {
             report,
             endpoint: endpoint.to_string(),
             status: response.status,
-            fields: &response.fields,
+            headers: &response.fields,
             body,
             body_base64: body.is_none().then(|| STANDARD.encode(&response.body)),
         });
@@ -276,7 +276,7 @@ impl Curl {
 
     /// Whether the gateway serves another policy than the one believed.
     async fn changed_policy(&self, url: &Url, trusted: &Trusted) -> Option<Failure> {
-        let (what, forget) = match &trusted.ground {
+        let (path, forget) = match &trusted.ground {
             Ground::FirstUse => return None,
             Ground::Given(path) => (path, ""),
             Ground::Pinned(path) => (
@@ -292,7 +292,7 @@ impl Curl {
         let message = format!(
             "{} serves another policy than {}, and nothing leads from that one to it",
             url.endpoint,
-            what.display()
+            path.display()
         );
         let hint = format!("this is another cluster, or one that was set up anew{forget}");
         Some(Failure::not_verified("policy-changed", message).hint(hint))
@@ -312,12 +312,12 @@ impl Curl {
     }
 
     fn call(&self, url: &Url) -> Result<Call, Failure> {
-        let mut fields =
-            self.fields.iter().map(|text| field(text)).collect::<Result<Vec<_>, _>>()?;
+        let mut headers =
+            self.headers.iter().map(|text| parse_header(text)).collect::<Result<Vec<_>, _>>()?;
         let body = self.body()?;
         let mut default = |name: &str, value: &str| {
-            if !fields.iter().any(|(given, _)| given.eq_ignore_ascii_case(name)) {
-                fields.push((name.to_owned(), value.to_owned()));
+            if !headers.iter().any(|(given, _)| given.eq_ignore_ascii_case(name)) {
+                headers.push((name.to_owned(), value.to_owned()));
             }
         };
         if self.json.is_some() {
@@ -337,24 +337,24 @@ impl Curl {
             None => "GET".to_owned(),
         };
         let (path, query) = (url.path.clone(), url.query.clone());
-        Ok(Call { method, path, query, fields, body: body.unwrap_or_default() })
+        Ok(Call { method, path, query, fields: headers, body: body.unwrap_or_default() })
     }
 
     fn body(&self) -> Result<Option<Bytes>, Failure> {
         if let Some(data) = self.data_binary.as_ref().or(self.json.as_ref()) {
-            return Ok(Some(data_of(data, false)?.into()));
+            return Ok(Some(read_data(data, false)?.into()));
         }
         if self.data.is_empty() {
             return Ok(None);
         }
         let parts =
-            self.data.iter().map(|data| data_of(data, true)).collect::<Result<Vec<_>, _>>()?;
+            self.data.iter().map(|data| read_data(data, true)).collect::<Result<Vec<_>, _>>()?;
         Ok(Some(parts.join(&b'&').into()))
     }
 }
 
 /// What a data argument stands for: itself, or a file's content.
-fn data_of(data: &str, drop_line_ends: bool) -> Result<Vec<u8>, Failure> {
+fn read_data(data: &str, drop_line_ends: bool) -> Result<Vec<u8>, Failure> {
     let Some(file) = data.strip_prefix('@') else { return Ok(data.as_bytes().to_vec()) };
     let path = Path::new(file);
     let mut bytes = if file == "-" {
@@ -371,7 +371,7 @@ fn data_of(data: &str, drop_line_ends: bool) -> Result<Vec<u8>, Failure> {
     Ok(bytes)
 }
 
-fn field(text: &str) -> Result<(String, String), Failure> {
+fn parse_header(text: &str) -> Result<(String, String), Failure> {
     let (name, value) = text.split_once(':').ok_or_else(|| {
         Failure::usage("header-form", format!("`{text}` is not a header field"))
             .hint("write it as 'Name: value'")

@@ -21,7 +21,7 @@ use crate::{
     runtime::{block_on, stop_signal},
     setup::ProgramArguments,
 };
-use instances::{Service, Surroundings};
+use instances::{Launcher, Service};
 use quorate_config::Config;
 use quorate_host::Rules;
 use quorate_system::clock::wall_clock;
@@ -99,7 +99,7 @@ impl Doctor {
 impl Determinism {
     fn run(self, console: &Console) -> Result<Exit, Failure> {
         let service = match (self.program.choice(Some(Path::new(".")))?, &self.service) {
-            (Some(program), _) => Service::Run(program),
+            (Some(program), _) => Service::Managed(program),
             (None, service) => Service::parse(service.as_deref().unwrap_or_default())?,
         };
         let rules = self.rules()?;
@@ -111,7 +111,7 @@ impl Determinism {
         let report = block_on(async {
             let stop = stop_signal()?;
             tokio::select! {
-                report = self.examine(&service, &requests, &rules) => report,
+                report = self.compare_instances(&service, &requests, &rules) => report,
                 () = stop => {
                     Err(Failure::failed("stopped", "stopped before both instances were asked"))
                 }
@@ -125,7 +125,7 @@ impl Determinism {
                 console.note("these were a few probes; --replay asks what your clients ask");
             }
         }
-        match report.verdict() {
+        match report.failure_reason() {
             Some(reason) => Err(Failure::failed("answers-differ", reason)),
             None => Ok(Exit::Done),
         }
@@ -134,7 +134,7 @@ impl Determinism {
     /// How a replica calls its instance: as it is configured, or with nothing repaired.
     fn rules(&self) -> Result<Rules, Failure> {
         let mut rules = match &self.config {
-            None => instances::plain_rules(self.service.is_none()),
+            None => instances::default_rules(self.service.is_none()),
             Some(path) => {
                 let config = Config::load(path).map_err(|error| Failure::config(path, &error))?;
                 config.instance_rules().ok_or_else(|| {
@@ -151,22 +151,22 @@ impl Determinism {
         Ok(rules)
     }
 
-    async fn examine(
+    async fn compare_instances(
         &self,
         service: &Service,
         requests: &[Arc<Request>],
         rules: &Rules,
     ) -> Result<Report, Failure> {
-        let start = Duration::from_secs(self.start_time);
-        let (begun, asked) = (wall_clock(), replay::with_repeats(requests));
-        let surroundings = Surroundings::new(begun)?;
-        let mut first = surroundings.instance(service, 0, start, rules).await?;
-        let first_said = first.ask(requests, &asked, begun).await;
-        let mut second = surroundings.instance(service, 1, start, rules).await?;
-        let second_said = second.ask(requests, &asked, begun).await;
-        first.end().await;
-        second.end().await;
+        let start_timeout = Duration::from_secs(self.start_time);
+        let (first_time, schedule) = (wall_clock(), replay::schedule(requests));
+        let launcher = Launcher::new(first_time)?;
+        let mut first = launcher.instance(service, 0, start_timeout, rules).await?;
+        let first_results = first.send_all(requests, &schedule, first_time).await;
+        let mut second = launcher.instance(service, 1, start_timeout, rules).await?;
+        let second_results = second.send_all(requests, &schedule, first_time).await;
+        first.stop().await;
+        second.stop().await;
         let ports = [first.port, second.port];
-        Ok(Report::new(requests, &asked, [&first_said, &second_said], ports))
+        Ok(Report::new(requests, &schedule, [&first_results, &second_results], ports))
     }
 }

@@ -35,7 +35,7 @@ enum Action {
     quorate verify --policy policy.txt --evidence cluster/r0/data/evidence/r2-wrong-result.json")]
 struct List {
     #[command(flatten)]
-    place: Place,
+    source: Source,
 }
 
 #[derive(clap::Args)]
@@ -46,7 +46,7 @@ struct List {
     it, or it left. Should it do the same again, that is news again.")]
 struct Ack {
     #[command(flatten)]
-    place: Place,
+    source: Source,
     /// Against which replica: r0, r1, ..
     #[arg(value_parser = crate::arguments::replica)]
     replica: u16,
@@ -56,7 +56,7 @@ struct Ack {
 }
 
 #[derive(clap::Args)]
-struct Place {
+struct Source {
     /// The quorate.toml of the replica that holds the evidence
     #[arg(long, value_name = "FILE", default_value = "quorate.toml")]
     config: PathBuf,
@@ -67,9 +67,9 @@ impl Evidence {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         match self.action {
             Action::Accuse(accuse) => accuse.run(console),
-            Action::List(List { place }) => list(&place.evidence()?, console),
-            Action::Ack(Ack { place, replica, charge }) => {
-                let mut chosen = place.evidence()?;
+            Action::List(List { source }) => list(&source.evidence()?, console),
+            Action::Ack(Ack { source, replica, charge }) => {
+                let mut chosen = source.evidence()?;
                 chosen.retain(|file| {
                     let charged = charge.as_ref().is_none_or(|charge| file.charge() == charge);
                     file.divergent.id == replica && charged
@@ -80,7 +80,7 @@ impl Evidence {
     }
 }
 
-impl Place {
+impl Source {
     fn evidence(&self) -> Result<Vec<EvidenceFile>, Failure> {
         let config =
             Config::load(&self.config).map_err(|error| Failure::config(&self.config, &error))?;

@@ -65,7 +65,7 @@ struct Forget {
 }
 
 #[derive(Serialize)]
-struct Shown<'a> {
+struct PolicyReport<'a> {
     origin: &'a str,
     name: &'a str,
     chain: String,
@@ -122,12 +122,12 @@ impl Show {
         }
         let answers = AnswerRules::of_policy(policy.text())
             .map_err(|error| Failure::failed(error.code(), error).hint("--raw shows the text"))?;
-        let said = answers.to_string();
-        let shown = Shown::new(&policy, ground, &answers);
+        let answers_text = answers.to_string();
+        let report = PolicyReport::new(&policy, ground, &answers);
         if console.is_json() {
-            console.json(&shown);
+            console.json(&report);
         } else {
-            console.line(shown.text(&said));
+            console.line(report.text(&answers_text));
         }
         Ok(Exit::Done)
     }
@@ -139,7 +139,7 @@ impl Pin {
         let url = parse_url(&self.url)?;
         let pins = Pins::of_user().map_err(pin_failure)?;
         pins.replace(&url.endpoint, &policy).map_err(pin_failure)?;
-        said(console, "pinned", &pins.path(&url.endpoint), true);
+        print_result(console, "pinned", &pins.path(&url.endpoint), true);
         Ok(Exit::Done)
     }
 }
@@ -148,23 +148,23 @@ impl Forget {
     fn run(self, console: &Console) -> Result<Exit, Failure> {
         let url = parse_url(&self.url)?;
         let pins = Pins::of_user().map_err(pin_failure)?;
-        let was_there = pins.forget(&url.endpoint).map_err(pin_failure)?;
-        said(console, "forgotten", &pins.path(&url.endpoint), was_there);
+        let existed = pins.forget(&url.endpoint).map_err(pin_failure)?;
+        print_result(console, "forgotten", &pins.path(&url.endpoint), existed);
         Ok(Exit::Done)
     }
 }
 
-fn said(console: &Console, what: &str, pin: &std::path::Path, done: bool) {
+fn print_result(console: &Console, action: &str, pin: &std::path::Path, done: bool) {
     if console.is_json() {
-        console.json(&serde_json::json!({ what: done, "file": pin }));
+        console.json(&serde_json::json!({ action: done, "file": pin }));
     } else if done {
-        console.line(format_args!("{what}: {}", pin.display()));
+        console.line(format_args!("{action}: {}", pin.display()));
     } else {
         console.line("nothing was pinned");
     }
 }
 
-impl<'a> Shown<'a> {
+impl<'a> PolicyReport<'a> {
     fn new(policy: &'a Policy, ground: Ground, answers: &AnswerRules) -> Self {
         let (source, file) = match ground {
             Ground::Given(path) => ("file", Some(path)),
@@ -172,7 +172,7 @@ impl<'a> Shown<'a> {
             Ground::FirstUse => ("served", None),
         };
         let mut in_quorum = vec![false; policy.witnesses().len()];
-        policy.quorum_witnesses().for_each(|place| in_quorum[place] = true);
+        policy.quorum_witnesses().for_each(|index| in_quorum[index] = true);
         let replicas = policy.witnesses().iter().zip(in_quorum);
         Self {
             origin: policy.origin_text(),

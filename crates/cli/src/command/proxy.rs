@@ -4,12 +4,12 @@
 //! |---|---|
 //! | [`upstream`] | asks gateways, believes proofs, and says why there is no answer |
 //! | [`public_url`] | which URL the service takes for its own |
-//! | [`standing`] | which gateway is asked first, and what each of them did |
+//! | [`health`] | which gateway is asked first, and what each of them did |
 //!
 //! The side that clients see is `quorate_gateway::relay`.
 
+mod health;
 mod public_url;
-mod standing;
 mod upstream;
 
 use crate::{
@@ -21,15 +21,15 @@ use crate::{
     runtime::end_signal,
     trust,
 };
+use health::GatewayHealth;
 use public_url::ServiceUrl;
 use quorate_client::{Authorities, Client, Endpoint, Options, Pins};
 use quorate_gateway::{GatewayConfig, Limits, Relay};
 use quorate_proof::{ChainRules, Policy};
 use serde_json::json;
-use standing::Standing;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::net::TcpListener;
-use upstream::Verified;
+use upstream::VerifyingUpstream;
 
 /// Arguments.
 #[derive(clap::Args)]
@@ -124,16 +124,16 @@ impl Proxy {
             authorities,
             ..Options::default()
         };
-        let standing = Arc::new(Standing::new(endpoints.clone(), options.attempt));
+        let health = Arc::new(GatewayHealth::new(endpoints.clone(), options.attempt));
         let client = Client::new(policy.clone(), endpoints.clone(), options)
             .allowing_per_mebibyte(PER_MEBIBYTE);
         // Unless the time is given, it is enough for two tries of a large request.
         let per_mebibyte = if self.max_time.is_none() { PER_MEBIBYTE * 2 } else { Duration::ZERO };
-        let upstream = Verified::new((client, per_mebibyte), standing, url, self.max_age);
+        let upstream = VerifyingUpstream::new(client, per_mebibyte, health, url, self.max_age);
         let relay = Relay::new(&self.config(address, &policy), upstream.clone())
             .map_err(|error| Failure::usage("proxy-setting", error))?;
-        upstream.count(relay.counters());
-        say_ready(console, address, &endpoints, &policy);
+        upstream.set_counters(relay.counters());
+        print_ready(console, address, &endpoints, &policy);
         relay.serve(listener, stop).await;
         Ok(())
     }
@@ -206,7 +206,7 @@ impl Proxy {
 
 /// The values of `Host` that mean this proxy: those that lead to it from this machine, the
 /// service's own name, which is one already, with the proxy's port, and what the caller adds.
-fn aliases(address: SocketAddr, name: &str, more: &[String]) -> Vec<String> {
+fn aliases(address: SocketAddr, name: &str, extra: &[String]) -> Vec<String> {
     let port = address.port();
     let mut hosts = vec![address.to_string(), format!("{name}:{port}")];
     for local in ["127.0.0.1", "[::1]", "localhost"] {
@@ -215,11 +215,11 @@ fn aliases(address: SocketAddr, name: &str, more: &[String]) -> Vec<String> {
             hosts.push(local.to_owned());
         }
     }
-    hosts.extend(more.iter().cloned());
+    hosts.extend(extra.iter().cloned());
     hosts
 }
 
-fn say_ready(console: &Console, address: SocketAddr, gateways: &[Endpoint], policy: &Policy) {
+fn print_ready(console: &Console, address: SocketAddr, gateways: &[Endpoint], policy: &Policy) {
     let url = format!("http://{address}");
     let metrics = format!("{url}/.well-known/quorate/proxy/metrics");
     let gateways: Vec<_> = gateways.iter().map(ToString::to_string).collect();
@@ -258,7 +258,7 @@ mod tests {
             assert!(of("127.0.0.1:8400").iter().any(|alias| alias == host), "{host}");
         }
         assert!(of("[::1]:80").iter().any(|alias| alias == "localhost"));
-        let more = aliases("0.0.0.0:1".parse().unwrap(), "n", &["proxy.example".to_owned()]);
-        assert!(more.iter().any(|alias| alias == "proxy.example"));
+        let extra = aliases("0.0.0.0:1".parse().unwrap(), "n", &["proxy.example".to_owned()]);
+        assert!(extra.iter().any(|alias| alias == "proxy.example"));
     }
 }

@@ -22,7 +22,7 @@ use std::{
 };
 
 /// The pause between two questions.
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Arguments.
 #[derive(clap::Args)]
@@ -65,19 +65,19 @@ impl Receipt {
         let from = self.from.iter().map(|url| Ok(parse_url(url)?.endpoint));
         let from = from.collect::<Result<Vec<_>, Failure>>()?;
         self.save.as_deref().map(crate::files::check_exists).transpose()?;
-        let (endpoint, text) = self.text(&from).await?;
+        let (endpoint, text) = self.poll(&from).await?;
         let trusted = self.policy.find(&endpoint).await?;
-        let wrong = |error: quorate_proof::receipt::ReceiptError| {
+        let not_verified = |error: quorate_proof::receipt::ReceiptError| {
             Failure::not_verified(error.code(), &error)
         };
-        let receipt = FinalReceipt::parse(&text).map_err(wrong)?;
+        let receipt = FinalReceipt::parse(&text).map_err(not_verified)?;
         let policy = &trusted.policy;
         if let Some(dir) = &self.save {
-            let verdict = add_to(dir, &receipt, policy)?;
+            let verdict = add_to_saved(dir, &receipt, policy)?;
             let report = verdict::AnyReport::settled(&verdict, policy.origin_text(), false);
-            say(console, &report);
+            print_report(console, &report);
         } else {
-            let (_, witnessed) = receipt.batch.verify(policy, &Strict).map_err(wrong)?;
+            let (_, witnessed) = receipt.batch.verify(policy, &Strict).map_err(not_verified)?;
             console.note(format_args!(
                 "place {} was executed in a batch that {} of {} replicas signed, entry {}",
                 receipt.place, witnessed.signers, witnessed.replicas, receipt.batch.facts.index
@@ -89,12 +89,12 @@ impl Receipt {
     }
 
     /// Waits until a sequencer has it.
-    async fn text(&self, from: &[Endpoint]) -> Result<(Endpoint, String), Failure> {
-        let until = Instant::now() + Duration::from_secs(self.max_time);
+    async fn poll(&self, from: &[Endpoint]) -> Result<(Endpoint, String), Failure> {
+        let deadline = Instant::now() + Duration::from_secs(self.max_time);
         let authorities = self.policy.authorities();
         let path = format!("/.well-known/quorate/receipt/{}", self.id);
         loop {
-            let (mut pending, mut last) = (false, None);
+            let (mut pending, mut failure_seen) = (false, None);
             for endpoint in from {
                 match http::fetch_with(&authorities, endpoint, &path).await {
                     Ok(page) if page.status == 200 => {
@@ -102,22 +102,24 @@ impl Receipt {
                         return Ok((endpoint.clone(), text));
                     }
                     Ok(page) if page.status == 202 => pending = true,
-                    Ok(page) => last = last.or(Some(http::unexpected(endpoint, &page))),
-                    Err(failure) => last = last.or(Some(failure)),
+                    Ok(page) => {
+                        failure_seen = failure_seen.or(Some(http::unexpected(endpoint, &page)))
+                    }
+                    Err(failure) => failure_seen = failure_seen.or(Some(failure)),
                 }
             }
-            if !pending || Instant::now() > until {
-                let late =
+            if !pending || Instant::now() > deadline {
+                let timed_out =
                     || Failure::failed("layer2-not-final", "the quorum's proof is not there");
-                return Err(last.unwrap_or_else(late));
+                return Err(failure_seen.unwrap_or_else(timed_out));
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Checks a receipt with a saved exchange, and puts it into the response.
-fn add_to(
+fn add_to_saved(
     dir: &Path,
     receipt: &FinalReceipt,
     policy: &quorate_proof::Policy,
@@ -135,7 +137,7 @@ fn add_to(
     Ok(verdict)
 }
 
-fn say(console: &Console, report: &verdict::AnyReport) {
+fn print_report(console: &Console, report: &verdict::AnyReport) {
     if console.is_json() {
         console.json(report);
     } else {

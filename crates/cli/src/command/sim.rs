@@ -8,7 +8,7 @@
 //! | [`crash_points`] | short runs, with a crash at every place |
 //! | [`figure`] | how engines do as clusters grow, as a table and a chart |
 //! | [`calibrate`] | what operations cost on this machine |
-//! | [`told`] | numbers and counts, for people |
+//! | [`table`] | numbers and counts, for people |
 //! | [`interrupt`] | Ctrl-C, which ends early and still tells |
 
 mod calibrate;
@@ -17,7 +17,7 @@ mod figure;
 mod interrupt;
 mod run;
 mod swarm;
-mod told;
+mod table;
 
 use crate::{
     console::Console,
@@ -77,8 +77,8 @@ impl Engine {
     }
 
     /// The same, where another one is usual.
-    fn kind_or(&self, usual: EngineKind, replicas: Option<u16>) -> Result<EngineKind, Failure> {
-        let kind = self.engine.as_deref().map_or(Ok(usual), Self::named)?;
+    fn kind_or(&self, default: EngineKind, replicas: Option<u16>) -> Result<EngineKind, Failure> {
+        let kind = self.engine.as_deref().map_or(Ok(default), Self::named)?;
         let committee = replicas.map(|n| Committee::new(n, kind.fault_model()));
         let refused = |error| Failure::usage("config-no-quorum", error);
         committee.transpose().map_err(refused).map(|_| kind)

@@ -19,7 +19,7 @@ use crate::{
     status,
     trust::CacertArgument,
 };
-use board::{Board, Heard, Picture};
+use board::{Board, ClusterSnapshot, Poll};
 use quorate_client::{Authorities, Endpoint};
 use quorate_system::clock::wall_clock;
 use screen::Screen;
@@ -34,7 +34,7 @@ use tokio::{
 };
 
 /// How long one question may go without its answer before it is asked anew.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the first picture waits for those that have not answered yet.
 const FIRST_WAIT: Duration = Duration::from_secs(1);
@@ -53,7 +53,7 @@ const FIRST_WAIT: Duration = Duration::from_secs(1);
     shown as such and holds up nobody. All of it is the replicas' own word; nothing proves it.")]
 pub(crate) struct Top {
     /// How often to look, such as 1s or 250ms; at least 50ms
-    #[arg(long, value_name = "D", default_value = "1s", value_parser = pause)]
+    #[arg(long, value_name = "D", default_value = "1s", value_parser = parse_interval)]
     interval: Duration,
     /// End after so many refreshes
     #[arg(long, value_name = "N")]
@@ -66,10 +66,10 @@ pub(crate) struct Top {
     urls: Vec<String>,
 }
 
-fn pause(text: &str) -> Result<Duration, String> {
-    let pause = duration(text)?;
-    if (Duration::from_millis(50)..=Duration::from_secs(3600)).contains(&pause) {
-        return Ok(pause);
+fn parse_interval(text: &str) -> Result<Duration, String> {
+    let interval = duration(text)?;
+    if (Duration::from_millis(50)..=Duration::from_secs(3600)).contains(&interval) {
+        return Ok(interval);
     }
     Err(format!("`{text}` is not between 50ms and 1h"))
 }
@@ -82,15 +82,15 @@ impl Top {
             .iter()
             .map(|url| Ok(parse_url(url)?.endpoint))
             .collect::<Result<Vec<_>, Failure>>()?;
-        let draws = !console.is_json() && std::io::stdout().is_terminal();
+        let is_interactive = !console.is_json() && std::io::stdout().is_terminal();
         block_on(async {
-            let mut watch = Watch::of(endpoints, self.cacert.authorities(), self.interval)?;
-            watch.hear_all(FIRST_WAIT.max(self.interval)).await?;
-            let output = match draws {
-                true => Output::Screen(Screen::take(&watch.keys)?),
+            let mut monitor = Monitor::new(endpoints, self.cacert.authorities(), self.interval)?;
+            monitor.wait_for_first_polls(FIRST_WAIT.max(self.interval)).await?;
+            let output = match is_interactive {
+                true => Output::Screen(Screen::enter(&monitor.key_sender)?),
                 false => Output::Lines(console.clone()),
             };
-            watch.run(self.count.unwrap_or(u64::MAX), &output).await;
+            monitor.run(self.count.unwrap_or(u64::MAX), &output).await;
             Ok(Exit::Done)
         })?
     }
@@ -103,10 +103,10 @@ enum Output {
 }
 
 impl Output {
-    fn show(&self, picture: &Picture) {
+    fn show(&self, snapshot: &ClusterSnapshot) {
         match self {
-            Self::Screen(screen) => screen.draw(picture),
-            Self::Lines(console) => console.json(picture),
+            Self::Screen(screen) => screen.draw(snapshot),
+            Self::Lines(console) => console.json(snapshot),
         }
     }
 
@@ -117,93 +117,93 @@ impl Output {
 }
 
 /// Everything that the loop listens to.
-struct Watch {
+struct Monitor {
     board: Board,
     authorities: Authorities,
     interval: Duration,
-    heard: UnboundedReceiver<Heard>,
-    tell: UnboundedSender<Heard>,
-    pressed: UnboundedReceiver<u8>,
-    keys: UnboundedSender<u8>,
-    ends: [Signal; 3],
+    polls: UnboundedReceiver<Poll>,
+    poll_sender: UnboundedSender<Poll>,
+    keys: UnboundedReceiver<u8>,
+    key_sender: UnboundedSender<u8>,
+    stop_signals: [Signal; 3],
     resized: Signal,
 }
 
-impl Watch {
-    fn of(
+impl Monitor {
+    fn new(
         endpoints: Vec<Endpoint>,
         authorities: Authorities,
         interval: Duration,
     ) -> Result<Self, Failure> {
         let listen = |kind| signal(kind).map_err(|error| Failure::failed("signals", error));
-        let (tell, heard) = unbounded_channel();
-        let (keys, pressed) = unbounded_channel();
-        let watch = Self {
-            board: Board::of(endpoints, interval),
+        let (poll_sender, polls) = unbounded_channel();
+        let (key_sender, keys) = unbounded_channel();
+        let monitor = Self {
+            board: Board::new(endpoints, interval),
             authorities,
             interval,
-            heard,
-            tell,
-            pressed,
+            polls,
+            poll_sender,
             keys,
-            ends: [
+            key_sender,
+            stop_signals: [
                 listen(SignalKind::interrupt())?,
                 listen(SignalKind::terminate())?,
                 listen(SignalKind::hangup())?,
             ],
             resized: listen(SignalKind::window_change())?,
         };
-        for (place, endpoint) in watch.board.endpoints().enumerate() {
-            watch.ask(place, endpoint.clone());
+        for (index, endpoint) in monitor.board.endpoints().enumerate() {
+            monitor.spawn_poller(index, endpoint.clone());
         }
-        Ok(watch)
+        Ok(monitor)
     }
 
     /// Asks a replica over and over, whatever the others do.
-    fn ask(&self, place: usize, endpoint: Endpoint) {
-        let (tell, interval) = (self.tell.clone(), self.interval);
+    fn spawn_poller(&self, index: usize, endpoint: Endpoint) {
+        let (poll_sender, interval) = (self.poll_sender.clone(), self.interval);
         let authorities = self.authorities.clone();
         tokio::spawn(async move {
             loop {
-                let asked = Instant::now();
-                let said = match timeout(ANSWER_TIMEOUT, status::of(&authorities, &endpoint)).await
+                let started = Instant::now();
+                let result = match timeout(POLL_TIMEOUT, status::of(&authorities, &endpoint)).await
                 {
                     Ok(Ok(status)) => Ok(Box::new(status)),
                     Ok(Err(failure)) => Err(failure),
                     Err(_) => Err(Failure::failed("no-answer", "no answer in time")),
                 };
-                if tell.send(Heard { place, at: Instant::now(), said }).is_err() {
+                if poll_sender.send(Poll { index, at: Instant::now(), result }).is_err() {
                     return;
                 }
-                sleep_until((asked + interval).into()).await;
+                sleep_until((started + interval).into()).await;
             }
         });
     }
 
-    fn take(&mut self, heard: Heard) {
-        for (place, endpoint) in self.board.take(heard) {
-            self.ask(place, endpoint);
+    fn record(&mut self, poll: Poll) {
+        for (index, endpoint) in self.board.record(poll) {
+            self.spawn_poller(index, endpoint);
         }
     }
 
     /// Waits for a first word of each replica, those included that others name, but not for long.
     /// Fails when nobody can be asked at all.
-    async fn hear_all(&mut self, most: Duration) -> Result<(), Failure> {
-        let hear = async {
+    async fn wait_for_first_polls(&mut self, wait_max: Duration) -> Result<(), Failure> {
+        let all_polled = async {
             while !self.board.is_complete() {
-                if let Some(heard) = self.heard.recv().await {
-                    self.take(heard);
+                if let Some(poll) = self.polls.recv().await {
+                    self.record(poll);
                 }
             }
         };
-        let _ = timeout(most, hear).await;
+        let _ = timeout(wait_max, all_polled).await;
         // One that hangs may be the only one that knows the others.
-        while !self.board.has_heard() {
-            if let Some(failure) = self.board.hopeless() {
+        while !self.board.has_status() {
+            if let Some(failure) = self.board.failure_if_all_failed() {
                 return Err(failure);
             }
-            if let Some(heard) = self.heard.recv().await {
-                self.take(heard);
+            if let Some(poll) = self.polls.recv().await {
+                self.record(poll);
             }
         }
         Ok(())
@@ -212,34 +212,34 @@ impl Watch {
     async fn run(&mut self, count: u64, output: &Output) {
         let mut ticks = interval(self.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let mut shown = 0;
-        while shown < count && !output.is_lost() {
-            let [interrupt, terminate, hangup] = &mut self.ends;
+        let mut refreshes = 0;
+        while refreshes < count && !output.is_lost() {
+            let [interrupt, terminate, hangup] = &mut self.stop_signals;
             tokio::select! {
                 biased;
                 _ = interrupt.recv() => return,
                 _ = terminate.recv() => return,
                 _ = hangup.recv() => return,
-                Some(key) = self.pressed.recv() => {
-                    if screen::ends(key) {
+                Some(key) = self.keys.recv() => {
+                    if screen::is_quit_key(key) {
                         return;
                     }
                 }
-                Some(heard) = self.heard.recv() => self.take(heard),
+                Some(poll) = self.polls.recv() => self.record(poll),
                 _ = self.resized.recv() => {
                     if let Output::Screen(_) = output {
-                        output.show(&self.picture());
+                        output.show(&self.snapshot());
                     }
                 }
                 _ = ticks.tick() => {
-                    output.show(&self.picture());
-                    shown += 1;
+                    output.show(&self.snapshot());
+                    refreshes += 1;
                 }
             }
         }
     }
 
-    fn picture(&self) -> Picture {
-        self.board.picture(Instant::now(), wall_clock().0)
+    fn snapshot(&self) -> ClusterSnapshot {
+        self.board.snapshot(Instant::now(), wall_clock().0)
     }
 }

@@ -100,9 +100,10 @@ impl Verify {
 
     fn verdict(&self, request: &Path, response: &Path) -> Result<AnyReport, Failure> {
         let policy = self.policy.read()?;
-        let (asked, answered) = (Saved::read(request)?, Saved::read(response)?);
-        let report = self.check(&policy, &asked, &answered);
-        report.map_err(|failure| match asked.edited().or(answered.edited()) {
+        let (saved_request, saved_response) =
+            (SavedMessage::read(request)?, SavedMessage::read(response)?);
+        let report = self.check(&policy, &saved_request, &saved_response);
+        report.map_err(|failure| match saved_request.edit_hint().or(saved_response.edit_hint()) {
             Some(hint) if failure.hint.is_none() => failure.hint(hint),
             _ => failure,
         })
@@ -111,25 +112,26 @@ impl Verify {
     fn check(
         &self,
         policy: &Policy,
-        asked: &Saved,
-        answered: &Saved,
+        saved_request: &SavedMessage,
+        saved_response: &SavedMessage,
     ) -> Result<AnyReport, Failure> {
-        let within = |saved: &Saved, error: SavedError| {
+        let malformed = |saved: &SavedMessage, error: SavedError| {
             Failure::not_verified(error.code(), format!("{}: {error}", saved.path.display()))
         };
-        let sent = parse_request(&asked.bytes).map_err(|error| within(asked, error))?;
-        let received = parse_response(&answered.bytes, &sent.method);
-        let received = received.map_err(|error| within(answered, error))?;
+        let sent =
+            parse_request(&saved_request.bytes).map_err(|error| malformed(saved_request, error))?;
+        let received = parse_response(&saved_response.bytes, &sent.method);
+        let received = received.map_err(|error| malformed(saved_response, error))?;
         let origin = policy.origin_text();
-        let wrong = |error: ReceiptError| Failure::not_verified(error.code(), &error);
-        if let Some(receipt) = final_receipt(&received).map_err(wrong)? {
+        let not_verified = |error: ReceiptError| Failure::not_verified(error.code(), &error);
+        if let Some(receipt) = final_receipt(&received).map_err(not_verified)? {
             let verdict = verify_final(policy, &Strict, (&sent, &received), &receipt);
-            let verdict = verdict.map_err(wrong)?;
+            let verdict = verdict.map_err(not_verified)?;
             check_age(&verdict.verdict, self.max_age)?;
             return Ok(AnyReport::settled(&verdict, origin, false));
         }
         if received.fields.iter().any(|(name, _)| name.eq_ignore_ascii_case("quorate-soft")) {
-            let verdict = verify_soft(policy, &Strict, &sent, &received).map_err(wrong)?;
+            let verdict = verify_soft(policy, &Strict, &sent, &received).map_err(not_verified)?;
             return Ok(AnyReport::soft(&verdict, origin));
         }
         let verdict = verify(policy, &Strict, &sent, &received)
@@ -140,13 +142,13 @@ impl Verify {
 }
 
 /// A saved message, as it was before an editor saved it again.
-struct Saved {
+struct SavedMessage {
     path: PathBuf,
     bytes: Vec<u8>,
     edit: Option<Edit>,
 }
 
-impl Saved {
+impl SavedMessage {
     fn read(path: &Path) -> Result<Self, Failure> {
         let bytes = read(path)?;
         let (bytes, edit) = match restored(&bytes) {
@@ -157,7 +159,7 @@ impl Saved {
     }
 
     /// What to say of an edited file that does not verify.
-    fn edited(&self) -> Option<String> {
+    fn edit_hint(&self) -> Option<String> {
         let (path, edit) = (self.path.display(), self.edit?);
         Some(format!("an editor saved {path} again {edit}; take the file as `--save` wrote it"))
     }

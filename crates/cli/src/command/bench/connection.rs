@@ -2,7 +2,7 @@
 
 use super::{
     load::{Load, host},
-    tally::{Measured, Outcome},
+    tally::{Measurements, Outcome},
 };
 use bytes::Bytes;
 use http::HeaderValue;
@@ -18,28 +18,28 @@ use std::{
 };
 
 /// What the answer of a sequencer counts as: it has a soft receipt, and no proof.
-pub(super) const SOFT: &str = "soft-receipt";
+pub(super) const SOFT_RECEIPT: &str = "soft-receipt";
 
 /// When requests are due, for all connections together.
-pub(super) struct Pace {
+pub(super) struct Schedule {
     /// Between two requests; `None`: as soon as a connection is free.
     interval: Option<Duration>,
-    begin: Instant,
+    start: Instant,
     count_from: Instant,
     end: Instant,
     next: Cell<u64>,
 }
 
-impl Pace {
+impl Schedule {
     /// Requests from `begin` to `end`, counted from `count_from` on.
     pub(super) fn new(
         rate: Option<u32>,
-        begin: Instant,
+        start: Instant,
         count_from: Instant,
         end: Instant,
     ) -> Self {
         let interval = rate.map(|rate| Duration::from_secs_f64(1.0 / f64::from(rate.max(1))));
-        Self { interval, begin, count_from, end, next: Cell::new(0) }
+        Self { interval, start, count_from, end, next: Cell::new(0) }
     }
 
     /// Waits until the next request is due, and says when that was; `None` after the end.
@@ -53,7 +53,7 @@ impl Pace {
         };
         let number = self.next.get();
         self.next.set(number + 1);
-        let due = self.begin + interval.mul_f64(number as f64);
+        let due = self.start + interval.mul_f64(number as f64);
         if due >= self.end {
             return None;
         }
@@ -70,25 +70,25 @@ impl Pace {
     }
 
     /// When the last answers are waited for no longer.
-    fn give_up(&self, timeout: Duration) -> Instant {
+    fn deadline(&self, timeout: Duration) -> Instant {
         self.end + timeout.min(Duration::from_secs(10))
     }
 }
 
 /// A connection to one gateway, made anew when it breaks.
 pub(super) struct Connection {
-    place: usize,
+    target_index: usize,
     endpoint: Endpoint,
     authorities: Authorities,
     host: HeaderValue,
     load: Rc<Load>,
     timeout: Duration,
-    judge: Judge,
+    success_rule: SuccessRule,
     sender: Option<SendRequest<Full<Bytes>>>,
 }
 
 /// What counts as an answer.
-pub(super) enum Judge {
+pub(super) enum SuccessRule {
     /// One with a place in the log.
     Proven,
     /// Any other server's, below status 400, unless its content holds the telltale.
@@ -98,20 +98,22 @@ pub(super) enum Judge {
     },
 }
 
-impl Judge {
+impl SuccessRule {
     /// The code of what a response says instead of an answer.
-    fn refusal(&self, head: &http::response::Parts, body: &[u8]) -> Option<String> {
+    fn failure_code(&self, head: &http::response::Parts, body: &[u8]) -> Option<String> {
         let status = head.status.as_u16();
         match self {
-            Self::Proven if head.headers.contains_key("quorate-soft") => Some(SOFT.to_owned()),
+            Self::Proven if head.headers.contains_key("quorate-soft") => {
+                Some(SOFT_RECEIPT.to_owned())
+            }
             Self::Proven => {
                 (!head.headers.contains_key("quorate-index")).then(|| refusal_code(status, body))
             }
             Self::Unproven { .. } if status >= 400 => Some(refusal_code(status, body)),
             Self::Unproven { telltale } => {
-                let told = !telltale.is_empty()
+                let is_found = !telltale.is_empty()
                     && body.windows(telltale.len()).any(|part| part == telltale.as_bytes());
-                told.then(|| "telltale".to_owned())
+                is_found.then(|| "telltale".to_owned())
             }
         }
     }
@@ -120,42 +122,53 @@ impl Judge {
 impl Connection {
     /// A connection to the target at this place of the list.
     pub(super) fn new(
-        place: usize,
+        target_index: usize,
         endpoint: Endpoint,
         authorities: Authorities,
         load: Rc<Load>,
         timeout: Duration,
-        judge: Judge,
+        success_rule: SuccessRule,
     ) -> Self {
         let host = host(&endpoint);
-        Self { place, endpoint, authorities, host, load, timeout, judge, sender: None }
+        Self {
+            target_index,
+            endpoint,
+            authorities,
+            host,
+            load,
+            timeout,
+            success_rule,
+            sender: None,
+        }
     }
 
     /// Sends requests until the pace ends, and gives what was measured.
-    pub(super) async fn run(mut self, pace: Rc<Pace>) -> Measured {
-        let mut measured = Measured::new(self.place);
-        while let Some(due) = pace.next().await {
-            let left = pace.give_up(self.timeout).saturating_duration_since(Instant::now());
-            let outcome = match tokio::time::timeout(self.timeout.min(left), self.request()).await {
-                Ok(outcome) => outcome,
-                Err(_) => {
-                    // Its answer may still come, and would pass as that of the next request.
-                    self.sender = None;
-                    Outcome::Failed("timed-out".to_owned())
-                }
-            };
+    pub(super) async fn run(mut self, schedule: Rc<Schedule>) -> Measurements {
+        let mut measurements = Measurements::new(self.target_index);
+        while let Some(due) = schedule.next().await {
+            let remaining =
+                schedule.deadline(self.timeout).saturating_duration_since(Instant::now());
+            let outcome =
+                match tokio::time::timeout(self.timeout.min(remaining), self.request()).await {
+                    Ok(outcome) => outcome,
+                    Err(_) => {
+                        // Its answer may still come, and would pass as that of the next request.
+                        self.sender = None;
+                        Outcome::Failed("timed-out".to_owned())
+                    }
+                };
             let refused = match &outcome {
                 Outcome::Failed(code) => code == "connect" || code.starts_with("tls-"),
                 _ => false,
             };
-            if pace.counts(due) {
-                measured.note(outcome, due.elapsed());
+            if schedule.counts(due) {
+                measurements.record(outcome, due.elapsed());
             }
             if refused {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
-        measured
+        measurements
     }
 
     async fn request(&mut self) -> Outcome {
@@ -181,7 +194,7 @@ impl Connection {
         };
         self.sender = Some(sender);
         let (status, body) = (head.status.as_u16(), body.to_bytes());
-        if let Some(code) = self.judge.refusal(&head, &body) {
+        if let Some(code) = self.success_rule.failure_code(&head, &body) {
             return Outcome::Failed(code);
         }
         if self.load.verifies()
@@ -189,10 +202,10 @@ impl Connection {
         {
             let text =
                 |value: &HeaderValue| value.as_bytes().iter().copied().map(char::from).collect();
-            let fields = head.headers.iter();
-            let fields = fields.map(|(name, value)| (name.as_str().to_owned(), text(value)));
-            let response = ReceivedResponse { status, fields: fields.collect(), body };
-            if let Err(code) = self.load.judge(&sent, &response) {
+            let headers = head.headers.iter();
+            let headers = headers.map(|(name, value)| (name.as_str().to_owned(), text(value)));
+            let response = ReceivedResponse { status, fields: headers.collect(), body };
+            if let Err(code) = self.load.check_proof(&sent, &response) {
                 return Outcome::Unverified(code);
             }
         }
@@ -224,27 +237,33 @@ mod tests {
 
     #[tokio::test]
     async fn an_open_loop_counts_from_when_a_request_was_due() {
-        let begin = Instant::now();
-        let pace = Pace::new(Some(100), begin, begin, begin + Duration::from_millis(35));
-        assert_eq!(pace.next().await, Some(begin));
-        let second = pace.next().await.unwrap();
-        assert!((10..=11).contains(&(second - begin).as_millis()));
+        let start = Instant::now();
+        let schedule = Schedule::new(Some(100), start, start, start + Duration::from_millis(35));
+        assert_eq!(schedule.next().await, Some(start));
+        let second = schedule.next().await.unwrap();
+        assert!((10..=11).contains(&(second - start).as_millis()));
         tokio::time::sleep(Duration::from_millis(30)).await;
         // Nobody came for the third in time: it counts from when it was due all the same.
-        assert_eq!(pace.next().await, Some(begin + Duration::from_millis(20)));
-        assert_eq!(pace.next().await, Some(begin + Duration::from_millis(30)));
-        assert_eq!(pace.next().await, None);
+        assert_eq!(schedule.next().await, Some(start + Duration::from_millis(20)));
+        assert_eq!(schedule.next().await, Some(start + Duration::from_millis(30)));
+        assert_eq!(schedule.next().await, None);
     }
 
     #[test]
-    fn an_answer_of_another_server_needs_no_proof_and_may_tell_of_a_failure() {
+    fn an_unproven_response_fails_by_its_status_or_the_telltale() {
         let head =
             |status: u16| http::Response::builder().status(status).body(()).unwrap().into_parts().0;
-        let judge = Judge::Unproven { telltale: "\"error\"".to_owned() };
-        assert_eq!(judge.refusal(&head(200), b"{}"), None);
-        assert_eq!(judge.refusal(&head(200), br#"{"error":1}"#).as_deref(), Some("telltale"));
-        assert_eq!(judge.refusal(&head(500), b"").as_deref(), Some("status-500"));
-        assert_eq!(Judge::Proven.refusal(&head(200), b"").as_deref(), Some("status-200"));
+        let success_rule = SuccessRule::Unproven { telltale: "\"error\"".to_owned() };
+        assert_eq!(success_rule.failure_code(&head(200), b"{}"), None);
+        assert_eq!(
+            success_rule.failure_code(&head(200), br#"{"error":1}"#).as_deref(),
+            Some("telltale")
+        );
+        assert_eq!(success_rule.failure_code(&head(500), b"").as_deref(), Some("status-500"));
+        assert_eq!(
+            SuccessRule::Proven.failure_code(&head(200), b"").as_deref(),
+            Some("status-200")
+        );
     }
 
     #[test]

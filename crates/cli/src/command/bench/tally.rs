@@ -16,19 +16,19 @@ pub(super) enum Outcome {
 }
 
 /// What one connection measured.
-pub(super) struct Measured {
-    place: usize,
+pub(super) struct Measurements {
+    target_index: usize,
     latency_us: Histogram<u64>,
     statuses: BTreeMap<u16, u64>,
     errors: BTreeMap<String, u64>,
     unverified: u64,
 }
 
-impl Measured {
+impl Measurements {
     /// Nothing yet, of the target at this place.
-    pub(super) fn new(place: usize) -> Self {
+    pub(super) fn new(target_index: usize) -> Self {
         Self {
-            place,
+            target_index,
             latency_us: histogram(),
             statuses: BTreeMap::new(),
             errors: BTreeMap::new(),
@@ -37,7 +37,7 @@ impl Measured {
     }
 
     /// Counts a request.
-    pub(super) fn note(&mut self, outcome: Outcome, latency: Duration) {
+    pub(super) fn record(&mut self, outcome: Outcome, latency: Duration) {
         match outcome {
             Outcome::Answered(status) => {
                 let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
@@ -77,13 +77,13 @@ fn histogram() -> Histogram<u64> {
 
 /// What all connections measured.
 pub(super) struct Tally {
-    all: Measured,
-    targets: Vec<Measured>,
+    all: Measurements,
+    targets: Vec<Measurements>,
 }
 
 /// What was asked for.
 #[derive(Serialize)]
-pub(super) struct Setting {
+pub(super) struct Settings {
     pub(super) targets: Vec<String>,
     pub(super) connections: u32,
     #[serde(serialize_with = "seconds", rename = "duration_s")]
@@ -94,15 +94,15 @@ pub(super) struct Setting {
     pub(super) sign: bool,
 }
 
-fn seconds<S: serde::Serializer>(duration: &Duration, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_f64(duration.as_secs_f64())
+fn seconds<S: serde::Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_f64(duration.as_secs_f64())
 }
 
 /// The result, in JSON and as text.
 #[derive(Serialize)]
 pub(super) struct Report<'a> {
     #[serde(flatten)]
-    setting: &'a Setting,
+    setting: &'a Settings,
     /// Answers, errors not counted.
     pub(super) requests: u64,
     requests_per_second: f64,
@@ -152,22 +152,22 @@ impl Latency {
 impl Tally {
     /// Nothing yet, for so many targets.
     pub(super) fn new(targets: usize) -> Self {
-        Self { all: Measured::new(0), targets: (0..targets).map(Measured::new).collect() }
+        Self { all: Measurements::new(0), targets: (0..targets).map(Measurements::new).collect() }
     }
 
     /// Adds what a connection measured.
-    pub(super) fn add(&mut self, measured: Measured) {
-        self.all.add(&measured);
-        if let Some(target) = self.targets.get_mut(measured.place) {
-            target.add(&measured);
+    pub(super) fn add(&mut self, measurements: Measurements) {
+        self.all.add(&measurements);
+        if let Some(target) = self.targets.get_mut(measurements.target_index) {
+            target.add(&measurements);
         }
     }
 
     /// The result.
-    pub(super) fn report<'a>(&self, setting: &'a Setting) -> Report<'a> {
+    pub(super) fn report<'a>(&self, setting: &'a Settings) -> Report<'a> {
         let seconds = setting.duration.as_secs_f64();
         let rate = |requests: u64| (requests as f64 / seconds * 10.0).round() / 10.0;
-        let target = |(url, one): (&String, &Measured)| Target {
+        let target = |(url, one): (&String, &Measurements)| Target {
             url: url.clone(),
             requests: one.latency_us.len(),
             requests_per_second: rate(one.latency_us.len()),
@@ -192,7 +192,7 @@ impl Report<'_> {
     /// For people.
     pub(super) fn text(&self) -> String {
         let mut out = String::new();
-        let Setting { connections, duration, rate, payload, verify, sign, .. } = self.setting;
+        let Settings { connections, duration, rate, payload, verify, sign, .. } = self.setting;
         let mode = rate.map_or("closed loop".to_owned(), |rate| format!("open loop, {rate}/s"));
         let _ = writeln!(
             out,
@@ -212,12 +212,12 @@ impl Report<'_> {
             "latency    mean {mean:.2}  p50 {p50:.2}  p90 {p90:.2}  p99 {p99:.2}  \
              p99.9 {p99_9:.2}  max {max:.2} ms"
         );
-        let counted = |map: Vec<String>| map.join(", ");
+        let join = |map: Vec<String>| map.join(", ");
         let statuses = self.statuses.iter().map(|(status, count)| format!("{status}: {count}"));
-        let _ = writeln!(out, "statuses   {}", counted(statuses.collect()));
+        let _ = writeln!(out, "statuses   {}", join(statuses.collect()));
         if !self.errors.is_empty() {
             let errors = self.errors.iter().map(|(code, count)| format!("{code}: {count}"));
-            let _ = writeln!(out, "errors     {}", counted(errors.collect()));
+            let _ = writeln!(out, "errors     {}", join(errors.collect()));
         }
         for target in self.per_target.iter().filter(|_| self.per_target.len() > 1) {
             let _ = writeln!(
@@ -239,18 +239,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_counts_answers_and_errors_apart() {
-        let mut one = Measured::new(0);
+    fn a_report_counts_responses_and_errors_separately() {
+        let mut one = Measurements::new(0);
         for ms in 1..=100 {
-            one.note(Outcome::Answered(201), Duration::from_millis(ms));
+            one.record(Outcome::Answered(201), Duration::from_millis(ms));
         }
-        one.note(Outcome::Failed("overloaded".into()), Duration::from_millis(1));
-        let mut two = Measured::new(1);
-        two.note(Outcome::Unverified("not-in-log"), Duration::from_millis(1));
+        one.record(Outcome::Failed("overloaded".into()), Duration::from_millis(1));
+        let mut two = Measurements::new(1);
+        two.record(Outcome::Unverified("not-in-log"), Duration::from_millis(1));
         let mut tally = Tally::new(2);
         tally.add(one);
         tally.add(two);
-        let setting = Setting {
+        let setting = Settings {
             targets: vec!["http://a".into(), "http://b".into()],
             connections: 2,
             duration: Duration::from_secs(10),

@@ -16,10 +16,10 @@ use quorate_proof::{
 use std::time::{Duration, Instant};
 
 /// How long one gateway may take.
-const ATTEMPT: Duration = Duration::from_secs(25);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The pause between two rounds of tries.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// For what a client of a sequencer waits.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, clap::ValueEnum)]
@@ -32,7 +32,7 @@ pub(crate) enum Wait {
 }
 
 /// An answer of a sequencer.
-struct Promised {
+struct SequencerResponse {
     endpoint: Endpoint,
     response: ReceivedResponse,
     elapsed: Duration,
@@ -43,60 +43,70 @@ impl Curl {
     /// replica, or one that refused.
     pub(super) async fn ask_sequencers(
         &self,
-        (url, trusted, client): (&Url, &Trusted, &Client),
-        (call, endpoints): (Call, &[Endpoint]),
+        url: &Url,
+        trusted: &Trusted,
+        client: &Client,
+        call: Call,
+        endpoints: &[Endpoint],
         console: &Console,
     ) -> Result<Result<Exit, SentRequest>, Failure> {
         let sent = client.prepare(call).map_err(SendError::from);
         let sent = sent.map_err(|error| Failure::failed(error.code().to_owned(), error))?;
-        let until = Instant::now() + self.deadline(sent.body.len());
+        let deadline = Instant::now() + self.deadline(sent.body.len());
         let authorities = self.policy.authorities();
-        while Instant::now() < until {
-            let mut passing = false;
+        while Instant::now() < deadline {
+            let mut should_retry = false;
             for endpoint in endpoints {
-                let left = until.saturating_duration_since(Instant::now()).min(ATTEMPT);
+                let timeout =
+                    deadline.saturating_duration_since(Instant::now()).min(ATTEMPT_TIMEOUT);
                 let start = Instant::now();
-                let asking = plain_with(&authorities, endpoint, call_of(&sent), left);
-                let Ok(response) = asking.await else {
-                    passing |= endpoints.len() > 1;
+                let attempt = plain_with(&authorities, endpoint, to_call(&sent), timeout);
+                let Ok(response) = attempt.await else {
+                    should_retry |= endpoints.len() > 1;
                     continue;
                 };
                 let elapsed = start.elapsed();
-                if has(&response, "quorate-soft") {
-                    let promised = Promised { endpoint: endpoint.clone(), response, elapsed };
-                    return self.show_promised(url, trusted, (&sent, promised), console).map(Ok);
+                if has_header(&response, "quorate-soft") {
+                    let received =
+                        SequencerResponse { endpoint: endpoint.clone(), response, elapsed };
+                    return self
+                        .show_sequencer_response(url, trusted, &sent, received, console)
+                        .map(Ok);
                 }
-                if response.status == 502 && !has(&response, "quorate-index") {
+                if response.status == 502 && !has_header(&response, "quorate-index") {
                     let failure = crate::http::unexpected(endpoint, &response);
                     // To send it again would only make the sequencer's instance fail again.
                     if failure.code.starts_with("copies-") {
                         return Err(failure);
                     }
                 }
-                passing |= matches!(response.status, 503 | 504) && !has(&response, "quorate-index");
+                should_retry |=
+                    matches!(response.status, 503 | 504) && !has_header(&response, "quorate-index");
             }
-            if !passing {
+            if !should_retry {
                 break;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
         Ok(Err(sent))
     }
 
-    fn show_promised(
+    fn show_sequencer_response(
         &self,
         url: &Url,
         trusted: &Trusted,
-        (sent, promised): (&SentRequest, Promised),
+        sent: &SentRequest,
+        received: SequencerResponse,
         console: &Console,
     ) -> Result<Exit, Failure> {
-        let Promised { endpoint, response, elapsed } = promised;
+        let SequencerResponse { endpoint, response, elapsed } = received;
         // A retry gets the first answer, which has the key in the form of the first try.
-        let first = report(trusted, sent, &response).err().and_then(|_| with_other_key_form(sent));
-        let first = first.filter(|first| report(trusted, first, &response).is_ok());
+        let first =
+            verify_response(trusted, sent, &response).err().and_then(|_| with_other_key_form(sent));
+        let first = first.filter(|first| verify_response(trusted, first, &response).is_ok());
         let sent = first.as_ref().unwrap_or(sent);
         self.save(sent, &response, &endpoint)?;
-        let report = report(trusted, sent, &response)?.after(elapsed);
+        let report = verify_response(trusted, sent, &response)?.after(elapsed);
         if console.is_json() {
             self.print_json(&report, &endpoint, &response, console);
         } else {
@@ -109,36 +119,36 @@ impl Curl {
 }
 
 /// What an answer of a sequencer is worth.
-fn report(
+fn verify_response(
     trusted: &Trusted,
     sent: &SentRequest,
     response: &ReceivedResponse,
 ) -> Result<verdict::AnyReport, Failure> {
-    let wrong = |error: quorate_proof::receipt::ReceiptError| {
+    let not_verified = |error: quorate_proof::receipt::ReceiptError| {
         Failure::not_verified(error.code(), &error).hint(
             "the answer is not shown, since nobody promises it; ask another sequencer, or a gateway \
              of a replica",
         )
     };
     let (policy, first_use) = (&trusted.policy, trusted.ground == Ground::FirstUse);
-    match final_receipt(response).map_err(wrong)? {
+    match final_receipt(response).map_err(not_verified)? {
         Some(receipt) => {
             let verdict =
-                verify_final(policy, &Strict, (sent, response), &receipt).map_err(wrong)?;
+                verify_final(policy, &Strict, (sent, response), &receipt).map_err(not_verified)?;
             Ok(verdict::AnyReport::settled(&verdict, policy.origin_text(), first_use))
         }
         None => {
-            let verdict = verify_soft(policy, &Strict, sent, response).map_err(wrong)?;
+            let verdict = verify_soft(policy, &Strict, sent, response).map_err(not_verified)?;
             Ok(verdict::AnyReport::soft(&verdict, policy.origin_text()))
         }
     }
 }
 
-fn call_of(sent: &SentRequest) -> Call {
+fn to_call(sent: &SentRequest) -> Call {
     let SentRequest { method, path, query, fields, body } = sent.clone();
     Call { method, path, query, fields, body }
 }
 
-fn has(response: &ReceivedResponse, name: &str) -> bool {
-    response.fields.iter().any(|(field, _)| field.eq_ignore_ascii_case(name))
+fn has_header(response: &ReceivedResponse, name: &str) -> bool {
+    response.fields.iter().any(|(header, _)| header.eq_ignore_ascii_case(name))
 }

@@ -7,16 +7,16 @@ use serde_json::Value;
 use std::{collections::BTreeMap, fmt};
 
 /// The most differences that are told of one answer.
-const TOLD_MAX: usize = 64;
+const DIFFERENCES_MAX: usize = 64;
 
 /// The most characters of a value that are shown.
-const SHOWN_MAX: usize = 60;
+const VALUE_CHARS_MAX: usize = 60;
 
 /// One way in which two answers differ.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Difference {
     /// Where.
-    pub(super) place: Place,
+    pub(super) location: Location,
     /// Why, as it seems.
     pub(super) cause: Cause,
     /// What each instance says there, shortened.
@@ -25,34 +25,34 @@ pub(super) struct Difference {
 
 /// A part of an answer.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum Place {
+pub(super) enum Location {
     /// All of it: there is no answer.
     Answer,
     /// The status.
     Status,
     /// A covered field, by its name.
-    Field(String),
+    Header(String),
     /// JSON content, by the path: `$.items[2].created_at`.
     Json(String),
     /// Other content, from this byte on.
     Byte(usize),
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Answer => f.write_str("the answer"),
             Self::Status => f.write_str("the status"),
-            Self::Field(name) => f.write_str(name),
+            Self::Header(name) => f.write_str(name),
             Self::Json(path) => f.write_str(path),
-            Self::Byte(at) => write!(f, "the content from byte {at} on"),
+            Self::Byte(offset) => write!(f, "the content from byte {offset} on"),
         }
     }
 }
 
-impl Place {
+impl Location {
     /// The same for all elements of an array, so that what differs in each is told once.
-    pub(super) fn without_positions(&self) -> Self {
+    pub(super) fn without_indices(&self) -> Self {
         let Self::Json(path) = self else { return self.clone() };
         let mut out = String::with_capacity(path.len());
         let mut pieces = path.split('[');
@@ -72,43 +72,43 @@ impl Place {
 }
 
 /// What an instance said: an answer, or why there is none.
-pub(super) type Said = Result<Response, String>;
+pub(super) type CallResult = Result<Response, String>;
 
 /// All ways in which two instances' answers differ; their ports are told apart from other numbers.
-pub(super) fn compare(a: &Said, b: &Said, ports: [u16; 2]) -> Vec<Difference> {
+pub(super) fn compare(a: &CallResult, b: &CallResult, ports: [u16; 2]) -> Vec<Difference> {
     let (Ok(a), Ok(b)) = (a, b) else {
-        let word = |said: &Said| match said {
+        let describe = |result: &CallResult| match result {
             Ok(response) => format!("status {}", response.status),
-            Err(reason) => shown(reason),
+            Err(reason) => shorten(reason),
         };
         // Silence agrees with nothing, not even with silence.
         return vec![Difference {
-            place: Place::Answer,
+            location: Location::Answer,
             cause: Cause::Silence,
-            values: [word(a), word(b)],
+            values: [describe(a), describe(b)],
         }];
     };
     let mut differences = Vec::new();
     if a.status != b.status {
         differences.push(Difference {
-            place: Place::Status,
+            location: Location::Status,
             cause: Cause::Unknown,
             values: [a.status.to_string(), b.status.to_string()],
         });
     }
-    compare_fields(a, b, ports, &mut differences);
-    compare_contents(a, b, ports, &mut differences);
-    differences.truncate(TOLD_MAX);
+    compare_headers(a, b, ports, &mut differences);
+    compare_bodies(a, b, ports, &mut differences);
+    differences.truncate(DIFFERENCES_MAX);
     differences
 }
 
-fn compare_fields(a: &Response, b: &Response, ports: [u16; 2], out: &mut Vec<Difference>) {
+fn compare_headers(a: &Response, b: &Response, ports: [u16; 2], out: &mut Vec<Difference>) {
     let by_name = |response: &Response| {
-        let mut fields: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        let mut headers: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (name, value) in &response.fields {
-            fields.entry(name.clone()).or_default().push(value.clone());
+            headers.entry(name.clone()).or_default().push(value.clone());
         }
-        fields
+        headers
     };
     let (a, b) = (by_name(a), by_name(b));
     let mut names: Vec<&String> = a.keys().chain(b.keys()).collect();
@@ -122,16 +122,16 @@ fn compare_fields(a: &Response, b: &Response, ports: [u16; 2], out: &mut Vec<Dif
         let text = |values: Option<&Vec<String>>| values.map(|values| values.join(" | "));
         let cause = match (text(a), text(b)) {
             _ if name == "set-cookie" => Cause::Session,
-            (Some(a), Some(b)) => Cause::of_texts(&a, &b, ports),
+            (Some(a), Some(b)) => Cause::from_texts(&a, &b, ports),
             _ => Cause::Unknown,
         };
-        let word = |values| text(values).map_or("absent".to_owned(), |text| shown(&text));
-        let place = Place::Field(name.clone());
-        out.push(Difference { place, cause, values: [word(a), word(b)] });
+        let describe = |values| text(values).map_or("absent".to_owned(), |text| shorten(&text));
+        let location = Location::Header(name.clone());
+        out.push(Difference { location, cause, values: [describe(a), describe(b)] });
     }
 }
 
-fn compare_contents(a: &Response, b: &Response, ports: [u16; 2], out: &mut Vec<Difference>) {
+fn compare_bodies(a: &Response, b: &Response, ports: [u16; 2], out: &mut Vec<Difference>) {
     if a.body == b.body {
         return;
     }
@@ -139,18 +139,19 @@ fn compare_contents(a: &Response, b: &Response, ports: [u16; 2], out: &mut Vec<D
     if let (Some(x), Some(y)) = (json(a), json(b)) {
         let before = out.len();
         compare_json("$", &x, &y, ports, out);
-        let one_spelling = canonical(&a.body).is_some_and(|a| Some(a) == canonical(&b.body));
+        let is_canonically_equal =
+            canonical(&a.body).is_some_and(|a| Some(a) == canonical(&b.body));
         // The same value in another spelling: of the whole, or of a number or a string in it.
-        let cause = if one_spelling { Cause::Spelling } else { Cause::Unknown };
+        let cause = if is_canonically_equal { Cause::Spelling } else { Cause::Unknown };
         if out.len() > before {
             return;
         }
-        let place = Place::Json("$".to_owned());
-        out.push(Difference { place, cause, values: [text(&a.body, 0), text(&b.body, 0)] });
+        let location = Location::Json("$".to_owned());
+        out.push(Difference { location, cause, values: [text(&a.body, 0), text(&b.body, 0)] });
         return;
     }
-    let at = a.body.iter().zip(&b.body).take_while(|(a, b)| a == b).count();
-    let from = at.saturating_sub(10);
+    let offset = a.body.iter().zip(&b.body).take_while(|(a, b)| a == b).count();
+    let from = offset.saturating_sub(10);
     let values = [text(&a.body, from), text(&b.body, from)];
     let lines = |body: &[u8]| {
         let mut lines: Vec<Vec<u8>> =
@@ -161,14 +162,14 @@ fn compare_contents(a: &Response, b: &Response, ports: [u16; 2], out: &mut Vec<D
     let cause = if lines(&a.body) == lines(&b.body) {
         Cause::Order
     } else {
-        let [a, b] = [word_at(&a.body, at), word_at(&b.body, at)];
-        Cause::of_texts(&a, &b, ports)
+        let [a, b] = [word_at(&a.body, offset), word_at(&b.body, offset)];
+        Cause::from_texts(&a, &b, ports)
     };
-    out.push(Difference { place: Place::Byte(at), cause, values });
+    out.push(Difference { location: Location::Byte(offset), cause, values });
 }
 
 fn compare_json(path: &str, a: &Value, b: &Value, ports: [u16; 2], out: &mut Vec<Difference>) {
-    if out.len() >= TOLD_MAX || a == b {
+    if out.len() >= DIFFERENCES_MAX || a == b {
         return;
     }
     let cause = match (a, b) {
@@ -177,17 +178,17 @@ fn compare_json(path: &str, a: &Value, b: &Value, ports: [u16; 2], out: &mut Vec
             names.sort_unstable();
             names.dedup();
             for name in names {
-                let path = format!("{path}{}", member(name));
+                let path = format!("{path}{}", path_segment(name));
                 match (x.get(name), y.get(name)) {
                     (Some(x), Some(y)) => compare_json(&path, x, y, ports, out),
                     (x, y) => {
-                        let word = |value: Option<&Value>| {
-                            value.map_or("absent".to_owned(), |value| shown(&value.to_string()))
+                        let describe = |value: Option<&Value>| {
+                            value.map_or("absent".to_owned(), |value| shorten(&value.to_string()))
                         };
                         out.push(Difference {
-                            place: Place::Json(path),
+                            location: Location::Json(path),
                             cause: Cause::Unknown,
-                            values: [word(x), word(y)],
+                            values: [describe(x), describe(y)],
                         });
                     }
                 }
@@ -201,10 +202,10 @@ fn compare_json(path: &str, a: &Value, b: &Value, ports: [u16; 2], out: &mut Vec
             }
             return;
         }
-        _ => Cause::of_scalars(a, b, ports),
+        _ => Cause::from_scalars(a, b, ports),
     };
-    let values = [shown(&a.to_string()), shown(&b.to_string())];
-    out.push(Difference { place: Place::Json(path.to_owned()), cause, values });
+    let values = [shorten(&a.to_string()), shorten(&b.to_string())];
+    out.push(Difference { location: Location::Json(path.to_owned()), cause, values });
 }
 
 /// Whether two arrays hold the same elements.
@@ -218,32 +219,32 @@ fn is_reordered(a: &[Value], b: &[Value]) -> bool {
 }
 
 /// A member's name in a path: `.name`, or `["a name"]` where it is no word.
-fn member(name: &str) -> String {
-    let is_word = |name: &str| {
+fn path_segment(name: &str) -> String {
+    let is_identifier = |name: &str| {
         name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
             && name.bytes().next().is_some_and(|first| !first.is_ascii_digit())
     };
-    if is_word(name) { format!(".{name}") } else { format!("[{}]", Value::from(name)) }
+    if is_identifier(name) { format!(".{name}") } else { format!("[{}]", Value::from(name)) }
 }
 
 /// The word that a byte stands in.
-fn word_at(body: &[u8], at: usize) -> String {
-    let is_of_word = |byte: &u8| !byte.is_ascii_whitespace() && !b"<>\"'(),;".contains(byte);
-    let at = at.min(body.len());
-    let before = body[..at].iter().rev().take_while(|byte| is_of_word(byte)).count();
-    let after = body[at..].iter().take_while(|byte| is_of_word(byte)).count();
-    String::from_utf8_lossy(&body[at - before..at + after]).into_owned()
+fn word_at(body: &[u8], offset: usize) -> String {
+    let is_word_byte = |byte: &u8| !byte.is_ascii_whitespace() && !b"<>\"'(),;".contains(byte);
+    let offset = offset.min(body.len());
+    let before = body[..offset].iter().rev().take_while(|byte| is_word_byte(byte)).count();
+    let after = body[offset..].iter().take_while(|byte| is_word_byte(byte)).count();
+    String::from_utf8_lossy(&body[offset - before..offset + after]).into_owned()
 }
 
 fn text(body: &[u8], from: usize) -> String {
-    shown(&String::from_utf8_lossy(&body[from.min(body.len())..]))
+    shorten(&String::from_utf8_lossy(&body[from.min(body.len())..]))
 }
 
 /// A value in one line, shortened.
-fn shown(text: &str) -> String {
+fn shorten(text: &str) -> String {
     let mut out: String =
-        text.chars().take(SHOWN_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect();
-    if text.chars().nth(SHOWN_MAX).is_some() {
+        text.chars().take(VALUE_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect();
+    if text.chars().nth(VALUE_CHARS_MAX).is_some() {
         out.push_str("..");
     }
     out
@@ -255,22 +256,22 @@ mod tests {
 
     const PORTS: [u16; 2] = [9000, 9001];
 
-    fn json(body: &str) -> Said {
+    fn json(body: &str) -> CallResult {
         Ok(Response::new(200).with_body("application/json", body.to_owned()))
     }
 
-    fn places(a: &Said, b: &Said) -> Vec<(String, Cause)> {
+    fn locations(a: &CallResult, b: &CallResult) -> Vec<(String, Cause)> {
         let differences = compare(a, b, PORTS).into_iter();
-        differences.map(|one| (one.place.to_string(), one.cause)).collect()
+        differences.map(|it| (it.location.to_string(), it.cause)).collect()
     }
 
     #[test]
-    fn equal_answers_differ_nowhere() {
-        assert_eq!(places(&json("{\"a\":1}"), &json("{\"a\":1}")), []);
+    fn equal_responses_have_no_differences() {
+        assert_eq!(locations(&json("{\"a\":1}"), &json("{\"a\":1}")), []);
     }
 
     #[test]
-    fn a_difference_is_named_by_its_path() {
+    fn a_json_difference_is_located_by_its_path() {
         let a = "{\"items\":[{\"at\":\"2026-01-01\"},{\"at\":\"2026-01-01\"}],\"a b\":1,\"n\":0}";
         let b = "{\"items\":[{\"at\":\"2026-01-01\"},{\"at\":\"2026-01-02\"}],\"a b\":2}";
         let expected = [
@@ -278,25 +279,25 @@ mod tests {
             ("$.items[1].at".to_owned(), Cause::Time),
             ("$.n".to_owned(), Cause::Unknown),
         ];
-        assert_eq!(places(&json(a), &json(b)), expected);
-        let place = Place::Json("$.items[1][\"a[0]\"].at[22]".to_owned());
-        assert_eq!(place.without_positions().to_string(), "$.items[*][\"a[*]\"].at[*]");
+        assert_eq!(locations(&json(a), &json(b)), expected);
+        let location = Location::Json("$.items[1][\"a[0]\"].at[22]".to_owned());
+        assert_eq!(location.without_indices().to_string(), "$.items[*][\"a[*]\"].at[*]");
     }
 
     #[test]
-    fn other_orders_and_spellings_are_told_from_other_values() {
-        let one = |a, b| places(&json(a), &json(b));
-        assert_eq!(one("{\"t\":[1,2]}", "{\"t\":[2,1]}"), [("$.t".to_owned(), Cause::Order)]);
-        let spelled = [("$".to_owned(), Cause::Spelling)];
-        assert_eq!(one("{\"a\":1,\"b\":2}", "{\"b\":2, \"a\":1}"), spelled);
+    fn order_and_formatting_are_distinguished_from_different_values() {
+        let it = |a, b| locations(&json(a), &json(b));
+        assert_eq!(it("{\"t\":[1,2]}", "{\"t\":[2,1]}"), [("$.t".to_owned(), Cause::Order)]);
+        let reformatted = [("$".to_owned(), Cause::Spelling)];
+        assert_eq!(it("{\"a\":1,\"b\":2}", "{\"b\":2, \"a\":1}"), reformatted);
         // No spelling of ours changes how a string is escaped.
-        assert_eq!(one("\"a\"", "\"\\u0061\""), [("$".to_owned(), Cause::Unknown)]);
-        assert_eq!(one("[1]", "[1,2]"), [("$".to_owned(), Cause::Unknown)]);
+        assert_eq!(it("\"a\"", "\"\\u0061\""), [("$".to_owned(), Cause::Unknown)]);
+        assert_eq!(it("[1]", "[1,2]"), [("$".to_owned(), Cause::Unknown)]);
     }
 
     #[test]
-    fn statuses_fields_texts_and_silence_are_compared() {
-        let plain = |status, body: &str, etag: &str| -> Said {
+    fn statuses_headers_text_bodies_and_missing_responses_are_compared() {
+        let plain = |status, body: &str, etag: &str| -> CallResult {
             let response = Response::new(status).with_body("text/plain", body.to_owned());
             Ok(response.with_field("etag", etag))
         };
@@ -307,14 +308,14 @@ mod tests {
             ("etag".to_owned(), Cause::Random),
             ("the content from byte 12 on".to_owned(), Cause::Time),
         ];
-        assert_eq!(places(&a, &b), expected);
-        assert_eq!(places(&a, &Err("timed out".to_owned()))[0].1, Cause::Silence);
-        let silent: Said = Err("timed out".to_owned());
-        assert_eq!(places(&silent, &silent)[0].0, "the answer");
+        assert_eq!(locations(&a, &b), expected);
+        assert_eq!(locations(&a, &Err("timed out".to_owned()))[0].1, Cause::Silence);
+        let silent: CallResult = Err("timed out".to_owned());
+        assert_eq!(locations(&silent, &silent)[0].0, "the answer");
         let cookie = |value| Ok(Response::new(200).with_field("set-cookie", value));
         let expected = [("set-cookie".to_owned(), Cause::Session)];
-        assert_eq!(places(&cookie("s=1"), &cookie("s=2")), expected);
+        assert_eq!(locations(&cookie("s=1"), &cookie("s=2")), expected);
         let (a, b) = (plain(200, "x\ny", "\"1\""), plain(200, "y\nx", "\"1\""));
-        assert_eq!(places(&a, &b)[0].1, Cause::Order);
+        assert_eq!(locations(&a, &b)[0].1, Cause::Order);
     }
 }

@@ -1,6 +1,6 @@
 //! Two instances of a service that have nothing in common but their program.
 
-use super::{cause::NAMES, compare::Said};
+use super::{cause::INSTANCE_NAMES, compare::CallResult};
 use crate::{
     arguments::parse_instance,
     failure::Failure,
@@ -15,7 +15,7 @@ use quorate_crypto::{CommonSecret, Share};
 use quorate_host::{
     Rules, ServiceInstance,
     agreed::Agreed,
-    program::{Exceptions, Port, Program as Own, ProgramPlan},
+    program::{Exceptions, Port, Program as ManagedProgram, ProgramPlan},
 };
 use quorate_proof::Coverage;
 use quorate_types::{Call, Digest, Index, Request, UnixMillis};
@@ -35,17 +35,17 @@ use tokio::{
 };
 
 /// How often an instance is asked whether it listens.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How much later the second instance starts and is asked: clocks that tell seconds then differ.
-const LATER: Duration = Duration::from_millis(1100);
+const SECOND_INSTANCE_DELAY: Duration = Duration::from_millis(1100);
 
 /// The longest content of an answer, that of a gateway's default.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
 /// What a program may take from its surroundings, the first instance's and the second's. A program
 /// that reads none of it answers the same.
-const SURROUNDINGS: &[(&str, [&str; 2])] = &[
+const VARIABLES: &[(&str, [&str; 2])] = &[
     ("PYTHONHASHSEED", ["1", "2"]),
     ("PERL_HASH_SEED", ["1", "2"]),
     // On each day of the year the local dates differ.
@@ -58,11 +58,11 @@ const SURROUNDINGS: &[(&str, [&str; 2])] = &[
     ("OMP_NUM_THREADS", ["1", "4"]),
     ("RAYON_NUM_THREADS", ["1", "4"]),
     ("TOKIO_WORKER_THREADS", ["1", "4"]),
-    ("HOSTNAME", NAMES),
+    ("HOSTNAME", INSTANCE_NAMES),
 ];
 
 /// What still differs between replicas that run a program themselves.
-const LEFT: [&str; 6] = [
+const VARIABLES_UNDER_RUN: [&str; 6] = [
     "GOMAXPROCS",
     "UV_THREADPOOL_SIZE",
     "OMP_NUM_THREADS",
@@ -74,9 +74,9 @@ const LEFT: [&str; 6] = [
 /// Where instances come from.
 pub(super) enum Service {
     /// A command line with `{port}` in it.
-    Program(String),
+    Shell(String),
     /// A program that is started as replicas start it.
-    Run(ProgramChoice),
+    Managed(ProgramChoice),
     /// A URL with `{i}` in it, for instances that run.
     Running(String),
 }
@@ -87,10 +87,11 @@ impl Service {
         let is_url = text.starts_with("http://") || text.starts_with("https://");
         match is_url {
             true if text.contains("{i}") => Ok(Self::Running(text.to_owned())),
-            false if text.contains("{port}") => Ok(Self::Program(text.to_owned())),
+            false if text.contains("{port}") => Ok(Self::Shell(text.to_owned())),
             is_url => {
-                let mark = if is_url { "{i}" } else { "{port}" };
-                let message = format!("`{text}` names one instance: there is no {mark} in it");
+                let placeholder = if is_url { "{i}" } else { "{port}" };
+                let message =
+                    format!("`{text}` names one instance: there is no {placeholder} in it");
                 Err(Failure::usage("doctor-service", message).hint(
                     "'python3 app.py {port}' starts two instances, 'http://127.0.0.1:900{i}' are \
                      two",
@@ -101,33 +102,33 @@ impl Service {
 }
 
 /// An instance that can be asked.
-pub(super) struct Copy {
-    own: ServiceInstance,
+pub(super) struct Instance {
+    client: ServiceInstance,
     /// Where it listens.
     pub(super) port: u16,
     /// Kept for as long as it is asked.
-    _program: Option<Program>,
-    run: Option<Own>,
+    shell: Option<ShellProgram>,
+    managed: Option<ManagedProgram>,
 }
 
 /// The folder of two instances, which goes with this value.
-pub(super) struct Surroundings {
-    folder: PathBuf,
-    begun: Instant,
+pub(super) struct Launcher {
+    dir: PathBuf,
+    created: Instant,
     /// What programs have in common that replicas run.
     agreed: Agreed,
 }
 
-impl Surroundings {
+impl Launcher {
     /// A new folder, for instances that are asked from this time on.
-    pub(super) fn new(begun: UnixMillis) -> Result<Self, Failure> {
-        let folder = fresh_folder("quorate-doctor")?;
-        let keys = folder.join("keys");
+    pub(super) fn new(first_time: UnixMillis) -> Result<Self, Failure> {
+        let dir = fresh_folder("quorate-doctor")?;
+        let keys = dir.join("keys");
         fs::create_dir(&keys).map_err(|error| Failure::file(&keys, &error))?;
-        let made = Share::generate().and_then(|share| CommonSecret::of([&share]).create(&keys));
-        made.map_err(|error| Failure::failed(error.code(), error))?;
-        let agreed = Agreed::at_the_beginning(keys, begun.0);
-        Ok(Self { folder, begun: Instant::now(), agreed })
+        let secret = Share::generate().and_then(|share| CommonSecret::of([&share]).create(&keys));
+        secret.map_err(|error| Failure::failed(error.code(), error))?;
+        let agreed = Agreed::at_the_beginning(keys, first_time.0);
+        Ok(Self { dir, created: Instant::now(), agreed })
     }
 
     /// The instance of this number, 0 or 1, ready to be asked.
@@ -135,18 +136,19 @@ impl Surroundings {
         &self,
         service: &Service,
         number: usize,
-        within: Duration,
+        start_timeout: Duration,
         rules: &Rules,
-    ) -> Result<Copy, Failure> {
+    ) -> Result<Instance, Failure> {
         if number > 0 {
-            tokio::time::sleep_until(self.begun + LATER).await;
+            tokio::time::sleep_until(self.created + SECOND_INSTANCE_DELAY).await;
         }
-        let mut run = None;
-        let (at, program) = match service {
-            Service::Run(choice) => {
-                let program = run.insert(Own::new(self.plan(choice, number, within)));
-                let at = program.start_anew().await;
-                (at.map_err(|error| Failure::failed(error.code(), error))?, None)
+        let mut managed = None;
+        let (endpoint, shell) = match service {
+            Service::Managed(choice) => {
+                let program =
+                    managed.insert(ManagedProgram::new(self.plan(choice, number, start_timeout)));
+                let started = program.start_anew().await;
+                (started.map_err(|error| Failure::failed(error.code(), error))?, None)
             }
             Service::Running(pattern) => {
                 let url = pattern.replace("{i}", &number.to_string());
@@ -157,153 +159,158 @@ impl Surroundings {
                 }
                 (url.endpoint, None)
             }
-            Service::Program(line) => {
-                let program = self.start(line, number)?;
+            Service::Shell(line) => {
+                let program = self.spawn(line, number)?;
                 let endpoint = Endpoint::parse(&format!("127.0.0.1:{}", program.port.number()))
                     .map_err(|error| Failure::failed(error.code(), &error))?;
                 (endpoint, Some(program))
             }
         };
-        let port = at.address().rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or(0);
-        let mut instance = Copy {
-            own: ServiceInstance::new(at.clone(), rules.clone()),
+        let port =
+            endpoint.address().rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or(0);
+        let mut instance = Instance {
+            client: ServiceInstance::new(endpoint.clone(), rules.clone()),
             port,
-            _program: program,
-            run,
+            shell,
+            managed,
         };
-        instance.wait(&at, within).await?;
+        instance.wait_until_listening(&endpoint, start_timeout).await?;
         Ok(instance)
     }
 
     /// How a replica of this number would run the program.
-    fn plan(&self, choice: &ProgramChoice, number: usize, within: Duration) -> ProgramPlan {
-        let left = SURROUNDINGS.iter().filter(|(name, _)| LEFT.contains(name));
+    fn plan(&self, choice: &ProgramChoice, number: usize, start_timeout: Duration) -> ProgramPlan {
+        let variables = VARIABLES.iter().filter(|(name, _)| VARIABLES_UNDER_RUN.contains(name));
         ProgramPlan {
             line: choice.run.clone(),
             number: u16::try_from(number).unwrap_or(u16::MAX),
             files: choice.files.clone(),
             inherits: None,
-            home: self.folder.join(NAMES[number]),
+            home: self.dir.join(INSTANCE_NAMES[number]),
             closed: Vec::new(),
             closed_ports: Vec::new(),
             exceptions: Exceptions::default(),
-            variables: left
+            variables: variables
                 .map(|(name, values)| ((*name).to_owned(), values[number].to_owned()))
                 .collect(),
             agreed: Some(self.agreed.clone()),
-            start_timeout: within,
+            start_timeout,
             readiness: choice.readiness.clone(),
             checkpoint_entries: None,
         }
     }
 
     /// Starts a program in a group of processes of its own, which ends as a whole.
-    fn start(&self, line: &str, number: usize) -> Result<Program, Failure> {
-        let name = NAMES[number];
+    fn spawn(&self, line: &str, number: usize) -> Result<ShellProgram, Failure> {
+        let name = INSTANCE_NAMES[number];
         let port = Port::claim().map_err(|error| {
             Failure::failed("doctor-start", format!("no port is free: {error}"))
         })?;
         let line = line.replace("{port}", &port.number().to_string());
-        let here =
+        let current_dir =
             std::env::current_dir().map_err(|error| Failure::file(Path::new("."), &error))?;
         // Another name of the same folder: files that the command line names are still found.
-        let (there, temporary) = (self.folder.join(name), self.folder.join(format!("{name}-tmp")));
-        let log = self.folder.join(format!("{name}.log"));
-        let failed = |error: std::io::Error| Failure::file(&self.folder, &error);
-        symlink(here, &there).map_err(failed)?;
-        fs::create_dir(&temporary).map_err(failed)?;
-        let out = File::create(&log).map_err(failed)?;
-        let err = out.try_clone().map_err(failed)?;
+        let (working_dir, temp_dir) = (self.dir.join(name), self.dir.join(format!("{name}-tmp")));
+        let log = self.dir.join(format!("{name}.log"));
+        let failed = |error: std::io::Error| Failure::file(&self.dir, &error);
+        symlink(current_dir, &working_dir).map_err(failed)?;
+        fs::create_dir(&temp_dir).map_err(failed)?;
+        let stdout = File::create(&log).map_err(failed)?;
+        let stderr = stdout.try_clone().map_err(failed)?;
         let child = Command::new("sh")
             .arg("-c")
             .arg(&line)
-            .current_dir(&there)
-            .env("PWD", &there)
-            .env("TMPDIR", &temporary)
-            .envs(SURROUNDINGS.iter().map(|(name, values)| (name, values[number])))
+            .current_dir(&working_dir)
+            .env("PWD", &working_dir)
+            .env("TMPDIR", &temp_dir)
+            .envs(VARIABLES.iter().map(|(name, values)| (name, values[number])))
             .stdin(Stdio::null())
-            .stdout(out)
-            .stderr(err)
+            .stdout(stdout)
+            .stderr(stderr)
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
             .map_err(|error| Failure::failed("doctor-start", format!("`{line}`: {error}")))?;
-        Ok(Program { child, log, line, port })
+        Ok(ShellProgram { child, log, line, port })
     }
 }
 
-impl Drop for Surroundings {
+impl Drop for Launcher {
     fn drop(&mut self) {
-        remove_folder(&self.folder);
+        remove_folder(&self.dir);
     }
 }
 
-impl Copy {
+impl Instance {
     /// Ends the program as a replica does.
-    pub(super) async fn end(&mut self) {
-        if let Some(program) = &mut self.run {
+    pub(super) async fn stop(&mut self) {
+        if let Some(program) = &mut self.managed {
             program.end().await;
         }
     }
 
     /// Waits until the instance listens.
-    async fn wait(&mut self, at: &Endpoint, within: Duration) -> Result<(), Failure> {
-        let until = Instant::now() + within;
+    async fn wait_until_listening(
+        &mut self,
+        endpoint: &Endpoint,
+        start_timeout: Duration,
+    ) -> Result<(), Failure> {
+        let deadline = Instant::now() + start_timeout;
         loop {
-            let error = match TcpStream::connect(at.address()).await {
+            let error = match TcpStream::connect(endpoint.address()).await {
                 Ok(_) => return Ok(()),
                 Err(error) => error,
             };
-            let Some(program) = &mut self._program else {
-                return Err(Failure::failed("doctor-start", format!("{at}: {error}"))
+            let Some(program) = &mut self.shell else {
+                return Err(Failure::failed("doctor-start", format!("{endpoint}: {error}"))
                     .hint("is the instance running?"));
             };
             if let Some(status) = program.child.try_wait().ok().flatten() {
                 return Err(program.failure(&format!("ended at once ({status})")));
             }
-            if Instant::now() > until {
-                let seconds = within.as_secs();
+            if Instant::now() > deadline {
+                let seconds = start_timeout.as_secs();
                 return Err(program.failure(&format!("does not listen within {seconds} s")));
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Asks it these requests, in the order of their positions.
-    pub(super) async fn ask(
+    pub(super) async fn send_all(
         &mut self,
         requests: &[Arc<Request>],
-        asked: &[usize],
-        begun: UnixMillis,
-    ) -> Vec<Said> {
-        let mut said = Vec::with_capacity(asked.len());
-        for (index, request) in (1..).zip(asked.iter().filter_map(|&at| requests.get(at))) {
+        schedule: &[usize],
+        first_time: UnixMillis,
+    ) -> Vec<CallResult> {
+        let mut results = Vec::with_capacity(schedule.len());
+        for (index, request) in (1..).zip(schedule.iter().filter_map(|&it| requests.get(it))) {
             let call = Call {
                 index: Index(index),
-                time: UnixMillis(begun.0.saturating_add(index)),
+                time: UnixMillis(first_time.0.saturating_add(index)),
                 seed: seed(index),
                 request: Arc::clone(request),
             };
-            if let Some(program) = &mut self.run {
+            if let Some(program) = &mut self.managed {
                 program.begin(call.time);
             }
-            said.push(self.own.call(&call).await.map_err(|error| error.to_string()));
+            results.push(self.client.call(&call).await.map_err(|error| error.to_string()));
         }
-        said
+        results
     }
 }
 
 /// A program that was started. Its whole group ends with this value.
-struct Program {
+struct ShellProgram {
     child: Child,
     log: PathBuf,
     line: String,
     port: Port,
 }
 
-impl Program {
-    fn failure(&self, what: &str) -> Failure {
-        let failure = Failure::failed("doctor-start", format!("`{}` {what}", self.line));
+impl ShellProgram {
+    fn failure(&self, reason: &str) -> Failure {
+        let failure = Failure::failed("doctor-start", format!("`{}` {reason}", self.line));
         let text = fs::read(&self.log).unwrap_or_default();
         match String::from_utf8_lossy(&text).lines().rev().find(|line| !line.trim().is_empty()) {
             Some(last) => failure.hint(format!("it said: {}", last.trim())),
@@ -312,7 +319,7 @@ impl Program {
     }
 }
 
-impl Drop for Program {
+impl Drop for ShellProgram {
     fn drop(&mut self) {
         let id = self.child.id().and_then(|id| i32::try_from(id).ok());
         if let Some(group) = id.and_then(Pid::from_raw) {
@@ -322,9 +329,9 @@ impl Drop for Program {
 }
 
 /// How a replica calls its instance where nothing is configured: with nothing repaired.
-pub(super) fn plain_rules(is_run: bool) -> Rules {
+pub(super) fn default_rules(is_managed: bool) -> Rules {
     let table = InstanceTable::default();
-    let call_timeout_ms = if is_run { PROGRAM_CALL_TIMEOUT_MS } else { table.call_timeout_ms };
+    let call_timeout_ms = if is_managed { PROGRAM_CALL_TIMEOUT_MS } else { table.call_timeout_ms };
     Rules {
         authority: "doctor.localhost".to_owned(),
         public_urls: Vec::new(),

@@ -18,7 +18,7 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Line {
-    #[serde(default = "get")]
+    #[serde(default = "default_method")]
     method: String,
     /// With its query.
     path: String,
@@ -29,7 +29,7 @@ struct Line {
     body: Option<Value>,
 }
 
-fn get() -> String {
+fn default_method() -> String {
     "GET".to_owned()
 }
 
@@ -57,13 +57,13 @@ pub(super) fn read(path: &Path, coverage: &Coverage) -> Result<Vec<Request>, Fai
 const REPEATS: usize = 8;
 
 /// The requests by their positions, in the order in which an instance is asked.
-pub(super) fn with_repeats(requests: &[Arc<Request>]) -> Vec<usize> {
+pub(super) fn schedule(requests: &[Arc<Request>]) -> Vec<usize> {
     let times = |request: &Request| match request.method.as_str() {
         "GET" | "HEAD" => REPEATS,
         _ => 1,
     };
-    let asked = requests.iter().enumerate();
-    asked.flat_map(|(position, request)| repeat_n(position, times(request))).collect()
+    let numbered = requests.iter().enumerate();
+    numbered.flat_map(|(position, request)| repeat_n(position, times(request))).collect()
 }
 
 /// What is asked where nobody says what clients ask.
@@ -105,7 +105,7 @@ fn parse(text: &str, coverage: &Coverage) -> Result<Vec<Request>, String> {
 /// The request as a gateway orders it: fields that no exchange covers do not reach a service.
 fn request(line: Line, coverage: &Coverage) -> Request {
     let (path, query) = line.path.split_once('?').unwrap_or((&line.path, ""));
-    let mut given: BTreeMap<String, String> = line
+    let mut headers: BTreeMap<String, String> = line
         .headers
         .into_iter()
         .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()))
@@ -114,11 +114,11 @@ fn request(line: Line, coverage: &Coverage) -> Request {
         None | Some(Value::Null) => Bytes::new(),
         Some(Value::String(text)) => text.into(),
         Some(value) => {
-            given.entry("content-type".to_owned()).or_insert("application/json".to_owned());
+            headers.entry("content-type".to_owned()).or_insert("application/json".to_owned());
             value.to_string().into()
         }
     };
-    let fields = coverage.request_fields().filter_map(|name| given.remove_entry(name)).collect();
+    let fields = coverage.request_fields().filter_map(|name| headers.remove_entry(name)).collect();
     Request {
         method: line.method,
         path: path.to_owned(),
@@ -135,12 +135,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_becomes_what_a_gateway_would_order() {
+    fn a_line_becomes_the_request_that_a_gateway_would_order() {
         let text = "\n{\"path\":\"/a?b=1\",\"headers\":{\"ACCEPT\":\" x/y \",\"X-Own\":\"1\"}}\n\
                     {\"method\":\"POST\",\"path\":\"/\",\"body\":{\"n\":1}}\n\
                     {\"method\":\"PUT\",\"path\":\"/\",\"body\":\"text\"}\n";
-        let own = Coverage { request: vec!["x-own".to_owned()], response: Vec::new() };
-        assert!(parse(text, &own).unwrap()[0].fields.contains(&("x-own".into(), "1".into())));
+        let coverage = Coverage { request: vec!["x-own".to_owned()], response: Vec::new() };
+        assert!(parse(text, &coverage).unwrap()[0].fields.contains(&("x-own".into(), "1".into())));
         let requests = parse(text, &Coverage::default()).unwrap();
         assert_eq!(requests.len(), 3);
         assert_eq!(requests[0].method, "GET");
@@ -153,11 +153,11 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_line_is_named() {
-        for wrong in
+    fn an_error_names_the_invalid_line() {
+        for invalid in
             ["{\"path\":\"/\",\"more\":1}", "{\"method\":\"GET\"}", "GET /", "{\"path\":\"x\"}"]
         {
-            let text = format!("{{\"path\":\"/\"}}\n{wrong}");
+            let text = format!("{{\"path\":\"/\"}}\n{invalid}");
             let reason = parse(&text, &Coverage::default()).unwrap_err();
             assert!(reason.starts_with("line 2: "), "{reason}");
         }

@@ -2,7 +2,7 @@
 
 use super::{
     cause::Cause,
-    compare::{Difference, Place, Said, compare},
+    compare::{CallResult, Difference, Location, compare},
 };
 use quorate_types::Request;
 use serde_json::{Value, json};
@@ -13,13 +13,13 @@ use std::{
 };
 
 /// The fields whose loss no client notices, so that a configuration may drop them.
-const SPARE_FIELDS: &[&str] = &["etag", "cache-control"];
+const DROPPABLE_HEADERS: &[&str] = &["etag", "cache-control"];
 
 /// Differences of one place and cause, in all requests.
 struct Finding {
     /// The method and path of the first.
     request: String,
-    place: Place,
+    location: Location,
     cause: Cause,
     /// Of the first.
     values: [String; 2],
@@ -35,75 +35,79 @@ pub(super) struct Report {
     requests: usize,
     /// How many were answered differently, and how many still are by the configuration.
     differing: usize,
-    left: usize,
+    differing_when_configured: usize,
     findings: Vec<Finding>,
     canonical_json: bool,
-    volatile_fields: Vec<String>,
+    volatile_headers: Vec<String>,
 }
 
 impl Report {
     /// Compares the answers. Each instance was asked these requests, some of them several times.
     pub(super) fn new(
         requests: &[Arc<Request>],
-        asked: &[usize],
-        said: [&[Said]; 2],
+        schedule: &[usize],
+        results: [&[CallResult]; 2],
         ports: [u16; 2],
     ) -> Self {
         let mut report = Self {
             requests: requests.len(),
             differing: 0,
-            left: 0,
+            differing_when_configured: 0,
             findings: Vec::new(),
             canonical_json: false,
-            volatile_fields: Vec::new(),
+            volatile_headers: Vec::new(),
         };
-        let (mut differing, mut left) = (BTreeSet::new(), BTreeSet::new());
-        let mut places = BTreeMap::new();
-        for ((asked, a), b) in asked.iter().zip(said[0]).zip(said[1]) {
-            let Some(request) = requests.get(*asked) else { continue };
+        let (mut differing, mut differing_when_configured) = (BTreeSet::new(), BTreeSet::new());
+        let mut positions = BTreeMap::new();
+        for ((position, a), b) in schedule.iter().zip(results[0]).zip(results[1]) {
+            let Some(request) = requests.get(*position) else { continue };
             for difference in compare(a, b, ports) {
-                differing.insert(asked);
+                differing.insert(position);
                 if !is_configurable(&difference) {
-                    left.insert(asked);
+                    differing_when_configured.insert(position);
                 }
-                report.enter(asked + 1, request, difference, &mut places);
+                report.record(position + 1, request, difference, &mut positions);
             }
         }
-        (report.differing, report.left) = (differing.len(), left.len());
-        report.volatile_fields.sort_unstable();
-        report.volatile_fields.dedup();
+        (report.differing, report.differing_when_configured) =
+            (differing.len(), differing_when_configured.len());
+        report.volatile_headers.sort_unstable();
+        report.volatile_headers.dedup();
         report
     }
 
-    fn enter(
+    fn record(
         &mut self,
         number: usize,
         request: &Request,
         difference: Difference,
-        places: &mut BTreeMap<(Place, Cause), usize>,
+        positions: &mut BTreeMap<(Location, Cause), usize>,
     ) {
         if difference.cause == Cause::Spelling {
             self.canonical_json = true;
-        } else if let (true, Place::Field(name)) = (is_configurable(&difference), &difference.place)
+        } else if let (true, Location::Header(name)) =
+            (is_configurable(&difference), &difference.location)
         {
-            self.volatile_fields.push(name.clone());
+            self.volatile_headers.push(name.clone());
         }
-        let Difference { place, cause, values } = difference;
-        let place = place.without_positions();
-        let at = *places.entry((place.clone(), cause)).or_insert_with(|| {
+        let Difference { location, cause, values } = difference;
+        let location = location.without_indices();
+        let position = *positions.entry((location.clone(), cause)).or_insert_with(|| {
             let request = format!("{} {}", request.method, request.path);
             let (first, last) = (number, number);
-            self.findings.push(Finding { request, place, cause, values, first, last, more: 0 });
+            self.findings.push(Finding { request, location, cause, values, first, last, more: 0 });
             self.findings.len() - 1
         });
-        if let Some(finding) = self.findings.get_mut(at).filter(|finding| finding.last != number) {
+        if let Some(finding) =
+            self.findings.get_mut(position).filter(|finding| finding.last != number)
+        {
             finding.last = number;
             finding.more += 1;
         }
     }
 
     /// Why the instances cannot stand behind one quorum; `None` when they answered alike.
-    pub(super) fn verdict(&self) -> Option<String> {
+    pub(super) fn failure_reason(&self) -> Option<String> {
         let Self { requests, differing, .. } = self;
         (*differing > 0)
             .then(|| format!("{differing} of {requests} requests were answered differently"))
@@ -116,12 +120,12 @@ impl Report {
             return format!("same: 2 instances answered {} requests alike", self.requests);
         }
         for finding in &self.findings {
-            let Finding { request, place, values: [a, b], first, more, .. } = finding;
+            let Finding { request, location, values: [a, b], first, more, .. } = finding;
             let more = if *more > 0 { format!(" and {more} more") } else { String::new() };
             let _ = writeln!(
                 out,
-                "{request}: {place} differs (request {first}{more})\n  {a}\n  {b}\n  -> {}",
-                finding.cause.cure()
+                "{request}: {location} differs (request {first}{more})\n  {a}\n  {b}\n  -> {}",
+                finding.cause.advice()
             );
         }
         if let Some(configuration) = self.configuration() {
@@ -132,7 +136,7 @@ impl Report {
                  and so in each quorate.toml:\n\n{configuration}\n\
                  with it, {} of {} requests are answered differently",
                 self.options().join(" "),
-                self.left,
+                self.differing_when_configured,
                 self.requests
             );
         }
@@ -146,16 +150,16 @@ impl Report {
                 "request": finding.request,
                 "number": finding.first,
                 "more": finding.more,
-                "place": finding.place.to_string(),
+                "place": finding.location.to_string(),
                 "cause": finding.cause,
                 "values": finding.values,
-                "cure": finding.cause.cure(),
+                "cure": finding.cause.advice(),
             })
         });
         json!({
             "requests": self.requests,
             "differing": self.differing,
-            "differing_when_configured": self.left,
+            "differing_when_configured": self.differing_when_configured,
             "findings": findings.collect::<Vec<_>>(),
             "configuration": self.configuration(),
             "options": self.options(),
@@ -164,9 +168,9 @@ impl Report {
 
     /// The same, as options of `quorate init`.
     fn options(&self) -> Vec<&str> {
-        let spelling = self.canonical_json.then_some("--canonical-json");
-        let fields = self.volatile_fields.iter().flat_map(|name| ["--volatile-field", name]);
-        spelling.into_iter().chain(fields).collect()
+        let canonical_json = self.canonical_json.then_some("--canonical-json");
+        let headers = self.volatile_headers.iter().flat_map(|name| ["--volatile-field", name]);
+        canonical_json.into_iter().chain(headers).collect()
     }
 
     /// What makes some of it equal, as a part of `quorate.toml`.
@@ -175,17 +179,17 @@ impl Report {
         if self.canonical_json {
             out.push_str("canonical_json = true\n");
         }
-        if !self.volatile_fields.is_empty() {
-            let _ = writeln!(out, "volatile_fields = {}", json!(self.volatile_fields));
+        if !self.volatile_headers.is_empty() {
+            let _ = writeln!(out, "volatile_fields = {}", json!(self.volatile_headers));
         }
-        (self.canonical_json || !self.volatile_fields.is_empty()).then_some(out)
+        (self.canonical_json || !self.volatile_headers.is_empty()).then_some(out)
     }
 }
 
 /// Whether a replica can be told to overlook it.
 fn is_configurable(difference: &Difference) -> bool {
-    match &difference.place {
-        Place::Field(name) => SPARE_FIELDS.contains(&name.as_str()),
+    match &difference.location {
+        Location::Header(name) => DROPPABLE_HEADERS.contains(&name.as_str()),
         _ => difference.cause == Cause::Spelling,
     }
 }

@@ -25,7 +25,7 @@ use std::{
 use tokio::time::{Instant, sleep, timeout};
 
 /// The pause between two rounds of questions.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Arguments.
 #[derive(clap::Args)]
@@ -84,7 +84,7 @@ impl Accuse {
                 ));
             }
             for accusation in &accusations {
-                self.keep(accusation, (&policy, &base), console).await?;
+                self.save_and_submit(accusation, &policy, &base, console).await?;
             }
             Ok(Exit::Done)
         })?
@@ -95,28 +95,28 @@ impl Accuse {
         let own = statements(&self.answer, policy)?;
         if let Some(other) = &self.other {
             let others = statements(other, policy)?;
-            let both = own.into_iter().filter_map(|(member, statement)| {
-                let (_, other) = others.iter().find(|(by, _)| *by == member)?;
+            let both = own.into_iter().filter_map(|(sequencer, statement)| {
+                let (_, other) = others.iter().find(|(signer, _)| *signer == sequencer)?;
                 let contradiction = Contradiction::Own(other.clone());
-                Some(Accusation { member, statement, contradiction })
+                Some(Accusation { member: sequencer, statement, contradiction })
             });
             return Ok(both.collect());
         }
         let mut all = Vec::new();
-        for (member, statement) in own {
-            let computed = self.computed(statement.place, policy).await?;
-            let with = |tie| {
+        for (sequencer, statement) in own {
+            let computed = self.fetch_outcome(statement.place, policy).await?;
+            let accuse_with = |tie| {
                 let contradiction = Contradiction::Quorum(computed.clone(), tie);
-                Accusation { member, statement: statement.clone(), contradiction }
+                Accusation { member: sequencer, statement: statement.clone(), contradiction }
             };
-            let mut accusation = with(Tie::Records(Vec::new()));
+            let mut accusation = accuse_with(Tie::Records(Vec::new()));
             if accusation.check(policy) == Err(Unfounded::Untied) {
                 let batch = base.batch(&computed.batch).await.ok_or_else(|| {
                     let entry = computed.batch.facts.index;
                     Failure::failed("not-found", format!("no gateway shows entry {entry}"))
                         .hint("name gateways of replicas by --gateways")
                 })?;
-                accusation = with(Tie::in_batch(&batch, member, &statement, policy));
+                accusation = accuse_with(Tie::in_batch(&batch, sequencer, &statement, policy));
             }
             all.push(accusation);
         }
@@ -124,55 +124,56 @@ impl Accuse {
     }
 
     /// Waits until a sequencer proves the quorum's outcome at a place.
-    async fn computed(&self, place: u64, policy: &Policy) -> Result<Computed, Failure> {
-        let (from, until) = (endpoints(&self.from)?, Instant::now() + self.patience());
+    async fn fetch_outcome(&self, position: u64, policy: &Policy) -> Result<Computed, Failure> {
+        let (from, deadline) = (endpoints(&self.from)?, Instant::now() + self.timeout());
         let authorities = self.cacert.authorities();
-        let path = format!("/.well-known/quorate/outcome/{place}");
+        let path = format!("/.well-known/quorate/outcome/{position}");
         loop {
             for endpoint in &from {
                 if let Ok(page) = http::fetch_with(&authorities, endpoint, &path).await
                     && let Ok(computed) = Computed::from_wire(&page.body, 1 << 20)
-                    && computed.check(place, policy).is_ok()
+                    && computed.check(position, policy).is_ok()
                 {
                     return Ok(computed);
                 }
             }
-            if Instant::now() > until {
-                let message = format!("no sequencer proves what stands at place {place}");
+            if Instant::now() > deadline {
+                let message = format!("no sequencer proves what stands at place {position}");
                 return Err(Failure::failed("layer2-not-final", message)
                     .hint("name both sequencers by --from"));
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn keep(
+    async fn save_and_submit(
         &self,
         accusation: &Accusation,
-        (policy, base): (&Policy, &Base),
+        policy: &Policy,
+        base: &Base,
         console: &Console,
     ) -> Result<(), Failure> {
-        let members = layer_members(policy.text()).unwrap_or_default();
-        let name = members.get(usize::from(accusation.member)).map_or("", |it| &it.name);
+        let sequencers = layer_members(policy.text()).unwrap_or_default();
+        let name = sequencers.get(usize::from(accusation.member)).map_or("", |it| &it.name);
         let file = self.answer.join(format!("evidence-{name}.json"));
         crate::files::write(&file, accusation.json())?;
-        let (charge, struck) = (accusation.charge(), self.submit);
-        if struck && timeout(self.patience(), base.accuse(accusation)).await != Ok(true) {
+        let (charge, banned) = (accusation.charge(), self.submit);
+        if banned && timeout(self.timeout(), base.accuse(accusation)).await != Ok(true) {
             let message = format!("the replicas did not take {}", file.display());
             return Err(Failure::failed("evidence-not-taken", message)
                 .hint("name gateways of replicas by --gateways"));
         }
         if console.is_json() {
             console
-                .json(&json!({ "name": name, "charge": charge, "file": file, "struck": struck }));
+                .json(&json!({ "name": name, "charge": charge, "file": file, "struck": banned }));
         } else {
-            let then = if struck { "; the replicas never count it again" } else { "" };
-            console.line(format_args!("{charge} by sequencer {name}: {}{then}", file.display()));
+            let suffix = if banned { "; the replicas never count it again" } else { "" };
+            console.line(format_args!("{charge} by sequencer {name}: {}{suffix}", file.display()));
         }
         Ok(())
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         Duration::from_secs(self.max_time.into())
     }
 }

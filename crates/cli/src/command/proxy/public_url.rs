@@ -13,8 +13,8 @@ use tokio::{sync::Mutex, task::JoinSet};
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long an agreed URL is used before gateways are asked again, and how long an assumed one.
-const AGREED_FOR: Duration = Duration::from_secs(300);
-const ASSUMED_FOR: Duration = Duration::from_secs(10);
+const AGREED_TTL: Duration = Duration::from_secs(300);
+const ASSUMED_TTL: Duration = Duration::from_secs(10);
 
 /// The service's URL, asked for when it is first needed.
 pub(super) struct ServiceUrl {
@@ -22,7 +22,7 @@ pub(super) struct ServiceUrl {
     gateways: Vec<Endpoint>,
     authorities: Authorities,
     /// The URL, and until when it is used without asking.
-    known: Mutex<(PublicUrl, Instant)>,
+    cached: Mutex<(PublicUrl, Instant)>,
 }
 
 impl ServiceUrl {
@@ -30,37 +30,37 @@ impl ServiceUrl {
         let is_by_tls = gateways.iter().any(Endpoint::is_by_tls);
         let assumed = PublicUrl::new(is_by_tls, name)
             .unwrap_or_else(|| PublicUrl { is_by_tls, authority: name.to_owned() });
-        let known = Mutex::new((assumed, Instant::now()));
-        Self { name: name.to_owned(), gateways, authorities, known }
+        let cached = Mutex::new((assumed, Instant::now()));
+        Self { name: name.to_owned(), gateways, authorities, cached }
     }
 
     /// The URL.
     pub(super) async fn get(&self) -> PublicUrl {
-        let mut known = self.known.lock().await;
-        if Instant::now() >= known.1 {
-            match self.agreed().await {
-                Some(url) => *known = (url, Instant::now() + AGREED_FOR),
-                None => known.1 = Instant::now() + ASSUMED_FOR,
+        let mut cached = self.cached.lock().await;
+        if Instant::now() >= cached.1 {
+            match self.fetch_majority().await {
+                Some(url) => *cached = (url, Instant::now() + AGREED_TTL),
+                None => cached.1 = Instant::now() + ASSUMED_TTL,
             }
         }
-        known.0.clone()
+        cached.0.clone()
     }
 
-    async fn agreed(&self) -> Option<PublicUrl> {
-        let mut asking = JoinSet::new();
+    async fn fetch_majority(&self) -> Option<PublicUrl> {
+        let mut requests = JoinSet::new();
         for gateway in self.gateways.clone() {
             let fields = vec![("host".to_owned(), self.name.clone())];
             let call = Call { fields, ..Call::get(PUBLIC_URLS, "?") };
             let authorities = self.authorities.clone();
-            asking.spawn(async move { plain_with(&authorities, &gateway, call, TIMEOUT).await });
+            requests.spawn(async move { plain_with(&authorities, &gateway, call, TIMEOUT).await });
         }
-        let mut said = Vec::new();
-        while let Some(answer) = asking.join_next().await {
+        let mut votes = Vec::new();
+        while let Some(answer) = requests.join_next().await {
             let page = answer.ok().and_then(Result::ok).filter(|page| page.status == 200);
             let text = page.as_ref().and_then(|page| std::str::from_utf8(&page.body).ok());
-            let Some(url) = text.and_then(|text| seen_under(text, &self.name)) else { continue };
-            said.push(url.clone());
-            if 2 * said.iter().filter(|other| **other == url).count() > self.gateways.len() {
+            let Some(url) = text.and_then(|text| url_for_host(text, &self.name)) else { continue };
+            votes.push(url.clone());
+            if 2 * votes.iter().filter(|other| **other == url).count() > self.gateways.len() {
                 return Some(url);
             }
         }
@@ -69,7 +69,7 @@ impl ServiceUrl {
 }
 
 /// The URL of a list that a service sees in requests whose `Host` is NAME.
-fn seen_under(list: &str, name: &str) -> Option<PublicUrl> {
+fn url_for_host(list: &str, name: &str) -> Option<PublicUrl> {
     let urls = || list.lines().filter_map(PublicUrl::parse);
     urls().find(|url| url.is_host(name)).or_else(|| urls().next())
 }

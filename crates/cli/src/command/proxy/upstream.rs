@@ -1,8 +1,8 @@
 //! Gets answers from gateways, and believes proofs alone.
 
 use super::{
+    health::{GatewayHealth, Outcome},
     public_url::ServiceUrl,
-    standing::{Outcome, Standing},
 };
 use crate::verdict::check_age;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -16,53 +16,54 @@ use std::{
 };
 
 /// How many keys one request may take, where gateways spend them on other requests.
-const KEYS_MOST: u32 = 3;
+const KEYS_MAX: u32 = 3;
 
 /// A client of several gateways, behind a relay. A clone is a handle to the same one.
 #[derive(Clone)]
-pub(super) struct Verified(Arc<Inner>);
+pub(super) struct VerifyingUpstream(Arc<Inner>);
 
 struct Inner {
     client: Client,
     /// How much longer all tries of a request may take for each MiB of its body.
     per_mebibyte: Duration,
     url: ServiceUrl,
-    standing: Arc<Standing>,
+    health: Arc<GatewayHealth>,
     max_age_s: Option<u64>,
     counters: OnceLock<Counters>,
 }
 
-impl Verified {
+impl VerifyingUpstream {
     /// Asks by this client. Answers that were agreed longer ago than `max_age_s` are not passed on.
     pub(super) fn new(
-        (client, per_mebibyte): (Client, Duration),
-        standing: Arc<Standing>,
+        client: Client,
+        per_mebibyte: Duration,
+        health: Arc<GatewayHealth>,
         url: ServiceUrl,
         max_age_s: Option<u64>,
     ) -> Self {
         let counters = OnceLock::new();
-        Self(Arc::new(Inner { client, per_mebibyte, url, standing, max_age_s, counters }))
+        Self(Arc::new(Inner { client, per_mebibyte, url, health, max_age_s, counters }))
     }
 
     /// Shows these counters among the metrics; the first call counts.
-    pub(super) fn count(&self, counters: Counters) {
+    pub(super) fn set_counters(&self, counters: Counters) {
         let _ = self.0.counters.set(counters);
     }
 }
 
-impl Upstream for Verified {
+impl Upstream for VerifyingUpstream {
     async fn send(&self, request: Request) -> Result<Proven, Refusal> {
-        let own_key = request.field("idempotency-key").is_none();
+        let is_key_generated = request.field("idempotency-key").is_none();
         let mut keys = 0;
         loop {
             keys += 1;
             let answer = self.0.ask(request.clone()).await?;
-            if own_key && keys < KEYS_MOST && is_key_spent(&answer) {
+            if is_key_generated && keys < KEYS_MAX && is_key_spent(&answer) {
                 let index = answer.verdict.facts.index.0;
                 tracing::warn!(index, "a gateway spent this request's key on another request");
                 continue;
             }
-            return self.0.judged(&answer);
+            return self.0.accept(&answer);
         }
     }
 
@@ -73,12 +74,12 @@ impl Upstream for Verified {
     fn page(&self, path: &str) -> Result<Fetched, Refusal> {
         let inner = &*self.0;
         let text = "text/plain; charset=utf-8";
-        let of = |content_type, body: String| Ok(Fetched { content_type, body: body.into() });
+        let page = |content_type, body: String| Ok(Fetched { content_type, body: body.into() });
         match path {
-            "policy" => of(text, inner.client.policy().text().to_owned()),
-            "readyz" if inner.standing.is_hopeful() => of(text, "ready\n".to_owned()),
+            "policy" => page(text, inner.client.policy().text().to_owned()),
+            "readyz" if inner.health.has_healthy_gateway() => page(text, "ready\n".to_owned()),
             "readyz" => Err(codes::NOT_READY.refusal("no gateway answered when last asked")),
-            "proxy/metrics" => of("text/plain; version=0.0.4; charset=utf-8", inner.metrics()),
+            "proxy/metrics" => page("text/plain; version=0.0.4; charset=utf-8", inner.metrics()),
             _ => {
                 let detail = "a proxy shows its policy, readyz and proxy/metrics; ask a gateway";
                 Err(codes::NOT_FOUND.refusal(detail))
@@ -92,26 +93,26 @@ impl Inner {
     async fn ask(&self, request: Request) -> Result<Answer, Refusal> {
         let sent = self.client.prepare(call(request, &self.client.policy().origin().name));
         let sent = sent.map_err(|error| codes::RANDOMNESS.refusal(error.to_string()))?;
-        let order = self.standing.order(Instant::now());
+        let order = self.health.order(Instant::now());
         let mebibytes = u32::try_from(sent.body.len() >> 20).unwrap_or(u32::MAX);
-        let longer = (mebibytes > 0)
+        let extended = (mebibytes > 0)
             .then(|| self.client.clone().allowing_longer(self.per_mebibyte * mebibytes));
-        match longer.as_ref().unwrap_or(&self.client).ask(&order, sent).await {
+        match extended.as_ref().unwrap_or(&self.client).ask(&order, sent).await {
             Ok(answer) => {
-                self.note(&answer.passed_over, true);
-                self.standing.note(&answer.endpoint, Outcome::Verified, Instant::now());
-                self.standing.answered(answer.elapsed);
+                self.record_failures(&answer.passed_over, true);
+                self.health.record(&answer.endpoint, Outcome::Verified, Instant::now());
+                self.health.record_latency(answer.elapsed);
                 Ok(answer)
             }
-            Err(told) => {
-                self.note(&told, false);
-                Err(refusal(&told))
+            Err(failures) => {
+                self.record_failures(&failures, false);
+                Err(refusal(&failures))
             }
         }
     }
 
     /// The verified answer, unless it is too old.
-    fn judged(&self, answer: &Answer) -> Result<Proven, Refusal> {
+    fn accept(&self, answer: &Answer) -> Result<Proven, Refusal> {
         check_age(&answer.verdict, self.max_age_s)
             .map_err(|failure| codes::ANSWER_TOO_OLD.refusal(failure.message))?;
         answer
@@ -121,14 +122,14 @@ impl Inner {
 
     /// Takes down what became of tries. A refusal for good is the gateway's fault only where
     /// another one answered: else a client could make all gateways look as if they failed.
-    fn note(&self, told: &[(Endpoint, SendError)], answered: bool) {
+    fn record_failures(&self, failures: &[(Endpoint, SendError)], answered: bool) {
         let now = Instant::now();
-        for (endpoint, error) in told {
-            let Some(outcome) = Outcome::of(error) else { continue };
+        for (endpoint, error) in failures {
+            let Some(outcome) = Outcome::from_error(error) else { continue };
             if outcome == Outcome::Refused && !error.is_passing() && !answered {
-                self.standing.count(endpoint, outcome);
+                self.health.count(endpoint, outcome);
             } else {
-                self.standing.note(endpoint, outcome, now);
+                self.health.record(endpoint, outcome, now);
             }
             let (gateway, code) = (endpoint.to_string(), error.code());
             if outcome == Outcome::Unverified {
@@ -144,7 +145,7 @@ impl Inner {
         if let Some(counters) = self.counters.get() {
             counters.write_metrics_of("quorate_proxy", &mut out);
         }
-        self.standing.write_metrics(&mut out);
+        self.health.write_metrics(&mut out);
         out
     }
 }
@@ -160,52 +161,52 @@ fn is_key_spent(answer: &Answer) -> bool {
 /// What goes to gateways: the service's own name as `Host`, which each of them has, and the wish
 /// for the proof in the answer itself, so that a gateway needs to be asked once.
 fn call(request: Request, authority: &str) -> Call {
-    let Request { method, path, query, fields: given, body, salt: _, signature } = request;
+    let Request { method, path, query, fields: client_headers, body, salt: _, signature } = request;
     let mut preference = "proof=inline".to_owned();
-    let mut fields = vec![("host".to_owned(), authority.to_owned())];
-    for (name, value) in given {
+    let mut headers = vec![("host".to_owned(), authority.to_owned())];
+    for (name, value) in client_headers {
         if name == "prefer" {
             // The first preference for a proof counts.
             preference.push_str(", ");
             preference.push_str(&value);
         } else {
-            fields.push((name, value));
+            headers.push((name, value));
         }
     }
-    fields.push(("prefer".to_owned(), preference));
+    headers.push(("prefer".to_owned(), preference));
     if let Some(signature) = signature {
         let bytes = STANDARD.encode(signature.signature.0);
-        fields.push(("signature-input".to_owned(), format!("quorate={}", signature.params)));
-        fields.push(("signature".to_owned(), format!("quorate=:{bytes}:")));
+        headers.push(("signature-input".to_owned(), format!("quorate={}", signature.params)));
+        headers.push(("signature".to_owned(), format!("quorate=:{bytes}:")));
     }
-    Call { method, path, query, fields, body }
+    Call { method, path, query, fields: headers, body }
 }
 
 /// Why there is no answer, by what all gateways said. A refusal of theirs is never passed on under
 /// its own status: a client could take one Byzantine replica's 404 or 409 for the service's word.
-fn refusal(told: &[(Endpoint, SendError)]) -> Refusal {
-    let last = |is: &dyn Fn(&SendError) -> bool| told.iter().rfind(|(_, error)| is(error));
-    let unanswered = |error: &SendError| Outcome::of(error) == Some(Outcome::Silent);
-    let (code, (endpoint, error)) = if let Some(told) =
+fn refusal(failures: &[(Endpoint, SendError)]) -> Refusal {
+    let last = |is: &dyn Fn(&SendError) -> bool| failures.iter().rfind(|(_, error)| is(error));
+    let unanswered = |error: &SendError| Outcome::from_error(error) == Some(Outcome::Silent);
+    let (code, (endpoint, error)) = if let Some(failures) =
         last(&|error| matches!(error, SendError::Refused(_)) && error.is_passing())
     {
-        (&codes::GATEWAYS_BUSY, told)
-    } else if let Some(told) = last(&|error| matches!(error, SendError::NotVerified(_))) {
-        (&codes::ANSWER_UNVERIFIED, told)
-    } else if let Some(told) = last(&|error| matches!(error, SendError::Refused(_))) {
-        (&codes::GATEWAYS_REFUSED, told)
-    } else if let Some(told) = last(&unanswered) {
-        (&codes::GATEWAYS_SILENT, told)
-    } else if let Some(told) = told.last() {
-        (&codes::GATEWAYS_UNREACHABLE, told)
+        (&codes::GATEWAYS_BUSY, failures)
+    } else if let Some(failures) = last(&|error| matches!(error, SendError::NotVerified(_))) {
+        (&codes::ANSWER_UNVERIFIED, failures)
+    } else if let Some(failures) = last(&|error| matches!(error, SendError::Refused(_))) {
+        (&codes::GATEWAYS_REFUSED, failures)
+    } else if let Some(failures) = last(&unanswered) {
+        (&codes::GATEWAYS_SILENT, failures)
+    } else if let Some(failures) = failures.last() {
+        (&codes::GATEWAYS_UNREACHABLE, failures)
     } else {
         return codes::GATEWAYS_UNREACHABLE.refusal("there was no time to ask a gateway");
     };
-    code.refusal(format!("{endpoint}: {}", word(error)))
+    code.refusal(format!("{endpoint}: {}", describe(error)))
 }
 
 /// What an error says, without a gateway's own sentences: those are any bytes that it likes.
-fn word(error: &SendError) -> String {
+fn describe(error: &SendError) -> String {
     match error {
         SendError::Refused(refused) => {
             let known = codes::explain(&refused.code).map_or("unknown code", |code| code.name);
@@ -231,14 +232,14 @@ mod tests {
         }))
     }
 
-    fn said(errors: Vec<SendError>) -> Refusal {
+    fn refusal_for(errors: Vec<SendError>) -> Refusal {
         let endpoint = Endpoint::parse("h:1").unwrap();
-        let told: Vec<_> = errors.into_iter().map(|error| (endpoint.clone(), error)).collect();
-        refusal(&told)
+        let failures: Vec<_> = errors.into_iter().map(|error| (endpoint.clone(), error)).collect();
+        refusal(&failures)
     }
 
     #[test]
-    fn what_all_gateways_said_becomes_one_refusal_that_no_client_takes_for_an_answer() {
+    fn gateway_errors_become_one_refusal_with_a_5xx_status() {
         let connect = || SendError::Transport(TransportError::Connect("refused".to_owned()));
         let broken = || SendError::Transport(TransportError::Broken("reset".to_owned()));
         for (errors, status, code) in [
@@ -250,20 +251,23 @@ mod tests {
             (vec![refused(503, "not-ready"), refused(401, "x")], 503, "gateways-busy"),
             (vec![refused(409, "request-running")], 503, "gateways-busy"),
         ] {
-            let refusal = said(errors);
+            let refusal = refusal_for(errors);
             assert_eq!((refusal.status, refusal.code), (status, code), "{refusal:?}");
         }
     }
 
     #[test]
-    fn a_gateways_own_sentences_are_not_passed_on() {
-        let refusal = said(vec![refused(400, "<b>"), refused(413, "body-too-large")]);
+    fn text_from_a_gateway_is_not_passed_on() {
+        let refusal = refusal_for(vec![refused(400, "<b>"), refused(413, "body-too-large")]);
         assert_eq!(refusal.detail, "http://h:1: status 413, body-too-large");
-        assert_eq!(said(vec![refused(400, "<b>")]).detail, "http://h:1: status 400, unknown code");
+        assert_eq!(
+            refusal_for(vec![refused(400, "<b>")]).detail,
+            "http://h:1: status 400, unknown code"
+        );
     }
 
     #[test]
-    fn a_request_goes_out_under_the_services_name_with_its_signature() {
+    fn a_request_is_sent_with_the_service_name_and_its_signature() {
         let request = Request {
             method: "GET".to_owned(),
             path: "/".to_owned(),
@@ -277,9 +281,9 @@ mod tests {
                 signature: quorate_types::Signature([0; 64]),
             }),
         };
-        let fields = call(request, "shop.example").fields;
+        let headers = call(request, "shop.example").fields;
         let value = |name: &str| {
-            let mut same = fields.iter().filter(|(field, _)| field == name);
+            let mut same = headers.iter().filter(|(header, _)| header == name);
             let value = same.next().map(|(_, value)| value.as_str());
             assert!(same.next().is_none());
             value.unwrap()

@@ -21,8 +21,8 @@ pub(super) struct Calibrate {}
 impl Calibrate {
     /// Runs it.
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        let began = Instant::now();
-        let rows = calibrate(|| began.elapsed());
+        let started = Instant::now();
+        let rows = calibrate(|| started.elapsed());
         if console.is_json() {
             let nanos = |picos: u64| picos as f64 / 1_000.0;
             let rows = rows.iter().map(|row| (row.operation.name(), nanos(row.picos)));

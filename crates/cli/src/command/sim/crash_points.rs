@@ -2,7 +2,7 @@
 
 use super::{
     Engine,
-    told::{grouped, row},
+    table::{row, with_commas},
 };
 use crate::{
     console::Console,
@@ -61,25 +61,25 @@ impl CrashPoints {
         let (one_in, at, losses) = (self.one_in, self.at, self.losses);
         let effort = Effort { engine, one_in, at, losses, threads };
         let chosen = |course: &Course| self.course.as_deref().is_none_or(|it| it == course.name());
-        let (began, mut sum) = (Instant::now(), Report::default());
+        let (started, mut total) = (Instant::now(), Report::default());
         for course in Course::ALL.into_iter().filter(chosen) {
             let report = crash_points(course, effort);
             match console.is_json() {
                 true => console.json(&course_json(engine, course, &report)),
                 false => console.line(course_text(engine, course, &report).trim_end()),
             }
-            sum.absorb(report);
+            total.absorb(report);
         }
-        let seconds = (began.elapsed().as_secs_f64() * 10.0).round() / 10.0;
-        let failures = sum.failures.len();
+        let seconds = (started.elapsed().as_secs_f64() * 10.0).round() / 10.0;
+        let failures = total.failures.len();
         if console.is_json() {
             console.json(&json!({
-                "event": "done", "crashes": sum.points, "places": sum.passed,
+                "event": "done", "crashes": total.points, "places": total.passed,
                 "failures": failures, "seconds": seconds,
             }));
         } else {
             let mut out = String::new();
-            let crashes = format!("{} crashes", grouped(sum.points));
+            let crashes = format!("{} crashes", with_commas(total.points));
             row(
                 &mut out,
                 "in all",
@@ -87,11 +87,11 @@ impl CrashPoints {
             );
             console.line(out.trim_end());
         }
-        if sum.points == 0 {
+        if total.points == 0 {
             let message = format!("there is no place {} to crash at", self.at.unwrap_or(0));
             return Err(Failure::usage("place-unknown", message));
         }
-        if let Some(missed) = self.missed(&sum) {
+        if let Some(missed) = self.missed(&total) {
             console.note(format_args!("warning: nobody died at: {missed}"));
         }
         Ok(if failures == 0 { Exit::Done } else { Exit::Failed })
@@ -100,9 +100,9 @@ impl CrashPoints {
 
 impl CrashPoints {
     /// Where nobody died, though every place was visited.
-    fn missed(&self, sum: &Report) -> Option<String> {
+    fn missed(&self, total: &Report) -> Option<String> {
         let all = self.course.is_none() && self.at.is_none() && self.one_in == 1;
-        let missed = Place::ALL.into_iter().filter(|place| !sum.places.contains_key(place));
+        let missed = Place::ALL.into_iter().filter(|place| !total.places.contains_key(place));
         let missed: Vec<&str> = missed.map(Place::name).collect();
         (all && !missed.is_empty()).then(|| missed.join(", "))
     }
@@ -110,13 +110,16 @@ impl CrashPoints {
 
 /// What a course came to, and a line for each failure that repeats it.
 fn course_text(engine: EngineKind, course: Course, report: &Report) -> String {
-    let (mut out, crashes) = (String::new(), grouped(report.points));
-    let begin = format!("{crashes} crashes at {} places", grouped(report.passed));
+    let (mut out, crashes) = (String::new(), with_commas(report.points));
+    let summary = format!("{crashes} crashes at {} places", with_commas(report.passed));
     let places = report.places.iter().map(|(place, count)| format!("{} {count}", place.name()));
-    row(&mut out, course.name(), std::iter::once(begin).chain(places));
+    row(&mut out, course.name(), std::iter::once(summary).chain(places));
     for (limit, power, failure) in &report.failures {
-        let how = if *power { "its machine loses power" } else { "it dies" };
-        out.push_str(&format!("{}  # {how}: {failure}\n", repeat(engine, course, *limit)));
+        let cause = if *power { "its machine loses power" } else { "it dies" };
+        out.push_str(&format!(
+            "{}  # {cause}: {failure}\n",
+            repeat_command(engine, course, *limit)
+        ));
     }
     out
 }
@@ -126,7 +129,7 @@ fn course_json(engine: EngineKind, course: Course, report: &Report) -> Value {
     let failure = |(limit, power, failure): &(u64, bool, quorate_sim::Failure)| {
         json!({
             "at": limit, "power": power, "check": failure.violation.check.name(),
-            "reason": failure.violation.reason, "repeat": repeat(engine, course, *limit),
+            "reason": failure.violation.reason, "repeat": repeat_command(engine, course, *limit),
         })
     };
     json!({
@@ -136,7 +139,7 @@ fn course_json(engine: EngineKind, course: Course, report: &Report) -> Value {
     })
 }
 
-fn repeat(engine: EngineKind, course: Course, limit: u64) -> String {
+fn repeat_command(engine: EngineKind, course: Course, limit: u64) -> String {
     let command = format!("quorate sim crash-points --course {} --at {limit}", course.name());
     match engine {
         EngineKind::Pbft => command,

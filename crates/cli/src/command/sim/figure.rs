@@ -66,34 +66,38 @@ impl Figure {
             let Setting { engine, replicas, .. } = setting;
             let name = engine.name();
             let failed = |reason| format!("{name} with {replicas} replicas: {reason}");
-            let ran = self.name.run(&setting);
-            for numbers in ran.map_err(|reason| Failure::failed("sim-figure", failed(reason)))? {
+            let result = self.name.run(&setting);
+            for numbers in result.map_err(|reason| Failure::failed("sim-figure", failed(reason)))? {
                 let mut cells: Vec<String> = numbers.iter().map(|it| format!("{it:.0}")).collect();
                 cells.resize(columns.len(), String::new());
                 table += &format!("{name},{}\n", cells.join(","));
-                let wide = cells.iter().zip(columns).map(|(it, of)| format!("{it:>0$}", of.len()));
-                console.line(format_args!("{name:<14}  {}", wide.collect::<Vec<_>>().join("  ")));
+                let padded =
+                    cells.iter().zip(columns).map(|(it, column)| format!("{it:>0$}", column.len()));
+                console.line(format_args!("{name:<14}  {}", padded.collect::<Vec<_>>().join("  ")));
                 rows.push(Row { engine, numbers });
             }
         }
         self.write("csv", &table)?;
-        let picture = chart::draw(columns, &rows)
+        let svg = chart::draw(columns, &rows)
             .map_err(|error| Failure::failed("sim-figure", format!("no chart: {error}")))?;
-        self.write("svg", &picture)?;
+        self.write("svg", &svg)?;
         Ok(Exit::Done)
     }
 
     fn settings(&self) -> Result<Vec<Setting>, Failure> {
-        let (usual, clients) = self.name.defaults();
-        let sizes =
-            BTreeSet::from_iter(if self.replicas.is_empty() { usual } else { &self.replicas });
-        if usual.len() == 1 && sizes.len() > 1 {
+        let (default_sizes, clients) = self.name.defaults();
+        let sizes = BTreeSet::from_iter(if self.replicas.is_empty() {
+            default_sizes
+        } else {
+            &self.replicas
+        });
+        if default_sizes.len() == 1 && sizes.len() > 1 {
             let message = format!("`{}` takes one number of replicas", self.name.name());
             return Err(Failure::usage("sim-figure", message));
         }
         let clients = self.clients.unwrap_or(clients).into();
-        let is_asked = |it: &EngineKind| self.engine.is_empty() || self.engine.contains(it);
-        let engines = EngineKind::SIMULATED.into_iter().filter(is_asked);
+        let is_selected = |it: &EngineKind| self.engine.is_empty() || self.engine.contains(it);
+        let engines = EngineKind::SIMULATED.into_iter().filter(is_selected);
         let clusters = engines.flat_map(|engine| sizes.iter().map(move |size| (engine, **size)));
         Ok(clusters.flat_map(|(engine, size)| self.name.settings(engine, size, clients)).collect())
     }

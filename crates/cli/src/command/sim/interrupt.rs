@@ -9,10 +9,10 @@ use std::sync::{
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Becomes true at the first Ctrl-C or SIGTERM; the second ends the process.
-pub(super) fn interrupted() -> Result<Arc<AtomicBool>, Failure> {
+pub(super) fn interrupt_flag() -> Result<Arc<AtomicBool>, Failure> {
     let flag = Arc::new(AtomicBool::new(false));
-    let (ready, listens) = mpsc::channel();
-    let told = flag.clone();
+    let (ready, receiver) = mpsc::channel();
+    let thread_flag = flag.clone();
     std::thread::spawn(move || {
         let listening = block_on(async {
             let signals = signal(SignalKind::interrupt())
@@ -28,7 +28,7 @@ pub(super) fn interrupted() -> Result<Arc<AtomicBool>, Failure> {
                     _ = terminate.recv() => {}
                 }
                 match code {
-                    None => told.store(true, Ordering::Relaxed),
+                    None => thread_flag.store(true, Ordering::Relaxed),
                     Some(code) => std::process::exit(code),
                 }
             }
@@ -36,7 +36,7 @@ pub(super) fn interrupted() -> Result<Arc<AtomicBool>, Failure> {
         });
         drop(listening);
     });
-    match listens.recv() {
+    match receiver.recv() {
         Ok(Ok(())) => Ok(flag),
         Ok(Err(error)) => Err(Failure::failed("signals", error)),
         Err(_) => Err(Failure::failed("signals", "nobody listens for signals")),

@@ -2,7 +2,7 @@
 
 use super::{
     Engine,
-    told::{counted, grouped, row},
+    table::{count_cells, row, with_commas},
 };
 use crate::{
     console::Console,
@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 const TRACE_LINES: usize = 40;
 
 /// Where a plan goes that was made smaller.
-const MINIMAL: &str = "minimal.toml";
+const MINIMAL_PLAN_FILE: &str = "minimal.toml";
 
 /// Arguments.
 #[derive(clap::Args)]
@@ -59,7 +59,7 @@ pub(super) struct Run {
     commands: Option<u32>,
     /// What replicas and clients sign with [default: MACs; as the seed draws in `swarm`]
     #[arg(long, value_name = "KIND")]
-    signatures: Option<Kind>,
+    signatures: Option<SignatureKind>,
     /// Run a plan from a file, in place of a scenario
     #[arg(long, value_name = "FILE", conflicts_with_all = ["scenario", "seed", "replicas"])]
     plan: Option<PathBuf>,
@@ -77,14 +77,14 @@ pub(super) struct Run {
     #[arg(long, value_name = "N", default_value_t = RUNS_MAX, requires = "minimise")]
     runs: u32,
     #[command(flatten)]
-    drawing: Drawing,
+    drawing: DiagramArguments,
     #[command(flatten)]
     engine: Engine,
 }
 
 /// A message sequence diagram.
 #[derive(clap::Args)]
-struct Drawing {
+struct DiagramArguments {
     /// Draw the messages of a part of the run, as SVG
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
@@ -103,7 +103,7 @@ struct Drawing {
 }
 
 #[derive(Clone, Copy, clap::ValueEnum)]
-enum Kind {
+enum SignatureKind {
     /// Keyed hashes, which cost a hundredth
     Macs,
     /// Ed25519, as in production
@@ -118,32 +118,32 @@ fn scenarios() -> PossibleValuesParser {
 impl Run {
     /// Runs it.
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        let mut plan = self.drawn()?;
-        let small = if self.minimise { self.smallest(console, &plan) } else { None };
-        let minimal = small.is_some().then(|| PathBuf::from(MINIMAL));
+        let mut plan = self.build_plan()?;
+        let minimised = if self.minimise { self.minimise_plan(console, &plan) } else { None };
+        let minimal = minimised.is_some().then(|| PathBuf::from(MINIMAL_PLAN_FILE));
         let saved = self.save_plan.clone().or(minimal);
-        let saved_small = saved.clone().filter(|_| small.is_some());
-        plan = small.unwrap_or(plan);
+        let minimised_file = saved.clone().filter(|_| minimised.is_some());
+        plan = minimised.unwrap_or(plan);
         if let Some(path) = &saved {
             write(console, path, &plan_text(&plan)?)?;
         }
-        let told = Told { run: &self, plan: &plan, saved: saved_small };
+        let report = RunReport { run: &self, plan: &plan, saved: minimised_file };
         if !console.is_json() {
-            console.line(told.plan()?.trim_end());
+            console.line(report.plan()?.trim_end());
         }
         let (outcome, journal) = recorded(plan.clone());
         self.write_trace(console, &journal, &outcome)?;
         self.draw(&journal, &plan)?;
         if console.is_json() {
-            console.json(&told.json(&outcome));
+            console.json(&report.json(&outcome));
         } else {
-            console.line(told.outcome(&outcome).trim_end());
+            console.line(report.outcome(&outcome).trim_end());
         }
         Ok(if outcome.failures.is_empty() { Exit::Done } else { Exit::Failed })
     }
 
     /// The smallest plan that fails alike, with a bar while it is looked for.
-    fn smallest(&self, console: &Console, plan: &Plan) -> Option<Plan> {
+    fn minimise_plan(&self, console: &Console, plan: &Plan) -> Option<Plan> {
         let bar = match !console.is_json() && console.shows_progress() {
             true => {
                 let style = ProgressStyle::with_template("{bar:32} {pos}/{len} runs, {msg}");
@@ -152,20 +152,20 @@ impl Run {
             }
             false => ProgressBar::hidden(),
         };
-        let small = minimise(plan, self.runs, |progress| {
+        let minimised = minimise(plan, self.runs, |progress| {
             bar.set_position(progress.runs.into());
-            let needs = if progress.fails { "it fails without" } else { "it needs" };
-            bar.set_message(format!("{needs} {}", progress.tried));
+            let finding = if progress.fails { "it fails without" } else { "it needs" };
+            bar.set_message(format!("{finding} {}", progress.tried));
         });
         bar.finish_and_clear();
-        match &small {
-            Some(small) => {
-                let Minimised { runs, failure, .. } = small;
+        match &minimised {
+            Some(minimised) => {
+                let Minimised { runs, failure, .. } = minimised;
                 console.note(format_args!("made smaller in {runs} runs: {failure}"));
             }
             None => console.note("it does not fail: there is nothing to make smaller"),
         }
-        small.map(|small| small.plan)
+        minimised.map(|minimised| minimised.plan)
     }
 
     fn draw(&self, journal: &Journal, plan: &Plan) -> Result<(), Failure> {
@@ -173,10 +173,10 @@ impl Run {
         let name = self.scenario.as_deref().unwrap_or("plan");
         let Plan { seed, n, .. } = plan;
         let ms = |ms: u64| Time(ms.saturating_mul(1_000_000));
-        let called = journal.notes.iter().find(|note| matches!(note.what, What::Asked { .. }));
-        let called = called.map_or(0, |note| note.at.0 / 1_000_000);
+        let first_call = journal.notes.iter().find(|note| matches!(note.what, What::Asked { .. }));
+        let first_call = first_call.map_or(0, |note| note.at.0 / 1_000_000);
         let view = View {
-            from: ms(self.drawing.from.unwrap_or(called)),
+            from: ms(self.drawing.from.unwrap_or(first_call)),
             until: self.drawing.until.map_or(Time(u64::MAX), ms),
             messages_max: self.drawing.messages,
             chatter: self.drawing.chatter,
@@ -185,7 +185,7 @@ impl Run {
         crate::files::write(path, diagram::draw(journal, &view))
     }
 
-    fn drawn(&self) -> Result<Plan, Failure> {
+    fn build_plan(&self) -> Result<Plan, Failure> {
         let mut plan = match (&self.plan, &self.scenario) {
             (Some(path), _) => read_plan(path)?,
             (None, name) => {
@@ -193,9 +193,9 @@ impl Run {
                 let scenario = Scenario::named(name).ok_or_else(|| {
                     Failure::usage("scenario-unknown", format!("no scenario is called {name:?}"))
                 })?;
-                let usual = scenario.engine();
-                let engine = self.engine.kind_or(usual, self.replicas)?;
-                if usual.has_lanes() && !engine.has_lanes() {
+                let default = scenario.engine();
+                let engine = self.engine.kind_or(default, self.replicas)?;
+                if default.has_lanes() && !engine.has_lanes() {
                     let message = format!("`{name}` needs lanes, and `{}` has none", engine.name());
                     return Err(Failure::usage("scenario-unknown", message)
                         .hint("take --engine dqpbft, dqhybster or destiny"));
@@ -208,14 +208,14 @@ impl Run {
         }
         plan.signatures = match self.signatures {
             None => plan.signatures,
-            Some(Kind::Macs) => Signatures::Macs,
-            Some(Kind::Real) => Signatures::Real,
+            Some(SignatureKind::Macs) => Signatures::Macs,
+            Some(SignatureKind::Real) => Signatures::Real,
         };
         Ok(plan)
     }
 
     /// The command that does it again.
-    fn repeat(&self, plan: &Plan) -> String {
+    fn repeat_command(&self, plan: &Plan) -> String {
         let mut command = "quorate sim run".to_owned();
         match (&self.plan, &self.scenario) {
             (Some(path), _) => command += &format!(" --plan {}", path.display()),
@@ -233,8 +233,8 @@ impl Run {
         command
             + match self.signatures {
                 None => "",
-                Some(Kind::Macs) => " --signatures macs",
-                Some(Kind::Real) => " --signatures real",
+                Some(SignatureKind::Macs) => " --signatures macs",
+                Some(SignatureKind::Real) => " --signatures real",
             }
     }
 
@@ -259,7 +259,8 @@ impl Run {
                 let trace = journal.to_string();
                 let lines: Vec<&str> = trace.lines().collect();
                 let skipped = lines.len().saturating_sub(TRACE_LINES);
-                console.line(format_args!("trace      {} lines before", grouped(skipped as u64)));
+                console
+                    .line(format_args!("trace      {} lines before", with_commas(skipped as u64)));
                 lines.iter().skip(skipped).for_each(|line| console.line(line));
                 Ok(())
             }
@@ -289,14 +290,14 @@ fn plan_text(plan: &Plan) -> Result<String, Failure> {
 }
 
 /// A run, told.
-struct Told<'a> {
+struct RunReport<'a> {
     run: &'a Run,
     plan: &'a Plan,
     /// Where the plan was made smaller: the file that it stands in.
     saved: Option<PathBuf>,
 }
 
-impl Told<'_> {
+impl RunReport<'_> {
     fn plan(&self) -> Result<String, Failure> {
         let mut out = String::new();
         let rows = self.plan.rows().map_err(|error| Failure::failed("plan-unwritable", error))?;
@@ -307,10 +308,10 @@ impl Told<'_> {
     }
 
     /// The command that does it again.
-    fn repeat(&self) -> String {
+    fn repeat_command(&self) -> String {
         match &self.saved {
             Some(path) => format!("quorate sim run --plan {}", path.display()),
-            None => self.run.repeat(self.plan),
+            None => self.run.repeat_command(self.plan),
         }
     }
 
@@ -319,12 +320,12 @@ impl Told<'_> {
         let reached = outcome.reached().into_iter().filter(|(_, events)| *events > 0);
         let mut reached: Vec<String> =
             reached.map(|(name, events)| format!("{} {events}", name.replace('_', " "))).collect();
-        reached.insert(0, format!("{} entries", grouped(outcome.entries)));
-        reached.insert(1, format!("{} events", grouped(outcome.events)));
+        reached.insert(0, format!("{} entries", with_commas(outcome.entries)));
+        reached.insert(1, format!("{} events", with_commas(outcome.events)));
         row(&mut out, "reached", reached);
-        row(&mut out, "injected", counted(&outcome.injected));
-        row(&mut out, "checked", counted(&outcome.checked));
-        row(&mut out, "accused", counted(&outcome.accusations));
+        row(&mut out, "injected", count_cells(&outcome.injected));
+        row(&mut out, "checked", count_cells(&outcome.checked));
+        row(&mut out, "accused", count_cells(&outcome.accusations));
         row(&mut out, "hash", [format!("{:016x}", outcome.hash)]);
         if outcome.failures.is_empty() {
             row(&mut out, "result", ["no violation, nobody stuck".to_owned()]);
@@ -333,7 +334,7 @@ impl Told<'_> {
             let ms = at.0 / 1_000_000;
             row(&mut out, "FAILED", [format!("at {ms} ms, {violation}")]);
         }
-        row(&mut out, "again", [self.repeat()]);
+        row(&mut out, "again", [self.repeat_command()]);
         out
     }
 
@@ -359,7 +360,7 @@ impl Told<'_> {
             "events": outcome.events,
             "entries": outcome.entries,
             "hash": format!("{:016x}", outcome.hash),
-            "repeat": self.repeat(),
+            "repeat": self.repeat_command(),
         })
     }
 }

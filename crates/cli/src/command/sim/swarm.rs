@@ -2,8 +2,8 @@
 
 use super::{
     Engine,
-    interrupt::interrupted,
-    told::{counted, grouped, row},
+    interrupt::interrupt_flag,
+    table::{count_cells, row, with_commas},
 };
 use crate::{
     console::Console,
@@ -26,13 +26,13 @@ use std::{
 };
 
 /// How often progress is told in JSON, at most.
-const PROGRESS_EVERY: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// From so many seeds on, a swarm that missed something says so.
 const SEEDS_TO_REACH_ALL: u64 = 100;
 
 /// How much of a reason stands on a failure's line.
-const REASON_MAX: usize = 240;
+const REASON_CHARS_MAX: usize = 240;
 
 /// Arguments.
 #[derive(clap::Args)]
@@ -88,23 +88,23 @@ impl Swarm {
         options.commands = self.commands;
         options.real_one_in = self.real_one_in;
         options.threads = self.threads.unwrap_or(options.threads);
-        let stop = interrupted()?;
-        let mut watch = Watch::new(console, self.seeds);
+        let stop = interrupt_flag()?;
+        let mut progress = Progress::new(console, self.seeds);
         let summary = quorate_sim::swarm::swarm(&options, |event| {
-            watch.event(&event);
+            progress.event(&event);
             match stop.load(Ordering::Relaxed) {
                 true => ControlFlow::Break(()),
                 false => ControlFlow::Continue(()),
             }
         });
-        watch.bar.finish_and_clear();
-        let told = Told { summary: &summary, options: &options, time: watch.time() };
+        progress.bar.finish_and_clear();
+        let report = SwarmReport { summary: &summary, options: &options, time: progress.time() };
         if console.is_json() {
-            console.json(&told.json());
+            console.json(&report.json());
         } else {
-            console.line(told.text().trim_end());
+            console.line(report.text().trim_end());
         }
-        if let Some(warning) = told.warning() {
+        if let Some(warning) = report.warning() {
             console.note(warning);
         }
         Ok(if summary.failed.is_empty() { Exit::Done } else { Exit::Failed })
@@ -113,40 +113,40 @@ impl Swarm {
 
 /// Time that passed, and time that cores spent.
 #[derive(Clone, Copy)]
-struct Spent {
+struct Elapsed {
     wall: Duration,
     cpu: Duration,
 }
 
 /// Tells of a swarm while it runs.
-struct Watch<'a> {
+struct Progress<'a> {
     console: &'a Console,
-    of: u64,
+    seeds_total: u64,
     failures: u64,
-    began: Instant,
+    started: Instant,
     cpu: Duration,
-    told: Instant,
+    last_progress: Instant,
     bar: ProgressBar,
 }
 
-impl<'a> Watch<'a> {
-    fn new(console: &'a Console, of: u64) -> Self {
+impl<'a> Progress<'a> {
+    fn new(console: &'a Console, seeds_total: u64) -> Self {
         let bar = match !console.is_json() && console.shows_progress() {
             true => {
                 let style = ProgressStyle::with_template(
                     "{bar:32} {human_pos}/{human_len} seeds, {msg}, {eta} left",
                 );
                 let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
-                ProgressBar::new(of).with_style(style).with_message("no failure")
+                ProgressBar::new(seeds_total).with_style(style).with_message("no failure")
             }
             false => ProgressBar::hidden(),
         };
-        let (began, cpu) = (Instant::now(), cpu_time());
-        Self { console, of, failures: 0, began, cpu, told: began, bar }
+        let (started, cpu) = (Instant::now(), cpu_time());
+        Self { console, seeds_total, failures: 0, started, cpu, last_progress: started, bar }
     }
 
-    fn time(&self) -> Spent {
-        Spent { wall: self.began.elapsed(), cpu: cpu_time().saturating_sub(self.cpu) }
+    fn time(&self) -> Elapsed {
+        Elapsed { wall: self.started.elapsed(), cpu: cpu_time().saturating_sub(self.cpu) }
     }
 
     fn event(&mut self, event: &Event<'_>) {
@@ -160,17 +160,17 @@ impl<'a> Watch<'a> {
             }
             Event::Ended(summary) | Event::Waiting(summary) => {
                 self.bar.set_position(summary.seeds);
-                let rate = per_second(summary.seeds, self.began.elapsed());
+                let rate = per_second(summary.seeds, self.started.elapsed());
                 let failures = match self.failures {
                     0 => "no failure".to_owned(),
                     1 => "1 failure".to_owned(),
                     more => format!("{more} failures"),
                 };
                 self.bar.set_message(format!("{rate:.1}/s, {failures}"));
-                if self.console.is_json() && self.told.elapsed() >= PROGRESS_EVERY {
-                    self.told = Instant::now();
+                if self.console.is_json() && self.last_progress.elapsed() >= PROGRESS_INTERVAL {
+                    self.last_progress = Instant::now();
                     self.console.json(&json!({
-                        "event": "progress", "seeds": summary.seeds, "of": self.of,
+                        "event": "progress", "seeds": summary.seeds, "of": self.seeds_total,
                         "failures": self.failures, "seeds_per_second": rounded(rate),
                     }));
                 }
@@ -180,13 +180,13 @@ impl<'a> Watch<'a> {
 }
 
 /// A swarm's end, told.
-struct Told<'a> {
+struct SwarmReport<'a> {
     summary: &'a Summary,
     options: &'a Options,
-    time: Spent,
+    time: Elapsed,
 }
 
-impl Told<'_> {
+impl SwarmReport<'_> {
     fn json(&self) -> Value {
         let Summary { seeds, sizes, sum, reached, hash, .. } = self.summary;
         let events = reached.iter().map(|(&name, it)| (name, it.events));
@@ -220,38 +220,38 @@ impl Told<'_> {
     fn text(&self) -> String {
         let Summary { seeds, sizes, sum, reached, hash, .. } = self.summary;
         let mut out = String::new();
-        let early = match *seeds < self.options.seeds {
-            true => format!(" of {}", grouped(self.options.seeds)),
+        let of_total = match *seeds < self.options.seeds {
+            true => format!(" of {}", with_commas(self.options.seeds)),
             false => String::new(),
         };
         row(
             &mut out,
             "seeds",
             [
-                format!("{}{early} from {} on", grouped(*seeds), self.options.first),
+                format!("{}{of_total} from {} on", with_commas(*seeds), self.options.first),
                 format!("{:.1} s", self.time.wall.as_secs_f64()),
                 format!("{:.1} seeds/s", per_second(*seeds, self.time.wall)),
                 format!("{:.1} a second of a core's time", per_second(*seeds, self.time.cpu)),
             ],
         );
-        let real = format!("Ed25519 in {}", grouped(self.summary.real));
-        let sizes = sizes.iter().map(|(n, seeds)| format!("{n} in {}", grouped(*seeds)));
+        let real = format!("Ed25519 in {}", with_commas(self.summary.real));
+        let sizes = sizes.iter().map(|(n, seeds)| format!("{n} in {}", with_commas(*seeds)));
         row(&mut out, "replicas", sizes.chain([real]));
-        for (place, (name, it)) in reached.iter().enumerate() {
-            let label = if place == 0 { "reached" } else { "" };
-            let (name, events) = (name.replace('_', " "), grouped(it.events));
+        for (index, (name, it)) in reached.iter().enumerate() {
+            let label = if index == 0 { "reached" } else { "" };
+            let (name, events) = (name.replace('_', " "), with_commas(it.events));
             let cell = match it.seeds {
                 0 => format!("{name:<16}     none"),
-                seeds => format!("{name:<16} {events:>8} in {} seeds", grouped(seeds)),
+                seeds => format!("{name:<16} {events:>8} in {} seeds", with_commas(seeds)),
             };
             row(&mut out, label, [cell]);
         }
         for kind in ["faults", "lies", "clients"] {
             let injected = sum.injected.iter().filter(|(name, _)| kind_of(name) == kind);
-            row(&mut out, kind, counted(injected));
+            row(&mut out, kind, count_cells(injected));
         }
-        row(&mut out, "checked", counted(&sum.checked));
-        row(&mut out, "accused", counted(&sum.accusations));
+        row(&mut out, "checked", count_cells(&sum.checked));
+        row(&mut out, "accused", count_cells(&sum.accusations));
         row(&mut out, "hash", [format!("{hash:016x}")]);
         let result = match (self.summary.violations(), self.summary.stuck()) {
             (0, 0) => "no violation, nobody stuck".to_owned(),
@@ -293,9 +293,9 @@ fn kind_of(name: &str) -> &'static str {
 
 /// The command that repeats a failure, and behind it, as a shell's comment, what fails.
 fn failure_line(failed: &FailedSeed) -> String {
-    let said = failed.failure.to_string();
-    let mut short: String = said.chars().take(REASON_MAX).collect();
-    if short.len() < said.len() {
+    let reason = failed.failure.to_string();
+    let mut short: String = reason.chars().take(REASON_CHARS_MAX).collect();
+    if short.len() < reason.len() {
         short.push_str("...");
     }
     format!("{}  # {short}", failed.repeat())

@@ -14,45 +14,45 @@ use std::{
 };
 
 /// Over how long a rate is taken.
-const RATE_OVER: Duration = Duration::from_secs(5);
+const RATE_WINDOW: Duration = Duration::from_secs(5);
 
 /// The most listeners that are asked: a committee has no more members.
-const WATCHED_MAX: usize = 1024;
+const LISTENERS_MAX: usize = 1024;
 
 /// What came of one question.
-pub(super) struct Heard {
+pub(super) struct Poll {
     /// Whom it was put to.
-    pub(super) place: usize,
+    pub(super) index: usize,
     /// When the answer came.
     pub(super) at: Instant,
     /// The answer, or why there is none.
-    pub(super) said: Result<Box<Status>, Failure>,
+    pub(super) result: Result<Box<Status>, Failure>,
 }
 
 /// All replicas that are asked.
 pub(super) struct Board {
     /// After how long an answer counts no more.
-    fresh: Duration,
-    watched: Vec<Watched>,
+    status_ttl: Duration,
+    listeners: Vec<Listener>,
     /// Whose cluster it is, by the first that answered.
     origin: Option<String>,
 }
 
 /// One listener, and what was heard from there.
-struct Watched {
+struct Listener {
     endpoint: Endpoint,
     /// Which replica it is, by its own word or another's.
     id: Option<u16>,
-    said: Option<(Instant, Box<Status>)>,
+    last_status: Option<(Instant, Box<Status>)>,
     /// Why the last question was not answered.
     failure: Option<Failure>,
     /// How long its log was, and when.
     sizes: VecDeque<(Instant, u64)>,
 }
 
-impl Watched {
-    fn at(endpoint: Endpoint, id: Option<u16>) -> Self {
-        Self { endpoint, id, said: None, failure: None, sizes: VecDeque::new() }
+impl Listener {
+    fn new(endpoint: Endpoint, id: Option<u16>) -> Self {
+        Self { endpoint, id, last_status: None, failure: None, sizes: VecDeque::new() }
     }
 
     /// Entries that were certified a second.
@@ -67,7 +67,7 @@ impl Watched {
 
 /// The cluster at one moment, as the replicas tell it.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Picture {
+pub(super) struct ClusterSnapshot {
     /// When, in Unix milliseconds by this machine's clock.
     pub(super) time: u64,
     pub(super) origin: String,
@@ -121,12 +121,12 @@ pub(super) struct Row {
     pub(super) others: usize,
     /// What it said, if it answers.
     #[serde(flatten)]
-    pub(super) said: Option<Said>,
+    pub(super) details: Option<ReplicaDetails>,
 }
 
 /// What a replica says of itself.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Said {
+pub(super) struct ReplicaDetails {
     pub(super) ready: bool,
     pub(super) reason: Option<String>,
     pub(super) view: u64,
@@ -161,10 +161,10 @@ pub(super) struct Fork {
 
 impl Board {
     /// Nothing heard yet.
-    pub(super) fn of(endpoints: Vec<Endpoint>, interval: Duration) -> Self {
+    pub(super) fn new(endpoints: Vec<Endpoint>, interval: Duration) -> Self {
         let mut board = Self {
-            fresh: (interval * 2).max(Duration::from_secs(2)),
-            watched: Vec::new(),
+            status_ttl: (interval * 2).max(Duration::from_secs(2)),
+            listeners: Vec::new(),
             origin: None,
         };
         for endpoint in endpoints {
@@ -175,119 +175,120 @@ impl Board {
 
     /// Whom to ask, in order.
     pub(super) fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
-        self.watched.iter().map(|watched| &watched.endpoint)
+        self.listeners.iter().map(|listener| &listener.endpoint)
     }
 
     /// Whether each was heard, or failed.
     pub(super) fn is_complete(&self) -> bool {
-        self.watched.iter().all(|one| one.said.is_some() || one.failure.is_some())
+        self.listeners.iter().all(|it| it.last_status.is_some() || it.failure.is_some())
     }
 
     /// Whether anybody answered.
-    pub(super) fn has_heard(&self) -> bool {
+    pub(super) fn has_status(&self) -> bool {
         self.origin.is_some()
     }
 
     /// Why nobody answers, once all have failed.
-    pub(super) fn hopeless(&self) -> Option<Failure> {
-        let all = self.watched.iter().all(|one| one.failure.is_some());
-        self.watched.iter().filter(|_| all).find_map(|one| one.failure.clone())
+    pub(super) fn failure_if_all_failed(&self) -> Option<Failure> {
+        let all = self.listeners.iter().all(|it| it.failure.is_some());
+        self.listeners.iter().filter(|_| all).find_map(|it| it.failure.clone())
     }
 
     /// Takes an answer; gives whom to ask from now on, too.
-    pub(super) fn take(&mut self, heard: Heard) -> Vec<(usize, Endpoint)> {
-        let Heard { place, at, said } = heard;
-        let Some(watched) = self.watched.get_mut(place) else { return Vec::new() };
-        let status = match said {
+    pub(super) fn record(&mut self, poll: Poll) -> Vec<(usize, Endpoint)> {
+        let Poll { index, at, result } = poll;
+        let Some(listener) = self.listeners.get_mut(index) else { return Vec::new() };
+        let status = match result {
             Ok(status) => status,
             Err(failure) => {
-                watched.failure = Some(failure);
+                listener.failure = Some(failure);
                 return Vec::new();
             }
         };
         let origin = self.origin.get_or_insert_with(|| status.origin.clone());
         if *origin != status.origin {
             let message = format!("it is of another cluster, {}", status.origin);
-            watched.failure = Some(Failure::failed("cluster-other", message));
-            watched.said = None;
+            listener.failure = Some(Failure::failed("cluster-other", message));
+            listener.last_status = None;
             return Vec::new();
         }
-        watched.id = Some(status.replica);
-        watched.failure = None;
+        listener.id = Some(status.replica);
+        listener.failure = None;
         if let Some(head) = &status.last_head {
-            watched.sizes.push_back((at, head.size));
-            let old = |(taken, _): &(Instant, u64)| at.duration_since(*taken) > RATE_OVER;
-            while watched.sizes.len() > 2 && watched.sizes.front().is_some_and(old) {
-                watched.sizes.pop_front();
+            listener.sizes.push_back((at, head.size));
+            let is_old = |(taken, _): &(Instant, u64)| at.duration_since(*taken) > RATE_WINDOW;
+            while listener.sizes.len() > 2 && listener.sizes.front().is_some_and(is_old) {
+                listener.sizes.pop_front();
             }
         }
-        let told: Vec<(u16, Option<Endpoint>)> = status
+        let peers: Vec<(u16, Option<Endpoint>)> = status
             .peers
             .iter()
             .map(|peer| (peer.id, peer.operations.as_deref().and_then(endpoint)))
             .collect();
-        watched.said = Some((at, status));
-        told.into_iter().filter_map(|(id, at)| self.watch_peer(id, at?)).collect()
+        listener.last_status = Some((at, status));
+        peers.into_iter().filter_map(|(id, url)| self.watch_peer(id, url?)).collect()
     }
 
     /// Begins to watch a replica that another one told of.
     fn watch_peer(&mut self, id: u16, endpoint: Endpoint) -> Option<(usize, Endpoint)> {
-        let known = |one: &Watched| one.id == Some(id);
-        if self.watched.iter().any(known) {
+        let known = |it: &Listener| it.id == Some(id);
+        if self.listeners.iter().any(known) {
             return None;
         }
         self.watch(endpoint, Some(id))
     }
 
     fn watch(&mut self, endpoint: Endpoint, id: Option<u16>) -> Option<(usize, Endpoint)> {
-        let known = self.watched.iter().any(|one| one.endpoint == endpoint);
-        if known || self.watched.len() >= WATCHED_MAX {
+        let known = self.listeners.iter().any(|it| it.endpoint == endpoint);
+        if known || self.listeners.len() >= LISTENERS_MAX {
             return None;
         }
-        self.watched.push(Watched::at(endpoint.clone(), id));
-        Some((self.watched.len() - 1, endpoint))
+        self.listeners.push(Listener::new(endpoint.clone(), id));
+        Some((self.listeners.len() - 1, endpoint))
     }
 
     /// The cluster as it is known now.
-    pub(super) fn picture(&self, now: Instant, time: u64) -> Picture {
-        let fresh = |one: &&Watched| self.answers(one, now);
-        let said: BTreeMap<u16, &Status> = self
-            .watched
+    pub(super) fn snapshot(&self, now: Instant, time: u64) -> ClusterSnapshot {
+        let is_fresh = |it: &&Listener| self.answers(it, now);
+        let statuses: BTreeMap<u16, &Status> = self
+            .listeners
             .iter()
-            .filter(fresh)
-            .filter_map(|one| one.said.as_ref())
+            .filter(is_fresh)
+            .filter_map(|it| it.last_status.as_ref())
             .map(|(_, status)| (status.replica, &**status))
             .collect();
-        let any = self.watched.iter().find_map(|one| one.said.as_ref()).map(|(_, status)| status);
+        let any =
+            self.listeners.iter().find_map(|it| it.last_status.as_ref()).map(|(_, status)| status);
         let n = any.map_or(0, |status| status.replicas);
-        let ahead = said.values().max_by_key(|status| status.view);
+        let newest = statuses.values().max_by_key(|status| status.view);
         let mut rates: Vec<f64> =
-            self.watched.iter().filter(fresh).filter_map(Watched::rate).collect();
+            self.listeners.iter().filter(is_fresh).filter_map(Listener::rate).collect();
         rates.sort_by(f64::total_cmp);
-        let rows = self.rows(now, n, &said);
+        let rows = self.rows(now, n, &statuses);
         let linked = |row: &&Row| !row.answers && row.url.is_none() && row.linked_by > 0;
-        let word = |word: fn(&Status) -> &String| any.map_or_else(String::new, |s| word(s).clone());
-        Picture {
+        let text = |get: fn(&Status) -> &String| any.map_or_else(String::new, |s| get(s).clone());
+        ClusterSnapshot {
             time,
-            origin: word(|status| &status.origin),
-            engine: word(|status| &status.engine),
-            service: word(|status| &status.service),
-            fault_model: word(|status| &status.fault_model),
+            origin: text(|status| &status.origin),
+            engine: text(|status| &status.engine),
+            service: text(|status| &status.service),
+            fault_model: text(|status| &status.fault_model),
             development: any.is_some_and(|status| status.development),
-            answering: said.len(),
-            ready: said.values().filter(|status| status.ready).count(),
-            quorum: quorum(n, &word(|status| &status.fault_model)),
+            answering: statuses.len(),
+            ready: statuses.values().filter(|status| status.ready).count(),
+            quorum: quorum(n, &text(|status| &status.fault_model)),
             members: n.into(),
             linked: rows.iter().filter(linked).count(),
-            view: ahead.map_or(0, |status| status.view),
-            primary: ahead.map_or(0, |status| status.primary),
-            height: said.values().map(|status| status.height).max().unwrap_or(0),
+            view: newest.map_or(0, |status| status.view),
+            primary: newest.map_or(0, |status| status.primary),
+            height: statuses.values().map(|status| status.height).max().unwrap_or(0),
             requests_per_second: rates.get(rates.len() / 2).copied(),
             replicas: rows,
-            divergent: accused(&said),
-            forks: forks(&said),
-            lanes: ahead.map_or_else(Vec::new, |status| status.lanes.clone()),
-            layer2: said
+            divergent: accused(&statuses),
+            forks: forks(&statuses),
+            lanes: newest.map_or_else(Vec::new, |status| status.lanes.clone()),
+            layer2: statuses
                 .values()
                 .filter_map(|status| status.layer2.as_ref())
                 .max_by_key(|it| (it.epoch, it.soft, it.settled))
@@ -295,61 +296,61 @@ impl Board {
         }
     }
 
-    fn answers(&self, one: &Watched, now: Instant) -> bool {
-        let age = one.said.as_ref().map(|(at, _)| now.saturating_duration_since(*at));
-        one.failure.is_none() && age.is_some_and(|age| age <= self.fresh)
+    fn answers(&self, listener: &Listener, now: Instant) -> bool {
+        let age = listener.last_status.as_ref().map(|(at, _)| now.saturating_duration_since(*at));
+        listener.failure.is_none() && age.is_some_and(|age| age <= self.status_ttl)
     }
 
     /// A row for each replica, and for each listener of which nobody knows whose it is.
-    fn rows(&self, now: Instant, n: u16, said: &BTreeMap<u16, &Status>) -> Vec<Row> {
-        let mut strangers: Vec<_> = self.watched.iter().filter(|one| one.id.is_none()).collect();
-        let silent: Vec<u16> = (0..n).filter(|id| !said.contains_key(id)).collect();
+    fn rows(&self, now: Instant, n: u16, statuses: &BTreeMap<u16, &Status>) -> Vec<Row> {
+        let mut unidentified: Vec<_> = self.listeners.iter().filter(|it| it.id.is_none()).collect();
+        let silent: Vec<u16> = (0..n).filter(|id| !statuses.contains_key(id)).collect();
         // Where one replica is silent and one listener is, it is that replica's.
-        let only = match (&strangers[..], &silent[..]) {
-            ([stranger], [id]) => Some((*id, *stranger)),
+        let only = match (&unidentified[..], &silent[..]) {
+            ([listener], [id]) => Some((*id, *listener)),
             _ => None,
         };
         if only.is_some() {
-            strangers.clear();
+            unidentified.clear();
         }
         let known = (0..n).map(|id| {
-            let named = self.watched.iter().filter(|one| one.id == Some(id));
-            let best = named.max_by_key(|one| self.answers(one, now));
-            let own = only.filter(|(silent, _)| *silent == id).map(|(_, stranger)| stranger);
-            self.row(Some(id), best.or(own), now, said)
+            let named = self.listeners.iter().filter(|it| it.id == Some(id));
+            let best = named.max_by_key(|it| self.answers(it, now));
+            let own = only.filter(|(silent, _)| *silent == id).map(|(_, listener)| listener);
+            self.row(Some(id), best.or(own), now, statuses)
         });
-        let others = strangers.into_iter().map(|one| self.row(None, Some(one), now, said));
+        let others = unidentified.into_iter().map(|it| self.row(None, Some(it), now, statuses));
         known.chain(others).collect()
     }
 
     fn row(
         &self,
         id: Option<u16>,
-        watched: Option<&Watched>,
+        listener: Option<&Listener>,
         now: Instant,
-        said: &BTreeMap<u16, &Status>,
+        statuses: &BTreeMap<u16, &Status>,
     ) -> Row {
-        let others = said.iter().filter(|(other, _)| Some(**other) != id);
+        let others = statuses.iter().filter(|(other, _)| Some(**other) != id);
         let links = others.clone().filter(|(_, status)| {
             status.peers.iter().any(|peer| Some(peer.id) == id && peer.connected)
         });
-        let answers = watched.is_some_and(|one| self.answers(one, now));
-        let status = watched.filter(|_| answers).and_then(|one| one.said.as_ref());
+        let answers = listener.is_some_and(|it| self.answers(it, now));
+        let status = listener.filter(|_| answers).and_then(|it| it.last_status.as_ref());
         Row {
             id,
-            url: watched.map(|one| one.endpoint.to_string()),
+            url: listener.map(|it| it.endpoint.to_string()),
             answers,
-            error: match (answers, watched) {
+            error: match (answers, listener) {
                 (true, _) => None,
                 (false, None) => Some("nobody tells where it can be asked".to_owned()),
-                (false, Some(one)) => Some(silence(one)),
+                (false, Some(it)) => Some(failure_text(it)),
             },
-            age_ms: watched.and_then(|one| one.said.as_ref()).map(|(at, _)| {
+            age_ms: listener.and_then(|it| it.last_status.as_ref()).map(|(at, _)| {
                 u64::try_from(now.saturating_duration_since(*at).as_millis()).unwrap_or(u64::MAX)
             }),
             linked_by: links.count(),
             others: others.count(),
-            said: status.map(|(_, status)| own_word(status, watched.and_then(Watched::rate))),
+            details: status.map(|(_, status)| details(status, listener.and_then(Listener::rate))),
         }
     }
 }
@@ -360,14 +361,14 @@ fn endpoint(url: &str) -> Option<Endpoint> {
 }
 
 /// Why a listener is silent, without its name, which stands beside it.
-fn silence(one: &Watched) -> String {
-    let Some(failure) = &one.failure else { return "no answer in time".to_owned() };
-    let name = format!("{}: ", one.endpoint);
+fn failure_text(listener: &Listener) -> String {
+    let Some(failure) = &listener.failure else { return "no answer in time".to_owned() };
+    let name = format!("{}: ", listener.endpoint);
     failure.message.strip_prefix(&name).unwrap_or(&failure.message).to_owned()
 }
 
-fn own_word(status: &Status, rate: Option<f64>) -> Said {
-    Said {
+fn details(status: &Status, rate: Option<f64>) -> ReplicaDetails {
+    ReplicaDetails {
         ready: status.ready,
         reason: status.reason.clone(),
         view: status.view,
@@ -390,13 +391,13 @@ fn quorum(n: u16, model: &str) -> usize {
     committee.map_or(0, |committee| committee.quorum())
 }
 
-fn accused(said: &BTreeMap<u16, &Status>) -> Vec<Accused> {
+fn accused(statuses: &BTreeMap<u16, &Status>) -> Vec<Accused> {
     let mut all: BTreeMap<u16, Accused> = BTreeMap::new();
-    for (by, status) in said {
-        for one in &status.divergent {
-            let (charge, is_silent) = (charge(&one.evidence), is_silence(&one.evidence));
-            let new = Accused { id: one.id, charge, is_silent, by: Vec::new() };
-            let accused = all.entry(one.id).or_insert_with(|| new.clone());
+    for (by, status) in statuses {
+        for it in &status.divergent {
+            let (charge, is_silent) = (charge(&it.evidence), is_silence(&it.evidence));
+            let new = Accused { id: it.id, charge, is_silent, by: Vec::new() };
+            let accused = all.entry(it.id).or_insert_with(|| new.clone());
             // One replica's report of silence must not hide another one's evidence.
             if accused.is_silent && !is_silent {
                 *accused = new;
@@ -409,16 +410,16 @@ fn accused(said: &BTreeMap<u16, &Status>) -> Vec<Accused> {
     all.into_values().collect()
 }
 
-fn forks(said: &BTreeMap<u16, &Status>) -> Vec<Fork> {
-    let mut shown: BTreeMap<u64, (BTreeSet<&str>, Vec<u16>)> = BTreeMap::new();
-    for (id, status) in said {
+fn forks(statuses: &BTreeMap<u16, &Status>) -> Vec<Fork> {
+    let mut by_size: BTreeMap<u64, (BTreeSet<&str>, Vec<u16>)> = BTreeMap::new();
+    for (id, status) in statuses {
         if let Some(head) = &status.last_head {
-            let (roots, replicas) = shown.entry(head.size).or_default();
+            let (roots, replicas) = by_size.entry(head.size).or_default();
             roots.insert(&head.root);
             replicas.push(*id);
         }
     }
-    let forked = shown.into_iter().filter(|(_, (roots, _))| roots.len() > 1);
+    let forked = by_size.into_iter().filter(|(_, (roots, _))| roots.len() > 1);
     forked.map(|(size, (_, replicas))| Fork { size, replicas }).collect()
 }
 

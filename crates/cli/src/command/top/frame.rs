@@ -1,15 +1,15 @@
 //! A picture as lines of text.
 
-use super::board::{Picture, Row, Said};
+use super::board::{ClusterSnapshot, ReplicaDetails, Row};
 use crate::status::{heights_text, lanes_text, leader_text};
 use std::fmt::Write as _;
 
 /// How a line looks.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Tone {
+pub(super) enum Style {
     Plain,
     /// A heading.
-    Strong,
+    Heading,
     /// Somebody should look.
     Alarm,
 }
@@ -17,73 +17,74 @@ pub(super) enum Tone {
 /// A line that fits the terminal.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Line {
-    pub(super) tone: Tone,
+    pub(super) style: Style,
     pub(super) text: String,
 }
 
 /// The lines of a picture, no wider and no more than the terminal shows.
-pub(super) fn frame(picture: &Picture, width: usize, height: usize) -> Vec<Line> {
+pub(super) fn render(snapshot: &ClusterSnapshot, width: usize, height: usize) -> Vec<Line> {
     let mut lines = Vec::new();
-    let mut line = |tone, text: String| lines.push(Line { tone, text });
-    let development = if picture.development { ", development keys" } else { "" };
+    let mut line = |style, text: String| lines.push(Line { style, text });
+    let development = if snapshot.development { ", development keys" } else { "" };
     line(
-        Tone::Strong,
+        Style::Heading,
         format!(
             "{}   {} ({}), {}{development}",
-            picture.origin, picture.engine, picture.fault_model, picture.service
+            snapshot.origin, snapshot.engine, snapshot.fault_model, snapshot.service
         ),
     );
-    let rate = picture.requests_per_second.map_or("-".to_owned(), |rate| format!("{rate:.1}"));
-    let short = picture.ready + picture.linked < picture.quorum;
-    let linked = match picture.linked {
+    let rate = snapshot.requests_per_second.map_or("-".to_owned(), |rate| format!("{rate:.1}"));
+    let lacks_quorum = snapshot.ready + snapshot.linked < snapshot.quorum;
+    let linked = match snapshot.linked {
         0 => String::new(),
         linked => format!(", {linked} more linked but not asked (name their URLs)"),
     };
     line(
-        if short { Tone::Alarm } else { Tone::Plain },
+        if lacks_quorum { Style::Alarm } else { Style::Plain },
         format!(
             "{} of {} ready{linked}{}   view {} (primary r{})   height {}   {rate} requests/s",
-            picture.ready,
-            picture.members,
-            if short { format!(", a quorum is {}", picture.quorum) } else { String::new() },
-            picture.view,
-            picture.primary,
-            picture.height,
+            snapshot.ready,
+            snapshot.members,
+            if lacks_quorum { format!(", a quorum is {}", snapshot.quorum) } else { String::new() },
+            snapshot.view,
+            snapshot.primary,
+            snapshot.height,
         ),
     );
-    if let Some(lanes) = lanes_text(&picture.lanes) {
-        line(Tone::Plain, format!("lanes: {lanes}"));
+    if let Some(lanes) = lanes_text(&snapshot.lanes) {
+        line(Style::Plain, format!("lanes: {lanes}"));
     }
-    if let Some(layer2) = &picture.layer2 {
-        let tone = if layer2.leader.is_some() { Tone::Plain } else { Tone::Alarm };
-        line(tone, format!("layer 2: {}   {}", leader_text(layer2), heights_text(layer2)));
+    if let Some(layer2) = &snapshot.layer2 {
+        let style = if layer2.leader.is_some() { Style::Plain } else { Style::Alarm };
+        line(style, format!("layer 2: {}   {}", leader_text(layer2), heights_text(layer2)));
     }
-    line(Tone::Plain, String::new());
-    line(Tone::Strong, heading());
-    for row in &picture.replicas {
-        let well = row.said.as_ref().is_some_and(|said| said.ready);
-        line(if well { Tone::Plain } else { Tone::Alarm }, replica(row, picture));
+    line(Style::Plain, String::new());
+    line(Style::Heading, heading());
+    for row in &snapshot.replicas {
+        let is_ready = row.details.as_ref().is_some_and(|details| details.ready);
+        line(if is_ready { Style::Plain } else { Style::Alarm }, replica_row(row, snapshot));
     }
-    line(Tone::Plain, String::new());
-    for fork in &picture.forks {
+    line(Style::Plain, String::new());
+    for fork in &snapshot.forks {
         let text = format!(
             "FORK: {} show different certified roots of {} entries",
             names(&fork.replicas),
             fork.size
         );
-        line(Tone::Alarm, text);
+        line(Style::Alarm, text);
     }
-    if picture.divergent.iter().all(|one| one.is_silent) {
-        line(Tone::Plain, "divergent: none".to_owned());
+    if snapshot.divergent.iter().all(|accused| accused.is_silent) {
+        line(Style::Plain, "divergent: none".to_owned());
     }
-    for one in &picture.divergent {
-        let (kind, by) = (if one.is_silent { "SILENT" } else { "DIVERGENT" }, names(&one.by));
-        line(Tone::Alarm, format!("{kind}: r{}: {} (told by {by})", one.id, one.charge));
+    for accused in &snapshot.divergent {
+        let (kind, by) =
+            (if accused.is_silent { "SILENT" } else { "DIVERGENT" }, names(&accused.by));
+        line(Style::Alarm, format!("{kind}: r{}: {} (told by {by})", accused.id, accused.charge));
     }
-    line(Tone::Plain, "q ends".to_owned());
+    line(Style::Plain, "q ends".to_owned());
     lines.truncate(height);
     for line in &mut lines {
-        line.text = fitted(&line.text, width);
+        line.text = fit(&line.text, width);
     }
     lines
 }
@@ -95,26 +96,26 @@ fn heading() -> String {
     )
 }
 
-fn replica(row: &Row, picture: &Picture) -> String {
+fn replica_row(row: &Row, snapshot: &ClusterSnapshot) -> String {
     let name = row.id.map_or("?".to_owned(), |id| format!("r{id}"));
-    match &row.said {
-        Some(said) => said_row(&name, said, picture.time),
+    match &row.details {
+        Some(details) => answering_row(&name, details, snapshot.time),
         None => silent_row(&name, row),
     }
 }
 
-fn said_row(name: &str, said: &Said, time: u64) -> String {
-    let rate = said.requests_per_second.map_or("-".to_owned(), |rate| format!("{rate:.1}"));
+fn answering_row(name: &str, details: &ReplicaDetails, time: u64) -> String {
+    let rate = details.requests_per_second.map_or("-".to_owned(), |rate| format!("{rate:.1}"));
     let mut text = format!(
         "{name:<8}{:<6}{:>6} {:>8} {:>10} {:>7} {rate:>9} {:>6}  ",
-        if said.ready { "yes" } else { "no" },
-        said.view,
-        format!("r{}", said.primary),
-        said.height,
-        said.lag,
-        format!("{}/{}", said.peers_up, said.peers),
+        if details.ready { "yes" } else { "no" },
+        details.view,
+        format!("r{}", details.primary),
+        details.height,
+        details.lag,
+        format!("{}/{}", details.peers_up, details.peers),
     );
-    match &said.last_head {
+    match &details.last_head {
         None => text.push_str("none"),
         Some(head) => {
             let root: String = head.root.chars().take(8).collect();
@@ -122,7 +123,7 @@ fn said_row(name: &str, said: &Said, time: u64) -> String {
             let _ = write!(text, "{} entries, {root}.., {age}", head.size);
         }
     }
-    if let (false, Some(reason)) = (said.ready, &said.reason) {
+    if let (false, Some(reason)) = (details.ready, &details.reason) {
         let _ = write!(text, "; {reason}");
     }
     text
@@ -156,12 +157,12 @@ fn ago(ms: u64) -> String {
 }
 
 /// The text as far as it fits, without what a terminal would obey: it may be a stranger's.
-fn fitted(text: &str, width: usize) -> String {
-    let shown = |c: char| if c.is_control() { '?' } else { c };
+fn fit(text: &str, width: usize) -> String {
+    let printable = |c: char| if c.is_control() { '?' } else { c };
     if text.chars().count() <= width {
-        return text.chars().map(shown).collect();
+        return text.chars().map(printable).collect();
     }
-    let kept = text.chars().take(width.saturating_sub(1)).map(shown);
+    let kept = text.chars().take(width.saturating_sub(1)).map(printable);
     kept.chain(std::iter::once('>')).take(width).collect()
 }
 
@@ -170,17 +171,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_cut_where_the_terminal_ends_and_obeys_nobody() {
-        assert_eq!(fitted("abc", 3), "abc");
-        assert_eq!(fitted("abcd", 3), "ab>");
-        assert_eq!(fitted("abcd", 0), "");
-        assert_eq!(fitted("a\u{1b}[2Jb", 80), "a?[2Jb");
+    fn a_line_is_truncated_and_has_no_control_characters() {
+        assert_eq!(fit("abc", 3), "abc");
+        assert_eq!(fit("abcd", 3), "ab>");
+        assert_eq!(fit("abcd", 0), "");
+        assert_eq!(fit("a\u{1b}[2Jb", 80), "a?[2Jb");
     }
 
     #[test]
-    fn ages_are_told_in_fitting_units() {
-        let told = [0, 3_456, 59_999, 60_000, 7_199_999, 7_200_000].map(ago);
+    fn ages_are_shown_in_suitable_units() {
+        let ages = [0, 3_456, 59_999, 60_000, 7_199_999, 7_200_000].map(ago);
         let expected = ["0.0 s", "3.4 s", "59.9 s", "1 min", "119 min", "2 h"];
-        assert_eq!(told.to_vec(), expected.map(|age| format!("{age} ago")));
+        assert_eq!(ages.to_vec(), expected.map(|age| format!("{age} ago")));
     }
 }

@@ -1,6 +1,6 @@
 //! The terminal: taken over, drawn on, given back as it was.
 
-use super::{board::Picture, frame::Tone, frame::frame};
+use super::{board::ClusterSnapshot, frame::Style, frame::render};
 use crate::failure::Failure;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use std::{
@@ -18,49 +18,49 @@ const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
 /// A terminal that was taken over. It is given back when this is dropped, on a panic too.
 pub(super) struct Screen {
     /// How keys were read before.
-    before: Option<Termios>,
+    saved_mode: Option<Termios>,
     colours: bool,
 }
 
 /// Whether a key ends it: q, or Ctrl-C, which is read as a key here.
-pub(super) fn ends(key: u8) -> bool {
+pub(super) fn is_quit_key(key: u8) -> bool {
     matches!(key, b'q' | b'Q' | 3)
 }
 
 impl Screen {
     /// Takes the terminal over, and hands on the keys that are pressed.
-    pub(super) fn take(keys: &UnboundedSender<u8>) -> Result<Self, Failure> {
+    pub(super) fn enter(keys: &UnboundedSender<u8>) -> Result<Self, Failure> {
         let failed = |error| Failure::failed("terminal", format_args!("the terminal: {error}"));
-        let before = match stdin().is_terminal() {
+        let saved_mode = match stdin().is_terminal() {
             true => Some(tcgetattr(stdin()).map_err(failed)?),
             false => None,
         };
-        if let Some(before) = &before {
-            let mut raw = before.clone();
+        if let Some(saved_mode) = &saved_mode {
+            let mut raw = saved_mode.clone();
             raw.local_modes -= LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG;
             tcsetattr(stdin(), OptionalActions::Now, &raw).map_err(failed)?;
-            hear_keys(keys.clone());
+            spawn_key_reader(keys.clone());
         }
         let colours = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
         write(ENTER);
-        Ok(Self { before, colours })
+        Ok(Self { saved_mode, colours })
     }
 
     /// Draws a picture over the one before.
-    pub(super) fn draw(&self, picture: &Picture) {
+    pub(super) fn draw(&self, snapshot: &ClusterSnapshot) {
         let (width, height) = size();
         let mut text = "\x1b[H".to_owned();
-        let lines = frame(picture, width, height);
+        let lines = render(snapshot, width, height);
         let last = lines.len().saturating_sub(1);
-        for (place, line) in lines.iter().enumerate() {
-            let style = match line.tone {
+        for (index, line) in lines.iter().enumerate() {
+            let style = match line.style {
                 _ if !self.colours => "",
-                Tone::Plain => "",
-                Tone::Strong => "\x1b[1m",
-                Tone::Alarm => "\x1b[31m",
+                Style::Plain => "",
+                Style::Heading => "\x1b[1m",
+                Style::Alarm => "\x1b[31m",
             };
             let reset = if style.is_empty() { "" } else { "\x1b[0m" };
-            let end = if place == last { "" } else { "\r\n" };
+            let end = if index == last { "" } else { "\r\n" };
             let _ = write!(text, "{style}{}{reset}\x1b[K{end}", line.text);
         }
         text.push_str("\x1b[J");
@@ -71,14 +71,14 @@ impl Screen {
 impl Drop for Screen {
     fn drop(&mut self) {
         write(LEAVE);
-        if let Some(before) = &self.before {
-            let _ = tcsetattr(stdin(), OptionalActions::Now, before);
+        if let Some(saved_mode) = &self.saved_mode {
+            let _ = tcsetattr(stdin(), OptionalActions::Now, saved_mode);
         }
     }
 }
 
 /// Reads keys on a thread that ends with the process: nothing else can be done about a read.
-fn hear_keys(keys: UnboundedSender<u8>) {
+fn spawn_key_reader(keys: UnboundedSender<u8>) {
     thread::spawn(move || {
         let mut key = [0; 1];
         while let Ok(1) = stdin().read(&mut key) {

@@ -21,20 +21,20 @@ pub(super) fn run(
 ) -> Result<Exit, Failure> {
     let policy = policy.read()?;
     crate::files::check_exists(path).map_err(|it| Failure::usage("audit-folder", it.message))?;
-    let found = Files::find(path).and_then(|files| {
+    let result = Files::find(path).and_then(|files| {
         let files = files.ok_or_else(|| {
             let message = format!("{} holds no file of an archive", path.display());
             Failure::usage("audit-folder", message).hint("`quorate archive` writes them")
         })?;
-        let verified = verify(&files, &policy, entry)?;
-        Ok((files, verified))
+        let summary = verify(&files, &policy, entry)?;
+        Ok((files, summary))
     });
-    if let (true, Err(failure)) = (console.is_json(), &found)
+    if let (true, Err(failure)) = (console.is_json(), &result)
         && failure.exit == Exit::NotVerified
     {
         console.json(&super::unverified(failure));
     }
-    let (files, Verified { entries, exchanges, shown }) = found?;
+    let (files, Summary { entries, exchanges, shown }) = result?;
     let (Some(first), Some(last)) = (files.parts().first(), files.parts().last()) else {
         return Err(Failure::usage("audit-folder", "the archive holds no file"));
     };
@@ -63,16 +63,16 @@ pub(super) fn run(
 }
 
 #[derive(Default)]
-struct Verified {
+struct Summary {
     entries: u64,
     exchanges: u64,
     /// What was asked for, if it is there: its exchange, where the entry has one.
     shown: Option<Option<Exchange>>,
 }
 
-fn verify(files: &Files, policy: &Policy, entry: Option<u64>) -> Result<Verified, Failure> {
-    let mut verified = Verified::default();
-    let holds = |index: u64| entry.is_none_or(|entry| entry == index);
+fn verify(files: &Files, policy: &Policy, entry: Option<u64>) -> Result<Summary, Failure> {
+    let mut summary = Summary::default();
+    let is_selected = |index: u64| entry.is_none_or(|entry| entry == index);
     for part in files.parts() {
         if entry.is_some_and(|entry| !(part.first..part.end).contains(&entry)) {
             continue;
@@ -80,29 +80,31 @@ fn verify(files: &Files, policy: &Policy, entry: Option<u64>) -> Result<Verified
         let archived = files.open(*part, policy)?;
         for (index, item) in (part.first..).zip(archived.items()) {
             let item = item.map_err(|error| files.failure(&error))?;
-            if !holds(index) {
+            if !is_selected(index) {
                 continue;
             }
-            verified.entries += 1;
-            verified.exchanges += u64::from(check(policy, index, &item)?);
+            summary.entries += 1;
+            summary.exchanges += u64::from(check(policy, index, &item)?);
             if entry.is_some() {
-                verified.shown = Some(item.exchange);
+                summary.shown = Some(item.exchange);
             }
         }
     }
-    Ok(verified)
+    Ok(summary)
 }
 
 /// Checks an item, whose entry the file proves; true if it has an exchange.
 fn check(policy: &Policy, index: u64, item: &LogItem) -> Result<bool, Failure> {
-    let wrong = |code, reason: &dyn std::fmt::Display| {
+    let not_verified = |code, reason: &dyn std::fmt::Display| {
         Failure::not_verified(code, format_args!("entry {index}: {reason}"))
     };
-    let entry = Entry::parse(&item.entry).map_err(|error| wrong(error.code(), &error))?;
+    let entry = Entry::parse(&item.entry).map_err(|error| not_verified(error.code(), &error))?;
     let EntryKind::Exchange(digest) = entry.kind else { return Ok(false) };
     let exchange = item.exchange.as_ref();
-    let exchange = exchange.ok_or_else(|| wrong("audit-exchange", &"its exchange is missing"))?;
-    check_exchange(policy, &digest, exchange).map_err(|error| wrong("audit-exchange", &error))?;
+    let exchange =
+        exchange.ok_or_else(|| not_verified("audit-exchange", &"its exchange is missing"))?;
+    check_exchange(policy, &digest, exchange)
+        .map_err(|error| not_verified("audit-exchange", &error))?;
     Ok(true)
 }
 

@@ -34,7 +34,7 @@ const BYTES_MAX: u64 = 64 << 20;
 /// The charges, the committee's own words.
 const WRONG_RESULT: &str = "wrong-result";
 const DOUBLE_REPORT: &str = "double-report";
-const OF_VOTES: [&str; 2] = ["equivocation", "double-vote"];
+const VOTE_CHARGES: [&str; 2] = ["equivocation", "double-vote"];
 
 /// A status document, as far as it matters here. The rest of it is its replica's own word.
 #[derive(Deserialize)]
@@ -65,19 +65,20 @@ pub(super) struct Conviction {
     replica: u16,
     name: String,
     charge: &'static str,
-    deed: String,
+    #[serde(rename = "deed")]
+    description: String,
     origin: String,
     development: bool,
 }
 
 impl Conviction {
     fn line(&self) -> String {
-        let Self { replica, name, charge, deed, .. } = self;
+        let Self { replica, name, charge, description, .. } = self;
         let development = if self.development { " (development keys)" } else { "" };
         if layer2::CHARGES.contains(charge) {
-            return format!("convicted: sequencer {name} of {charge}: {deed}{development}");
+            return format!("convicted: sequencer {name} of {charge}: {description}{development}");
         }
-        format!("convicted: r{replica} ({name}) of {charge}: {deed}{development}")
+        format!("convicted: r{replica} ({name}) of {charge}: {description}{development}")
     }
 }
 
@@ -91,7 +92,7 @@ pub(super) fn run(
     let convicted = (|| {
         let policy = policy.read()?;
         let config = config.map(load).transpose()?;
-        judge_all(&bytes(evidence)?, &policy, config.as_ref())
+        check_all(&read_input(evidence)?, &policy, config.as_ref())
     })();
     match convicted {
         Ok(convictions) => {
@@ -113,7 +114,7 @@ pub(super) fn run(
     Ok(Exit::Done)
 }
 
-fn bytes(path: &Path) -> Result<Vec<u8>, Failure> {
+fn read_input(path: &Path) -> Result<Vec<u8>, Failure> {
     if path != Path::new("-") {
         return read(path);
     }
@@ -132,7 +133,7 @@ fn malformed(reason: impl std::fmt::Display) -> Failure {
 }
 
 /// Whom the evidence convicts: that of one accusation, or all in a status document.
-fn judge_all(
+fn check_all(
     bytes: &[u8],
     policy: &Policy,
     config: Option<&Config>,
@@ -144,24 +145,24 @@ fn judge_all(
                 malformed(format!("it is not one of the objects in `divergent`: {error}"))
                     .hint("quorate status --output json URL prints them")
             })?;
-            let accusations = status.divergent.into_iter().filter(|one| !is_of_a_copy(one));
+            let accusations = status.divergent.into_iter().filter(|it| !is_about_an_instance(it));
             accusations
-                .map(|one| serde_json::from_value(one).map_err(malformed))
+                .map(|it| serde_json::from_value(it).map_err(malformed))
                 .collect::<Result<_, _>>()?
         }
     };
     if documents.is_empty() {
         return Err(malformed("the status accuses nobody"));
     }
-    documents.iter().map(|document| judge(document, policy, config)).collect()
+    documents.iter().map(|document| check(document, policy, config)).collect()
 }
 
 /// Whether it says how a replica's instance of the service stood apart, which is no accusation.
-fn is_of_a_copy(document: &Value) -> bool {
+fn is_about_an_instance(document: &Value) -> bool {
     document.get("evidence").is_some_and(|evidence| evidence.get("copy").is_some())
 }
 
-fn judge(
+fn check(
     document: &Document,
     policy: &Policy,
     config: Option<&Config>,
@@ -173,7 +174,7 @@ fn judge(
         return Err(malformed("it holds other than two messages"));
     };
     if layer2::CHARGES.contains(&document.evidence.charge.as_str()) {
-        return layer2::judge(
+        return layer2::check(
             document.id,
             &document.evidence.charge,
             &[first.clone(), second.clone()],
@@ -186,16 +187,19 @@ fn judge(
         Failure::not_verified("evidence-wrong", format!("the policy has no {accused}"))
     })?;
     let charge = document.evidence.charge.as_str();
-    let (charge, deed) = match OF_VOTES.into_iter().find(|known| *known == charge) {
+    let (charge, description) = match VOTE_CHARGES.into_iter().find(|known| *known == charge) {
         Some(charge) => {
             let evidence = vec![first.clone(), second.clone()];
-            (charge, two_votes(Accusation { replica: accused, charge, evidence }, policy, config)?)
+            (
+                charge,
+                check_two_votes(Accusation { replica: accused, charge, evidence }, policy, config)?,
+            )
         }
         None if charge == WRONG_RESULT => {
-            (WRONG_RESULT, wrong_result(accused, first, second, policy)?)
+            (WRONG_RESULT, check_wrong_result(accused, first, second, policy)?)
         }
         None if charge == DOUBLE_REPORT => {
-            (DOUBLE_REPORT, two_reports(accused, (first, second), policy, config)?)
+            (DOUBLE_REPORT, check_two_reports(accused, first, second, policy, config)?)
         }
         None => return Err(malformed(format!("nobody is charged with {charge:?}"))),
     };
@@ -204,13 +208,13 @@ fn judge(
         replica: accused.0,
         name: witness.name.clone(),
         charge,
-        deed,
+        description,
         origin: policy.origin_text().to_owned(),
         development: policy.is_development(),
     })
 }
 
-fn wrong_result(
+fn check_wrong_result(
     accused: ReplicaId,
     cosign: &[u8],
     certificate: &[u8],
@@ -235,12 +239,12 @@ fn wrong_result(
     ))
 }
 
-fn two_votes(
+fn check_two_votes(
     accusation: Accusation,
     policy: &Policy,
     config: Option<&Config>,
 ) -> Result<String, Failure> {
-    let verifier = verifier_of_votes(policy, config)?;
+    let verifier = vote_verifier(policy, config)?;
     let domain = Domain::new(policy.origin_text());
     let holds = evidence_holds(&accusation, &domain, |claims| verifier.check(claims));
     let first = accusation.evidence.first();
@@ -262,13 +266,14 @@ fn two_votes(
     Ok(format!("it signed two different {what} for slot {} in view {}", header.slot, header.view))
 }
 
-fn two_reports(
+fn check_two_reports(
     accused: ReplicaId,
-    (first, second): (&[u8], &[u8]),
+    first: &[u8],
+    second: &[u8],
     policy: &Policy,
     config: Option<&Config>,
 ) -> Result<String, Failure> {
-    let verifier = verifier_of_votes(policy, config)?;
+    let verifier = vote_verifier(policy, config)?;
     let domain = Domain::new(policy.origin_text());
     let holds =
         double_report_holds(&domain, accused, (first, second), |claims| verifier.check(claims));
@@ -283,7 +288,7 @@ fn two_reports(
 }
 
 /// What checks votes: by the vote keys that a configuration of the policy's cluster lists.
-fn verifier_of_votes(policy: &Policy, config: Option<&Config>) -> Result<Verifier, Failure> {
+fn vote_verifier(policy: &Policy, config: Option<&Config>) -> Result<Verifier, Failure> {
     let config = config.ok_or_else(|| {
         let message = "votes are checked by vote keys, which the policy does not hold";
         Failure::usage("evidence-needs-config", message).hint(

@@ -17,24 +17,24 @@ const COLOURS: [RGBColor; EngineKind::SIMULATED.len()] = [
 
 /// Requests a second on the left, latency on the right, the engines' names below.
 pub(super) fn draw(columns: &[&str], rows: &[Row]) -> Result<String, Box<dyn Error>> {
-    let mut picture = String::new();
+    let mut svg = String::new();
     {
-        let area = SVGBackend::with_string(&mut picture, SIZE).into_drawing_area();
+        let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
         area.fill(&WHITE)?;
         let (panels, legend) = area.split_vertically(SIZE.1 - 26);
         let (left, right) = panels.split_horizontally(SIZE.0 / 2);
         let formula = columns.iter().position(|column| *column == "formula_per_s");
         let dashed = if formula.is_some() { " (dashed: what the wires allow)" } else { "" };
-        let across = columns.first().copied().unwrap_or_default().replace('_', " in ");
-        panel(&left, rows, (&format!("requests a second{dashed}"), &across), (1, formula))?;
-        panel(&right, rows, ("median latency in ms", &across), (2, None))?;
+        let x_label = columns.first().copied().unwrap_or_default().replace('_', " in ");
+        panel(&left, rows, &format!("requests a second{dashed}"), &x_label, 1, formula)?;
+        panel(&right, rows, "median latency in ms", &x_label, 2, None)?;
         for ((engine, colour), x) in engines(rows).zip((70..).step_by(145)) {
             legend.draw(&PathElement::new([(x, 10), (x + 18, 10)], colour.stroke_width(3)))?;
             legend.draw(&Text::new(engine.name(), (x + 24, 4), ("sans-serif", 15)))?;
         }
         area.present()?;
     }
-    Ok(picture)
+    Ok(svg)
 }
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, plotters::coord::Shift>;
@@ -48,10 +48,12 @@ fn engines(rows: &[Row]) -> impl Iterator<Item = (EngineKind, RGBColor)> {
 fn panel(
     area: &Area<'_>,
     rows: &[Row],
-    (title, across): (&str, &str),
-    (solid, dashed): (usize, Option<usize>),
+    title: &str,
+    x_label: &str,
+    solid: usize,
+    dashed: Option<usize>,
 ) -> Result<(), Box<dyn Error>> {
-    let end = |column: usize| {
+    let axis_max = |column: usize| {
         let numbers = rows.iter().filter_map(|row| row.numbers.get(column).copied());
         numbers.fold(1.0, f64::max) * 1.05
     };
@@ -60,18 +62,22 @@ fn panel(
         .margin(12)
         .x_label_area_size(36)
         .y_label_area_size(56)
-        .build_cartesian_2d(0.0..end(0), 0.0..end(solid).max(dashed.map_or(0.0, end)))?;
+        .build_cartesian_2d(
+            0.0..axis_max(0),
+            0.0..axis_max(solid).max(dashed.map_or(0.0, axis_max)),
+        )?;
     chart
         .configure_mesh()
-        .x_desc(across)
+        .x_desc(x_label)
         .max_light_lines(0)
         .x_label_formatter(&|x| format!("{x:.0}"))
         .y_label_formatter(&|y| format!("{y:.0}"))
         .draw()?;
     for (engine, colour) in engines(rows) {
         let line = |column: usize| {
-            let own = rows.iter().filter(move |row| row.engine == engine);
-            own.filter_map(move |row| Some((*row.numbers.first()?, *row.numbers.get(column)?)))
+            let engine_rows = rows.iter().filter(move |row| row.engine == engine);
+            engine_rows
+                .filter_map(move |row| Some((*row.numbers.first()?, *row.numbers.get(column)?)))
         };
         chart.draw_series(LineSeries::new(line(solid), colour.stroke_width(2)).point_size(2))?;
         if let Some(dashed) = dashed {

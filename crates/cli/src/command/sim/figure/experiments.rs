@@ -15,9 +15,9 @@ const ROUNDS: usize = 4;
 /// The time line: how wide a step is, and at which steps a replica slows down, the first primary is
 /// killed, and it ends.
 const STEP: Duration = Duration::from_millis(500);
-const SLOWED: u32 = 6;
-const KILLED: u32 = 12;
-const END: u32 = 24;
+const SLOWED_AT_STEP: u32 = 6;
+const KILLED_AT_STEP: u32 = 12;
+const STEPS: u32 = 24;
 
 /// The figures.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
@@ -79,24 +79,22 @@ impl Experiment {
         replicas: u16,
         clients: usize,
     ) -> Vec<Setting> {
-        let usual = Setting::worldwide(engine, replicas);
-        let usual = Setting { clients, requests: clients * ROUNDS, ..usual };
+        let base = Setting::worldwide(engine, replicas);
+        let base = Setting { clients, requests: clients * ROUNDS, ..base };
         match self {
-            Self::Replicas => vec![usual],
-            Self::Batch => {
-                [10, 50, 200, 800].map(|batch| Setting { batch, ..usual.clone() }).into()
-            }
+            Self::Replicas => vec![base],
+            Self::Batch => [10, 50, 200, 800].map(|batch| Setting { batch, ..base.clone() }).into(),
             Self::Failed => {
                 let f = Committee::new(replicas, engine.fault_model()).map_or(0, |it| it.f());
                 let dead = (0..replicas).rev().take(f);
                 let incidents = dead.map(|it| (Duration::ZERO, it, Incident::Killed)).collect();
-                vec![Setting { incidents, ..usual }]
+                vec![Setting { incidents, ..base }]
             }
             Self::Timeline => {
-                let slowed = (STEP * SLOWED, replicas - 1, Incident::Slowed(3));
-                let incidents = vec![slowed, (STEP * KILLED, 0, Incident::Killed)];
-                let (time_max, view_timeout) = (STEP * END, Duration::from_secs(1));
-                vec![Setting { incidents, time_max, view_timeout, requests: usize::MAX, ..usual }]
+                let slowed = (STEP * SLOWED_AT_STEP, replicas - 1, Incident::Slowed(3));
+                let incidents = vec![slowed, (STEP * KILLED_AT_STEP, 0, Incident::Killed)];
+                let (time_max, view_timeout) = (STEP * STEPS, Duration::from_secs(1));
+                vec![Setting { incidents, time_max, view_timeout, requests: usize::MAX, ..base }]
             }
         }
     }
@@ -105,7 +103,9 @@ impl Experiment {
     pub(super) fn run(self, setting: &Setting) -> Result<Vec<Vec<f64>>, String> {
         let load = setting.run()?;
         let varied = match self {
-            Self::Timeline => return Ok((0..END).map(|step| step_of(&load, step)).collect()),
+            Self::Timeline => {
+                return Ok((0..STEPS).map(|step| timeline_row(&load, step)).collect());
+            }
             _ if load.answers.len() < setting.requests => return Err("it stalls".to_owned()),
             Self::Batch => setting.batch as f64,
             Self::Replicas | Self::Failed => setting.replicas.into(),
@@ -130,13 +130,13 @@ fn milliseconds(time: Duration) -> f64 {
 }
 
 /// One step of the time line. It has no latency where nobody was answered.
-fn step_of(load: &Load, step: u32) -> Vec<f64> {
+fn timeline_row(load: &Load, step: u32) -> Vec<f64> {
     let times = STEP * step..STEP * (step + 1);
     let answers = load.answers.iter().filter(|answer| times.contains(&answer.at));
-    let mut took: Vec<Duration> = answers.map(|answer| answer.took).collect();
-    took.sort_unstable();
-    let row = [milliseconds(times.end), took.len() as f64 / STEP.as_secs_f64()];
-    row.into_iter().chain(took.get(took.len() / 2).copied().map(milliseconds)).collect()
+    let mut latencies: Vec<Duration> = answers.map(|answer| answer.took).collect();
+    latencies.sort_unstable();
+    let row = [milliseconds(times.end), latencies.len() as f64 / STEP.as_secs_f64()];
+    row.into_iter().chain(latencies.get(latencies.len() / 2).copied().map(milliseconds)).collect()
 }
 
 /// Latency at the half of the gateways that is farther from the first replica, and at the others.
@@ -155,29 +155,29 @@ fn far_and_near(setting: &Setting, load: &Load) -> [f64; 2] {
 /// received shares them.
 fn formula(setting: &Setting) -> f64 {
     let n = f64::from(setting.replicas);
-    let faults = |each: f64| ((n - 1.0) / each).floor();
+    let faults = |replicas_per_fault: f64| ((n - 1.0) / replicas_per_fault).floor();
     let hybrid = setting.engine.fault_model() == FaultModel::Hybrid;
-    let able = n - faults(if hybrid { 2.0 } else { 3.0 });
+    let live = n - faults(if hybrid { 2.0 } else { 3.0 });
     let batch = setting.batch as f64;
     let payload = batch * (setting.payload as f64 + REQUEST_BYTES);
     let (bytes_per_s, others) = (setting.bits_per_s as f64 / 8.0, n - 1.0);
-    let one = others * (payload + 3.0 * VOTE_BYTES);
+    let own_batch = others * (payload + 3.0 * VOTE_BYTES);
     let batches = match setting.engine {
-        EngineKind::Pbft | EngineKind::CometBft => bytes_per_s / one,
+        EngineKind::Pbft | EngineKind::CometBft => bytes_per_s / own_batch,
         EngineKind::Hybster => bytes_per_s / (others * (payload + VOTE_BYTES)),
-        EngineKind::LinearHybster => bytes_per_s / one,
+        EngineKind::LinearHybster => bytes_per_s / own_batch,
         EngineKind::Destiny => {
             let votes = 4.0 * others * VOTE_BYTES;
-            able * bytes_per_s / (one + (able - 1.0) * (payload + 3.0 * VOTE_BYTES) + votes)
+            live * bytes_per_s / (own_batch + (live - 1.0) * (payload + 3.0 * VOTE_BYTES) + votes)
         }
         // The paper's figure has no formula for it: a lane and the order cost one vote each.
         EngineKind::DqHybster => {
-            let (one, votes) = (others * (payload + VOTE_BYTES), 2.0 * others * VOTE_BYTES);
-            able * bytes_per_s / (one + (able - 1.0) * (payload + votes) + votes)
+            let (own_batch, votes) = (others * (payload + VOTE_BYTES), 2.0 * others * VOTE_BYTES);
+            live * bytes_per_s / (own_batch + (live - 1.0) * (payload + votes) + votes)
         }
         EngineKind::DqPbft => {
-            let from_others = (able - 1.0) * (payload + 4.0 * others * VOTE_BYTES);
-            able * bytes_per_s / (one + from_others + 4.0 * others * VOTE_BYTES)
+            let from_others = (live - 1.0) * (payload + 4.0 * others * VOTE_BYTES);
+            live * bytes_per_s / (own_batch + from_others + 4.0 * others * VOTE_BYTES)
         }
     };
     batches * batch

@@ -1,5 +1,5 @@
 use super::*;
-use crate::command::top::frame::{Line, Tone, frame};
+use crate::command::top::frame::{Line, Style, render};
 use quorate_gateway::{Divergent, Peer};
 use serde_json::json;
 
@@ -45,26 +45,31 @@ fn head(size: u64, root: &str) -> LastHead {
 }
 
 /// A board of which one listener is known, and what goes on there.
-struct Story {
+struct Fixture {
     board: Board,
     start: Instant,
 }
 
-impl Story {
-    fn begin() -> Self {
+impl Fixture {
+    fn new() -> Self {
         let first = endpoint("http://127.0.0.1:7400").unwrap();
-        let board = Board::of(vec![first], Duration::from_secs(1));
+        let board = Board::new(vec![first], Duration::from_secs(1));
         Self { board, start: Instant::now() }
     }
 
-    fn hear(&mut self, place: usize, after_ms: u64, said: Result<Status, Failure>) -> Vec<String> {
+    fn record(
+        &mut self,
+        index: usize,
+        after_ms: u64,
+        result: Result<Status, Failure>,
+    ) -> Vec<String> {
         let at = self.start + Duration::from_millis(after_ms);
-        let new = self.board.take(Heard { place, at, said: said.map(Box::new) });
-        new.into_iter().map(|(place, endpoint)| format!("{place} {endpoint}")).collect()
+        let new = self.board.record(Poll { index, at, result: result.map(Box::new) });
+        new.into_iter().map(|(index, endpoint)| format!("{index} {endpoint}")).collect()
     }
 
-    fn picture(&self, after_ms: u64) -> Picture {
-        self.board.picture(self.start + Duration::from_millis(after_ms), NOW)
+    fn snapshot(&self, after_ms: u64) -> ClusterSnapshot {
+        self.board.snapshot(self.start + Duration::from_millis(after_ms), NOW)
     }
 }
 
@@ -78,22 +83,22 @@ fn text(lines: &[Line]) -> String {
 
 #[test]
 fn a_frame_shows_every_replica_whether_it_answers_or_not() {
-    let mut story = Story::begin();
+    let mut fixture = Fixture::new();
     assert_eq!(
-        story.hear(0, 0, Ok(status(0))),
+        fixture.record(0, 0, Ok(status(0))),
         ["1 http://10.0.0.1:7500", "2 http://10.0.0.2:7500"]
     );
-    let recovers = "the replica fetches what it lacks";
+    let reason = "the replica fetches what it lacks";
     let behind = Status {
         ready: false,
-        reason: Some(recovers.to_owned()),
+        reason: Some(reason.to_owned()),
         height: 17,
         lag: 23,
         last_head: Some(head(18, "AAAAAAAAAA")),
         ..status(1)
     };
-    assert!(story.hear(1, 10, Ok(behind.clone())).is_empty(), "all are watched already");
-    story.hear(2, 10, Ok(status(2)));
+    assert!(fixture.record(1, 10, Ok(behind.clone())).is_empty(), "all are watched already");
+    fixture.record(2, 10, Ok(status(2)));
     let accusing = Status {
         last_head: Some(head(61, "bigger")),
         height: 60,
@@ -103,10 +108,10 @@ fn a_frame_shows_every_replica_whether_it_answers_or_not() {
         }],
         ..status(0)
     };
-    story.hear(0, 2000, Ok(accusing));
-    story.hear(1, 2010, Ok(behind));
-    story.hear(2, 2010, Err(refused()));
-    let picture = story.picture(2050);
+    fixture.record(0, 2000, Ok(accusing));
+    fixture.record(1, 2010, Ok(behind));
+    fixture.record(2, 2010, Err(refused()));
+    let snapshot = fixture.snapshot(2050);
     let expected = "\
 shop.example/quorate/5f2c9a17d0e84b63/bft   pbft (bft), kv
 1 of 4 ready, a quorum is 3   view 2 (primary r2)   height 60   10.0 requests/s
@@ -122,108 +127,108 @@ r3      -       nobody tells where it can be asked; 0 of 2 others have a link to
 DIVERGENT: r3: equivocation, proven by 2 messages (see --output json) (told by r0)
 q ends
 ";
-    let lines = frame(&picture, 200, 50);
+    let lines = render(&snapshot, 200, 50);
     assert_eq!(text(&lines), expected);
-    let alarms: Vec<bool> = lines.iter().map(|line| line.tone == Tone::Alarm).collect();
+    let alarms: Vec<bool> = lines.iter().map(|line| line.style == Style::Alarm).collect();
     let expected = [false, true, false, false, false, true, true, true, false, true, false];
     assert_eq!(alarms, expected);
 
-    let small = frame(&picture, 20, 3);
+    let small = render(&snapshot, 20, 3);
     assert_eq!(text(&small), "shop.example/quorat>\n1 of 4 ready, a quo>\n\n");
 }
 
 #[test]
-fn one_that_hangs_grows_old_and_the_others_stay() {
-    let mut story = Story::begin();
-    story.hear(0, 0, Ok(status(0)));
-    story.hear(1, 0, Ok(status(1)));
-    story.hear(0, 1900, Ok(status(0)));
-    assert_eq!(story.picture(1950).answering, 2);
-    let picture = story.picture(2100);
-    assert_eq!(picture.answering, 1);
-    let silent = &picture.replicas[1];
-    assert!(!silent.answers && silent.said.is_none());
+fn the_status_of_a_hanging_replica_expires_and_the_others_stay() {
+    let mut fixture = Fixture::new();
+    fixture.record(0, 0, Ok(status(0)));
+    fixture.record(1, 0, Ok(status(1)));
+    fixture.record(0, 1900, Ok(status(0)));
+    assert_eq!(fixture.snapshot(1950).answering, 2);
+    let snapshot = fixture.snapshot(2100);
+    assert_eq!(snapshot.answering, 1);
+    let silent = &snapshot.replicas[1];
+    assert!(!silent.answers && silent.details.is_none());
     assert_eq!(silent.error.as_deref(), Some("no answer in time"));
     assert_eq!(silent.age_ms, Some(2100));
-    story.hear(1, 2200, Ok(status(1)));
-    assert_eq!(story.picture(2300).answering, 2);
+    fixture.record(1, 2200, Ok(status(1)));
+    assert_eq!(fixture.snapshot(2300).answering, 2);
 }
 
 #[test]
 fn two_roots_of_one_size_are_a_fork() {
-    let mut story = Story::begin();
-    story.hear(0, 0, Ok(status(0)));
-    story.hear(1, 0, Ok(status(1)));
-    assert!(story.picture(1).forks.is_empty());
-    story.hear(1, 5, Ok(Status { last_head: Some(head(41, "other")), ..status(1) }));
-    let picture = story.picture(6);
-    assert_eq!((picture.forks[0].size, &picture.forks[0].replicas[..]), (41, &[0, 1][..]));
-    let lines = frame(&picture, 100, 50);
+    let mut fixture = Fixture::new();
+    fixture.record(0, 0, Ok(status(0)));
+    fixture.record(1, 0, Ok(status(1)));
+    assert!(fixture.snapshot(1).forks.is_empty());
+    fixture.record(1, 5, Ok(Status { last_head: Some(head(41, "other")), ..status(1) }));
+    let snapshot = fixture.snapshot(6);
+    assert_eq!((snapshot.forks[0].size, &snapshot.forks[0].replicas[..]), (41, &[0, 1][..]));
+    let lines = render(&snapshot, 100, 50);
     let fork = "FORK: r0, r1 show different certified roots of 41 entries";
-    assert!(lines.contains(&Line { tone: Tone::Alarm, text: fork.to_owned() }), "{lines:?}");
+    assert!(lines.contains(&Line { style: Style::Alarm, text: fork.to_owned() }), "{lines:?}");
 }
 
 #[test]
 fn a_replica_of_another_cluster_is_not_mixed_in() {
-    let mut story = Story::begin();
-    story.hear(0, 0, Ok(status(0)));
+    let mut fixture = Fixture::new();
+    fixture.record(0, 0, Ok(status(0)));
     let foreign = Status { origin: "other.example".to_owned(), replica: 2, ..status(1) };
-    story.hear(1, 0, Ok(foreign));
-    let picture = story.picture(1);
-    assert_eq!(picture.answering, 1);
-    let error = picture.replicas[1].error.as_deref();
+    fixture.record(1, 0, Ok(foreign));
+    let snapshot = fixture.snapshot(1);
+    assert_eq!(snapshot.answering, 1);
+    let error = snapshot.replicas[1].error.as_deref();
     assert_eq!(error, Some("it is of another cluster, other.example"));
 }
 
 #[test]
-fn a_peer_that_names_strange_places_makes_no_more_than_a_committee_be_asked() {
-    let mut story = Story::begin();
+fn a_replica_cannot_add_more_listeners_than_a_committee_has() {
+    let mut fixture = Fixture::new();
     for round in 0..2000_u16 {
         let peers = vec![Peer {
             id: round + 1,
             connected: true,
             operations: Some(format!("http://10.1.{}.{}:1", round / 250, round % 250)),
         }];
-        story.hear(0, 0, Ok(Status { peers, ..status(0) }));
+        fixture.record(0, 0, Ok(Status { peers, ..status(0) }));
     }
-    assert_eq!(story.board.watched.len(), WATCHED_MAX);
+    assert_eq!(fixture.board.listeners.len(), LISTENERS_MAX);
 }
 
 #[test]
-fn nobody_at_all_is_an_error_with_the_first_reason() {
-    let mut story = Story::begin();
-    assert!(story.board.hopeless().is_none() && !story.board.is_complete());
-    story.hear(0, 0, Err(refused()));
-    assert!(story.board.is_complete() && !story.board.has_heard());
-    assert_eq!(story.board.hopeless(), Some(refused()));
+fn the_first_failure_is_returned_if_no_listener_answers() {
+    let mut fixture = Fixture::new();
+    assert!(fixture.board.failure_if_all_failed().is_none() && !fixture.board.is_complete());
+    fixture.record(0, 0, Err(refused()));
+    assert!(fixture.board.is_complete() && !fixture.board.has_status());
+    assert_eq!(fixture.board.failure_if_all_failed(), Some(refused()));
 }
 
 #[test]
-fn a_listener_that_never_answered_is_no_further_replica() {
+fn a_listener_that_never_answered_is_not_counted_as_another_replica() {
     let urls = (0..4).map(|id| endpoint(&format!("http://10.0.0.{id}:7400")).unwrap());
-    let board = Board::of(urls.collect(), Duration::from_secs(1));
-    let mut story = Story { board, start: Instant::now() };
+    let board = Board::new(urls.collect(), Duration::from_secs(1));
+    let mut fixture = Fixture { board, start: Instant::now() };
     // None of them tells where the others can be asked.
-    let mute = |id: u16| {
+    let without_urls = |id: u16| {
         let peers = status(id).peers.into_iter().map(|peer| Peer { operations: None, ..peer });
         Status { peers: peers.collect(), ..status(id) }
     };
-    [0, 1, 2].into_iter().for_each(|id| drop(story.hear(id.into(), 0, Ok(mute(id)))));
-    story.hear(3, 0, Err(refused()));
-    let picture = story.picture(10);
-    assert_eq!((picture.ready, picture.members, picture.replicas.len()), (3, 4, 4));
-    assert_eq!(picture.replicas[3].url.as_deref(), Some("http://10.0.0.3:7400"));
-    assert!(frame(&picture, 200, 50)[1].text.starts_with("3 of 4 ready   view"));
+    [0, 1, 2].into_iter().for_each(|id| drop(fixture.record(id.into(), 0, Ok(without_urls(id)))));
+    fixture.record(3, 0, Err(refused()));
+    let snapshot = fixture.snapshot(10);
+    assert_eq!((snapshot.ready, snapshot.members, snapshot.replicas.len()), (3, 4, 4));
+    assert_eq!(snapshot.replicas[3].url.as_deref(), Some("http://10.0.0.3:7400"));
+    assert!(render(&snapshot, 200, 50)[1].text.starts_with("3 of 4 ready   view"));
 }
 
 #[test]
-fn replicas_that_are_linked_but_not_asked_are_told_from_missing_ones() {
-    let mut story = Story::begin();
+fn linked_replicas_without_a_url_are_not_shown_as_missing() {
+    let mut fixture = Fixture::new();
     let peers = status(0).peers.into_iter().map(|peer| Peer { operations: None, ..peer });
     let alone = Status { peers: peers.collect(), ..status(0) };
-    story.hear(0, 0, Ok(alone));
-    let line = frame(&story.picture(10), 200, 50)[1].clone();
+    fixture.record(0, 0, Ok(alone));
+    let line = render(&fixture.snapshot(10), 200, 50)[1].clone();
     let expected = "1 of 4 ready, 2 more linked but not asked (name their URLs)   view 2";
     assert!(line.text.starts_with(expected), "{line:?}");
-    assert_eq!(line.tone, Tone::Plain, "a quorum is there");
+    assert_eq!(line.style, Style::Plain, "a quorum is there");
 }

@@ -12,52 +12,53 @@ use quorate_rollup::{
 pub(super) const CHARGES: [&str; 3] = [TWO_ORDERS, TWO_ANSWERS, FALSE_ANSWER];
 
 /// Whom two messages of one of these charges convict.
-pub(super) fn judge(
-    member: u16,
+pub(super) fn check(
+    sequencer: u16,
     charge: &str,
     messages: &[Vec<u8>; 2],
     policy: &Policy,
 ) -> Result<Conviction, Failure> {
-    let wrong = |reason: String| Failure::not_verified("evidence-wrong", reason);
-    let members = layer_members(policy.text())
+    let invalid = |reason: String| Failure::not_verified("evidence-wrong", reason);
+    let sequencers = layer_members(policy.text())
         .map_err(|error| Failure::not_verified(error.code(), &error))?;
-    let accused = members.get(usize::from(member));
-    let accused = accused.ok_or_else(|| wrong(format!("the policy has no sequencer {member}")))?;
-    let (charge, deed) = if charge == TWO_ORDERS {
-        let evidence = Evidence::of_messages(member, messages)
+    let accused = sequencers.get(usize::from(sequencer));
+    let accused =
+        accused.ok_or_else(|| invalid(format!("the policy has no sequencer {sequencer}")))?;
+    let (charge, description) = if charge == TWO_ORDERS {
+        let evidence = Evidence::of_messages(sequencer, messages)
             .ok_or_else(|| malformed("a message in it is no seal"))?;
-        if !evidence.holds(&members, policy.origin_text()) {
+        if !evidence.holds(&sequencers, policy.origin_text()) {
             let reason = format!("{} did not sign two orders of the same places", accused.name);
-            return Err(wrong(reason));
+            return Err(invalid(reason));
         }
-        let (next, epoch) = (evidence.seals[0].0.next, evidence.seals[0].0.epoch);
-        (TWO_ORDERS, format!("it signed two orders of the places before {next} in epoch {epoch}"))
+        let (next, term) = (evidence.seals[0].0.next, evidence.seals[0].0.epoch);
+        (TWO_ORDERS, format!("it signed two orders of the places before {next} in epoch {term}"))
     } else {
-        let accusation = Accusation::of_messages(member, messages)
+        let accusation = Accusation::of_messages(sequencer, messages)
             .filter(|accusation| accusation.charge() == charge)
             .ok_or_else(|| malformed(format!("its messages are not those of {charge}")))?;
-        accusation.check(policy).map_err(|reason| wrong(reason.to_string()))?;
-        (accusation.charge(), described(&accusation))
+        accusation.check(policy).map_err(|reason| invalid(reason.to_string()))?;
+        (accusation.charge(), describe(&accusation))
     };
     Ok(Conviction {
         convicted: true,
-        replica: member,
+        replica: sequencer,
         name: accused.name.clone(),
         charge,
-        deed,
+        description,
         origin: policy.origin_text().to_owned(),
         development: policy.is_development(),
     })
 }
 
-fn described(accusation: &Accusation) -> String {
-    let (place, epoch) = (accusation.statement.place, accusation.statement.seal.epoch);
+fn describe(accusation: &Accusation) -> String {
+    let (position, term) = (accusation.statement.place, accusation.statement.seal.epoch);
     match &accusation.contradiction {
         Contradiction::Own(_) => {
-            format!("it signed two outcomes for place {place} in epoch {epoch}")
+            format!("it signed two outcomes for place {position} in epoch {term}")
         }
         Contradiction::Quorum(computed, _) => format!(
-            "it signed another outcome for place {place} than the quorum computed in entry {}",
+            "it signed another outcome for place {position} than the quorum computed in entry {}",
             computed.batch.facts.index
         ),
     }

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 struct Cluster {
     config: Config,
     keys: Vec<ReplicaKeys>,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 const SLOT: Slot = Slot(3);
@@ -23,8 +23,8 @@ const TIME: UnixMillis = UnixMillis(1_700_000_000_000);
 
 impl Cluster {
     fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let dir = folder.path().join("c");
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("c");
         let plan = Plan {
             replicas: 4,
             dir: dir.clone(),
@@ -37,10 +37,10 @@ impl Cluster {
             answers: quorate_config::AnswerRules::default(),
         };
         quorate_config::init(&plan).unwrap();
-        let at = |i: usize| -> PathBuf { dir.join(format!("r{i}")) };
-        let keys = (0..4).map(|i| ReplicaKeys::load(&at(i).join("keys")).unwrap().0).collect();
-        let config = Config::load(&at(0).join("quorate.toml")).unwrap();
-        Self { config, keys, _folder: folder }
+        let index = |i: usize| -> PathBuf { dir.join(format!("r{i}")) };
+        let keys = (0..4).map(|i| ReplicaKeys::load(&index(i).join("keys")).unwrap().0).collect();
+        let config = Config::load(&index(0).join("quorate.toml")).unwrap();
+        Self { config, keys, _dir: temp }
     }
 
     fn policy(&self) -> &Policy {
@@ -110,17 +110,17 @@ impl Cluster {
     }
 
     /// What it says, without a configuration where none is needed.
-    fn judge(&self, evidence: &Value) -> Result<String, String> {
+    fn check(&self, evidence: &Value) -> Result<String, String> {
         let bytes = evidence.to_string();
         let charge = evidence["evidence"]["charge"].as_str().unwrap_or_default();
         let config = (charge != WRONG_RESULT).then_some(&self.config);
-        self.judge_bytes(bytes.as_bytes(), config)
+        self.check_bytes(bytes.as_bytes(), config)
     }
 
-    fn judge_bytes(&self, bytes: &[u8], config: Option<&Config>) -> Result<String, String> {
-        let judged = judge_all(bytes, self.policy(), config);
+    fn check_bytes(&self, bytes: &[u8], config: Option<&Config>) -> Result<String, String> {
+        let result = check_all(bytes, self.policy(), config);
         let lines = |all: Vec<Conviction>| all.iter().map(Conviction::line).collect::<Vec<_>>();
-        judged.map(|all| lines(all).join("\n")).map_err(|failure| failure.code.into_owned())
+        result.map(|all| lines(all).join("\n")).map_err(|failure| failure.code.into_owned())
     }
 }
 
@@ -137,31 +137,31 @@ fn refused(code: &str) -> Result<String, String> {
 fn two_reports_about_one_slot_convict_whoever_signed_both() {
     let cluster = Cluster::new();
     let [first, second] = [1, 2].map(|answer| cluster.report(2, answer));
-    let line = cluster.judge(&document(2, DOUBLE_REPORT, [first.clone(), second])).unwrap();
-    let deed = "of double-report: it signed two different reports about the answers of slot 3 \
+    let line = cluster.check(&document(2, DOUBLE_REPORT, [first.clone(), second])).unwrap();
+    let expected = "of double-report: it signed two different reports about the answers of slot 3 \
                 (development keys)";
-    assert!(line.ends_with(deed), "{line}");
+    assert!(line.ends_with(expected), "{line}");
     let same = document(2, DOUBLE_REPORT, [first.clone(), first.clone()]);
-    assert_eq!(cluster.judge(&same), refused("evidence-wrong"));
-    let of_another = document(2, DOUBLE_REPORT, [first.clone(), cluster.report(1, 2)]);
-    assert_eq!(cluster.judge(&of_another), refused("evidence-wrong"));
+    assert_eq!(cluster.check(&same), refused("evidence-wrong"));
+    let mixed_signers = document(2, DOUBLE_REPORT, [first.clone(), cluster.report(1, 2)]);
+    assert_eq!(cluster.check(&mixed_signers), refused("evidence-wrong"));
     let without_keys = document(2, DOUBLE_REPORT, [first, cluster.report(2, 2)]);
-    let judged = cluster.judge_bytes(without_keys.to_string().as_bytes(), None);
-    assert_eq!(judged, refused("evidence-needs-config"));
+    let result = cluster.check_bytes(without_keys.to_string().as_bytes(), None);
+    assert_eq!(result, refused("evidence-needs-config"));
 }
 
 #[test]
 fn a_wrong_cosignature_convicts_by_the_policy_alone() {
     let cluster = Cluster::new();
-    let line = cluster.judge(&cluster.wrong_result()).unwrap();
+    let line = cluster.check(&cluster.wrong_result()).unwrap();
     assert!(line.starts_with("convicted: r2 ("), "{line}");
-    let deed = "of wrong-result: after slot 3 it cosigned another log of 2 entries than 3 of 4 \
+    let expected = "of wrong-result: after slot 3 it cosigned another log of 2 entries than 3 of 4 \
                 replicas (development keys)";
-    assert!(line.ends_with(deed), "{line}");
+    assert!(line.ends_with(expected), "{line}");
 }
 
 #[test]
-fn two_votes_for_one_place_convict_by_the_vote_keys() {
+fn two_votes_for_one_slot_convict_by_the_vote_keys() {
     let cluster = Cluster::new();
     let vote = |phase, digest| cluster.vote(1, phase, 7, digest);
     for (phase, charge, what) in [
@@ -170,13 +170,13 @@ fn two_votes_for_one_place_convict_by_the_vote_keys() {
         (Phase::Commit, "double-vote", "commit votes"),
     ] {
         let evidence = document(1, charge, [vote(phase, 1), vote(phase, 2)]);
-        let line = cluster.judge(&evidence).unwrap();
-        let deed = format!("of {charge}: it signed two different {what} for slot 3 in view 7");
-        assert!(line.starts_with("convicted: r1 (") && line.contains(&deed), "{line}");
-        let without = cluster.judge_bytes(evidence.to_string().as_bytes(), None);
+        let line = cluster.check(&evidence).unwrap();
+        let expected = format!("of {charge}: it signed two different {what} for slot 3 in view 7");
+        assert!(line.starts_with("convicted: r1 (") && line.contains(&expected), "{line}");
+        let without = cluster.check_bytes(evidence.to_string().as_bytes(), None);
         assert_eq!(without, refused("evidence-needs-config"));
         let elsewhere = Cluster::new();
-        let foreign = cluster.judge_bytes(evidence.to_string().as_bytes(), Some(&elsewhere.config));
+        let foreign = cluster.check_bytes(evidence.to_string().as_bytes(), Some(&elsewhere.config));
         assert_eq!(foreign, refused("evidence-config-differs"));
     }
 }
@@ -189,7 +189,7 @@ fn what_a_correct_replica_signs_convicts_nobody() {
     let right = cluster.cosign(1, certificate.head);
     let larger = cluster.cosign(1, Head { size: 5, root: Digest([9; 32]) });
     let wrong = cluster.cosign(2, Head { root: Digest([9; 32]), ..certificate.head });
-    for (id, cosign, why) in [
+    for (id, cosign, reason) in [
         (1, right, "it signed what the quorum signed"),
         (1, larger, "a later log is no contradiction"),
         (1, wrong, "nobody answers for another's signature"),
@@ -198,28 +198,28 @@ fn what_a_correct_replica_signs_convicts_nobody() {
         (4, wrong, "there is no such replica"),
     ] {
         let evidence = document(id, WRONG_RESULT, messages(cosign));
-        assert_eq!(cluster.judge(&evidence), refused("evidence-wrong"), "{why}");
+        assert_eq!(cluster.check(&evidence), refused("evidence-wrong"), "{reason}");
     }
     let commit = |view, digest| cluster.vote(1, Phase::Commit, view, digest);
     let prepare = cluster.vote(1, Phase::Prepare, 7, 2);
-    for (messages, why) in [
+    for (messages, reason) in [
         ([commit(7, 1), commit(7, 1)], "one vote, twice"),
         ([commit(7, 1), commit(8, 2)], "two views"),
         ([commit(7, 1), prepare], "two phases"),
         ([commit(7, 1), cluster.vote(3, Phase::Commit, 7, 2)], "two replicas"),
     ] {
         let evidence = document(1, "double-vote", messages);
-        assert_eq!(cluster.judge(&evidence), refused("evidence-wrong"), "{why}");
+        assert_eq!(cluster.check(&evidence), refused("evidence-wrong"), "{reason}");
     }
 }
 
 #[test]
 fn evidence_from_another_cluster_convicts_nobody_here() {
     let (cluster, elsewhere) = (Cluster::new(), Cluster::new());
-    assert_eq!(cluster.judge(&elsewhere.wrong_result()), refused("evidence-wrong"));
+    assert_eq!(cluster.check(&elsewhere.wrong_result()), refused("evidence-wrong"));
     let vote = |digest| elsewhere.vote(1, Phase::Commit, 7, digest);
     let votes = document(1, "double-vote", [vote(1), vote(2)]);
-    assert_eq!(cluster.judge(&votes), refused("evidence-wrong"));
+    assert_eq!(cluster.check(&votes), refused("evidence-wrong"));
 }
 
 #[test]
@@ -228,31 +228,31 @@ fn evidence_of_which_any_byte_was_changed_convicts_nobody() {
     let vote = |digest| cluster.vote(1, Phase::Commit, 7, digest);
     let votes = document(1, "double-vote", [vote(1), vote(2)]);
     for evidence in [cluster.wrong_result(), votes] {
-        assert!(cluster.judge(&evidence).is_ok());
+        assert!(cluster.check(&evidence).is_ok());
         // The text that people pass on.
         let text = evidence.to_string().into_bytes();
-        for place in 0..text.len() {
+        for offset in 0..text.len() {
             for bit in [0x01, 0x04, 0x20] {
                 let mut changed = text.clone();
-                changed[place] ^= bit;
-                let judged = cluster.judge_bytes(&changed, Some(&cluster.config));
-                assert!(judged.is_err(), "byte {place}: {}", String::from_utf8_lossy(&changed));
+                changed[offset] ^= bit;
+                let result = cluster.check_bytes(&changed, Some(&cluster.config));
+                assert!(result.is_err(), "byte {offset}: {}", String::from_utf8_lossy(&changed));
             }
         }
         // The bytes of its messages, cut and lengthened too.
-        for at in 0..2 {
-            let message = evidence["evidence"]["messages"][at].as_str().unwrap();
+        for index in 0..2 {
+            let message = evidence["evidence"]["messages"][index].as_str().unwrap();
             let message = STANDARD.decode(message).unwrap();
             let convicts = |bytes: &[u8]| {
                 let mut other = evidence.clone();
-                other["evidence"]["messages"][at] = STANDARD.encode(bytes).into();
-                cluster.judge(&other).is_ok()
+                other["evidence"]["messages"][index] = STANDARD.encode(bytes).into();
+                cluster.check(&other).is_ok()
             };
             assert!(convicts(&message));
-            for place in 0..message.len() {
+            for offset in 0..message.len() {
                 let mut changed = message.clone();
-                changed[place] ^= 1 << (place % 8);
-                assert!(!convicts(&changed), "byte {place} of message {at}");
+                changed[offset] ^= 1 << (offset % 8);
+                assert!(!convicts(&changed), "byte {offset} of message {index}");
             }
             assert!(!convicts(&message[..message.len() - 1]));
             assert!(!convicts(&[&message[..], &[0]].concat()));
@@ -261,38 +261,38 @@ fn evidence_of_which_any_byte_was_changed_convicts_nobody() {
 }
 
 #[test]
-fn a_status_document_convicts_all_whom_it_accuses_or_nobody() {
+fn a_status_document_convicts_all_accused_replicas_or_none() {
     let cluster = Cluster::new();
     let vote = |digest| cluster.vote(1, Phase::Commit, 7, digest);
     let votes = document(1, "double-vote", [vote(1), vote(2)]);
     let mut status = json!({ "replica": 0, "divergent": [cluster.wrong_result(), votes] });
-    let lines = cluster.judge(&status).unwrap();
+    let lines = cluster.check(&status).unwrap();
     assert_eq!(lines.lines().count(), 2, "{lines}");
-    let apart = json!({ "id": 2, "evidence": { "copy": "differs", "slot": 7 } });
-    status["divergent"].as_array_mut().unwrap().push(apart.clone());
-    assert_eq!(cluster.judge(&status).unwrap(), lines, "an instance that stands apart is no lie");
-    assert_eq!(cluster.judge(&apart), refused("evidence-malformed"));
+    let divergent_instance = json!({ "id": 2, "evidence": { "copy": "differs", "slot": 7 } });
+    status["divergent"].as_array_mut().unwrap().push(divergent_instance.clone());
+    assert_eq!(cluster.check(&status).unwrap(), lines, "an instance that stands apart is no lie");
+    assert_eq!(cluster.check(&divergent_instance), refused("evidence-malformed"));
     status["divergent"][1]["id"] = json!(3);
-    assert_eq!(cluster.judge(&status), refused("evidence-wrong"));
+    assert_eq!(cluster.check(&status), refused("evidence-wrong"));
     status["divergent"] = json!([]);
-    assert_eq!(cluster.judge(&status), refused("evidence-malformed"));
+    assert_eq!(cluster.check(&status), refused("evidence-malformed"));
 }
 
 #[test]
-fn what_is_no_evidence_is_told_apart() {
+fn malformed_evidence_is_reported_as_malformed() {
     let cluster = Cluster::new();
     let messages = || [vec![1], vec![2]];
     let mut three = document(1, WRONG_RESULT, messages());
     three["evidence"]["messages"] = json!(["", "", ""]);
     let mut more = document(1, WRONG_RESULT, messages());
     more["more"] = json!(1);
-    let mut letters = document(1, WRONG_RESULT, messages());
-    letters["evidence"]["messages"] = json!(["?", ""]);
+    let mut not_base64 = document(1, WRONG_RESULT, messages());
+    not_base64["evidence"]["messages"] = json!(["?", ""]);
     for evidence in
-        [json!([]), json!({"id": 1}), three, more, letters, document(1, "rude", messages())]
+        [json!([]), json!({"id": 1}), three, more, not_base64, document(1, "rude", messages())]
     {
-        assert_eq!(cluster.judge(&evidence), refused("evidence-malformed"), "{evidence}");
+        assert_eq!(cluster.check(&evidence), refused("evidence-malformed"), "{evidence}");
     }
     let deep = "[".repeat(100_000);
-    assert_eq!(cluster.judge_bytes(deep.as_bytes(), None), refused("evidence-malformed"));
+    assert_eq!(cluster.check_bytes(deep.as_bytes(), None), refused("evidence-malformed"));
 }

@@ -6,14 +6,14 @@ use std::fmt::Write as _;
 const WIDTH: usize = 96;
 
 /// How wide its first column is.
-const LABEL: usize = 11;
+const LABEL_WIDTH: usize = 11;
 
 /// A number with a comma before every third digit.
-pub(super) fn grouped(number: u64) -> String {
+pub(super) fn with_commas(number: u64) -> String {
     let digits = number.to_string();
     let mut out = String::new();
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             out.push(',');
         }
         out.push(digit);
@@ -23,12 +23,12 @@ pub(super) fn grouped(number: u64) -> String {
 
 /// A labelled row of cells, broken between them where the line would be too long.
 pub(super) fn row(out: &mut String, label: &str, cells: impl IntoIterator<Item = String>) {
-    let mut line = format!("{label:<LABEL$}");
+    let mut line = format!("{label:<LABEL_WIDTH$}");
     let mut empty = true;
     for cell in cells {
         if !empty && line.chars().count() + 2 + cell.chars().count() > WIDTH {
             let _ = writeln!(out, "{},", line.trim_end());
-            line = " ".repeat(LABEL);
+            line = " ".repeat(LABEL_WIDTH);
             empty = true;
         }
         let separator = if empty { "" } else { ", " };
@@ -39,13 +39,13 @@ pub(super) fn row(out: &mut String, label: &str, cells: impl IntoIterator<Item =
 }
 
 /// Counts by name, the most frequent first.
-pub(super) fn counted<'a>(
+pub(super) fn count_cells<'a>(
     counts: impl IntoIterator<Item = (&'a &'static str, &'a u64)>,
 ) -> Vec<String> {
     let mut counts: Vec<_> = counts.into_iter().collect();
     counts.sort_by_key(|&(name, count)| (std::cmp::Reverse(*count), *name));
     let cells: Vec<String> =
-        counts.into_iter().map(|(name, count)| format!("{name} {}", grouped(*count))).collect();
+        counts.into_iter().map(|(name, count)| format!("{name} {}", with_commas(*count))).collect();
     if cells.is_empty() { vec!["none".to_owned()] } else { cells }
 }
 
@@ -54,13 +54,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn digits_come_in_threes() {
-        let all = [0, 12, 999, 1_000, 45_678, 1_234_567].map(grouped);
+    fn digits_are_grouped_in_threes() {
+        let all = [0, 12, 999, 1_000, 45_678, 1_234_567].map(with_commas);
         assert_eq!(all, ["0", "12", "999", "1,000", "45,678", "1,234,567"]);
     }
 
     #[test]
-    fn a_row_is_broken_between_cells() {
+    fn a_row_wraps_between_cells() {
         let mut out = String::new();
         row(&mut out, "faults", (0..12).map(|n| format!("a-kind-of-fault {n}")));
         assert!(
@@ -71,9 +71,9 @@ mod tests {
     }
 
     #[test]
-    fn counts_are_told_by_their_size() {
+    fn counts_are_sorted_with_the_largest_first() {
         let counts = std::collections::BTreeMap::from([("crash", 3), ("cut", 12), ("boast", 3)]);
-        assert_eq!(counted(&counts), ["cut 12", "boast 3", "crash 3"]);
-        assert_eq!(counted([]), ["none"]);
+        assert_eq!(count_cells(&counts), ["cut 12", "boast 3", "crash 3"]);
+        assert_eq!(count_cells([]), ["none"]);
     }
 }

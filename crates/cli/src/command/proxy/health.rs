@@ -11,10 +11,10 @@ use std::{
 };
 
 /// How long a gateway that failed once comes after the others; doubled with each further failure.
-const AVOIDED_FIRST: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
 
 /// The longest that it does.
-const AVOIDED_MOST: Duration = Duration::from_secs(60);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// How a try at a gateway ended.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -36,7 +36,7 @@ impl Outcome {
         [Self::Verified, Self::Unverified, Self::Refused, Self::Silent, Self::Unreachable];
 
     /// What an error says of its gateway; `None` where the request is to blame.
-    pub(super) fn of(error: &SendError) -> Option<Self> {
+    pub(super) fn from_error(error: &SendError) -> Option<Self> {
         match error {
             SendError::Unsendable(_) | SendError::Transport(TransportError::Unwritable(_)) => None,
             SendError::Transport(
@@ -63,37 +63,40 @@ impl Outcome {
 }
 
 /// The gateways, in the order in which the caller prefers them.
-pub(super) struct Standing {
+pub(super) struct GatewayHealth {
     gateways: Vec<Gateway>,
     /// How long a try may take: for so long nobody else tries a gateway that failed.
-    attempt: Duration,
+    attempt_timeout: Duration,
     answered: AtomicU64,
     answered_us: AtomicU64,
 }
 
 struct Gateway {
     endpoint: Endpoint,
-    lately: Mutex<Lately>,
+    backoff: Mutex<Backoff>,
     outcomes: [AtomicU64; Outcome::ALL.len()],
 }
 
 /// What a gateway did last.
 #[derive(Clone, Copy, Debug, Default)]
-struct Lately {
+struct Backoff {
     /// Failures without a verified answer between them.
     failures: u32,
     /// Until when others are asked before it.
-    avoided: Option<Instant>,
+    until: Option<Instant>,
 }
 
-impl Standing {
+impl GatewayHealth {
     /// Gateways that nobody asked yet.
-    pub(super) fn new(endpoints: Vec<Endpoint>, attempt: Duration) -> Self {
-        let gateway =
-            |endpoint| Gateway { endpoint, lately: Mutex::default(), outcomes: Default::default() };
+    pub(super) fn new(endpoints: Vec<Endpoint>, attempt_timeout: Duration) -> Self {
+        let gateway = |endpoint| Gateway {
+            endpoint,
+            backoff: Mutex::default(),
+            outcomes: Default::default(),
+        };
         Self {
             gateways: endpoints.into_iter().map(gateway).collect(),
-            attempt,
+            attempt_timeout,
             answered: AtomicU64::new(0),
             answered_us: AtomicU64::new(0),
         }
@@ -105,11 +108,11 @@ impl Standing {
         let mut order = Vec::with_capacity(self.gateways.len());
         let mut avoided = Vec::new();
         for gateway in &self.gateways {
-            let mut lately = gateway.lately();
-            match lately.avoided {
+            let mut backoff = gateway.backoff();
+            match backoff.until {
                 Some(until) if until > now => avoided.push(gateway.endpoint.clone()),
                 Some(_) => {
-                    lately.avoided = Some(now + self.attempt);
+                    backoff.until = Some(now + self.attempt_timeout);
                     order.push(gateway.endpoint.clone());
                 }
                 None => order.push(gateway.endpoint.clone()),
@@ -120,17 +123,17 @@ impl Standing {
     }
 
     /// Takes down how a try ended, for the metrics and for the order.
-    pub(super) fn note(&self, endpoint: &Endpoint, outcome: Outcome, now: Instant) {
+    pub(super) fn record(&self, endpoint: &Endpoint, outcome: Outcome, now: Instant) {
         self.count(endpoint, outcome);
         let Some(gateway) = self.gateway(endpoint) else { return };
-        let mut lately = gateway.lately();
+        let mut backoff = gateway.backoff();
         if outcome == Outcome::Verified {
-            *lately = Lately::default();
+            *backoff = Backoff::default();
             return;
         }
-        let longer = AVOIDED_FIRST.saturating_mul(1 << lately.failures.min(6));
-        lately.failures = lately.failures.saturating_add(1);
-        lately.avoided = Some(now + longer.min(AVOIDED_MOST));
+        let delay = BACKOFF_MIN.saturating_mul(1 << backoff.failures.min(6));
+        backoff.failures = backoff.failures.saturating_add(1);
+        backoff.until = Some(now + delay.min(BACKOFF_MAX));
     }
 
     /// Takes down how a try ended, for the metrics alone: it may have been the request's fault.
@@ -149,15 +152,15 @@ impl Standing {
     }
 
     /// Takes down how long a verified answer took, retries included.
-    pub(super) fn answered(&self, elapsed: Duration) {
+    pub(super) fn record_latency(&self, elapsed: Duration) {
         self.answered.fetch_add(1, Relaxed);
         let elapsed_us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
         self.answered_us.fetch_add(elapsed_us, Relaxed);
     }
 
     /// Whether a gateway is left that did not fail at its last try.
-    pub(super) fn is_hopeful(&self) -> bool {
-        self.gateways.iter().any(|gateway| gateway.lately().failures == 0)
+    pub(super) fn has_healthy_gateway(&self) -> bool {
+        self.gateways.iter().any(|gateway| gateway.backoff().failures == 0)
     }
 
     /// Appends the metrics in Prometheus' text form.
@@ -174,7 +177,7 @@ impl Standing {
         let name = "quorate_proxy_gateway_failing";
         declare(out, name, Kind::Gauge, "Whether the last try at a gateway failed.");
         for gateway in &self.gateways {
-            let failing = u8::from(gateway.lately().failures > 0);
+            let failing = u8::from(gateway.backoff().failures > 0);
             sample(out, name, &[("gateway", &gateway.endpoint.to_string())], failing);
         }
         let help = "From a whole request to its verified answer, retries included.";
@@ -186,9 +189,9 @@ impl Standing {
 }
 
 impl Gateway {
-    fn lately(&self) -> MutexGuard<'_, Lately> {
+    fn backoff(&self) -> MutexGuard<'_, Backoff> {
         // Two plain values, whole between any two statements.
-        self.lately.lock().unwrap_or_else(PoisonError::into_inner)
+        self.backoff.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -205,47 +208,47 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_that_failed_is_asked_last_until_one_caller_finds_it_back() {
-        let attempt = Duration::from_secs(6);
-        let standing = Standing::new(vec![endpoint(1), endpoint(2)], attempt);
+    fn a_failed_gateway_comes_last_until_a_probe_succeeds() {
+        let attempt_timeout = Duration::from_secs(6);
+        let health = GatewayHealth::new(vec![endpoint(1), endpoint(2)], attempt_timeout);
         let start = Instant::now();
-        assert_eq!(ports(&standing.order(start)), ["h:1", "h:2"]);
-        standing.note(&endpoint(1), Outcome::Unverified, start);
-        assert_eq!(ports(&standing.order(start)), ["h:2", "h:1"]);
+        assert_eq!(ports(&health.order(start)), ["h:1", "h:2"]);
+        health.record(&endpoint(1), Outcome::Unverified, start);
+        assert_eq!(ports(&health.order(start)), ["h:2", "h:1"]);
         let later = start + Duration::from_millis(1_001);
-        assert_eq!(ports(&standing.order(later)), ["h:1", "h:2"]);
-        assert_eq!(ports(&standing.order(later)), ["h:2", "h:1"], "one caller is enough");
-        standing.note(&endpoint(1), Outcome::Verified, later);
-        assert_eq!(ports(&standing.order(later)), ["h:1", "h:2"]);
+        assert_eq!(ports(&health.order(later)), ["h:1", "h:2"]);
+        assert_eq!(ports(&health.order(later)), ["h:2", "h:1"], "one caller is enough");
+        health.record(&endpoint(1), Outcome::Verified, later);
+        assert_eq!(ports(&health.order(later)), ["h:1", "h:2"]);
     }
 
     #[test]
-    fn failures_in_a_row_are_avoided_longer_and_not_for_ever() {
-        let standing = Standing::new(vec![endpoint(1), endpoint(2)], Duration::ZERO);
+    fn the_backoff_grows_with_repeated_failures_up_to_a_limit() {
+        let health = GatewayHealth::new(vec![endpoint(1), endpoint(2)], Duration::ZERO);
         let now = Instant::now();
         for _ in 0..40 {
-            standing.note(&endpoint(1), Outcome::Silent, now);
+            health.record(&endpoint(1), Outcome::Silent, now);
         }
-        let after = |seconds| standing.order(now + Duration::from_secs(seconds));
+        let after = |seconds| health.order(now + Duration::from_secs(seconds));
         assert_eq!(ports(&after(59)), ["h:2", "h:1"]);
         assert_eq!(ports(&after(61)), ["h:1", "h:2"]);
     }
 
     #[test]
-    fn metrics_tell_what_each_gateway_did() {
-        let standing = Standing::new(vec![endpoint(1), endpoint(2)], Duration::ZERO);
-        standing.note(&endpoint(2), Outcome::Refused, Instant::now());
-        standing.answered(Duration::from_millis(250));
+    fn metrics_count_the_outcomes_of_each_gateway() {
+        let health = GatewayHealth::new(vec![endpoint(1), endpoint(2)], Duration::ZERO);
+        health.record(&endpoint(2), Outcome::Refused, Instant::now());
+        health.record_latency(Duration::from_millis(250));
         let mut text = String::new();
-        standing.write_metrics(&mut text);
+        health.write_metrics(&mut text);
         let tries = "quorate_proxy_tries_total{gateway=\"http://h:2\",outcome=\"refused\"} 1\n";
         assert!(text.contains(tries), "{text}");
         assert!(text.contains("quorate_proxy_gateway_failing{gateway=\"http://h:2\"} 1\n"));
         assert!(text.contains("quorate_proxy_answer_seconds_sum 0.25\n"), "{text}");
-        assert!(standing.is_hopeful());
-        standing.count(&endpoint(1), Outcome::Refused);
-        assert!(standing.is_hopeful());
-        standing.note(&endpoint(1), Outcome::Unreachable, Instant::now());
-        assert!(!standing.is_hopeful());
+        assert!(health.has_healthy_gateway());
+        health.count(&endpoint(1), Outcome::Refused);
+        assert!(health.has_healthy_gateway());
+        health.record(&endpoint(1), Outcome::Unreachable, Instant::now());
+        assert!(!health.has_healthy_gateway());
     }
 }
