@@ -1,11 +1,11 @@
-//! `quorate bench`: load, with latency percentiles.
+//! `quorate bench`: generates load, and reports throughput and latency percentiles.
 //!
 //! | file | holds |
 //! |---|---|
-//! | [`load`] | what requests look like |
+//! | [`load`] | builds the requests |
 //! | [`connection`] | one keep-alive connection and its loop |
-//! | [`tally`] | what was measured, and how it is told |
-//! | [`saved`] | requests in a file, for another load generator |
+//! | [`tally`] | the measurements and the report |
+//! | [`saved`] | writes requests to a file, for another load generator |
 
 mod connection;
 mod load;
@@ -31,7 +31,7 @@ use std::{
 };
 use tally::{Settings, Tally};
 
-/// Arguments.
+/// The arguments of `quorate bench`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate bench --connections 100 --duration 10s\n  \
@@ -72,7 +72,7 @@ pub(crate) struct Bench {
     /// The method
     #[arg(long, value_name = "M", default_value = "PUT")]
     method: String,
-    // The help's own mark for a line break is `{n}`, so the text cannot spell it.
+    // clap turns `{n}` into a line break, so the help text cannot contain it.
     /// The path; n in braces stands for a number that is new with each request
     #[arg(long, value_name = "T", default_value = "/kv/bench-{n}")]
     path: String,
@@ -114,7 +114,7 @@ pub(crate) struct Bench {
 }
 
 impl Bench {
-    /// Runs it.
+    /// Runs the command.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let targets = self
             .target

@@ -1,4 +1,4 @@
-//! `quorate curl`: a request, verified before anything of its answer is shown.
+//! `quorate curl`: sends a request, and verifies the response before showing any of it.
 
 mod layer2;
 
@@ -31,7 +31,7 @@ use std::{
     time::Duration,
 };
 
-/// Arguments.
+/// The arguments of `quorate curl`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate curl -X PUT -d hello http://127.0.0.1:7400/kv/greeting\n  \
@@ -104,20 +104,20 @@ struct ResponseReport<'a, R> {
     status: u16,
     #[serde(rename = "fields")]
     headers: &'a [(String, String)],
-    /// The content, where it is text.
+    /// The body, if it is UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     body: Option<&'a str>,
-    /// The content, where it is not.
+    /// The body, if it is not UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     body_base64: Option<String>,
 }
 
 impl Curl {
-    /// Sends, verifies, shows.
+    /// Sends the request, then verifies and prints the response.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let url = parse_url(&self.url)?;
         let call = self.call(&url)?;
-        // A request must not take effect if its answer cannot be saved.
+        // A request must not take effect if its response cannot be saved.
         self.save.as_deref().map(files::prepare_folder).transpose()?;
         block_on(self.request(&url, call, console))?
     }
@@ -152,7 +152,7 @@ impl Curl {
         }
     }
 
-    /// Unless it is given, there is time for two tries of a large request.
+    /// Returns `--max-time`, or by default enough time for two attempts with a body of this size.
     fn deadline(&self, bytes: usize) -> Duration {
         let mebibytes = u32::try_from(bytes >> 20).unwrap_or(u32::MAX);
         let default = Options::default().deadline + PER_MEBIBYTE * 2 * mebibytes;
@@ -178,7 +178,8 @@ impl Curl {
         if console.is_json() {
             self.print_json(&report, &answer.endpoint, response, console);
         } else {
-            // The verdict first, so that it stands on a line of its own whatever the body is.
+            // Print the verdict first, so that it has its own line even if the body ends without
+            // one.
             console.note(report.line());
             self.print(response, console);
         }
@@ -219,7 +220,7 @@ impl Curl {
         }
     }
 
-    /// What to say of a request without a proven answer.
+    /// Builds the failure for a request that got no verified response.
     async fn explain(
         &self,
         url: &Url,
@@ -274,7 +275,7 @@ impl Curl {
         failure
     }
 
-    /// Whether the gateway serves another policy than the one believed.
+    /// Returns a failure if the gateway serves a policy that differs from the trusted one.
     async fn changed_policy(&self, url: &Url, trusted: &Trusted) -> Option<Failure> {
         let (path, forget) = match &trusted.ground {
             Ground::FirstUse => return None,
@@ -353,7 +354,7 @@ impl Curl {
     }
 }
 
-/// What a data argument stands for: itself, or a file's content.
+/// Returns the bytes of a data argument: the text itself, or the file that `@FILE` names.
 fn read_data(data: &str, drop_line_ends: bool) -> Result<Vec<u8>, Failure> {
     let Some(file) = data.strip_prefix('@') else { return Ok(data.as_bytes().to_vec()) };
     let path = Path::new(file);

@@ -1,13 +1,13 @@
-//! `quorate doctor`: what stands in the way of putting a service behind a quorum.
+//! `quorate doctor`: finds the problems that keep a service from running behind a quorum.
 //!
 //! | file | holds |
 //! |---|---|
-//! | this | arguments, and what is said |
-//! | [`replay`] | the requests that both instances are asked |
-//! | [`copies`] | two instances, started in unequal surroundings |
-//! | [`compare`] | where two answers differ |
-//! | [`cause`] | why they seem to, and how that is cured |
-//! | [`report`] | what all of it amounts to |
+//! | this | arguments and output |
+//! | [`replay`] | the requests that both instances receive |
+//! | [`instances`] | starts two instances in different environments |
+//! | [`compare`] | finds where two responses differ |
+//! | [`cause`] | guesses the cause of a difference, and suggests a fix |
+//! | [`report`] | groups the differences into findings |
 
 mod cause;
 mod compare;
@@ -33,7 +33,7 @@ use std::{
     time::Duration,
 };
 
-/// Arguments.
+/// The arguments of `quorate doctor`.
 #[derive(clap::Args)]
 pub(crate) struct Doctor {
     #[command(subcommand)]
@@ -88,7 +88,7 @@ struct Determinism {
 }
 
 impl Doctor {
-    /// Does it.
+    /// Runs the command.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         match self.action {
             Action::Determinism(determinism) => determinism.run(console),
@@ -131,7 +131,7 @@ impl Determinism {
         }
     }
 
-    /// How a replica calls its instance: as it is configured, or with nothing repaired.
+    /// Returns the rules for calling an instance: those of `--config`, or else the defaults.
     fn rules(&self) -> Result<Rules, Failure> {
         let mut rules = match &self.config {
             None => instances::default_rules(self.service.is_none()),

@@ -1,5 +1,5 @@
-//! `quorate evidence`: what a replica holds against others, and what its operator has seen to.
-//! A client makes evidence against a sequencer with it.
+//! `quorate evidence`: lists and acknowledges a replica's evidence against other replicas. A client
+//! can also use it to create evidence against a sequencer.
 
 mod accuse;
 
@@ -12,7 +12,7 @@ use quorate_node::{EvidenceFile, evidence_in};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
-/// Arguments.
+/// The arguments of `quorate evidence`.
 #[derive(clap::Args)]
 pub(crate) struct Evidence {
     #[command(subcommand)]
@@ -63,7 +63,7 @@ struct Source {
 }
 
 impl Evidence {
-    /// Does it.
+    /// Runs the command.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         match self.action {
             Action::Accuse(accuse) => accuse.run(console),

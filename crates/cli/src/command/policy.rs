@@ -1,4 +1,4 @@
-//! `quorate policy`: what is believed, and why.
+//! `quorate policy`: shows, pins and forgets trusted policies.
 
 use crate::{
     arguments::parse_url,
@@ -16,7 +16,7 @@ use quorate_proof::{Policy, digest_value};
 use serde::Serialize;
 use std::path::PathBuf;
 
-/// Arguments.
+/// The arguments of `quorate policy`.
 #[derive(clap::Args)]
 pub(crate) struct PolicyCommand {
     #[command(subcommand)]
@@ -75,7 +75,7 @@ struct PolicyReport<'a> {
     /// `file`, `pinned` or `served`.
     source: &'static str,
     file: Option<PathBuf>,
-    /// What proofs cover of answers beside the usual, and what not.
+    /// The parts of a response that proofs cover or omit, where they differ from the default.
     answers: AnswerStatus,
     replicas: Vec<Replica<'a>>,
     text: &'a str,
@@ -85,12 +85,12 @@ struct PolicyReport<'a> {
 struct Replica<'a> {
     name: &'a str,
     cosigner_key: String,
-    /// Whether the quorum asks for it.
+    /// Whether its signature counts towards the quorum.
     in_quorum: bool,
 }
 
 impl PolicyCommand {
-    /// Does it.
+    /// Runs the command.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         match self.action {
             Action::Show(show) => show.run(console),

@@ -1,12 +1,12 @@
-//! `quorate proxy`: unchanged clients on one side, verified answers from replicas on the other.
+//! `quorate proxy`: forwards the requests of unmodified clients, and verifies the responses.
 //!
 //! | file | holds |
 //! |---|---|
-//! | [`upstream`] | asks gateways, believes proofs, and says why there is no answer |
-//! | [`public_url`] | which URL the service takes for its own |
-//! | [`health`] | which gateway is asked first, and what each of them did |
+//! | [`upstream`] | sends requests to gateways, verifies responses, and explains failures |
+//! | [`public_url`] | finds the service's public URL |
+//! | [`health`] | the order in which gateways are tried, and their metrics |
 //!
-//! The side that clients see is `quorate_gateway::relay`.
+//! `quorate_gateway::relay` serves the clients.
 
 mod health;
 mod public_url;
@@ -31,7 +31,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::net::TcpListener;
 use upstream::VerifyingUpstream;
 
-/// Arguments.
+/// The arguments of `quorate proxy`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate proxy --policy policy.txt https://a.example https://b.example\n  \
@@ -84,7 +84,7 @@ pub(crate) struct Proxy {
 }
 
 impl Proxy {
-    /// Serves until it is told to stop.
+    /// Serves until SIGINT or SIGTERM.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         self.check_listen()?;
         let endpoints = self.endpoints()?;
@@ -127,7 +127,7 @@ impl Proxy {
         let health = Arc::new(GatewayHealth::new(endpoints.clone(), options.attempt));
         let client = Client::new(policy.clone(), endpoints.clone(), options)
             .allowing_per_mebibyte(PER_MEBIBYTE);
-        // Unless the time is given, it is enough for two tries of a large request.
+        // Without `--max-time`, allow enough time for two attempts with a large body.
         let per_mebibyte = if self.max_time.is_none() { PER_MEBIBYTE * 2 } else { Duration::ZERO };
         let upstream = VerifyingUpstream::new(client, per_mebibyte, health, url, self.max_age);
         let relay = Relay::new(&self.config(address, &policy), upstream.clone())
@@ -144,12 +144,12 @@ impl Proxy {
         let body_bytes_max = usize::try_from(self.body_max).unwrap_or(usize::MAX);
         let limits = Limits {
             body_bytes_max,
-            // Room for the fields that the proxy adds, below a gateway's own limits.
+            // Stay below a gateway's limits, to leave room for the headers that the proxy adds.
             head_bytes_max: 15 << 10,
             header_lines_max: 96,
             connections_max: concurrency.saturating_mul(2),
             in_flight_max: concurrency,
-            // Behind a local proxy one address is as good as everybody.
+            // All clients of a local proxy share one address.
             in_flight_per_client_max: concurrency,
             in_flight_body_bytes_max: (128 << 20).max(body_bytes_max),
             ..Limits::default()
@@ -188,7 +188,7 @@ impl Proxy {
         Ok(endpoints)
     }
 
-    /// The policy that the caller named, or one that was pinned: never one that a gateway serves.
+    /// Returns the given policy, or else a pinned one. Never trusts one that a gateway serves.
     fn find_policy(&self, endpoints: &[Endpoint]) -> Result<Policy, Failure> {
         if let Some(path) = self.policy.given() {
             return trust::read_policy(&path);
@@ -204,8 +204,8 @@ impl Proxy {
     }
 }
 
-/// The values of `Host` that mean this proxy: those that lead to it from this machine, the
-/// service's own name, which is one already, with the proxy's port, and what the caller adds.
+/// Returns the values of `Host` that the proxy accepts: its local addresses, the service's name
+/// with the proxy's port, and `extra`. The bare service name is always accepted.
 fn aliases(address: SocketAddr, name: &str, extra: &[String]) -> Vec<String> {
     let port = address.port();
     let mut hosts = vec![address.to_string(), format!("{name}:{port}")];

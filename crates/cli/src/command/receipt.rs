@@ -1,4 +1,4 @@
-//! `quorate receipt`: the final receipt of an answer that a sequencer gave.
+//! `quorate receipt`: fetches the final receipt for a sequencer's response.
 
 use crate::{
     arguments::parse_url,
@@ -21,10 +21,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The pause between two questions.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Arguments.
+/// The arguments of `quorate receipt`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate receipt 3f0c9a6be1d24c7f8a5b6c7d8e9f0a1b\n  \
@@ -56,7 +55,7 @@ pub(crate) struct Receipt {
 }
 
 impl Receipt {
-    /// Fetches, checks, prints or saves.
+    /// Fetches and verifies the receipt, then prints or saves it.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         block_on(self.fetch(console))?
     }
@@ -88,7 +87,7 @@ impl Receipt {
         Ok(Exit::Done)
     }
 
-    /// Waits until a sequencer has it.
+    /// Polls the sequencers until one returns the receipt.
     async fn poll(&self, from: &[Endpoint]) -> Result<(Endpoint, String), Failure> {
         let deadline = Instant::now() + Duration::from_secs(self.max_time);
         let authorities = self.policy.authorities();
@@ -118,7 +117,7 @@ impl Receipt {
     }
 }
 
-/// Checks a receipt with a saved exchange, and puts it into the response.
+/// Verifies a receipt against a saved exchange, and adds it to the saved response.
 fn add_to_saved(
     dir: &Path,
     receipt: &FinalReceipt,

@@ -1,15 +1,15 @@
-//! `quorate sim`: the engine, the pipeline and the ledger on virtual time, under faults that a seed
-//! draws.
+//! `quorate sim`: runs the engine, the pipeline and the ledger in virtual time, with faults that
+//! are generated from a seed.
 //!
 //! | file | holds |
 //! |---|---|
-//! | [`swarm`] | many seeds, and the table at the end |
-//! | [`run`] | one plan, its trace, its outcome |
-//! | [`crash_points`] | short runs, with a crash at every place |
-//! | [`figure`] | how engines do as clusters grow, as a table and a chart |
-//! | [`calibrate`] | what operations cost on this machine |
-//! | [`table`] | numbers and counts, for people |
-//! | [`interrupt`] | Ctrl-C, which ends early and still tells |
+//! | [`swarm`] | runs many seeds, and prints a summary |
+//! | [`run`] | runs one plan, and prints its trace and outcome |
+//! | [`crash_points`] | repeats short runs, with a crash at every possible point |
+//! | [`figure`] | compares the engines in a table and a chart |
+//! | [`calibrate`] | measures the cost of operations on this machine |
+//! | [`table`] | formats numbers and rows |
+//! | [`interrupt`] | handles Ctrl-C, so that a swarm can stop early and still report |
 
 mod calibrate;
 mod crash_points;
@@ -26,7 +26,7 @@ use crate::{
 use quorate_protocol::EngineKind;
 use quorate_types::Committee;
 
-/// Arguments.
+/// The arguments of `quorate sim`.
 #[derive(clap::Args)]
 pub(crate) struct SimCommand {
     #[command(subcommand)]
@@ -48,7 +48,7 @@ enum Action {
 }
 
 impl SimCommand {
-    /// Does it.
+    /// Runs the command.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         match self.action {
             Action::Run(run) => run.run(console),
@@ -60,7 +60,7 @@ impl SimCommand {
     }
 }
 
-/// Which engine is simulated.
+/// The argument that selects the simulated engine.
 #[derive(clap::Args)]
 struct Engine {
     /// The ordering engine: pbft, or dqpbft, in which every replica proposes. With trusted
@@ -71,12 +71,12 @@ struct Engine {
 }
 
 impl Engine {
-    /// The engine, if so many replicas can have it.
+    /// Returns the selected engine, or PBFT. Fails if it cannot run with this number of replicas.
     fn kind(&self, replicas: Option<u16>) -> Result<EngineKind, Failure> {
         self.kind_or(EngineKind::Pbft, replicas)
     }
 
-    /// The same, where another one is usual.
+    /// Like [`Self::kind`], with another default engine.
     fn kind_or(&self, default: EngineKind, replicas: Option<u16>) -> Result<EngineKind, Failure> {
         let kind = self.engine.as_deref().map_or(Ok(default), Self::named)?;
         let committee = replicas.map(|n| Committee::new(n, kind.fault_model()));

@@ -1,11 +1,11 @@
-//! `quorate top`: the status of all replicas, live.
+//! `quorate top`: shows the live status of all replicas.
 //!
 //! | file | holds |
 //! |---|---|
-//! | this | arguments, and the loop: ask, draw, listen for an end |
-//! | [`board`] | what each replica said last, and the picture that it makes |
-//! | [`frame`] | a picture as lines of text |
-//! | [`screen`] | the terminal: taken over, drawn on, given back |
+//! | this | arguments, and the loop that polls, draws and waits for a key or signal |
+//! | [`board`] | each replica's last status, and the snapshot of the cluster built from them |
+//! | [`frame`] | renders a snapshot as lines of text |
+//! | [`screen`] | sets up the terminal, draws on it and restores it |
 
 mod board;
 mod frame;
@@ -33,13 +33,13 @@ use tokio::{
     time::{MissedTickBehavior, interval, sleep_until, timeout},
 };
 
-/// How long one question may go without its answer before it is asked anew.
+/// The time after which a poll fails and the next one starts.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long the first picture waits for those that have not answered yet.
+/// The time that the first refresh waits for replicas that have not answered yet.
 const FIRST_WAIT: Duration = Duration::from_secs(1);
 
-/// Arguments.
+/// The arguments of `quorate top`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate top\n  \
@@ -75,7 +75,7 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 }
 
 impl Top {
-    /// Shows it until it is told to stop.
+    /// Shows the status until the user stops it or `--count` is reached.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let endpoints = self
             .urls
@@ -96,7 +96,7 @@ impl Top {
     }
 }
 
-/// Where pictures go.
+/// The destination of the snapshots.
 enum Output {
     Screen(Screen),
     Lines(Console),
@@ -110,13 +110,13 @@ impl Output {
         }
     }
 
-    /// Whether nobody can see any more of it.
+    /// Whether standard output can no longer be written.
     fn is_lost(&self) -> bool {
         matches!(self, Self::Lines(console) if console.is_lost())
     }
 }
 
-/// Everything that the loop listens to.
+/// The state of the main loop, and the sources of its events.
 struct Monitor {
     board: Board,
     authorities: Authorities,
@@ -159,7 +159,7 @@ impl Monitor {
         Ok(monitor)
     }
 
-    /// Asks a replica over and over, whatever the others do.
+    /// Polls one listener in its own task, so that a slow replica delays no other.
     fn spawn_poller(&self, index: usize, endpoint: Endpoint) {
         let (poll_sender, interval) = (self.poll_sender.clone(), self.interval);
         let authorities = self.authorities.clone();
@@ -186,8 +186,8 @@ impl Monitor {
         }
     }
 
-    /// Waits for a first word of each replica, those included that others name, but not for long.
-    /// Fails when nobody can be asked at all.
+    /// Waits up to `wait_max` for the first poll of each replica, including the replicas that
+    /// others name. Fails if all polls fail.
     async fn wait_for_first_polls(&mut self, wait_max: Duration) -> Result<(), Failure> {
         let all_polled = async {
             while !self.board.is_complete() {
@@ -197,7 +197,7 @@ impl Monitor {
             }
         };
         let _ = timeout(wait_max, all_polled).await;
-        // One that hangs may be the only one that knows the others.
+        // Keep waiting for one status: a slow replica may be the only one that knows the others.
         while !self.board.has_status() {
             if let Some(failure) = self.board.failure_if_all_failed() {
                 return Err(failure);

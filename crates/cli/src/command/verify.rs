@@ -1,5 +1,4 @@
-//! `quorate verify`: an offline check of a saved exchange, of evidence against a replica, or of an
-//! archive.
+//! `quorate verify`: checks a saved exchange, evidence or an archive offline.
 
 mod archive;
 mod evidence;
@@ -21,7 +20,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Arguments.
+/// The arguments of `quorate verify`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate curl --save x http://127.0.0.1:7400/kv/greeting\n  \
@@ -60,7 +59,7 @@ pub(crate) struct Verify {
     entry: Option<u64>,
 }
 
-/// The policy of a check without a network.
+/// The policy argument of an offline check.
 #[derive(clap::Args)]
 struct PolicyFile {
     /// The policy to believe; else $QUORATE_POLICY
@@ -69,7 +68,7 @@ struct PolicyFile {
 }
 
 impl Verify {
-    /// Verifies.
+    /// Runs the command.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         if let Some(path) = &self.evidence {
             return evidence::run(console, &self.policy, path, self.config.as_deref());
@@ -141,7 +140,7 @@ impl Verify {
     }
 }
 
-/// A saved message, as it was before an editor saved it again.
+/// A saved HTTP message. If an editor changed its encoding or line ends, the change is undone.
 struct SavedMessage {
     path: PathBuf,
     bytes: Vec<u8>,
@@ -158,7 +157,7 @@ impl SavedMessage {
         Ok(Self { path: path.to_owned(), bytes, edit })
     }
 
-    /// What to say of an edited file that does not verify.
+    /// Returns the hint to show if the file was changed by an editor and does not verify.
     fn edit_hint(&self) -> Option<String> {
         let (path, edit) = (self.path.display(), self.edit?);
         Some(format!("an editor saved {path} again {edit}; take the file as `--save` wrote it"))

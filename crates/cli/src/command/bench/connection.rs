@@ -1,4 +1,4 @@
-//! One keep-alive connection, and its loop.
+//! Sends requests over one keep-alive connection.
 
 use super::{
     load::{Load, host},
@@ -17,12 +17,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// What the answer of a sequencer counts as: it has a soft receipt, and no proof.
+/// The error code for a sequencer's response, which has a soft receipt but no proof.
 pub(super) const SOFT_RECEIPT: &str = "soft-receipt";
 
-/// When requests are due, for all connections together.
+/// The times at which requests are due. All connections share one schedule.
 pub(super) struct Schedule {
-    /// Between two requests; `None`: as soon as a connection is free.
+    /// The time between two requests, or `None` to send as soon as a connection is free.
     interval: Option<Duration>,
     start: Instant,
     count_from: Instant,
@@ -31,7 +31,7 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// Requests from `begin` to `end`, counted from `count_from` on.
+    /// Schedules requests from `start` to `end`. Those before `count_from` are the warm-up.
     pub(super) fn new(
         rate: Option<u32>,
         start: Instant,
@@ -42,10 +42,10 @@ impl Schedule {
         Self { interval, start, count_from, end, next: Cell::new(0) }
     }
 
-    /// Waits until the next request is due, and says when that was; `None` after the end.
+    /// Waits until the next request is due, and returns its due time, or `None` after the end.
     ///
-    /// In an open loop the time is the schedule's, however late this connection comes for it:
-    /// that is what corrects for coordinated omission.
+    /// In an open loop this is the scheduled time, even if the connection is late. This corrects
+    /// for coordinated omission.
     async fn next(&self) -> Option<Instant> {
         let Some(interval) = self.interval else {
             let now = Instant::now();
@@ -59,7 +59,7 @@ impl Schedule {
         }
         if due > Instant::now() {
             tokio::time::sleep_until(due.into()).await;
-            // The timer's own lateness, of at most its resolution, is not the service's.
+            // Do not charge the service for the timer's delay, up to the timer's resolution.
             return Some(Instant::now().min(due + Duration::from_millis(1)));
         }
         Some(due)
@@ -69,13 +69,13 @@ impl Schedule {
         due >= self.count_from
     }
 
-    /// When the last answers are waited for no longer.
+    /// Returns the time at which waiting for the last responses ends.
     fn deadline(&self, timeout: Duration) -> Instant {
         self.end + timeout.min(Duration::from_secs(10))
     }
 }
 
-/// A connection to one gateway, made anew when it breaks.
+/// A connection to one gateway. It reconnects after a failure.
 pub(super) struct Connection {
     target_index: usize,
     endpoint: Endpoint,
@@ -87,19 +87,19 @@ pub(super) struct Connection {
     sender: Option<SendRequest<Full<Bytes>>>,
 }
 
-/// What counts as an answer.
+/// Decides which responses count as successful.
 pub(super) enum SuccessRule {
-    /// One with a place in the log.
+    /// A response that has an index in the log.
     Proven,
-    /// Any other server's, below status 400, unless its content holds the telltale.
+    /// A response from any server, with a status below 400 and without the telltale in its body.
     Unproven {
-        /// Empty for none.
+        /// The text that marks a failure. It is ignored if empty.
         telltale: String,
     },
 }
 
 impl SuccessRule {
-    /// The code of what a response says instead of an answer.
+    /// Returns the error code of a response, or `None` if it is successful.
     fn failure_code(&self, head: &http::response::Parts, body: &[u8]) -> Option<String> {
         let status = head.status.as_u16();
         match self {
@@ -120,7 +120,7 @@ impl SuccessRule {
 }
 
 impl Connection {
-    /// A connection to the target at this place of the list.
+    /// Creates a connection to the target with this index. It connects at the first request.
     pub(super) fn new(
         target_index: usize,
         endpoint: Endpoint,
@@ -142,7 +142,7 @@ impl Connection {
         }
     }
 
-    /// Sends requests until the pace ends, and gives what was measured.
+    /// Sends requests until the schedule ends, and returns the measurements.
     pub(super) async fn run(mut self, schedule: Rc<Schedule>) -> Measurements {
         let mut measurements = Measurements::new(self.target_index);
         while let Some(due) = schedule.next().await {
@@ -152,7 +152,7 @@ impl Connection {
                 match tokio::time::timeout(self.timeout.min(remaining), self.request()).await {
                     Ok(outcome) => outcome,
                     Err(_) => {
-                        // Its answer may still come, and would pass as that of the next request.
+                        // Drop the connection: a late response would be mistaken for the next one.
                         self.sender = None;
                         Outcome::Failed("timed-out".to_owned())
                     }
@@ -217,14 +217,14 @@ impl Connection {
         let stream = stream.map_err(|error| error.code())?;
         let (sender, driver) = handshake(TokioIo::new(stream)).await.map_err(|_| "connect")?;
         tokio::task::spawn_local(async move {
-            // A broken connection shows at its requests.
+            // The next request reports a broken connection.
             let _ = driver.await;
         });
         Ok(sender)
     }
 }
 
-/// The code in a refusal, or its status.
+/// Returns the error code in a refusal's body, or else `status-N`.
 fn refusal_code(status: u16, body: &[u8]) -> String {
     let problem: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
     let code = problem.get("code").and_then(serde_json::Value::as_str).map(str::to_owned);
@@ -243,7 +243,7 @@ mod tests {
         let second = schedule.next().await.unwrap();
         assert!((10..=11).contains(&(second - start).as_millis()));
         tokio::time::sleep(Duration::from_millis(30)).await;
-        // Nobody came for the third in time: it counts from when it was due all the same.
+        // The third request is fetched late, but its latency still counts from its due time.
         assert_eq!(schedule.next().await, Some(start + Duration::from_millis(20)));
         assert_eq!(schedule.next().await, Some(start + Duration::from_millis(30)));
         assert_eq!(schedule.next().await, None);

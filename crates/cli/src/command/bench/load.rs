@@ -1,4 +1,4 @@
-//! What the requests of a load look like.
+//! Builds the requests of a benchmark.
 
 use crate::failure::Failure;
 use bytes::Bytes;
@@ -8,26 +8,26 @@ use quorate_client::{Call, Client, Endpoint, Options, RequestSigner, quoted_key}
 use quorate_proof::{Policy, ReceivedResponse, SentRequest, Strict, verify};
 use std::cell::Cell;
 
-/// The requests that were asked for.
+/// The form of the requests, as given on the command line.
 pub(super) struct Template<'a> {
     pub(super) method: &'a str,
     pub(super) path: &'a str,
     pub(super) body: BodyTemplate<'a>,
 }
 
-/// What requests carry.
+/// The body of the requests.
 #[derive(Clone, Copy)]
 pub(super) enum BodyTemplate<'a> {
-    /// So many bytes of no meaning.
+    /// This number of filler bytes.
     Bytes(usize),
-    /// This text, in which `{n}` stands for the request's number.
+    /// This text, with `{n}` replaced by the request's number.
     Text { text: &'a str, media_type: &'a str },
 }
 
-/// Makes requests, each with a fresh key and number, and judges answers.
+/// Builds requests, each with a new idempotency key and number, and verifies responses.
 pub(super) struct Load {
     method: Method,
-    /// The target before and after each `{n}`.
+    /// The request target, split at each `{n}`.
     path: Vec<String>,
     body: Body,
     media_type: HeaderValue,
@@ -38,30 +38,29 @@ pub(super) struct Load {
     number: Cell<u64>,
 }
 
-/// A request about to be sent, and what is needed to verify its answer.
+/// A request that is ready to send, and the copy that is needed to verify its response.
 pub(super) struct Prepared {
     pub(super) message: http::Request<Full<Bytes>>,
     pub(super) sent: Option<SentRequest>,
 }
 
-/// The content of the next request.
+/// The source of each request's body.
 enum Body {
-    /// Always the same.
+    /// The same bytes for every request.
     Fixed(Bytes),
-    /// The text before and after each number.
+    /// A text, split at each `{n}`.
     Parts(Vec<String>),
 }
 
-/// What content of no meaning is.
+/// The media type of filler bytes.
 pub(super) const MEDIA_TYPE: &str = "application/octet-stream";
 
-/// The least number that stands for `{n}`: all have 16 digits, so that requests are of one length
-/// and a number is base64 as well.
+/// The smallest value of `{n}`. All values have 16 digits, so that requests have equal lengths and
+/// each number is also valid base64.
 const NUMBER_MIN: u64 = 1_000_000_000_000_000;
 
 impl Load {
-    /// A load. `seed` makes its keys, and the numbers that stand for `{n}`, unlike those of other
-    /// runs.
+    /// Creates a load. `seed` makes its keys and its values of `{n}` differ from other runs.
     pub(super) fn new(
         template: &Template<'_>,
         policy: Option<Policy>,
@@ -77,7 +76,7 @@ impl Load {
             return Err(Failure::usage("request-path", format!("`{sample}` is no request target")));
         }
         let (body, media_type) = match template.body {
-            // Content that does not compress, should anything on the way try to.
+            // The filler should not compress, in case something on the path tries to compress it.
             BodyTemplate::Bytes(bytes) => {
                 let body = (0..bytes).map(|i| b'!' + ((i * i * 31 + i * 7) % 90) as u8);
                 (Body::Fixed(body.collect()), MEDIA_TYPE)
@@ -103,7 +102,7 @@ impl Load {
         })
     }
 
-    /// The next request, for a gateway of this authority.
+    /// Returns the next request, with this `Host` header.
     pub(super) fn next(&self, host: &HeaderValue) -> Option<Prepared> {
         let (target, key, body) = self.next_parts();
         if self.signing.is_some() || self.verify {
@@ -118,13 +117,13 @@ impl Load {
         Some(Prepared { message: self.message(&target, headers, body)?, sent: None })
     }
 
-    /// The next request, to be sent by others.
+    /// Returns the next request in the form that `--save-requests` writes.
     pub(super) fn next_to_save(&self) -> Option<SentRequest> {
         let (target, key, body) = self.next_parts();
         self.sent(&target, key, body)
     }
 
-    /// The target, the key and the content of the next request.
+    /// Returns the target, idempotency key and body of the next request.
     fn next_parts(&self) -> (String, String, Bytes) {
         let number = self.number.get();
         self.number.set(number.wrapping_add(1));
@@ -134,7 +133,7 @@ impl Load {
         (self.path.join(&number), quoted_key(key), self.body.with_number(&number))
     }
 
-    /// A request that is signed, or of which a copy is kept to verify its answer.
+    /// Builds a request and keeps a copy. This slower path serves `--sign` and `--verify`.
     fn prepare_with_copy(
         &self,
         host: &HeaderValue,
@@ -152,7 +151,7 @@ impl Load {
         Some(Prepared { message: self.message(target, headers, body)?, sent: Some(sent) })
     }
 
-    /// A request, signed if all are to be.
+    /// Builds a request, and signs it if `--sign` is set.
     fn sent(&self, target: &str, key: String, body: Bytes) -> Option<SentRequest> {
         let (path, query) = quorate_proof::split_target(target)?;
         let mut headers = vec![("idempotency-key".to_owned(), key)];
@@ -183,12 +182,12 @@ impl Load {
         Some(message)
     }
 
-    /// Whether answers are to be verified.
+    /// Whether responses must be verified.
     pub(super) fn verifies(&self) -> bool {
         self.verify
     }
 
-    /// The code of what is wrong with an answer, if anything is.
+    /// Verifies a response. The error is the code of the failed check.
     pub(super) fn check_proof(
         &self,
         sent: &SentRequest,
@@ -216,7 +215,7 @@ impl Body {
     }
 }
 
-/// The `Host` of an endpoint.
+/// Returns the `Host` header for an endpoint.
 pub(super) fn host(endpoint: &Endpoint) -> HeaderValue {
     HeaderValue::from_str(endpoint.authority()).unwrap_or(HeaderValue::from_static(""))
 }

@@ -1,5 +1,5 @@
-//! Requests in a file, for another load generator: one that is cheaper, or should not sign while it
-//! measures.
+//! Writes requests to a file for another load generator, which may be cheaper or should not spend
+//! time on signing while it measures.
 
 use super::load::Load;
 use crate::failure::Failure;
@@ -11,8 +11,8 @@ use std::{
     path::Path,
 };
 
-/// Writes so many requests, for the targets in turn: each as HTTP/1.1, behind a line with its
-/// length in bytes.
+/// Writes `requests` requests, for each target in turn. Each is a line with its length in bytes,
+/// followed by the HTTP/1.1 message.
 pub(super) fn save(
     load: &Load,
     targets: &[Endpoint],
@@ -29,7 +29,7 @@ pub(super) fn save(
         writeln!(file, "{}", bytes.len()).map_err(unwritable)?;
         file.write_all(&bytes).map_err(unwritable)?;
     }
-    // On the disk before it is used: what is written back later disturbs what is measured then.
+    // Sync now, because a later write-back would disturb the measurement.
     let file = file.into_inner().map_err(io::IntoInnerError::into_error);
     file.and_then(|file| file.sync_all()).map_err(unwritable)
 }

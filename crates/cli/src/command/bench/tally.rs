@@ -1,21 +1,21 @@
-//! What was measured, and how it is told.
+//! Collects the measurements and builds the report.
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
 
-/// What became of one request.
+/// The outcome of one request.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Outcome {
-    /// An ordered answer of this status (and, where asked for, a verified one).
+    /// An ordered response with this status. With `--verify`, its proof is valid.
     Answered(u16),
-    /// An answer whose proof is wrong, by the code of what is wrong.
+    /// A response with an invalid proof, and the error code.
     Unverified(&'static str),
-    /// No answer, or a refusal, by its code.
+    /// A refusal or a missing response, and the error code.
     Failed(String),
 }
 
-/// What one connection measured.
+/// The measurements of one or more connections.
 pub(super) struct Measurements {
     target_index: usize,
     latency_us: Histogram<u64>,
@@ -25,7 +25,7 @@ pub(super) struct Measurements {
 }
 
 impl Measurements {
-    /// Nothing yet, of the target at this place.
+    /// Creates empty measurements for the target with this index.
     pub(super) fn new(target_index: usize) -> Self {
         Self {
             target_index,
@@ -57,7 +57,7 @@ impl Measurements {
     }
 
     fn add(&mut self, other: &Self) {
-        // Equal bounds: adding cannot fail.
+        // This cannot fail, because both histograms have the same bounds.
         let _ = self.latency_us.add(&other.latency_us);
         for (status, count) in &other.statuses {
             *self.statuses.entry(*status).or_default() += count;
@@ -69,19 +69,19 @@ impl Measurements {
     }
 }
 
-/// From a microsecond to an hour, to three digits.
+/// Creates a histogram from one microsecond to one hour, with three significant digits.
 fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, 3_600_000_000, 3)
         .unwrap_or_else(|_| unreachable!("the bounds are constants that the library accepts"))
 }
 
-/// What all connections measured.
+/// The measurements of all connections, in total and per target.
 pub(super) struct Tally {
     all: Measurements,
     targets: Vec<Measurements>,
 }
 
-/// What was asked for.
+/// The settings of the run, as the report shows them.
 #[derive(Serialize)]
 pub(super) struct Settings {
     pub(super) targets: Vec<String>,
@@ -98,19 +98,19 @@ fn seconds<S: serde::Serializer>(duration: &Duration, serializer: S) -> Result<S
     serializer.serialize_f64(duration.as_secs_f64())
 }
 
-/// The result, in JSON and as text.
+/// The result of a run.
 #[derive(Serialize)]
 pub(super) struct Report<'a> {
     #[serde(flatten)]
     setting: &'a Settings,
-    /// Answers, errors not counted.
+    /// The number of responses, without errors.
     pub(super) requests: u64,
     requests_per_second: f64,
     latency_ms: Latency,
     statuses: BTreeMap<u16, u64>,
     pub(super) errors: BTreeMap<String, u64>,
     failed: u64,
-    /// Answers whose proof was checked and is wrong.
+    /// The number of responses whose proof was checked and is invalid.
     pub(super) unverified: u64,
     per_target: Vec<Target>,
 }
@@ -150,12 +150,12 @@ impl Latency {
 }
 
 impl Tally {
-    /// Nothing yet, for so many targets.
+    /// Creates an empty tally for this number of targets.
     pub(super) fn new(targets: usize) -> Self {
         Self { all: Measurements::new(0), targets: (0..targets).map(Measurements::new).collect() }
     }
 
-    /// Adds what a connection measured.
+    /// Adds the measurements of one connection.
     pub(super) fn add(&mut self, measurements: Measurements) {
         self.all.add(&measurements);
         if let Some(target) = self.targets.get_mut(measurements.target_index) {
@@ -163,7 +163,7 @@ impl Tally {
         }
     }
 
-    /// The result.
+    /// Builds the report.
     pub(super) fn report<'a>(&self, setting: &'a Settings) -> Report<'a> {
         let seconds = setting.duration.as_secs_f64();
         let rate = |requests: u64| (requests as f64 / seconds * 10.0).round() / 10.0;
@@ -189,7 +189,7 @@ impl Tally {
 }
 
 impl Report<'_> {
-    /// For people.
+    /// Formats the report as text.
     pub(super) fn text(&self) -> String {
         let mut out = String::new();
         let Settings { connections, duration, rate, payload, verify, sign, .. } = self.setting;

@@ -1,4 +1,4 @@
-//! `quorate curl` on a chain with sequencers: soft answers, and final ones.
+//! `quorate curl` on a chain with sequencers, whose responses carry a soft or a final receipt.
 
 use super::Curl;
 use crate::{
@@ -15,13 +15,13 @@ use quorate_proof::{
 };
 use std::time::{Duration, Instant};
 
-/// How long one gateway may take.
+/// The timeout of one attempt at one endpoint.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// The pause between two rounds of tries.
+/// The pause between two rounds of attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// For what a client of a sequencer waits.
+/// The kind of receipt that the client waits for.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, clap::ValueEnum)]
 pub(crate) enum Wait {
     /// The sequencer's promise, at once
@@ -31,7 +31,7 @@ pub(crate) enum Wait {
     Final,
 }
 
-/// An answer of a sequencer.
+/// A response from a sequencer.
 struct SequencerResponse {
     endpoint: Endpoint,
     response: ReceivedResponse,
@@ -39,8 +39,10 @@ struct SequencerResponse {
 }
 
 impl Curl {
-    /// Asks sequencers; gives the request back where something else has to say more: a gateway of a
-    /// replica, or one that refused.
+    /// Sends the request to the endpoints, and prints the first response from a sequencer.
+    ///
+    /// Returns `Ok(Err(request))` if there is none, for example because the endpoints are gateways
+    /// of replicas or refused it. The caller then sends the request through the normal client.
     pub(super) async fn ask_sequencers(
         &self,
         url: &Url,
@@ -75,7 +77,7 @@ impl Curl {
                 }
                 if response.status == 502 && !has_header(&response, "quorate-index") {
                     let failure = crate::http::unexpected(endpoint, &response);
-                    // To send it again would only make the sequencer's instance fail again.
+                    // A retry would only make the sequencer's instance fail again.
                     if failure.code.starts_with("copies-") {
                         return Err(failure);
                     }
@@ -100,7 +102,8 @@ impl Curl {
         console: &Console,
     ) -> Result<Exit, Failure> {
         let SequencerResponse { endpoint, response, elapsed } = received;
-        // A retry gets the first answer, which has the key in the form of the first try.
+        // A retry gets the original response, which covers the key in the form of the first
+        // attempt.
         let first =
             verify_response(trusted, sent, &response).err().and_then(|_| with_other_key_form(sent));
         let first = first.filter(|first| verify_response(trusted, first, &response).is_ok());
@@ -118,7 +121,7 @@ impl Curl {
     }
 }
 
-/// What an answer of a sequencer is worth.
+/// Verifies the final receipt of a sequencer's response, or else its soft receipt.
 fn verify_response(
     trusted: &Trusted,
     sent: &SentRequest,

@@ -1,42 +1,42 @@
-//! What two values that should be equal look like, and how that is cured.
+//! Guesses why two values differ, and suggests a fix.
 
 use quorate_system::clock::since_epoch;
 use serde::Serialize;
 use serde_json::Value;
 
-/// What the instances' folders and machines are called.
+/// The directory names and host names of the two instances.
 pub(super) const INSTANCE_NAMES: [&str; 2] = ["first", "second"];
 
-/// A guess, by the two values alone.
+/// The likely cause of a difference, guessed from the two values alone.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Cause {
-    /// An instance, or both, gave no answer.
+    /// At least one instance did not respond.
     Silence,
-    /// The same JSON, spelled differently.
+    /// The same JSON value, formatted differently.
     Spelling,
-    /// The same elements in another order.
+    /// The same elements in a different order.
     Order,
     /// A date or a time of day.
     Time,
-    /// Drawn at random.
+    /// A random value.
     Random,
     /// Numbers that differ in their last digits.
     Rounding,
-    /// The same digits and letters with other signs between them.
+    /// The same digits and letters with different separators.
     Locale,
     /// The instance's own port.
     Address,
-    /// The instance's folder or name.
+    /// The instance's directory or host name.
     Surroundings,
-    /// A cookie in which a time or a random number is signed or sealed.
+    /// A cookie that contains a signed or encrypted time or random number.
     Session,
     /// None of these.
     Unknown,
 }
 
 impl Cause {
-    /// What to do about it: a sentence without its first letter in capitals and its full stop.
+    /// Returns the cause and its fix as text, in lower case and without a full stop.
     pub(super) fn advice(self) -> &'static str {
         match self {
             Self::Silence => {
@@ -84,7 +84,7 @@ impl Cause {
         }
     }
 
-    /// The cause of two texts that differ; each instance's port, where it is known.
+    /// Guesses why two strings differ. `ports` holds each instance's port, if it is known.
     pub(super) fn from_texts(a: &str, b: &str, ports: [u16; 2]) -> Self {
         if let (Ok(a), Ok(b)) = (a.parse(), b.parse()) {
             return Self::from_numbers(a, b);
@@ -106,7 +106,7 @@ impl Cause {
         }
     }
 
-    /// The cause of two JSON values that differ, neither of them an object nor an array.
+    /// Guesses why two JSON values differ. Only two strings or two numbers allow a guess.
     pub(super) fn from_scalars(a: &Value, b: &Value, ports: [u16; 2]) -> Self {
         match (a, b) {
             (Value::String(a), Value::String(b)) => Self::from_texts(a, b, ports),
@@ -120,7 +120,7 @@ impl Cause {
 
     fn from_numbers(a: f64, b: f64) -> Self {
         let now = since_epoch().as_secs_f64();
-        // Seconds to nanoseconds, within two days of now.
+        // A timestamp in any unit from seconds to nanoseconds, within two days of now.
         let is_now = |value: f64| {
             [1.0, 1e3, 1e6, 1e9].iter().any(|unit| (value / unit - now).abs() < 172_800.0)
         };
@@ -138,12 +138,12 @@ impl Cause {
     }
 }
 
-/// A text without the signs and blanks in it.
+/// Returns only the letters and digits of a text.
 fn alphanumeric(text: &str) -> String {
     text.chars().filter(|c| c.is_alphanumeric()).collect()
 }
 
-/// Whether a text holds a date (`2026-01-31`, `31.1.2026`, `Jan 31`) or a time of day (`23:59`).
+/// Whether a text contains a date (`2026-01-31`, `31.1.2026`, `Jan 31`) or a time (`23:59`).
 fn looks_like_a_time(text: &str) -> bool {
     const MONTHS_AND_DAYS: [&str; 19] = [
         "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec", "mon",
@@ -165,10 +165,10 @@ fn looks_like_a_time(text: &str) -> bool {
             })
 }
 
-/// Whether two digits stand on both sides of this sign.
+/// Whether the separator occurs with two digits on each side.
 fn has_digits_around(text: &str, separator: u8) -> bool {
     let is_digit = |byte: &u8| byte.is_ascii_digit();
-    // Groups of a UUID look like dates.
+    // The groups of a UUID can look like a date.
     !is_uuid(text)
         && text.as_bytes().windows(5).any(|window| {
             let [a, b, middle, c, d] = window else { return false };
@@ -182,7 +182,7 @@ fn is_uuid(text: &str) -> bool {
         && text.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
 }
 
-/// One word, long enough that nobody chose it.
+/// Whether a text is a single token that is long enough to be generated.
 fn looks_random(text: &str) -> bool {
     let word = text.trim_matches('"');
     let is_token_char = |c: char| c.is_ascii_alphanumeric() || "-_+/=.".contains(c);

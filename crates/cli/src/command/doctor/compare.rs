@@ -1,4 +1,4 @@
-//! Two answers that should be equal, field by field.
+//! Compares two responses that should be equal: status, headers and body.
 
 use super::cause::Cause;
 use quorate_host::canonical;
@@ -6,35 +6,33 @@ use quorate_types::Response;
 use serde_json::Value;
 use std::{collections::BTreeMap, fmt};
 
-/// The most differences that are told of one answer.
+/// The maximum number of differences that are reported for one response.
 const DIFFERENCES_MAX: usize = 64;
 
-/// The most characters of a value that are shown.
+/// The maximum number of characters that are shown of a value.
 const VALUE_CHARS_MAX: usize = 60;
 
-/// One way in which two answers differ.
+/// One difference between two responses.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Difference {
-    /// Where.
     pub(super) location: Location,
-    /// Why, as it seems.
     pub(super) cause: Cause,
-    /// What each instance says there, shortened.
+    /// Each instance's value at that location, shortened.
     pub(super) values: [String; 2],
 }
 
-/// A part of an answer.
+/// A part of a response.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Location {
-    /// All of it: there is no answer.
+    /// The whole response, which is missing.
     Answer,
-    /// The status.
+    /// The status code.
     Status,
-    /// A covered field, by its name.
+    /// The covered header with this name.
     Header(String),
-    /// JSON content, by the path: `$.items[2].created_at`.
+    /// The value at this path in a JSON body, such as `$.items[2].created_at`.
     Json(String),
-    /// Other content, from this byte on.
+    /// Any other body, starting at this offset.
     Byte(usize),
 }
 
@@ -51,7 +49,7 @@ impl fmt::Display for Location {
 }
 
 impl Location {
-    /// The same for all elements of an array, so that what differs in each is told once.
+    /// Replaces array indices by `*`, so that a difference in every element is reported once.
     pub(super) fn without_indices(&self) -> Self {
         let Self::Json(path) = self else { return self.clone() };
         let mut out = String::with_capacity(path.len());
@@ -71,17 +69,17 @@ impl Location {
     }
 }
 
-/// What an instance said: an answer, or why there is none.
+/// The response of an instance, or the reason why there is none.
 pub(super) type CallResult = Result<Response, String>;
 
-/// All ways in which two instances' answers differ; their ports are told apart from other numbers.
+/// Returns the differences between two results. `ports` lets it recognise the instances' addresses.
 pub(super) fn compare(a: &CallResult, b: &CallResult, ports: [u16; 2]) -> Vec<Difference> {
     let (Ok(a), Ok(b)) = (a, b) else {
         let describe = |result: &CallResult| match result {
             Ok(response) => format!("status {}", response.status),
             Err(reason) => shorten(reason),
         };
-        // Silence agrees with nothing, not even with silence.
+        // A missing response always counts as a difference, even if both are missing.
         return vec![Difference {
             location: Location::Answer,
             cause: Cause::Silence,
@@ -141,7 +139,7 @@ fn compare_bodies(a: &Response, b: &Response, ports: [u16; 2], out: &mut Vec<Dif
         compare_json("$", &x, &y, ports, out);
         let is_canonically_equal =
             canonical(&a.body).is_some_and(|a| Some(a) == canonical(&b.body));
-        // The same value in another spelling: of the whole, or of a number or a string in it.
+        // If the values are equal, the formatting differs: of the document, a number or a string.
         let cause = if is_canonically_equal { Cause::Spelling } else { Cause::Unknown };
         if out.len() > before {
             return;
@@ -218,7 +216,7 @@ fn is_reordered(a: &[Value], b: &[Value]) -> bool {
     a.len() == b.len() && sorted(a) == sorted(b)
 }
 
-/// A member's name in a path: `.name`, or `["a name"]` where it is no word.
+/// Formats a member's name for a path: `.name`, or `["a name"]` if it is not an identifier.
 fn path_segment(name: &str) -> String {
     let is_identifier = |name: &str| {
         name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
@@ -227,7 +225,7 @@ fn path_segment(name: &str) -> String {
     if is_identifier(name) { format!(".{name}") } else { format!("[{}]", Value::from(name)) }
 }
 
-/// The word that a byte stands in.
+/// Returns the word that contains the byte at `offset`.
 fn word_at(body: &[u8], offset: usize) -> String {
     let is_word_byte = |byte: &u8| !byte.is_ascii_whitespace() && !b"<>\"'(),;".contains(byte);
     let offset = offset.min(body.len());
@@ -240,7 +238,7 @@ fn text(body: &[u8], from: usize) -> String {
     shorten(&String::from_utf8_lossy(&body[from.min(body.len())..]))
 }
 
-/// A value in one line, shortened.
+/// Shortens a value, and replaces control characters so that it fits on one line.
 fn shorten(text: &str) -> String {
     let mut out: String =
         text.chars().take(VALUE_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect();
@@ -290,7 +288,7 @@ mod tests {
         assert_eq!(it("{\"t\":[1,2]}", "{\"t\":[2,1]}"), [("$.t".to_owned(), Cause::Order)]);
         let reformatted = [("$".to_owned(), Cause::Spelling)];
         assert_eq!(it("{\"a\":1,\"b\":2}", "{\"b\":2, \"a\":1}"), reformatted);
-        // No spelling of ours changes how a string is escaped.
+        // Canonical JSON does not change how a string is escaped.
         assert_eq!(it("\"a\"", "\"\\u0061\""), [("$".to_owned(), Cause::Unknown)]);
         assert_eq!(it("[1]", "[1,2]"), [("$".to_owned(), Cause::Unknown)]);
     }

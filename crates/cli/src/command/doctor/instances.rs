@@ -1,4 +1,4 @@
-//! Two instances of a service that have nothing in common but their program.
+//! Starts two instances of a service that share only their program.
 
 use super::{cause::INSTANCE_NAMES, compare::CallResult};
 use crate::{
@@ -34,21 +34,21 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// How often an instance is asked whether it listens.
+/// The time between two checks whether an instance listens.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How much later the second instance starts and is asked: clocks that tell seconds then differ.
+/// The delay before the second instance starts. Clocks with a resolution of seconds then differ.
 const SECOND_INSTANCE_DELAY: Duration = Duration::from_millis(1100);
 
-/// The longest content of an answer, that of a gateway's default.
+/// The size limit of a response body. It equals a gateway's default.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// What a program may take from its surroundings, the first instance's and the second's. A program
-/// that reads none of it answers the same.
+/// Environment variables, with their values for the first and the second instance. A program that
+/// reads none of them gives equal responses.
 const VARIABLES: &[(&str, [&str; 2])] = &[
     ("PYTHONHASHSEED", ["1", "2"]),
     ("PERL_HASH_SEED", ["1", "2"]),
-    // On each day of the year the local dates differ.
+    // The local dates in these two zones always differ.
     ("TZ", ["Pacific/Kiritimati", "Pacific/Pago_Pago"]),
     ("LANG", ["C.UTF-8", "de_DE.UTF-8"]),
     ("LC_ALL", ["C.UTF-8", "de_DE.UTF-8"]),
@@ -61,7 +61,7 @@ const VARIABLES: &[(&str, [&str; 2])] = &[
     ("HOSTNAME", INSTANCE_NAMES),
 ];
 
-/// What still differs between replicas that run a program themselves.
+/// The variables that still differ between replicas that start the program themselves.
 const VARIABLES_UNDER_RUN: [&str; 6] = [
     "GOMAXPROCS",
     "UV_THREADPOOL_SIZE",
@@ -71,18 +71,18 @@ const VARIABLES_UNDER_RUN: [&str; 6] = [
     "HOSTNAME",
 ];
 
-/// Where instances come from.
+/// The source of the two instances.
 pub(super) enum Service {
-    /// A command line with `{port}` in it.
+    /// A shell command that contains `{port}`.
     Shell(String),
-    /// A program that is started as replicas start it.
+    /// A program that starts the way a replica starts it (`--run`).
     Managed(ProgramChoice),
-    /// A URL with `{i}` in it, for instances that run.
+    /// The URL of instances that already run. It contains `{i}`.
     Running(String),
 }
 
 impl Service {
-    /// Reads what `--service` says.
+    /// Parses the value of `--service`.
     pub(super) fn parse(text: &str) -> Result<Self, Failure> {
         let is_url = text.starts_with("http://") || text.starts_with("https://");
         match is_url {
@@ -101,26 +101,26 @@ impl Service {
     }
 }
 
-/// An instance that can be asked.
+/// An instance that is ready for requests.
 pub(super) struct Instance {
     client: ServiceInstance,
-    /// Where it listens.
+    /// The port on which it listens.
     pub(super) port: u16,
-    /// Kept for as long as it is asked.
+    /// Dropping this value kills the program.
     shell: Option<ShellProgram>,
     managed: Option<ManagedProgram>,
 }
 
-/// The folder of two instances, which goes with this value.
+/// Starts the instances. It owns their temporary directory, and removes it when dropped.
 pub(super) struct Launcher {
     dir: PathBuf,
     created: Instant,
-    /// What programs have in common that replicas run.
+    /// The values that all replicas give to the programs that they start.
     agreed: Agreed,
 }
 
 impl Launcher {
-    /// A new folder, for instances that are asked from this time on.
+    /// Creates the directory. The agreed time of the instances starts at `first_time`.
     pub(super) fn new(first_time: UnixMillis) -> Result<Self, Failure> {
         let dir = fresh_folder("quorate-doctor")?;
         let keys = dir.join("keys");
@@ -131,7 +131,7 @@ impl Launcher {
         Ok(Self { dir, created: Instant::now(), agreed })
     }
 
-    /// The instance of this number, 0 or 1, ready to be asked.
+    /// Starts instance 0 or 1 if necessary, and waits until it listens.
     pub(super) async fn instance(
         &self,
         service: &Service,
@@ -178,7 +178,7 @@ impl Launcher {
         Ok(instance)
     }
 
-    /// How a replica of this number would run the program.
+    /// Returns the plan by which the replica with this number would run the program.
     fn plan(&self, choice: &ProgramChoice, number: usize, start_timeout: Duration) -> ProgramPlan {
         let variables = VARIABLES.iter().filter(|(name, _)| VARIABLES_UNDER_RUN.contains(name));
         ProgramPlan {
@@ -200,7 +200,7 @@ impl Launcher {
         }
     }
 
-    /// Starts a program in a group of processes of its own, which ends as a whole.
+    /// Starts a program in its own process group, so that its children can be killed with it.
     fn spawn(&self, line: &str, number: usize) -> Result<ShellProgram, Failure> {
         let name = INSTANCE_NAMES[number];
         let port = Port::claim().map_err(|error| {
@@ -209,7 +209,7 @@ impl Launcher {
         let line = line.replace("{port}", &port.number().to_string());
         let current_dir =
             std::env::current_dir().map_err(|error| Failure::file(Path::new("."), &error))?;
-        // Another name of the same folder: files that the command line names are still found.
+        // The working directory is a link to the current one, so relative paths still work.
         let (working_dir, temp_dir) = (self.dir.join(name), self.dir.join(format!("{name}-tmp")));
         let log = self.dir.join(format!("{name}.log"));
         let failed = |error: std::io::Error| Failure::file(&self.dir, &error);
@@ -242,14 +242,13 @@ impl Drop for Launcher {
 }
 
 impl Instance {
-    /// Ends the program as a replica does.
+    /// Stops the program the way a replica does.
     pub(super) async fn stop(&mut self) {
         if let Some(program) = &mut self.managed {
             program.end().await;
         }
     }
 
-    /// Waits until the instance listens.
     async fn wait_until_listening(
         &mut self,
         endpoint: &Endpoint,
@@ -276,7 +275,7 @@ impl Instance {
         }
     }
 
-    /// Asks it these requests, in the order of their positions.
+    /// Sends the requests one by one. `schedule` lists their positions in `requests`.
     pub(super) async fn send_all(
         &mut self,
         requests: &[Arc<Request>],
@@ -300,7 +299,7 @@ impl Instance {
     }
 }
 
-/// A program that was started. Its whole group ends with this value.
+/// A running shell command. Dropping it kills its whole process group.
 struct ShellProgram {
     child: Child,
     log: PathBuf,
@@ -328,7 +327,7 @@ impl Drop for ShellProgram {
     }
 }
 
-/// How a replica calls its instance where nothing is configured: with nothing repaired.
+/// Returns the rules that apply without a configuration. They normalise no part of a response.
 pub(super) fn default_rules(is_managed: bool) -> Rules {
     let table = InstanceTable::default();
     let call_timeout_ms = if is_managed { PROGRAM_CALL_TIMEOUT_MS } else { table.call_timeout_ms };
@@ -345,7 +344,7 @@ pub(super) fn default_rules(is_managed: bool) -> Rules {
     }
 }
 
-/// What both instances are told for an entry.
+/// Returns the seed that both instances receive for an entry.
 fn seed(index: u64) -> Digest {
     let mut bytes = [0x5e; 32];
     bytes[24..].copy_from_slice(&index.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());

@@ -1,4 +1,4 @@
-//! The requests that both instances are asked.
+//! Reads the requests that both instances receive.
 
 use crate::{failure::Failure, files::read_text};
 use bytes::Bytes;
@@ -8,23 +8,22 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::{collections::BTreeMap, fs, iter::repeat_n, path::Path, sync::Arc};
 
-/// The most requests of a file.
+/// The maximum number of requests in a file.
 const REQUESTS_MAX: usize = 100_000;
 
-/// The longest file, in bytes.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
-/// A line of a file.
+/// One line of a replay file.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Line {
     #[serde(default = "default_method")]
     method: String,
-    /// With its query.
+    /// The path, including the query.
     path: String,
     #[serde(default)]
     headers: BTreeMap<String, String>,
-    /// A text as it is, any other value as JSON.
+    /// A string is sent unchanged, any other value as JSON.
     #[serde(default)]
     body: Option<Value>,
 }
@@ -33,7 +32,7 @@ fn default_method() -> String {
     "GET".to_owned()
 }
 
-/// The requests of a file, in its order.
+/// Reads the requests of a replay file, in order.
 pub(super) fn read(path: &Path, coverage: &Coverage) -> Result<Vec<Request>, Failure> {
     let length = fs::metadata(path).map_err(|error| Failure::file(path, &error))?.len();
     if length > FILE_BYTES_MAX {
@@ -52,11 +51,11 @@ pub(super) fn read(path: &Path, coverage: &Coverage) -> Result<Vec<Request>, Fai
     Ok(requests)
 }
 
-/// How often each instance is asked what changes nothing: orders that are drawn at random are the
-/// same by chance now and then.
+/// The number of times that each GET or HEAD request is sent. One try is not enough, because two
+/// random orders are sometimes equal by chance.
 const REPEATS: usize = 8;
 
-/// The requests by their positions, in the order in which an instance is asked.
+/// Returns the positions of the requests in the order in which they are sent, with repeats.
 pub(super) fn schedule(requests: &[Arc<Request>]) -> Vec<usize> {
     let times = |request: &Request| match request.method.as_str() {
         "GET" | "HEAD" => REPEATS,
@@ -66,7 +65,7 @@ pub(super) fn schedule(requests: &[Arc<Request>]) -> Vec<usize> {
     numbered.flat_map(|(position, request)| repeat_n(position, times(request))).collect()
 }
 
-/// What is asked where nobody says what clients ask.
+/// Returns the requests to send if there is no replay file.
 pub(super) fn probes() -> Vec<Request> {
     let line = |method: &str, path: &str, body: Option<Value>| Line {
         method: method.to_owned(),
@@ -102,7 +101,7 @@ fn parse(text: &str, coverage: &Coverage) -> Result<Vec<Request>, String> {
     Ok(requests)
 }
 
-/// The request as a gateway orders it: fields that no exchange covers do not reach a service.
+/// Builds the request that a gateway would order. Only covered headers reach the service.
 fn request(line: Line, coverage: &Coverage) -> Request {
     let (path, query) = line.path.split_once('?').unwrap_or((&line.path, ""));
     let mut headers: BTreeMap<String, String> = line

@@ -1,4 +1,4 @@
-//! What two instances' answers amount to.
+//! Groups the differences between the responses of two instances into findings.
 
 use super::{
     cause::Cause,
@@ -12,28 +12,28 @@ use std::{
     sync::Arc,
 };
 
-/// The fields whose loss no client notices, so that a configuration may drop them.
+/// The headers that a configuration may drop, because clients work without them.
 const DROPPABLE_HEADERS: &[&str] = &["etag", "cache-control"];
 
-/// Differences of one place and cause, in all requests.
+/// All differences with the same location and cause, across all requests.
 struct Finding {
-    /// The method and path of the first.
+    /// The method and path of the first affected request.
     request: String,
     location: Location,
     cause: Cause,
-    /// Of the first.
+    /// The two values in the responses to that request.
     values: [String; 2],
-    /// The numbers of the first and the last request, from 1, and how many there are beside the
-    /// first.
+    /// The numbers (from 1) of the first and the last affected request, and the count of affected
+    /// requests after the first.
     first: usize,
     last: usize,
     more: usize,
 }
 
-/// See the module.
+/// The findings, and the settings that would remove some of them.
 pub(super) struct Report {
     requests: usize,
-    /// How many were answered differently, and how many still are by the configuration.
+    /// The number of requests with different responses, without and with the suggested settings.
     differing: usize,
     differing_when_configured: usize,
     findings: Vec<Finding>,
@@ -42,7 +42,7 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Compares the answers. Each instance was asked these requests, some of them several times.
+    /// Compares the results. `schedule` gives the position in `requests` for each pair of results.
     pub(super) fn new(
         requests: &[Arc<Request>],
         schedule: &[usize],
@@ -106,14 +106,14 @@ impl Report {
         }
     }
 
-    /// Why the instances cannot stand behind one quorum; `None` when they answered alike.
+    /// Returns why the check failed, or `None` if all responses were equal.
     pub(super) fn failure_reason(&self) -> Option<String> {
         let Self { requests, differing, .. } = self;
         (*differing > 0)
             .then(|| format!("{differing} of {requests} requests were answered differently"))
     }
 
-    /// For people.
+    /// Formats the report as text.
     pub(super) fn text(&self) -> String {
         let mut out = String::new();
         if self.differing == 0 {
@@ -143,7 +143,7 @@ impl Report {
         out
     }
 
-    /// For programs.
+    /// Formats the report as JSON.
     pub(super) fn json(&self) -> Value {
         let findings = self.findings.iter().map(|finding| {
             json!({
@@ -166,14 +166,14 @@ impl Report {
         })
     }
 
-    /// The same, as options of `quorate init`.
+    /// Returns the suggested settings as options of `quorate init`.
     fn options(&self) -> Vec<&str> {
         let canonical_json = self.canonical_json.then_some("--canonical-json");
         let headers = self.volatile_headers.iter().flat_map(|name| ["--volatile-field", name]);
         canonical_json.into_iter().chain(headers).collect()
     }
 
-    /// What makes some of it equal, as a part of `quorate.toml`.
+    /// Returns the suggested settings as a section of `quorate.toml`.
     fn configuration(&self) -> Option<String> {
         let mut out = String::from("[copy]\n");
         if self.canonical_json {
@@ -186,7 +186,7 @@ impl Report {
     }
 }
 
-/// Whether a replica can be told to overlook it.
+/// Whether a setting can make replicas ignore the difference.
 fn is_configurable(difference: &Difference) -> bool {
     match &difference.location {
         Location::Header(name) => DROPPABLE_HEADERS.contains(&name.as_str()),

@@ -1,4 +1,4 @@
-//! `quorate evidence accuse`: evidence against a sequencer, from what a client saved.
+//! `quorate evidence accuse`: creates evidence against a sequencer from a saved soft response.
 
 use crate::{
     arguments::parse_url,
@@ -24,10 +24,9 @@ use std::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-/// The pause between two rounds of questions.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Arguments.
+/// The arguments of `quorate evidence accuse`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate evidence accuse --policy policy.txt x      # against what the quorum computed\n  \
@@ -62,7 +61,7 @@ pub(super) struct Accuse {
 }
 
 impl Accuse {
-    /// Makes the evidence, and writes it beside the answer.
+    /// Creates the evidence, and writes it into the folder of the saved response.
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let given = trust::PolicyArgument { policy: self.policy.clone(), ..Default::default() };
         let path = given.given().ok_or_else(|| {
@@ -90,7 +89,7 @@ impl Accuse {
         })?
     }
 
-    /// One for each signer, whether it holds or not.
+    /// Returns an accusation against each signer. The caller must check which of them hold.
     async fn accusations(&self, policy: &Policy, base: &Base) -> Result<Vec<Accusation>, Failure> {
         let own = statements(&self.answer, policy)?;
         if let Some(other) = &self.other {
@@ -123,7 +122,7 @@ impl Accuse {
         Ok(all)
     }
 
-    /// Waits until a sequencer proves the quorum's outcome at a place.
+    /// Polls the sequencers until one proves the quorum's outcome at a position.
     async fn fetch_outcome(&self, position: u64, policy: &Policy) -> Result<Computed, Failure> {
         let (from, deadline) = (endpoints(&self.from)?, Instant::now() + self.timeout());
         let authorities = self.cacert.authorities();

@@ -1,4 +1,4 @@
-//! What the gateways behind a proxy did lately: whom to ask first, and the metrics.
+//! Tracks the recent results of each gateway, to order the gateways and to export metrics.
 
 use quorate_client::{Endpoint, SendError, TransportError};
 use quorate_system::metrics::{Kind, declare, sample};
@@ -10,24 +10,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a gateway that failed once comes after the others; doubled with each further failure.
+/// The time for which a gateway is tried last after one failure. Each further failure doubles it.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 
-/// The longest that it does.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// How a try at a gateway ended.
+/// The outcome of one attempt at a gateway.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Outcome {
-    /// By an answer that verified.
+    /// The response verified.
     Verified,
-    /// By an answer that did not.
+    /// The response did not verify.
     Unverified,
-    /// By a refusal.
+    /// The gateway refused the request.
     Refused,
-    /// By silence, or by a connection that broke.
+    /// The attempt timed out, or the connection broke.
     Silent,
-    /// Before it began: nobody took the connection, or nobody whose certificate is believed.
+    /// The connection failed, or the gateway's certificate is not trusted.
     Unreachable,
 }
 
@@ -35,7 +34,7 @@ impl Outcome {
     const ALL: [Self; 5] =
         [Self::Verified, Self::Unverified, Self::Refused, Self::Silent, Self::Unreachable];
 
-    /// What an error says of its gateway; `None` where the request is to blame.
+    /// Classifies an error. Returns `None` if the request, not the gateway, is at fault.
     pub(super) fn from_error(error: &SendError) -> Option<Self> {
         match error {
             SendError::Unsendable(_) | SendError::Transport(TransportError::Unwritable(_)) => None,
@@ -62,10 +61,11 @@ impl Outcome {
     }
 }
 
-/// The gateways, in the order in which the caller prefers them.
+/// The state of each gateway, in the user's order of preference.
 pub(super) struct GatewayHealth {
     gateways: Vec<Gateway>,
-    /// How long a try may take: for so long nobody else tries a gateway that failed.
+    /// The timeout of an attempt. While one request probes a failed gateway, the others avoid that
+    /// gateway for this long.
     attempt_timeout: Duration,
     answered: AtomicU64,
     answered_us: AtomicU64,
@@ -77,17 +77,17 @@ struct Gateway {
     outcomes: [AtomicU64; Outcome::ALL.len()],
 }
 
-/// What a gateway did last.
+/// The recent failures of a gateway.
 #[derive(Clone, Copy, Debug, Default)]
 struct Backoff {
-    /// Failures without a verified answer between them.
+    /// The number of failures since the last verified response.
     failures: u32,
-    /// Until when others are asked before it.
+    /// The time until which the gateway is tried last.
     until: Option<Instant>,
 }
 
 impl GatewayHealth {
-    /// Gateways that nobody asked yet.
+    /// Creates the state for gateways that have not been tried yet.
     pub(super) fn new(endpoints: Vec<Endpoint>, attempt_timeout: Duration) -> Self {
         let gateway = |endpoint| Gateway {
             endpoint,
@@ -102,8 +102,8 @@ impl GatewayHealth {
         }
     }
 
-    /// In which order to ask: as given, those that failed lately behind the others. The time of one
-    /// that failed may be over: then this caller finds out for all whether it is back.
+    /// Returns the gateways in the order in which to try them, with recently failed ones last. If a
+    /// gateway's backoff has expired, only this caller probes it.
     pub(super) fn order(&self, now: Instant) -> Vec<Endpoint> {
         let mut order = Vec::with_capacity(self.gateways.len());
         let mut avoided = Vec::new();
@@ -122,7 +122,7 @@ impl GatewayHealth {
         order
     }
 
-    /// Takes down how a try ended, for the metrics and for the order.
+    /// Records the outcome of an attempt in the metrics and in the gateway's backoff.
     pub(super) fn record(&self, endpoint: &Endpoint, outcome: Outcome, now: Instant) {
         self.count(endpoint, outcome);
         let Some(gateway) = self.gateway(endpoint) else { return };
@@ -136,7 +136,7 @@ impl GatewayHealth {
         backoff.until = Some(now + delay.min(BACKOFF_MAX));
     }
 
-    /// Takes down how a try ended, for the metrics alone: it may have been the request's fault.
+    /// Records an outcome in the metrics only, for cases where the request may be at fault.
     pub(super) fn count(&self, endpoint: &Endpoint, outcome: Outcome) {
         let position = Outcome::ALL.iter().position(|&other| other == outcome);
         let gateway = self.gateway(endpoint);
@@ -151,19 +151,19 @@ impl GatewayHealth {
         self.gateways.iter().find(|gateway| gateway.endpoint == *endpoint)
     }
 
-    /// Takes down how long a verified answer took, retries included.
+    /// Records the time to a verified response, including retries.
     pub(super) fn record_latency(&self, elapsed: Duration) {
         self.answered.fetch_add(1, Relaxed);
         let elapsed_us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
         self.answered_us.fetch_add(elapsed_us, Relaxed);
     }
 
-    /// Whether a gateway is left that did not fail at its last try.
+    /// Whether any gateway did not fail its last attempt.
     pub(super) fn has_healthy_gateway(&self) -> bool {
         self.gateways.iter().any(|gateway| gateway.backoff().failures == 0)
     }
 
-    /// Appends the metrics in Prometheus' text form.
+    /// Appends the metrics in the Prometheus text format.
     pub(super) fn write_metrics(&self, out: &mut String) {
         let name = "quorate_proxy_tries_total";
         declare(out, name, Kind::Counter, "Requests sent to a gateway, by how they ended.");
@@ -190,7 +190,7 @@ impl GatewayHealth {
 
 impl Gateway {
     fn backoff(&self) -> MutexGuard<'_, Backoff> {
-        // Two plain values, whole between any two statements.
+        // Poisoning is harmless: the two values are valid between any two statements.
         self.backoff.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

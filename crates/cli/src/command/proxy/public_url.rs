@@ -1,7 +1,8 @@
-//! Which URL the service takes for its own.
+//! Finds the URL that the service treats as its own.
 //!
-//! No proof says it, so the proxy asks all its gateways and takes what more than half of them say.
-//! Until then it assumes the default of `public_urls`: NAME, by TLS if a gateway has TLS.
+//! No proof covers it, so the proxy asks all its gateways and uses the URL that a majority reports.
+//! Until then it assumes the default of `public_urls`: the service's name, with TLS if any gateway
+//! uses TLS.
 
 use quorate_client::{Authorities, Call, Endpoint, plain_with};
 use quorate_gateway::PUBLIC_URLS;
@@ -9,19 +10,19 @@ use quorate_proof::PublicUrl;
 use std::time::{Duration, Instant};
 use tokio::{sync::Mutex, task::JoinSet};
 
-/// How long a gateway may take to answer.
+/// The timeout of the request to each gateway.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long an agreed URL is used before gateways are asked again, and how long an assumed one.
+/// The time for which an agreed URL, or an assumed one, is cached.
 const AGREED_TTL: Duration = Duration::from_secs(300);
 const ASSUMED_TTL: Duration = Duration::from_secs(10);
 
-/// The service's URL, asked for when it is first needed.
+/// The service's public URL, fetched on first use.
 pub(super) struct ServiceUrl {
     name: String,
     gateways: Vec<Endpoint>,
     authorities: Authorities,
-    /// The URL, and until when it is used without asking.
+    /// The URL, and the time at which it expires.
     cached: Mutex<(PublicUrl, Instant)>,
 }
 
@@ -34,7 +35,7 @@ impl ServiceUrl {
         Self { name: name.to_owned(), gateways, authorities, cached }
     }
 
-    /// The URL.
+    /// Returns the URL, and refreshes it first if it has expired.
     pub(super) async fn get(&self) -> PublicUrl {
         let mut cached = self.cached.lock().await;
         if Instant::now() >= cached.1 {
@@ -68,7 +69,7 @@ impl ServiceUrl {
     }
 }
 
-/// The URL of a list that a service sees in requests whose `Host` is NAME.
+/// Returns the URL in `list` that the service sees in requests whose `Host` is `name`.
 fn url_for_host(list: &str, name: &str) -> Option<PublicUrl> {
     let urls = || list.lines().filter_map(PublicUrl::parse);
     urls().find(|url| url.is_host(name)).or_else(|| urls().next())

@@ -1,4 +1,4 @@
-//! Gets answers from gateways, and believes proofs alone.
+//! Sends requests to gateways, and accepts only responses with a valid proof.
 
 use super::{
     health::{GatewayHealth, Outcome},
@@ -15,16 +15,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How many keys one request may take, where gateways spend them on other requests.
+/// The maximum number of idempotency keys for one request, if gateways use them up on others.
 const KEYS_MAX: u32 = 3;
 
-/// A client of several gateways, behind a relay. A clone is a handle to the same one.
+/// The relay's client of the gateways. Clones share their state.
 #[derive(Clone)]
 pub(super) struct VerifyingUpstream(Arc<Inner>);
 
 struct Inner {
     client: Client,
-    /// How much longer all tries of a request may take for each MiB of its body.
+    /// The extra time for all attempts at a request, per MiB of its body.
     per_mebibyte: Duration,
     url: ServiceUrl,
     health: Arc<GatewayHealth>,
@@ -33,7 +33,7 @@ struct Inner {
 }
 
 impl VerifyingUpstream {
-    /// Asks by this client. Answers that were agreed longer ago than `max_age_s` are not passed on.
+    /// Creates the upstream. It refuses responses whose agreed time is older than `max_age_s`.
     pub(super) fn new(
         client: Client,
         per_mebibyte: Duration,
@@ -45,7 +45,7 @@ impl VerifyingUpstream {
         Self(Arc::new(Inner { client, per_mebibyte, url, health, max_age_s, counters }))
     }
 
-    /// Shows these counters among the metrics; the first call counts.
+    /// Adds the relay's counters to the metrics. Only the first call has an effect.
     pub(super) fn set_counters(&self, counters: Counters) {
         let _ = self.0.counters.set(counters);
     }
@@ -89,7 +89,7 @@ impl Upstream for VerifyingUpstream {
 }
 
 impl Inner {
-    /// Asks under one key until an answer verifies.
+    /// Tries the gateways with one idempotency key until a response verifies.
     async fn ask(&self, request: Request) -> Result<Answer, Refusal> {
         let sent = self.client.prepare(call(request, &self.client.policy().origin().name));
         let sent = sent.map_err(|error| codes::RANDOMNESS.refusal(error.to_string()))?;
@@ -111,7 +111,7 @@ impl Inner {
         }
     }
 
-    /// The verified answer, unless it is too old.
+    /// Accepts a verified response, unless it is too old.
     fn accept(&self, answer: &Answer) -> Result<Proven, Refusal> {
         check_age(&answer.verdict, self.max_age_s)
             .map_err(|failure| codes::ANSWER_TOO_OLD.refusal(failure.message))?;
@@ -120,8 +120,8 @@ impl Inner {
             .ok_or_else(|| codes::ANSWER_UNVERIFIED.refusal("the verified answer does not parse"))
     }
 
-    /// Takes down what became of tries. A refusal for good is the gateway's fault only where
-    /// another one answered: else a client could make all gateways look as if they failed.
+    /// Records failed attempts. A permanent refusal counts against a gateway only if another one
+    /// answered. Otherwise a client could make all gateways appear to fail.
     fn record_failures(&self, failures: &[(Endpoint, SendError)], answered: bool) {
         let now = Instant::now();
         for (endpoint, error) in failures {
@@ -150,23 +150,24 @@ impl Inner {
     }
 }
 
-/// Whether a quorum says that the key stood on another request before. No two requests of a proxy
-/// have one key, so a gateway altered this one: it never took effect under this key, nor will.
+/// Whether the quorum reports that another request already used the key. The proxy never reuses a
+/// key, so a gateway altered this request. The original has not taken effect, and never will under
+/// this key.
 fn is_key_spent(answer: &Answer) -> bool {
     let problem = || serde_json::from_slice::<serde_json::Value>(&answer.response.body);
     answer.response.status == codes::KEY_REUSED.status
         && problem().is_ok_and(|problem| problem["code"] == codes::KEY_REUSED.name)
 }
 
-/// What goes to gateways: the service's own name as `Host`, which each of them has, and the wish
-/// for the proof in the answer itself, so that a gateway needs to be asked once.
+/// Builds the request for the gateways. `Host` is the service's name, which every gateway accepts.
+/// The request asks for an inline proof, so that one round trip is enough.
 fn call(request: Request, authority: &str) -> Call {
     let Request { method, path, query, fields: client_headers, body, salt: _, signature } = request;
     let mut preference = "proof=inline".to_owned();
     let mut headers = vec![("host".to_owned(), authority.to_owned())];
     for (name, value) in client_headers {
         if name == "prefer" {
-            // The first preference for a proof counts.
+            // The first `proof` preference wins.
             preference.push_str(", ");
             preference.push_str(&value);
         } else {
@@ -182,8 +183,8 @@ fn call(request: Request, authority: &str) -> Call {
     Call { method, path, query, fields: headers, body }
 }
 
-/// Why there is no answer, by what all gateways said. A refusal of theirs is never passed on under
-/// its own status: a client could take one Byzantine replica's 404 or 409 for the service's word.
+/// Turns the errors from all gateways into one refusal. It never keeps a gateway's status, because
+/// a client could mistake one Byzantine replica's 404 or 409 for the service's response.
 fn refusal(failures: &[(Endpoint, SendError)]) -> Refusal {
     let last = |is: &dyn Fn(&SendError) -> bool| failures.iter().rfind(|(_, error)| is(error));
     let unanswered = |error: &SendError| Outcome::from_error(error) == Some(Outcome::Silent);
@@ -205,7 +206,7 @@ fn refusal(failures: &[(Endpoint, SendError)]) -> Refusal {
     code.refusal(format!("{endpoint}: {}", describe(error)))
 }
 
-/// What an error says, without a gateway's own sentences: those are any bytes that it likes.
+/// Describes an error. Omits the text of a refusal, because a gateway can put anything there.
 fn describe(error: &SendError) -> String {
     match error {
         SendError::Refused(refused) => {

@@ -1,4 +1,4 @@
-//! `quorate sim calibrate`: what operations cost on this machine, now.
+//! `quorate sim calibrate`: measures the cost of operations on this machine.
 
 use crate::{
     console::Console,
@@ -8,7 +8,7 @@ use quorate_sim::calibrate::calibrate;
 use serde_json::json;
 use std::time::Instant;
 
-/// Arguments.
+/// The arguments of `quorate sim calibrate`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate sim calibrate\n  \
@@ -19,7 +19,7 @@ use std::time::Instant;
 pub(super) struct Calibrate {}
 
 impl Calibrate {
-    /// Runs it.
+    /// Runs the command.
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let started = Instant::now();
         let rows = calibrate(|| started.elapsed());

@@ -1,4 +1,5 @@
-//! `quorate sim crash-points`: short runs, with a crash after each thing that one replica does.
+//! `quorate sim crash-points`: repeats short runs, and crashes one replica after each of its
+//! effects.
 
 use super::{
     Engine,
@@ -17,7 +18,7 @@ use quorate_sim::{
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, num::NonZero, time::Instant};
 
-/// Arguments.
+/// The arguments of `quorate sim crash-points`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate sim crash-points --one-in 20\n  \
@@ -53,7 +54,7 @@ fn courses() -> PossibleValuesParser {
 }
 
 impl CrashPoints {
-    /// Runs it.
+    /// Runs the command.
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let all = std::thread::available_parallelism().unwrap_or(NonZero::<usize>::MIN);
         let threads = self.threads.unwrap_or(all);
@@ -99,7 +100,7 @@ impl CrashPoints {
 }
 
 impl CrashPoints {
-    /// Where nobody died, though every place was visited.
+    /// Lists the kinds of crash point that a complete run never reached.
     fn missed(&self, total: &Report) -> Option<String> {
         let all = self.course.is_none() && self.at.is_none() && self.one_in == 1;
         let missed = Place::ALL.into_iter().filter(|place| !total.places.contains_key(place));
@@ -108,7 +109,7 @@ impl CrashPoints {
     }
 }
 
-/// What a course came to, and a line for each failure that repeats it.
+/// Formats the result of a course, with a command that repeats each failure.
 fn course_text(engine: EngineKind, course: Course, report: &Report) -> String {
     let (mut out, crashes) = (String::new(), with_commas(report.points));
     let summary = format!("{crashes} crashes at {} places", with_commas(report.passed));

@@ -1,10 +1,10 @@
-//! `quorate sim figure`: how engines do side by side, as a table and a chart.
+//! `quorate sim figure`: compares the engines in a table and a chart.
 //!
 //! | file | holds |
 //! |---|---|
 //! | this | arguments, and the table |
-//! | [`experiments`] | what is run for each figure |
-//! | [`chart`] | the table as a picture |
+//! | [`experiments`] | the runs behind each figure |
+//! | [`chart`] | draws the table as SVG |
 
 mod chart;
 mod experiments;
@@ -19,7 +19,7 @@ use quorate_protocol::EngineKind;
 use quorate_sim::fleet::Setting;
 use std::{collections::BTreeSet, path::PathBuf};
 
-/// Arguments.
+/// The arguments of `quorate sim figure`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate sim figure replicas --out figures                     # 10 minutes\n  \
@@ -48,14 +48,14 @@ pub(super) struct Figure {
     clients: Option<u16>,
 }
 
-/// One line of the table: the numbers of [`Experiment::columns`].
+/// One row of the table, with the numbers that [`Experiment::columns`] names.
 struct Row {
     engine: EngineKind,
     numbers: Vec<f64>,
 }
 
 impl Figure {
-    /// Runs it.
+    /// Runs the command.
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let settings = self.settings()?;
         crate::files::prepare_folder(&self.out)?;

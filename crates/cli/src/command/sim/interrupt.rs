@@ -1,4 +1,4 @@
-//! Ctrl-C, which ends early and still tells; pressed again, it ends at once.
+//! Handles Ctrl-C, so that a command can stop early and still print its results.
 
 use crate::{failure::Failure, runtime::block_on};
 use std::sync::{
@@ -8,7 +8,7 @@ use std::sync::{
 };
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Becomes true at the first Ctrl-C or SIGTERM; the second ends the process.
+/// Returns a flag that the first SIGINT or SIGTERM sets. The second signal exits the process.
 pub(super) fn interrupt_flag() -> Result<Arc<AtomicBool>, Failure> {
     let flag = Arc::new(AtomicBool::new(false));
     let (ready, receiver) = mpsc::channel();

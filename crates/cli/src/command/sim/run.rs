@@ -1,4 +1,4 @@
-//! `quorate sim run`: one plan, and what happened.
+//! `quorate sim run`: runs one plan, and reports what happened.
 
 use super::{
     Engine,
@@ -25,13 +25,13 @@ use quorate_types::Time;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
-/// How many lines of a trace stand on the terminal when a run failed.
+/// The number of trace lines that are printed after a failed run.
 const TRACE_LINES: usize = 40;
 
-/// Where a plan goes that was made smaller.
+/// The default file for a minimised plan.
 const MINIMAL_PLAN_FILE: &str = "minimal.toml";
 
-/// Arguments.
+/// The arguments of `quorate sim run`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate sim run view-change\n  \
@@ -82,7 +82,7 @@ pub(super) struct Run {
     engine: Engine,
 }
 
-/// A message sequence diagram.
+/// The arguments for a message sequence diagram.
 #[derive(clap::Args)]
 struct DiagramArguments {
     /// Draw the messages of a part of the run, as SVG
@@ -116,7 +116,7 @@ fn scenarios() -> PossibleValuesParser {
 }
 
 impl Run {
-    /// Runs it.
+    /// Runs the command.
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let mut plan = self.build_plan()?;
         let minimised = if self.minimise { self.minimise_plan(console, &plan) } else { None };
@@ -142,7 +142,7 @@ impl Run {
         Ok(if outcome.failures.is_empty() { Exit::Done } else { Exit::Failed })
     }
 
-    /// The smallest plan that fails alike, with a bar while it is looked for.
+    /// Finds the smallest plan that fails the same check, and shows a progress bar meanwhile.
     fn minimise_plan(&self, console: &Console, plan: &Plan) -> Option<Plan> {
         let bar = match !console.is_json() && console.shows_progress() {
             true => {
@@ -214,7 +214,7 @@ impl Run {
         Ok(plan)
     }
 
-    /// The command that does it again.
+    /// Returns the command that repeats the run.
     fn repeat_command(&self, plan: &Plan) -> String {
         let mut command = "quorate sim run".to_owned();
         match (&self.plan, &self.scenario) {
@@ -268,7 +268,7 @@ impl Run {
     }
 }
 
-/// Writes a file, or to standard output.
+/// Writes to a file, or to standard output if the path is `-`.
 fn write(console: &Console, path: &Path, text: &str) -> Result<(), Failure> {
     if path.as_os_str() == "-" {
         console.bytes(text.as_bytes());
@@ -289,11 +289,11 @@ fn plan_text(plan: &Plan) -> Result<String, Failure> {
     plan.text().map_err(|error| Failure::failed("plan-unwritable", error))
 }
 
-/// A run, told.
+/// Formats the plan and the outcome of a run.
 struct RunReport<'a> {
     run: &'a Run,
     plan: &'a Plan,
-    /// Where the plan was made smaller: the file that it stands in.
+    /// The file that holds the plan, if the plan was minimised.
     saved: Option<PathBuf>,
 }
 
@@ -307,7 +307,7 @@ impl RunReport<'_> {
         Ok(out)
     }
 
-    /// The command that does it again.
+    /// Returns the command that repeats the run.
     fn repeat_command(&self) -> String {
         match &self.saved {
             Some(path) => format!("quorate sim run --plan {}", path.display()),

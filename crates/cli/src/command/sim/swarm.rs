@@ -1,4 +1,4 @@
-//! `quorate sim swarm`: many seeds, and what they came to.
+//! `quorate sim swarm`: runs many seeds, and prints a summary.
 
 use super::{
     Engine,
@@ -25,16 +25,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How often progress is told in JSON, at most.
+/// The minimum time between two progress events in JSON.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// From so many seeds on, a swarm that missed something says so.
+/// A swarm with at least this many seeds warns about situations that it never reached.
 const SEEDS_TO_REACH_ALL: u64 = 100;
 
-/// How much of a reason stands on a failure's line.
+/// The length at which the reason on a failure's line is truncated.
 const REASON_CHARS_MAX: usize = 240;
 
-/// Arguments.
+/// The arguments of `quorate sim swarm`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate sim swarm --seeds 1000\n  \
@@ -79,7 +79,7 @@ fn mixes() -> PossibleValuesParser {
 }
 
 impl Swarm {
-    /// Runs it.
+    /// Runs the command.
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let mut options = Options::new(self.first_seed, self.seeds);
         options.engine = self.engine.kind(self.replicas)?;
@@ -111,14 +111,14 @@ impl Swarm {
     }
 }
 
-/// Time that passed, and time that cores spent.
+/// The elapsed wall-clock time and CPU time.
 #[derive(Clone, Copy)]
 struct Elapsed {
     wall: Duration,
     cpu: Duration,
 }
 
-/// Tells of a swarm while it runs.
+/// Reports the progress of a running swarm.
 struct Progress<'a> {
     console: &'a Console,
     seeds_total: u64,
@@ -179,7 +179,7 @@ impl<'a> Progress<'a> {
     }
 }
 
-/// A swarm's end, told.
+/// Formats the summary of a finished swarm.
 struct SwarmReport<'a> {
     summary: &'a Summary,
     options: &'a Options,
@@ -265,7 +265,8 @@ impl SwarmReport<'_> {
         out
     }
 
-    /// What so many seeds should have reached, and did not.
+    /// Returns a warning about the situations that this many seeds should have reached, but did
+    /// not.
     fn warning(&self) -> Option<String> {
         let missed: Vec<_> = self.summary.missed().map(|name| name.replace('_', " ")).collect();
         let enough = self.summary.seeds >= SEEDS_TO_REACH_ALL && !missed.is_empty();
@@ -278,7 +279,7 @@ impl SwarmReport<'_> {
     }
 }
 
-/// Who does what is injected under this name: the world, a Byzantine replica, or a client.
+/// Returns the row for an injected fault, by its source: environment, Byzantine replica or client.
 fn kind_of(name: &str) -> &'static str {
     let mut behaviours =
         Behaviour::ALL.iter().chain(&Behaviour::ABOUT_ANSWERS).chain(&Behaviour::OF_LEADERS);
@@ -291,7 +292,7 @@ fn kind_of(name: &str) -> &'static str {
     }
 }
 
-/// The command that repeats a failure, and behind it, as a shell's comment, what fails.
+/// Returns the command that repeats a failure, followed by the reason as a shell comment.
 fn failure_line(failed: &FailedSeed) -> String {
     let reason = failed.failure.to_string();
     let mut short: String = reason.chars().take(REASON_CHARS_MAX).collect();
@@ -318,7 +319,7 @@ fn rounded(number: f64) -> f64 {
     (number * 10.0).round() / 10.0
 }
 
-/// What all threads of this process have spent on cores so far.
+/// Returns the CPU time that all threads of this process have used.
 fn cpu_time() -> Duration {
     let spent = clock_gettime(ClockId::ProcessCPUTime);
     let nanos = u32::try_from(spent.tv_nsec).unwrap_or(0);

@@ -1,14 +1,13 @@
-//! Numbers and counts, for people.
+//! Formats numbers and table rows for the text output.
 
 use std::fmt::Write as _;
 
-/// How wide a table is, in columns.
+/// The width of a table, in characters.
 const WIDTH: usize = 96;
 
-/// How wide its first column is.
 const LABEL_WIDTH: usize = 11;
 
-/// A number with a comma before every third digit.
+/// Formats a number with commas as thousands separators.
 pub(super) fn with_commas(number: u64) -> String {
     let digits = number.to_string();
     let mut out = String::new();
@@ -21,7 +20,7 @@ pub(super) fn with_commas(number: u64) -> String {
     out
 }
 
-/// A labelled row of cells, broken between them where the line would be too long.
+/// Appends a row with a label, and wraps it between cells if it is too long.
 pub(super) fn row(out: &mut String, label: &str, cells: impl IntoIterator<Item = String>) {
     let mut line = format!("{label:<LABEL_WIDTH$}");
     let mut empty = true;
@@ -38,7 +37,7 @@ pub(super) fn row(out: &mut String, label: &str, cells: impl IntoIterator<Item =
     let _ = writeln!(out, "{}", line.trim_end());
 }
 
-/// Counts by name, the most frequent first.
+/// Formats each name and its count as a cell, with the largest count first.
 pub(super) fn count_cells<'a>(
     counts: impl IntoIterator<Item = (&'a &'static str, &'a u64)>,
 ) -> Vec<String> {

@@ -1,4 +1,4 @@
-//! What each replica said last, and the picture that it makes.
+//! Keeps each replica's last status, and builds a snapshot of the cluster from them.
 
 use crate::{
     failure::Failure,
@@ -13,40 +13,39 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Over how long a rate is taken.
+/// The period over which a request rate is averaged.
 const RATE_WINDOW: Duration = Duration::from_secs(5);
 
-/// The most listeners that are asked: a committee has no more members.
+/// The maximum number of polled listeners. No committee has more members.
 const LISTENERS_MAX: usize = 1024;
 
-/// What came of one question.
+/// The result of one status request.
 pub(super) struct Poll {
-    /// Whom it was put to.
+    /// The index of the polled listener.
     pub(super) index: usize,
-    /// When the answer came.
+    /// The time at which the request completed.
     pub(super) at: Instant,
-    /// The answer, or why there is none.
     pub(super) result: Result<Box<Status>, Failure>,
 }
 
-/// All replicas that are asked.
+/// The polled listeners and their last results.
 pub(super) struct Board {
-    /// After how long an answer counts no more.
+    /// The age after which a status no longer counts.
     status_ttl: Duration,
     listeners: Vec<Listener>,
-    /// Whose cluster it is, by the first that answered.
+    /// The cluster's origin, taken from the first status that arrives.
     origin: Option<String>,
 }
 
-/// One listener, and what was heard from there.
+/// One polled listener: a gateway or an operations listener.
 struct Listener {
     endpoint: Endpoint,
-    /// Which replica it is, by its own word or another's.
+    /// The replica's id, as reported by itself or by a peer.
     id: Option<u16>,
     last_status: Option<(Instant, Box<Status>)>,
-    /// Why the last question was not answered.
+    /// The reason why the last poll failed, if it did.
     failure: Option<Failure>,
-    /// How long its log was, and when.
+    /// Recent samples of the size of its certified log.
     sizes: VecDeque<(Instant, u64)>,
 }
 
@@ -55,76 +54,77 @@ impl Listener {
         Self { endpoint, id, last_status: None, failure: None, sizes: VecDeque::new() }
     }
 
-    /// Entries that were certified a second.
+    /// Returns the number of entries that were certified per second.
     fn rate(&self) -> Option<f64> {
         let (first, last) = (self.sizes.front()?, self.sizes.back()?);
         let seconds = last.0.saturating_duration_since(first.0).as_secs_f64();
-        // A log that was lost is shorter than it was.
+        // The log shrinks if the replica loses its disk.
         let grown = last.1.saturating_sub(first.1);
         (seconds > 0.0).then(|| (grown as f64 / seconds * 10.0).round() / 10.0)
     }
 }
 
-/// The cluster at one moment, as the replicas tell it.
+/// The state of the cluster at one moment, as the replicas report it.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct ClusterSnapshot {
-    /// When, in Unix milliseconds by this machine's clock.
+    /// The time of the snapshot, in Unix milliseconds by this machine's clock.
     pub(super) time: u64,
     pub(super) origin: String,
     pub(super) engine: String,
     pub(super) service: String,
     pub(super) fault_model: String,
     pub(super) development: bool,
-    /// How many replicas answer questions.
+    /// The number of replicas that answer polls.
     pub(super) answering: usize,
-    /// How many would order a request.
+    /// The number of replicas that would order a request.
     pub(super) ready: usize,
-    /// How many of them it takes.
+    /// The number of ready replicas that the cluster needs.
     pub(super) quorum: usize,
-    /// How many replicas the cluster has.
+    /// The number of replicas in the cluster.
     pub(super) members: usize,
-    /// How many are not asked, since nobody tells where, but linked to those that answer.
+    /// The number of replicas that have no known URL, but have a link to a replica that answers.
     pub(super) linked: usize,
-    /// The highest view that one tells of, and who leads it.
+    /// The highest reported view, and its primary.
     pub(super) view: u64,
     pub(super) primary: u16,
     pub(super) height: u64,
-    /// By how many entries the certified log grows a second: the median of the replicas' words.
+    /// The growth of the certified log in entries per second, as the median over the replicas.
     pub(super) requests_per_second: Option<f64>,
     pub(super) replicas: Vec<Row>,
     pub(super) divergent: Vec<Accused>,
-    /// Sizes at which two replicas show different certified roots. More than f lie.
+    /// The log sizes at which replicas report different certified roots. A fork means that more
+    /// than f replicas are Byzantine.
     pub(super) forks: Vec<Fork>,
-    /// How the lanes are, by the word of the replica that is furthest.
+    /// The lanes, as reported by the replica with the highest view.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) lanes: Vec<Lane>,
-    /// How layer 2 is, by the word of the replica that knows it furthest.
+    /// The most advanced state of layer 2 that any replica reports.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) layer2: Option<Layer2Status>,
 }
 
-/// One replica.
+/// One row of the table of replicas.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Row {
-    /// Its number, where known.
+    /// The replica's id, if it is known.
     pub(super) id: Option<u16>,
-    /// Where it is asked, where known.
+    /// The URL at which it is polled, if one is known.
     pub(super) url: Option<String>,
     pub(super) answers: bool,
-    /// Why it does not answer.
+    /// The reason why it does not answer.
     pub(super) error: Option<String>,
-    /// How old its last answer is.
+    /// The age of its last status.
     pub(super) age_ms: Option<u64>,
-    /// How many of the others that answer have a link to it.
+    /// The number of other answering replicas that have a link to it.
     pub(super) linked_by: usize,
-    /// How many of the others answer.
+    /// The number of other replicas that answer.
     pub(super) others: usize,
-    /// What it said, if it answers.
+    /// Its status, if it answers.
     #[serde(flatten)]
     pub(super) details: Option<ReplicaDetails>,
 }
 
-/// What a replica says of itself.
+/// The part of a replica's status that its row shows.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct ReplicaDetails {
     pub(super) ready: bool,
@@ -140,19 +140,19 @@ pub(super) struct ReplicaDetails {
     pub(super) version: String,
 }
 
-/// A replica that others call divergent.
+/// A replica that others report as divergent.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Accused {
     pub(super) id: u16,
     pub(super) charge: String,
-    /// Whether its instance only gave no answer.
+    /// Whether the only charge is that its service instance did not answer.
     #[serde(skip)]
     pub(super) is_silent: bool,
-    /// Who says so.
+    /// The replicas that report it.
     pub(super) by: Vec<u16>,
 }
 
-/// Replicas that show different roots of one size.
+/// Replicas that report different roots for the same log size.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Fork {
     pub(super) size: u64,
@@ -160,7 +160,7 @@ pub(super) struct Fork {
 }
 
 impl Board {
-    /// Nothing heard yet.
+    /// Creates a board for listeners that are polled once per `interval`.
     pub(super) fn new(endpoints: Vec<Endpoint>, interval: Duration) -> Self {
         let mut board = Self {
             status_ttl: (interval * 2).max(Duration::from_secs(2)),
@@ -173,28 +173,28 @@ impl Board {
         board
     }
 
-    /// Whom to ask, in order.
+    /// Returns the endpoints to poll, in the order of their indices.
     pub(super) fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
         self.listeners.iter().map(|listener| &listener.endpoint)
     }
 
-    /// Whether each was heard, or failed.
+    /// Whether each listener has answered or failed at least once.
     pub(super) fn is_complete(&self) -> bool {
         self.listeners.iter().all(|it| it.last_status.is_some() || it.failure.is_some())
     }
 
-    /// Whether anybody answered.
+    /// Whether any listener has answered.
     pub(super) fn has_status(&self) -> bool {
         self.origin.is_some()
     }
 
-    /// Why nobody answers, once all have failed.
+    /// Returns the first listener's failure, if the last poll of every listener failed.
     pub(super) fn failure_if_all_failed(&self) -> Option<Failure> {
         let all = self.listeners.iter().all(|it| it.failure.is_some());
         self.listeners.iter().filter(|_| all).find_map(|it| it.failure.clone())
     }
 
-    /// Takes an answer; gives whom to ask from now on, too.
+    /// Records a poll. Returns the index and endpoint of each newly discovered listener.
     pub(super) fn record(&mut self, poll: Poll) -> Vec<(usize, Endpoint)> {
         let Poll { index, at, result } = poll;
         let Some(listener) = self.listeners.get_mut(index) else { return Vec::new() };
@@ -230,7 +230,7 @@ impl Board {
         peers.into_iter().filter_map(|(id, url)| self.watch_peer(id, url?)).collect()
     }
 
-    /// Begins to watch a replica that another one told of.
+    /// Adds a replica that a peer named, unless it is already known.
     fn watch_peer(&mut self, id: u16, endpoint: Endpoint) -> Option<(usize, Endpoint)> {
         let known = |it: &Listener| it.id == Some(id);
         if self.listeners.iter().any(known) {
@@ -248,7 +248,7 @@ impl Board {
         Some((self.listeners.len() - 1, endpoint))
     }
 
-    /// The cluster as it is known now.
+    /// Builds a snapshot from the current statuses.
     pub(super) fn snapshot(&self, now: Instant, time: u64) -> ClusterSnapshot {
         let is_fresh = |it: &&Listener| self.answers(it, now);
         let statuses: BTreeMap<u16, &Status> = self
@@ -301,11 +301,11 @@ impl Board {
         listener.failure.is_none() && age.is_some_and(|age| age <= self.status_ttl)
     }
 
-    /// A row for each replica, and for each listener of which nobody knows whose it is.
+    /// Returns a row for each replica, and one for each listener whose replica is unknown.
     fn rows(&self, now: Instant, n: u16, statuses: &BTreeMap<u16, &Status>) -> Vec<Row> {
         let mut unidentified: Vec<_> = self.listeners.iter().filter(|it| it.id.is_none()).collect();
         let silent: Vec<u16> = (0..n).filter(|id| !statuses.contains_key(id)).collect();
-        // Where one replica is silent and one listener is, it is that replica's.
+        // If exactly one replica is silent and one listener is unidentified, they belong together.
         let only = match (&unidentified[..], &silent[..]) {
             ([listener], [id]) => Some((*id, *listener)),
             _ => None,
@@ -355,12 +355,12 @@ impl Board {
     }
 }
 
-/// A listener's address, where it is one that can be asked.
+/// Returns the endpoint of a URL, if the URL is valid.
 fn endpoint(url: &str) -> Option<Endpoint> {
     quorate_client::Url::parse(url).ok().map(|url| url.endpoint)
 }
 
-/// Why a listener is silent, without its name, which stands beside it.
+/// Returns why a listener does not answer. Omits its URL, which the row already shows.
 fn failure_text(listener: &Listener) -> String {
     let Some(failure) = &listener.failure else { return "no answer in time".to_owned() };
     let name = format!("{}: ", listener.endpoint);
@@ -383,7 +383,7 @@ fn details(status: &Status, rate: Option<f64>) -> ReplicaDetails {
     }
 }
 
-/// How many replicas make a quorum; 0 where the model is not known here.
+/// Returns the quorum size, or 0 if this build does not know the fault model.
 fn quorum(n: u16, model: &str) -> usize {
     let models = [FaultModel::Bft, FaultModel::Hybrid];
     let model = models.into_iter().find(|known| known.as_str() == model);

@@ -1,16 +1,14 @@
-//! A picture as lines of text.
+//! Renders a snapshot of the cluster as lines of text.
 
 use super::board::{ClusterSnapshot, ReplicaDetails, Row};
 use crate::status::{heights_text, lanes_text, leader_text};
 use std::fmt::Write as _;
 
-/// How a line looks.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Style {
     Plain,
-    /// A heading.
     Heading,
-    /// Somebody should look.
+    /// The line needs an operator's attention.
     Alarm,
 }
 
@@ -21,7 +19,7 @@ pub(super) struct Line {
     pub(super) text: String,
 }
 
-/// The lines of a picture, no wider and no more than the terminal shows.
+/// Renders a snapshot, truncated to the terminal's width and height.
 pub(super) fn render(snapshot: &ClusterSnapshot, width: usize, height: usize) -> Vec<Line> {
     let mut lines = Vec::new();
     let mut line = |style, text: String| lines.push(Line { style, text });
@@ -147,7 +145,7 @@ fn names(replicas: &[u16]) -> String {
     replicas.iter().map(|id| format!("r{id}")).collect::<Vec<_>>().join(", ")
 }
 
-/// `3.4 s ago`, `12 min ago`.
+/// Formats an age, such as `3.4 s ago` or `12 min ago`.
 fn ago(ms: u64) -> String {
     match ms {
         0..60_000 => format!("{}.{} s ago", ms / 1000, ms % 1000 / 100),
@@ -156,7 +154,7 @@ fn ago(ms: u64) -> String {
     }
 }
 
-/// The text as far as it fits, without what a terminal would obey: it may be a stranger's.
+/// Truncates a text to `width`. Replaces control characters, because the text may be untrusted.
 fn fit(text: &str, width: usize) -> String {
     let printable = |c: char| if c.is_control() { '?' } else { c };
     if text.chars().count() <= width {

@@ -1,4 +1,4 @@
-//! The terminal: taken over, drawn on, given back as it was.
+//! Sets up the terminal, draws on it and restores it.
 
 use super::{board::ClusterSnapshot, frame::Style, frame::render};
 use crate::failure::Failure;
@@ -10,25 +10,25 @@ use std::{
 };
 use tokio::sync::mpsc::UnboundedSender;
 
-/// The alternate screen, without a cursor.
+/// Switches to the alternate screen and hides the cursor.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l";
-/// The screen from before, and the cursor.
+/// Shows the cursor and switches back to the normal screen.
 const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
 
-/// A terminal that was taken over. It is given back when this is dropped, on a panic too.
+/// The terminal in full-screen mode. Dropping it restores the terminal, also during a panic.
 pub(super) struct Screen {
-    /// How keys were read before.
+    /// The input mode to restore.
     saved_mode: Option<Termios>,
     colours: bool,
 }
 
-/// Whether a key ends it: q, or Ctrl-C, which is read as a key here.
+/// Whether the key is q or Ctrl-C. In this input mode, Ctrl-C is a key and not a signal.
 pub(super) fn is_quit_key(key: u8) -> bool {
     matches!(key, b'q' | b'Q' | 3)
 }
 
 impl Screen {
-    /// Takes the terminal over, and hands on the keys that are pressed.
+    /// Enters full-screen mode, and sends each pressed key to `keys`.
     pub(super) fn enter(keys: &UnboundedSender<u8>) -> Result<Self, Failure> {
         let failed = |error| Failure::failed("terminal", format_args!("the terminal: {error}"));
         let saved_mode = match stdin().is_terminal() {
@@ -46,7 +46,7 @@ impl Screen {
         Ok(Self { saved_mode, colours })
     }
 
-    /// Draws a picture over the one before.
+    /// Draws a snapshot over the previous one.
     pub(super) fn draw(&self, snapshot: &ClusterSnapshot) {
         let (width, height) = size();
         let mut text = "\x1b[H".to_owned();
@@ -77,7 +77,7 @@ impl Drop for Screen {
     }
 }
 
-/// Reads keys on a thread that ends with the process: nothing else can be done about a read.
+/// Reads keys on a thread that runs until the process exits, because a read cannot be cancelled.
 fn spawn_key_reader(keys: UnboundedSender<u8>) {
     thread::spawn(move || {
         let mut key = [0; 1];
@@ -89,7 +89,7 @@ fn spawn_key_reader(keys: UnboundedSender<u8>) {
     });
 }
 
-/// Columns and rows; 80 by 24 where the terminal does not say.
+/// Returns the terminal's columns and rows, or 80 by 24 if they are unknown.
 fn size() -> (usize, usize) {
     match tcgetwinsize(stdout()) {
         Ok(size) if size.ws_col > 0 && size.ws_row > 0 => {
@@ -99,7 +99,7 @@ fn size() -> (usize, usize) {
     }
 }
 
-/// A terminal that went away sends a signal, which ends the program.
+/// Ignores errors: a closed terminal sends SIGHUP, which stops the command.
 fn write(text: &str) {
     let mut out = stdout().lock();
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());

@@ -1,4 +1,4 @@
-//! `quorate verify --archive`: files that `quorate archive` or a replica wrote.
+//! `quorate verify --archive`: checks the files that `quorate archive` or a replica wrote.
 
 use super::PolicyFile;
 use crate::{
@@ -11,8 +11,8 @@ use quorate_types::{Exchange, Index, LogItem};
 use serde_json::json;
 use std::path::Path;
 
-/// Checks every proof and every exchange of an archive, or of the one file that holds an entry,
-/// which is then shown.
+/// Checks every proof and exchange of an archive. With `entry`, it checks only the file that holds
+/// this entry, and prints the entry.
 pub(super) fn run(
     console: &Console,
     policy: &PolicyFile,
@@ -66,7 +66,7 @@ pub(super) fn run(
 struct Summary {
     entries: u64,
     exchanges: u64,
-    /// What was asked for, if it is there: its exchange, where the entry has one.
+    /// `Some` if the requested entry was found. The inner value is its exchange, if it has one.
     shown: Option<Option<Exchange>>,
 }
 
@@ -93,7 +93,7 @@ fn verify(files: &Files, policy: &Policy, entry: Option<u64>) -> Result<Summary,
     Ok(summary)
 }
 
-/// Checks an item, whose entry the file proves; true if it has an exchange.
+/// Checks an item's exchange against its proven entry. Returns whether it has an exchange.
 fn check(policy: &Policy, index: u64, item: &LogItem) -> Result<bool, Failure> {
     let not_verified = |code, reason: &dyn std::fmt::Display| {
         Failure::not_verified(code, format_args!("entry {index}: {reason}"))

@@ -1,9 +1,9 @@
-//! Evidence against a replica, as `status` shows it, checked offline.
+//! `quorate verify --evidence`: checks evidence offline, in the form that `status` prints.
 //!
-//! `wrong-result` is a cosignature and a certificate that contradict each other; the policy alone
-//! decides. `equivocation` and `double-vote` are two votes for one place, `double-report` is two
-//! reports about the answers of one slot; vote keys stand in the replicas' configurations only, so
-//! one is needed, from somebody who is trusted as the policy is.
+//! `wrong-result` is a cosignature that contradicts a certificate, and the policy is enough to
+//! check it. `equivocation` and `double-vote` are two different votes for one slot and view.
+//! `double-report` is two different outcome reports for one slot. These three need the vote keys,
+//! which only a replica's configuration lists. Its source must be as trusted as the policy's.
 
 mod layer2;
 
@@ -28,21 +28,21 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::{io::Read as _, path::Path};
 
-/// More than a status with evidence against every replica takes.
+/// The limit for standard input. A status with evidence against every replica is smaller.
 const BYTES_MAX: u64 = 64 << 20;
 
-/// The charges, the committee's own words.
+/// The names of the charges, as replicas write them.
 const WRONG_RESULT: &str = "wrong-result";
 const DOUBLE_REPORT: &str = "double-report";
 const VOTE_CHARGES: [&str; 2] = ["equivocation", "double-vote"];
 
-/// A status document, as far as it matters here. The rest of it is its replica's own word.
+/// The part of a status document that holds evidence. Nothing proves the other parts.
 #[derive(Deserialize)]
 struct Status {
     divergent: Vec<Value>,
 }
 
-/// One of a status document's `divergent`.
+/// One element of a status document's `divergent`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Document {
@@ -57,10 +57,10 @@ struct Evidence {
     messages: Vec<String>,
 }
 
-/// Who did what, beyond doubt for those who believe the policy.
+/// Proven misbehaviour of a replica or sequencer, for anyone who trusts the policy.
 #[derive(Debug, Serialize)]
 pub(super) struct Conviction {
-    /// Always true: evidence that does not hold convicts nobody.
+    /// Always true, because invalid evidence produces no conviction.
     convicted: bool,
     replica: u16,
     name: String,
@@ -82,7 +82,7 @@ impl Conviction {
     }
 }
 
-/// Checks evidence, and tells whom it convicts of what.
+/// Checks the evidence, and prints each conviction.
 pub(super) fn run(
     console: &Console,
     policy: &PolicyFile,
@@ -132,7 +132,7 @@ fn malformed(reason: impl std::fmt::Display) -> Failure {
     Failure::not_verified("evidence-malformed", reason)
 }
 
-/// Whom the evidence convicts: that of one accusation, or all in a status document.
+/// Checks one accusation, or all accusations in a status document.
 fn check_all(
     bytes: &[u8],
     policy: &Policy,
@@ -157,7 +157,7 @@ fn check_all(
     documents.iter().map(|document| check(document, policy, config)).collect()
 }
 
-/// Whether it says how a replica's instance of the service stood apart, which is no accusation.
+/// Whether the element reports a divergent service instance, which is not an accusation.
 fn is_about_an_instance(document: &Value) -> bool {
     document.get("evidence").is_some_and(|evidence| evidence.get("copy").is_some())
 }
@@ -287,7 +287,7 @@ fn check_two_reports(
     Ok(format!("it signed two different reports about the answers of slot {}", report.slot))
 }
 
-/// What checks votes: by the vote keys that a configuration of the policy's cluster lists.
+/// Builds a verifier from the vote keys in `config`, which must belong to the policy's cluster.
 fn vote_verifier(policy: &Policy, config: Option<&Config>) -> Result<Verifier, Failure> {
     let config = config.ok_or_else(|| {
         let message = "votes are checked by vote keys, which the policy does not hold";

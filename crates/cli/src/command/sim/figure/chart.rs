@@ -1,4 +1,4 @@
-//! The figures as a picture.
+//! Draws a figure as SVG.
 
 use super::Row;
 use plotters::prelude::*;
@@ -15,7 +15,7 @@ const COLOURS: [RGBColor; EngineKind::SIMULATED.len()] = [
     RGBColor(190, 60, 40),
 ];
 
-/// Requests a second on the left, latency on the right, the engines' names below.
+/// Draws throughput on the left, latency on the right, and the legend below.
 pub(super) fn draw(columns: &[&str], rows: &[Row]) -> Result<String, Box<dyn Error>> {
     let mut svg = String::new();
     {
@@ -44,7 +44,7 @@ fn engines(rows: &[Row]) -> impl Iterator<Item = (EngineKind, RGBColor)> {
     all.filter(|(engine, _)| rows.iter().any(|row| row.engine == *engine))
 }
 
-/// Draws one column, and perhaps another, over the first.
+/// Plots the column `solid`, and optionally the column `dashed`, against the first column.
 fn panel(
     area: &Area<'_>,
     rows: &[Row],

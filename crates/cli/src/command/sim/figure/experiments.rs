@@ -1,25 +1,25 @@
-//! What is run for each figure, after section 5.3 of arXiv 2109.00097.
+//! The runs behind each figure. They follow section 5.3 of arXiv 2109.00097.
 
 use quorate_protocol::EngineKind;
 use quorate_sim::fleet::{Incident, Load, Setting};
 use quorate_types::{Committee, FaultModel};
 use std::time::Duration;
 
-/// Bytes of a vote, and of what a request has beside its content, in the formulas.
+/// The size of a vote, and of a request without its body, as the formulas assume them.
 const VOTE_BYTES: f64 = 150.0;
 const REQUEST_BYTES: f64 = 130.0;
 
-/// How many requests each client makes.
+/// The number of requests per client.
 const ROUNDS: usize = 4;
 
-/// The time line: how wide a step is, and at which steps a replica slows down, the first primary is
-/// killed, and it ends.
+/// The timeline: the length of a step, the steps at which a replica slows down and the first
+/// primary is killed, and the number of steps.
 const STEP: Duration = Duration::from_millis(500);
 const SLOWED_AT_STEP: u32 = 6;
 const KILLED_AT_STEP: u32 = 12;
 const STEPS: u32 = 24;
 
-/// The figures.
+/// The available figures.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
 pub(super) enum Experiment {
     /// By the number of replicas
@@ -33,7 +33,7 @@ pub(super) enum Experiment {
 }
 
 impl Experiment {
-    /// The name of its files.
+    /// Returns the base name of the output files.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Replicas => "replicas",
@@ -43,7 +43,7 @@ impl Experiment {
         }
     }
 
-    /// What the numbers of a row are. All begin alike: what varies, throughput, latency.
+    /// Returns the column names. The first three are always the variable, throughput and latency.
     pub(super) fn columns(self) -> &'static [&'static str] {
         match self {
             Self::Replicas => &[
@@ -62,7 +62,7 @@ impl Experiment {
         }
     }
 
-    /// Its sizes of clusters and its number of clients, unless others are asked for.
+    /// Returns the default cluster sizes and the default number of clients.
     pub(super) fn defaults(self) -> (&'static [u16], u16) {
         match self {
             Self::Replicas => (&[4, 7, 10, 19, 31, 49], 16_000),
@@ -72,7 +72,7 @@ impl Experiment {
         }
     }
 
-    /// The runs for one engine at one size.
+    /// Returns the runs for one engine and one cluster size.
     pub(super) fn settings(
         self,
         engine: EngineKind,
@@ -99,7 +99,7 @@ impl Experiment {
         }
     }
 
-    /// Runs one setting, and gives its rows.
+    /// Runs one setting, and returns its rows.
     pub(super) fn run(self, setting: &Setting) -> Result<Vec<Vec<f64>>, String> {
         let load = setting.run()?;
         let varied = match self {
@@ -129,7 +129,7 @@ fn milliseconds(time: Duration) -> f64 {
     time.as_secs_f64() * 1e3
 }
 
-/// One step of the time line. It has no latency where nobody was answered.
+/// Returns the row for one step of the timeline. It has no latency if no request was answered.
 fn timeline_row(load: &Load, step: u32) -> Vec<f64> {
     let times = STEP * step..STEP * (step + 1);
     let answers = load.answers.iter().filter(|answer| times.contains(&answer.at));
@@ -139,7 +139,8 @@ fn timeline_row(load: &Load, step: u32) -> Vec<f64> {
     row.into_iter().chain(latencies.get(latencies.len() / 2).copied().map(milliseconds)).collect()
 }
 
-/// Latency at the half of the gateways that is farther from the first replica, and at the others.
+/// Returns the latency at the half of the gateways that is farther from the first replica, and at
+/// the nearer half.
 fn far_and_near(setting: &Setting, load: &Load) -> [f64; 2] {
     let n = usize::from(setting.replicas);
     let mut gateways: Vec<usize> = (0..n).collect();
@@ -151,8 +152,8 @@ fn far_and_near(setting: &Setting, load: &Load) -> [f64; 2] {
     })
 }
 
-/// Requests a second that the wires allow, by figure 2 of arXiv 2109.00097: what is sent and
-/// received shares them.
+/// Returns the requests per second that the bandwidth allows, by figure 2 of arXiv 2109.00097. Sent
+/// and received bytes share the bandwidth.
 fn formula(setting: &Setting) -> f64 {
     let n = f64::from(setting.replicas);
     let faults = |replicas_per_fault: f64| ((n - 1.0) / replicas_per_fault).floor();

@@ -5,7 +5,7 @@ use serde_json::json;
 
 const NOW: u64 = 1_800_000_003_400;
 
-/// What replica `id` of four says of itself, each having an operations listener but r3.
+/// Returns the status of replica `id` of four. All except r3 have an operations listener.
 fn status(id: u16) -> Status {
     let operations = |id: u16| (id < 3).then(|| format!("http://10.0.0.{id}:7500"));
     let peer = |id| Peer { id, connected: id != 3, operations: operations(id) };
@@ -44,7 +44,7 @@ fn head(size: u64, root: &str) -> LastHead {
     LastHead { size, root: root.to_owned(), time: NOW - 3_400 }
 }
 
-/// A board of which one listener is known, and what goes on there.
+/// A board that starts with one known listener, and the start time of the test.
 struct Fixture {
     board: Board,
     start: Instant,
@@ -208,7 +208,7 @@ fn a_listener_that_never_answered_is_not_counted_as_another_replica() {
     let urls = (0..4).map(|id| endpoint(&format!("http://10.0.0.{id}:7400")).unwrap());
     let board = Board::new(urls.collect(), Duration::from_secs(1));
     let mut fixture = Fixture { board, start: Instant::now() };
-    // None of them tells where the others can be asked.
+    // No replica reports the URLs of its peers.
     let without_urls = |id: u16| {
         let peers = status(id).peers.into_iter().map(|peer| Peer { operations: None, ..peer });
         Status { peers: peers.collect(), ..status(id) }

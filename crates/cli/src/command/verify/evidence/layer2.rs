@@ -1,4 +1,4 @@
-//! Evidence against a sequencer: what it signed contradicts itself, or the quorum.
+//! Checks evidence that a sequencer contradicted itself or the quorum.
 
 use super::{Conviction, malformed};
 use crate::failure::Failure;
@@ -8,10 +8,10 @@ use quorate_rollup::{
     message::{Evidence, TWO_ORDERS},
 };
 
-/// What a sequencer can be charged with.
+/// The possible charges against a sequencer.
 pub(super) const CHARGES: [&str; 3] = [TWO_ORDERS, TWO_ANSWERS, FALSE_ANSWER];
 
-/// Whom two messages of one of these charges convict.
+/// Checks that the two messages prove the charge against the sequencer.
 pub(super) fn check(
     sequencer: u16,
     charge: &str,

@@ -11,7 +11,7 @@ use quorate_types::{
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
-/// A cluster's files, and its keys.
+/// A cluster's files and keys.
 struct Cluster {
     config: Config,
     keys: Vec<ReplicaKeys>,
@@ -54,7 +54,7 @@ impl Cluster {
         Cosign { slot: SLOT, head, time: TIME, signature }
     }
 
-    /// The log after the slot, certified by r0, r1 and r3.
+    /// Returns a certificate by r0, r1 and r3 for the log after the slot.
     fn certificate(&self) -> StableCertificate {
         let digest = |n| Digest([n; 32]);
         let record = StateRecord {
@@ -86,7 +86,7 @@ impl Cluster {
         }
     }
 
-    /// What `status` shows of r2, which cosigned another root.
+    /// Returns the evidence that `status` shows after r2 cosigned a different root.
     fn wrong_result(&self) -> Value {
         let certificate = self.certificate();
         let head = Head { root: Digest([9; 32]), ..certificate.head };
@@ -109,7 +109,7 @@ impl Cluster {
         Report { reporter: ReplicaId(replica), slot: SLOT, answers, signature }.to_wire()
     }
 
-    /// What it says, without a configuration where none is needed.
+    /// Checks evidence. Passes the configuration only if the charge needs it.
     fn check(&self, evidence: &Value) -> Result<String, String> {
         let bytes = evidence.to_string();
         let charge = evidence["evidence"]["charge"].as_str().unwrap_or_default();
@@ -229,7 +229,7 @@ fn evidence_of_which_any_byte_was_changed_convicts_nobody() {
     let votes = document(1, "double-vote", [vote(1), vote(2)]);
     for evidence in [cluster.wrong_result(), votes] {
         assert!(cluster.check(&evidence).is_ok());
-        // The text that people pass on.
+        // Change the JSON text.
         let text = evidence.to_string().into_bytes();
         for offset in 0..text.len() {
             for bit in [0x01, 0x04, 0x20] {
@@ -239,7 +239,7 @@ fn evidence_of_which_any_byte_was_changed_convicts_nobody() {
                 assert!(result.is_err(), "byte {offset}: {}", String::from_utf8_lossy(&changed));
             }
         }
-        // The bytes of its messages, cut and lengthened too.
+        // Change, truncate and extend each decoded message.
         for index in 0..2 {
             let message = evidence["evidence"]["messages"][index].as_str().unwrap();
             let message = STANDARD.decode(message).unwrap();
