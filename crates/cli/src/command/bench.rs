@@ -40,15 +40,15 @@ use tally::{Settings, Tally};
     quorate bench --method GET --path /kv/greeting --connections 1\n  \
     quorate bench --unproven --target http://127.0.0.1:8080 --path /any/server\n  \
     quorate bench --sign --save-requests requests --requests 50000\n\n\
-    Without --rate the loop is closed: each connection sends its next request when it has its\n\
-    answer. With --rate requests are due at fixed times, and latency counts from when a request\n\
-    was due, not from when it could be sent: a stalled service cannot hide its stall (coordinated\n\
-    omission). Every request is new to the service: its Idempotency-Key and its number are.\n\n\
-    --save-requests sends nothing: it writes requests for another load generator, for the\n\
-    targets in turn, each as HTTP/1.1 behind a line with its length in bytes. Signed ones are\n\
-    good for 300 s, and each for one answer: sent again, it is answered as before.")]
+    Without --rate, the loop is closed: each connection sends its next request when it gets a\n\
+    response. With --rate, requests are due at fixed times, and latency counts from the due\n\
+    time, not from the time of sending. So a stalled service cannot hide its stall\n\
+    (coordinated omission). Every request has its own Idempotency-Key and number.\n\n\
+    --save-requests sends nothing. It writes requests for another load generator, for each\n\
+    target in turn: a line with the length in bytes, then the HTTP/1.1 message. A signed\n\
+    request is valid for 300 s and is executed once; a repeat gets the first response.")]
 pub(crate) struct Bench {
-    /// Gateways, separated by commas; connections are spread over them
+    /// The gateways, separated by commas; connections are spread across them
     #[arg(
         long,
         value_name = "URL,..",
@@ -56,52 +56,52 @@ pub(crate) struct Bench {
         default_value = "http://127.0.0.1:7400"
     )]
     target: Vec<String>,
-    /// How many connections, each with one request at a time
+    /// The number of connections; each sends one request at a time
     #[arg(long, short, value_name = "C", default_value_t = 10)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=65_536))]
     connections: u32,
     /// How long to measure, such as 10s, 500ms, 2m
     #[arg(long, short, value_name = "D", default_value = "10s", value_parser = duration)]
     duration: Duration,
-    /// How long to warm up before it; what happens then is not counted
+    /// How long to warm up first; these requests are not counted
     #[arg(long, value_name = "D", default_value = "1s", value_parser = duration)]
     warm_up: Duration,
-    /// Bytes of content in each request
+    /// The size of each request body, in bytes
     #[arg(long, value_name = "B", default_value_t = 512)]
     payload: usize,
-    /// The method
+    /// The HTTP method
     #[arg(long, value_name = "M", default_value = "PUT")]
     method: String,
     // clap turns `{n}` into a line break, so the help text cannot contain it.
-    /// The path; n in braces stands for a number that is new with each request
+    /// The path; n in braces stands for a number that is different in each request
     #[arg(long, value_name = "T", default_value = "/kv/bench-{n}")]
     path: String,
-    /// This content instead; n in braces stands for the number here too
+    /// Send this body instead of filler bytes; n in braces stands for the same number as in --path
     #[arg(long, value_name = "TEXT", conflicts_with = "payload")]
     body: Option<String>,
-    /// The media type of the content
+    /// The media type of --body
     #[arg(long, value_name = "TYPE", default_value = load::MEDIA_TYPE, requires = "body")]
     content_type: String,
-    /// Take answers without a proof: those of another server, for comparison
+    /// Accept responses without a proof, to measure another server for comparison
     #[arg(long, conflicts_with_all = ["sign", "verify"])]
     unproven: bool,
-    /// Text that in an answer without a proof tells of a failure
+    /// Count an unproven response as failed if its body contains this text
     #[arg(long, value_name = "TEXT", requires = "unproven", default_value = "")]
     telltale: String,
-    /// Sign every request by a fresh client key
+    /// Sign every request, with a client key that is generated for this run
     #[arg(long)]
     sign: bool,
-    /// Check every proof
+    /// Verify every proof
     #[arg(long)]
     verify: bool,
-    /// Requests a second, all connections together: an open loop
+    /// Send this many requests per second across all connections (open loop)
     #[arg(long, value_name = "R")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// Give up on a request after this
+    /// The timeout of each request
     #[arg(long, value_name = "D", default_value = "30s", value_parser = duration)]
     timeout: Duration,
-    /// Write requests into this file, and send none
+    /// Write the requests to this file instead of sending them
     #[arg(long, value_name = "FILE", requires = "requests")]
     #[arg(conflicts_with_all = ["unproven", "verify", "rate"])]
     save_requests: Option<PathBuf>,
@@ -181,15 +181,15 @@ impl Bench {
         match (report.unverified, report.requests) {
             (1.., _) => Err(Failure::not_verified(
                 "bench-not-verified",
-                format!("{} answers did not verify", report.unverified),
+                format!("{} responses did not verify", report.unverified),
             )),
             (0, 0) if report.errors.contains_key(SOFT_RECEIPT) => {
-                let message = "the target is a sequencer, whose answers have no proof yet";
+                let message = "the target is a sequencer, whose responses have no proof yet";
                 Err(Failure::failed("bench-no-answers", message)
                     .hint("measure a sequencer with --unproven"))
             }
-            (0, 0) => Err(Failure::failed("bench-no-answers", "not one request was answered")
-                .hint("is the cluster running? `quorate status URL`")),
+            (0, 0) => Err(Failure::failed("bench-no-answers", "no request was answered")
+                .hint("check that the cluster is running: `quorate status URL`")),
             (0, _) => Ok(Exit::Done),
         }
     }

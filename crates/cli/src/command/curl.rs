@@ -42,34 +42,35 @@ use std::{
     quorate curl --cacert ca.pem https://shop.example/orders\n  \
     quorate curl --also http://127.0.0.1:7401 http://127.0.0.1:7400/kv/greeting\n  \
     quorate curl --wait final http://127.0.0.1:7404/kv/greeting\n\n\
-    The body goes to standard output, the verdict to standard error. Every request gets a random\n\
-    Idempotency-Key unless one is given, so that an old answer cannot pass as a new one. A\n\
-    refusal is exit 1; an answer without a valid proof is exit 3, and its body is not shown.")]
+    The body goes to standard output, and the verdict to standard error. Every request gets a\n\
+    random Idempotency-Key unless you set one, so that an old response cannot pass for a new\n\
+    one. The exit code is 1 if the request is refused. It is 3 if the response has no valid\n\
+    proof, and then the body is not shown.")]
 pub(crate) struct Curl {
-    /// The method; GET, or POST where there is data
+    /// The HTTP method [default: GET, or POST if there is data]
     #[arg(short = 'X', long = "request", value_name = "METHOD")]
     method: Option<String>,
-    /// A header field, `Name: value`
+    /// A header, as `Name: value`
     #[arg(short = 'H', long = "header", value_name = "FIELD")]
     headers: Vec<String>,
-    /// Data to send, `@FILE` without its line ends, `@-` for standard input; several are joined
-    /// by `&`, and `Content-Type: application/x-www-form-urlencoded` is the default, as with curl
+    /// Data to send; `@FILE` reads a file and `@-` reads standard input, both without line ends. As
+    /// in curl, several values are joined with `&`, and the default `Content-Type` is
+    /// `application/x-www-form-urlencoded`
     #[arg(short = 'd', long = "data", value_name = "DATA", allow_hyphen_values = true)]
     data: Vec<String>,
-    /// Data to send byte for byte, or `@FILE`, or `@-`
+    /// Data to send unchanged; `@FILE` reads a file and `@-` reads standard input
     #[arg(long, value_name = "DATA", conflicts_with = "data", allow_hyphen_values = true)]
     data_binary: Option<String>,
-    /// JSON to send byte for byte, or `@FILE`, or `@-`, with the `Content-Type` and `Accept` of
-    /// JSON
+    /// Like --data-binary, but the default `Content-Type` and `Accept` are `application/json`
     #[arg(long, value_name = "DATA", conflicts_with_all = ["data", "data_binary"])]
     json: Option<String>,
-    /// Ask for the head only
+    /// Send a HEAD request, and print the status line and the headers
     #[arg(short = 'I', long, conflicts_with_all = ["data", "data_binary", "json", "method"])]
     head: bool,
-    /// Print the status line and the header fields too
+    /// Also print the status line and the headers
     #[arg(short, long)]
     include: bool,
-    /// Sign the request (RFC 9421) by this key, made by `quorate keygen`
+    /// Sign the request (RFC 9421) with this key from `quorate keygen`
     #[arg(long, value_name = "KEY")]
     sign: Option<PathBuf>,
     #[command(flatten)]
@@ -77,22 +78,22 @@ pub(crate) struct Curl {
     /// Write request.http and response.http into this folder, for `quorate verify`
     #[arg(long, value_name = "DIR")]
     save: Option<PathBuf>,
-    /// Refuse an answer whose agreed time is more seconds ago than this
+    /// Reject a response whose agreed time is more than this many seconds ago
     #[arg(long, value_name = "SECONDS")]
     max_age: Option<u64>,
-    /// Another gateway of the same service, to try when the first does not give a proven answer
+    /// Another gateway of the same service, tried if the first gives no verified response
     #[arg(long, value_name = "URL")]
     also: Vec<String>,
-    /// Speak HTTP/2
+    /// Use HTTP/2
     #[arg(long)]
     http2: bool,
-    /// Give up after so many seconds, retries included [default: 25, and 4 for each MiB sent]
+    /// Give up after this many seconds, including retries [default: 25, plus 4 per MiB sent]
     #[arg(long, value_name = "SECONDS")]
     max_time: Option<u64>,
-    /// What to wait for where a sequencer answers
+    /// The receipt to wait for, if a sequencer answers
     #[arg(long, value_enum, default_value_t)]
     wait: Wait,
-    /// Where to
+    /// The URL to request
     url: String,
 }
 
@@ -238,9 +239,9 @@ impl Curl {
                     | TransportError::Handshake(_)
                     | TransportError::NoHttp => trust::way_out(cause),
                     TransportError::TimedOut(_) => {
-                        "`--max-time` allows longer, and `--also URL` names a further gateway"
+                        "raise `--max-time`, or add another gateway with `--also URL`"
                     }
-                    _ => "is the gateway running? `--also URL` names a further one to try",
+                    _ => "is the gateway running? `--also URL` adds another one to try",
                 };
                 return Failure::failed(code, format!("{}: {error}", url.endpoint)).hint(hint);
             }
@@ -252,7 +253,7 @@ impl Curl {
                     }));
                 }
                 let message = format!("{} (status {}, not proven)", refused.detail, refused.status);
-                let hint = format!("`quorate explain {}` tells more", refused.code);
+                let hint = format!("`quorate explain {}` has details", refused.code);
                 return Failure::failed(refused.code, message).hint(hint);
             }
             SendError::NotVerified(failed) => {
@@ -265,8 +266,8 @@ impl Curl {
         let failure = match self.changed_policy(url, trusted).await {
             Some(changed) => changed,
             None => failure.hint(
-                "the answer is not shown, since nothing proves it; ask another gateway, and see \
-                 `quorate status`",
+                "the response is not shown, because it has no valid proof; try another gateway, \
+                 and check `quorate status`",
             ),
         };
         if console.is_json() {
@@ -280,22 +281,20 @@ impl Curl {
         let (path, forget) = match &trusted.ground {
             Ground::FirstUse => return None,
             Ground::Given(path) => (path, ""),
-            Ground::Pinned(path) => (
-                path,
-                "; if you trust the new one, `quorate policy forget` \
-                 the pin and use it again",
-            ),
+            Ground::Pinned(path) => {
+                (path, "; if you trust it, run `quorate policy forget URL` and retry")
+            }
         };
         let served = served_policy(&url.endpoint, &self.policy.authorities()).await.ok()?;
         if served.text() == trusted.policy.text() {
             return None;
         }
         let message = format!(
-            "{} serves another policy than {}, and nothing leads from that one to it",
+            "{} serves a policy that differs from {}, and no proof links the two",
             url.endpoint,
             path.display()
         );
-        let hint = format!("this is another cluster, or one that was set up anew{forget}");
+        let hint = format!("this is a different cluster, or it was set up again{forget}");
         Some(Failure::not_verified("policy-changed", message).hint(hint))
     }
 
@@ -374,7 +373,7 @@ fn read_data(data: &str, drop_line_ends: bool) -> Result<Vec<u8>, Failure> {
 
 fn parse_header(text: &str) -> Result<(String, String), Failure> {
     let (name, value) = text.split_once(':').ok_or_else(|| {
-        Failure::usage("header-form", format!("`{text}` is not a header field"))
+        Failure::usage("header-form", format!("`{text}` is not a header"))
             .hint("write it as 'Name: value'")
     })?;
     Ok((name.trim().to_owned(), value.trim().to_owned()))

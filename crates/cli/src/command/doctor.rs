@@ -42,7 +42,7 @@ pub(crate) struct Doctor {
 
 #[derive(clap::Subcommand)]
 enum Action {
-    /// Ask two instances of a service the same, and name what they answer differently
+    /// Send the same requests to two instances of a service, and report how the responses differ
     Determinism(Determinism),
 }
 
@@ -54,34 +54,38 @@ enum Action {
     quorate doctor determinism --service 'node app.mjs {port}' --replay requests.jsonl\n  \
     quorate doctor determinism --service 'http://127.0.0.1:900{i}' --replay requests.jsonl\n  \
     quorate doctor determinism --service 'node app.mjs {port}' --config r0/quorate.toml\n\n\
-With --run the program is started twice as replicas start it, at other times, with other\n\
-    private folders and numbers of threads. With --service it gets other hash seeds, time\n\
-    zone, locale, number of threads, working folder, temporary folder and time; instances\n\
-    that run should be fresh. Both are asked\n\
-    everything in order, GET and HEAD several times, with equal Quorate-Index, Quorate-Time and\n\
-    Quorate-Seed, as a replica asks its instance. A line of the file: {\"method\": \"POST\",\n\
-    \"path\": \"/orders?x=1\", \"headers\": {\"Accept\": \"application/json\"},\n\
-    \"body\": {\"item\": \"tea\"}}; all but the path may be absent, and a body that is a\n\
-    text is sent as it is. Exit code 1: they differ.")]
+    With --run, the program is started twice in the way that replicas start it, but with\n\
+    different start times, private folders and thread counts. With --service, the two\n\
+    instances get different hash seeds, time zones, locales, thread counts, working folders,\n\
+    temporary folders and start times. If you give the URL of running instances, use freshly\n\
+    started ones.\n\n\
+    Both instances receive all requests in order, with equal Quorate-Index, Quorate-Time and\n\
+    Quorate-Seed headers, as from a replica. GET and HEAD are sent several times. Each finding\n\
+    shows what differs, both values, the likely cause and the fix. The exit code is 1 if any\n\
+    responses differ.\n\n\
+    A line of the --replay file looks like this:\n  \
+    {\"method\": \"POST\", \"path\": \"/o?x=1\", \"headers\": {\"Accept\": \"*/*\"}, \
+    \"body\": {\"item\": \"tea\"}}\n\
+    Only the path is required. A body that is a string is sent unchanged.")]
 struct Determinism {
-    /// A command line with `{port}` that starts an instance, or a URL with `{i}` of instances 0 and
-    /// 1
+    /// A command with `{port}` that starts an instance, or the URL of two running instances, with
+    /// `{i}` in place of 0 and 1
     #[arg(long, value_name = "SERVICE", required_unless_present = "run")]
     service: Option<String>,
     #[command(flatten)]
     program: ProgramArguments,
-    /// The requests, a JSON object a line; without it, a few probes
+    /// The requests to send, one JSON object per line [default: a few probes]
     #[arg(long, value_name = "FILE")]
     replay: Option<PathBuf>,
-    /// A replica's configuration, by whose table of instances requests and answers are read
+    /// A replica's quorate.toml; its `[copy]` settings are applied to requests and responses
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// How long a program may take until it listens
+    /// How long to wait for a program to start listening
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=600))]
     start_time: u64,
-    /// How long an answer may take; else `call_timeout_ms` of the configuration, else 2000, and
-    /// 5000 with --run
+    /// How long to wait for each response [default: `call_timeout_ms` of --config, or else 5000
+    /// with --run and 2000 with --service]
     #[arg(long, value_name = "MILLISECONDS")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=60_000))]
     call_timeout: Option<u64>,
@@ -113,7 +117,7 @@ impl Determinism {
             tokio::select! {
                 report = self.compare_instances(&service, &requests, &rules) => report,
                 () = stop => {
-                    Err(Failure::failed("stopped", "stopped before both instances were asked"))
+                    Err(Failure::failed("stopped", "stopped before the check was complete"))
                 }
             }
         })??;
@@ -122,7 +126,7 @@ impl Determinism {
         } else {
             console.line(report.text().trim_end());
             if self.replay.is_none() {
-                console.note("these were a few probes; --replay asks what your clients ask");
+                console.note("only a few probes were sent; use --replay to test real requests");
             }
         }
         match report.failure_reason() {
@@ -139,9 +143,9 @@ impl Determinism {
                 let config = Config::load(path).map_err(|error| Failure::config(path, &error))?;
                 config.instance_rules().ok_or_else(|| {
                     let name = path.display();
-                    let message = format!("the service of {name} has no copies");
+                    let message = format!("{name} configures no service instance");
                     Failure::usage("doctor-config", message)
-                        .hint("the configuration of a replica whose `service` is a URL is needed")
+                        .hint("use the configuration of a replica whose `service` is a URL")
                 })?
             }
         };

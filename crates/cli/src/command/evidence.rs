@@ -23,9 +23,9 @@ pub(crate) struct Evidence {
 enum Action {
     /// Show the evidence in a replica's data folder
     List(List),
-    /// Mark evidence as seen to: it stays on record, and is no longer told as news
+    /// Acknowledge evidence: it is kept, but no longer reported as new
     Ack(Ack),
-    /// Make evidence against a sequencer from a soft answer that was saved
+    /// Create evidence against a sequencer from a saved soft response
     Accuse(accuse::Accuse),
 }
 
@@ -42,15 +42,16 @@ struct List {
 #[command(after_help = "Examples:\n  \
     quorate evidence ack --config cluster/r0/quorate.toml r2\n  \
     quorate evidence ack --config cluster/r0/quorate.toml r2 --charge wrong-result\n\n\
-    The replica may run. Do it when the cause is gone: the accused replica's operator has mended\n\
-    it, or it left. Should it do the same again, that is news again.")]
+    You can run this while the replica is running. Acknowledge evidence once its cause is\n\
+    gone: the accused replica has been fixed, or has left. If it misbehaves again, the\n\
+    evidence is reported as new again.")]
 struct Ack {
     #[command(flatten)]
     source: Source,
-    /// Against which replica: r0, r1, ..
+    /// The accused replica, such as r2
     #[arg(value_parser = crate::arguments::replica)]
     replica: u16,
-    /// Only evidence of this charge
+    /// Acknowledge only the evidence with this charge
     #[arg(long)]
     charge: Option<String>,
 }
@@ -94,16 +95,16 @@ fn list(files: &[EvidenceFile], console: &Console) -> Result<Exit, Failure> {
         show(file, console);
     }
     if files.is_empty() && !console.is_json() {
-        console.line("no evidence against anybody");
+        console.line("no evidence against any replica");
     }
     Ok(Exit::Done)
 }
 
 fn acknowledge(replica: u16, files: Vec<EvidenceFile>, console: &Console) -> Result<Exit, Failure> {
     if files.is_empty() {
-        let message = format!("there is no such evidence against r{replica}");
+        let message = format!("there is no matching evidence against r{replica}");
         return Err(Failure::failed("evidence-none", message)
-            .hint("`quorate evidence list` shows what there is"));
+            .hint("`quorate evidence list` shows all evidence"));
     }
     for mut file in files {
         file.acknowledge().map_err(|error| Failure::file(&file.path, &error))?;

@@ -25,9 +25,9 @@ pub(crate) struct PolicyCommand {
 
 #[derive(clap::Subcommand)]
 enum Action {
-    /// Show the policy that is believed for a gateway, or of a file
+    /// Show the trusted policy for a gateway, or the policy in a file
     Show(Show),
-    /// Believe a policy for a gateway from now on, in place of any other
+    /// Trust a policy for a gateway from now on, replacing any pinned one
     Pin(Pin),
     /// Forget the policy that is pinned for a gateway
     Forget(Forget),
@@ -41,26 +41,26 @@ enum Action {
 struct Show {
     #[command(flatten)]
     policy: PolicyArgument,
-    /// Print the policy's text and nothing else
+    /// Print only the text of the policy
     #[arg(long)]
     raw: bool,
-    /// The gateway
+    /// The gateway's URL
     url: Option<String>,
 }
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate policy pin policy.txt http://127.0.0.1:7400")]
 struct Pin {
-    /// The policy
+    /// The policy file
     file: PathBuf,
-    /// The gateway
+    /// The gateway's URL
     url: String,
 }
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate policy forget http://127.0.0.1:7400")]
 struct Forget {
-    /// The gateway
+    /// The gateway's URL
     url: String,
 }
 
@@ -113,7 +113,7 @@ impl Show {
             }
             (None, None) => {
                 return Err(Failure::usage("policy-needed", "there is no policy to show")
-                    .hint("name a file by --policy or $QUORATE_POLICY, or a gateway by its URL"));
+                    .hint("pass a gateway's URL, or a file with --policy or $QUORATE_POLICY"));
             }
         };
         if self.raw {
@@ -199,7 +199,7 @@ impl<'a> PolicyReport<'a> {
         let keys = if self.development { "for development only" } else { "as listed" };
         let from = match (&self.file, self.source) {
             (Some(file), source) => format!("{} ({source})", file.display()),
-            (None, _) => "served by the gateway itself: nobody vouches for it".to_owned(),
+            (None, _) => "served by the gateway itself; not confirmed".to_owned(),
         };
         format!(
             "origin:      {}\nfault model: {}\nkeys:        {keys}\nanswers:     {answers}\n\

@@ -37,48 +37,49 @@ use upstream::VerifyingUpstream;
     quorate proxy --policy policy.txt https://a.example https://b.example\n  \
     quorate proxy --policy policy.txt --listen 127.0.0.1:9000 http://127.0.0.1:740{0,1,2,3}\n  \
     curl http://127.0.0.1:8400/kv/greeting\n\n\
-    Clients use the proxy's URL in place of the service's and need no change: what they get was\n\
-    verified, and holds nothing that no proof covers. Gateways are asked in the order given; one\n\
-    that is down, slow, busy or lying is passed over, and asked later again. docs/proxy.md says\n\
-    what becomes of every part of a request. SIGTERM lets open requests end.")]
+    Clients need no change except to use the proxy's URL instead of the service's. They\n\
+    receive only verified responses, and only the parts that the proof covers. Gateways are\n\
+    tried in the given order. A gateway that is down, slow, busy or Byzantine is skipped, and\n\
+    tried again later. At SIGTERM, the proxy finishes the requests in progress.\n\
+    docs/guide/verify.md describes how each part of a request is handled.")]
 pub(crate) struct Proxy {
     #[command(flatten)]
     policy: trust::PolicyArgument,
-    /// Where clients reach the proxy
+    /// The address on which the proxy listens
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8400")]
     listen: SocketAddr,
-    /// Listen beyond the loopback too, without TLS: whoever is on the way can then change what the
-    /// proxy verified
+    /// Allow a non-loopback address. The proxy has no TLS, so anyone on the network path can alter
+    /// the verified responses
     #[arg(long)]
     insecure_http: bool,
-    /// Another authority under which clients reach the proxy (`host:port`, as in `Host`)
+    /// Another value of `Host` (`host:port`) with which clients may reach the proxy
     #[arg(long, value_name = "AUTHORITY")]
     alias: Vec<String>,
-    /// A web origin whose pages may use the proxy from elsewhere; `*` for all
+    /// A web origin whose pages may send cross-origin requests to the proxy; `*` allows all
     #[arg(long, value_name = "ORIGIN")]
     origin: Vec<String>,
-    /// Pass on no answer whose agreed time is more seconds ago than this
+    /// Reject a response whose agreed time is more than this many seconds ago
     #[arg(long, value_name = "SECONDS")]
     max_age: Option<u64>,
-    /// Give up after so many seconds, retries included [default: 25, and 4 for each MiB sent]
+    /// Give up after this many seconds, including retries [default: 25, plus 4 per MiB sent]
     #[arg(long, value_name = "SECONDS")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
     max_time: Option<u64>,
-    /// Ask another gateway after so many seconds without an answer, and 2 more for each MiB
+    /// Try the next gateway after this many seconds without a response, plus 2 per MiB sent
     #[arg(long, value_name = "SECONDS", default_value_t = 6)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
     attempt_time: u64,
-    /// How many requests may be in progress; twice as many connections may be open
+    /// The maximum number of requests in progress; twice as many connections may be open
     #[arg(long, value_name = "N", default_value_t = 256)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=65_536))]
     concurrency: u32,
-    /// The largest content of a request that is taken, in bytes
+    /// The maximum size of a request body, in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 32 << 20)]
     #[arg(value_parser = clap::value_parser!(u32).range(0..=64 << 20))]
     body_max: u32,
     #[command(flatten)]
     log: LogArgument,
-    /// Gateways of the service, the one to ask first before the others
+    /// The service's gateways, in order of preference
     #[arg(value_name = "URL", required = true)]
     gateways: Vec<String>,
 }
@@ -167,9 +168,10 @@ impl Proxy {
         if self.listen.ip().is_loopback() || self.insecure_http {
             return Ok(());
         }
-        let message = format!("{} can be reached from elsewhere, without TLS", self.listen);
+        let message =
+            format!("{} is not a loopback address, and the proxy has no TLS", self.listen);
         Err(Failure::usage("insecure-http", message)
-            .hint("listen on 127.0.0.1, or say --insecure-http where the network is trusted"))
+            .hint("listen on 127.0.0.1, or pass --insecure-http if the network is trusted"))
     }
 
     fn endpoints(&self) -> Result<Vec<Endpoint>, Failure> {
@@ -177,9 +179,9 @@ impl Proxy {
         for text in &self.gateways {
             let url = parse_url(text)?;
             if url.path != "/" || url.query != "?" {
-                let message = format!("`{text}` names more than a gateway");
+                let message = format!("`{text}` must not have a path or a query");
                 return Err(Failure::usage("proxy-url", message)
-                    .hint("a client's path and query are passed on as they are"));
+                    .hint("the proxy forwards each client's path and query unchanged"));
             }
             if !endpoints.contains(&url.endpoint) {
                 endpoints.push(url.endpoint);
@@ -199,8 +201,8 @@ impl Proxy {
                 return Ok(policy);
             }
         }
-        Err(Failure::usage("policy-needed", "there is no policy to verify by")
-            .hint("name it by --policy or $QUORATE_POLICY"))
+        Err(Failure::usage("policy-needed", "no policy was given or pinned")
+            .hint("pass one with --policy or $QUORATE_POLICY"))
     }
 }
 

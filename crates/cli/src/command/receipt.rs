@@ -29,13 +29,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
     quorate receipt 3f0c9a6be1d24c7f8a5b6c7d8e9f0a1b\n  \
     quorate receipt --save x 3f0c9a6be1d24c7f8a5b6c7d8e9f0a1b\n  \
     quorate verify --policy policy.txt --request x/request.http --response x/response.http\n\n\
-    A soft answer names its receipt. The quorum's proof of it is there a moment later. This\n\
-    command waits for it, checks it, and prints it, or puts it into what\n\
-    `quorate curl --save DIR` saved.")]
+    A sequencer's soft response has a receipt id. The final receipt, which holds the quorum's\n\
+    proof, is available shortly afterwards. This command waits for it and verifies it. It then\n\
+    prints the receipt, or adds it to the exchange that `quorate curl --save DIR` saved.")]
 pub(crate) struct Receipt {
-    /// The receipt's name, as the soft answer told it
+    /// The receipt's id, as printed with the soft response
     id: String,
-    /// Sequencers to ask, separated by commas
+    /// The sequencers to ask, separated by commas
     #[arg(
         long,
         value_name = "URL,..",
@@ -43,11 +43,11 @@ pub(crate) struct Receipt {
         default_value = "http://127.0.0.1:7404,http://127.0.0.1:7405"
     )]
     from: Vec<String>,
-    /// The folder into which `quorate curl --save` wrote the answer: the receipt is checked with
-    /// it, and added to its response.http
+    /// The folder that `quorate curl --save` wrote; the receipt is verified against that exchange,
+    /// and added to its response.http
     #[arg(long, value_name = "DIR")]
     save: Option<PathBuf>,
-    /// Give up after so many seconds
+    /// Give up after this many seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 25)]
     max_time: u64,
     #[command(flatten)]
@@ -78,7 +78,7 @@ impl Receipt {
         } else {
             let (_, witnessed) = receipt.batch.verify(policy, &Strict).map_err(not_verified)?;
             console.note(format_args!(
-                "place {} was executed in a batch that {} of {} replicas signed, entry {}",
+                "position {} was executed in a batch that {} of {} replicas signed, entry {}",
                 receipt.place, witnessed.signers, witnessed.replicas, receipt.batch.facts.index
             ));
             console.bytes(text.as_bytes());
@@ -109,7 +109,7 @@ impl Receipt {
             }
             if !pending || Instant::now() > deadline {
                 let timed_out =
-                    || Failure::failed("layer2-not-final", "the quorum's proof is not there");
+                    || Failure::failed("layer2-not-final", "the final receipt is not ready");
                 return Err(failure_seen.unwrap_or_else(timed_out));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -126,7 +126,7 @@ fn add_to_saved(
     let (sent, mut received) = read_saved(dir)?;
     let verdict = verify_final(policy, &Strict, (&sent, &received), receipt).map_err(|error| {
         Failure::not_verified(error.code(), &error)
-            .hint("`quorate evidence accuse` finds out whether the sequencer lied")
+            .hint("`quorate evidence accuse` checks whether the sequencer misbehaved")
     })?;
     let response = dir.join("response.http");
     received.fields.retain(|(name, _)| !name.eq_ignore_ascii_case("quorate-final"));

@@ -35,15 +35,15 @@ pub(crate) struct SimCommand {
 
 #[derive(clap::Subcommand)]
 enum Action {
-    /// Run one plan, and say what happened
+    /// Run one plan, and report what happened
     Run(Box<run::Run>),
-    /// Run many seeds, and say what they came to
+    /// Run many seeds, and print a summary
     Swarm(swarm::Swarm),
-    /// Run short plans again and again, with a crash after each thing that one replica does
+    /// Repeat short plans, and crash one replica after each of its writes, messages and responses
     CrashPoints(crash_points::CrashPoints),
-    /// Draw how engines do as clusters grow
+    /// Compare the engines' throughput and latency in a table and a chart
     Figure(figure::Figure),
-    /// Measure what operations cost on this machine: what runs with busy cores are computed with
+    /// Measure the CPU cost of operations on this machine, for the simulator's cost table
     Calibrate(calibrate::Calibrate),
 }
 
@@ -64,8 +64,8 @@ impl SimCommand {
 #[derive(clap::Args)]
 struct Engine {
     /// The ordering engine: pbft, or dqpbft, in which every replica proposes. With trusted
-    /// counters, for 2f+1 replicas: hybster, dqhybster; for many replicas: linear-hybster, destiny
-    /// [default: pbft; dqpbft in scenarios about lanes]
+    /// counters, 2f+1 replicas are enough: hybster or dqhybster, and for large clusters
+    /// linear-hybster or destiny [default: pbft; dqpbft in scenarios about lanes]
     #[arg(long, value_name = "E")]
     engine: Option<String>,
 }

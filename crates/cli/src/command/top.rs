@@ -46,22 +46,23 @@ const FIRST_WAIT: Duration = Duration::from_secs(1);
     quorate top --interval 250ms http://127.0.0.1:7500\n  \
     quorate top --count 10 --output json http://127.0.0.1:7400\n  \
     quorate top http://a.example:7500 http://b.example:7500\n\n\
-    Keys: q or Ctrl-C ends. Where standard output is no terminal, and with --output json, each\n\
-    refresh is one JSON object on a line.\n\n\
-    The other replicas' listeners are learnt from those that are named, where their\n\
-    configurations tell them; name those that they do not tell. A replica that does not answer is\n\
-    shown as such and holds up nobody. All of it is the replicas' own word; nothing proves it.")]
+    Press q or Ctrl-C to quit. With --output json, or if standard output is not a terminal,\n\
+    each refresh prints one line of JSON.\n\n\
+    The command finds the other replicas through those that you name, if their configurations\n\
+    list the URLs. Otherwise, name every URL. A replica that does not answer is marked, and\n\
+    does not delay the others. The replicas report all values themselves; no proof covers\n\
+    them.")]
 pub(crate) struct Top {
-    /// How often to look, such as 1s or 250ms; at least 50ms
+    /// The time between refreshes, such as 1s or 250ms; at least 50ms
     #[arg(long, value_name = "D", default_value = "1s", value_parser = parse_interval)]
     interval: Duration,
-    /// End after so many refreshes
+    /// Exit after this many refreshes
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     #[command(flatten)]
     cacert: CacertArgument,
-    /// Gateways or operations listeners of one cluster
+    /// The URLs of gateways or operations listeners of one cluster
     #[arg(value_name = "URL", default_value = "http://127.0.0.1:7400")]
     urls: Vec<String>,
 }

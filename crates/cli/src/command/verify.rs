@@ -28,33 +28,34 @@ use std::{
     quorate status --output json http://127.0.0.1:7400 | quorate verify --evidence -\n  \
     quorate verify --policy policy.txt --config r0/quorate.toml --evidence evidence.json\n  \
     quorate verify --policy policy.txt --archive archive --entry 4711\n\n\
-    Nothing is asked of the network. Whatever is wrong inside these files is exit 3.")]
+    The command does not use the network. The exit code is 3 if anything in these files is\n\
+    malformed or does not verify.")]
 pub(crate) struct Verify {
     #[command(flatten)]
     policy: PolicyFile,
-    /// The request, in HTTP/1.1 text form
+    /// The saved request, as HTTP/1.1 text
     #[arg(long, value_name = "FILE", requires = "response")]
     #[arg(required_unless_present_any = ["evidence", "archive"])]
     request: Option<PathBuf>,
-    /// The response, in HTTP/1.1 text form
+    /// The saved response, as HTTP/1.1 text
     #[arg(long, value_name = "FILE", requires = "request")]
     #[arg(required_unless_present_any = ["evidence", "archive"])]
     response: Option<PathBuf>,
-    /// Refuse an answer whose agreed time is more seconds ago than this
+    /// Reject a response whose agreed time is more than this many seconds ago
     #[arg(long, value_name = "SECONDS")]
     max_age: Option<u64>,
-    /// Evidence instead of an exchange: what `quorate status --output json` prints, one of the
-    /// objects in its `divergent`, or a file against a sequencer; - reads standard input
+    /// Check evidence: the output of `quorate status --output json`, one element of its
+    /// `divergent`, or a file of evidence against a sequencer; - reads standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = ["request", "response", "max_age"])]
     evidence: Option<PathBuf>,
-    /// A quorate.toml of the cluster, trusted as the policy is: evidence that consists of votes is
-    /// checked by the vote keys in it
+    /// A quorate.toml of the cluster, whose vote keys are needed to check evidence that consists of
+    /// votes; it must be as trusted as the policy
     #[arg(long, value_name = "FILE", requires = "evidence")]
     config: Option<PathBuf>,
-    /// Files of `quorate archive` instead of an exchange: their folder, or one of them
+    /// Check the output of `quorate archive`: its folder, or one of its files
     #[arg(long, value_name = "PATH", conflicts_with_all = ["request", "response", "evidence"])]
     archive: Option<PathBuf>,
-    /// Show this entry of the archive, and check no other file than the one that holds it
+    /// Show this entry of the archive, and check only the file that contains it
     #[arg(long, value_name = "N", requires = "archive")]
     entry: Option<u64>,
 }
@@ -62,7 +63,7 @@ pub(crate) struct Verify {
 /// The policy argument of an offline check.
 #[derive(clap::Args)]
 struct PolicyFile {
-    /// The policy to believe; else $QUORATE_POLICY
+    /// The policy to trust [default: $QUORATE_POLICY]
     #[arg(long, value_name = "FILE")]
     policy: Option<PathBuf>,
 }
@@ -77,7 +78,7 @@ impl Verify {
             return archive::run(console, &self.policy, path, self.entry);
         }
         let (Some(request), Some(response)) = (&self.request, &self.response) else {
-            return Err(Failure::usage("arguments", "neither an exchange nor evidence was named"));
+            return Err(Failure::usage("arguments", "no exchange, evidence or archive was given"));
         };
         match self.verdict(request, response) {
             Ok(report) => {
@@ -160,7 +161,7 @@ impl SavedMessage {
     /// Returns the hint to show if the file was changed by an editor and does not verify.
     fn edit_hint(&self) -> Option<String> {
         let (path, edit) = (self.path.display(), self.edit?);
-        Some(format!("an editor saved {path} again {edit}; take the file as `--save` wrote it"))
+        Some(format!("an editor saved {path} {edit}; use the original file that `--save` wrote"))
     }
 }
 
@@ -168,8 +169,8 @@ impl PolicyFile {
     fn read(&self) -> Result<Policy, Failure> {
         let argument = trust::PolicyArgument { policy: self.policy.clone(), ..Default::default() };
         let path = argument.given().ok_or_else(|| {
-            Failure::usage("policy-needed", "there is no policy to verify by")
-                .hint("name it by --policy or $QUORATE_POLICY")
+            Failure::usage("policy-needed", "no policy was given")
+                .hint("pass one with --policy or $QUORATE_POLICY")
         })?;
         trust::read_policy(&path)
     }

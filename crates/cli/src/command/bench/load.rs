@@ -69,11 +69,11 @@ impl Load {
         seed: u128,
     ) -> Result<Self, Failure> {
         let method = Method::from_bytes(template.method.as_bytes())
-            .map_err(|_| Failure::usage("request-method", "the method is not a token"))?;
+            .map_err(|_| Failure::usage("request-method", "the method is not an HTTP token"))?;
         let path: Vec<String> = template.path.split("{n}").map(str::to_owned).collect();
         let sample = path.join("0");
         if quorate_proof::split_target(&sample).is_none() || sample.parse::<Uri>().is_err() {
-            return Err(Failure::usage("request-path", format!("`{sample}` is no request target")));
+            return Err(Failure::usage("request-path", format!("`{sample}` is not a valid path")));
         }
         let (body, media_type) = match template.body {
             // The filler should not compress, in case something on the path tries to compress it.
@@ -84,7 +84,7 @@ impl Load {
             BodyTemplate::Text { text, media_type } => (Body::new(text), media_type),
         };
         let media_type = HeaderValue::from_str(media_type).map_err(|_| {
-            Failure::usage("request-unwritable", format!("`{media_type}` is no media type"))
+            Failure::usage("request-unwritable", format!("`{media_type}` is not a media type"))
         })?;
         let signing = signer.zip(policy.clone()).map(|(signer, policy)| {
             Client::new(policy.into(), Vec::new(), Options::default()).signing_as(signer)

@@ -23,7 +23,7 @@ pub(super) fn save(
     let mut file = BufWriter::new(File::create(path).map_err(unwritable)?);
     for target in targets.iter().cycle().take(requests as usize) {
         let request = load.next_to_save().ok_or_else(|| {
-            Failure::failed("request-unwritable", "HTTP cannot carry the request as it is written")
+            Failure::failed("request-unwritable", "the request is not valid HTTP")
         })?;
         let bytes = write_request(&request, target.authority());
         writeln!(file, "{}", bytes.len()).map_err(unwritable)?;

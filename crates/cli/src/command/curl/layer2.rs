@@ -24,10 +24,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The kind of receipt that the client waits for.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, clap::ValueEnum)]
 pub(crate) enum Wait {
-    /// The sequencer's promise, at once
+    /// The sequencer's signed promise, which arrives at once
     #[default]
     Soft,
-    /// The quorum's proof
+    /// The quorum's proof, which arrives later
     Final,
 }
 
@@ -129,8 +129,8 @@ fn verify_response(
 ) -> Result<verdict::AnyReport, Failure> {
     let not_verified = |error: quorate_proof::receipt::ReceiptError| {
         Failure::not_verified(error.code(), &error).hint(
-            "the answer is not shown, since nobody promises it; ask another sequencer, or a gateway \
-             of a replica",
+            "the response is not shown, because it has no valid receipt; try another sequencer, or \
+             a replica's gateway",
         )
     };
     let (policy, first_use) = (&trusted.policy, trusted.ground == Ground::FirstUse);

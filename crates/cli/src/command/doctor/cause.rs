@@ -36,50 +36,53 @@ pub(super) enum Cause {
 }
 
 impl Cause {
-    /// Returns the cause and its fix as text, in lower case and without a full stop.
+    /// Returns the likely cause and its fix as one line, without a final full stop.
     pub(super) fn advice(self) -> &'static str {
         match self {
             Self::Silence => {
-                "an answer that does not come agrees with nothing: look at what the instance \
-                 prints, and at how long it takes"
+                "likely cause: the instance crashed, was too slow or sent an invalid response. \
+                 Fix: check its output and its response time"
             }
             Self::Spelling => {
-                "the same JSON in another spelling: let `canonical_json` spell it, or write maps \
-                 in the order of their keys"
+                "likely cause: equal JSON, formatted differently. Fix: set `canonical_json`, or \
+                 write object members sorted by key"
             }
             Self::Order => {
-                "the same elements in another order: sort them; a set or a map has another order \
-                 in each process"
+                "likely cause: a set or map, whose order differs in each process. Fix: sort the \
+                 elements"
             }
             Self::Time => {
-                "a time: take it from the request's Quorate-Time, in Unix milliseconds, and not \
-                 from the clock; write it in UTC"
+                "likely cause: the local clock. Fix: take the time from the request's \
+                 Quorate-Time header (Unix milliseconds), and format it in UTC"
             }
             Self::Random => {
-                "drawn at random: derive an id from the request's Quorate-Index or Quorate-Seed, \
-                 which clients may know; a token, from Quorate-Seed and a secret of all instances"
+                "likely cause: a random value. Fix: derive ids from the request's Quorate-Index \
+                 or Quorate-Seed, which clients may know; derive tokens from Quorate-Seed and a \
+                 secret that all instances share"
             }
             Self::Rounding => {
-                "numbers that differ in their last digits: count in whole units, or add floats in \
-                 one order, on one thread"
+                "likely cause: floating-point rounding. Fix: use integers, or add floats in a \
+                 fixed order on one thread"
             }
             Self::Locale => {
-                "written as the instance's locale has it: name the locale where it is written, or \
-                 set LC_ALL=C.UTF-8 for all copies"
+                "likely cause: the instance's locale. Fix: format with an explicit locale, or set \
+                 LC_ALL=C.UTF-8 for all instances"
             }
             Self::Address => {
-                "the instance's own address: write a relative reference, or take the name from \
-                 Host"
+                "likely cause: the instance's own address. Fix: use a relative URL, or take the \
+                 host name from the Host header"
             }
             Self::Surroundings => {
-                "the instance's folder or its machine's name: leave it out of the answer"
+                "likely cause: the instance's folder or host name. Fix: leave it out of the \
+                 response"
             }
             Self::Session => {
-                "a session or a lifetime in a cookie: see \"Cookies and sessions\" in \
-                 docs/determinism.md"
+                "likely cause: a session id or an expiry time in a cookie. Fix: see the section \
+                 on cookies in docs/guide/determinism.md"
             }
             Self::Unknown => {
-                "something that differs from process to process: see docs/determinism.md"
+                "unknown cause: something differs between the processes. Fix: check the common \
+                 causes in docs/guide/determinism.md"
             }
         }
     }

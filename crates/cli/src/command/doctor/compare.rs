@@ -43,7 +43,7 @@ impl fmt::Display for Location {
             Self::Status => f.write_str("the status"),
             Self::Header(name) => f.write_str(name),
             Self::Json(path) => f.write_str(path),
-            Self::Byte(offset) => write!(f, "the content from byte {offset} on"),
+            Self::Byte(offset) => write!(f, "the body at byte {offset}"),
         }
     }
 }
@@ -304,7 +304,7 @@ mod tests {
         let expected = [
             ("the status".to_owned(), Cause::Unknown),
             ("etag".to_owned(), Cause::Random),
-            ("the content from byte 12 on".to_owned(), Cause::Time),
+            ("the body at byte 12".to_owned(), Cause::Time),
         ];
         assert_eq!(locations(&a, &b), expected);
         assert_eq!(locations(&a, &Err("timed out".to_owned()))[0].1, Cause::Silence);

@@ -90,11 +90,10 @@ impl Service {
             false if text.contains("{port}") => Ok(Self::Shell(text.to_owned())),
             is_url => {
                 let placeholder = if is_url { "{i}" } else { "{port}" };
-                let message =
-                    format!("`{text}` names one instance: there is no {placeholder} in it");
+                let message = format!("`{text}` must contain {placeholder}");
                 Err(Failure::usage("doctor-service", message).hint(
-                    "'python3 app.py {port}' starts two instances, 'http://127.0.0.1:900{i}' are \
-                     two",
+                    "the check needs two instances: start them with 'python3 app.py {port}', or \
+                     name running ones with 'http://127.0.0.1:900{i}'",
                 ))
             }
         }
@@ -154,7 +153,7 @@ impl Launcher {
                 let url = pattern.replace("{i}", &number.to_string());
                 let url = parse_instance(&url)?;
                 if url.path != "/" || url.query != "?" {
-                    let message = format!("`{pattern}` names more than a host and a port");
+                    let message = format!("`{pattern}` must not have a path or a query");
                     return Err(Failure::usage("doctor-service", message));
                 }
                 (url.endpoint, None)
@@ -265,11 +264,11 @@ impl Instance {
                     .hint("is the instance running?"));
             };
             if let Some(status) = program.child.try_wait().ok().flatten() {
-                return Err(program.failure(&format!("ended at once ({status})")));
+                return Err(program.failure(&format!("exited before it listened ({status})")));
             }
             if Instant::now() > deadline {
                 let seconds = start_timeout.as_secs();
-                return Err(program.failure(&format!("does not listen within {seconds} s")));
+                return Err(program.failure(&format!("did not listen within {seconds} s")));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -312,8 +311,8 @@ impl ShellProgram {
         let failure = Failure::failed("doctor-start", format!("`{}` {reason}", self.line));
         let text = fs::read(&self.log).unwrap_or_default();
         match String::from_utf8_lossy(&text).lines().rev().find(|line| !line.trim().is_empty()) {
-            Some(last) => failure.hint(format!("it said: {}", last.trim())),
-            None => failure.hint("it said nothing"),
+            Some(last) => failure.hint(format!("its last output: {}", last.trim())),
+            None => failure.hint("it printed nothing"),
         }
     }
 }

@@ -42,10 +42,10 @@ pub(super) fn read(path: &Path, coverage: &Coverage) -> Result<Vec<Request>, Fai
     let text = read_text(path)?;
     let requests = parse(&text, coverage).map_err(|reason| {
         Failure::usage("replay-malformed", format!("{}: {reason}", path.display()))
-            .hint("a line is {\"method\": \"POST\", \"path\": \"/orders\", \"body\": {..}}")
+            .hint("write lines like {\"method\": \"POST\", \"path\": \"/orders\", \"body\": {..}}")
     })?;
     if requests.is_empty() {
-        let message = format!("{} holds no request", path.display());
+        let message = format!("{} contains no request", path.display());
         return Err(Failure::usage("replay-malformed", message));
     }
     Ok(requests)
@@ -94,7 +94,7 @@ fn parse(text: &str, coverage: &Coverage) -> Result<Vec<Request>, String> {
         let line: Line =
             serde_json::from_str(line).map_err(|error| format!("line {number}: {error}"))?;
         if !line.path.starts_with('/') {
-            return Err(format!("line {number}: the path does not begin with a slash"));
+            return Err(format!("line {number}: the path must begin with a slash"));
         }
         requests.push(request(line, coverage));
     }

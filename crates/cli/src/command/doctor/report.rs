@@ -117,24 +117,26 @@ impl Report {
     pub(super) fn text(&self) -> String {
         let mut out = String::new();
         if self.differing == 0 {
-            return format!("same: 2 instances answered {} requests alike", self.requests);
+            return format!("same: 2 instances gave equal responses to {} requests", self.requests);
         }
         for finding in &self.findings {
             let Finding { request, location, values: [a, b], first, more, .. } = finding;
             let more = if *more > 0 { format!(" and {more} more") } else { String::new() };
             let _ = writeln!(
                 out,
-                "{request}: {location} differs (request {first}{more})\n  {a}\n  {b}\n  -> {}",
+                "{request}: {location} differs (request {first}{more})\n  \
+                 instance 0: {a}\n  instance 1: {b}\n  -> {}",
                 finding.cause.advice()
             );
         }
         if let Some(configuration) = self.configuration() {
             let _ = writeln!(
                 out,
-                "\nfor `quorate init` or `quorate dev`, which tell clients by the policy:\n\n  \
+                "\npass these options to `quorate init` or `quorate dev`, which record them in the \
+                 policy for clients:\n\n  \
                  {}\n\n\
-                 and so in each quorate.toml:\n\n{configuration}\n\
-                 with it, {} of {} requests are answered differently",
+                 they add this to each quorate.toml:\n\n{configuration}\n\
+                 with these settings, {} of {} requests are answered differently",
                 self.options().join(" "),
                 self.differing_when_configured,
                 self.requests

@@ -29,33 +29,34 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The arguments of `quorate evidence accuse`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
-    quorate evidence accuse --policy policy.txt x      # against what the quorum computed\n  \
-    quorate evidence accuse --policy policy.txt x y    # against another soft answer\n  \
+    quorate evidence accuse --policy policy.txt x      # against the quorum's outcome\n  \
+    quorate evidence accuse --policy policy.txt x y    # against another soft response\n  \
     quorate verify --policy policy.txt --evidence x/evidence-s0.json\n\n\
-    A file is written for each signer of the receipt whose lie is proven. Exit 1 with\n\
-    evidence-none says why there is none.")]
+    The command writes one file for each signer of the receipt whose misbehaviour is proven.\n\
+    If there is none, it exits with 1 and the error evidence-none, which gives the reason.")]
 pub(super) struct Accuse {
-    /// The folder into which `quorate curl --save` wrote the soft answer
+    /// The folder into which `quorate curl --save` wrote the soft response
     answer: PathBuf,
-    /// That of another soft answer for the same place; nothing is then asked of the network
+    /// The folder of a second soft response for the same position; the two are compared offline
     other: Option<PathBuf>,
-    /// The policy to believe; else $QUORATE_POLICY
+    /// The policy to trust [default: $QUORATE_POLICY]
     #[arg(long, value_name = "FILE")]
     policy: Option<PathBuf>,
     #[command(flatten)]
     cacert: trust::CacertArgument,
-    /// Sequencers to ask for the quorum's outcome, separated by commas; one honest one is enough
+    /// The sequencers to ask for the quorum's outcome, separated by commas; one honest sequencer is
+    /// enough
     #[arg(long, value_name = "URL,..", value_delimiter = ',')]
     #[arg(default_value = "http://127.0.0.1:7404,http://127.0.0.1:7405")]
     from: Vec<String>,
-    /// Gateways of replicas, separated by commas
+    /// The replicas' gateways, separated by commas
     #[arg(long, value_name = "URL,..", value_delimiter = ',')]
     #[arg(default_value = "http://127.0.0.1:7400,http://127.0.0.1:7401")]
     gateways: Vec<String>,
-    /// Show the evidence to the replicas, which never count the convicted sequencer again
+    /// Submit the evidence to the replicas, which then ban the sequencer permanently
     #[arg(long)]
     submit: bool,
-    /// Give up waiting for an answer after so many seconds
+    /// Stop waiting for a response after this many seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 25)]
     max_time: u32,
 }
@@ -65,8 +66,8 @@ impl Accuse {
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let given = trust::PolicyArgument { policy: self.policy.clone(), ..Default::default() };
         let path = given.given().ok_or_else(|| {
-            Failure::usage("policy-needed", "there is no policy to judge by")
-                .hint("name it by --policy or $QUORATE_POLICY")
+            Failure::usage("policy-needed", "no policy was given")
+                .hint("pass one with --policy or $QUORATE_POLICY")
         })?;
         let policy = Arc::new(trust::read_policy(&path)?);
         block_on(async {
@@ -76,10 +77,11 @@ impl Accuse {
             let reason = accusations.first().and_then(|it| it.check(&policy).err());
             accusations.retain(|it| it.check(&policy).is_ok());
             if accusations.is_empty() {
-                let reason = reason.map_or("nobody signed both".to_owned(), |it| it.to_string());
+                let reason =
+                    reason.map_or("no sequencer signed both".to_owned(), |it| it.to_string());
                 return Err(Failure::failed(
                     "evidence-none",
-                    format!("no lie is proven: {reason}"),
+                    format!("no misbehaviour is proven: {reason}"),
                 ));
             }
             for accusation in &accusations {
@@ -112,8 +114,8 @@ impl Accuse {
             if accusation.check(policy) == Err(Unfounded::Untied) {
                 let batch = base.batch(&computed.batch).await.ok_or_else(|| {
                     let entry = computed.batch.facts.index;
-                    Failure::failed("not-found", format!("no gateway shows entry {entry}"))
-                        .hint("name gateways of replicas by --gateways")
+                    Failure::failed("not-found", format!("no gateway returned entry {entry}"))
+                        .hint("pass the replicas' gateways with --gateways")
                 })?;
                 accusation = accuse_with(Tie::in_batch(&batch, sequencer, &statement, policy));
             }
@@ -137,9 +139,9 @@ impl Accuse {
                 }
             }
             if Instant::now() > deadline {
-                let message = format!("no sequencer proves what stands at place {position}");
+                let message = format!("no sequencer proved the outcome at position {position}");
                 return Err(Failure::failed("layer2-not-final", message)
-                    .hint("name both sequencers by --from"));
+                    .hint("pass both sequencers with --from"));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -158,15 +160,15 @@ impl Accuse {
         crate::files::write(&file, accusation.json())?;
         let (charge, banned) = (accusation.charge(), self.submit);
         if banned && timeout(self.timeout(), base.accuse(accusation)).await != Ok(true) {
-            let message = format!("the replicas did not take {}", file.display());
+            let message = format!("the replicas did not accept {}", file.display());
             return Err(Failure::failed("evidence-not-taken", message)
-                .hint("name gateways of replicas by --gateways"));
+                .hint("pass the replicas' gateways with --gateways"));
         }
         if console.is_json() {
             console
                 .json(&json!({ "name": name, "charge": charge, "file": file, "struck": banned }));
         } else {
-            let suffix = if banned { "; the replicas never count it again" } else { "" };
+            let suffix = if banned { "; the replicas have banned it" } else { "" };
             console.line(format_args!("{charge} by sequencer {name}: {}{suffix}", file.display()));
         }
         Ok(())

@@ -166,7 +166,7 @@ impl GatewayHealth {
     /// Appends the metrics in the Prometheus text format.
     pub(super) fn write_metrics(&self, out: &mut String) {
         let name = "quorate_proxy_tries_total";
-        declare(out, name, Kind::Counter, "Requests sent to a gateway, by how they ended.");
+        declare(out, name, Kind::Counter, "Requests sent to a gateway, by outcome.");
         for gateway in &self.gateways {
             let url = gateway.endpoint.to_string();
             for (outcome, count) in Outcome::ALL.iter().zip(&gateway.outcomes) {
@@ -175,12 +175,12 @@ impl GatewayHealth {
             }
         }
         let name = "quorate_proxy_gateway_failing";
-        declare(out, name, Kind::Gauge, "Whether the last try at a gateway failed.");
+        declare(out, name, Kind::Gauge, "Whether the last attempt at a gateway failed.");
         for gateway in &self.gateways {
             let failing = u8::from(gateway.backoff().failures > 0);
             sample(out, name, &[("gateway", &gateway.endpoint.to_string())], failing);
         }
-        let help = "From a whole request to its verified answer, retries included.";
+        let help = "Time from a complete request to its verified response, including retries.";
         declare(out, "quorate_proxy_answer_seconds", Kind::Summary, help);
         let seconds = Duration::from_micros(self.answered_us.load(Relaxed)).as_secs_f64();
         sample(out, "quorate_proxy_answer_seconds_sum", &[], seconds);
@@ -217,7 +217,7 @@ mod tests {
         assert_eq!(ports(&health.order(start)), ["h:2", "h:1"]);
         let later = start + Duration::from_millis(1_001);
         assert_eq!(ports(&health.order(later)), ["h:1", "h:2"]);
-        assert_eq!(ports(&health.order(later)), ["h:2", "h:1"], "one caller is enough");
+        assert_eq!(ports(&health.order(later)), ["h:2", "h:1"], "only one caller probes it");
         health.record(&endpoint(1), Outcome::Verified, later);
         assert_eq!(ports(&health.order(later)), ["h:1", "h:2"]);
     }

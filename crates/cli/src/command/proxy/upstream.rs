@@ -60,7 +60,7 @@ impl Upstream for VerifyingUpstream {
             let answer = self.0.ask(request.clone()).await?;
             if is_key_generated && keys < KEYS_MAX && is_key_spent(&answer) {
                 let index = answer.verdict.facts.index.0;
-                tracing::warn!(index, "a gateway spent this request's key on another request");
+                tracing::warn!(index, "a gateway used this request's key for another request");
                 continue;
             }
             return self.0.accept(&answer);
@@ -78,10 +78,10 @@ impl Upstream for VerifyingUpstream {
         match path {
             "policy" => page(text, inner.client.policy().text().to_owned()),
             "readyz" if inner.health.has_healthy_gateway() => page(text, "ready\n".to_owned()),
-            "readyz" => Err(codes::NOT_READY.refusal("no gateway answered when last asked")),
+            "readyz" => Err(codes::NOT_READY.refusal("the last attempt at every gateway failed")),
             "proxy/metrics" => page("text/plain; version=0.0.4; charset=utf-8", inner.metrics()),
             _ => {
-                let detail = "a proxy shows its policy, readyz and proxy/metrics; ask a gateway";
+                let detail = "a proxy serves only policy, readyz and proxy/metrics; ask a gateway";
                 Err(codes::NOT_FOUND.refusal(detail))
             }
         }
@@ -117,7 +117,7 @@ impl Inner {
             .map_err(|failure| codes::ANSWER_TOO_OLD.refusal(failure.message))?;
         answer
             .proven()
-            .ok_or_else(|| codes::ANSWER_UNVERIFIED.refusal("the verified answer does not parse"))
+            .ok_or_else(|| codes::ANSWER_UNVERIFIED.refusal("the verified response is malformed"))
     }
 
     /// Records failed attempts. A permanent refusal counts against a gateway only if another one
@@ -133,9 +133,9 @@ impl Inner {
             }
             let (gateway, code) = (endpoint.to_string(), error.code());
             if outcome == Outcome::Unverified {
-                tracing::warn!(gateway, code, %error, "an answer is not verified");
+                tracing::warn!(gateway, code, %error, "a response did not verify");
             } else {
-                tracing::info!(gateway, code, %error, "a gateway was passed over");
+                tracing::info!(gateway, code, %error, "a gateway was skipped");
             }
         }
     }

@@ -13,9 +13,10 @@ use std::time::Instant;
 #[command(after_help = "Examples:\n  \
     quorate sim calibrate\n  \
     quorate sim calibrate > crates/sim/data/costs.txt\n\n\
-    Nanoseconds on one core, by the libraries that replicas use: signatures, hashes, the wire, a\n\
-    step of the pipeline, a write of 512 bytes. The fastest of several rounds counts; measure on\n\
-    a machine that does nothing else. The table that is checked in is what simulated cores cost.")]
+    Measures signatures, hashes, encoding, a pipeline step and a write of 512 bytes, in\n\
+    nanoseconds on one core, with the libraries that replicas use. The fastest of several\n\
+    rounds counts. Run it on an idle machine. The simulator takes its CPU costs from the\n\
+    checked-in table.")]
 pub(super) struct Calibrate {}
 
 impl Calibrate {

@@ -24,25 +24,25 @@ use std::{collections::BTreeMap, num::NonZero, time::Instant};
     quorate sim crash-points --one-in 20\n  \
     quorate sim crash-points --course transfer --losses 3\n  \
     quorate sim crash-points --course restart --at 13\n\n\
-    What a replica does in a short run is counted once: each write to its disk, each message to\n\
-    each receiver, each answer. Then the run is repeated, and the replica dies after the first of\n\
-    these, after the second, and so on, as a process and with its machine's power; it is started\n\
-    again, and everything must hold that holds of any run. Exit 1 if anything did not.")]
+    A first run counts one replica's crash points: each disk write, each message to each\n\
+    receiver, and each response. The run is then repeated for each point, and the replica\n\
+    crashes there, by a process crash and by a power failure. It restarts, and all the usual\n\
+    checks must pass. The exit code is 1 if any check fails.")]
 pub(super) struct CrashPoints {
-    /// Only this course [default: all of them]
+    /// Run only this scenario [default: all]
     #[arg(long, value_name = "COURSE", value_parser = courses())]
     course: Option<String>,
-    /// Visit one place in so many
+    /// Test only one in N crash points
     #[arg(long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     one_in: u64,
-    /// Visit only the place after so many others
+    /// Test only the crash point with this number
     #[arg(long, value_name = "PLACE", conflicts_with = "one_in")]
     at: Option<u64>,
-    /// How many losses of power each place sees, beside the death of the process alone
+    /// The number of power failures to test at each point, in addition to one process crash
     #[arg(long, value_name = "N", default_value_t = 1)]
     losses: u64,
-    /// How many threads run them [default: one for each core]
+    /// The number of threads [default: one per core]
     #[arg(long, value_name = "N")]
     threads: Option<NonZero<usize>>,
     #[command(flatten)]
@@ -83,17 +83,17 @@ impl CrashPoints {
             let crashes = format!("{} crashes", with_commas(total.points));
             row(
                 &mut out,
-                "in all",
+                "total",
                 [crashes, format!("{failures} failures"), format!("{seconds} s")],
             );
             console.line(out.trim_end());
         }
         if total.points == 0 {
-            let message = format!("there is no place {} to crash at", self.at.unwrap_or(0));
+            let message = format!("there is no crash point {}", self.at.unwrap_or(0));
             return Err(Failure::usage("place-unknown", message));
         }
         if let Some(missed) = self.missed(&total) {
-            console.note(format_args!("warning: nobody died at: {missed}"));
+            console.note(format_args!("warning: no crash was tested at: {missed}"));
         }
         Ok(if failures == 0 { Exit::Done } else { Exit::Failed })
     }
@@ -112,11 +112,11 @@ impl CrashPoints {
 /// Formats the result of a course, with a command that repeats each failure.
 fn course_text(engine: EngineKind, course: Course, report: &Report) -> String {
     let (mut out, crashes) = (String::new(), with_commas(report.points));
-    let summary = format!("{crashes} crashes at {} places", with_commas(report.passed));
+    let summary = format!("{crashes} crashes at {} points", with_commas(report.passed));
     let places = report.places.iter().map(|(place, count)| format!("{} {count}", place.name()));
     row(&mut out, course.name(), std::iter::once(summary).chain(places));
     for (limit, power, failure) in &report.failures {
-        let cause = if *power { "its machine loses power" } else { "it dies" };
+        let cause = if *power { "power failure" } else { "process crash" };
         out.push_str(&format!(
             "{}  # {cause}: {failure}\n",
             repeat_command(engine, course, *limit)

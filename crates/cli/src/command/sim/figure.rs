@@ -25,25 +25,25 @@ use std::{collections::BTreeSet, path::PathBuf};
     quorate sim figure replicas --out figures                     # 10 minutes\n  \
     quorate sim figure replicas --out figures --replicas 4,19 --engine pbft,dqpbft\n  \
     quorate sim figure timeline --out figures                     # 1 minute\n\n\
-    Requests a second and latency of each engine in ten regions of the world, by 512-byte writes\n\
-    over 1 Gbit/s. Writes NAME.csv and NAME.svg.")]
+    Simulates each engine in ten regions of the world, with 512-byte writes and 1 Gbit/s\n\
+    links. Writes throughput and latency to NAME.csv and NAME.svg.")]
 pub(super) struct Figure {
-    /// Which one
+    /// The figure to produce
     #[arg(value_name = "NAME")]
     name: Experiment,
-    /// The folder to write it to
+    /// The output folder
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// How many replicas the clusters have; one number for `batch` and `timeline`
+    /// The cluster sizes; `batch` and `timeline` take only one
     #[arg(long, value_name = "N,..", value_delimiter = ',')]
     #[arg(value_parser = clap::value_parser!(u16).range(4..=100))]
     replicas: Vec<u16>,
-    /// Which engines [default: all]
+    /// The engines to compare [default: all]
     #[arg(long, value_name = "ENGINE,..", value_delimiter = ',')]
     #[arg(value_parser = PossibleValuesParser::new(EngineKind::SIMULATED.map(EngineKind::name))
         .map(|name| EngineKind::named(&name).unwrap_or_default()))]
     engine: Vec<EngineKind>,
-    /// How many clients ask, each again when it was answered
+    /// The number of clients; each sends its next request when it gets a response
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=16_000))]
     clients: Option<u16>,
 }
@@ -78,8 +78,9 @@ impl Figure {
             }
         }
         self.write("csv", &table)?;
-        let svg = chart::draw(columns, &rows)
-            .map_err(|error| Failure::failed("sim-figure", format!("no chart: {error}")))?;
+        let svg = chart::draw(columns, &rows).map_err(|error| {
+            Failure::failed("sim-figure", format!("cannot draw the chart: {error}"))
+        })?;
         self.write("svg", &svg)?;
         Ok(Exit::Done)
     }
@@ -92,7 +93,7 @@ impl Figure {
             &self.replicas
         });
         if default_sizes.len() == 1 && sizes.len() > 1 {
-            let message = format!("`{}` takes one number of replicas", self.name.name());
+            let message = format!("`{}` takes only one value of --replicas", self.name.name());
             return Err(Failure::usage("sim-figure", message));
         }
         let clients = self.clients.unwrap_or(clients).into();

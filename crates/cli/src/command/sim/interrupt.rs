@@ -39,6 +39,6 @@ pub(super) fn interrupt_flag() -> Result<Arc<AtomicBool>, Failure> {
     match receiver.recv() {
         Ok(Ok(())) => Ok(flag),
         Ok(Err(error)) => Err(Failure::failed("signals", error)),
-        Err(_) => Err(Failure::failed("signals", "nobody listens for signals")),
+        Err(_) => Err(Failure::failed("signals", "the signal handler did not start")),
     }
 }

@@ -40,40 +40,42 @@ const MINIMAL_PLAN_FILE: &str = "minimal.toml";
     quorate sim run swarm --seed 4711 --minimise --save-plan small.toml\n  \
     quorate sim run --plan small.toml --trace -\n  \
     quorate sim run view-change --svg run.svg --from 390 --until 1300\n\n\
-    A seed gives the same run, always. The trace says who sent what to whom and when it arrived,\n\
-    what every replica believed and why, what was injected, and what clients were told. Exit 1 if\n\
-    anything that must hold did not; then the end of the trace is shown.")]
+    The same seed always gives the same run. The trace shows each message with its sender,\n\
+    receiver and arrival time, each replica's decisions and their reasons, the injected\n\
+    faults, and the responses to clients. If a check fails, the end of the trace is printed\n\
+    and the exit code is 1.")]
 pub(super) struct Run {
-    /// What to run
+    /// The scenario to run
     #[arg(value_name = "SCENARIO", value_parser = scenarios(), required_unless_present = "plan")]
     scenario: Option<String>,
-    /// What chance is drawn from
+    /// The seed for all random choices
     #[arg(long, value_name = "S", default_value_t = 0)]
     #[arg(value_parser = clap::value_parser!(u64).range(..1 << 63))]
     seed: u64,
-    /// How many replicas [default: 4; as the seed draws in `swarm`]
+    /// The number of replicas [default: 4; in `swarm` the seed chooses]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(3..=100))]
     replicas: Option<u16>,
-    /// How many requests clients make, in all [default: as the seed draws]
+    /// The total number of client requests [default: the seed chooses]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     commands: Option<u32>,
-    /// What replicas and clients sign with [default: MACs; as the seed draws in `swarm`]
+    /// The kind of signature that replicas and clients use [default: macs; in `swarm` the seed
+    /// chooses]
     #[arg(long, value_name = "KIND")]
     signatures: Option<SignatureKind>,
-    /// Run a plan from a file, in place of a scenario
+    /// Run the plan in this file instead of a scenario
     #[arg(long, value_name = "FILE", conflicts_with_all = ["scenario", "seed", "replicas"])]
     plan: Option<PathBuf>,
-    /// Write the plan to a file, to be edited and run by --plan; - is standard output. With
-    /// --minimise it is the small one, and goes to minimal.toml unless this says otherwise
+    /// Write the plan to a file, which you can edit and run with --plan; - is standard output. With
+    /// --minimise, the minimised plan is written, by default to minimal.toml
     #[arg(long, value_name = "FILE")]
     save_plan: Option<PathBuf>,
     /// Write the whole trace to a file; - is standard output
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
-    /// If it fails, make the plan as small as it can be while the same check fails
+    /// If the run fails, find the smallest plan that fails the same check
     #[arg(long)]
     minimise: bool,
-    /// How many runs that may take
+    /// The maximum number of runs for --minimise
     #[arg(long, value_name = "N", default_value_t = RUNS_MAX, requires = "minimise")]
     runs: u32,
     #[command(flatten)]
@@ -85,26 +87,26 @@ pub(super) struct Run {
 /// The arguments for a message sequence diagram.
 #[derive(clap::Args)]
 struct DiagramArguments {
-    /// Draw the messages of a part of the run, as SVG
+    /// Write a sequence diagram of part of the run to this SVG file
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
-    /// From when on, in milliseconds of the run [default: the first call]
+    /// The start of the diagram, in milliseconds of the run [default: the first request]
     #[arg(long, value_name = "MS", requires = "svg")]
     from: Option<u64>,
-    /// Until when
+    /// The end of the diagram, in milliseconds of the run
     #[arg(long, value_name = "MS", requires = "svg")]
     until: Option<u64>,
-    /// How many messages at most
+    /// The maximum number of messages in the diagram
     #[arg(long, value_name = "N", default_value_t = 400, requires = "svg")]
     messages: usize,
-    /// Draw also what replicas tell each other now and then (Status, Progress)
+    /// Also draw the periodic messages between replicas (Status, Progress)
     #[arg(long, requires = "svg")]
     chatter: bool,
 }
 
 #[derive(Clone, Copy, clap::ValueEnum)]
 enum SignatureKind {
-    /// Keyed hashes, which cost a hundredth
+    /// Keyed hashes, about 100 times cheaper
     Macs,
     /// Ed25519, as in production
     Real,
@@ -154,16 +156,16 @@ impl Run {
         };
         let minimised = minimise(plan, self.runs, |progress| {
             bar.set_position(progress.runs.into());
-            let finding = if progress.fails { "it fails without" } else { "it needs" };
+            let finding = if progress.fails { "still fails without" } else { "needs" };
             bar.set_message(format!("{finding} {}", progress.tried));
         });
         bar.finish_and_clear();
         match &minimised {
             Some(minimised) => {
                 let Minimised { runs, failure, .. } = minimised;
-                console.note(format_args!("made smaller in {runs} runs: {failure}"));
+                console.note(format_args!("minimised in {runs} runs: {failure}"));
             }
-            None => console.note("it does not fail: there is nothing to make smaller"),
+            None => console.note("the run does not fail, so there is nothing to minimise"),
         }
         minimised.map(|minimised| minimised.plan)
     }
@@ -198,7 +200,7 @@ impl Run {
                 if default.has_lanes() && !engine.has_lanes() {
                     let message = format!("`{name}` needs lanes, and `{}` has none", engine.name());
                     return Err(Failure::usage("scenario-unknown", message)
-                        .hint("take --engine dqpbft, dqhybster or destiny"));
+                        .hint("use --engine dqpbft, dqhybster or destiny"));
                 }
                 scenario.plan_under(engine, self.seed, self.replicas)
             }
@@ -259,8 +261,10 @@ impl Run {
                 let trace = journal.to_string();
                 let lines: Vec<&str> = trace.lines().collect();
                 let skipped = lines.len().saturating_sub(TRACE_LINES);
-                console
-                    .line(format_args!("trace      {} lines before", with_commas(skipped as u64)));
+                console.line(format_args!(
+                    "trace      {} earlier lines omitted",
+                    with_commas(skipped as u64)
+                ));
                 lines.iter().skip(skipped).for_each(|line| console.line(line));
                 Ok(())
             }
@@ -334,7 +338,7 @@ impl RunReport<'_> {
             let ms = at.0 / 1_000_000;
             row(&mut out, "FAILED", [format!("at {ms} ms, {violation}")]);
         }
-        row(&mut out, "again", [self.repeat_command()]);
+        row(&mut out, "repeat", [self.repeat_command()]);
         out
     }
 

@@ -41,33 +41,34 @@ const REASON_CHARS_MAX: usize = 240;
     quorate sim swarm --seeds 100 --first-seed 5000 --replicas 4\n  \
     quorate sim swarm --seeds 1000 --mix twins\n  \
     quorate sim swarm --seeds 10000 --output json > swarm.ndjson\n\n\
-    Each seed draws a cluster, its clients, and what goes wrong: loss, cuts, crashes, lost disks,\n\
-    Byzantine replicas. Safety must hold all the while; once everything is healed, everybody must\n\
-    come up and be answered. Exit 1 if any seed broke a promise or got stuck; the line of a\n\
-    failure is the command that repeats it. Ctrl-C ends early, and tells what was found so far.")]
+    Each seed generates a cluster, its clients and its faults: message loss, partitions,\n\
+    crashes, lost disks and Byzantine replicas. Safety must hold at all times. After the\n\
+    faults end, every replica must recover and every client must get its response. The exit\n\
+    code is 1 if any seed violates a check or gets stuck, and each failure is printed as the\n\
+    command that repeats it. Ctrl-C stops early, and prints the results so far.")]
 pub(super) struct Swarm {
     /// How many seeds to run
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
-    /// The first of them
+    /// The first seed
     #[arg(long, value_name = "S", default_value_t = 0)]
     first_seed: u64,
-    /// What is drawn: anything, twins (two processes with one key), disks that fail and lie,
-    /// instances of an outside service that disagree, counters that restart and roll back, or
+    /// The faults to generate: all kinds, twins (two processes with one key), disks that fail or
+    /// return wrong data, service instances that disagree, counters that restart or roll back, or
     /// Byzantine leaders of lanes and of the order
     #[arg(long, value_name = "MIX", default_value = Mix::Swarm.name(), value_parser = mixes())]
     mix: String,
-    /// How many replicas each has [default: 4 to 10, as the seed draws]
+    /// The number of replicas in each run [default: the seed chooses 4 to 10]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(3..=100))]
     replicas: Option<u16>,
-    /// How many requests clients make in each, in all [default: as the seed draws]
+    /// The total number of client requests in each run [default: the seed chooses]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     commands: Option<u32>,
-    /// Let one seed in so many sign with Ed25519, as in production; none for 0
+    /// Use Ed25519, as in production, for one in N seeds; 0 means never
     #[arg(long, value_name = "N", default_value_t = 30)]
     real_one_in: u64,
-    /// How many threads run seeds [default: one for each core]
+    /// The number of threads [default: one per core]
     #[arg(long, value_name = "N")]
     threads: Option<NonZero<usize>>,
     #[command(flatten)]
@@ -228,10 +229,10 @@ impl SwarmReport<'_> {
             &mut out,
             "seeds",
             [
-                format!("{}{of_total} from {} on", with_commas(*seeds), self.options.first),
+                format!("{}{of_total} starting at {}", with_commas(*seeds), self.options.first),
                 format!("{:.1} s", self.time.wall.as_secs_f64()),
                 format!("{:.1} seeds/s", per_second(*seeds, self.time.wall)),
-                format!("{:.1} a second of a core's time", per_second(*seeds, self.time.cpu)),
+                format!("{:.1} per CPU second", per_second(*seeds, self.time.cpu)),
             ],
         );
         let real = format!("Ed25519 in {}", with_commas(self.summary.real));
@@ -246,7 +247,7 @@ impl SwarmReport<'_> {
             };
             row(&mut out, label, [cell]);
         }
-        for kind in ["faults", "lies", "clients"] {
+        for kind in ["faults", "byzantine", "clients"] {
             let injected = sum.injected.iter().filter(|(name, _)| kind_of(name) == kind);
             row(&mut out, kind, count_cells(injected));
         }
@@ -272,7 +273,7 @@ impl SwarmReport<'_> {
         let enough = self.summary.seeds >= SEEDS_TO_REACH_ALL && !missed.is_empty();
         enough.then(|| {
             format!(
-                "warning: no seed reached any of: {}; these seeds show nothing about them",
+                "warning: no seed reached any of: {}; these cases were not tested",
                 missed.join(", ")
             )
         })
@@ -284,7 +285,7 @@ fn kind_of(name: &str) -> &'static str {
     let mut behaviours =
         Behaviour::ALL.iter().chain(&Behaviour::ABOUT_ANSWERS).chain(&Behaviour::OF_LEADERS);
     if behaviours.any(|behaviour| behaviour.name() == name) {
-        "lies"
+        "byzantine"
     } else if name.starts_with("client-") || name.starts_with("salt-") {
         "clients"
     } else {

@@ -207,7 +207,7 @@ impl Board {
         };
         let origin = self.origin.get_or_insert_with(|| status.origin.clone());
         if *origin != status.origin {
-            let message = format!("it is of another cluster, {}", status.origin);
+            let message = format!("it belongs to another cluster, {}", status.origin);
             listener.failure = Some(Failure::failed("cluster-other", message));
             listener.last_status = None;
             return Vec::new();
@@ -342,7 +342,7 @@ impl Board {
             answers,
             error: match (answers, listener) {
                 (true, _) => None,
-                (false, None) => Some("nobody tells where it can be asked".to_owned()),
+                (false, None) => Some("URL unknown (pass it as an argument)".to_owned()),
                 (false, Some(it)) => Some(failure_text(it)),
             },
             age_ms: listener.and_then(|it| it.last_status.as_ref()).map(|(at, _)| {

@@ -35,7 +35,7 @@ pub(super) fn render(snapshot: &ClusterSnapshot, width: usize, height: usize) ->
     let lacks_quorum = snapshot.ready + snapshot.linked < snapshot.quorum;
     let linked = match snapshot.linked {
         0 => String::new(),
-        linked => format!(", {linked} more linked but not asked (name their URLs)"),
+        linked => format!(", {linked} more linked but not polled (pass their URLs)"),
     };
     line(
         if lacks_quorum { Style::Alarm } else { Style::Plain },
@@ -43,7 +43,11 @@ pub(super) fn render(snapshot: &ClusterSnapshot, width: usize, height: usize) ->
             "{} of {} ready{linked}{}   view {} (primary r{})   height {}   {rate} requests/s",
             snapshot.ready,
             snapshot.members,
-            if lacks_quorum { format!(", a quorum is {}", snapshot.quorum) } else { String::new() },
+            if lacks_quorum {
+                format!(", quorum needs {}", snapshot.quorum)
+            } else {
+                String::new()
+            },
             snapshot.view,
             snapshot.primary,
             snapshot.height,
@@ -65,7 +69,7 @@ pub(super) fn render(snapshot: &ClusterSnapshot, width: usize, height: usize) ->
     line(Style::Plain, String::new());
     for fork in &snapshot.forks {
         let text = format!(
-            "FORK: {} show different certified roots of {} entries",
+            "FORK: {} report different certified roots at log size {}",
             names(&fork.replicas),
             fork.size
         );
@@ -77,9 +81,12 @@ pub(super) fn render(snapshot: &ClusterSnapshot, width: usize, height: usize) ->
     for accused in &snapshot.divergent {
         let (kind, by) =
             (if accused.is_silent { "SILENT" } else { "DIVERGENT" }, names(&accused.by));
-        line(Style::Alarm, format!("{kind}: r{}: {} (told by {by})", accused.id, accused.charge));
+        line(
+            Style::Alarm,
+            format!("{kind}: r{}: {} (reported by {by})", accused.id, accused.charge),
+        );
     }
-    line(Style::Plain, "q ends".to_owned());
+    line(Style::Plain, "press q to quit".to_owned());
     lines.truncate(height);
     for line in &mut lines {
         line.text = fit(&line.text, width);

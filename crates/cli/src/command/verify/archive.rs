@@ -23,7 +23,7 @@ pub(super) fn run(
     crate::files::check_exists(path).map_err(|it| Failure::usage("audit-folder", it.message))?;
     let result = Files::find(path).and_then(|files| {
         let files = files.ok_or_else(|| {
-            let message = format!("{} holds no file of an archive", path.display());
+            let message = format!("{} contains no archive file", path.display());
             Failure::usage("audit-folder", message).hint("`quorate archive` writes them")
         })?;
         let summary = verify(&files, &policy, entry)?;
@@ -36,14 +36,14 @@ pub(super) fn run(
     }
     let (files, Summary { entries, exchanges, shown }) = result?;
     let (Some(first), Some(last)) = (files.parts().first(), files.parts().last()) else {
-        return Err(Failure::usage("audit-folder", "the archive holds no file"));
+        return Err(Failure::usage("audit-folder", "the archive contains no file"));
     };
     match (entry, shown) {
         (Some(index), Some(exchange)) => show(console, index, exchange.as_ref()),
         (Some(index), None) => {
-            let message = format!("the archive holds the entries {} to {}", first.first, last.end);
+            let message = format!("the archive holds entries {} to {}", first.first, last.end);
             return Err(Failure::usage("archive-incomplete", message)
-                .hint(format!("entry {index} may be in an archive of another replica")));
+                .hint(format!("entry {index} may be in another replica's archive")));
         }
         (None, _) if console.is_json() => console.json(&json!({
             "verified": true,
@@ -54,7 +54,7 @@ pub(super) fn run(
             "exchanges": exchanges,
         })),
         (None, _) => console.line(format_args!(
-            "verified: {entries} entries from {} on, {exchanges} exchanges, files: {}",
+            "verified: {entries} entries starting at {}, {exchanges} exchanges, files: {}",
             first.first,
             files.parts().len()
         )),
@@ -110,7 +110,7 @@ fn check(policy: &Policy, index: u64, item: &LogItem) -> Result<bool, Failure> {
 
 fn show(console: &Console, index: u64, exchange: Option<&Exchange>) {
     let Some(exchange) = exchange else {
-        console.line(format_args!("verified: entry {index} answers no request"));
+        console.line(format_args!("verified: entry {index} holds no exchange"));
         return;
     };
     if console.is_json() {

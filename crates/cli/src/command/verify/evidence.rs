@@ -142,8 +142,10 @@ fn check_all(
         Ok(document) => vec![document],
         Err(error) => {
             let status = serde_json::from_slice::<Status>(bytes).map_err(|_| {
-                malformed(format!("it is not one of the objects in `divergent`: {error}"))
-                    .hint("quorate status --output json URL prints them")
+                malformed(format!(
+                    "the input is not a status or an element of `divergent`: {error}"
+                ))
+                .hint("`quorate status --output json URL` prints the evidence")
             })?;
             let accusations = status.divergent.into_iter().filter(|it| !is_about_an_instance(it));
             accusations
@@ -152,7 +154,7 @@ fn check_all(
         }
     };
     if documents.is_empty() {
-        return Err(malformed("the status accuses nobody"));
+        return Err(malformed("the status contains no accusation"));
     }
     documents.iter().map(|document| check(document, policy, config)).collect()
 }
@@ -169,9 +171,10 @@ fn check(
 ) -> Result<Conviction, Failure> {
     let messages: Result<Vec<_>, _> =
         document.evidence.messages.iter().map(|text| STANDARD.decode(text)).collect();
-    let messages = messages.map_err(|error| malformed(format!("a message in it: {error}")))?;
+    let messages =
+        messages.map_err(|error| malformed(format!("a message is not base64: {error}")))?;
     let [first, second] = messages.as_slice() else {
-        return Err(malformed("it holds other than two messages"));
+        return Err(malformed("the evidence must contain exactly two messages"));
     };
     if layer2::CHARGES.contains(&document.evidence.charge.as_str()) {
         return layer2::check(
@@ -201,7 +204,7 @@ fn check(
         None if charge == DOUBLE_REPORT => {
             (DOUBLE_REPORT, check_two_reports(accused, first, second, policy, config)?)
         }
-        None => return Err(malformed(format!("nobody is charged with {charge:?}"))),
+        None => return Err(malformed(format!("unknown charge {charge:?}"))),
     };
     Ok(Conviction {
         convicted: true,
@@ -225,13 +228,14 @@ fn check_wrong_result(
         (Cosign::from_wire(cosign, 4096), StableCertificate::from_wire(certificate, 1 << 20));
     let (true, (Ok(cosign), Ok(certificate))) = (holds, parts) else {
         let message = format!(
-            "it does not hold: either {accused} did not sign the first message, or no quorum of \
+            "the evidence is invalid: {accused} did not sign the first message, or no quorum of \
              this policy signed the second, or they do not contradict each other"
         );
         return Err(Failure::not_verified("evidence-wrong", message));
     };
     Ok(format!(
-        "after slot {} it cosigned another log of {} entries than {} of {} replicas",
+        "after slot {} it cosigned a log of {} entries that differs from the one that {} of {} \
+         replicas certified",
         cosign.slot,
         cosign.head.size,
         certificate.cosignatures.len(),
@@ -251,8 +255,8 @@ fn check_two_votes(
     let vote = first.and_then(|it| SignedVote::from_wire(it, SignedVote::BYTES_MAX).ok());
     let (true, Some(SignedVote { phase, vote, .. })) = (holds, vote) else {
         let message = format!(
-            "it does not hold: either {} did not sign both messages, or they are no two votes for \
-             one place",
+            "the evidence is invalid: {} did not sign both messages, or they are not conflicting \
+             votes for one slot",
             accusation.replica
         );
         return Err(Failure::not_verified("evidence-wrong", message));
@@ -279,24 +283,24 @@ fn check_two_reports(
         double_report_holds(&domain, accused, (first, second), |claims| verifier.check(claims));
     let (true, Ok(report)) = (holds, Report::from_wire(first, 1 << 20)) else {
         let message = format!(
-            "it does not hold: either {accused} did not sign both messages, or they are no two \
-             reports about the answers of one slot"
+            "the evidence is invalid: {accused} did not sign both messages, or they are not \
+             conflicting outcome reports for one slot"
         );
         return Err(Failure::not_verified("evidence-wrong", message));
     };
-    Ok(format!("it signed two different reports about the answers of slot {}", report.slot))
+    Ok(format!("it signed two different outcome reports for slot {}", report.slot))
 }
 
 /// Builds a verifier from the vote keys in `config`, which must belong to the policy's cluster.
 fn vote_verifier(policy: &Policy, config: Option<&Config>) -> Result<Verifier, Failure> {
     let config = config.ok_or_else(|| {
-        let message = "votes are checked by vote keys, which the policy does not hold";
+        let message = "this evidence needs the vote keys, which are not in the policy";
         Failure::usage("evidence-needs-config", message).hint(
-            "name a replica's quorate.toml by --config: one that you trust as you trust the policy",
+            "pass a replica's quorate.toml with --config; it must be as trusted as the policy",
         )
     })?;
     if config.policy().digest() != policy.digest() {
-        let message = "the configuration is that of another cluster than the policy";
+        let message = "the configuration and the policy belong to different clusters";
         return Err(Failure::not_verified("evidence-config-differs", message));
     }
     let votes: Vec<_> = config.members().iter().map(|member| member.keys.vote).collect();

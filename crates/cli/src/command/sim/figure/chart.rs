@@ -24,9 +24,9 @@ pub(super) fn draw(columns: &[&str], rows: &[Row]) -> Result<String, Box<dyn Err
         let (panels, legend) = area.split_vertically(SIZE.1 - 26);
         let (left, right) = panels.split_horizontally(SIZE.0 / 2);
         let formula = columns.iter().position(|column| *column == "formula_per_s");
-        let dashed = if formula.is_some() { " (dashed: what the wires allow)" } else { "" };
+        let dashed = if formula.is_some() { " (dashed: bandwidth limit)" } else { "" };
         let x_label = columns.first().copied().unwrap_or_default().replace('_', " in ");
-        panel(&left, rows, &format!("requests a second{dashed}"), &x_label, 1, formula)?;
+        panel(&left, rows, &format!("requests per second{dashed}"), &x_label, 1, formula)?;
         panel(&right, rows, "median latency in ms", &x_label, 2, None)?;
         for ((engine, colour), x) in engines(rows).zip((70..).step_by(145)) {
             legend.draw(&PathElement::new([(x, 10), (x + 18, 10)], colour.stroke_width(3)))?;

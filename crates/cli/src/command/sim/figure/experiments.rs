@@ -22,13 +22,13 @@ const STEPS: u32 = 24;
 /// The available figures.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
 pub(super) enum Experiment {
-    /// By the number of replicas
+    /// Vary the number of replicas
     Replicas,
-    /// By the number of requests in a batch
+    /// Vary the number of requests per batch
     Batch,
-    /// By the number of replicas, of which f are dead
+    /// Vary the number of replicas, with f of them crashed
     Failed,
-    /// By the time: the last replica slows down at 3 s, and the first is killed at 6 s
+    /// Follow one run over time: the last replica slows down at 3 s, and the first is killed at 6 s
     Timeline,
 }
 
@@ -106,7 +106,7 @@ impl Experiment {
             Self::Timeline => {
                 return Ok((0..STEPS).map(|step| timeline_row(&load, step)).collect());
             }
-            _ if load.answers.len() < setting.requests => return Err("it stalls".to_owned()),
+            _ if load.answers.len() < setting.requests => return Err("the run stalled".to_owned()),
             Self::Batch => setting.batch as f64,
             Self::Replicas | Self::Failed => setting.replicas.into(),
         };

@@ -88,7 +88,7 @@ fn a_frame_shows_every_replica_whether_it_answers_or_not() {
         fixture.record(0, 0, Ok(status(0))),
         ["1 http://10.0.0.1:7500", "2 http://10.0.0.2:7500"]
     );
-    let reason = "the replica fetches what it lacks";
+    let reason = "the replica is catching up";
     let behind = Status {
         ready: false,
         reason: Some(reason.to_owned()),
@@ -97,7 +97,10 @@ fn a_frame_shows_every_replica_whether_it_answers_or_not() {
         last_head: Some(head(18, "AAAAAAAAAA")),
         ..status(1)
     };
-    assert!(fixture.record(1, 10, Ok(behind.clone())).is_empty(), "all are watched already");
+    assert!(
+        fixture.record(1, 10, Ok(behind.clone())).is_empty(),
+        "all listeners are already known"
+    );
     fixture.record(2, 10, Ok(status(2)));
     let accusing = Status {
         last_head: Some(head(61, "bigger")),
@@ -114,18 +117,18 @@ fn a_frame_shows_every_replica_whether_it_answers_or_not() {
     let snapshot = fixture.snapshot(2050);
     let expected = "\
 shop.example/quorate/5f2c9a17d0e84b63/bft   pbft (bft), kv
-1 of 4 ready, a quorum is 3   view 2 (primary r2)   height 60   10.0 requests/s
+1 of 4 ready, quorum needs 3   view 2 (primary r2)   height 60   10.0 requests/s
 
 REPLICA READY   VIEW  PRIMARY     HEIGHT     LAG     REQ/S  LINKS  LAST HEAD
 r0      yes        2       r2         60       0      10.0    2/3  61 entries, bigger.., 3.4 s ago
 r1      no         2       r2         17      23       0.0    2/3  18 entries, AAAAAAAA.., \
-3.4 s ago; the replica fetches what it lacks
+3.4 s ago; the replica is catching up
 r2      -       http://10.0.0.2:7500 (last answer 2.0 s ago): connection refused; 2 of 2 others \
 have a link to it
-r3      -       nobody tells where it can be asked; 0 of 2 others have a link to it
+r3      -       URL unknown (pass it as an argument); 0 of 2 others have a link to it
 
-DIVERGENT: r3: equivocation, proven by 2 messages (see --output json) (told by r0)
-q ends
+DIVERGENT: r3: equivocation, proven by 2 messages (see --output json) (reported by r0)
+press q to quit
 ";
     let lines = render(&snapshot, 200, 50);
     assert_eq!(text(&lines), expected);
@@ -134,7 +137,7 @@ q ends
     assert_eq!(alarms, expected);
 
     let small = render(&snapshot, 20, 3);
-    assert_eq!(text(&small), "shop.example/quorat>\n1 of 4 ready, a quo>\n\n");
+    assert_eq!(text(&small), "shop.example/quorat>\n1 of 4 ready, quoru>\n\n");
 }
 
 #[test]
@@ -164,7 +167,7 @@ fn two_roots_of_one_size_are_a_fork() {
     let snapshot = fixture.snapshot(6);
     assert_eq!((snapshot.forks[0].size, &snapshot.forks[0].replicas[..]), (41, &[0, 1][..]));
     let lines = render(&snapshot, 100, 50);
-    let fork = "FORK: r0, r1 show different certified roots of 41 entries";
+    let fork = "FORK: r0, r1 report different certified roots at log size 41";
     assert!(lines.contains(&Line { style: Style::Alarm, text: fork.to_owned() }), "{lines:?}");
 }
 
@@ -177,7 +180,7 @@ fn a_replica_of_another_cluster_is_not_mixed_in() {
     let snapshot = fixture.snapshot(1);
     assert_eq!(snapshot.answering, 1);
     let error = snapshot.replicas[1].error.as_deref();
-    assert_eq!(error, Some("it is of another cluster, other.example"));
+    assert_eq!(error, Some("it belongs to another cluster, other.example"));
 }
 
 #[test]
@@ -228,7 +231,7 @@ fn linked_replicas_without_a_url_are_not_shown_as_missing() {
     let alone = Status { peers: peers.collect(), ..status(0) };
     fixture.record(0, 0, Ok(alone));
     let line = render(&fixture.snapshot(10), 200, 50)[1].clone();
-    let expected = "1 of 4 ready, 2 more linked but not asked (name their URLs)   view 2";
+    let expected = "1 of 4 ready, 2 more linked but not polled (pass their URLs)   view 2";
     assert!(line.text.starts_with(expected), "{line:?}");
-    assert_eq!(line.style, Style::Plain, "a quorum is there");
+    assert_eq!(line.style, Style::Plain, "there are enough replicas for a quorum");
 }

@@ -26,17 +26,17 @@ pub(super) fn check(
         accused.ok_or_else(|| invalid(format!("the policy has no sequencer {sequencer}")))?;
     let (charge, description) = if charge == TWO_ORDERS {
         let evidence = Evidence::of_messages(sequencer, messages)
-            .ok_or_else(|| malformed("a message in it is no seal"))?;
+            .ok_or_else(|| malformed("a message in the evidence is not a seal"))?;
         if !evidence.holds(&sequencers, policy.origin_text()) {
-            let reason = format!("{} did not sign two orders of the same places", accused.name);
+            let reason = format!("{} did not sign two orders of the same positions", accused.name);
             return Err(invalid(reason));
         }
         let (next, term) = (evidence.seals[0].0.next, evidence.seals[0].0.epoch);
-        (TWO_ORDERS, format!("it signed two orders of the places before {next} in epoch {term}"))
+        (TWO_ORDERS, format!("it signed two orders of the positions before {next} in term {term}"))
     } else {
         let accusation = Accusation::of_messages(sequencer, messages)
             .filter(|accusation| accusation.charge() == charge)
-            .ok_or_else(|| malformed(format!("its messages are not those of {charge}")))?;
+            .ok_or_else(|| malformed(format!("the messages do not fit the charge {charge}")))?;
         accusation.check(policy).map_err(|reason| invalid(reason.to_string()))?;
         (accusation.charge(), describe(&accusation))
     };
@@ -55,10 +55,11 @@ fn describe(accusation: &Accusation) -> String {
     let (position, term) = (accusation.statement.place, accusation.statement.seal.epoch);
     match &accusation.contradiction {
         Contradiction::Own(_) => {
-            format!("it signed two outcomes for place {position} in epoch {term}")
+            format!("it signed two outcomes for position {position} in term {term}")
         }
         Contradiction::Quorum(computed, _) => format!(
-            "it signed another outcome for place {position} than the quorum computed in entry {}",
+            "it signed an outcome for position {position} that differs from the quorum's in \
+             entry {}",
             computed.batch.facts.index
         ),
     }

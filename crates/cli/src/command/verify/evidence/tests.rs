@@ -138,8 +138,8 @@ fn two_reports_about_one_slot_convict_whoever_signed_both() {
     let cluster = Cluster::new();
     let [first, second] = [1, 2].map(|answer| cluster.report(2, answer));
     let line = cluster.check(&document(2, DOUBLE_REPORT, [first.clone(), second])).unwrap();
-    let expected = "of double-report: it signed two different reports about the answers of slot 3 \
-                (development keys)";
+    let expected = "of double-report: it signed two different outcome reports for slot 3 \
+                    (development keys)";
     assert!(line.ends_with(expected), "{line}");
     let same = document(2, DOUBLE_REPORT, [first.clone(), first.clone()]);
     assert_eq!(cluster.check(&same), refused("evidence-wrong"));
@@ -155,8 +155,8 @@ fn a_wrong_cosignature_convicts_by_the_policy_alone() {
     let cluster = Cluster::new();
     let line = cluster.check(&cluster.wrong_result()).unwrap();
     assert!(line.starts_with("convicted: r2 ("), "{line}");
-    let expected = "of wrong-result: after slot 3 it cosigned another log of 2 entries than 3 of 4 \
-                replicas (development keys)";
+    let expected = "of wrong-result: after slot 3 it cosigned a log of 2 entries that differs \
+                    from the one that 3 of 4 replicas certified (development keys)";
     assert!(line.ends_with(expected), "{line}");
 }
 
@@ -191,10 +191,10 @@ fn what_a_correct_replica_signs_convicts_nobody() {
     let wrong = cluster.cosign(2, Head { root: Digest([9; 32]), ..certificate.head });
     for (id, cosign, reason) in [
         (1, right, "it signed what the quorum signed"),
-        (1, larger, "a later log is no contradiction"),
-        (1, wrong, "nobody answers for another's signature"),
+        (1, larger, "a longer log is not a contradiction"),
+        (1, wrong, "another replica signed it"),
         (2, Cosign { slot: Slot(4), ..wrong }, "another slot"),
-        (2, Cosign { time: UnixMillis(TIME.0 + 1), ..wrong }, "not as evidence is made"),
+        (2, Cosign { time: UnixMillis(TIME.0 + 1), ..wrong }, "the time was changed"),
         (4, wrong, "there is no such replica"),
     ] {
         let evidence = document(id, WRONG_RESULT, messages(cosign));
@@ -270,7 +270,7 @@ fn a_status_document_convicts_all_accused_replicas_or_none() {
     assert_eq!(lines.lines().count(), 2, "{lines}");
     let divergent_instance = json!({ "id": 2, "evidence": { "copy": "differs", "slot": 7 } });
     status["divergent"].as_array_mut().unwrap().push(divergent_instance.clone());
-    assert_eq!(cluster.check(&status).unwrap(), lines, "an instance that stands apart is no lie");
+    assert_eq!(cluster.check(&status).unwrap(), lines, "a divergent instance is not a charge");
     assert_eq!(cluster.check(&divergent_instance), refused("evidence-malformed"));
     status["divergent"][1]["id"] = json!(3);
     assert_eq!(cluster.check(&status), refused("evidence-wrong"));
