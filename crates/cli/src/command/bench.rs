@@ -116,11 +116,8 @@ pub(crate) struct Bench {
 impl Bench {
     /// Runs the command.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        let targets = self
-            .target
-            .iter()
-            .map(|url| Ok(parse_url(url)?.endpoint))
-            .collect::<Result<Vec<_>, _>>()?;
+        let targets = self.target.iter().map(|url| Ok(parse_url(url)?.endpoint));
+        let targets = targets.collect::<Result<Vec<_>, _>>()?;
         block_on(self.measure(targets, console))?
     }
 
@@ -132,38 +129,33 @@ impl Bench {
             return Ok(Exit::Done);
         }
         let start = Instant::now() + self.warm_up;
-        let pace = Rc::new(Schedule::new(self.rate, Instant::now(), start, start + self.duration));
+        let schedule =
+            Rc::new(Schedule::new(self.rate, Instant::now(), start, start + self.duration));
         let local = tokio::task::LocalSet::new();
         let (authorities, mut tasks) = (self.policy.authorities(), Vec::new());
-        for number in 0..self.connections as usize {
-            let target_index = number % targets.len();
-            let endpoint = targets[target_index].clone();
-            let success = match self.unproven {
+        for index in (0..targets.len()).cycle().take(self.connections as usize) {
+            let success_rule = match self.unproven {
                 true => SuccessRule::Unproven { telltale: self.telltale.clone() },
                 false => SuccessRule::Proven,
             };
-            let load = load.clone();
-            let connection = Connection::new(
-                target_index,
-                endpoint,
-                authorities.clone(),
-                load,
-                self.timeout,
-                success,
-            );
-            tasks.push(local.spawn_local(connection.run(pace.clone())));
+            let connection = Connection {
+                endpoint: targets[index].clone(),
+                authorities: authorities.clone(),
+                host: load::host(&targets[index]),
+                load: load.clone(),
+                timeout: self.timeout,
+                success_rule,
+                sender: None,
+            };
+            tasks.push((index, local.spawn_local(connection.run(schedule.clone()))));
         }
         let mut tally = Tally::new(targets.len());
-        local
-            .run_until(async {
-                for connection in tasks {
-                    if let Ok(measured) = connection.await {
-                        tally.add(measured);
-                    }
-                }
-            })
-            .await;
-        let setting = Settings {
+        for (index, task) in tasks {
+            if let Ok(measurements) = local.run_until(task).await {
+                tally.add(index, &measurements);
+            }
+        }
+        let settings = Settings {
             targets: targets.iter().map(ToString::to_string).collect(),
             connections: self.connections,
             duration: self.duration,
@@ -172,7 +164,7 @@ impl Bench {
             verify: self.verify,
             sign: self.sign,
         };
-        let report = tally.report(&setting);
+        let report = tally.report(&settings);
         if console.is_json() {
             console.json(&report);
         } else {

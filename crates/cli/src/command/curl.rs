@@ -11,7 +11,7 @@ use crate::{
     keys,
     runtime::block_on,
     trust,
-    verdict::{self, check_age, unverified},
+    verdict::{self, AnyReport, check_age, unverified},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -98,9 +98,9 @@ pub(crate) struct Curl {
 }
 
 #[derive(Serialize)]
-struct ResponseReport<'a, R> {
+struct ResponseReport<'a> {
     #[serde(flatten)]
-    report: &'a R,
+    report: &'a AnyReport,
     endpoint: String,
     status: u16,
     #[serde(rename = "fields")]
@@ -175,38 +175,31 @@ impl Curl {
         let first_use = trusted.ground == Ground::FirstUse;
         let report = verdict::Report::new(&answer.verdict, trusted.policy.origin_text(), first_use)
             .after(answer.elapsed);
-        let response = &answer.response;
-        if console.is_json() {
-            self.print_json(&report, &answer.endpoint, response, console);
-        } else {
-            // Print the verdict first, so that it has its own line even if the body ends without
-            // one.
-            console.note(report.line());
-            self.print(response, console);
-        }
+        self.print(&AnyReport::Proven(report), &answer.endpoint, &answer.response, console);
         trust::keep(trusted, &url.endpoint, console)?;
         Ok(Exit::Done)
     }
 
-    fn print_json(
+    fn print(
         &self,
-        report: &impl Serialize,
+        report: &AnyReport,
         endpoint: &Endpoint,
         response: &ReceivedResponse,
         console: &Console,
     ) {
-        let body = std::str::from_utf8(&response.body).ok();
-        console.json(&ResponseReport {
-            report,
-            endpoint: endpoint.to_string(),
-            status: response.status,
-            headers: &response.fields,
-            body,
-            body_base64: body.is_none().then(|| STANDARD.encode(&response.body)),
-        });
-    }
-
-    fn print(&self, response: &ReceivedResponse, console: &Console) {
+        if console.is_json() {
+            let body = std::str::from_utf8(&response.body).ok();
+            return console.json(&ResponseReport {
+                report,
+                endpoint: endpoint.to_string(),
+                status: response.status,
+                headers: &response.fields,
+                body,
+                body_base64: body.is_none().then(|| STANDARD.encode(&response.body)),
+            });
+        }
+        // Print the verdict first, so that it starts a line even if the body does not end one.
+        console.note(report.line());
         if self.include || self.head {
             let mut head = format!("HTTP/1.1 {}\n", response.status);
             for (name, value) in &response.fields {

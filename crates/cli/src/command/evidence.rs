@@ -10,7 +10,7 @@ use crate::{
 use quorate_config::Config;
 use quorate_node::{EvidenceFile, evidence_in};
 use serde_json::json;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// The arguments of `quorate evidence`.
 #[derive(clap::Args)]
@@ -130,6 +130,6 @@ fn show(file: &EvidenceFile, console: &Console) {
         "r{:<4} {:<16} {state:<13} {}",
         divergent.id,
         file.charge(),
-        Path::new(path).display()
+        path.display()
     ));
 }

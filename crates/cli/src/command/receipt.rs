@@ -74,7 +74,11 @@ impl Receipt {
         if let Some(dir) = &self.save {
             let verdict = add_to_saved(dir, &receipt, policy)?;
             let report = verdict::AnyReport::settled(&verdict, policy.origin_text(), false);
-            print_report(console, &report);
+            if console.is_json() {
+                console.json(&report);
+            } else {
+                console.line(report.line());
+            }
         } else {
             let (_, witnessed) = receipt.batch.verify(policy, &Strict).map_err(not_verified)?;
             console.note(format_args!(
@@ -93,7 +97,7 @@ impl Receipt {
         let authorities = self.policy.authorities();
         let path = format!("/.well-known/quorate/receipt/{}", self.id);
         loop {
-            let (mut pending, mut failure_seen) = (false, None);
+            let (mut pending, mut first_error) = (false, None);
             for endpoint in from {
                 match http::fetch_with(&authorities, endpoint, &path).await {
                     Ok(page) if page.status == 200 => {
@@ -102,15 +106,15 @@ impl Receipt {
                     }
                     Ok(page) if page.status == 202 => pending = true,
                     Ok(page) => {
-                        failure_seen = failure_seen.or(Some(http::unexpected(endpoint, &page)))
+                        first_error = first_error.or(Some(http::unexpected(endpoint, &page)))
                     }
-                    Err(failure) => failure_seen = failure_seen.or(Some(failure)),
+                    Err(failure) => first_error = first_error.or(Some(failure)),
                 }
             }
             if !pending || Instant::now() > deadline {
                 let timed_out =
                     || Failure::failed("layer2-not-final", "the final receipt is not ready");
-                return Err(failure_seen.unwrap_or_else(timed_out));
+                return Err(first_error.unwrap_or_else(timed_out));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -134,12 +138,4 @@ fn add_to_saved(
     received.fields.push(("quorate-final".to_owned(), value));
     crate::files::write(&response, write_response(&received, &sent.method))?;
     Ok(verdict)
-}
-
-fn print_report(console: &Console, report: &verdict::AnyReport) {
-    if console.is_json() {
-        console.json(report);
-    } else {
-        console.line(report.line());
-    }
 }

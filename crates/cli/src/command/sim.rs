@@ -23,6 +23,7 @@ use crate::{
     console::Console,
     failure::{Exit, Failure},
 };
+use indicatif::{ProgressBar, ProgressStyle};
 use quorate_protocol::EngineKind;
 use quorate_types::Committee;
 
@@ -58,6 +59,15 @@ impl SimCommand {
             Action::Calibrate(calibrate) => calibrate.run(console),
         }
     }
+}
+
+/// Returns a progress bar, which is hidden unless a person is watching.
+fn progress_bar(console: &Console, length: u64, template: &str) -> ProgressBar {
+    if console.is_json() || !console.shows_progress() {
+        return ProgressBar::hidden();
+    }
+    let style = ProgressStyle::with_template(template);
+    ProgressBar::new(length).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }
 
 /// The argument that selects the simulated engine.

@@ -21,10 +21,11 @@ use crate::{
 };
 use board::{Board, ClusterSnapshot, Poll};
 use quorate_client::{Authorities, Endpoint};
-use quorate_system::clock::wall_clock;
+use quorate_system::{clock::wall_clock, signals::stop_signal};
 use screen::Screen;
 use std::{
     io::IsTerminal as _,
+    pin::pin,
     time::{Duration, Instant},
 };
 use tokio::{
@@ -78,20 +79,18 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 impl Top {
     /// Shows the status until the user stops it or `--count` is reached.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        let endpoints = self
-            .urls
-            .iter()
-            .map(|url| Ok(parse_url(url)?.endpoint))
-            .collect::<Result<Vec<_>, Failure>>()?;
+        let endpoints = self.urls.iter().map(|url| Ok(parse_url(url)?.endpoint));
+        let endpoints = endpoints.collect::<Result<Vec<_>, Failure>>()?;
         let is_interactive = !console.is_json() && std::io::stdout().is_terminal();
         block_on(async {
+            let stop = stop_signal().map_err(|error| Failure::failed("signals", error))?;
             let mut monitor = Monitor::new(endpoints, self.cacert.authorities(), self.interval)?;
             monitor.wait_for_first_polls(FIRST_WAIT.max(self.interval)).await?;
             let output = match is_interactive {
                 true => Output::Screen(Screen::enter(&monitor.key_sender)?),
                 false => Output::Lines(console.clone()),
             };
-            monitor.run(self.count.unwrap_or(u64::MAX), &output).await;
+            monitor.run(self.count.unwrap_or(u64::MAX), &output, stop).await;
             Ok(Exit::Done)
         })?
     }
@@ -126,7 +125,6 @@ struct Monitor {
     poll_sender: UnboundedSender<Poll>,
     keys: UnboundedReceiver<u8>,
     key_sender: UnboundedSender<u8>,
-    stop_signals: [Signal; 3],
     resized: Signal,
 }
 
@@ -136,7 +134,7 @@ impl Monitor {
         authorities: Authorities,
         interval: Duration,
     ) -> Result<Self, Failure> {
-        let listen = |kind| signal(kind).map_err(|error| Failure::failed("signals", error));
+        let resized = signal(SignalKind::window_change());
         let (poll_sender, polls) = unbounded_channel();
         let (key_sender, keys) = unbounded_channel();
         let monitor = Self {
@@ -147,12 +145,7 @@ impl Monitor {
             poll_sender,
             keys,
             key_sender,
-            stop_signals: [
-                listen(SignalKind::interrupt())?,
-                listen(SignalKind::terminate())?,
-                listen(SignalKind::hangup())?,
-            ],
-            resized: listen(SignalKind::window_change())?,
+            resized: resized.map_err(|error| Failure::failed("signals", error))?,
         };
         for (index, endpoint) in monitor.board.endpoints().enumerate() {
             monitor.spawn_poller(index, endpoint.clone());
@@ -169,8 +162,7 @@ impl Monitor {
                 let started = Instant::now();
                 let result = match timeout(POLL_TIMEOUT, status::of(&authorities, &endpoint)).await
                 {
-                    Ok(Ok(status)) => Ok(Box::new(status)),
-                    Ok(Err(failure)) => Err(failure),
+                    Ok(result) => result.map(Box::new),
                     Err(_) => Err(Failure::failed("no-answer", "no answer in time")),
                 };
                 if poll_sender.send(Poll { index, at: Instant::now(), result }).is_err() {
@@ -210,17 +202,15 @@ impl Monitor {
         Ok(())
     }
 
-    async fn run(&mut self, count: u64, output: &Output) {
+    async fn run(&mut self, count: u64, output: &Output, stop: impl Future<Output = ()>) {
+        let mut stop = pin!(stop);
         let mut ticks = interval(self.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut refreshes = 0;
         while refreshes < count && !output.is_lost() {
-            let [interrupt, terminate, hangup] = &mut self.stop_signals;
             tokio::select! {
                 biased;
-                _ = interrupt.recv() => return,
-                _ = terminate.recv() => return,
-                _ = hangup.recv() => return,
+                () = &mut stop => return,
                 Some(key) = self.keys.recv() => {
                     if screen::is_quit_key(key) {
                         return;

@@ -80,22 +80,14 @@ impl Verify {
         let (Some(request), Some(response)) = (&self.request, &self.response) else {
             return Err(Failure::usage("arguments", "no exchange, evidence or archive was given"));
         };
-        match self.verdict(request, response) {
-            Ok(report) => {
-                if console.is_json() {
-                    console.json(&report);
-                } else {
-                    console.line(report.line());
-                }
-                Ok(Exit::Done)
-            }
-            Err(failure) => {
-                if console.is_json() && failure.exit == Exit::NotVerified {
-                    console.json(&unverified(&failure));
-                }
-                Err(failure)
-            }
+        let report = self.verdict(request, response);
+        let report = report.inspect_err(|failure| print_unverified(console, failure))?;
+        if console.is_json() {
+            console.json(&report);
+        } else {
+            console.line(report.line());
         }
+        Ok(Exit::Done)
     }
 
     fn verdict(&self, request: &Path, response: &Path) -> Result<AnyReport, Failure> {
@@ -173,6 +165,13 @@ impl PolicyFile {
                 .hint("pass one with --policy or $QUORATE_POLICY")
         })?;
         trust::read_policy(&path)
+    }
+}
+
+/// Prints a failed verification as the result, if results are JSON.
+fn print_unverified(console: &Console, failure: &Failure) {
+    if console.is_json() && failure.exit == Exit::NotVerified {
+        console.json(&unverified(failure));
     }
 }
 

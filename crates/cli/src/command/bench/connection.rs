@@ -1,7 +1,7 @@
 //! Sends requests over one keep-alive connection.
 
 use super::{
-    load::{Load, host},
+    load::Load,
     tally::{Measurements, Outcome},
 };
 use bytes::Bytes;
@@ -77,14 +77,14 @@ impl Schedule {
 
 /// A connection to one gateway. It reconnects after a failure.
 pub(super) struct Connection {
-    target_index: usize,
-    endpoint: Endpoint,
-    authorities: Authorities,
-    host: HeaderValue,
-    load: Rc<Load>,
-    timeout: Duration,
-    success_rule: SuccessRule,
-    sender: Option<SendRequest<Full<Bytes>>>,
+    pub(super) endpoint: Endpoint,
+    pub(super) authorities: Authorities,
+    pub(super) host: HeaderValue,
+    pub(super) load: Rc<Load>,
+    pub(super) timeout: Duration,
+    pub(super) success_rule: SuccessRule,
+    /// `None` before the first request, and after a failure.
+    pub(super) sender: Option<SendRequest<Full<Bytes>>>,
 }
 
 /// Decides which responses count as successful.
@@ -120,43 +120,17 @@ impl SuccessRule {
 }
 
 impl Connection {
-    /// Creates a connection to the target with this index. It connects at the first request.
-    pub(super) fn new(
-        target_index: usize,
-        endpoint: Endpoint,
-        authorities: Authorities,
-        load: Rc<Load>,
-        timeout: Duration,
-        success_rule: SuccessRule,
-    ) -> Self {
-        let host = host(&endpoint);
-        Self {
-            target_index,
-            endpoint,
-            authorities,
-            host,
-            load,
-            timeout,
-            success_rule,
-            sender: None,
-        }
-    }
-
     /// Sends requests until the schedule ends, and returns the measurements.
     pub(super) async fn run(mut self, schedule: Rc<Schedule>) -> Measurements {
-        let mut measurements = Measurements::new(self.target_index);
+        let mut measurements = Measurements::new();
         while let Some(due) = schedule.next().await {
-            let remaining =
-                schedule.deadline(self.timeout).saturating_duration_since(Instant::now());
-            let outcome =
-                match tokio::time::timeout(self.timeout.min(remaining), self.request()).await {
-                    Ok(outcome) => outcome,
-                    Err(_) => {
-                        // Drop the connection: a late response would be mistaken for the next one.
-                        self.sender = None;
-                        Outcome::Failed("timed-out".to_owned())
-                    }
-                };
+            let left = schedule.deadline(self.timeout).saturating_duration_since(Instant::now());
+            let result = tokio::time::timeout(self.timeout.min(left), self.request()).await;
+            let outcome = result.unwrap_or_else(|_| {
+                // Drop the connection: a late response would be mistaken for the next one.
+                self.sender = None;
+                Outcome::Failed("timed-out".to_owned())
+            });
             let refused = match &outcome {
                 Outcome::Failed(code) => code == "connect" || code.starts_with("tls-"),
                 _ => false,
@@ -216,10 +190,8 @@ impl Connection {
         let stream = quorate_client::connect(&self.endpoint, &self.authorities).await;
         let stream = stream.map_err(|error| error.code())?;
         let (sender, driver) = handshake(TokioIo::new(stream)).await.map_err(|_| "connect")?;
-        tokio::task::spawn_local(async move {
-            // The next request reports a broken connection.
-            let _ = driver.await;
-        });
+        // The result is ignored, because the next request reports a broken connection.
+        tokio::task::spawn_local(driver);
         Ok(sender)
     }
 }

@@ -105,11 +105,18 @@ impl Load {
     /// Returns the next request, with this `Host` header.
     pub(super) fn next(&self, host: &HeaderValue) -> Option<Prepared> {
         let (target, key, body) = self.next_parts();
-        if self.signing.is_some() || self.verify {
-            return self.prepare_with_copy(host, &target, key, body);
-        }
         let mut headers = HeaderMap::with_capacity(4);
         headers.insert(header::HOST, host.clone());
+        // Only `--sign` and `--verify` pay for a copy of the request.
+        if self.signing.is_some() || self.verify {
+            let sent = self.sent(&target, key, body.clone())?;
+            for (name, value) in &sent.fields {
+                let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
+                headers.insert(name, HeaderValue::from_str(value).ok()?);
+            }
+            let message = self.message(&target, headers, body)?;
+            return Some(Prepared { message, sent: Some(sent) });
+        }
         if !body.is_empty() {
             headers.insert(header::CONTENT_TYPE, self.media_type.clone());
         }
@@ -131,24 +138,6 @@ impl Load {
         self.key.set(key.wrapping_add(1));
         let number = number.to_string();
         (self.path.join(&number), quoted_key(key), self.body.with_number(&number))
-    }
-
-    /// Builds a request and keeps a copy. This slower path serves `--sign` and `--verify`.
-    fn prepare_with_copy(
-        &self,
-        host: &HeaderValue,
-        target: &str,
-        key: String,
-        body: Bytes,
-    ) -> Option<Prepared> {
-        let sent = self.sent(target, key, body.clone())?;
-        let mut headers = HeaderMap::with_capacity(8);
-        headers.insert(header::HOST, host.clone());
-        for (name, value) in &sent.fields {
-            let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
-            headers.insert(name, HeaderValue::from_str(value).ok()?);
-        }
-        Some(Prepared { message: self.message(target, headers, body)?, sent: Some(sent) })
     }
 
     /// Builds a request, and signs it if `--sign` is set.

@@ -16,8 +16,8 @@ pub(super) enum Outcome {
 }
 
 /// The measurements of one or more connections.
+#[derive(Clone)]
 pub(super) struct Measurements {
-    target_index: usize,
     latency_us: Histogram<u64>,
     statuses: BTreeMap<u16, u64>,
     errors: BTreeMap<String, u64>,
@@ -25,10 +25,8 @@ pub(super) struct Measurements {
 }
 
 impl Measurements {
-    /// Creates empty measurements for the target with this index.
-    pub(super) fn new(target_index: usize) -> Self {
+    pub(super) fn new() -> Self {
         Self {
-            target_index,
             latency_us: histogram(),
             statuses: BTreeMap::new(),
             errors: BTreeMap::new(),
@@ -102,7 +100,7 @@ fn seconds<S: serde::Serializer>(duration: &Duration, serializer: S) -> Result<S
 #[derive(Serialize)]
 pub(super) struct Report<'a> {
     #[serde(flatten)]
-    setting: &'a Settings,
+    settings: &'a Settings,
     /// The number of responses, without errors.
     pub(super) requests: u64,
     requests_per_second: f64,
@@ -152,20 +150,20 @@ impl Latency {
 impl Tally {
     /// Creates an empty tally for this number of targets.
     pub(super) fn new(targets: usize) -> Self {
-        Self { all: Measurements::new(0), targets: (0..targets).map(Measurements::new).collect() }
+        Self { all: Measurements::new(), targets: vec![Measurements::new(); targets] }
     }
 
-    /// Adds the measurements of one connection.
-    pub(super) fn add(&mut self, measurements: Measurements) {
-        self.all.add(&measurements);
-        if let Some(target) = self.targets.get_mut(measurements.target_index) {
-            target.add(&measurements);
+    /// Adds the measurements of one connection to this target.
+    pub(super) fn add(&mut self, target_index: usize, measurements: &Measurements) {
+        self.all.add(measurements);
+        if let Some(target) = self.targets.get_mut(target_index) {
+            target.add(measurements);
         }
     }
 
     /// Builds the report.
-    pub(super) fn report<'a>(&self, setting: &'a Settings) -> Report<'a> {
-        let seconds = setting.duration.as_secs_f64();
+    pub(super) fn report<'a>(&self, settings: &'a Settings) -> Report<'a> {
+        let seconds = settings.duration.as_secs_f64();
         let rate = |requests: u64| (requests as f64 / seconds * 10.0).round() / 10.0;
         let target = |(url, one): (&String, &Measurements)| Target {
             url: url.clone(),
@@ -175,7 +173,7 @@ impl Tally {
             latency_ms: Latency::of(&one.latency_us),
         };
         Report {
-            setting,
+            settings,
             requests: self.all.latency_us.len(),
             requests_per_second: rate(self.all.latency_us.len()),
             latency_ms: Latency::of(&self.all.latency_us),
@@ -183,7 +181,7 @@ impl Tally {
             errors: self.all.errors.clone(),
             failed: self.all.failed(),
             unverified: self.all.unverified,
-            per_target: setting.targets.iter().zip(&self.targets).map(target).collect(),
+            per_target: settings.targets.iter().zip(&self.targets).map(target).collect(),
         }
     }
 }
@@ -192,7 +190,7 @@ impl Report<'_> {
     /// Formats the report as text.
     pub(super) fn text(&self) -> String {
         let mut out = String::new();
-        let Settings { connections, duration, rate, payload, verify, sign, .. } = self.setting;
+        let Settings { connections, duration, rate, payload, verify, sign, .. } = self.settings;
         let mode = rate.map_or("closed loop".to_owned(), |rate| format!("open loop, {rate}/s"));
         let _ = writeln!(
             out,
@@ -212,12 +210,11 @@ impl Report<'_> {
             "latency    mean {mean:.2}  p50 {p50:.2}  p90 {p90:.2}  p99 {p99:.2}  \
              p99.9 {p99_9:.2}  max {max:.2} ms"
         );
-        let join = |map: Vec<String>| map.join(", ");
         let statuses = self.statuses.iter().map(|(status, count)| format!("{status}: {count}"));
-        let _ = writeln!(out, "statuses   {}", join(statuses.collect()));
+        let _ = writeln!(out, "statuses   {}", Vec::from_iter(statuses).join(", "));
         if !self.errors.is_empty() {
             let errors = self.errors.iter().map(|(code, count)| format!("{code}: {count}"));
-            let _ = writeln!(out, "errors     {}", join(errors.collect()));
+            let _ = writeln!(out, "errors     {}", Vec::from_iter(errors).join(", "));
         }
         for target in self.per_target.iter().filter(|_| self.per_target.len() > 1) {
             let _ = writeln!(
@@ -240,17 +237,17 @@ mod tests {
 
     #[test]
     fn a_report_counts_responses_and_errors_separately() {
-        let mut one = Measurements::new(0);
+        let mut one = Measurements::new();
         for ms in 1..=100 {
             one.record(Outcome::Answered(201), Duration::from_millis(ms));
         }
         one.record(Outcome::Failed("overloaded".into()), Duration::from_millis(1));
-        let mut two = Measurements::new(1);
+        let mut two = Measurements::new();
         two.record(Outcome::Unverified("not-in-log"), Duration::from_millis(1));
         let mut tally = Tally::new(2);
-        tally.add(one);
-        tally.add(two);
-        let setting = Settings {
+        tally.add(0, &one);
+        tally.add(1, &two);
+        let settings = Settings {
             targets: vec!["http://a".into(), "http://b".into()],
             connections: 2,
             duration: Duration::from_secs(10),
@@ -259,7 +256,7 @@ mod tests {
             verify: true,
             sign: false,
         };
-        let report = tally.report(&setting);
+        let report = tally.report(&settings);
         assert_eq!((report.requests, report.failed, report.unverified), (100, 2, 1));
         assert!((report.requests_per_second - 10.0).abs() < 0.01);
         assert!((report.latency_ms.p50 - 50.0).abs() < 0.2);

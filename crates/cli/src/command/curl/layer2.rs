@@ -32,8 +32,8 @@ pub(crate) enum Wait {
 }
 
 /// A response from a sequencer.
-struct SequencerResponse {
-    endpoint: Endpoint,
+struct SequencerResponse<'a> {
+    endpoint: &'a Endpoint,
     response: ReceivedResponse,
     elapsed: Duration,
 }
@@ -67,23 +67,20 @@ impl Curl {
                     should_retry |= endpoints.len() > 1;
                     continue;
                 };
-                let elapsed = start.elapsed();
+                let (elapsed, is_ordered) =
+                    (start.elapsed(), has_header(&response, "quorate-index"));
                 if has_header(&response, "quorate-soft") {
-                    let received =
-                        SequencerResponse { endpoint: endpoint.clone(), response, elapsed };
-                    return self
-                        .show_sequencer_response(url, trusted, &sent, received, console)
-                        .map(Ok);
+                    let received = SequencerResponse { endpoint, response, elapsed };
+                    return self.show_response(url, trusted, &sent, received, console).map(Ok);
                 }
-                if response.status == 502 && !has_header(&response, "quorate-index") {
+                if response.status == 502 && !is_ordered {
                     let failure = crate::http::unexpected(endpoint, &response);
                     // A retry would only make the sequencer's instance fail again.
                     if failure.code.starts_with("copies-") {
                         return Err(failure);
                     }
                 }
-                should_retry |=
-                    matches!(response.status, 503 | 504) && !has_header(&response, "quorate-index");
+                should_retry |= matches!(response.status, 503 | 504) && !is_ordered;
             }
             if !should_retry {
                 break;
@@ -93,12 +90,12 @@ impl Curl {
         Ok(Err(sent))
     }
 
-    fn show_sequencer_response(
+    fn show_response(
         &self,
         url: &Url,
         trusted: &Trusted,
         sent: &SentRequest,
-        received: SequencerResponse,
+        received: SequencerResponse<'_>,
         console: &Console,
     ) -> Result<Exit, Failure> {
         let SequencerResponse { endpoint, response, elapsed } = received;
@@ -108,14 +105,9 @@ impl Curl {
             verify_response(trusted, sent, &response).err().and_then(|_| with_other_key_form(sent));
         let first = first.filter(|first| verify_response(trusted, first, &response).is_ok());
         let sent = first.as_ref().unwrap_or(sent);
-        self.save(sent, &response, &endpoint)?;
+        self.save(sent, &response, endpoint)?;
         let report = verify_response(trusted, sent, &response)?.after(elapsed);
-        if console.is_json() {
-            self.print_json(&report, &endpoint, &response, console);
-        } else {
-            console.note(report.line());
-            self.print(&response, console);
-        }
+        self.print(&report, endpoint, &response, console);
         crate::trust::keep(trusted, &url.endpoint, console)?;
         Ok(Exit::Done)
     }

@@ -4,7 +4,10 @@ use super::cause::Cause;
 use quorate_host::canonical;
 use quorate_types::Response;
 use serde_json::Value;
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 /// The maximum number of differences that are reported for one response.
 const DIFFERENCES_MAX: usize = 64;
@@ -25,7 +28,7 @@ pub(super) struct Difference {
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Location {
     /// The whole response, which is missing.
-    Answer,
+    Response,
     /// The status code.
     Status,
     /// The covered header with this name.
@@ -39,7 +42,7 @@ pub(super) enum Location {
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Answer => f.write_str("the answer"),
+            Self::Response => f.write_str("the answer"),
             Self::Status => f.write_str("the status"),
             Self::Header(name) => f.write_str(name),
             Self::Json(path) => f.write_str(path),
@@ -81,7 +84,7 @@ pub(super) fn compare(a: &CallResult, b: &CallResult, ports: [u16; 2]) -> Vec<Di
         };
         // A missing response always counts as a difference, even if both are missing.
         return vec![Difference {
-            location: Location::Answer,
+            location: Location::Response,
             cause: Cause::Silence,
             values: [describe(a), describe(b)],
         }];
@@ -109,10 +112,7 @@ fn compare_headers(a: &Response, b: &Response, ports: [u16; 2], out: &mut Vec<Di
         headers
     };
     let (a, b) = (by_name(a), by_name(b));
-    let mut names: Vec<&String> = a.keys().chain(b.keys()).collect();
-    names.sort_unstable();
-    names.dedup();
-    for name in names {
+    for name in BTreeSet::from_iter(a.keys().chain(b.keys())) {
         let (a, b) = (a.get(name), b.get(name));
         if a == b {
             continue;
@@ -137,10 +137,9 @@ fn compare_bodies(a: &Response, b: &Response, ports: [u16; 2], out: &mut Vec<Dif
     if let (Some(x), Some(y)) = (json(a), json(b)) {
         let before = out.len();
         compare_json("$", &x, &y, ports, out);
-        let is_canonically_equal =
-            canonical(&a.body).is_some_and(|a| Some(a) == canonical(&b.body));
+        let is_same_value = canonical(&a.body).is_some_and(|a| Some(a) == canonical(&b.body));
         // If the values are equal, the formatting differs: of the document, a number or a string.
-        let cause = if is_canonically_equal { Cause::Spelling } else { Cause::Unknown };
+        let cause = if is_same_value { Cause::Spelling } else { Cause::Unknown };
         if out.len() > before {
             return;
         }
@@ -172,10 +171,7 @@ fn compare_json(path: &str, a: &Value, b: &Value, ports: [u16; 2], out: &mut Vec
     }
     let cause = match (a, b) {
         (Value::Object(x), Value::Object(y)) => {
-            let mut names: Vec<&String> = x.keys().chain(y.keys()).collect();
-            names.sort_unstable();
-            names.dedup();
-            for name in names {
+            for name in BTreeSet::from_iter(x.keys().chain(y.keys())) {
                 let path = format!("{path}{}", path_segment(name));
                 match (x.get(name), y.get(name)) {
                     (Some(x), Some(y)) => compare_json(&path, x, y, ports, out),
@@ -284,13 +280,16 @@ mod tests {
 
     #[test]
     fn order_and_formatting_are_distinguished_from_different_values() {
-        let it = |a, b| locations(&json(a), &json(b));
-        assert_eq!(it("{\"t\":[1,2]}", "{\"t\":[2,1]}"), [("$.t".to_owned(), Cause::Order)]);
+        let differences = |a, b| locations(&json(a), &json(b));
+        assert_eq!(
+            differences("{\"t\":[1,2]}", "{\"t\":[2,1]}"),
+            [("$.t".to_owned(), Cause::Order)]
+        );
         let reformatted = [("$".to_owned(), Cause::Spelling)];
-        assert_eq!(it("{\"a\":1,\"b\":2}", "{\"b\":2, \"a\":1}"), reformatted);
+        assert_eq!(differences("{\"a\":1,\"b\":2}", "{\"b\":2, \"a\":1}"), reformatted);
         // Canonical JSON does not change how a string is escaped.
-        assert_eq!(it("\"a\"", "\"\\u0061\""), [("$".to_owned(), Cause::Unknown)]);
-        assert_eq!(it("[1]", "[1,2]"), [("$".to_owned(), Cause::Unknown)]);
+        assert_eq!(differences("\"a\"", "\"\\u0061\""), [("$".to_owned(), Cause::Unknown)]);
+        assert_eq!(differences("[1]", "[1,2]"), [("$".to_owned(), Cause::Unknown)]);
     }
 
     #[test]

@@ -43,16 +43,9 @@ const SECOND_INSTANCE_DELAY: Duration = Duration::from_millis(1100);
 /// The size limit of a response body. It equals a gateway's default.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// Environment variables, with their values for the first and the second instance. A program that
-/// reads none of them gives equal responses.
-const VARIABLES: &[(&str, [&str; 2])] = &[
-    ("PYTHONHASHSEED", ["1", "2"]),
-    ("PERL_HASH_SEED", ["1", "2"]),
-    // The local dates in these two zones always differ.
-    ("TZ", ["Pacific/Kiritimati", "Pacific/Pago_Pago"]),
-    ("LANG", ["C.UTF-8", "de_DE.UTF-8"]),
-    ("LC_ALL", ["C.UTF-8", "de_DE.UTF-8"]),
-    ("LANGUAGE", ["en", "de"]),
+/// Environment variables that differ between replicas even if the replicas start the program
+/// themselves. Each has a value for the first and for the second instance.
+const MACHINE_VARIABLES: &[(&str, [&str; 2])] = &[
     ("GOMAXPROCS", ["1", "4"]),
     ("UV_THREADPOOL_SIZE", ["1", "4"]),
     ("OMP_NUM_THREADS", ["1", "4"]),
@@ -61,14 +54,15 @@ const VARIABLES: &[(&str, [&str; 2])] = &[
     ("HOSTNAME", INSTANCE_NAMES),
 ];
 
-/// The variables that still differ between replicas that start the program themselves.
-const VARIABLES_UNDER_RUN: [&str; 6] = [
-    "GOMAXPROCS",
-    "UV_THREADPOOL_SIZE",
-    "OMP_NUM_THREADS",
-    "RAYON_NUM_THREADS",
-    "TOKIO_WORKER_THREADS",
-    "HOSTNAME",
+/// The further variables that differ between instances that a shell command starts.
+const SHELL_VARIABLES: &[(&str, [&str; 2])] = &[
+    ("PYTHONHASHSEED", ["1", "2"]),
+    ("PERL_HASH_SEED", ["1", "2"]),
+    // The local dates in these two zones always differ.
+    ("TZ", ["Pacific/Kiritimati", "Pacific/Pago_Pago"]),
+    ("LANG", ["C.UTF-8", "de_DE.UTF-8"]),
+    ("LC_ALL", ["C.UTF-8", "de_DE.UTF-8"]),
+    ("LANGUAGE", ["en", "de"]),
 ];
 
 /// The source of the two instances.
@@ -179,7 +173,7 @@ impl Launcher {
 
     /// Returns the plan by which the replica with this number would run the program.
     fn plan(&self, choice: &ProgramChoice, number: usize, start_timeout: Duration) -> ProgramPlan {
-        let variables = VARIABLES.iter().filter(|(name, _)| VARIABLES_UNDER_RUN.contains(name));
+        let variables = MACHINE_VARIABLES.iter();
         ProgramPlan {
             line: choice.run.clone(),
             number: u16::try_from(number).unwrap_or(u16::MAX),
@@ -216,13 +210,14 @@ impl Launcher {
         fs::create_dir(&temp_dir).map_err(failed)?;
         let stdout = File::create(&log).map_err(failed)?;
         let stderr = stdout.try_clone().map_err(failed)?;
+        let variables = SHELL_VARIABLES.iter().chain(MACHINE_VARIABLES);
         let child = Command::new("sh")
             .arg("-c")
             .arg(&line)
             .current_dir(&working_dir)
             .env("PWD", &working_dir)
             .env("TMPDIR", &temp_dir)
-            .envs(VARIABLES.iter().map(|(name, values)| (name, values[number])))
+            .envs(variables.map(|(name, values)| (name, values[number])))
             .stdin(Stdio::null())
             .stdout(stdout)
             .stderr(stderr)

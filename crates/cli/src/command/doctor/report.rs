@@ -31,6 +31,7 @@ struct Finding {
 }
 
 /// The findings, and the settings that would remove some of them.
+#[derive(Default)]
 pub(super) struct Report {
     requests: usize,
     /// The number of requests with different responses, without and with the suggested settings.
@@ -38,7 +39,7 @@ pub(super) struct Report {
     differing_when_configured: usize,
     findings: Vec<Finding>,
     canonical_json: bool,
-    volatile_headers: Vec<String>,
+    volatile_headers: BTreeSet<String>,
 }
 
 impl Report {
@@ -49,30 +50,20 @@ impl Report {
         results: [&[CallResult]; 2],
         ports: [u16; 2],
     ) -> Self {
-        let mut report = Self {
-            requests: requests.len(),
-            differing: 0,
-            differing_when_configured: 0,
-            findings: Vec::new(),
-            canonical_json: false,
-            volatile_headers: Vec::new(),
-        };
-        let (mut differing, mut differing_when_configured) = (BTreeSet::new(), BTreeSet::new());
-        let mut positions = BTreeMap::new();
+        let mut report = Self { requests: requests.len(), ..Self::default() };
+        let (mut differing, mut remaining) = (BTreeSet::new(), BTreeSet::new());
+        let mut finding_indices = BTreeMap::new();
         for ((position, a), b) in schedule.iter().zip(results[0]).zip(results[1]) {
             let Some(request) = requests.get(*position) else { continue };
             for difference in compare(a, b, ports) {
                 differing.insert(position);
                 if !is_configurable(&difference) {
-                    differing_when_configured.insert(position);
+                    remaining.insert(position);
                 }
-                report.record(position + 1, request, difference, &mut positions);
+                report.record(position + 1, request, difference, &mut finding_indices);
             }
         }
-        (report.differing, report.differing_when_configured) =
-            (differing.len(), differing_when_configured.len());
-        report.volatile_headers.sort_unstable();
-        report.volatile_headers.dedup();
+        (report.differing, report.differing_when_configured) = (differing.len(), remaining.len());
         report
     }
 
@@ -81,26 +72,24 @@ impl Report {
         number: usize,
         request: &Request,
         difference: Difference,
-        positions: &mut BTreeMap<(Location, Cause), usize>,
+        finding_indices: &mut BTreeMap<(Location, Cause), usize>,
     ) {
         if difference.cause == Cause::Spelling {
             self.canonical_json = true;
         } else if let (true, Location::Header(name)) =
             (is_configurable(&difference), &difference.location)
         {
-            self.volatile_headers.push(name.clone());
+            self.volatile_headers.insert(name.clone());
         }
         let Difference { location, cause, values } = difference;
         let location = location.without_indices();
-        let position = *positions.entry((location.clone(), cause)).or_insert_with(|| {
+        let index = *finding_indices.entry((location.clone(), cause)).or_insert_with(|| {
             let request = format!("{} {}", request.method, request.path);
             let (first, last) = (number, number);
             self.findings.push(Finding { request, location, cause, values, first, last, more: 0 });
             self.findings.len() - 1
         });
-        if let Some(finding) =
-            self.findings.get_mut(position).filter(|finding| finding.last != number)
-        {
+        if let Some(finding) = self.findings.get_mut(index).filter(|it| it.last != number) {
             finding.last = number;
             finding.more += 1;
         }

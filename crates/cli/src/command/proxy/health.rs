@@ -138,12 +138,8 @@ impl GatewayHealth {
 
     /// Records an outcome in the metrics only, for cases where the request may be at fault.
     pub(super) fn count(&self, endpoint: &Endpoint, outcome: Outcome) {
-        let position = Outcome::ALL.iter().position(|&other| other == outcome);
-        let gateway = self.gateway(endpoint);
-        if let Some((gateway, position)) = gateway.zip(position)
-            && let Some(count) = gateway.outcomes.get(position)
-        {
-            count.fetch_add(1, Relaxed);
+        if let Some(gateway) = self.gateway(endpoint) {
+            gateway.outcomes[outcome as usize].fetch_add(1, Relaxed);
         }
     }
 
@@ -169,9 +165,9 @@ impl GatewayHealth {
         declare(out, name, Kind::Counter, "Requests sent to a gateway, by outcome.");
         for gateway in &self.gateways {
             let url = gateway.endpoint.to_string();
-            for (outcome, count) in Outcome::ALL.iter().zip(&gateway.outcomes) {
+            for outcome in Outcome::ALL {
                 let labels = [("gateway", url.as_str()), ("outcome", outcome.name())];
-                sample(out, name, &labels, count.load(Relaxed));
+                sample(out, name, &labels, gateway.outcomes[outcome as usize].load(Relaxed));
             }
         }
         let name = "quorate_proxy_gateway_failing";

@@ -188,19 +188,16 @@ fn call(request: Request, authority: &str) -> Call {
 fn refusal(failures: &[(Endpoint, SendError)]) -> Refusal {
     let last = |is: &dyn Fn(&SendError) -> bool| failures.iter().rfind(|(_, error)| is(error));
     let unanswered = |error: &SendError| Outcome::from_error(error) == Some(Outcome::Silent);
-    let (code, (endpoint, error)) = if let Some(failures) =
-        last(&|error| matches!(error, SendError::Refused(_)) && error.is_passing())
-    {
-        (&codes::GATEWAYS_BUSY, failures)
-    } else if let Some(failures) = last(&|error| matches!(error, SendError::NotVerified(_))) {
-        (&codes::ANSWER_UNVERIFIED, failures)
-    } else if let Some(failures) = last(&|error| matches!(error, SendError::Refused(_))) {
-        (&codes::GATEWAYS_REFUSED, failures)
-    } else if let Some(failures) = last(&unanswered) {
-        (&codes::GATEWAYS_SILENT, failures)
-    } else if let Some(failures) = failures.last() {
-        (&codes::GATEWAYS_UNREACHABLE, failures)
-    } else {
+    let refused = |error: &SendError| matches!(error, SendError::Refused(_));
+    let by_priority = [
+        (&codes::GATEWAYS_BUSY, last(&|error| refused(error) && error.is_passing())),
+        (&codes::ANSWER_UNVERIFIED, last(&|error| matches!(error, SendError::NotVerified(_)))),
+        (&codes::GATEWAYS_REFUSED, last(&refused)),
+        (&codes::GATEWAYS_SILENT, last(&unanswered)),
+        (&codes::GATEWAYS_UNREACHABLE, failures.last()),
+    ];
+    let found = by_priority.into_iter().find_map(|(code, failure)| Some((code, failure?)));
+    let Some((code, (endpoint, error))) = found else {
         return codes::GATEWAYS_UNREACHABLE.refusal("there was no time to ask a gateway");
     };
     code.refusal(format!("{endpoint}: {}", describe(error)))

@@ -6,7 +6,7 @@ use crate::{
 };
 use quorate_sim::calibrate::calibrate;
 use serde_json::json;
-use std::time::Instant;
+use std::{collections::BTreeMap, time::Instant};
 
 /// The arguments of `quorate sim calibrate`.
 #[derive(clap::Args)]
@@ -27,9 +27,7 @@ impl Calibrate {
         if console.is_json() {
             let nanos = |picos: u64| picos as f64 / 1_000.0;
             let rows = rows.iter().map(|row| (row.operation.name(), nanos(row.picos)));
-            console.json(
-                &json!({ "nanoseconds": rows.collect::<std::collections::BTreeMap<_, _>>() }),
-            );
+            console.json(&json!({ "nanoseconds": rows.collect::<BTreeMap<_, _>>() }));
         } else {
             console.line("# Nanoseconds on one core, as `quorate sim calibrate` prints them.");
             rows.iter().for_each(|row| console.line(row));

@@ -97,9 +97,7 @@ impl CrashPoints {
         }
         Ok(if failures == 0 { Exit::Done } else { Exit::Failed })
     }
-}
 
-impl CrashPoints {
     /// Lists the kinds of crash point that a complete run never reached.
     fn missed(&self, total: &Report) -> Option<String> {
         let all = self.course.is_none() && self.at.is_none() && self.one_in == 1;

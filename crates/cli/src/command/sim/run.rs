@@ -1,7 +1,7 @@
 //! `quorate sim run`: runs one plan, and reports what happened.
 
 use super::{
-    Engine,
+    Engine, progress_bar,
     table::{count_cells, row, with_commas},
 };
 use crate::{
@@ -10,7 +10,6 @@ use crate::{
     files::read_text,
 };
 use clap::builder::{PossibleValue, PossibleValuesParser};
-use indicatif::{ProgressBar, ProgressStyle};
 use quorate_protocol::EngineKind;
 use quorate_sim::{
     Outcome, Plan,
@@ -146,28 +145,19 @@ impl Run {
 
     /// Finds the smallest plan that fails the same check, and shows a progress bar meanwhile.
     fn minimise_plan(&self, console: &Console, plan: &Plan) -> Option<Plan> {
-        let bar = match !console.is_json() && console.shows_progress() {
-            true => {
-                let style = ProgressStyle::with_template("{bar:32} {pos}/{len} runs, {msg}");
-                let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
-                ProgressBar::new(self.runs.into()).with_style(style)
-            }
-            false => ProgressBar::hidden(),
-        };
+        let bar = progress_bar(console, self.runs.into(), "{bar:32} {pos}/{len} runs, {msg}");
         let minimised = minimise(plan, self.runs, |progress| {
             bar.set_position(progress.runs.into());
             let finding = if progress.fails { "still fails without" } else { "needs" };
             bar.set_message(format!("{finding} {}", progress.tried));
         });
         bar.finish_and_clear();
-        match &minimised {
-            Some(minimised) => {
-                let Minimised { runs, failure, .. } = minimised;
-                console.note(format_args!("minimised in {runs} runs: {failure}"));
-            }
-            None => console.note("the run does not fail, so there is nothing to minimise"),
-        }
-        minimised.map(|minimised| minimised.plan)
+        let Some(Minimised { runs, failure, plan, .. }) = minimised else {
+            console.note("the run does not fail, so there is nothing to minimise");
+            return None;
+        };
+        console.note(format_args!("minimised in {runs} runs: {failure}"));
+        Some(plan)
     }
 
     fn draw(&self, journal: &Journal, plan: &Plan) -> Result<(), Failure> {

@@ -3,6 +3,7 @@
 use super::{
     Engine,
     interrupt::interrupt_flag,
+    progress_bar,
     table::{count_cells, row, with_commas},
 };
 use crate::{
@@ -10,7 +11,7 @@ use crate::{
     failure::{Exit, Failure},
 };
 use clap::builder::PossibleValuesParser;
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use quorate_sim::{
     Behaviour,
     swarm::{Event, FailedSeed, Mix, Options, Summary},
@@ -132,16 +133,8 @@ struct Progress<'a> {
 
 impl<'a> Progress<'a> {
     fn new(console: &'a Console, seeds_total: u64) -> Self {
-        let bar = match !console.is_json() && console.shows_progress() {
-            true => {
-                let style = ProgressStyle::with_template(
-                    "{bar:32} {human_pos}/{human_len} seeds, {msg}, {eta} left",
-                );
-                let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
-                ProgressBar::new(seeds_total).with_style(style).with_message("no failure")
-            }
-            false => ProgressBar::hidden(),
-        };
+        let template = "{bar:32} {human_pos}/{human_len} seeds, {msg}, {eta} left";
+        let bar = progress_bar(console, seeds_total, template).with_message("no failure");
         let (started, cpu) = (Instant::now(), cpu_time());
         Self { console, seeds_total, failures: 0, started, cpu, last_progress: started, bar }
     }

@@ -1,6 +1,6 @@
 //! Renders a snapshot of the cluster as lines of text.
 
-use super::board::{ClusterSnapshot, ReplicaDetails, Row};
+use super::board::{Accused, ClusterSnapshot, Fork, ReplicaDetails, Row};
 use crate::status::{heights_text, lanes_text, leader_text};
 use std::fmt::Write as _;
 
@@ -23,36 +23,11 @@ pub(super) struct Line {
 pub(super) fn render(snapshot: &ClusterSnapshot, width: usize, height: usize) -> Vec<Line> {
     let mut lines = Vec::new();
     let mut line = |style, text: String| lines.push(Line { style, text });
+    let ClusterSnapshot { origin, engine, fault_model, service, .. } = snapshot;
     let development = if snapshot.development { ", development keys" } else { "" };
-    line(
-        Style::Heading,
-        format!(
-            "{}   {} ({}), {}{development}",
-            snapshot.origin, snapshot.engine, snapshot.fault_model, snapshot.service
-        ),
-    );
-    let rate = snapshot.requests_per_second.map_or("-".to_owned(), |rate| format!("{rate:.1}"));
-    let lacks_quorum = snapshot.ready + snapshot.linked < snapshot.quorum;
-    let linked = match snapshot.linked {
-        0 => String::new(),
-        linked => format!(", {linked} more linked but not polled (pass their URLs)"),
-    };
-    line(
-        if lacks_quorum { Style::Alarm } else { Style::Plain },
-        format!(
-            "{} of {} ready{linked}{}   view {} (primary r{})   height {}   {rate} requests/s",
-            snapshot.ready,
-            snapshot.members,
-            if lacks_quorum {
-                format!(", quorum needs {}", snapshot.quorum)
-            } else {
-                String::new()
-            },
-            snapshot.view,
-            snapshot.primary,
-            snapshot.height,
-        ),
-    );
+    line(Style::Heading, format!("{origin}   {engine} ({fault_model}), {service}{development}"));
+    let (style, text) = summary(snapshot);
+    line(style, text);
     if let Some(lanes) = lanes_text(&snapshot.lanes) {
         line(Style::Plain, format!("lanes: {lanes}"));
     }
@@ -67,24 +42,16 @@ pub(super) fn render(snapshot: &ClusterSnapshot, width: usize, height: usize) ->
         line(if is_ready { Style::Plain } else { Style::Alarm }, replica_row(row, snapshot));
     }
     line(Style::Plain, String::new());
-    for fork in &snapshot.forks {
-        let text = format!(
-            "FORK: {} report different certified roots at log size {}",
-            names(&fork.replicas),
-            fork.size
-        );
-        line(Style::Alarm, text);
+    for Fork { size, replicas } in &snapshot.forks {
+        let text = format!("report different certified roots at log size {size}");
+        line(Style::Alarm, format!("FORK: {} {text}", names(replicas)));
     }
     if snapshot.divergent.iter().all(|accused| accused.is_silent) {
         line(Style::Plain, "divergent: none".to_owned());
     }
-    for accused in &snapshot.divergent {
-        let (kind, by) =
-            (if accused.is_silent { "SILENT" } else { "DIVERGENT" }, names(&accused.by));
-        line(
-            Style::Alarm,
-            format!("{kind}: r{}: {} (reported by {by})", accused.id, accused.charge),
-        );
+    for Accused { id, charge, is_silent, by } in &snapshot.divergent {
+        let kind = if *is_silent { "SILENT" } else { "DIVERGENT" };
+        line(Style::Alarm, format!("{kind}: r{id}: {charge} (reported by {})", names(by)));
     }
     line(Style::Plain, "press q to quit".to_owned());
     lines.truncate(height);
@@ -92,6 +59,23 @@ pub(super) fn render(snapshot: &ClusterSnapshot, width: usize, height: usize) ->
         line.text = fit(&line.text, width);
     }
     lines
+}
+
+/// Returns the line about the whole cluster. It is an alarm if too few replicas are ready.
+fn summary(snapshot: &ClusterSnapshot) -> (Style, String) {
+    let ClusterSnapshot { ready, members, linked, quorum, view, primary, height, .. } = *snapshot;
+    let mut text = format!("{ready} of {members} ready");
+    if linked > 0 {
+        let _ = write!(text, ", {linked} more linked but not polled (pass their URLs)");
+    }
+    let lacks_quorum = ready + linked < quorum;
+    if lacks_quorum {
+        let _ = write!(text, ", quorum needs {quorum}");
+    }
+    let rate = snapshot.requests_per_second.map_or("-".to_owned(), |rate| format!("{rate:.1}"));
+    let _ =
+        write!(text, "   view {view} (primary r{primary})   height {height}   {rate} requests/s");
+    (if lacks_quorum { Style::Alarm } else { Style::Plain }, text)
 }
 
 fn heading() -> String {
@@ -135,13 +119,10 @@ fn answering_row(name: &str, details: &ReplicaDetails, time: u64) -> String {
 }
 
 fn silent_row(name: &str, row: &Row) -> String {
-    let url = row.url.as_deref().unwrap_or_default();
     let since = row.age_ms.map_or(String::new(), |age| format!(" (last answer {})", ago(age)));
     let error = row.error.as_deref().unwrap_or_default();
-    let mut text = format!("{name:<8}{:<6}  {url}{since}: {error}", "-");
-    if row.url.is_none() {
-        text = format!("{name:<8}{:<6}  {error}", "-");
-    }
+    let url = row.url.as_ref().map_or(String::new(), |url| format!("{url}{since}: "));
+    let mut text = format!("{name:<8}{:<6}  {url}{error}", "-");
     if row.id.is_some() {
         let _ = write!(text, "; {} of {} others have a link to it", row.linked_by, row.others);
     }

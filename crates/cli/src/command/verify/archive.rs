@@ -1,6 +1,6 @@
 //! `quorate verify --archive`: checks the files that `quorate archive` or a replica wrote.
 
-use super::PolicyFile;
+use super::{PolicyFile, print_unverified};
 use crate::{
     audit::{archive::Files, walk::check_exchange},
     console::Console,
@@ -29,12 +29,8 @@ pub(super) fn run(
         let summary = verify(&files, &policy, entry)?;
         Ok((files, summary))
     });
-    if let (true, Err(failure)) = (console.is_json(), &result)
-        && failure.exit == Exit::NotVerified
-    {
-        console.json(&super::unverified(failure));
-    }
-    let (files, Summary { entries, exchanges, shown }) = result?;
+    let (files, Summary { entries, exchanges, shown }) =
+        result.inspect_err(|failure| print_unverified(console, failure))?;
     let (Some(first), Some(last)) = (files.parts().first(), files.parts().last()) else {
         return Err(Failure::usage("audit-folder", "the archive contains no file"));
     };

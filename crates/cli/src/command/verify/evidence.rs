@@ -7,11 +7,10 @@
 
 mod layer2;
 
-use super::{PolicyFile, read};
+use super::{PolicyFile, print_unverified, read};
 use crate::{
     console::Console,
     failure::{Exit, Failure},
-    verdict::unverified,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_config::Config;
@@ -94,21 +93,11 @@ pub(super) fn run(
         let config = config.map(load).transpose()?;
         check_all(&read_input(evidence)?, &policy, config.as_ref())
     })();
-    match convicted {
-        Ok(convictions) => {
-            for conviction in convictions {
-                if console.is_json() {
-                    console.json(&conviction);
-                } else {
-                    console.line(conviction.line());
-                }
-            }
-        }
-        Err(failure) => {
-            if console.is_json() && failure.exit == Exit::NotVerified {
-                console.json(&unverified(&failure));
-            }
-            return Err(failure);
+    for conviction in convicted.inspect_err(|failure| print_unverified(console, failure))? {
+        if console.is_json() {
+            console.json(&conviction);
+        } else {
+            console.line(conviction.line());
         }
     }
     Ok(Exit::Done)
@@ -142,10 +131,8 @@ fn check_all(
         Ok(document) => vec![document],
         Err(error) => {
             let status = serde_json::from_slice::<Status>(bytes).map_err(|_| {
-                malformed(format!(
-                    "the input is not a status or an element of `divergent`: {error}"
-                ))
-                .hint("`quorate status --output json URL` prints the evidence")
+                malformed(format!("expected a status or an element of `divergent`: {error}"))
+                    .hint("`quorate status --output json URL` prints the evidence")
             })?;
             let accusations = status.divergent.into_iter().filter(|it| !is_about_an_instance(it));
             accusations
@@ -173,30 +160,21 @@ fn check(
         document.evidence.messages.iter().map(|text| STANDARD.decode(text)).collect();
     let messages =
         messages.map_err(|error| malformed(format!("a message is not base64: {error}")))?;
-    let [first, second] = messages.as_slice() else {
-        return Err(malformed("the evidence must contain exactly two messages"));
-    };
-    if layer2::CHARGES.contains(&document.evidence.charge.as_str()) {
-        return layer2::check(
-            document.id,
-            &document.evidence.charge,
-            &[first.clone(), second.clone()],
-            policy,
-        );
+    let messages = <[Vec<u8>; 2]>::try_from(messages)
+        .map_err(|_| malformed("the evidence must contain exactly two messages"))?;
+    let (charge, [first, second]) = (document.evidence.charge.as_str(), &messages);
+    if layer2::CHARGES.contains(&charge) {
+        return layer2::check(document.id, charge, &messages, policy);
     }
     let accused = ReplicaId(document.id);
     let witness = policy.witnesses().get(accused.position());
     let witness = witness.ok_or_else(|| {
         Failure::not_verified("evidence-wrong", format!("the policy has no {accused}"))
     })?;
-    let charge = document.evidence.charge.as_str();
     let (charge, description) = match VOTE_CHARGES.into_iter().find(|known| *known == charge) {
         Some(charge) => {
-            let evidence = vec![first.clone(), second.clone()];
-            (
-                charge,
-                check_two_votes(Accusation { replica: accused, charge, evidence }, policy, config)?,
-            )
+            let accusation = Accusation { replica: accused, charge, evidence: messages.to_vec() };
+            (charge, check_two_votes(accusation, policy, config)?)
         }
         None if charge == WRONG_RESULT => {
             (WRONG_RESULT, check_wrong_result(accused, first, second, policy)?)

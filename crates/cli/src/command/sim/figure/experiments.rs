@@ -171,7 +171,7 @@ fn formula(setting: &Setting) -> f64 {
             let votes = 4.0 * others * VOTE_BYTES;
             live * bytes_per_s / (own_batch + (live - 1.0) * (payload + 3.0 * VOTE_BYTES) + votes)
         }
-        // The paper's figure has no formula for it: a lane and the order cost one vote each.
+        // The paper has no formula for this engine. A lane and the order cost one vote each.
         EngineKind::DqHybster => {
             let (own_batch, votes) = (others * (payload + VOTE_BYTES), 2.0 * others * VOTE_BYTES);
             live * bytes_per_s / (own_batch + (live - 1.0) * (payload + votes) + votes)
