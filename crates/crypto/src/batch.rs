@@ -16,11 +16,11 @@ use zeroize::Zeroizing;
 ///
 /// Measured by the ignored test `cost_of_one_signature_by_batch_size_slow`, per signature: singly
 /// 47 us; in a batch of 1, 2, 3, 8 and 64 by four keys 67, 45, 36, 28 and 17 us.
-pub(crate) const BATCH_LEAST: usize = 3;
+pub(crate) const BATCH_SIZE_MIN: usize = 3;
 
 /// One signature to verify. Comparable, so that the same one is verified once.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) struct Signed<'a> {
+pub(crate) struct SignedBytes<'a> {
     // First in the order: two different signatures nearly always differ in their first bytes.
     pub(crate) signature: &'a Signature,
     pub(crate) key: PublicKey,
@@ -30,20 +30,20 @@ pub(crate) struct Signed<'a> {
 }
 
 /// Whether `signature` over `bytes` is right by ZIP-215 for a key in its parsed form.
-pub(crate) fn zip215_parsed(key: &VerificationKey, bytes: &[u8], signature: &Signature) -> bool {
+pub(crate) fn verify_parsed(key: &VerificationKey, bytes: &[u8], signature: &Signature) -> bool {
     key.verify(&ZebraSignature::from_bytes(&signature.0), bytes).is_ok()
 }
 
 /// Whether `signature` over `bytes` is right by ZIP-215.
-pub(crate) fn zip215(key: &PublicKey, bytes: &[u8], signature: &Signature) -> bool {
-    VerificationKey::try_from(key.0).is_ok_and(|key| zip215_parsed(&key, bytes, signature))
+pub(crate) fn verify_single(key: &PublicKey, bytes: &[u8], signature: &Signature) -> bool {
+    VerificationKey::try_from(key.0).is_ok_and(|key| verify_parsed(&key, bytes, signature))
 }
 
 /// Verifies all in one batch. `None` when the operating system gives no randomness.
-pub(crate) fn zip215_all(signed: &[Signed<'_>]) -> Option<bool> {
-    let coefficients = Coefficients::draw().ok()?;
+pub(crate) fn verify_all(signed: &[SignedBytes<'_>]) -> Option<bool> {
+    let coefficients = Coefficients::generate().ok()?;
     let mut verifier = batch::Verifier::new();
-    for Signed { signature, key, bytes, .. } in signed {
+    for SignedBytes { signature, key, bytes, .. } in signed {
         let signature = ZebraSignature::from_bytes(&signature.0);
         verifier.queue((VerificationKeyBytes::from(key.0), signature, *bytes));
     }
@@ -56,35 +56,35 @@ pub(crate) fn zip215_all(signed: &[Signed<'_>]) -> Option<bool> {
 /// The second rule bounds what a sender of nothing but forgeries can cost: a part that fails in
 /// both halves is finished one by one, and the batches on the way to it, each half as long as the
 /// one before, add up to at most twice the whole.
-pub(crate) fn zip215_each(
-    signed: &[Signed<'_>],
-    single: &impl Fn(&Signed<'_>) -> bool,
-    right: &mut Vec<bool>,
+pub(crate) fn verify_each(
+    signed: &[SignedBytes<'_>],
+    single: &impl Fn(&SignedBytes<'_>) -> bool,
+    valid: &mut Vec<bool>,
 ) {
-    if signed.len() < BATCH_LEAST {
-        right.extend(signed.iter().map(single));
+    if signed.len() < BATCH_SIZE_MIN {
+        valid.extend(signed.iter().map(single));
         return;
     }
     let (left, rest) = signed.split_at(signed.len() / 2);
-    let all_right = |part: &[Signed<'_>]| {
-        if part.len() < BATCH_LEAST {
+    let all_valid = |part: &[SignedBytes<'_>]| {
+        if part.len() < BATCH_SIZE_MIN {
             part.iter().all(single)
         } else {
-            zip215_all(part).unwrap_or(false)
+            verify_all(part).unwrap_or(false)
         }
     };
-    match (all_right(left), all_right(rest)) {
+    match (all_valid(left), all_valid(rest)) {
         // Nothing is wrong after all, or was suspected for want of randomness.
-        (true, true) => right.extend(signed.iter().map(|_| true)),
+        (true, true) => valid.extend(signed.iter().map(|_| true)),
         (true, false) => {
-            right.extend(left.iter().map(|_| true));
-            zip215_each(rest, single, right);
+            valid.extend(left.iter().map(|_| true));
+            verify_each(rest, single, valid);
         }
         (false, true) => {
-            zip215_each(left, single, right);
-            right.extend(rest.iter().map(|_| true));
+            verify_each(left, single, valid);
+            valid.extend(rest.iter().map(|_| true));
         }
-        (false, false) => right.extend(signed.iter().map(single)),
+        (false, false) => valid.extend(signed.iter().map(single)),
     }
 }
 
@@ -98,7 +98,7 @@ struct Coefficients {
 }
 
 impl Coefficients {
-    fn draw() -> Result<Self, getrandom::Error> {
+    fn generate() -> Result<Self, getrandom::Error> {
         let mut seed = Zeroizing::new([0; 32]);
         getrandom::fill(&mut *seed)?;
         Ok(Self { seed, counter: 0 })

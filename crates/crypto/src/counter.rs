@@ -163,13 +163,13 @@ pub struct Counter {
     scheme: Scheme,
     seed: Zeroizing<[u8; 32]>,
     key: SecretKey,
-    rows: BTreeMap<u32, Row>,
+    counters: BTreeMap<u32, CounterState>,
 }
 
 /// One counter.
 #[derive(Clone, Debug, Default)]
-struct Row {
-    at: Value,
+struct CounterState {
+    current: Value,
     /// What the newest values were given to.
     issued: BTreeMap<(Value, Operation), Issued>,
 }
@@ -183,7 +183,7 @@ struct Issued {
 impl fmt::Debug for Counter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let at: BTreeMap<_, _> =
-            self.rows.iter().map(|(instance, row)| (instance, row.at)).collect();
+            self.counters.iter().map(|(instance, state)| (instance, state.current)).collect();
         f.debug_struct("Counter").field("key", &self.key()).field("at", &at).finish_non_exhaustive()
     }
 }
@@ -192,19 +192,19 @@ impl Counter {
     /// A component of a chain, with a key that follows from the seed, which nobody else may know.
     #[must_use]
     pub fn new(origin: &str, seed: &[u8; 32]) -> Self {
-        Self::with(origin, Scheme::Ed25519, seed)
+        Self::with_scheme(origin, Scheme::Ed25519, seed)
     }
 
     /// One that signs by keyed hashes, for simulations.
     #[must_use]
     pub fn mac(origin: &str, keyring: MacKeyring, seed: &[u8; 32]) -> Self {
-        Self::with(origin, Scheme::Mac(keyring), seed)
+        Self::with_scheme(origin, Scheme::Mac(keyring), seed)
     }
 
-    fn with(origin: &str, scheme: Scheme, seed: &[u8; 32]) -> Self {
+    fn with_scheme(origin: &str, scheme: Scheme, seed: &[u8; 32]) -> Self {
         let seed = Zeroizing::new(*seed);
         let key = SecretKey::from_seed(Role::Vote, &seed);
-        Self { origin: origin.to_owned(), scheme, seed, key, rows: BTreeMap::new() }
+        Self { origin: origin.to_owned(), scheme, seed, key, counters: BTreeMap::new() }
     }
 
     /// What a copy of the component's memory would be, key included. Simulations show with it what
@@ -212,8 +212,8 @@ impl Counter {
     #[must_use]
     pub fn copy_of_memory(&self) -> Self {
         Self {
-            rows: self.rows.clone(),
-            ..Self::with(&self.origin, self.scheme.clone(), &self.seed)
+            counters: self.counters.clone(),
+            ..Self::with_scheme(&self.origin, self.scheme.clone(), &self.seed)
         }
     }
 
@@ -230,7 +230,7 @@ impl Counter {
     /// Where a counter stands.
     #[must_use]
     pub fn at(&self, instance: u32) -> Value {
-        self.rows.get(&instance).map(|row| row.at).unwrap_or_default()
+        self.counters.get(&instance).map(|state| state.current).unwrap_or_default()
     }
 
     fn sign(&self, request: &Request, old: Value) -> Certified {
@@ -250,31 +250,33 @@ impl Backend for Counter {
 
     fn certify(&mut self, request: &Request) -> Result<Certified, CounterError> {
         let message = Digest(Sha256::digest(&request.message).into());
-        let row = self.rows.entry(request.instance).or_default();
-        let (at, new) = (row.at, request.new);
-        let place = (new, request.operation);
-        if let Some(issued) = row.issued.get(&place).copied() {
+        let state = self.counters.entry(request.instance).or_default();
+        let (current, new) = (state.current, request.new);
+        let key = (new, request.operation);
+        if let Some(issued) = state.issued.get(&key).copied() {
             return match issued.message == message {
                 true => Ok(self.sign(request, issued.old)),
-                false => Err(CounterError::Refused { at }),
+                false => Err(CounterError::Refused { at: current }),
             };
         }
-        let may = match request.operation {
+        let allowed = match request.operation {
             Operation::Share => {
-                new.view == at.view && new.slot > at.slot && new.slot == at.slot.next()
+                new.view == current.view
+                    && new.slot > current.slot
+                    && new.slot == current.slot.next()
             }
-            Operation::Continuing => new >= at,
+            Operation::Continuing => new >= current,
         };
-        if !may {
-            return Err(CounterError::Refused { at });
+        if !allowed {
+            return Err(CounterError::Refused { at: current });
         }
-        row.at = new;
-        row.issued.insert(place, Issued { old: at, message });
-        if row.issued.len() > ISSUED_MAX {
-            row.issued.pop_first();
+        state.current = new;
+        state.issued.insert(key, Issued { old: current, message });
+        if state.issued.len() > ISSUED_MAX {
+            state.issued.pop_first();
         }
-        debug_assert!(row.at >= at, "a counter never falls");
-        Ok(self.sign(request, at))
+        debug_assert!(state.current >= current, "a counter never falls");
+        Ok(self.sign(request, current))
     }
 }
 
@@ -283,13 +285,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_component_passes_the_suite_under_both_schemes() {
+    fn the_counter_passes_the_conformance_suite_with_both_schemes() {
         let mut seed = [0; 32];
         conformance::passes("dev.localhost/quorate/0123456789abcdef/hybrid", |origin| {
             seed[0] += 1;
             Box::new(Counter::new(origin, &seed))
         });
-        conformance::remembers_what_it_issued(&mut Counter::mac("a", MacKeyring::new(1), &[7; 32]));
+        conformance::reissues_certificates(&mut Counter::mac("a", MacKeyring::new(1), &[7; 32]));
     }
 
     #[test]
@@ -301,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_debug_text_shows_no_secret() {
+    fn debug_output_shows_no_secret() {
         let text = format!("{:?}", Counter::new("a", &[0xab; 32]));
         assert!(!text.to_lowercase().contains("abab"), "{text}");
     }

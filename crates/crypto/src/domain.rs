@@ -6,7 +6,7 @@ use quorate_types::{PublicKey, ReplicaId, Signature};
 use std::sync::Arc;
 
 /// What most statements take beside their kind and origin, at most: a vote takes 60 bytes.
-const CONTENT_BYTES_USUAL: usize = 96;
+const PAYLOAD_BYTES_TYPICAL: usize = 96;
 
 /// The chain for which votes are signed: a vote of one chain means nothing in another.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -81,12 +81,12 @@ impl Domain {
     /// The bytes that a replica signs to state `content` as a `kind` (`quorate-pbft-prepare/1`):
     /// the wire form of (kind, origin, content).
     #[must_use]
-    pub fn statement(&self, kind: &str, content: &impl BorshSerialize) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(kind.len() + self.origin.len() + CONTENT_BYTES_USUAL);
+    pub fn statement(&self, kind: &str, payload: &impl BorshSerialize) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(kind.len() + self.origin.len() + PAYLOAD_BYTES_TYPICAL);
         // Appending to a Vec cannot fail; see `Wire::to_wire`.
         let _ = kind.serialize(&mut bytes);
         let _ = self.origin.serialize(&mut bytes);
-        let _ = content.serialize(&mut bytes);
+        let _ = payload.serialize(&mut bytes);
         bytes
     }
 }

@@ -30,7 +30,7 @@ use zeroize::Zeroizing;
 const FORMAT: &str = "quorate-key/1";
 
 /// More than any key file has; what is longer is no key file, and is not read to its end.
-const FILE_BYTES_MOST: u64 = 1024;
+const FILE_BYTES_MAX: u64 = 1024;
 
 /// `O_NONBLOCK`: opening a FIFO that stands where a key should must not wait for a writer.
 const NON_BLOCKING: i32 = rustix::fs::OFlags::NONBLOCK.bits().cast_signed();
@@ -59,7 +59,7 @@ pub enum Role {
 
 impl Role {
     /// The four keys of a replica.
-    pub const OF_A_REPLICA: [Self; 4] = [Self::Vote, Self::Cosign, Self::Log, Self::Tls];
+    pub const REPLICA_ROLES: [Self; 4] = [Self::Vote, Self::Cosign, Self::Log, Self::Tls];
 
     /// The word in the file: its name in lower case.
     #[must_use]
@@ -287,7 +287,7 @@ impl SecretKey {
 
     fn parse(bytes: &[u8], role: Role) -> Result<Self, TextFault> {
         use TextFault::{Malformed, Mismatch};
-        if bytes.len() as u64 > FILE_BYTES_MOST {
+        if bytes.len() as u64 > FILE_BYTES_MAX {
             return Err(Malformed("too long"));
         }
         let text = key_text(bytes).ok_or(Malformed("not text in UTF-8"))?;
@@ -297,8 +297,8 @@ impl SecretKey {
         }
         let mut line = |name: &str| lines.next().and_then(|line| line.strip_prefix(name));
         let stated_role = line("role ").ok_or(Malformed("no role line"))?;
-        let public = line("public ").and_then(hex_32).ok_or(Malformed("no public key"))?;
-        let secret = line("secret ").and_then(hex_32).ok_or(Malformed("no secret key"))?;
+        let public = line("public ").and_then(parse_hex_32).ok_or(Malformed("no public key"))?;
+        let secret = line("secret ").and_then(parse_hex_32).ok_or(Malformed("no secret key"))?;
         if lines.next().is_some() {
             return Err(Malformed("more than four lines"));
         }
@@ -352,8 +352,8 @@ pub(crate) fn read_secret(path: &Path, role: Role) -> Result<(Zeroizing<Vec<u8>>
     if mode & !0o600 != 0 {
         return Err(KeyError::Mode { path: path.to_owned(), mode });
     }
-    let mut bytes = Zeroizing::new(Vec::with_capacity(FILE_BYTES_MOST as usize + 1));
-    let mut bounded = (&mut file).take(FILE_BYTES_MOST + 1);
+    let mut bytes = Zeroizing::new(Vec::with_capacity(FILE_BYTES_MAX as usize + 1));
+    let mut bounded = (&mut file).take(FILE_BYTES_MAX + 1);
     bounded.read_to_end(&mut bytes).map_err(io_error)?;
     Ok((bytes, file))
 }
@@ -377,7 +377,7 @@ pub(crate) fn push_hex(text: &mut String, bytes: &[u8]) {
     }
 }
 
-pub(crate) fn hex_32(text: &str) -> Option<Zeroizing<[u8; 32]>> {
+pub(crate) fn parse_hex_32(text: &str) -> Option<Zeroizing<[u8; 32]>> {
     let nibble = |digit: u8| match digit {
         b'0'..=b'9' => Some(digit - b'0'),
         b'a'..=b'f' => Some(digit - b'a' + 10),
@@ -491,7 +491,7 @@ impl ReplicaKeys {
             }
             seen.push(key.public());
         }
-        let lock = KeyLock::take(&keys.vote.public(), vote_file, &path(Role::Vote))?;
+        let lock = KeyLock::acquire(&keys.vote.public(), vote_file, &path(Role::Vote))?;
         Ok((keys, lock))
     }
 

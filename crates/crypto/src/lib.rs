@@ -45,5 +45,5 @@ pub use recent::Recent;
 pub use request_claims::{acceptance_statement, rejoin_claims, rejoin_statement, report_statement};
 pub use share::{CommonSecret, Share};
 pub use signer::{CosignKeys, Cosigner, VoteSigner};
-pub use verifier::{Fault, Verifier, VerifierError};
+pub use verifier::{MessageFault, Verifier, VerifierError};
 pub use verify::{Delivery, Forged, Inbound, Verified, verify_batch, verify_one};

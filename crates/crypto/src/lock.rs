@@ -35,7 +35,7 @@ use std::{
 pub struct KeyLock {
     _key_file: File,
     /// None where a sandbox allows no Unix sockets: the lock on the file then stands alone.
-    _name: Option<UnixListener>,
+    _socket: Option<UnixListener>,
 }
 
 impl KeyLock {
@@ -44,7 +44,7 @@ impl KeyLock {
     /// # Errors
     /// [`KeyError::InUse`] when either is held elsewhere; [`KeyError::Lock`] when the system
     /// refuses to lock for another reason.
-    pub fn take(key: &PublicKey, key_file: File, key_path: &Path) -> Result<Self, KeyError> {
+    pub fn acquire(key: &PublicKey, key_file: File, key_path: &Path) -> Result<Self, KeyError> {
         match flock(&key_file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
             Err(Errno::WOULDBLOCK) => {
@@ -59,11 +59,11 @@ impl KeyLock {
         let name = lock_name(key);
         let path = PathBuf::from(format!("@{name}"));
         match listen(&name) {
-            Ok(name) => Ok(Self { _key_file: key_file, _name: Some(name) }),
+            Ok(name) => Ok(Self { _key_file: key_file, _socket: Some(name) }),
             Err(error) if error.kind() == ErrorKind::AddrInUse => {
                 Err(KeyError::InUse { key: *key, path })
             }
-            Err(error) if is_forbidden(&error) => Ok(Self { _key_file: key_file, _name: None }),
+            Err(error) if is_forbidden(&error) => Ok(Self { _key_file: key_file, _socket: None }),
             Err(source) => Err(KeyError::Lock { path, source }),
         }
     }
@@ -96,10 +96,10 @@ fn lock_name(key: &PublicKey) -> String {
 mod tests {
     use super::*;
 
-    fn take(key: PublicKey, folder: &Path, name: &str) -> Result<KeyLock, KeyError> {
+    fn acquire(key: PublicKey, folder: &Path, name: &str) -> Result<KeyLock, KeyError> {
         let path = folder.join(name);
         std::fs::write(&path, b"key").unwrap();
-        KeyLock::take(&key, File::open(&path).unwrap(), &path)
+        KeyLock::acquire(&key, File::open(&path).unwrap(), &path)
     }
 
     /// A key that no test before used, and none that runs beside this one.
@@ -110,24 +110,24 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_of_the_key_in_another_folder_meets_the_lock_whatever_is_cleaned() {
+    fn a_copy_of_the_key_is_locked_even_if_the_original_folder_is_deleted() {
         let (one, two, key) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), key());
-        let lock = take(key, one.path(), "a").unwrap();
+        let lock = acquire(key, one.path(), "a").unwrap();
         // The lock holds without its folder: it is no file.
         one.close().unwrap();
-        let refused = take(key, two.path(), "b").unwrap_err();
+        let refused = acquire(key, two.path(), "b").unwrap_err();
         assert_eq!(refused.code(), "key-in-use");
         assert!(refused.to_string().contains("(lock @quorate-"), "{refused}");
         drop(lock);
-        take(key, two.path(), "b").unwrap();
+        acquire(key, two.path(), "b").unwrap();
     }
 
     #[test]
     fn the_key_file_itself_is_locked_too() {
         let (home, held) = (tempfile::tempdir().unwrap(), key());
-        let _lock = take(held, home.path(), "a").unwrap();
+        let _lock = acquire(held, home.path(), "a").unwrap();
         // Another name stands for a container, where the first is not known.
-        assert_eq!(take(key(), home.path(), "a").unwrap_err().code(), "key-in-use");
+        assert_eq!(acquire(key(), home.path(), "a").unwrap_err().code(), "key-in-use");
     }
 
     #[test]

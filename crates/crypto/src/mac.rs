@@ -73,11 +73,11 @@ impl MacKeyring {
         PublicKey(SigningKey::from_bytes(&hash.finalize().into()).verifying_key().to_bytes())
     }
 
-    fn tag(&self, kind: &[u8], who: &[u8], bytes: &[u8]) -> Signature {
+    fn tag(&self, kind: &[u8], signer: &[u8], bytes: &[u8]) -> Signature {
         let mut hash = Sha256::new();
         hash.update(kind);
         hash.update(self.seed.to_be_bytes());
-        hash.update(who);
+        hash.update(signer);
         hash.update(bytes);
         let mut signature = [0; Signature::SIZE];
         signature[..32].copy_from_slice(&hash.finalize());

@@ -7,9 +7,9 @@
 use std::{collections::HashSet, hash::Hash};
 
 /// A hash that binds a key, a signature and the bytes signed.
-pub(crate) type Mark = [u8; 32];
+pub(crate) type Fingerprint = [u8; 32];
 
-/// Remembers at least the last [`Self::LEAST`] marks and at most twice as many.
+/// Remembers at least the last [`Self::GENERATION_SIZE`] marks and at most twice as many.
 ///
 /// Two generations: when the young one is full it becomes the old one, and the old one is
 /// forgotten at once, so nothing is ever evicted one by one. Sets by hash, since nothing asks for
@@ -28,22 +28,22 @@ impl<M> Default for Recent<M> {
 
 impl<M: Eq + Hash> Recent<M> {
     /// The votes of a whole window of a middle-sized committee; of 32-byte marks 2.2 MB at most.
-    pub const LEAST: usize = 16_384;
+    pub const GENERATION_SIZE: usize = 16_384;
 
     /// Whether the mark is remembered.
     #[must_use]
-    pub fn contains(&self, mark: &M) -> bool {
-        self.young.contains(mark) || self.old.contains(mark)
+    pub fn contains(&self, fingerprint: &M) -> bool {
+        self.young.contains(fingerprint) || self.old.contains(fingerprint)
     }
 
     /// Remembers a mark.
-    pub fn insert(&mut self, mark: M) {
-        if self.young.len() >= Self::LEAST {
+    pub fn insert(&mut self, fingerprint: M) {
+        if self.young.len() >= Self::GENERATION_SIZE {
             // Emptied instead of replaced, so that it does not grow anew.
             std::mem::swap(&mut self.old, &mut self.young);
             self.young.clear();
         }
-        self.young.insert(mark);
+        self.young.insert(fingerprint);
     }
 }
 
@@ -51,20 +51,24 @@ impl<M: Eq + Hash> Recent<M> {
 mod tests {
     use super::*;
 
-    fn mark(n: usize) -> Mark {
-        let mut mark = [0; 32];
-        mark[..8].copy_from_slice(&n.to_be_bytes());
-        mark
+    fn fingerprint(n: usize) -> Fingerprint {
+        let mut fingerprint = [0; 32];
+        fingerprint[..8].copy_from_slice(&n.to_be_bytes());
+        fingerprint
     }
 
     #[test]
-    fn the_last_marks_are_remembered_and_never_more_than_twice_as_many() {
-        let mut recent = Recent::<Mark>::default();
-        for n in 0..5 * Recent::<Mark>::LEAST {
-            recent.insert(mark(n));
-            assert!(recent.young.len() + recent.old.len() <= 2 * Recent::<Mark>::LEAST);
-            assert!(recent.contains(&mark(n.saturating_sub(Recent::<Mark>::LEAST - 1))));
+    fn the_set_keeps_at_least_one_generation_and_at_most_two() {
+        let mut recent = Recent::<Fingerprint>::default();
+        for n in 0..5 * Recent::<Fingerprint>::GENERATION_SIZE {
+            recent.insert(fingerprint(n));
+            assert!(
+                recent.young.len() + recent.old.len() <= 2 * Recent::<Fingerprint>::GENERATION_SIZE
+            );
+            assert!(recent.contains(&fingerprint(
+                n.saturating_sub(Recent::<Fingerprint>::GENERATION_SIZE - 1)
+            )));
         }
-        assert!(!recent.contains(&mark(0)));
+        assert!(!recent.contains(&fingerprint(0)));
     }
 }

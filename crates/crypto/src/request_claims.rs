@@ -111,14 +111,14 @@ pub fn rejoin_claims(
     replica: ReplicaId,
     report: &RejoinReport,
 ) -> impl Iterator<Item = Claim> {
-    let word = Claim::Vote {
+    let vote = Claim::Vote {
         signer: report.reporter,
         bytes: rejoin_statement(domain, nonce, replica, report),
         signature: report.signature,
     };
     let stable = report.stable.as_ref();
     let stable = stable.map(|certificate| Claim::Stable(Arc::clone(certificate)));
-    std::iter::once(word).chain(stable)
+    std::iter::once(vote).chain(stable)
 }
 
 /// The bytes that a report signs: how far the reporter is, as the answer to a nonce.
@@ -129,6 +129,6 @@ pub fn rejoin_statement(
     replica: ReplicaId,
     report: &RejoinReport,
 ) -> Vec<u8> {
-    let at = (report.executed, report.view, report.stable_slot());
-    domain.statement("quorate-rejoin-report/1", &(*nonce, replica, at))
+    let progress = (report.executed, report.view, report.stable_slot());
+    domain.statement("quorate-rejoin-report/1", &(*nonce, replica, progress))
 }

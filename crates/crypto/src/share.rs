@@ -15,7 +15,7 @@
 
 use crate::{
     KeyError, Role,
-    keys::{create_secret, hex_32, key_text, push_hex, read_secret},
+    keys::{create_secret, key_text, parse_hex_32, push_hex, read_secret},
 };
 use quorate_types::Digest;
 use sha2::{Digest as _, Sha256};
@@ -142,7 +142,7 @@ fn read(folder: &Path, role: Role, format: &str) -> Result<Zeroizing<[u8; 32]>, 
     let (bytes, _) = read_secret(&path, role)?;
     let text = key_text(&bytes);
     let line = text.as_ref().and_then(|text| text.strip_prefix(format)?.strip_suffix('\n'));
-    let secret = line.and_then(|line| hex_32(line.strip_prefix("secret ")?));
+    let secret = line.and_then(|line| parse_hex_32(line.strip_prefix("secret ")?));
     let reason = "not the two lines of a secret of this kind";
     secret.ok_or(KeyError::Malformed { path, reason })
 }
@@ -153,7 +153,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
-    fn a_share_reads_back_from_a_file_that_is_its_owners_alone_and_is_never_overwritten() {
+    fn a_share_round_trips_through_a_private_file_and_is_never_overwritten() {
         let folder = tempfile::tempdir().unwrap();
         let share = Share::generate().unwrap();
         share.create(folder.path()).unwrap();
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn the_common_secret_takes_every_share_and_reads_back() {
+    fn the_common_secret_depends_on_every_share_and_round_trips() {
         let shares = [[1; 32], [2; 32], [3; 32]].map(|bytes| Share(Zeroizing::new(bytes)));
         let secret = CommonSecret::of(&shares);
         assert_eq!(secret, CommonSecret::of(&shares));

@@ -2,8 +2,8 @@
 
 use crate::{
     Claim, MacKeyring,
-    batch::{BATCH_LEAST, Signed, zip215, zip215_all, zip215_each, zip215_parsed},
-    recent::{Mark, Recent},
+    batch::{BATCH_SIZE_MIN, SignedBytes, verify_all, verify_each, verify_parsed, verify_single},
+    recent::{Fingerprint, Recent},
 };
 use ed25519_zebra::VerificationKey;
 use quorate_proof::{Policy, SignatureCheck, SoundKey, Strict, is_sound_key, verify_stable};
@@ -17,13 +17,13 @@ use std::{
 
 /// Why a message is refused.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Fault {
+pub enum MessageFault {
     /// Who delivered it, or who is said to have made it, is not of the committee.
-    Stranger(ReplicaId),
+    UnknownReplica(ReplicaId),
     /// It names its maker but holds no vote of that replica.
     Unsigned(ReplicaId),
     /// It is broken as a whole; the reason is for the log.
-    Broken(&'static str),
+    Malformed(&'static str),
     /// This replica did not sign the vote that is said to be its own.
     Vote(ReplicaId),
     /// This client did not sign.
@@ -32,14 +32,14 @@ pub enum Fault {
     Certificate,
 }
 
-impl Fault {
+impl MessageFault {
     /// A stable word: `stranger`, `unsigned`, `broken`, `vote`, `client` or `certificate`.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
-            Self::Stranger(_) => "stranger",
+            Self::UnknownReplica(_) => "stranger",
             Self::Unsigned(_) => "unsigned",
-            Self::Broken(_) => "broken",
+            Self::Malformed(_) => "broken",
             Self::Vote(_) => "vote",
             Self::Client(_) => "client",
             Self::Certificate => "certificate",
@@ -47,12 +47,12 @@ impl Fault {
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for MessageFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Stranger(replica) => write!(f, "{replica} is not of the committee"),
+            Self::UnknownReplica(replica) => write!(f, "{replica} is not of the committee"),
             Self::Unsigned(replica) => write!(f, "it names {replica}, who did not sign it"),
-            Self::Broken(reason) => write!(f, "it is broken: {reason}"),
+            Self::Malformed(reason) => write!(f, "it is broken: {reason}"),
             Self::Vote(replica) => write!(f, "a vote in it is not {replica}'s"),
             Self::Client(key) => write!(f, "a request in it is not signed by {key}"),
             Self::Certificate => f.write_str("a certificate in it proves nothing"),
@@ -114,7 +114,7 @@ enum Scheme {
         policy_keys: BTreeMap<[u8; 32], SoundKey>,
         /// A view change nests votes that were verified when they came alone, and a proposal
         /// holds requests that were verified when they were forwarded.
-        recent: Mutex<Recent<Mark>>,
+        recent: Mutex<Recent<Fingerprint>>,
     },
     Mac(MacKeyring),
 }
@@ -152,10 +152,10 @@ impl Verifier {
             }
         }
         let lines = policy.logs().iter().chain(policy.witnesses());
-        let sound = lines.filter_map(|line| Some((line.key.0, SoundKey::parse(&line.key)?)));
+        let valid_keys = lines.filter_map(|line| Some((line.key.0, SoundKey::parse(&line.key)?)));
         let scheme = Scheme::Ed25519 {
             vote_keys: parsed,
-            policy_keys: sound.collect(),
+            policy_keys: valid_keys.collect(),
             recent: Mutex::default(),
         };
         Ok(Self { committee, policy, scheme })
@@ -187,16 +187,16 @@ impl Verifier {
     }
 
     /// For each list of claims, with who delivered it, the fault of the first wrong one.
-    pub(crate) fn faults(&self, messages: &[(ReplicaId, &[Claim])]) -> Vec<Option<Fault>> {
+    pub(crate) fn faults(&self, messages: &[(ReplicaId, &[Claim])]) -> Vec<Option<MessageFault>> {
         let structural = messages.iter().map(|(_, claims)| self.structural_fault(claims));
-        let mut faults: Vec<Option<Fault>> = structural.collect();
+        let mut faults: Vec<Option<MessageFault>> = structural.collect();
         match &self.scheme {
             Scheme::Ed25519 { vote_keys, recent, .. } => {
-                Ed25519Claims { vote_keys, recent }.judge(messages, &mut faults);
+                Ed25519Claims { vote_keys, recent }.find_faults(messages, &mut faults);
             }
             Scheme::Mac(keyring) => {
                 for (fault, (_, claims)) in faults.iter_mut().zip(messages) {
-                    *fault = fault.or_else(|| mac_faults(keyring, claims));
+                    *fault = fault.or_else(|| mac_fault(keyring, claims));
                 }
             }
         }
@@ -207,50 +207,50 @@ impl Verifier {
     }
 
     /// The fault of the first wrong claim of one list.
-    pub(crate) fn fault(&self, via: ReplicaId, claims: &[Claim]) -> Option<Fault> {
+    pub(crate) fn fault(&self, via: ReplicaId, claims: &[Claim]) -> Option<MessageFault> {
         let Scheme::Mac(keyring) = &self.scheme else {
             return self.faults(&[(via, claims)]).pop().flatten();
         };
         self.structural_fault(claims)
-            .or_else(|| mac_faults(keyring, claims))
+            .or_else(|| mac_fault(keyring, claims))
             .or_else(|| self.certificate_fault(claims))
     }
 
-    fn certificate_fault(&self, claims: &[Claim]) -> Option<Fault> {
-        let wrong = |claim: &Claim| match claim {
-            Claim::Stable(certificate) => !self.holds(certificate),
+    fn certificate_fault(&self, claims: &[Claim]) -> Option<MessageFault> {
+        let is_invalid = |claim: &Claim| match claim {
+            Claim::Stable(certificate) => !self.is_valid_certificate(certificate),
             _ => false,
         };
-        claims.iter().any(wrong).then_some(Fault::Certificate)
+        claims.iter().any(is_invalid).then_some(MessageFault::Certificate)
     }
 
     /// What is wrong before any signature is looked at.
-    fn structural_fault(&self, claims: &[Claim]) -> Option<Fault> {
+    fn structural_fault(&self, claims: &[Claim]) -> Option<MessageFault> {
         claims.iter().find_map(|claim| match claim {
-            Claim::Broken(reason) => Some(Fault::Broken(reason)),
+            Claim::Broken(reason) => Some(MessageFault::Malformed(reason)),
             Claim::Vote { signer, .. } | Claim::Counter { signer, .. }
                 if !self.committee.contains(*signer) =>
             {
-                Some(Fault::Stranger(*signer))
+                Some(MessageFault::UnknownReplica(*signer))
             }
             _ => None,
         })
     }
 
     /// Whether a certificate proves its slot stable.
-    fn holds(&self, certificate: &StableCertificate) -> bool {
+    fn is_valid_certificate(&self, certificate: &StableCertificate) -> bool {
         let Scheme::Ed25519 { recent, .. } = &self.scheme else {
             return verify_stable(&self.policy, self, certificate).is_ok();
         };
-        let mark = mark(b"quorate-mark-certificate/1", &[&certificate.to_wire()]);
-        if locked(recent).contains(&mark) {
+        let cache_key = fingerprint(b"quorate-mark-certificate/1", &[&certificate.to_wire()]);
+        if lock_recent(recent).contains(&cache_key) {
             return true;
         }
-        let holds = verify_stable(&self.policy, self, certificate).is_ok();
-        if holds {
-            locked(recent).insert(mark);
+        let valid = verify_stable(&self.policy, self, certificate).is_ok();
+        if valid {
+            lock_recent(recent).insert(cache_key);
         }
-        holds
+        valid
     }
 }
 
@@ -267,27 +267,27 @@ impl SignatureCheck for Verifier {
     }
 }
 
-fn mac_faults(keyring: &MacKeyring, claims: &[Claim]) -> Option<Fault> {
+fn mac_fault(keyring: &MacKeyring, claims: &[Claim]) -> Option<MessageFault> {
     claims.iter().find_map(|claim| match claim {
         Claim::Vote { signer, bytes, signature } => {
-            (keyring.mac(*signer, bytes) != *signature).then_some(Fault::Vote(*signer))
+            (keyring.mac(*signer, bytes) != *signature).then_some(MessageFault::Vote(*signer))
         }
         Claim::Counter { signer, key, bytes, signature } => {
-            (keyring.mac_by(key, bytes) != *signature).then_some(Fault::Vote(*signer))
+            (keyring.mac_by(key, bytes) != *signature).then_some(MessageFault::Vote(*signer))
         }
         Claim::Client { key, bytes, signature } => {
-            (keyring.mac_by(key, bytes) != *signature).then_some(Fault::Client(*key))
+            (keyring.mac_by(key, bytes) != *signature).then_some(MessageFault::Client(*key))
         }
         Claim::Stable(_) | Claim::Broken(_) => None,
     })
 }
 
 /// The memory; a thread that panicked while it held it cannot have left a wrong mark in it.
-fn locked(recent: &Mutex<Recent<Mark>>) -> MutexGuard<'_, Recent<Mark>> {
+fn lock_recent(recent: &Mutex<Recent<Fingerprint>>) -> MutexGuard<'_, Recent<Fingerprint>> {
     recent.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn mark(kind: &[u8], parts: &[&[u8]]) -> Mark {
+fn fingerprint(kind: &[u8], parts: &[&[u8]]) -> Fingerprint {
     let mut hash = Sha256::new();
     hash.update(kind);
     for part in parts {
@@ -299,47 +299,51 @@ fn mark(kind: &[u8], parts: &[&[u8]]) -> Mark {
 /// The Ed25519 claims of many messages at once.
 struct Ed25519Claims<'a> {
     vote_keys: &'a [VerificationKey],
-    recent: &'a Mutex<Recent<Mark>>,
+    recent: &'a Mutex<Recent<Fingerprint>>,
 }
 
 /// A signature that stands in one message or in several.
-struct Standing {
+struct SignatureStatus {
     /// Who delivered the first of them.
     via: ReplicaId,
-    right: bool,
+    valid: bool,
 }
 
 impl<'a> Ed25519Claims<'a> {
     /// Fills in the faults of messages that have none yet.
-    fn judge(&self, messages: &[(ReplicaId, &'a [Claim])], faults: &mut [Option<Fault>]) {
-        let mut distinct: BTreeMap<Signed<'a>, Standing> = BTreeMap::new();
+    fn find_faults(
+        &self,
+        messages: &[(ReplicaId, &'a [Claim])],
+        faults: &mut [Option<MessageFault>],
+    ) {
+        let mut distinct: BTreeMap<SignedBytes<'a>, SignatureStatus> = BTreeMap::new();
         for ((via, claims), _) in messages.iter().zip(&*faults).filter(|(_, fault)| fault.is_none())
         {
             for signed in claims.iter().filter_map(|claim| self.signed(claim)) {
-                distinct.entry(signed).or_insert(Standing { via: *via, right: false });
+                distinct.entry(signed).or_insert(SignatureStatus { via: *via, valid: false });
             }
         }
         self.verify(&mut distinct);
         for ((_, claims), fault) in messages.iter().zip(faults) {
             if fault.is_none() {
                 *fault = claims.iter().find_map(|claim| {
-                    let right = distinct.get(&self.signed(claim)?)?.right;
-                    if right { None } else { blame(claim) }
+                    let valid = distinct.get(&self.signed(claim)?)?.valid;
+                    if valid { None } else { signature_fault(claim) }
                 });
             }
         }
     }
 
-    fn signed(&self, claim: &'a Claim) -> Option<Signed<'a>> {
+    fn signed(&self, claim: &'a Claim) -> Option<SignedBytes<'a>> {
         match claim {
             Claim::Vote { signer, bytes, signature } => {
                 // Membership was checked before; who is no member has no key and no claim.
                 let key = PublicKey((*self.vote_keys.get(signer.position())?).into());
-                Some(Signed { signature, key, voter: Some(*signer), bytes })
+                Some(SignedBytes { signature, key, voter: Some(*signer), bytes })
             }
             Claim::Client { key, bytes, signature }
             | Claim::Counter { key, bytes, signature, .. } => {
-                Some(Signed { signature, key: *key, voter: None, bytes })
+                Some(SignedBytes { signature, key: *key, voter: None, bytes })
             }
             Claim::Stable(_) | Claim::Broken(_) => None,
         }
@@ -347,64 +351,69 @@ impl<'a> Ed25519Claims<'a> {
 
     /// Decides every signature: remembered ones first, then all others in one batch, and if that
     /// fails in one batch for each peer, so that one peer's forgeries leave the others' batched.
-    fn verify(&self, distinct: &mut BTreeMap<Signed<'_>, Standing>) {
-        let mut open = Vec::new();
+    fn verify(&self, distinct: &mut BTreeMap<SignedBytes<'_>, SignatureStatus>) {
+        let mut unverified = Vec::new();
         {
-            let recent = locked(self.recent);
-            for (signed, standing) in &mut *distinct {
-                let mark = mark(
+            let recent = lock_recent(self.recent);
+            for (signed, status) in &mut *distinct {
+                let cache_key = fingerprint(
                     b"quorate-mark-signature/1",
                     &[&signed.key.0, &signed.signature.0, signed.bytes],
                 );
-                standing.right = recent.contains(&mark);
-                if !standing.right {
-                    open.push((standing.via, *signed, mark));
+                status.valid = recent.contains(&cache_key);
+                if !status.valid {
+                    unverified.push((status.via, *signed, cache_key));
                 }
             }
         }
-        open.sort_by_key(|(via, ..)| *via);
-        let signed: Vec<Signed<'_>> = open.iter().map(|(_, signed, _)| *signed).collect();
-        let mut right = Vec::with_capacity(signed.len());
-        if signed.len() >= BATCH_LEAST && zip215_all(&signed) == Some(true) {
-            right.resize(signed.len(), true);
+        unverified.sort_by_key(|(via, ..)| *via);
+        let signed: Vec<SignedBytes<'_>> =
+            unverified.iter().map(|(_, signed, _)| *signed).collect();
+        let mut valid = Vec::with_capacity(signed.len());
+        if signed.len() >= BATCH_SIZE_MIN && verify_all(&signed) == Some(true) {
+            valid.resize(signed.len(), true);
         } else {
-            let single = |signed: &Signed<'_>| self.single(signed);
-            for peer in open.chunk_by(|(one, ..), (other, ..)| one == other) {
-                let part: Vec<Signed<'_>> = peer.iter().map(|(_, signed, _)| *signed).collect();
+            let single = |signed: &SignedBytes<'_>| self.single(signed);
+            for peer in unverified.chunk_by(|(one, ..), (other, ..)| one == other) {
+                let part: Vec<SignedBytes<'_>> =
+                    peer.iter().map(|(_, signed, _)| *signed).collect();
                 // A part that is the whole was seen to fail already.
-                let whole = part.len() == signed.len();
-                if !whole && part.len() >= BATCH_LEAST && zip215_all(&part) == Some(true) {
-                    right.extend(part.iter().map(|_| true));
+                let is_everything = part.len() == signed.len();
+                if !is_everything && part.len() >= BATCH_SIZE_MIN && verify_all(&part) == Some(true)
+                {
+                    valid.extend(part.iter().map(|_| true));
                 } else {
-                    zip215_each(&part, &single, &mut right);
+                    verify_each(&part, &single, &mut valid);
                 }
             }
         }
-        let mut recent = locked(self.recent);
-        for ((_, signed, mark), right) in open.into_iter().zip(right) {
-            if right {
-                recent.insert(mark);
-                if let Some(standing) = distinct.get_mut(&signed) {
-                    standing.right = true;
+        let mut recent = lock_recent(self.recent);
+        for ((_, signed, cache_key), valid) in unverified.into_iter().zip(valid) {
+            if valid {
+                recent.insert(cache_key);
+                if let Some(status) = distinct.get_mut(&signed) {
+                    status.valid = true;
                 }
             }
         }
     }
 
-    fn single(&self, signed: &Signed<'_>) -> bool {
+    fn single(&self, signed: &SignedBytes<'_>) -> bool {
         let voter = signed.voter.and_then(|voter| self.vote_keys.get(voter.position()));
         match voter {
-            Some(key) => zip215_parsed(key, signed.bytes, signed.signature),
-            None => zip215(&signed.key, signed.bytes, signed.signature),
+            Some(key) => verify_parsed(key, signed.bytes, signed.signature),
+            None => verify_single(&signed.key, signed.bytes, signed.signature),
         }
     }
 }
 
 /// The fault of a claim whose signature is wrong.
-fn blame(claim: &Claim) -> Option<Fault> {
+fn signature_fault(claim: &Claim) -> Option<MessageFault> {
     match claim {
-        Claim::Vote { signer, .. } | Claim::Counter { signer, .. } => Some(Fault::Vote(*signer)),
-        Claim::Client { key, .. } => Some(Fault::Client(*key)),
+        Claim::Vote { signer, .. } | Claim::Counter { signer, .. } => {
+            Some(MessageFault::Vote(*signer))
+        }
+        Claim::Client { key, .. } => Some(MessageFault::Client(*key)),
         Claim::Stable(_) | Claim::Broken(_) => None,
     }
 }

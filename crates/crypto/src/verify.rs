@@ -1,6 +1,6 @@
 //! The verify stage: what turns a decoded message into one that may be believed.
 
-use crate::{Claim, Claims, Domain, Fault, Verifier};
+use crate::{Claim, Claims, Domain, MessageFault, Verifier};
 use quorate_types::ReplicaId;
 
 /// A message whose every claim was checked. Made by the verify stage alone.
@@ -60,7 +60,7 @@ pub struct Forged {
     /// Who is said to have made it.
     pub signer: ReplicaId,
     /// What is wrong with it.
-    pub fault: Fault,
+    pub fault: MessageFault,
 }
 
 /// Verifies messages together; the results are in their order, and a message is refused for its
@@ -80,8 +80,8 @@ pub fn verify_batch<M: Claims>(
     let messages: Vec<(ReplicaId, &[Claim])> =
         inbound.iter().zip(&claims).map(|(inbound, claims)| (inbound.via, &**claims)).collect();
     let faults = verifier.faults(&messages);
-    let judged = inbound.into_iter().zip(&claims).zip(faults);
-    judged.map(|((inbound, claims), fault)| judge(verifier, inbound, claims, fault)).collect()
+    let results = inbound.into_iter().zip(&claims).zip(faults);
+    results.map(|((inbound, claims), fault)| decide(verifier, inbound, claims, fault)).collect()
 }
 
 /// Verifies one message: [`verify_batch`] for who has one at a time.
@@ -95,7 +95,7 @@ pub fn verify_one<M: Claims>(
 ) -> Result<Delivery<M>, Forged> {
     let claims = claims_of(verifier, domain, &inbound);
     let fault = verifier.fault(inbound.via, &claims);
-    judge(verifier, inbound, &claims, fault)
+    decide(verifier, inbound, &claims, fault)
 }
 
 fn claims_of<M: Claims>(
@@ -111,16 +111,16 @@ fn claims_of<M: Claims>(
 }
 
 /// What becomes of a message whose claims were checked, with the `fault` found in them.
-fn judge<M: Claims>(
+fn decide<M: Claims>(
     verifier: &Verifier,
     Inbound { via, message }: Inbound<M>,
     claims: &[Claim],
-    fault: Option<Fault>,
+    fault: Option<MessageFault>,
 ) -> Result<Delivery<M>, Forged> {
     let signer = message.signer();
     let fault = member_fault(verifier, via, &message)
         .or(fault)
-        .or_else(|| signer.and_then(|signer| unsigned(signer, claims)));
+        .or_else(|| signer.and_then(|signer| unsigned_fault(signer, claims)));
     let signer = signer.unwrap_or(via);
     match fault {
         None => Ok(Delivery { signer, via, message: Verified(message) }),
@@ -129,22 +129,26 @@ fn judge<M: Claims>(
 }
 
 /// Who delivered and who signed must both be of the committee.
-fn member_fault(verifier: &Verifier, via: ReplicaId, message: &impl Claims) -> Option<Fault> {
+fn member_fault(
+    verifier: &Verifier,
+    via: ReplicaId,
+    message: &impl Claims,
+) -> Option<MessageFault> {
     [Some(via), message.signer()]
         .into_iter()
         .flatten()
         .find(|&replica| !verifier.committee().contains(replica))
-        .map(Fault::Stranger)
+        .map(MessageFault::UnknownReplica)
 }
 
 /// A message that names its maker holds at least one vote of that replica: else anybody could
 /// have made it, and to name another would cost nothing.
-fn unsigned(signer: ReplicaId, claims: &[Claim]) -> Option<Fault> {
-    let own = |claim: &Claim| match claim {
+fn unsigned_fault(signer: ReplicaId, claims: &[Claim]) -> Option<MessageFault> {
+    let is_by_signer = |claim: &Claim| match claim {
         Claim::Vote { signer: voter, .. } | Claim::Counter { signer: voter, .. } => {
             *voter == signer
         }
         _ => false,
     };
-    if claims.iter().any(own) { None } else { Some(Fault::Unsigned(signer)) }
+    if claims.iter().any(is_by_signer) { None } else { Some(MessageFault::Unsigned(signer)) }
 }

@@ -10,10 +10,10 @@
 //! files of an archive does no harm to the others.
 
 use crate::{
-    disk::{Disk, DiskError, cut},
-    format::{FRAME_BYTES, HEADER_BYTES, Header, HeaderFault, Kind, Owner, push_frame, u32_at},
+    buffered_reader::BufferedReader,
+    disk::{Disk, DiskError, truncate_file},
+    format::{FRAME_BYTES, FileKind, HEADER_BYTES, Header, HeaderError, Owner, push_frame, u32_at},
     log::{ENTRY_BYTES_MAX, EXCHANGE_BYTES_MAX, LogError, LogReader},
-    source::Source,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::{Frontier, Policy, Strict, leaf_hash, verify_stable};
@@ -31,8 +31,8 @@ const WRITE_BYTES: usize = 1 << 20;
 const DESCRIPTION_BYTES_MAX: usize = 1 << 20;
 const ITEM_BYTES_MAX: usize = EXCHANGE_BYTES_MAX + ENTRY_BYTES_MAX + 64;
 
-const START: &str = "log-";
-const END: &str = ".archive";
+const NAME_PREFIX: &str = "log-";
+const NAME_SUFFIX: &str = ".archive";
 
 /// What tells the frames of a file apart: their checksums' contexts.
 const DESCRIPTION: &[u8] = b"archive";
@@ -52,7 +52,8 @@ impl Part {
     /// Reads a file's name; `None` for any other file.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
-        let (first, end) = name.strip_prefix(START)?.strip_suffix(END)?.split_once('-')?;
+        let (first, end) =
+            name.strip_prefix(NAME_PREFIX)?.strip_suffix(NAME_SUFFIX)?.split_once('-')?;
         let part = Self { first: first.parse().ok()?, end: end.parse().ok()? };
         (part.first < part.end && part.to_string() == name).then_some(part)
     }
@@ -60,7 +61,7 @@ impl Part {
 
 impl fmt::Display for Part {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{START}{:012}-{:012}{END}", self.first, self.end)
+        write!(f, "{NAME_PREFIX}{:012}-{:012}{NAME_SUFFIX}", self.first, self.end)
     }
 }
 
@@ -136,7 +137,7 @@ impl ArchiveError {
 /// What stands before the items.
 #[derive(BorshDeserialize, BorshSerialize, Debug)]
 struct Description {
-    before: Frontier,
+    start_frontier: Frontier,
     certificate: StableCertificate,
 }
 
@@ -161,8 +162,8 @@ pub fn in_order(parts: &[Part]) -> Result<Vec<Part>, ArchiveError> {
     let mut next = parts.iter().map(|part| part.first).min().unwrap_or(0);
     let end = parts.iter().map(|part| part.end).max().unwrap_or(0);
     while next < end {
-        let reaching = parts.iter().filter(|part| part.first <= next && part.end > next);
-        let Some(part) = reaching.max_by_key(|part| part.end) else {
+        let candidates = parts.iter().filter(|part| part.first <= next && part.end > next);
+        let Some(part) = candidates.max_by_key(|part| part.end) else {
             let following = parts.iter().map(|part| part.first).filter(|first| *first > next);
             let last = following.min().unwrap_or(end) - 1;
             return Err(ArchiveError::Missing { first: next, last });
@@ -182,31 +183,31 @@ pub fn in_order(parts: &[Part]) -> Result<Vec<Part>, ArchiveError> {
 pub fn write<S: Disk, T: Disk>(
     log: &LogReader<S>,
     first: u64,
-    most: u64,
+    size_max: u64,
     (to, writer): (&T, &str),
 ) -> Result<Option<Part>, ArchiveError> {
-    let Some(certificate) = last_head(log, first, most)? else { return Ok(None) };
+    let Some(certificate) = end_certificate(log, first, size_max)? else { return Ok(None) };
     let part = Part { first, end: certificate.head.size };
-    let unfinished = format!("{writer}.new");
-    let written = write_items(log, part, certificate, (to, &unfinished));
-    let named = written.and_then(|()| {
-        to.rename(&unfinished, &part.to_string())?;
+    let temporary = format!("{writer}.new");
+    let written = write_items(log, part, certificate, to, &temporary);
+    let result = written.and_then(|()| {
+        to.rename(&temporary, &part.to_string())?;
         Ok(to.sync(&part.to_string())?)
     });
-    if named.is_err() {
+    if result.is_err() {
         // A disk that is full needs the room.
-        let _ = to.remove(&unfinished);
+        let _ = to.remove(&temporary);
     }
-    named.map(|()| Some(part))
+    result.map(|()| Some(part))
 }
 
 /// The certificate at which a file that begins at `first` ends.
-fn last_head<D: Disk>(
+fn end_certificate<D: Disk>(
     log: &LogReader<D>,
     first: u64,
-    most: u64,
+    size_max: u64,
 ) -> Result<Option<StableCertificate>, LogError> {
-    let Some(newest) = log.certificate_up_to(most)?.filter(|it| it.head.size > first) else {
+    let Some(newest) = log.certificate_up_to(size_max)?.filter(|it| it.head.size > first) else {
         return Ok(None);
     };
     let full = log.reach(Index(first), PART_BYTES)?;
@@ -218,23 +219,24 @@ fn write_items<S: Disk, T: Disk>(
     log: &LogReader<S>,
     part: Part,
     certificate: StableCertificate,
-    (to, file): (&T, &str),
+    to: &T,
+    file: &str,
 ) -> Result<(), ArchiveError> {
-    cut(to, file, 0)?;
+    truncate_file(to, file, 0)?;
     let owner = Owner { chain: log.owner().chain, replica: ReplicaId(0) };
-    let header = Header { number: part.first, ..Header::new(Kind::Archive, owner) };
+    let header = Header { number: part.first, ..Header::new(FileKind::Archive, owner) };
     let mut bytes = header.to_bytes().to_vec();
-    let before = log.frontier(part.first)?;
-    let description = Description { before, certificate }.to_wire();
+    let start_frontier = log.frontier(part.first)?;
+    let description = Description { start_frontier, certificate }.to_wire();
     push_frame(&mut bytes, part.first, DESCRIPTION, &description);
     let mut items = log.items(Index(part.first))?;
     for index in part.first..part.end {
-        let short = || LogError::Corrupt {
+        let too_short = || LogError::Corrupt {
             file: "log-entries",
             record: index,
             reason: "the log ends before its certified head",
         };
-        let item = items.next().ok_or_else(short)??;
+        let item = items.next().ok_or_else(too_short)??;
         push_frame(&mut bytes, index, ITEM, &item.to_wire());
         if bytes.len() >= WRITE_BYTES {
             to.append(file, &bytes)?;
@@ -264,47 +266,47 @@ impl<D: Disk> Archived<D> {
     /// # Errors
     /// [`ArchiveError`].
     pub fn open(disk: D, part: Part, policy: &Policy) -> Result<Self, ArchiveError> {
-        let holds = |certificate: &StableCertificate| verify_stable(policy, &Strict, certificate);
-        Self::open_if(disk, part, policy.origin().chain, holds)
+        let verify = |certificate: &StableCertificate| verify_stable(policy, &Strict, certificate);
+        Self::open_with(disk, part, policy.origin().chain, verify)
     }
 
     /// [`Self::open`], where `holds` says whether a certificate is that of a quorum.
     ///
     /// # Errors
     /// [`ArchiveError`].
-    pub fn open_if<E: fmt::Display>(
+    pub fn open_with<E: fmt::Display>(
         disk: D,
         part: Part,
         expected: Chain,
-        holds: impl FnOnce(&StableCertificate) -> Result<(), E>,
+        verify: impl FnOnce(&StableCertificate) -> Result<(), E>,
     ) -> Result<Self, ArchiveError> {
         let file = part.to_string();
         let damaged =
             |reason: &str| ArchiveError::Damaged { file: file.clone(), reason: reason.to_owned() };
         let owner = Owner { chain: expected, replica: ReplicaId(0) };
-        match Header::read(&disk, &file, Kind::Archive, owner)? {
+        match Header::read(&disk, &file, FileKind::Archive, owner)? {
             Ok(header) if header.number == part.first => {}
             Ok(_) => return Err(damaged("its name is that of another file")),
-            Err(HeaderFault::Damaged) => return Err(damaged("its header is damaged")),
-            Err(HeaderFault::Version(version)) => {
+            Err(HeaderError::Damaged) => return Err(damaged("its header is damaged")),
+            Err(HeaderError::Version(version)) => {
                 return Err(ArchiveError::Version { file, version });
             }
-            Err(HeaderFault::Foreign(Owner { chain: found, .. })) => {
+            Err(HeaderError::Foreign(Owner { chain: found, .. })) => {
                 return Err(ArchiveError::Foreign { file, found, expected });
             }
         }
         let start = HEADER_BYTES as u64;
-        let mut source = Source::new(&disk, &file, start);
-        let payload = frame(&mut source, part.first, DESCRIPTION, DESCRIPTION_BYTES_MAX)?;
+        let mut reader = BufferedReader::new(&disk, &file, start);
+        let payload = next_payload(&mut reader, part.first, DESCRIPTION, DESCRIPTION_BYTES_MAX)?;
         let description: Description = payload
             .and_then(|bytes| Wire::from_wire(bytes, DESCRIPTION_BYTES_MAX).ok())
             .ok_or_else(|| damaged("its description is damaged"))?;
         let offset = start + FRAME_BYTES as u64 + description.to_wire().len() as u64;
-        let Description { before, certificate } = &description;
-        if (before.size(), certificate.head.size) != (part.first, part.end) {
+        let Description { start_frontier, certificate } = &description;
+        if (start_frontier.size(), certificate.head.size) != (part.first, part.end) {
             return Err(damaged("its name is that of another file"));
         }
-        holds(certificate).map_err(|error| ArchiveError::NotCertified {
+        verify(certificate).map_err(|error| ArchiveError::NotCertified {
             file: file.clone(),
             reason: error.to_string(),
         })?;
@@ -320,43 +322,43 @@ impl<D: Disk> Archived<D> {
     /// The log before its first entry.
     #[must_use]
     pub fn before(&self) -> &Frontier {
-        &self.description.before
+        &self.description.start_frontier
     }
 
     /// All items in order. That they are those which were certified is known once the last one was
     /// followed by `None`.
     #[must_use]
-    pub fn items(&self) -> ArchivedItems<'_, D> {
-        let source = Source::new(&self.disk, &self.file, self.offset);
-        ArchivedItems { archived: self, frontier: self.before().clone(), source, ended: false }
+    pub fn items(&self) -> ArchiveItems<'_, D> {
+        let reader = BufferedReader::new(&self.disk, &self.file, self.offset);
+        ArchiveItems { archive: self, frontier: self.before().clone(), reader, finished: false }
     }
 }
 
 /// See [`Archived::items`].
-pub struct ArchivedItems<'a, D> {
-    archived: &'a Archived<D>,
+pub struct ArchiveItems<'a, D> {
+    archive: &'a Archived<D>,
     frontier: Frontier,
-    source: Source<'a, D>,
-    ended: bool,
+    reader: BufferedReader<'a, D>,
+    finished: bool,
 }
 
-impl<D: Disk> ArchivedItems<'_, D> {
+impl<D: Disk> ArchiveItems<'_, D> {
     fn read(&mut self) -> Result<Option<LogItem>, ArchiveError> {
-        let Archived { part, file, description, .. } = self.archived;
+        let Archived { part, file, description, .. } = self.archive;
         let damaged = |reason: String| ArchiveError::Damaged { file: file.clone(), reason };
         let index = self.frontier.size();
         if index < part.end {
-            let item: LogItem = frame(&mut self.source, index, ITEM, ITEM_BYTES_MAX)?
+            let item: LogItem = next_payload(&mut self.reader, index, ITEM, ITEM_BYTES_MAX)?
                 .and_then(|bytes| Wire::from_wire(bytes, ITEM_BYTES_MAX).ok())
                 .ok_or_else(|| damaged(format!("entry {index} is damaged or missing")))?;
             self.frontier.push(leaf_hash(item.entry.as_bytes()));
             return Ok(Some(item));
         }
         let count = (part.end - part.first).to_le_bytes();
-        if frame(&mut self.source, part.end, COUNT, count.len())? != Some(&count) {
+        if next_payload(&mut self.reader, part.end, COUNT, count.len())? != Some(&count) {
             return Err(damaged("its end is missing".to_owned()));
         }
-        if self.source.peek(1)?.is_some() {
+        if self.reader.peek(1)?.is_some() {
             return Err(damaged("something follows its end".to_owned()));
         }
         if self.frontier.root() != description.certificate.head.root {
@@ -367,28 +369,29 @@ impl<D: Disk> ArchivedItems<'_, D> {
     }
 }
 
-impl<D: Disk> Iterator for ArchivedItems<'_, D> {
+impl<D: Disk> Iterator for ArchiveItems<'_, D> {
     type Item = Result<LogItem, ArchiveError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.ended {
+        if self.finished {
             return None;
         }
         let item = self.read().transpose();
-        self.ended = !matches!(item, Some(Ok(_)));
+        self.finished = !matches!(item, Some(Ok(_)));
         item
     }
 }
 
 /// The payload of the next frame, if it is whole and belongs there.
-fn frame<'a, D: Disk>(
-    source: &'a mut Source<'_, D>,
-    place: u64,
+fn next_payload<'a, D: Disk>(
+    reader: &'a mut BufferedReader<'_, D>,
+    position: u64,
     context: &[u8],
-    most: usize,
+    size_max: usize,
 ) -> Result<Option<&'a [u8]>, DiskError> {
-    let length = source.peek(FRAME_BYTES)?.map(|header| u32_at(header, 0) as usize);
-    let Some(length) = length.filter(|length| *length <= most) else { return Ok(None) };
-    let frame = source.take(FRAME_BYTES + length)?;
-    Ok(frame.and_then(|frame| crate::format::unframed(frame, place, context)))
+    let length = reader.peek(FRAME_BYTES)?.map(|header| u32_at(header, 0) as usize);
+    let Some(length) = length.filter(|length| *length <= size_max) else { return Ok(None) };
+    let next_payload = reader.take(FRAME_BYTES + length)?;
+    Ok(next_payload
+        .and_then(|next_payload| crate::format::frame_payload(next_payload, position, context)))
 }

@@ -11,7 +11,7 @@
 use std::io;
 
 /// `ENFILE` and `EMFILE`, which the standard library has no name for.
-const NO_DESCRIPTORS: [i32; 2] = [23, 24];
+const DESCRIPTOR_LIMIT_ERRNOS: [i32; 2] = [23, 24];
 
 /// A folder of append-only files.
 ///
@@ -94,7 +94,7 @@ pub enum DiskError {
     },
     /// The process, or the system, has as many files open as it may.
     #[error("no file descriptor is left to open {file}")]
-    Descriptors {
+    OutOfDescriptors {
         /// The file concerned.
         file: String,
     },
@@ -123,7 +123,7 @@ impl DiskError {
         match self {
             Self::Full { .. } => "disk-full",
             Self::ReadOnly { .. } => "read-only",
-            Self::Descriptors { .. } => "descriptors-none",
+            Self::OutOfDescriptors { .. } => "descriptors-none",
             Self::Missing { .. } => "file-missing",
             Self::Io { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
                 "file-denied"
@@ -136,7 +136,7 @@ impl DiskError {
     /// writable again, or other files were closed.
     #[must_use]
     pub fn is_passing(&self) -> bool {
-        matches!(self, Self::Full { .. } | Self::ReadOnly { .. } | Self::Descriptors { .. })
+        matches!(self, Self::Full { .. } | Self::ReadOnly { .. } | Self::OutOfDescriptors { .. })
     }
 
     /// Names an operating system's error.
@@ -147,8 +147,11 @@ impl DiskError {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full { file },
             io::ErrorKind::ReadOnlyFilesystem => Self::ReadOnly { file },
             io::ErrorKind::NotFound => Self::Missing { file },
-            _ if source.raw_os_error().is_some_and(|code| NO_DESCRIPTORS.contains(&code)) => {
-                Self::Descriptors { file }
+            _ if source
+                .raw_os_error()
+                .is_some_and(|code| DESCRIPTOR_LIMIT_ERRNOS.contains(&code)) =>
+            {
+                Self::OutOfDescriptors { file }
             }
             _ => Self::Io { operation, file, source },
         }
@@ -179,26 +182,26 @@ pub(crate) fn read_exactly<D: Disk>(
 }
 
 /// Cuts a file; to cut one that does not exist to nothing is no error.
-pub(crate) fn cut<D: Disk>(disk: &D, file: &str, length: u64) -> Result<(), DiskError> {
+pub(crate) fn truncate_file<D: Disk>(disk: &D, file: &str, length: u64) -> Result<(), DiskError> {
     match disk.truncate(file, length) {
         Err(DiskError::Missing { .. }) if length == 0 => Ok(()),
-        done => done,
+        result => result,
     }
 }
 
 /// Puts a file of these bytes in the place of another, atomically and durably: a crash leaves the
 /// one or the other. It is written under the name `copy` first; `failed` says what an fsync that
 /// failed comes to.
-pub(crate) fn replace<D: Disk, E: From<DiskError>>(
+pub(crate) fn replace_atomically<D: Disk, E: From<DiskError>>(
     disk: &D,
-    copy: &str,
+    temporary: &str,
     file: &str,
     bytes: &[u8],
-    failed: impl Fn(DiskError) -> E,
+    sync_error: impl Fn(DiskError) -> E,
 ) -> Result<(), E> {
-    cut(disk, copy, 0)?;
-    disk.append(copy, bytes)?;
-    disk.sync(copy).map_err(&failed)?;
-    disk.rename(copy, file)?;
-    disk.sync(file).map_err(failed)
+    truncate_file(disk, temporary, 0)?;
+    disk.append(temporary, bytes)?;
+    disk.sync(temporary).map_err(&sync_error)?;
+    disk.rename(temporary, file)?;
+    disk.sync(file).map_err(sync_error)
 }

@@ -23,7 +23,7 @@ pub struct FileDisk(Arc<Folder>);
 struct Folder {
     path: PathBuf,
     /// Open as long as the disk is, so that syncing it never fails for want of a descriptor.
-    folder: File,
+    handle: File,
     writers: RwLock<BTreeMap<String, Arc<File>>>,
     readers: RwLock<BTreeMap<String, Arc<File>>>,
     /// Whether names changed since the folder was last synced. Held while it is: whoever syncs
@@ -47,10 +47,10 @@ impl FileDisk {
                 .map_err(|error| DiskError::from_io("create", &name, error))?;
             sync_parents(&path).map_err(|error| DiskError::from_io("sync", &name, error))?;
         }
-        let folder = File::open(&path).map_err(|error| DiskError::from_io("open", &name, error))?;
+        let handle = File::open(&path).map_err(|error| DiskError::from_io("open", &name, error))?;
         Ok(Self(Arc::new(Folder {
             path,
-            folder,
+            handle,
             writers: RwLock::default(),
             readers: RwLock::default(),
             // What an earlier process left unsynced is made durable by the first sync.
@@ -76,41 +76,43 @@ fn sync_parents(path: &Path) -> std::io::Result<()> {
 
 impl Folder {
     fn writer(&self, file: &str, create: bool) -> Result<Arc<File>, DiskError> {
-        if let Some(open) = self.writers.read().unwrap_or_else(PoisonError::into_inner).get(file) {
-            return Ok(Arc::clone(open));
+        if let Some(handle) = self.writers.read().unwrap_or_else(PoisonError::into_inner).get(file)
+        {
+            return Ok(Arc::clone(handle));
         }
         let path = self.path.join(file);
         let mut options = OpenOptions::new();
         options.read(true).append(true).mode(0o600);
-        let open = match options.open(&path) {
+        let handle = match options.open(&path) {
             Err(error) if create && error.kind() == std::io::ErrorKind::NotFound => {
-                let made = options.create_new(true).open(&path);
-                self.change_names();
-                made
+                let created = options.create_new(true).open(&path);
+                self.mark_names_changed();
+                created
             }
             opened => opened,
         };
-        let open = Arc::new(open.map_err(|error| DiskError::from_io("open", file, error))?);
+        let handle = Arc::new(handle.map_err(|error| DiskError::from_io("open", file, error))?);
         self.writers
             .write()
             .unwrap_or_else(PoisonError::into_inner)
-            .insert(file.to_owned(), Arc::clone(&open));
-        Ok(open)
+            .insert(file.to_owned(), Arc::clone(&handle));
+        Ok(handle)
     }
 
     /// Reading needs no permission to write: a read-only file system can still be read.
     fn reader(&self, file: &str) -> Result<Arc<File>, DiskError> {
-        if let Some(open) = self.readers.read().unwrap_or_else(PoisonError::into_inner).get(file) {
-            return Ok(Arc::clone(open));
+        if let Some(handle) = self.readers.read().unwrap_or_else(PoisonError::into_inner).get(file)
+        {
+            return Ok(Arc::clone(handle));
         }
-        let open = File::open(self.path.join(file))
+        let handle = File::open(self.path.join(file))
             .map_err(|error| DiskError::from_io("open", file, error))?;
-        let open = Arc::new(open);
+        let handle = Arc::new(handle);
         self.readers
             .write()
             .unwrap_or_else(PoisonError::into_inner)
-            .insert(file.to_owned(), Arc::clone(&open));
-        Ok(open)
+            .insert(file.to_owned(), Arc::clone(&handle));
+        Ok(handle)
     }
 
     fn close(&self, file: &str) {
@@ -118,35 +120,35 @@ impl Folder {
         self.readers.write().unwrap_or_else(PoisonError::into_inner).remove(file);
     }
 
-    fn change_names(&self) {
+    fn mark_names_changed(&self) {
         *self.names_changed.lock().unwrap_or_else(PoisonError::into_inner) = true;
     }
 }
 
 impl Disk for FileDisk {
     fn append(&self, file: &str, bytes: &[u8]) -> Result<(), DiskError> {
-        let open = self.0.writer(file, true)?;
-        (&*open).write_all(bytes).map_err(|error| DiskError::from_io("append", file, error))
+        let handle = self.0.writer(file, true)?;
+        (&*handle).write_all(bytes).map_err(|error| DiskError::from_io("append", file, error))
     }
 
     fn sync(&self, file: &str) -> Result<(), DiskError> {
-        let failed = |error| DiskError::from_io("sync", file, error);
-        self.0.writer(file, false)?.sync_data().map_err(failed)?;
+        let disk_error = |error| DiskError::from_io("sync", file, error);
+        self.0.writer(file, false)?.sync_data().map_err(disk_error)?;
         let mut changed = self.0.names_changed.lock().unwrap_or_else(PoisonError::into_inner);
         if *changed {
-            self.0.folder.sync_all().map_err(failed)?;
+            self.0.handle.sync_all().map_err(disk_error)?;
             *changed = false;
         }
         Ok(())
     }
 
     fn read(&self, file: &str, offset: u64, out: &mut [u8]) -> Result<usize, DiskError> {
-        let open = self.0.reader(file)?;
+        let handle = self.0.reader(file)?;
         let mut read = 0;
         while read < out.len() {
-            match open.read_at(&mut out[read..], offset + read as u64) {
+            match handle.read_at(&mut out[read..], offset + read as u64) {
                 Ok(0) => break,
-                Ok(more) => read += more,
+                Ok(count) => read += count,
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(DiskError::from_io("read", file, error)),
             }
@@ -155,10 +157,10 @@ impl Disk for FileDisk {
     }
 
     fn truncate(&self, file: &str, length: u64) -> Result<(), DiskError> {
-        let failed = |error| DiskError::from_io("truncate", file, error);
-        let open = self.0.writer(file, false)?;
-        if open.metadata().map_err(failed)?.len() > length {
-            open.set_len(length).map_err(failed)?;
+        let disk_error = |error| DiskError::from_io("truncate", file, error);
+        let handle = self.0.writer(file, false)?;
+        if handle.metadata().map_err(disk_error)?.len() > length {
+            handle.set_len(length).map_err(disk_error)?;
         }
         Ok(())
     }
@@ -167,22 +169,22 @@ impl Disk for FileDisk {
         if from >= to {
             return Ok(());
         }
-        let open = self.0.writer(file, false)?;
+        let handle = self.0.writer(file, false)?;
         let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        fallocate(&*open, hole, from, to - from)
+        fallocate(&*handle, hole, from, to - from)
             .map_err(|error| DiskError::from_io("free", file, error.into()))
     }
 
     fn list(&self) -> Result<Vec<(String, u64)>, DiskError> {
         let name = self.0.path.display().to_string();
-        let failed = |error| DiskError::from_io("list", &name, error);
+        let disk_error = |error| DiskError::from_io("list", &name, error);
         let mut files = Vec::new();
-        for entry in fs::read_dir(&self.0.path).map_err(failed)? {
-            let entry = entry.map_err(failed)?;
-            let about = entry.metadata().map_err(failed)?;
+        for entry in fs::read_dir(&self.0.path).map_err(disk_error)? {
+            let entry = entry.map_err(disk_error)?;
+            let metadata = entry.metadata().map_err(disk_error)?;
             // A name that is not UTF-8 is none of the ledger's.
-            if let (true, Ok(file)) = (about.is_file(), entry.file_name().into_string()) {
-                files.push((file, about.len()));
+            if let (true, Ok(file)) = (metadata.is_file(), entry.file_name().into_string()) {
+                files.push((file, metadata.len()));
             }
         }
         files.sort();
@@ -194,7 +196,7 @@ impl Disk for FileDisk {
             .map_err(|error| DiskError::from_io("rename", from, error))?;
         self.0.close(from);
         self.0.close(to);
-        self.0.change_names();
+        self.0.mark_names_changed();
         Ok(())
     }
 
@@ -202,7 +204,7 @@ impl Disk for FileDisk {
         fs::remove_file(self.0.path.join(file))
             .map_err(|error| DiskError::from_io("remove", file, error))?;
         self.0.close(file);
-        self.0.change_names();
+        self.0.mark_names_changed();
         Ok(())
     }
 }

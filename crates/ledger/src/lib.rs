@@ -39,21 +39,21 @@
 //! folder of any other is refused.
 
 pub mod archive;
+mod buffered_reader;
 pub mod disk;
 pub mod file_disk;
 mod format;
 pub mod log;
 pub mod memory_disk;
 pub mod snapshots;
-mod source;
 pub mod tile;
 pub mod wal;
 
 pub use disk::{Disk, DiskError};
 pub use file_disk::FileDisk;
 pub use format::Owner;
-pub use log::{Log, LogError, LogReader, Opened, Pruning, Room, Seal, SyncPoint};
+pub use log::{Log, LogError, LogReader, OpenedLog, PrunePoint, Seal, SpaceReclaimer, SyncPoint};
 pub use memory_disk::MemoryDisk;
 pub use snapshots::{LoadedSnapshot, Snapshot, SnapshotError, SnapshotWarning, Snapshots};
 pub use tile::{TileKind, TilePath};
-pub use wal::{Recovered, Wal, WalError, WalRecord};
+pub use wal::{RecoveredWal, Wal, WalError, WalRecord};

@@ -37,23 +37,22 @@
 //!
 //! See `prune`. An item whose exchange is not kept is read as its entry alone.
 
-mod grow;
 mod mark;
 mod prune;
 mod reader;
 mod recover;
+mod tip;
 
-pub use prune::{Pruning, Room, Seal};
-pub use reader::{Items, LogReader};
+pub use prune::{PrunePoint, Seal, SpaceReclaimer};
+pub use reader::{LogItems, LogReader};
 
 use crate::{
-    disk::{Disk, DiskError, cut},
-    format::{HEADER_BYTES, HeaderFault, Owner, push_frame},
+    disk::{Disk, DiskError, truncate_file},
+    format::{HEADER_BYTES, HeaderError, Owner, push_frame},
     tile::TILE_LEVELS,
 };
 use borsh::BorshSerialize as _;
-use grow::{Growth, Pending};
-use mark::Mark;
+use mark::SyncMark;
 use quorate_proof::tree::Frontier;
 use quorate_types::{
     Digest, LogItem, Slot, StableCertificate, Wire,
@@ -64,6 +63,7 @@ use std::sync::{
     Arc, RwLock,
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
+use tip::{PendingWrites, Tip};
 
 /// The longest entry, in bytes: its length is written in two (C2SP `tlog-tiles`).
 pub const ENTRY_BYTES_MAX: usize = 65_535;
@@ -90,7 +90,7 @@ const TILES: [&str; TILE_LEVELS as usize] = [
 /// Bytes of one end in the files of ends.
 const END_BYTES: u64 = 8;
 /// Bytes of one line of the certificates' index.
-const INDEX_BYTES: u64 = 24;
+const INDEX_ROW_BYTES: u64 = 24;
 const HASH_BYTES: u64 = Digest::SIZE as u64;
 
 /// Why the log cannot do as asked.
@@ -167,13 +167,13 @@ impl LogError {
         }
     }
 
-    fn header(fault: HeaderFault, file: &'static str, expected: Owner) -> Self {
-        match fault {
-            HeaderFault::Damaged => {
+    fn from_header_error(error: HeaderError, file: &'static str, expected: Owner) -> Self {
+        match error {
+            HeaderError::Damaged => {
                 Self::Corrupt { file, record: 0, reason: "the header is damaged" }
             }
-            HeaderFault::Version(version) => Self::Version { file, version },
-            HeaderFault::Foreign(found) => Self::Foreign { file, found, expected },
+            HeaderError::Version(version) => Self::Version { file, version },
+            HeaderError::Foreign(found) => Self::Foreign { file, found, expected },
         }
     }
 }
@@ -182,17 +182,17 @@ impl LogError {
 #[derive(Debug)]
 pub struct Log<D> {
     shared: Arc<Shared<D>>,
-    growth: Growth,
-    certificates: Certificates,
+    tip: Tip,
+    certificates: CertificateTip,
     /// The newest durable mark's size.
-    marked: Arc<AtomicU64>,
+    durable_size: Arc<AtomicU64>,
     /// Whether a failed write may have left bytes behind the ends.
-    untidy: bool,
+    needs_trim: bool,
 }
 
 /// Where the certificates end.
 #[derive(Clone, Copy, Debug)]
-struct Certificates {
+struct CertificateTip {
     count: u64,
     end: u64,
     size: u64,
@@ -201,7 +201,7 @@ struct Certificates {
 
 /// A log with what opening found.
 #[derive(Debug)]
-pub struct Opened<D> {
+pub struct OpenedLog<D> {
     /// The log, ready for more.
     pub log: Log<D>,
     /// Bytes of torn tails that were cut off; 0 after an orderly end.
@@ -215,20 +215,20 @@ impl<D: Disk> Log<D> {
     ///
     /// # Errors
     /// [`LogError`].
-    pub fn open(disk: D, owner: Owner) -> Result<Opened<D>, LogError> {
+    pub fn open(disk: D, owner: Owner) -> Result<OpenedLog<D>, LogError> {
         recover::open(disk, owner)
     }
 
     /// How many entries there are.
     #[must_use]
     pub fn size(&self) -> u64 {
-        self.growth.frontier.size()
+        self.tip.frontier.size()
     }
 
     /// The frontier at [`Self::size`].
     #[must_use]
     pub fn frontier(&self) -> &Frontier {
-        &self.growth.frontier
+        &self.tip.frontier
     }
 
     /// A handle for reading, for any number of threads.
@@ -239,8 +239,8 @@ impl<D: Disk> Log<D> {
 
     /// A handle for giving back the room of what was pruned.
     #[must_use]
-    pub fn room(&self) -> Room<D> {
-        Room(Arc::clone(&self.shared))
+    pub fn room(&self) -> SpaceReclaimer<D> {
+        SpaceReclaimer(Arc::clone(&self.shared))
     }
 
     /// Appends items, all or none, and lets readers see them.
@@ -251,19 +251,19 @@ impl<D: Disk> Log<D> {
     /// # Errors
     /// [`LogError::Item`], [`LogError::Disk`]; nothing was appended.
     pub fn append(&mut self, items: &[LogItem]) -> Result<(), LogError> {
-        self.alive()?;
-        self.tidy()?;
-        let before = self.growth.before(items.len());
-        let grown = self.grow(items);
-        match grown {
+        self.check_not_failed()?;
+        self.trim_files()?;
+        let saved = self.tip.save(items.len());
+        let result = self.write_items(items);
+        match result {
             Ok(()) => self.publish(),
-            Err(_) => self.growth.go_back(before),
+            Err(_) => self.tip.restore(saved),
         }
-        grown
+        result
     }
 
-    fn grow(&mut self, items: &[LogItem]) -> Result<(), LogError> {
-        let mut pending = Pending::of(items.len());
+    fn write_items(&mut self, items: &[LogItem]) -> Result<(), LogError> {
+        let mut pending = PendingWrites::with_capacity(items.len());
         let mut exchange = Vec::with_capacity(1024);
         for item in items {
             // The wire form of both, one behind the other, is that of the pair. Appending to a Vec
@@ -276,11 +276,11 @@ impl<D: Disk> Log<D> {
                 (1..=ENTRY_BYTES_MAX, 0..=EXCHANGE_BYTES_MAX) => {}
                 (0..=ENTRY_BYTES_MAX, bytes) | (bytes, _) => return Err(LogError::Item { bytes }),
             }
-            self.growth.push(entry, &exchange, &mut pending);
+            self.tip.push(entry, &exchange, &mut pending);
         }
-        self.untidy = true;
+        self.needs_trim = true;
         pending.write(&self.shared.disk)?;
-        self.untidy = false;
+        self.needs_trim = false;
         Ok(())
     }
 
@@ -291,10 +291,10 @@ impl<D: Disk> Log<D> {
     /// # Errors
     /// [`LogError::Disk`].
     pub fn put_certificate(&mut self, certificate: &StableCertificate) -> Result<bool, LogError> {
-        self.alive()?;
-        let known = self.certificates;
+        self.check_not_failed()?;
+        let previous = self.certificates;
         let (size, slot) = (certificate.head.size, certificate.slot());
-        if known.count > 0 && (size <= known.size || slot <= known.slot) {
+        if previous.count > 0 && (size <= previous.size || slot <= previous.slot) {
             return Ok(false);
         }
         let bytes = certificate.to_wire();
@@ -302,18 +302,18 @@ impl<D: Disk> Log<D> {
             return Err(LogError::Item { bytes: bytes.len() });
         }
         let mut frame = Vec::new();
-        push_frame(&mut frame, known.count, b"", &bytes);
-        let end = known.end + frame.len() as u64;
-        let mut line = Vec::new();
+        push_frame(&mut frame, previous.count, b"", &bytes);
+        let end = previous.end + frame.len() as u64;
+        let mut row = Vec::new();
         for number in [size, slot.0, end] {
-            line.extend_from_slice(&number.to_le_bytes());
+            row.extend_from_slice(&number.to_le_bytes());
         }
-        self.tidy()?;
-        self.untidy = true;
+        self.trim_files()?;
+        self.needs_trim = true;
         self.shared.disk.append(CERTIFICATES, &frame)?;
-        self.shared.disk.append(CERTIFICATE_INDEX, &line)?;
-        self.untidy = false;
-        self.certificates = Certificates { count: known.count + 1, end, size, slot };
+        self.shared.disk.append(CERTIFICATE_INDEX, &row)?;
+        self.needs_trim = false;
+        self.certificates = CertificateTip { count: previous.count + 1, end, size, slot };
         self.publish();
         Ok(true)
     }
@@ -326,14 +326,14 @@ impl<D: Disk> Log<D> {
     /// [`LogError::FsyncFailed`]: end the process. [`LogError::Disk`] if the mark could not be
     /// written.
     pub fn sync(&mut self) -> Result<(), LogError> {
-        self.tidy()?;
+        self.trim_files()?;
         self.sync_point().sync()
     }
 
     /// Whether nothing was appended since it was last synced.
     #[must_use]
     pub fn is_synced(&self) -> bool {
-        self.marked.load(Ordering::Acquire) == self.size()
+        self.durable_size.load(Ordering::Acquire) == self.size()
     }
 
     /// What [`Self::sync`] would make durable now, to be synced on another thread while this one
@@ -342,14 +342,14 @@ impl<D: Disk> Log<D> {
     pub fn sync_point(&self) -> SyncPoint<D> {
         SyncPoint {
             shared: Arc::clone(&self.shared),
-            marked: Arc::clone(&self.marked),
-            mark: Mark {
+            durable_size: Arc::clone(&self.durable_size),
+            mark: SyncMark {
                 size: self.size(),
-                entries_end: self.growth.entries_end,
-                exchanges_end: self.growth.exchanges_end,
+                entries_end: self.tip.entries_end,
+                exchanges_end: self.tip.exchanges_end,
                 certificates: self.certificates.count,
                 certificates_end: self.certificates.end,
-                root: self.growth.frontier.root(),
+                root: self.tip.frontier.root(),
             },
         }
     }
@@ -361,35 +361,40 @@ impl<D: Disk> Log<D> {
     /// # Errors
     /// [`LogError`]; the log must then be opened anew.
     pub fn truncate_to(&mut self, size: u64) -> Result<(), LogError> {
-        self.alive()?;
+        self.check_not_failed()?;
         if size >= self.size() {
             return Ok(());
         }
-        self.tidy()?;
+        self.trim_files()?;
         let reader = self.reader();
-        let (entries_end, exchanges_end) = reader::ends(&self.shared.disk, size)?;
-        if size < self.marked.load(Ordering::Acquire) {
+        let (entries_end, exchanges_end) = reader::record_ends(&self.shared.disk, size)?;
+        if size < self.durable_size.load(Ordering::Acquire) {
             // First the mark, then the cut: after a crash in between, the log is merely longer.
             let root = reader.root(size)?.unwrap_or(Digest::ZERO);
-            let mark = Mark { size, entries_end, exchanges_end, root, ..self.sync_point().mark };
+            let mark =
+                SyncMark { size, entries_end, exchanges_end, root, ..self.sync_point().mark };
             SyncPoint { mark, ..self.sync_point() }.sync()?;
         }
         self.shared.size.store(size, Ordering::Release);
-        self.growth = Growth::load(&self.shared.disk, size, entries_end, exchanges_end)?;
-        self.untidy = true;
-        self.tidy()?;
-        self.shared.cut_pruned(size)
+        self.tip = Tip::load(&self.shared.disk, size, entries_end, exchanges_end)?;
+        self.needs_trim = true;
+        self.trim_files()?;
+        self.shared.truncate_pruned(size)
     }
 
     /// Cuts all files to where the log ends.
-    fn tidy(&mut self) -> Result<(), LogError> {
-        if !self.untidy {
+    fn trim_files(&mut self) -> Result<(), LogError> {
+        if !self.needs_trim {
             return Ok(());
         }
-        self.growth.cut(&self.shared.disk)?;
-        cut(&self.shared.disk, CERTIFICATES, self.certificates.end)?;
-        cut(&self.shared.disk, CERTIFICATE_INDEX, self.certificates.count * INDEX_BYTES)?;
-        self.untidy = false;
+        self.tip.truncate_files(&self.shared.disk)?;
+        truncate_file(&self.shared.disk, CERTIFICATES, self.certificates.end)?;
+        truncate_file(
+            &self.shared.disk,
+            CERTIFICATE_INDEX,
+            self.certificates.count * INDEX_ROW_BYTES,
+        )?;
+        self.needs_trim = false;
         Ok(())
     }
 
@@ -398,8 +403,8 @@ impl<D: Disk> Log<D> {
         self.shared.certificates.store(self.certificates.count, Ordering::Release);
     }
 
-    fn alive(&self) -> Result<(), LogError> {
-        self.shared.alive()
+    fn check_not_failed(&self) -> Result<(), LogError> {
+        self.shared.check_not_failed()
     }
 }
 
@@ -407,8 +412,8 @@ impl<D: Disk> Log<D> {
 #[derive(Debug)]
 pub struct SyncPoint<D> {
     shared: Arc<Shared<D>>,
-    marked: Arc<AtomicU64>,
-    mark: Mark,
+    durable_size: Arc<AtomicU64>,
+    mark: SyncMark,
 }
 
 impl<D: Disk> SyncPoint<D> {
@@ -423,7 +428,7 @@ impl<D: Disk> SyncPoint<D> {
     /// # Errors
     /// As [`Log::sync`].
     pub fn sync(self) -> Result<(), LogError> {
-        self.shared.alive()?;
+        self.shared.check_not_failed()?;
         if seeded(Bug::LogSyncSkipped) {
             return Ok(());
         }
@@ -435,12 +440,12 @@ impl<D: Disk> SyncPoint<D> {
             match self.shared.disk.sync(file) {
                 // A derived file that nothing was written to does not exist.
                 Ok(()) | Err(DiskError::Missing { .. }) => {}
-                Err(error) => return Err(self.shared.fail(&error)),
+                Err(error) => return Err(self.shared.record_fsync_failure(&error)),
             }
         }
         let pruned = self.shared.pruned();
         self.mark.write(&self.shared)?;
-        self.marked.store(self.mark.size, Ordering::Release);
+        self.durable_size.store(self.mark.size, Ordering::Release);
         self.shared.freeable.store(pruned.start, Ordering::Release);
         Ok(())
     }
@@ -462,12 +467,12 @@ impl<D: Disk> Shared<D> {
         }
     }
 
-    fn fail(&self, error: &DiskError) -> LogError {
+    fn record_fsync_failure(&self, error: &DiskError) -> LogError {
         self.failed.store(true, Ordering::Release);
         LogError::FsyncFailed { reason: error.to_string() }
     }
 
-    fn alive(&self) -> Result<(), LogError> {
+    fn check_not_failed(&self) -> Result<(), LogError> {
         match self.failed.load(Ordering::Acquire) {
             true => Err(LogError::FsyncFailed { reason: "an earlier fsync failed".to_owned() }),
             false => Ok(()),

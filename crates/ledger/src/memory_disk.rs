@@ -18,14 +18,14 @@
 //! What really happened, [`MemoryDisk::take_struck`] says. How long a slow disk takes is for its
 //! user to model.
 
-mod content;
 mod fault;
+mod file_data;
 
-pub use fault::{Fault, Struck};
+pub use fault::{DiskFaultCounts, Fault};
 
 use crate::disk::{Disk, DiskError};
-use content::{Content, SECTOR_BYTES};
-use fault::Faults;
+use fault::FaultPlan;
+use file_data::{FileData, SECTOR_BYTES};
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -41,19 +41,19 @@ pub struct MemoryDisk(Arc<Mutex<Folder>>);
 
 #[derive(Clone, Debug, Default)]
 struct Folder {
-    contents: BTreeMap<u64, Content>,
-    next_content: u64,
+    inodes: BTreeMap<u64, FileData>,
+    next_inode: u64,
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
-    unsynced_names: Vec<Renaming>,
-    faults: Faults,
-    counts: Counts,
-    struck: Struck,
+    unsynced_names: Vec<NameChange>,
+    faults: FaultPlan,
+    counts: OperationCounts,
+    fault_counts: DiskFaultCounts,
 }
 
 /// A change of names that the next sync makes durable.
 #[derive(Clone, Debug)]
-enum Renaming {
+enum NameChange {
     Create(String, u64),
     Rename(String, String),
     Remove(String),
@@ -61,7 +61,7 @@ enum Renaming {
 
 /// How often each operation was carried out.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Counts {
+pub struct OperationCounts {
     /// Appends, failed ones included.
     pub appends: u64,
     /// Bytes appended.
@@ -91,28 +91,28 @@ impl MemoryDisk {
     #[must_use]
     pub fn crash(&self, seed: u64) -> Self {
         let folder = self.lock();
-        let mut seed = Seed(seed);
+        let mut rng = SplitMix64(seed);
         let mut names = folder.durable_names.clone();
-        let survivors = seed.below(folder.unsynced_names.len() + 1);
+        let survivors = rng.below(folder.unsynced_names.len() + 1);
         let mut torn = survivors < folder.unsynced_names.len();
-        for renaming in &folder.unsynced_names[..survivors] {
-            renaming.apply(&mut names);
+        for change in &folder.unsynced_names[..survivors] {
+            change.apply(&mut names);
         }
         let mut left = Folder {
-            next_content: folder.next_content,
+            next_inode: folder.next_inode,
             durable_names: names.clone(),
             names,
             ..Folder::default()
         };
         for id in left.names.values() {
-            if let Some(content) = folder.contents.get(id) {
-                let survived = content.crash(&mut seed);
-                torn |= content.differs(&survived);
-                left.contents.insert(*id, survived);
+            if let Some(data) = folder.inodes.get(id) {
+                let survived = data.crash(&mut rng);
+                torn |= data.differs(&survived);
+                left.inodes.insert(*id, survived);
             }
         }
         if torn {
-            left.struck.insert("disk-torn", 1);
+            left.fault_counts.insert("disk-torn", 1);
         }
         Self(Arc::new(Mutex::new(left)))
     }
@@ -122,16 +122,16 @@ impl MemoryDisk {
     #[must_use]
     pub fn fork(&self) -> Self {
         let mut folder = self.lock().clone();
-        folder.faults = Faults::default();
-        folder.counts = Counts::default();
-        folder.struck = Struck::new();
+        folder.faults = FaultPlan::default();
+        folder.counts = OperationCounts::default();
+        folder.fault_counts = DiskFaultCounts::new();
         Self(Arc::new(Mutex::new(folder)))
     }
 
     /// From now on there is room for so many more bytes; an append that does not fit writes what
     /// fits and fails as [`DiskError::Full`]. Cutting and removing make room. `None` lifts it.
     pub fn limit_room(&self, bytes: Option<u64>) {
-        self.lock().faults.room = bytes;
+        self.lock().faults.space = bytes;
     }
 
     /// From now on nothing can be written ([`DiskError::ReadOnly`]), or again it can.
@@ -160,39 +160,39 @@ impl MemoryDisk {
 
     /// Forgets all faults that wait, lifts the limit of room, and lets write again.
     pub fn heal(&self) {
-        self.lock().faults = Faults::default();
+        self.lock().faults = FaultPlan::default();
     }
 
     /// Inverts one bit of what is durable, in a file that the seed picks; tells which. `None` where
     /// nothing is durable.
     pub fn rot(&self, seed: u64) -> Option<String> {
-        let mut seed = Seed(seed);
+        let mut rng = SplitMix64(seed);
         let mut folder = self.lock();
-        let synced = |id: &u64| folder.contents.get(id).map_or(0, |content| content.synced);
+        let synced = |id: &u64| folder.inodes.get(id).map_or(0, |data| data.synced);
         let files: Vec<(String, usize)> =
             folder.names.iter().map(|(name, id)| (name.clone(), synced(id))).collect();
-        let full: Vec<_> = files.into_iter().filter(|(_, synced)| *synced > 0).collect();
-        let (file, synced) = full.get(seed.below(full.len()))?.clone();
-        let (byte, bit) = (seed.below(synced), seed.below(8));
-        if let Some(content) = folder.content_mut(&file) {
-            content.flip(byte, u8::try_from(bit).unwrap_or(0));
+        let candidates: Vec<_> = files.into_iter().filter(|(_, synced)| *synced > 0).collect();
+        let (file, synced) = candidates.get(rng.below(candidates.len()))?.clone();
+        let (byte, bit) = (rng.below(synced), rng.below(8));
+        if let Some(data) = folder.data_mut(&file) {
+            data.flip(byte, u8::try_from(bit).unwrap_or(0));
         }
-        folder.strike("disk-rot");
+        folder.count_fault("disk-rot");
         Some(file)
     }
 
     /// Inverts one bit, durably: bit rot. Nothing happens beyond the file's end.
     pub fn flip(&self, file: &str, byte: u64, bit: u8) {
         let mut folder = self.lock();
-        if let Some(content) = folder.content_mut(file) {
-            content.flip(usize::try_from(byte).unwrap_or(usize::MAX), bit);
+        if let Some(data) = folder.data_mut(file) {
+            data.flip(usize::try_from(byte).unwrap_or(usize::MAX), bit);
         }
     }
 
     /// The bytes of a file as a process sees them.
     #[must_use]
     pub fn bytes(&self, file: &str) -> Option<Vec<u8>> {
-        self.lock().content_mut(file).map(|content| content.bytes.to_vec())
+        self.lock().data_mut(file).map(|data| data.bytes.to_vec())
     }
 
     /// Sets a file's bytes, durably, whatever the faults.
@@ -200,19 +200,19 @@ impl MemoryDisk {
         let mut folder = self.lock();
         let id = folder.create(file);
         folder.durable_names.insert(file.to_owned(), id);
-        folder.contents.insert(id, Content::durable(bytes.into()));
+        folder.inodes.insert(id, FileData::durable(bytes.into()));
     }
 
     /// How often each operation was carried out.
     #[must_use]
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> OperationCounts {
         self.lock().counts
     }
 
     /// What went wrong since this was last asked, by name.
     #[must_use]
-    pub fn take_struck(&self) -> Struck {
-        std::mem::take(&mut self.lock().struck)
+    pub fn take_struck(&self) -> DiskFaultCounts {
+        std::mem::take(&mut self.lock().fault_counts)
     }
 
     fn lock(&self) -> MutexGuard<'_, Folder> {
@@ -221,60 +221,60 @@ impl MemoryDisk {
 }
 
 impl Folder {
-    fn content_mut(&mut self, file: &str) -> Option<&mut Content> {
-        self.names.get(file).and_then(|id| self.contents.get_mut(id))
+    fn data_mut(&mut self, file: &str) -> Option<&mut FileData> {
+        self.names.get(file).and_then(|id| self.inodes.get_mut(id))
     }
 
-    fn existing(&mut self, file: &str) -> Result<&mut Content, DiskError> {
-        self.content_mut(file).ok_or_else(|| DiskError::Missing { file: file.to_owned() })
+    fn existing(&mut self, file: &str) -> Result<&mut FileData, DiskError> {
+        self.data_mut(file).ok_or_else(|| DiskError::Missing { file: file.to_owned() })
     }
 
     /// Whether a writing operation may be carried out.
-    fn writable(&mut self, operation: &'static str, file: &str) -> Result<(), DiskError> {
+    fn begin_write(&mut self, operation: &'static str, file: &str) -> Result<(), DiskError> {
         match &mut self.faults.writes_until_stop {
-            Some(0) => return Err(input_output_error(operation, file)),
+            Some(0) => return Err(eio(operation, file)),
             Some(left) => *left -= 1,
             None => {}
         }
         self.counts.writes += 1;
         if self.faults.read_only {
-            self.strike("disk-read-only");
+            self.count_fault("disk-read-only");
             return Err(DiskError::ReadOnly { file: file.to_owned() });
         }
         Ok(())
     }
 
-    fn strike(&mut self, name: &'static str) {
-        *self.struck.entry(name).or_default() += 1;
+    fn count_fault(&mut self, name: &'static str) {
+        *self.fault_counts.entry(name).or_default() += 1;
     }
 
     /// What the disk really does with bytes that are to go to the end of a file.
     fn write(&mut self, id: u64, bytes: &[u8], fault: Option<Fault>) {
-        let mut chance = Seed(self.counts.appends ^ self.counts.bytes.rotate_left(32));
-        let Some(content) = self.contents.get_mut(&id) else { return };
+        let mut rng = SplitMix64(self.counts.appends ^ self.counts.bytes.rotate_left(32));
+        let Some(data) = self.inodes.get_mut(&id) else { return };
         match fault {
-            Some(Fault::WriteError) => content.append(&bytes[..chance.below(bytes.len())]),
-            Some(Fault::ForgottenWrite) => content.append_lost(bytes, true),
-            Some(Fault::LostWrite) => content.append_lost(bytes, false),
+            Some(Fault::WriteError) => data.append(&bytes[..rng.below(bytes.len())]),
+            Some(Fault::ForgottenWrite) => data.append_lost(bytes, true),
+            Some(Fault::LostWrite) => data.append_lost(bytes, false),
             Some(Fault::MisdirectedWrite) => {
-                content.append_lost(bytes, false);
+                data.append_lost(bytes, false);
                 let targets: Vec<u64> = self.names.values().copied().collect();
-                let target = match chance.below(2) {
+                let target = match rng.below(2) {
                     0 => id,
-                    _ => targets.get(chance.below(targets.len())).copied().unwrap_or(id),
+                    _ => targets.get(rng.below(targets.len())).copied().unwrap_or(id),
                 };
-                if let Some(content) = self.contents.get_mut(&target) {
-                    let sectors = content.bytes.len() / SECTOR_BYTES + 1;
-                    content.overwrite(chance.below(sectors) * SECTOR_BYTES, bytes);
+                if let Some(data) = self.inodes.get_mut(&target) {
+                    let sectors = data.bytes.len() / SECTOR_BYTES + 1;
+                    data.overwrite(rng.below(sectors) * SECTOR_BYTES, bytes);
                 }
             }
-            _ => content.append(bytes),
+            _ => data.append(bytes),
         }
     }
 
-    fn make_room(&mut self, bytes: usize) {
-        if let Some(room) = &mut self.faults.room {
-            *room += bytes as u64;
+    fn release_space(&mut self, bytes: usize) {
+        if let Some(space) = &mut self.faults.space {
+            *space += bytes as u64;
         }
     }
 
@@ -283,35 +283,35 @@ impl Folder {
         if let Some(id) = self.names.get(file) {
             return *id;
         }
-        let id = self.next_content;
-        self.next_content += 1;
-        self.contents.insert(id, Content::default());
-        self.change_names(Renaming::Create(file.to_owned(), id));
+        let id = self.next_inode;
+        self.next_inode += 1;
+        self.inodes.insert(id, FileData::default());
+        self.change_names(NameChange::Create(file.to_owned(), id));
         id
     }
 
-    fn change_names(&mut self, renaming: Renaming) {
-        renaming.apply(&mut self.names);
-        self.unsynced_names.push(renaming);
+    fn change_names(&mut self, change: NameChange) {
+        change.apply(&mut self.names);
+        self.unsynced_names.push(change);
     }
 
     fn sync_names(&mut self) {
         if self.unsynced_names.is_empty() {
             return;
         }
-        for renaming in self.unsynced_names.drain(..) {
-            renaming.apply(&mut self.durable_names);
+        for change in self.unsynced_names.drain(..) {
+            change.apply(&mut self.durable_names);
         }
         debug_assert_eq!(self.durable_names, self.names, "what is durable is what was done");
         // A name that was given away or removed leaves a content without any.
-        if self.contents.len() > self.names.len() {
+        if self.inodes.len() > self.names.len() {
             let alive: BTreeSet<u64> = self.names.values().copied().collect();
-            self.contents.retain(|id, _| alive.contains(id));
+            self.inodes.retain(|id, _| alive.contains(id));
         }
     }
 }
 
-impl Renaming {
+impl NameChange {
     fn apply(&self, names: &mut BTreeMap<String, u64>) {
         match self {
             Self::Create(name, id) => {
@@ -329,7 +329,7 @@ impl Renaming {
     }
 }
 
-fn input_output_error(operation: &'static str, file: &str) -> DiskError {
+fn eio(operation: &'static str, file: &str) -> DiskError {
     /// EIO on Linux.
     const EIO: i32 = 5;
     DiskError::from_io(operation, file, io::Error::from_raw_os_error(EIO))
@@ -339,24 +339,24 @@ impl Disk for MemoryDisk {
     fn append(&self, file: &str, bytes: &[u8]) -> Result<(), DiskError> {
         let mut folder = self.lock();
         folder.counts.appends += 1;
-        folder.writable("append", file)?;
+        folder.begin_write("append", file)?;
         let id = folder.create(file);
-        let room = folder.faults.room.unwrap_or(u64::MAX);
-        let fitting = bytes.len().min(usize::try_from(room).unwrap_or(usize::MAX));
+        let space = folder.faults.space.unwrap_or(u64::MAX);
+        let fitting = bytes.len().min(usize::try_from(space).unwrap_or(usize::MAX));
         folder.counts.bytes += fitting as u64;
-        if let Some(room) = &mut folder.faults.room {
-            *room -= fitting as u64;
+        if let Some(space) = &mut folder.faults.space {
+            *space -= fitting as u64;
         }
-        let fault = folder.faults.strike_append().filter(|_| !bytes.is_empty());
+        let fault = folder.faults.next_append_fault().filter(|_| !bytes.is_empty());
         folder.write(id, &bytes[..fitting], fault);
         if let Some(fault) = fault {
-            folder.strike(fault.name());
+            folder.count_fault(fault.name());
         }
         if fault == Some(Fault::WriteError) {
-            return Err(input_output_error("append", file));
+            return Err(eio("append", file));
         }
         if fitting < bytes.len() {
-            folder.strike("disk-full");
+            folder.count_fault("disk-full");
             return Err(DiskError::Full { file: file.to_owned() });
         }
         Ok(())
@@ -365,15 +365,15 @@ impl Disk for MemoryDisk {
     fn sync(&self, file: &str) -> Result<(), DiskError> {
         let mut folder = self.lock();
         folder.counts.syncs += 1;
-        folder.writable("sync", file)?;
+        folder.begin_write("sync", file)?;
         folder.existing(file)?;
-        if folder.faults.strikes(Fault::SyncError) {
-            folder.strike(Fault::SyncError.name());
+        if folder.faults.fires(Fault::SyncError) {
+            folder.count_fault(Fault::SyncError.name());
             folder.existing(file)?.drop_unsynced();
-            return Err(input_output_error("sync", file));
+            return Err(eio("sync", file));
         }
         if folder.faults.ignores_syncs {
-            folder.strike("fsync-ignored");
+            folder.count_fault("fsync-ignored");
             return Ok(());
         }
         folder.existing(file)?.sync();
@@ -384,66 +384,66 @@ impl Disk for MemoryDisk {
     fn read(&self, file: &str, offset: u64, out: &mut [u8]) -> Result<usize, DiskError> {
         let mut folder = self.lock();
         folder.counts.reads += 1;
-        if folder.faults.strikes(Fault::ReadError) {
-            folder.strike(Fault::ReadError.name());
-            return Err(input_output_error("read", file));
+        if folder.faults.fires(Fault::ReadError) {
+            folder.count_fault(Fault::ReadError.name());
+            return Err(eio("read", file));
         }
-        let content = folder.existing(file)?;
-        let from = usize::try_from(offset).unwrap_or(usize::MAX).min(content.bytes.len());
-        let there = &content.bytes[from..];
-        let read = there.len().min(out.len());
-        out[..read].copy_from_slice(&there[..read]);
+        let data = folder.existing(file)?;
+        let from = usize::try_from(offset).unwrap_or(usize::MAX).min(data.bytes.len());
+        let available = &data.bytes[from..];
+        let read = available.len().min(out.len());
+        out[..read].copy_from_slice(&available[..read]);
         Ok(read)
     }
 
     fn truncate(&self, file: &str, length: u64) -> Result<(), DiskError> {
         let mut folder = self.lock();
-        folder.writable("truncate", file)?;
-        let content = folder.existing(file)?;
-        let before = content.bytes.len();
-        content.truncate(usize::try_from(length).unwrap_or(usize::MAX));
-        let freed = before - content.bytes.len();
-        folder.make_room(freed);
+        folder.begin_write("truncate", file)?;
+        let data = folder.existing(file)?;
+        let before = data.bytes.len();
+        data.truncate(usize::try_from(length).unwrap_or(usize::MAX));
+        let freed = before - data.bytes.len();
+        folder.release_space(freed);
         Ok(())
     }
 
     fn free(&self, file: &str, from: u64, to: u64) -> Result<(), DiskError> {
         let mut folder = self.lock();
-        folder.writable("free", file)?;
-        let place = |at: u64| usize::try_from(at).unwrap_or(usize::MAX);
-        let freed = folder.existing(file)?.free(place(from), place(to));
-        folder.make_room(freed);
+        folder.begin_write("free", file)?;
+        let to_offset = |offset: u64| usize::try_from(offset).unwrap_or(usize::MAX);
+        let freed = folder.existing(file)?.free(to_offset(from), to_offset(to));
+        folder.release_space(freed);
         Ok(())
     }
 
     fn list(&self) -> Result<Vec<(String, u64)>, DiskError> {
         let folder = self.lock();
-        let length = |id| folder.contents.get(id).map_or(0, |content| content.bytes.len() as u64);
+        let length = |id| folder.inodes.get(id).map_or(0, |data| data.bytes.len() as u64);
         Ok(folder.names.iter().map(|(name, id)| (name.clone(), length(id))).collect())
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
         let mut folder = self.lock();
-        folder.writable("rename", from)?;
+        folder.begin_write("rename", from)?;
         folder.existing(from)?;
-        folder.change_names(Renaming::Rename(from.to_owned(), to.to_owned()));
+        folder.change_names(NameChange::Rename(from.to_owned(), to.to_owned()));
         Ok(())
     }
 
     fn remove(&self, file: &str) -> Result<(), DiskError> {
         let mut folder = self.lock();
-        folder.writable("remove", file)?;
+        folder.begin_write("remove", file)?;
         let freed = folder.existing(file)?.bytes.len();
-        folder.make_room(freed);
-        folder.change_names(Renaming::Remove(file.to_owned()));
+        folder.release_space(freed);
+        folder.change_names(NameChange::Remove(file.to_owned()));
         Ok(())
     }
 }
 
 /// A small generator (SplitMix64): what survives is a function of the seed.
-struct Seed(u64);
+struct SplitMix64(u64);
 
-impl Seed {
+impl SplitMix64 {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;

@@ -7,12 +7,12 @@
 //! rot in one leaves the other.
 
 use crate::{
-    disk::{Disk, DiskError, cut, read_exactly},
+    buffered_reader::BufferedReader,
+    disk::{Disk, DiskError, read_exactly, truncate_file},
     format::{
-        FRAME_BYTES, HEADER_BYTES, Header, HeaderFault, Kind, Owner, push_frame, u32_at, u64_at,
-        unframed,
+        FRAME_BYTES, FileKind, HEADER_BYTES, Header, HeaderError, Owner, frame_payload, push_frame,
+        u32_at, u64_at,
     },
-    source::Source,
 };
 use quorate_types::Slot;
 use std::collections::BTreeSet;
@@ -22,10 +22,10 @@ pub const CHUNK_BYTES_MAX: usize = 1 << 30;
 /// The most chunks of one snapshot.
 pub const CHUNKS_MAX: usize = 65_536;
 
-const NAME: &str = "snapshot-";
+const NAME_PREFIX: &str = "snapshot-";
 /// Where a snapshot is written before it takes its name.
-const NEXT: &str = "snapshot.new";
-const KEPT: usize = 2;
+const TEMPORARY: &str = "snapshot.new";
+const SNAPSHOTS_KEPT: usize = 2;
 
 /// From how many bytes on frames are written.
 const WRITE_BYTES: usize = 1 << 16;
@@ -135,7 +135,7 @@ pub struct LoadedSnapshot<D> {
 }
 
 /// The end of a snapshot that is being saved.
-struct Open {
+struct WriteBuffer {
     /// Not written yet.
     frames: Vec<u8>,
     /// How many bytes were written since the last sync.
@@ -164,7 +164,7 @@ impl<D: Disk> Snapshots<D> {
         let saved = self.write(slot, manifest, chunks);
         if let Err(SnapshotError::Disk(DiskError::Full { .. })) = saved {
             // The write-ahead log needs the room more than half a snapshot does.
-            let _ = self.disk.truncate(NEXT, 0);
+            let _ = self.disk.truncate(TEMPORARY, 0);
         }
         saved
     }
@@ -175,67 +175,68 @@ impl<D: Disk> Snapshots<D> {
         manifest: &[u8],
         chunks: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<(), SnapshotError> {
-        cut(&self.disk, NEXT, 0)?;
-        let header = Header { number: slot.0, ..Header::new(Kind::Snapshot, self.owner) };
+        truncate_file(&self.disk, TEMPORARY, 0)?;
+        let header = Header { number: slot.0, ..Header::new(FileKind::Snapshot, self.owner) };
         // Small frames are written together.
-        let mut open = Open { frames: Vec::with_capacity(WRITE_BYTES / 4), unsynced: 0 };
-        open.frames.extend_from_slice(&header.to_bytes());
-        self.append(&mut open, 0, CHUNK, manifest)?;
+        let mut buffer = WriteBuffer { frames: Vec::with_capacity(WRITE_BYTES / 4), unsynced: 0 };
+        buffer.frames.extend_from_slice(&header.to_bytes());
+        self.append(&mut buffer, 0, CHUNK, manifest)?;
         let mut frames = 1_u64;
         for chunk in chunks {
             if frames > CHUNKS_MAX as u64 {
                 return Err(SnapshotError::TooLarge);
             }
-            self.append(&mut open, frames, CHUNK, chunk.as_ref())?;
+            self.append(&mut buffer, frames, CHUNK, chunk.as_ref())?;
             frames += 1;
         }
-        self.append(&mut open, frames, END, &frames.to_le_bytes())?;
-        self.disk.append(NEXT, &open.frames)?;
-        self.sync(NEXT)?;
-        let file = name(slot.0);
-        self.disk.rename(NEXT, &file)?;
+        self.append(&mut buffer, frames, END, &frames.to_le_bytes())?;
+        self.disk.append(TEMPORARY, &buffer.frames)?;
+        self.sync(TEMPORARY)?;
+        let file = file_name(slot.0);
+        self.disk.rename(TEMPORARY, &file)?;
         self.sync(&file)?;
         self.damaged.remove(&slot.0);
-        self.drop_old()
+        self.remove_old()
     }
 
     fn sync(&self, file: &str) -> Result<(), SnapshotError> {
-        let failed = |error: DiskError| SnapshotError::FsyncFailed { reason: error.to_string() };
-        self.disk.sync(file).map_err(failed)
+        let sync_error =
+            |error: DiskError| SnapshotError::FsyncFailed { reason: error.to_string() };
+        self.disk.sync(file).map_err(sync_error)
     }
 
     /// Adds a frame to those that are open, writes them if they are many, and syncs what was
     /// written if it is much.
     fn append(
         &self,
-        open: &mut Open,
-        place: u64,
+        buffer: &mut WriteBuffer,
+        position: u64,
         context: &[u8],
         payload: &[u8],
     ) -> Result<(), SnapshotError> {
         if payload.len() > CHUNK_BYTES_MAX {
             return Err(SnapshotError::TooLarge);
         }
-        push_frame(&mut open.frames, place, context, payload);
-        if open.frames.len() >= WRITE_BYTES {
-            self.disk.append(NEXT, &open.frames)?;
-            open.unsynced += open.frames.len();
-            open.frames.clear();
+        push_frame(&mut buffer.frames, position, context, payload);
+        if buffer.frames.len() >= WRITE_BYTES {
+            self.disk.append(TEMPORARY, &buffer.frames)?;
+            buffer.unsynced += buffer.frames.len();
+            buffer.frames.clear();
         }
-        if open.unsynced >= SYNC_BYTES {
-            self.sync(NEXT)?;
-            open.unsynced = 0;
+        if buffer.unsynced >= SYNC_BYTES {
+            self.sync(TEMPORARY)?;
+            buffer.unsynced = 0;
         }
         Ok(())
     }
 
-    fn drop_old(&self) -> Result<(), SnapshotError> {
+    fn remove_old(&self) -> Result<(), SnapshotError> {
         let mut kept = 0;
         for slot in self.slots()? {
-            if kept < KEPT && !self.damaged.contains(&slot) {
+            if kept < SNAPSHOTS_KEPT && !self.damaged.contains(&slot) {
                 kept += 1;
             } else {
-                self.disk.remove(&name(slot))?;
+                self.disk.remove(&file_name(slot))?;
             }
         }
         Ok(())
@@ -244,7 +245,7 @@ impl<D: Disk> Snapshots<D> {
     /// Slots of all files, newest first.
     fn slots(&self) -> Result<Vec<u64>, DiskError> {
         let slot = |file: &str| {
-            let digits = file.strip_prefix(NAME).filter(|digits| digits.len() == 16)?;
+            let digits = file.strip_prefix(NAME_PREFIX).filter(|digits| digits.len() == 16)?;
             u64::from_str_radix(digits, 16).ok()
         };
         let mut slots: Vec<_> =
@@ -316,7 +317,7 @@ impl<D: Disk> Snapshot<D> {
         }
         let length = usize::try_from(self.starts[n + 1] - self.starts[n]).unwrap_or(usize::MAX);
         let frame = read_exactly(&self.disk, &self.file, self.starts[n], length)?;
-        let chunk = frame.as_deref().and_then(|frame| unframed(frame, n as u64 + 1, CHUNK));
+        let chunk = frame.as_deref().and_then(|frame| frame_payload(frame, n as u64 + 1, CHUNK));
         chunk.map(|chunk| Some(chunk.to_vec())).ok_or_else(|| self.damaged())
     }
 
@@ -326,10 +327,10 @@ impl<D: Disk> Snapshot<D> {
     /// As [`Self::chunk`].
     pub fn all_chunks(&self) -> Result<Vec<Vec<u8>>, SnapshotError> {
         let first = self.starts.first().copied().unwrap_or(0);
-        let mut source = Source::new(&self.disk, &self.file, first);
+        let mut reader = BufferedReader::new(&self.disk, &self.file, first);
         let mut chunks = Vec::with_capacity(self.chunks());
-        for place in 1..=self.chunks() as u64 {
-            let chunk = next_frame(&mut source, place, CHUNK)?;
+        for position in 1..=self.chunks() as u64 {
+            let chunk = next_payload(&mut reader, position, CHUNK)?;
             chunks.push(chunk.ok_or_else(|| self.damaged())?.to_vec());
         }
         Ok(chunks)
@@ -341,32 +342,32 @@ impl<D: Disk> Snapshot<D> {
 
     /// Reads the whole file once, keeping a piece at a time.
     fn open(disk: &D, owner: Owner, slot: u64) -> Result<Self, SnapshotError> {
-        let file = name(slot);
+        let file = file_name(slot);
         let corrupt = |reason| SnapshotError::Corrupt { file: file.clone(), reason };
-        match Header::read(disk, &file, Kind::Snapshot, owner)? {
+        match Header::read(disk, &file, FileKind::Snapshot, owner)? {
             Ok(header) if header.number == slot => {}
             Ok(_) => return Err(corrupt("it is another slot's")),
-            Err(HeaderFault::Damaged) => return Err(corrupt("the header is damaged")),
-            Err(HeaderFault::Version(version)) => {
+            Err(HeaderError::Damaged) => return Err(corrupt("the header is damaged")),
+            Err(HeaderError::Version(version)) => {
                 return Err(SnapshotError::Version { file, version });
             }
-            Err(HeaderFault::Foreign(found)) => {
+            Err(HeaderError::Foreign(found)) => {
                 return Err(SnapshotError::Foreign { file, found, expected: owner });
             }
         }
         let mut start = HEADER_BYTES as u64;
-        let mut source = Source::new(disk, &file, start);
-        let manifest = next_frame(&mut source, 0, CHUNK)?
+        let mut reader = BufferedReader::new(disk, &file, start);
+        let manifest = next_payload(&mut reader, 0, CHUNK)?
             .ok_or_else(|| corrupt("the manifest is damaged"))?
             .to_vec();
         start += (FRAME_BYTES + manifest.len()) as u64;
         let mut starts = vec![start];
-        while let Some(chunk) = next_frame(&mut source, starts.len() as u64, CHUNK)? {
+        while let Some(chunk) = next_payload(&mut reader, starts.len() as u64, CHUNK)? {
             start += (FRAME_BYTES + chunk.len()) as u64;
             starts.push(start);
         }
         let frames = starts.len() as u64;
-        let end = next_frame(&mut source, frames, END)?;
+        let end = next_payload(&mut reader, frames, END)?;
         if end.is_none_or(|end| end.len() != 8 || u64_at(end, 0) != frames) {
             return Err(corrupt("a chunk is damaged or missing"));
         }
@@ -375,21 +376,22 @@ impl<D: Disk> Snapshot<D> {
 }
 
 /// The payload of the next frame, and past it, if it is sound at that place.
-fn next_frame<'s, D: Disk>(
-    source: &'s mut Source<'_, D>,
-    place: u64,
+fn next_payload<'s, D: Disk>(
+    reader: &'s mut BufferedReader<'_, D>,
+    position: u64,
     context: &[u8],
 ) -> Result<Option<&'s [u8]>, DiskError> {
-    let Some(header) = source.peek(FRAME_BYTES)? else { return Ok(None) };
+    let Some(header) = reader.peek(FRAME_BYTES)? else { return Ok(None) };
     let length = FRAME_BYTES + u32_at(header, 0) as usize;
     if length > FRAME_BYTES + CHUNK_BYTES_MAX {
         return Ok(None);
     }
-    let sound = source.peek(length)?.is_some_and(|frame| unframed(frame, place, context).is_some());
-    let frame = if sound { source.take(length)? } else { None };
+    let valid =
+        reader.peek(length)?.is_some_and(|frame| frame_payload(frame, position, context).is_some());
+    let frame = if valid { reader.take(length)? } else { None };
     Ok(frame.map(|frame| &frame[FRAME_BYTES..]))
 }
 
-fn name(slot: u64) -> String {
-    format!("{NAME}{slot:016x}")
+fn file_name(slot: u64) -> String {
+    format!("{NAME_PREFIX}{slot:016x}")
 }

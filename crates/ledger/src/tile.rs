@@ -45,17 +45,19 @@ impl TilePath {
         let kind = match kind {
             "entries" => TileKind::Entries,
             level => TileKind::Hashes(
-                canonical(level).and_then(|l| u8::try_from(l).ok()).filter(|l| *l <= LEVEL_MAX)?,
+                parse_decimal(level)
+                    .and_then(|l| u8::try_from(l).ok())
+                    .filter(|l| *l <= LEVEL_MAX)?,
             ),
         };
-        let (place, width) = match rest.split_once(".p/") {
+        let (index_path, width) = match rest.split_once(".p/") {
             None => (rest, 256),
-            Some((place, width)) => {
-                let width = canonical(width).and_then(|width| u16::try_from(width).ok())?;
-                (place, Some(width).filter(|width| (1..256).contains(width))?)
+            Some((index_path, width)) => {
+                let width = parse_decimal(width).and_then(|width| u16::try_from(width).ok())?;
+                (index_path, Some(width).filter(|width| (1..256).contains(width))?)
             }
         };
-        Some(Self { kind, n: parse_place(place)?, width })
+        Some(Self { kind, n: parse_index(index_path)?, width })
     }
 }
 
@@ -86,14 +88,14 @@ impl fmt::Display for TilePath {
 }
 
 /// A decimal number without leading zeros, of at most four digits.
-fn canonical(digits: &str) -> Option<u64> {
-    let plain =
+fn parse_decimal(digits: &str) -> Option<u64> {
+    let is_decimal =
         !digits.is_empty() && digits.len() <= 4 && digits.bytes().all(|b| b.is_ascii_digit());
-    (plain && (digits == "0" || !digits.starts_with('0'))).then(|| digits.parse().ok())?
+    (is_decimal && (digits == "0" || !digits.starts_with('0'))).then(|| digits.parse().ok())?
 }
 
-fn parse_place(place: &str) -> Option<u64> {
-    let mut groups = place.split('/').peekable();
+fn parse_index(index_path: &str) -> Option<u64> {
+    let mut groups = index_path.split('/').peekable();
     let mut n = 0_u64;
     let mut first = true;
     while let Some(group) = groups.next() {
@@ -137,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_have_one_form_and_come_back() {
+    fn canonical_paths_round_trip() {
         for (path, kind, n, width) in [
             ("tile/0/000", TileKind::Hashes(0), 0, 256),
             ("tile/0/x001/234.p/5", TileKind::Hashes(0), 1234, 5),

@@ -39,8 +39,8 @@
 //! there is room; it first cuts off what the failed write left.
 
 use crate::{
-    disk::{Disk, DiskError, cut, read_exactly, replace},
-    format::{HEADER_BYTES, Header, HeaderFault, Kind, Owner, u32_at, u64_at},
+    disk::{Disk, DiskError, read_exactly, replace_atomically, truncate_file},
+    format::{FileKind, HEADER_BYTES, Header, HeaderError, Owner, u32_at, u64_at},
 };
 use quorate_types::{
     Slot,
@@ -52,11 +52,11 @@ use std::collections::VecDeque;
 pub const RECORD_BYTES_MAX: usize = 64 << 20;
 
 const RECORD_HEADER_BYTES: usize = 29;
-const NAME: &str = "wal-";
+const NAME_PREFIX: &str = "wal-";
 /// Where a segment is copied to before the copy takes its place.
-const COPY: &str = "wal.new";
+const TEMPORARY: &str = "wal.new";
 /// Header flag: the log lacks votes that the replica may have sent before it lost its disk.
-const NOT_WHOLE: u8 = 1;
+const INCOMPLETE: u8 = 1;
 
 /// One record, as it was appended.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -152,16 +152,16 @@ impl WalError {
 pub struct Wal<D> {
     disk: D,
     owner: Owner,
-    whole: bool,
+    is_complete: bool,
     /// Segments that are complete, oldest first, and then the one being written.
     closed: VecDeque<Segment>,
-    open: Segment,
+    active: Segment,
     /// The open segment's name: each group is written and synced by it.
     file: String,
     /// Bytes of the open segment that are in its file, and durable.
     durable: u64,
     /// Whether a failed write may have left a part of the group behind these.
-    untidy: bool,
+    needs_trim: bool,
     group: Vec<u8>,
     fsync_failure: Option<String>,
 }
@@ -170,7 +170,7 @@ pub struct Wal<D> {
 #[derive(Clone, Copy, Debug)]
 struct Segment {
     number: u64,
-    highest: Option<Slot>,
+    highest_slot: Option<Slot>,
     has_slotless: bool,
     /// The lowest slot still needed at the rotation that closed it.
     closed_at: Option<Slot>,
@@ -178,22 +178,22 @@ struct Segment {
 
 impl Segment {
     fn new(number: u64) -> Self {
-        Self { number, highest: None, has_slotless: false, closed_at: None }
+        Self { number, highest_slot: None, has_slotless: false, closed_at: None }
     }
 
-    fn note(&mut self, slot: Option<Slot>) {
-        self.highest = self.highest.max(slot);
+    fn track_slot(&mut self, slot: Option<Slot>) {
+        self.highest_slot = self.highest_slot.max(slot);
         self.has_slotless |= slot.is_none();
     }
 
     fn file(&self) -> String {
-        format!("{NAME}{:016x}", self.number)
+        format!("{NAME_PREFIX}{:016x}", self.number)
     }
 }
 
 /// A write-ahead log with what it held.
 #[derive(Debug)]
-pub struct Recovered<D> {
+pub struct RecoveredWal<D> {
     /// The log, ready for more.
     pub wal: Wal<D>,
     /// All records that were not dropped, oldest first. All of them are durable.
@@ -222,17 +222,17 @@ impl<D: Disk> Wal<D> {
     ///
     /// # Errors
     /// [`WalError`] as the module says.
-    pub fn open(disk: D, owner: Owner) -> Result<Recovered<D>, WalError> {
+    pub fn open(disk: D, owner: Owner) -> Result<RecoveredWal<D>, WalError> {
         let mut segments = segments(&disk)?;
-        drop_unfinished(&disk, owner, &mut segments)?;
+        remove_unfinished_segment(&disk, owner, &mut segments)?;
         let Some(&(newest, _)) = segments.last() else {
-            let existed = seeded(Bug::LostDiskUnnoticed);
-            let wal = Self::start(disk, owner, existed)?;
-            return Ok(Recovered { wal, records: Vec::new(), existed, cut: 0 });
+            let is_complete = seeded(Bug::LostDiskUnnoticed);
+            let wal = Self::start(disk, owner, is_complete)?;
+            return Ok(RecoveredWal { wal, records: Vec::new(), existed: is_complete, cut: 0 });
         };
         let mut records = Vec::new();
         let mut closed = VecDeque::new();
-        let (mut whole, mut durable, mut cut, mut oldest) = (false, 0, 0, 0);
+        let (mut is_complete, mut durable, mut truncated_bytes, mut oldest) = (false, 0, 0, 0);
         let mut newest_bytes = Vec::new();
         for (number, length) in segments {
             let mut segment = Segment::new(number);
@@ -244,32 +244,33 @@ impl<D: Disk> Wal<D> {
                 let reason = "the segment before this one is missing or too short";
                 return Err(WalError::Corrupt { file, offset: 0, reason });
             }
-            (whole, oldest) = (header.flags & NOT_WHOLE == 0, header.oldest);
-            let sound = scan(&bytes, &mut segment, &mut records);
-            if sound < bytes.len() {
+            (is_complete, oldest) = (header.flags & INCOMPLETE == 0, header.oldest_needed);
+            let valid = scan(&bytes, &mut segment, &mut records);
+            if valid < bytes.len() {
                 // A later segment is begun only when this one is durable.
-                if number != newest || contradicted(&bytes, number, sound) {
+                if number != newest || was_durable(&bytes, number, valid) {
                     let reason = "a record is damaged that was durable";
-                    return Err(WalError::Corrupt { file, offset: sound as u64, reason });
+                    return Err(WalError::Corrupt { file, offset: valid as u64, reason });
                 }
-                cut = (bytes.len() - sound) as u64;
+                truncated_bytes = (bytes.len() - valid) as u64;
             }
             if number == newest {
                 newest_bytes = bytes;
-                newest_bytes.truncate(sound);
+                newest_bytes.truncate(valid);
             }
-            durable = sound as u64;
+            durable = valid as u64;
             closed.push_back(segment);
         }
         if closed.front().is_some_and(|first| first.number > oldest) {
             let (file, reason) = (Segment::new(oldest).file(), "it is missing");
             return Err(WalError::Corrupt { file, offset: 0, reason });
         }
-        let open = closed.pop_back().unwrap_or(Segment::new(newest));
-        let file = open.file();
-        let wal = Self { whole, closed, open, file, durable, ..Self::blank(disk, owner) };
-        wal.write_again(&newest_bytes)?;
-        Ok(Recovered { wal, records, existed: whole, cut })
+        let active = closed.pop_back().unwrap_or(Segment::new(newest));
+        let file = active.file();
+        let wal =
+            Self { is_complete, closed, active, file, durable, ..Self::uninitialized(disk, owner) };
+        wal.rewrite_active_segment(&newest_bytes)?;
+        Ok(RecoveredWal { wal, records, existed: is_complete, cut: truncated_bytes })
     }
 
     /// Puts a copy in the place of the newest segment.
@@ -278,30 +279,30 @@ impl<D: Disk> Wal<D> {
     /// tried to, in vain. It is acted upon from now on, so it must be durable from now on; and
     /// after a failed fsync the system holds pages for clean that are not on the disk, so that
     /// only writing them anew helps.
-    fn write_again(&self, bytes: &[u8]) -> Result<(), WalError> {
-        let failed = |error: DiskError| WalError::FsyncFailed {
+    fn rewrite_active_segment(&self, bytes: &[u8]) -> Result<(), WalError> {
+        let sync_error = |error: DiskError| WalError::FsyncFailed {
             file: self.file.clone(),
             reason: error.to_string(),
         };
-        replace(&self.disk, COPY, &self.file, bytes, failed)
+        replace_atomically(&self.disk, TEMPORARY, &self.file, bytes, sync_error)
     }
 
-    fn start(disk: D, owner: Owner, whole: bool) -> Result<Self, WalError> {
-        let mut wal = Self { whole, ..Self::blank(disk, owner) };
+    fn start(disk: D, owner: Owner, is_complete: bool) -> Result<Self, WalError> {
+        let mut wal = Self { is_complete, ..Self::uninitialized(disk, owner) };
         wal.begin_segment(1)?;
         Ok(wal)
     }
 
-    fn blank(disk: D, owner: Owner) -> Self {
+    fn uninitialized(disk: D, owner: Owner) -> Self {
         Self {
             disk,
             owner,
-            whole: false,
+            is_complete: false,
             closed: VecDeque::new(),
-            open: Segment::new(0),
+            active: Segment::new(0),
             file: String::new(),
             durable: 0,
-            untidy: false,
+            needs_trim: false,
             group: Vec::new(),
             fsync_failure: None,
         }
@@ -312,7 +313,7 @@ impl<D: Disk> Wal<D> {
     /// # Errors
     /// [`WalError::TooLarge`], [`WalError::FsyncFailed`] if an earlier fsync failed.
     pub fn append(&mut self, slot: Option<Slot>, payload: &[u8]) -> Result<(), WalError> {
-        self.alive()?;
+        self.check_not_failed()?;
         let length = u32::try_from(payload.len())
             .ok()
             .filter(|_| payload.len() <= RECORD_BYTES_MAX)
@@ -324,11 +325,11 @@ impl<D: Disk> Wal<D> {
         header[8] = u8::from(slot.is_some());
         header[9..17].copy_from_slice(&slot.map_or(0, |slot| slot.0).to_le_bytes());
         header[17..25].copy_from_slice(&self.durable.to_le_bytes());
-        let crc = header_crc(self.open.number, offset, &header[..25]);
+        let crc = header_crc(self.active.number, offset, &header[..25]);
         header[25..].copy_from_slice(&crc.to_le_bytes());
         self.group.extend_from_slice(&header);
         self.group.extend_from_slice(payload);
-        self.open.note(slot);
+        self.active.track_slot(slot);
         Ok(())
     }
 
@@ -344,16 +345,16 @@ impl<D: Disk> Wal<D> {
     /// [`WalError::Disk`] when the group could not be written: nothing is durable, and if the disk
     /// is full or read-only the call may be repeated. [`WalError::FsyncFailed`]: end the process.
     pub fn sync(&mut self) -> Result<(), WalError> {
-        self.alive()?;
+        self.check_not_failed()?;
         if self.group.is_empty() {
             return Ok(());
         }
-        if self.untidy {
+        if self.needs_trim {
             self.disk.truncate(&self.file, self.durable)?;
         }
-        self.untidy = true;
+        self.needs_trim = true;
         self.disk.append(&self.file, &self.group)?;
-        self.untidy = false;
+        self.needs_trim = false;
         self.fsync()?;
         self.durable += self.group.len() as u64;
         self.group.clear();
@@ -374,7 +375,7 @@ impl<D: Disk> Wal<D> {
     pub fn rotate(&mut self, below: Slot) -> Result<(), WalError> {
         self.sync()?;
         let mut closed = self.closed.clone();
-        closed.push_back(self.open);
+        closed.push_back(self.active);
         // Whether a segment found at opening was followed by newer slotless records nobody knows:
         // it counts as closed now.
         for segment in &mut closed {
@@ -382,15 +383,15 @@ impl<D: Disk> Wal<D> {
         }
         let newest_slotless = closed.iter().rev().find(|s| s.has_slotless).map_or(0, |s| s.number);
         let superseded = |segment: &&Segment| {
-            let slotless_is = !segment.has_slotless
+            let slotless_superseded = !segment.has_slotless
                 || (segment.closed_at < Some(below) && segment.number < newest_slotless);
-            slotless_is && segment.highest < Some(below)
+            slotless_superseded && segment.highest_slot < Some(below)
         };
-        let needless = closed.iter().take_while(superseded).count();
-        let oldest = closed.get(needless).map_or(self.open.number + 1, |segment| segment.number);
+        let obsolete = closed.iter().take_while(superseded).count();
+        let oldest = closed.get(obsolete).map_or(self.active.number + 1, |segment| segment.number);
         self.begin_segment(oldest)?;
         self.closed = closed;
-        for _ in 0..needless {
+        for _ in 0..obsolete {
             if let Some(segment) = self.closed.front() {
                 self.disk.remove(&segment.file())?;
             }
@@ -406,15 +407,15 @@ impl<D: Disk> Wal<D> {
     /// # Errors
     /// As [`Self::sync`].
     pub fn rejoined(&mut self) -> Result<(), WalError> {
-        if self.whole {
+        if self.is_complete {
             return Ok(());
         }
         self.sync()?;
-        self.whole = true;
-        let closing = self.open;
+        self.is_complete = true;
+        let closing = self.active;
         let oldest = self.closed.front().map_or(closing.number, |segment| segment.number);
         if let Err(error) = self.begin_segment(oldest) {
-            self.whole = false;
+            self.is_complete = false;
             return Err(error);
         }
         self.closed.push_back(closing);
@@ -431,21 +432,21 @@ impl<D: Disk> Wal<D> {
     }
 
     fn begin_segment(&mut self, oldest: u64) -> Result<(), WalError> {
-        self.alive()?;
-        let segment = Segment::new(self.open.number + 1);
+        self.check_not_failed()?;
+        let segment = Segment::new(self.active.number + 1);
         let file = segment.file();
-        let flags = if self.whole { 0 } else { NOT_WHOLE };
+        let flags = if self.is_complete { 0 } else { INCOMPLETE };
         let header = Header {
             flags,
             number: segment.number,
-            oldest,
-            before: self.durable,
-            ..Header::new(Kind::Votes, self.owner)
+            oldest_needed: oldest,
+            previous_length: self.durable,
+            ..Header::new(FileKind::Wal, self.owner)
         };
         // An earlier attempt may have left a part of the header.
-        cut(&self.disk, &file, 0)?;
+        truncate_file(&self.disk, &file, 0)?;
         self.disk.append(&file, &header.to_bytes())?;
-        (self.open, self.file) = (segment, file);
+        (self.active, self.file) = (segment, file);
         self.durable = HEADER_BYTES as u64;
         self.fsync()
     }
@@ -462,7 +463,7 @@ impl<D: Disk> Wal<D> {
         WalError::FsyncFailed { file: self.file.clone(), reason }
     }
 
-    fn alive(&self) -> Result<(), WalError> {
+    fn check_not_failed(&self) -> Result<(), WalError> {
         match &self.fsync_failure {
             None => Ok(()),
             Some(reason) => {
@@ -475,7 +476,7 @@ impl<D: Disk> Wal<D> {
 /// Numbers and lengths of the segments, oldest first.
 fn segments<D: Disk>(disk: &D) -> Result<Vec<(u64, u64)>, DiskError> {
     let number = |name: &str| {
-        let digits = name.strip_prefix(NAME).filter(|digits| digits.len() == 16)?;
+        let digits = name.strip_prefix(NAME_PREFIX).filter(|digits| digits.len() == 16)?;
         u64::from_str_radix(digits, 16).ok()
     };
     let files = disk.list()?;
@@ -487,7 +488,7 @@ fn segments<D: Disk>(disk: &D) -> Result<Vec<(u64, u64)>, DiskError> {
 
 /// Drops a newest segment whose creation a crash interrupted: records follow only when the header
 /// is durable, so a damaged header with nothing behind it never had any.
-fn drop_unfinished<D: Disk>(
+fn remove_unfinished_segment<D: Disk>(
     disk: &D,
     owner: Owner,
     segments: &mut Vec<(u64, u64)>,
@@ -495,7 +496,7 @@ fn drop_unfinished<D: Disk>(
     let Some(&(number, length)) = segments.last() else { return Ok(()) };
     let file = Segment::new(number).file();
     let unfinished = length <= HEADER_BYTES as u64
-        && Header::read(disk, &file, Kind::Votes, owner)? == Err(HeaderFault::Damaged);
+        && Header::read(disk, &file, FileKind::Wal, owner)? == Err(HeaderError::Damaged);
     if unfinished {
         disk.remove(&file)?;
         segments.pop();
@@ -505,20 +506,20 @@ fn drop_unfinished<D: Disk>(
 
 fn parse_header(bytes: &[u8], file: &str, owner: Owner, number: u64) -> Result<Header, WalError> {
     let file = file.to_owned();
-    match Header::parse(bytes, Kind::Votes, owner) {
+    match Header::parse(bytes, FileKind::Wal, owner) {
         Ok(header) if header.number == number => Ok(header),
         Ok(_) => Err(WalError::Corrupt { file, offset: 0, reason: "it is another segment" }),
-        Err(HeaderFault::Damaged) => {
+        Err(HeaderError::Damaged) => {
             Err(WalError::Corrupt { file, offset: 0, reason: "the header is damaged" })
         }
-        Err(HeaderFault::Version(version)) => Err(WalError::Version { file, version }),
-        Err(HeaderFault::Foreign(found)) => Err(WalError::Foreign { file, found, expected: owner }),
+        Err(HeaderError::Version(version)) => Err(WalError::Version { file, version }),
+        Err(HeaderError::Foreign(found)) => Err(WalError::Foreign { file, found, expected: owner }),
     }
 }
 
 /// Whether a segment is the one after another of that length.
 fn follows(previous: &Segment, length: u64, header: &Header) -> bool {
-    header.number == previous.number + 1 && header.before == length
+    header.number == previous.number + 1 && header.previous_length == length
 }
 
 fn header_crc(number: u64, offset: u64, header: &[u8]) -> u32 {
@@ -533,10 +534,10 @@ fn header_crc(number: u64, offset: u64, header: &[u8]) -> u32 {
 fn record_header(bytes: &[u8], number: u64, offset: usize) -> Option<&[u8]> {
     let header = bytes.get(offset..offset + RECORD_HEADER_BYTES)?;
     let slotless_is_zero = header[8] == 1 || (header[8] == 0 && u64_at(header, 9) == 0);
-    let sound = slotless_is_zero
+    let valid = slotless_is_zero
         && u32_at(header, 0) as usize <= RECORD_BYTES_MAX
         && u32_at(header, 25) == header_crc(number, offset as u64, &header[..25]);
-    sound.then_some(header)
+    valid.then_some(header)
 }
 
 /// Collects records up to the first bad one; tells where that is, or the end.
@@ -550,7 +551,7 @@ fn scan(bytes: &[u8], segment: &mut Segment, records: &mut Vec<WalRecord>) -> us
             break;
         }
         let slot = (header[8] == 1).then(|| Slot(u64_at(header, 9)));
-        segment.note(slot);
+        segment.track_slot(slot);
         records.push(WalRecord { slot, bytes: payload.to_vec() });
         offset = end;
     }
@@ -558,8 +559,9 @@ fn scan(bytes: &[u8], segment: &mut Segment, records: &mut Vec<WalRecord>) -> us
 }
 
 /// Whether a sound record header after the bad byte says that the bad byte was durable before it.
-fn contradicted(bytes: &[u8], number: u64, bad: usize) -> bool {
-    (bad + 1..bytes.len().saturating_sub(RECORD_HEADER_BYTES - 1)).any(|offset| {
-        record_header(bytes, number, offset).is_some_and(|header| u64_at(header, 17) > bad as u64)
+fn was_durable(bytes: &[u8], number: u64, bad_offset: usize) -> bool {
+    (bad_offset + 1..bytes.len().saturating_sub(RECORD_HEADER_BYTES - 1)).any(|offset| {
+        record_header(bytes, number, offset)
+            .is_some_and(|header| u64_at(header, 17) > bad_offset as u64)
     })
 }

@@ -86,18 +86,18 @@ fn mixed_order_cases() -> Vec<(Case, bool)> {
         .collect()
 }
 
-fn signed(case: &Case) -> Signed<'_> {
-    Signed { signature: &case.signature, key: case.key, voter: None, bytes: MESSAGE }
+fn signed(case: &Case) -> SignedBytes<'_> {
+    SignedBytes { signature: &case.signature, key: case.key, voter: None, bytes: MESSAGE }
 }
 
-fn single(signed: &Signed<'_>) -> bool {
-    zip215(&signed.key, signed.bytes, signed.signature)
+fn single(signed: &SignedBytes<'_>) -> bool {
+    verify_single(&signed.key, signed.bytes, signed.signature)
 }
 
-fn each(signed: &[Signed<'_>]) -> Vec<bool> {
-    let mut right = Vec::new();
-    zip215_each(signed, &single, &mut right);
-    right
+fn each(signed: &[SignedBytes<'_>]) -> Vec<bool> {
+    let mut valid = Vec::new();
+    verify_each(signed, &single, &mut valid);
+    valid
 }
 
 fn honest(n: u8) -> Vec<Case> {
@@ -118,10 +118,10 @@ fn zip215_accepts_all_196_small_order_signatures_single_and_batched_and_strict_n
     for case in &cases {
         assert!(single(&signed(case)));
         let mixed: Vec<_> = honest.iter().chain([case]).map(signed).collect();
-        assert_eq!(zip215_all(&mixed), Some(true), "in a batch with others");
+        assert_eq!(verify_all(&mixed), Some(true), "in a batch with others");
         assert!(!Strict.check(&case.key, MESSAGE, &case.signature));
     }
-    assert_eq!(zip215_all(&cases.iter().map(signed).collect::<Vec<_>>()), Some(true));
+    assert_eq!(verify_all(&cases.iter().map(signed).collect::<Vec<_>>()), Some(true));
 }
 
 #[test]
@@ -131,14 +131,14 @@ fn zip215_accepts_torsion_single_and_batched_and_strict_where_it_cancels() {
     let mut strict_differs = 0;
     for (case, cofactorless) in &cases {
         assert!(single(&signed(case)));
-        assert_eq!(zip215_all(&[signed(case)]), Some(true));
+        assert_eq!(verify_all(&[signed(case)]), Some(true));
         let strict = Strict.check(&case.key, MESSAGE, &case.signature);
         assert_eq!(strict, *cofactorless);
         strict_differs += usize::from(!strict);
     }
     assert!(strict_differs > 40, "{strict_differs} of 64 differ");
     let all: Vec<_> = cases.iter().map(|(case, _)| signed(case)).collect();
-    assert_eq!(zip215_all(&all), Some(true));
+    assert_eq!(verify_all(&all), Some(true));
 }
 
 #[test]
@@ -160,13 +160,13 @@ fn s_above_the_group_order_is_refused_single_and_batched() {
         assert_eq!(carry, 0);
         let malleated = Case { key: *key, signature: malleated };
         assert!(!single(&signed(&malleated)));
-        assert_eq!(zip215_all(&[signed(&malleated)]), Some(false));
+        assert_eq!(verify_all(&[signed(&malleated)]), Some(false));
         assert!(!Strict.check(key, MESSAGE, &malleated.signature));
     }
 }
 
 #[test]
-fn encodings_that_are_no_point_are_refused_single_and_batched() {
+fn invalid_point_encodings_are_refused_single_and_batched() {
     let not_a_point = (0..=255_u8)
         .map(|byte| [byte; 32])
         .find(|bytes| CompressedEdwardsY(*bytes).decompress().is_none())
@@ -176,13 +176,13 @@ fn encodings_that_are_no_point_are_refused_single_and_batched() {
     let point = honest.key.0;
     for case in [case(not_a_point, point, s), case(point, not_a_point, s)] {
         assert!(!single(&signed(&case)));
-        assert_eq!(zip215_all(&[signed(&case)]), Some(false));
+        assert_eq!(verify_all(&[signed(&case)]), Some(false));
         assert_eq!(each(&[signed(&case)]), [false]);
     }
 }
 
 #[test]
-fn bisection_finds_exactly_the_wrong_ones() {
+fn bisection_finds_exactly_the_invalid_signatures() {
     let mut cases = honest(64);
     for wrong in [vec![], vec![0], vec![63], vec![31, 32], vec![5, 6, 7, 40], (0..64).collect()] {
         for &i in &wrong {
@@ -207,12 +207,12 @@ fn two_wrong_signatures_that_cancel_in_a_plain_sum_do_not_pass_as_a_batch() {
     };
     shift(&mut cases[0].signature, Scalar::ONE);
     shift(&mut cases[1].signature, -Scalar::ONE);
-    assert_eq!(zip215_all(&cases.iter().map(signed).collect::<Vec<_>>()), Some(false));
+    assert_eq!(verify_all(&cases.iter().map(signed).collect::<Vec<_>>()), Some(false));
 }
 
 #[test]
 fn coefficients_differ_from_batch_to_batch_and_within_one() {
-    let (mut one, mut two) = (Coefficients::draw().unwrap(), Coefficients::draw().unwrap());
+    let (mut one, mut two) = (Coefficients::generate().unwrap(), Coefficients::generate().unwrap());
     let mut drawn = Vec::new();
     for _ in 0..64 {
         for source in [&mut one, &mut two] {
@@ -240,24 +240,26 @@ fn cost_of_one_signature_by_batch_size_slow() {
             let all: Vec<_> = cases
                 .iter()
                 .zip(&messages)
-                .map(|(case, bytes)| Signed { bytes, ..signed(case) })
+                .map(|(case, bytes)| SignedBytes { bytes, ..signed(case) })
                 .collect();
             let parsed: Vec<_> =
                 cases.iter().map(|c| VerificationKey::try_from(c.key.0).unwrap()).collect();
             let rounds = 2000 / u32::from(size) + 1;
-            let clock = Instant::now();
+            let start = Instant::now();
             for _ in 0..rounds {
                 for (signed, key) in all.iter().zip(&parsed) {
-                    assert!(zip215_parsed(key, signed.bytes, signed.signature));
+                    assert!(verify_parsed(key, signed.bytes, signed.signature));
                 }
             }
-            let singly = clock.elapsed() / rounds / u32::from(size);
-            let clock = Instant::now();
+            let single_time = start.elapsed() / rounds / u32::from(size);
+            let start = Instant::now();
             for _ in 0..rounds {
-                assert_eq!(zip215_all(&all), Some(true));
+                assert_eq!(verify_all(&all), Some(true));
             }
-            let batched = clock.elapsed() / rounds / u32::from(size);
-            println!("{keys} keys, {size} signatures: single {singly:?}, batched {batched:?} each");
+            let batched = start.elapsed() / rounds / u32::from(size);
+            println!(
+                "{keys} keys, {size} signatures: single {single_time:?}, batched {batched:?} each"
+            );
         }
     }
 }

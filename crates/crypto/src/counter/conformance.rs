@@ -3,7 +3,7 @@
 #![allow(clippy::panic, clippy::unwrap_used, reason = "test code: a panic is how it says no")]
 
 use super::{Backend, Certified, CounterError, Operation, Request, Value, statement};
-use crate::batch::zip215;
+use crate::batch::verify_single;
 use quorate_types::{PublicKey, Slot, View};
 use sha2::{Digest as _, Sha256};
 
@@ -26,38 +26,38 @@ fn refused(result: Result<Certified, CounterError>) -> Value {
 ///
 /// # Panics
 /// If one fails it.
-pub fn passes(origin: &str, mut make: impl FnMut(&str) -> Box<dyn Backend>) {
-    let holds = |key: &PublicKey, request: &Request, certified: &Certified| {
-        zip215(key, &statement(origin, request, certified.old), &certified.signature)
+pub fn passes(origin: &str, mut start: impl FnMut(&str) -> Box<dyn Backend>) {
+    let verifies = |key: &PublicKey, request: &Request, certified: &Certified| {
+        verify_single(key, &statement(origin, request, certified.old), &certified.signature)
     };
-    certificates_say_what_was_asked(&mut *make(origin), holds);
-    no_two_messages_share_a_value(&mut *make(origin), holds);
-    remembers_what_it_issued(&mut *make(origin));
-    let [mut first, mut second] = [make(origin), make(origin)];
+    certificates_match_their_requests(&mut *start(origin), verifies);
+    no_two_messages_share_a_value(&mut *start(origin), verifies);
+    reissues_certificates(&mut *start(origin));
+    let [mut first, mut second] = [start(origin), start(origin)];
     assert_ne!(first.public(), second.public(), "a start has a key of its own");
 }
 
-fn certificates_say_what_was_asked(
+fn certificates_match_their_requests(
     counter: &mut dyn Backend,
-    holds: impl Fn(&PublicKey, &Request, &Certified) -> bool,
+    verifies: impl Fn(&PublicKey, &Request, &Certified) -> bool,
 ) {
     let key = counter.public().unwrap();
-    let ask = request(Operation::Continuing, value(2, 0), b"left");
-    let left = counter.certify(&ask).unwrap();
-    assert!(left.old == value(0, 0) && holds(&key, &ask, &left));
+    let view_change = request(Operation::Continuing, value(2, 0), b"left");
+    let certified_change = counter.certify(&view_change).unwrap();
+    assert!(certified_change.old == value(0, 0) && verifies(&key, &view_change, &certified_change));
     for slot in 1..=3 {
         let vote = request(Operation::Share, value(2, slot), &slot.to_be_bytes());
-        assert!(holds(&key, &vote, &counter.certify(&vote).unwrap()));
+        assert!(verifies(&key, &vote, &counter.certify(&vote).unwrap()));
     }
     assert_eq!(refused(counter.certify(&request(Operation::Share, value(2, 5), b""))), value(2, 3));
     assert_eq!(refused(counter.certify(&request(Operation::Share, value(3, 1), b""))), value(2, 3));
-    let alone = request(Operation::Continuing, value(2, 9), b"alone");
-    let certified = counter.certify(&alone).unwrap();
-    assert!(certified.old == value(2, 3) && holds(&key, &alone, &certified));
-    let ask = request(Operation::Continuing, value(4, 0), b"left");
-    let left = counter.certify(&ask).unwrap();
-    assert_eq!(left.old, value(2, 9), "where it stood cannot be hidden");
-    assert!(!holds(&key, &ask, &Certified { old: value(2, 0), ..left }));
+    let jump = request(Operation::Continuing, value(2, 9), b"alone");
+    let certified = counter.certify(&jump).unwrap();
+    assert!(certified.old == value(2, 3) && verifies(&key, &jump, &certified));
+    let view_change = request(Operation::Continuing, value(4, 0), b"left");
+    let certified_change = counter.certify(&view_change).unwrap();
+    assert_eq!(certified_change.old, value(2, 9), "where it stood cannot be hidden");
+    assert!(!verifies(&key, &view_change, &Certified { old: value(2, 0), ..certified_change }));
     // The highest slot of a view lies below the first of the next.
     let far = request(Operation::Continuing, value(4, u64::MAX), b"");
     counter.certify(&far).unwrap();
@@ -67,14 +67,14 @@ fn certificates_say_what_was_asked(
     );
     counter.certify(&request(Operation::Continuing, value(5, 0), b"")).unwrap();
     let other = Request { instance: 1, ..request(Operation::Share, value(0, 1), b"") };
-    assert!(holds(&key, &other, &counter.certify(&other).unwrap()), "each instance has its own");
+    assert!(verifies(&key, &other, &counter.certify(&other).unwrap()), "each instance has its own");
 }
 
 /// The attack on the published component: it signs the exclusive or of a hash that it is handed
 /// and the value, so that two messages whose hashes differ as their values do have one signature.
 fn no_two_messages_share_a_value(
     counter: &mut dyn Backend,
-    holds: impl Fn(&PublicKey, &Request, &Certified) -> bool,
+    verifies: impl Fn(&PublicKey, &Request, &Certified) -> bool,
 ) {
     let key = counter.public().unwrap();
     let mut first: [u8; 32] = Sha256::digest(b"pay alice").into();
@@ -82,11 +82,11 @@ fn no_two_messages_share_a_value(
     let certified = counter.certify(&one).unwrap();
     first[31] ^= 1 ^ 2;
     let two = request(Operation::Share, value(0, 2), &first);
-    assert!(holds(&key, &one, &certified) && !holds(&key, &two, &certified));
+    assert!(verifies(&key, &one, &certified) && !verifies(&key, &two, &certified));
     let next = counter.certify(&two).unwrap();
-    assert!(!holds(&key, &one, &next), "one signature, two messages for one value");
+    assert!(!verifies(&key, &one, &next), "one signature, two messages for one value");
     let longer = request(Operation::Share, value(0, 1), &[&one.message[..], &[0]].concat());
-    assert!(!holds(&key, &longer, &certified));
+    assert!(!verifies(&key, &longer, &certified));
     assert_eq!(refused(counter.certify(&longer)), value(0, 2));
 }
 
@@ -94,14 +94,14 @@ fn no_two_messages_share_a_value(
 ///
 /// # Panics
 /// If not.
-pub fn remembers_what_it_issued(counter: &mut dyn Backend) {
+pub fn reissues_certificates(counter: &mut dyn Backend) {
     let votes: Vec<_> =
         (1..=9u64).map(|it| request(Operation::Share, value(0, it), &it.to_be_bytes())).collect();
     let first: Vec<_> = votes.iter().map(|vote| counter.certify(vote).unwrap()).collect();
-    let left = request(Operation::Continuing, value(1, 0), b"left");
-    let certified = counter.certify(&left).unwrap();
+    let certified_change = request(Operation::Continuing, value(1, 0), b"left");
+    let certified = counter.certify(&certified_change).unwrap();
     let again: Vec<_> = votes.iter().map(|vote| counter.certify(vote).unwrap()).collect();
-    assert_eq!((first, counter.certify(&left)), (again, Ok(certified)));
+    assert_eq!((first, counter.certify(&certified_change)), (again, Ok(certified)));
     let other = request(Operation::Share, value(0, 4), b"another");
     assert_eq!(refused(counter.certify(&other)), value(1, 0));
 }

@@ -79,15 +79,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_holds_in_its_views_alone() {
+    fn a_key_is_valid_only_in_its_views() {
         let keys = CounterKeys::new();
         let table = |byte| -> Arc<[_]> { Arc::new([Some(PublicKey([byte; 32])), None]) };
-        let of = |view| keys.key(0, View(view), ReplicaId(0)).map(|key| key.0[0]);
+        let key_in = |view| keys.key(0, View(view), ReplicaId(0)).map(|key| key.0[0]);
         keys.set(0, (View(4), View(4)), &table(1));
         keys.set(0, (View(4), View(6)), &table(1));
         keys.set(0, (View(4), View(5)), &table(1));
         keys.set(0, (View(9), View(9)), &table(2));
-        let seen: Vec<_> = (3..=10).map(of).collect();
+        let seen: Vec<_> = (3..=10).map(key_in).collect();
         assert_eq!(
             seen,
             [None, Some(1), Some(1), Some(1), None, None, Some(2), None],

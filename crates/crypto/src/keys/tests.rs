@@ -20,13 +20,13 @@ fn write(path: &Path, text: &[u8]) {
 }
 
 #[test]
-fn saved_keys_load_as_they_were_from_files_of_mode_0600() {
+fn saved_keys_have_mode_0600_and_load_unchanged() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path().join("r0/keys");
     let keys = ReplicaKeys::generate().unwrap();
     keys.save(&folder).unwrap();
     assert_eq!(mode(&folder), 0o700);
-    for role in Role::OF_A_REPLICA {
+    for role in Role::REPLICA_ROLES {
         assert_eq!(mode(&folder.join(role.file_name())), 0o600, "{role}");
     }
     let (loaded, _lock) = ReplicaKeys::load(&folder).unwrap();
@@ -77,7 +77,7 @@ fn a_key_that_others_may_use_is_refused() {
 }
 
 #[test]
-fn a_key_file_is_taken_however_an_editor_saved_it_but_in_no_other_form() {
+fn a_key_file_tolerates_editor_changes_and_nothing_else() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("vote.key");
     let text = seed_key(Role::Vote, 1).text();
@@ -117,7 +117,7 @@ fn a_key_file_is_taken_however_an_editor_saved_it_but_in_no_other_form() {
 }
 
 #[test]
-fn what_is_no_plain_file_is_refused_without_waiting_for_it() {
+fn a_directory_or_fifo_is_refused_without_blocking() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("vote.key");
     std::fs::create_dir(&path).unwrap();
@@ -129,7 +129,7 @@ fn what_is_no_plain_file_is_refused_without_waiting_for_it() {
 }
 
 #[test]
-fn a_key_under_a_wrong_name_or_with_a_changed_digit_does_not_fit() {
+fn a_key_under_a_wrong_name_or_with_a_changed_digit_is_a_mismatch() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("vote.key");
     seed_key(Role::Cosign, 1).create(&path).unwrap();
@@ -159,10 +159,10 @@ fn one_key_for_two_roles_is_refused() {
 }
 
 #[test]
-fn the_same_keys_load_once_at_a_time_from_their_folder_and_from_a_copy() {
+fn loaded_keys_cannot_be_loaded_again_from_their_folder_or_a_copy() {
     let (original, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     ReplicaKeys::generate().unwrap().save(original.path()).unwrap();
-    for role in Role::OF_A_REPLICA {
+    for role in Role::REPLICA_ROLES {
         // `copy` keeps the mode, as `cp -r` does.
         let name = role.file_name();
         std::fs::copy(original.path().join(&name), copy.path().join(&name)).unwrap();
@@ -200,7 +200,8 @@ fn debug_output_shows_no_secret() {
 #[test]
 fn the_pkcs8_form_is_that_of_rfc_8410() {
     // The private key of RFC 8410 section 10.3.
-    let seed = hex_32("d4ee72dbf913584ad5b6d8f1f769f8ad3afe7c28cbf1d4fbe097a88f44755842").unwrap();
+    let seed =
+        parse_hex_32("d4ee72dbf913584ad5b6d8f1f769f8ad3afe7c28cbf1d4fbe097a88f44755842").unwrap();
     let der = SecretKey::from_seed(Role::Tls, &seed).pkcs8();
     let text = "302e020100300506032b657004220420\
                 d4ee72dbf913584ad5b6d8f1f769f8ad3afe7c28cbf1d4fbe097a88f44755842";
@@ -212,7 +213,8 @@ fn the_pkcs8_form_is_that_of_rfc_8410() {
 #[test]
 fn a_signature_is_that_of_rfc_8032() {
     // RFC 8032 section 7.1, test 1: the empty message.
-    let seed = hex_32("9d61b19deffd5a60ba844af492ec2cc44449c5697b326919703bac031cae7f60").unwrap();
+    let seed =
+        parse_hex_32("9d61b19deffd5a60ba844af492ec2cc44449c5697b326919703bac031cae7f60").unwrap();
     let key = SecretKey::from_seed(Role::Vote, &seed);
     let public = "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a";
     assert_eq!(key.public().to_string(), public);

@@ -37,20 +37,20 @@ fn other_process(folder: &Path, runtime: &Path) -> (Child, String) {
         .spawn()
         .unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let word = lines.map_while(Result::ok).find(|l| l == "held" || l.starts_with("refused"));
-    (child, word.unwrap())
+    let status = lines.map_while(Result::ok).find(|l| l == "held" || l.starts_with("refused"));
+    (child, status.unwrap())
 }
 
 #[test]
 fn a_copied_folder_started_twice_is_refused_until_the_first_process_is_gone() {
     let [original, copy, runtime] = std::array::from_fn(|_| tempfile::tempdir().unwrap());
     ReplicaKeys::generate().unwrap().save(original.path()).unwrap();
-    for role in Role::OF_A_REPLICA {
+    for role in Role::REPLICA_ROLES {
         let name = role.file_name();
         std::fs::copy(original.path().join(&name), copy.path().join(&name)).unwrap();
     }
-    let (mut child, word) = other_process(original.path(), runtime.path());
-    assert_eq!(word, "held");
+    let (mut child, status) = other_process(original.path(), runtime.path());
+    assert_eq!(status, "held");
     for folder in [&original, &copy] {
         assert_eq!(ReplicaKeys::load(folder.path()).unwrap_err().code(), "key-in-use");
     }
@@ -58,7 +58,7 @@ fn a_copied_folder_started_twice_is_refused_until_the_first_process_is_gone() {
     child.kill().unwrap();
     child.wait().unwrap();
     let (_keys, _lock) = ReplicaKeys::load(copy.path()).unwrap();
-    let (mut child, word) = other_process(original.path(), runtime.path());
-    assert_eq!(word, "refused key-in-use");
+    let (mut child, status) = other_process(original.path(), runtime.path());
+    assert_eq!(status, "refused key-in-use");
     child.wait().unwrap();
 }

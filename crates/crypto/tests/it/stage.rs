@@ -1,14 +1,14 @@
 //! Decoded messages in, verified or refused ones out.
 
-use crate::world::{Note, World, forged, inbound};
+use crate::world::{TestMessage, World, forged, inbound};
 use proptest::prelude::*;
-use quorate_crypto::{Claim, Claims, Domain, Fault, Forged, Inbound, verify_batch};
+use quorate_crypto::{Claim, Claims, Domain, Forged, Inbound, MessageFault, verify_batch};
 use quorate_types::{ReplicaId, Signature};
 use std::time::Instant;
 
 /// Who is refused, by position, and why.
-fn refused(world: &World, messages: &[Inbound<Note>]) -> Vec<(usize, Forged)> {
-    let results = world.stage(messages.to_vec());
+fn refused(world: &World, messages: &[Inbound<TestMessage>]) -> Vec<(usize, Forged)> {
+    let results = world.verify(messages.to_vec());
     assert_eq!(results.len(), messages.len());
     let mut refused = Vec::new();
     for (position, (result, inbound)) in results.into_iter().zip(messages).enumerate() {
@@ -25,23 +25,24 @@ fn refused(world: &World, messages: &[Inbound<Note>]) -> Vec<(usize, Forged)> {
 }
 
 #[test]
-fn a_forged_signature_among_a_hundred_messages_condemns_its_own_message_only() {
-    for place in [0, 1, 42, 98, 99] {
+fn a_forged_signature_among_a_hundred_messages_invalidates_only_its_own_message() {
+    for position in [0, 1, 42, 98, 99] {
         for world in World::both(4) {
             let mut messages: Vec<_> = (0_u16..100)
                 .map(|i| inbound(i % 4, Some(i % 4), vec![world.vote(i % 4, i.into())]))
                 .collect();
-            let claim = messages[place].message.claims.remove(0);
-            messages[place].message.claims.push(forged(claim));
-            let liar = messages[place].via;
-            let expected = Forged { via: liar, signer: liar, fault: Fault::Vote(liar) };
-            assert_eq!(refused(&world, &messages), [(place, expected)]);
+            let claim = messages[position].message.claims.remove(0);
+            messages[position].message.claims.push(forged(claim));
+            let byzantine = messages[position].via;
+            let expected =
+                Forged { via: byzantine, signer: byzantine, fault: MessageFault::Vote(byzantine) };
+            assert_eq!(refused(&world, &messages), [(position, expected)]);
         }
     }
 }
 
 #[test]
-fn who_delivered_a_forgery_is_blamed_not_who_is_said_to_have_made_it() {
+fn a_forgery_is_blamed_on_the_sender_and_not_on_the_claimed_signer() {
     for world in World::both(4) {
         let mut messages =
             vec![inbound(0, Some(0), vec![world.vote(0, 1)]), inbound(1, Some(1), vec![])];
@@ -49,8 +50,11 @@ fn who_delivered_a_forgery_is_blamed_not_who_is_said_to_have_made_it() {
         // r3 relays what r2 signed, and invents what r1 did not.
         messages.push(inbound(3, Some(2), vec![world.vote(2, 3)]));
         messages.push(inbound(3, Some(1), vec![forged(world.vote(1, 4))]));
-        let expected =
-            Forged { via: ReplicaId(3), signer: ReplicaId(1), fault: Fault::Vote(ReplicaId(1)) };
+        let expected = Forged {
+            via: ReplicaId(3),
+            signer: ReplicaId(1),
+            fault: MessageFault::Vote(ReplicaId(1)),
+        };
         assert_eq!(refused(&world, &messages), [(3, expected)]);
     }
 }
@@ -65,13 +69,13 @@ fn a_message_whose_signer_claims_to_be_another_is_refused() {
             |signer: u16, fault| Forged { via: ReplicaId(1), signer: ReplicaId(signer), fault };
         assert_eq!(
             refused(&world, &[inbound(1, Some(2), vec![claim])]),
-            [(0, fault(2, Fault::Vote(ReplicaId(2))))]
+            [(0, fault(2, MessageFault::Vote(ReplicaId(2))))]
         );
         // r2's name over a message that holds r1's vote alone, or none at all.
         for claims in [vec![world.vote(1, 7)], vec![]] {
             assert_eq!(
                 refused(&world, &[inbound(1, Some(2), claims)]),
-                [(0, fault(2, Fault::Unsigned(ReplicaId(2))))]
+                [(0, fault(2, MessageFault::Unsigned(ReplicaId(2))))]
             );
         }
         // A message that names no maker is its deliverer's, whatever votes it passes on.
@@ -80,29 +84,29 @@ fn a_message_whose_signer_claims_to_be_another_is_refused() {
 }
 
 #[test]
-fn strangers_neither_make_nor_deliver_nor_vote() {
+fn unknown_replicas_cannot_sign_deliver_or_vote() {
     for world in World::both(4) {
         let Claim::Vote { bytes, signature, .. } = world.vote(1, 7) else { unreachable!() };
-        for stranger in [4, 5, u16::MAX] {
-            let vote = Claim::Vote { signer: ReplicaId(stranger), bytes: bytes.clone(), signature };
+        for unknown in [4, 5, u16::MAX] {
+            let vote = Claim::Vote { signer: ReplicaId(unknown), bytes: bytes.clone(), signature };
             let messages = [
-                inbound(1, Some(stranger), vec![vote.clone()]),
-                inbound(stranger, Some(1), vec![world.vote(1, 7)]),
+                inbound(1, Some(unknown), vec![vote.clone()]),
+                inbound(unknown, Some(1), vec![world.vote(1, 7)]),
                 inbound(1, None, vec![world.vote(1, 7), vote]),
                 inbound(1, Some(1), vec![world.vote(1, 7)]),
             ];
             let refused = refused(&world, &messages);
-            let places: Vec<usize> = refused.iter().map(|(place, _)| *place).collect();
-            assert_eq!(places, [0, 1, 2]);
+            let positions: Vec<usize> = refused.iter().map(|(position, _)| *position).collect();
+            assert_eq!(positions, [0, 1, 2]);
             for (_, forged) in refused {
-                assert_eq!(forged.fault, Fault::Stranger(ReplicaId(stranger)));
+                assert_eq!(forged.fault, MessageFault::UnknownReplica(ReplicaId(unknown)));
             }
         }
     }
 }
 
 #[test]
-fn a_strangers_message_is_refused_before_its_claims_are_listed() {
+fn a_message_of_an_unknown_replica_is_refused_before_its_claims_are_listed() {
     struct Costly;
     impl Claims for Costly {
         fn signer(&self) -> Option<ReplicaId> {
@@ -115,20 +119,23 @@ fn a_strangers_message_is_refused_before_its_claims_are_listed() {
     let world = World::mac(4);
     let messages = vec![Inbound { via: ReplicaId(0), message: Costly }];
     let results = verify_batch(&world.verifier, &world.domain, messages);
-    assert!(matches!(results[..], [Err(Forged { fault: Fault::Stranger(ReplicaId(9)), .. })]));
+    assert!(matches!(
+        results[..],
+        [Err(Forged { fault: MessageFault::UnknownReplica(ReplicaId(9)), .. })]
+    ));
 }
 
 #[test]
-fn a_broken_part_condemns_the_whole() {
+fn a_malformed_part_invalidates_the_message() {
     for world in World::both(4) {
         let claims = vec![world.vote(0, 1), Claim::Broken("twice the same slot")];
         let [(0, forged)] = refused(&world, &[inbound(0, Some(0), claims)])[..] else { panic!() };
-        assert_eq!(forged.fault, Fault::Broken("twice the same slot"));
+        assert_eq!(forged.fault, MessageFault::Malformed("twice the same slot"));
     }
 }
 
 #[test]
-fn clients_sign_for_themselves() {
+fn a_client_signature_is_valid_only_for_its_own_key() {
     for world in World::both(4) {
         let good = world.client(1, "a");
         let Claim::Client { key, .. } = world.client(2, "a") else { unreachable!() };
@@ -141,13 +148,13 @@ fn clients_sign_for_themselves() {
         ];
         let refused = refused(&world, &messages);
         assert_eq!(refused.len(), 2);
-        assert_eq!((refused[0].0, refused[0].1.fault), (1, Fault::Client(key)));
+        assert_eq!((refused[0].0, refused[0].1.fault), (1, MessageFault::Client(key)));
         assert_eq!((refused[1].0, refused[1].1.fault.code()), (2, "client"));
     }
 }
 
 #[test]
-fn one_forged_claim_in_two_messages_condemns_both() {
+fn one_forged_claim_in_two_messages_invalidates_both() {
     for world in World::both(4) {
         let bad = forged(world.vote(2, 5));
         let messages: Vec<_> = (0..4)
@@ -156,20 +163,20 @@ fn one_forged_claim_in_two_messages_condemns_both() {
                 inbound(i, Some(i), vec![world.vote(i, 1), nested])
             })
             .collect();
-        let places: Vec<usize> =
-            refused(&world, &messages).iter().map(|(place, _)| *place).collect();
-        assert_eq!(places, [0, 2]);
+        let positions: Vec<usize> =
+            refused(&world, &messages).iter().map(|(position, _)| *position).collect();
+        assert_eq!(positions, [0, 2]);
     }
 }
 
 #[test]
-fn what_was_verified_once_does_not_vouch_for_anything_else() {
+fn a_cached_signature_validates_no_other_claim() {
     for world in World::both(4) {
-        let right = world.vote(1, 1);
-        let Claim::Vote { bytes, signature, .. } = right.clone() else { unreachable!() };
+        let valid = world.vote(1, 1);
+        let Claim::Vote { bytes, signature, .. } = valid.clone() else { unreachable!() };
         let signer = ReplicaId(1);
         for _ in 0..2 {
-            assert_eq!(refused(&world, &[inbound(1, Some(1), vec![right.clone()])]), []);
+            assert_eq!(refused(&world, &[inbound(1, Some(1), vec![valid.clone()])]), []);
             let mut other_bytes = bytes.clone();
             other_bytes.push(0);
             let mut other_signature = signature;
@@ -199,7 +206,7 @@ fn what_was_verified_once_does_not_vouch_for_anything_else() {
 }
 
 #[test]
-fn a_vote_of_one_chain_means_nothing_in_another() {
+fn a_vote_of_one_chain_is_invalid_in_another() {
     let world = World::ed25519(4);
     let elsewhere = Domain::new("dev.localhost/quorate/0000000000000000/bft");
     let signature = world.voters[1].sign(&elsewhere.statement("quorate-test/1", &1_u64));
@@ -209,7 +216,7 @@ fn a_vote_of_one_chain_means_nothing_in_another() {
 }
 
 #[test]
-fn nothing_in_nothing_out() {
+fn empty_input_has_no_faults() {
     for world in World::both(4) {
         assert_eq!(refused(&world, &[]), []);
         assert!(world.verifier.check(&[]));
@@ -243,12 +250,12 @@ proptest! {
                     inbound(*via, Some(*via), claims)
                 })
                 .collect();
-            let together = world.stage(messages.clone());
-            let again = world.stage(messages.clone());
+            let together = world.verify(messages.clone());
+            let again = world.verify(messages.clone());
             prop_assert_eq!(&together, &again, "whether remembered or not");
-            let alone = world.afresh();
+            let alone = world.with_empty_cache();
             for (message, result) in messages.into_iter().zip(together) {
-                prop_assert_eq!(alone.stage(vec![message]).remove(0), result);
+                prop_assert_eq!(alone.verify(vec![message]).remove(0), result);
             }
         }
     }
@@ -257,12 +264,12 @@ proptest! {
 /// What the memory of verified signatures saves when a view changes, and costs when it does not.
 #[test]
 #[ignore = "slow"]
-fn cost_of_a_view_change_with_and_without_the_memory_slow() {
+fn cost_of_a_view_change_with_and_without_the_cache_slow() {
     for n in [4, 7, 31] {
         let world = World::ed25519(n);
         let quorum = u16::try_from(world.committee.quorum()).unwrap();
         let slots = 64_u64;
-        let votes: Vec<Inbound<Note>> = (0..slots)
+        let votes: Vec<Inbound<TestMessage>> = (0..slots)
             .flat_map(|slot| (0..quorum).map(move |replica| (slot, replica)))
             .map(|(slot, replica)| inbound(replica, Some(replica), vec![world.vote(replica, slot)]))
             .collect();
@@ -273,25 +280,25 @@ fn cost_of_a_view_change_with_and_without_the_memory_slow() {
             claims.extend(nested.iter().cloned());
             inbound(replica, Some(replica), claims)
         };
-        let clock = Instant::now();
+        let start = Instant::now();
         for chunk in votes.chunks(8) {
-            assert!(world.stage(chunk.to_vec()).iter().all(Result::is_ok));
+            assert!(world.verify(chunk.to_vec()).iter().all(Result::is_ok));
         }
-        let first = clock.elapsed();
-        let clock = Instant::now();
+        let first = start.elapsed();
+        let start = Instant::now();
         for replica in 0..quorum {
-            assert!(world.stage(vec![view_change(replica)]).iter().all(Result::is_ok));
+            assert!(world.verify(vec![view_change(replica)]).iter().all(Result::is_ok));
         }
-        let remembered = clock.elapsed();
-        let afresh: Vec<World> = (0..quorum).map(|_| world.afresh()).collect();
-        let clock = Instant::now();
-        for (replica, world) in (0..quorum).zip(afresh) {
-            assert!(world.stage(vec![view_change(replica)]).iter().all(Result::is_ok));
+        let cached_time = start.elapsed();
+        let uncached: Vec<World> = (0..quorum).map(|_| world.with_empty_cache()).collect();
+        let start = Instant::now();
+        for (replica, world) in (0..quorum).zip(uncached) {
+            assert!(world.verify(vec![view_change(replica)]).iter().all(Result::is_ok));
         }
-        let forgotten = clock.elapsed();
+        let uncached_time = start.elapsed();
         println!(
             "n = {n}: {} votes when they came {first:?}; {quorum} view changes that nest them \
-             {remembered:?} remembered, {forgotten:?} forgotten",
+             {cached_time:?} remembered, {uncached_time:?} forgotten",
             votes.len()
         );
     }

@@ -3,7 +3,7 @@
 use crate::world::{World, forged, inbound, keys_of, policy_of};
 use curve25519_dalek::{constants, scalar::Scalar};
 use ed25519_dalek::hazmat::ExpandedSecretKey;
-use quorate_crypto::{Claim, Fault, ReplicaKeys, Verifier, VerifierError};
+use quorate_crypto::{Claim, MessageFault, ReplicaKeys, Verifier, VerifierError};
 use quorate_proof::{Policy, SignatureCheck, flat_policy};
 use quorate_types::{
     Committee, Cosignature, FaultModel, PublicKey, ReplicaId, Signature, StableCertificate,
@@ -12,10 +12,10 @@ use sha2::{Digest as _, Sha512};
 use std::sync::Arc;
 
 #[test]
-fn a_certificate_holds_by_a_quorum_of_cosignatures_and_by_nothing_less() {
+fn a_certificate_needs_a_quorum_of_valid_cosignatures() {
     for world in World::both(4) {
         let certificate = world.certificate();
-        let holds = |certificate: &StableCertificate| {
+        let is_valid = |certificate: &StableCertificate| {
             world.verifier.check(&[Claim::Stable(Arc::new(certificate.clone()))])
         };
         let edits: [fn(&mut StableCertificate); 9] = [
@@ -31,33 +31,33 @@ fn a_certificate_holds_by_a_quorum_of_cosignatures_and_by_nothing_less() {
         ];
         // Twice, so that what is remembered is judged as well.
         for _ in 0..2 {
-            assert!(holds(&certificate));
+            assert!(is_valid(&certificate));
             for edit in edits {
                 let mut wrong = certificate.clone();
                 edit(&mut wrong);
-                assert!(!holds(&wrong));
+                assert!(!is_valid(&wrong));
             }
         }
     }
 }
 
 #[test]
-fn a_wrong_certificate_condemns_its_own_message_only() {
+fn an_invalid_certificate_invalidates_only_its_own_message() {
     for world in World::both(4) {
         let good = Claim::Stable(Arc::new(world.certificate()));
-        let results = world.stage(vec![
+        let results = world.verify(vec![
             inbound(0, Some(0), vec![world.vote(0, 1), good.clone()]),
             inbound(1, Some(1), vec![world.vote(1, 1), forged(good.clone())]),
             inbound(2, None, vec![good]),
         ]);
         assert!(results[0].is_ok() && results[2].is_ok());
-        assert_eq!(results[1].as_ref().unwrap_err().fault, Fault::Certificate);
+        assert_eq!(results[1].as_ref().unwrap_err().fault, MessageFault::Certificate);
         assert_eq!(results[1].as_ref().unwrap_err().via, ReplicaId(1));
     }
 }
 
 #[test]
-fn a_signature_with_torsion_is_a_vote_but_no_cosignature() {
+fn a_signature_with_torsion_is_valid_as_a_vote_but_not_as_a_cosignature() {
     let world = World::ed25519(4);
     // r0 signs with a point of order eight added to its nonce: right by ZIP-215 alone.
     let seed = |tag: u8| {
@@ -83,7 +83,7 @@ fn a_signature_with_torsion_is_a_vote_but_no_cosignature() {
     let vote = Claim::Vote { signer, bytes, signature };
     assert!(world.verifier.check(std::slice::from_ref(&vote)), "alone");
     let others = [vote, world.vote(1, 1), world.vote(2, 1), world.vote(3, 1)];
-    assert!(world.afresh().verifier.check(&others), "in a batch");
+    assert!(world.with_empty_cache().verifier.check(&others), "in a batch");
 
     let mut certificate = world.certificate();
     let message = world.cosignature_message(&certificate.head, certificate.record.time);
@@ -93,7 +93,7 @@ fn a_signature_with_torsion_is_a_vote_but_no_cosignature() {
 }
 
 #[test]
-fn the_signature_check_of_proofs_is_strict_or_the_mac() {
+fn proof_signatures_are_bound_to_their_key_and_message() {
     for world in World::both(4) {
         for (witness, (log, cosigner)) in world
             .verifier
@@ -114,7 +114,7 @@ fn the_signature_check_of_proofs_is_strict_or_the_mac() {
 }
 
 #[test]
-fn keys_that_do_not_fit_the_committee_make_no_verifier() {
+fn a_verifier_refuses_keys_that_do_not_match_the_committee() {
     let committee = Committee::new(4, FaultModel::Bft).unwrap();
     let keys: Vec<ReplicaKeys> = committee.replicas().map(keys_of).collect();
     let votes: Vec<PublicKey> = keys.iter().map(|keys| keys.vote.public()).collect();

@@ -16,12 +16,12 @@ use std::sync::Arc;
 
 /// A message that consists of what it claims.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Note {
+pub(crate) struct TestMessage {
     pub(crate) signer: Option<ReplicaId>,
     pub(crate) claims: Vec<Claim>,
 }
 
-impl Claims for Note {
+impl Claims for TestMessage {
     fn signer(&self) -> Option<ReplicaId> {
         self.signer
     }
@@ -107,7 +107,7 @@ impl World {
     }
 
     /// The same world with a verifier that remembers nothing.
-    pub(crate) fn afresh(&self) -> Self {
+    pub(crate) fn with_empty_cache(&self) -> Self {
         let n = u16::try_from(self.committee.n()).unwrap();
         if self.keyring.is_some() { Self::mac(n) } else { Self::ed25519(n) }
     }
@@ -173,14 +173,17 @@ impl World {
         cosignature_message(&text, time.seconds())
     }
 
-    pub(crate) fn stage(&self, inbound: Vec<Inbound<Note>>) -> Vec<Result<Delivery<Note>, Forged>> {
+    pub(crate) fn verify(
+        &self,
+        inbound: Vec<Inbound<TestMessage>>,
+    ) -> Vec<Result<Delivery<TestMessage>, Forged>> {
         verify_batch(&self.verifier, &self.domain, inbound)
     }
 }
 
 /// A message by `signer` with these claims, delivered by `via`.
-pub(crate) fn inbound(via: u16, signer: Option<u16>, claims: Vec<Claim>) -> Inbound<Note> {
-    Inbound { via: ReplicaId(via), message: Note { signer: signer.map(ReplicaId), claims } }
+pub(crate) fn inbound(via: u16, signer: Option<u16>, claims: Vec<Claim>) -> Inbound<TestMessage> {
+    Inbound { via: ReplicaId(via), message: TestMessage { signer: signer.map(ReplicaId), claims } }
 }
 
 /// The claim with another signature.

@@ -2,21 +2,21 @@
 
 use super::{LogError, MARK, reader::Shared};
 use crate::{
-    disk::{Disk, DiskError, read_exactly, replace},
+    disk::{Disk, DiskError, read_exactly, replace_atomically},
     format::{
-        FRAME_BYTES, HEADER_BYTES, Header, HeaderFault, Kind, Owner, frame_crc, push_frame, u32_at,
-        u64_at,
+        FRAME_BYTES, FileKind, HEADER_BYTES, Header, HeaderError, Owner, frame_crc, push_frame,
+        u32_at, u64_at,
     },
 };
 use quorate_types::Digest;
 
 /// Where the next mark is written before it takes its name.
-const NEXT_MARK: &str = "log-mark.new";
+const MARK_TEMPORARY: &str = "log-mark.new";
 const MARK_BYTES: usize = 72;
 
 /// Everything below these ends was durable before the mark was written.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Mark {
+pub(super) struct SyncMark {
     pub(super) size: u64,
     pub(super) entries_end: u64,
     pub(super) exchanges_end: u64,
@@ -25,9 +25,9 @@ pub(super) struct Mark {
     pub(super) root: Digest,
 }
 
-impl Mark {
+impl SyncMark {
     /// The mark of a log of which nothing is known to be durable but the headers.
-    pub(super) fn none() -> Self {
+    pub(super) fn empty() -> Self {
         let header = HEADER_BYTES as u64;
         Self {
             size: 0,
@@ -56,10 +56,10 @@ impl Mark {
 
     fn parse(frame: &[u8]) -> Option<Self> {
         let payload = frame.get(FRAME_BYTES..).filter(|payload| payload.len() == MARK_BYTES)?;
-        let sound = u32_at(frame, 0) as usize == MARK_BYTES
+        let valid = u32_at(frame, 0) as usize == MARK_BYTES
             && u32_at(frame, 4) == frame_crc(0, b"mark", payload);
         let root = Digest(payload.get(40..)?.try_into().ok()?);
-        sound.then(|| Self {
+        valid.then(|| Self {
             size: u64_at(payload, 0),
             entries_end: u64_at(payload, 8),
             exchanges_end: u64_at(payload, 16),
@@ -72,23 +72,25 @@ impl Mark {
     /// Puts this mark in the place of the one before, atomically and durably.
     pub(super) fn write<D: Disk>(self, shared: &Shared<D>) -> Result<(), LogError> {
         let pruned = shared.pruned().below > 0;
-        let header = Header { pruned, ..Header::new(Kind::Mark, shared.owner) };
+        let header = Header { pruned, ..Header::new(FileKind::Mark, shared.owner) };
         let mut bytes = header.to_bytes().to_vec();
         push_frame(&mut bytes, 0, b"mark", &self.to_payload());
-        replace(&shared.disk, NEXT_MARK, MARK, &bytes, |error| shared.fail(&error))
+        replace_atomically(&shared.disk, MARK_TEMPORARY, MARK, &bytes, |error| {
+            shared.record_fsync_failure(&error)
+        })
     }
 
     /// The mark, and whether it says that exchanges may be missing. A damaged or missing one counts
     /// as none: all is then checked from the start.
     pub(super) fn read<D: Disk>(disk: &D, owner: Owner) -> Result<(Option<Self>, bool), LogError> {
-        let header = match Header::read(disk, MARK, Kind::Mark, owner) {
+        let header = match Header::read(disk, MARK, FileKind::Mark, owner) {
             Err(DiskError::Missing { .. }) => return Ok((None, false)),
             header => header?,
         };
         let header = match header {
             Ok(header) => header,
-            Err(HeaderFault::Damaged) => return Ok((None, false)),
-            Err(fault) => return Err(LogError::header(fault, MARK, owner)),
+            Err(HeaderError::Damaged) => return Ok((None, false)),
+            Err(error) => return Err(LogError::from_header_error(error, MARK, owner)),
         };
         let frame = read_exactly(disk, MARK, HEADER_BYTES as u64, FRAME_BYTES + MARK_BYTES)?;
         Ok((frame.as_deref().and_then(Self::parse), header.pruned))

@@ -12,19 +12,20 @@
 
 use super::{
     CERTIFICATES, EXCHANGES, Log, LogError, SyncPoint,
-    reader::{Shared, corrupt, ends, index_line},
+    reader::{Shared, corrupt, read_index_row, record_ends},
 };
 use crate::{
-    disk::{Disk, DiskError, cut, read_exactly, replace},
+    disk::{Disk, DiskError, read_exactly, replace_atomically, truncate_file},
     format::{
-        FRAME_BYTES, HEADER_BYTES, Header, HeaderFault, Kind, Owner, push_frame, u64_at, unframed,
+        FRAME_BYTES, FileKind, HEADER_BYTES, Header, HeaderError, Owner, frame_payload, push_frame,
+        u64_at,
     },
 };
 use quorate_types::{Digest, Index, LogItem, Opening, Wire};
 use std::sync::{Arc, PoisonError, atomic::Ordering};
 
 const PRUNED: &str = "log-pruned";
-const NEXT_PRUNED: &str = "log-pruned.new";
+const PRUNED_TEMPORARY: &str = "log-pruned.new";
 pub(super) const SEALS: &str = "log-seals";
 
 /// The longest payload of `log-pruned`.
@@ -32,11 +33,11 @@ const PRUNED_BYTES_MAX: usize = 256;
 const SEAL_BYTES: usize = 8 + Digest::SIZE;
 
 /// How much room is given back at once: the file system holds up who appends meanwhile.
-const FREED_BYTES: u64 = 64 << 20;
-const FREED_GROUPS: u64 = 256;
+const FREE_STEP_BYTES: u64 = 64 << 20;
+const FREE_STEP_GROUPS: u64 = 256;
 
 /// Of so many certificates the last one stays.
-const GROUP: u64 = 64;
+const CERTIFICATE_GROUP: u64 = 64;
 
 /// What the clients' signatures of the first `size` entries come to.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -49,7 +50,7 @@ pub struct Seal {
 
 /// From where on exchanges are kept.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(super) struct Pruned {
+pub(super) struct PrunedPrefix {
     /// The first entry whose exchange is.
     pub(super) below: u64,
     /// Where its record begins.
@@ -60,11 +61,11 @@ pub(super) struct Pruned {
     pub(super) certificates: u64,
 }
 
-impl Pruned {
+impl PrunedPrefix {
     /// The first certificate that is kept from this one on.
     pub(super) fn kept_from(&self, number: u64) -> u64 {
         if number < self.certificates {
-            (number | (GROUP - 1)).min(self.certificates)
+            (number | (CERTIFICATE_GROUP - 1)).min(self.certificates)
         } else {
             number
         }
@@ -74,7 +75,7 @@ impl Pruned {
     pub(super) fn kept_up_to(&self, number: u64) -> Option<u64> {
         match self.kept_from(number) == number {
             true => Some(number),
-            false => (number & !(GROUP - 1)).checked_sub(1),
+            false => (number & !(CERTIFICATE_GROUP - 1)).checked_sub(1),
         }
     }
 
@@ -86,29 +87,31 @@ impl Pruned {
 
     /// Puts this in the place of what was, atomically and durably.
     pub(super) fn write<D: Disk>(&self, shared: &Shared<D>) -> Result<(), LogError> {
-        let mut bytes = Header::new(Kind::Pruned, shared.owner).to_bytes().to_vec();
+        let mut bytes = Header::new(FileKind::Pruned, shared.owner).to_bytes().to_vec();
         let payload = (self.below, self.start, self.opening, self.certificates).to_wire();
         push_frame(&mut bytes, 0, b"pruned", &payload);
-        replace(&shared.disk, NEXT_PRUNED, PRUNED, &bytes, |error| shared.fail(&error))?;
+        replace_atomically(&shared.disk, PRUNED_TEMPORARY, PRUNED, &bytes, |error| {
+            shared.record_fsync_failure(&error)
+        })?;
         shared.set_pruned(*self);
         Ok(())
     }
 
     /// What the folder says; `None` where it says nothing that can be read.
     pub(super) fn read<D: Disk>(disk: &D, owner: Owner) -> Result<Option<Self>, LogError> {
-        let header = match Header::read(disk, PRUNED, Kind::Pruned, owner) {
+        let header = match Header::read(disk, PRUNED, FileKind::Pruned, owner) {
             Err(DiskError::Missing { .. }) => return Ok(None),
             header => header?,
         };
         match header {
             Ok(_) => {}
-            Err(HeaderFault::Damaged) => return Ok(None),
-            Err(fault) => return Err(LogError::header(fault, PRUNED, owner)),
+            Err(HeaderError::Damaged) => return Ok(None),
+            Err(error) => return Err(LogError::from_header_error(error, PRUNED, owner)),
         }
         let mut frame = vec![0; FRAME_BYTES + PRUNED_BYTES_MAX];
         let read = disk.read(PRUNED, HEADER_BYTES as u64, &mut frame)?;
         frame.truncate(read);
-        let payload = unframed(&frame, 0, b"pruned");
+        let payload = frame_payload(&frame, 0, b"pruned");
         let parts = payload
             .and_then(|payload| <(u64, u64, Option<Opening>, u64)>::from_wire(payload, read).ok());
         Ok(parts.map(|(below, start, opening, certificates)| Self {
@@ -121,11 +124,11 @@ impl Pruned {
 }
 
 impl<D> Shared<D> {
-    pub(super) fn pruned(&self) -> Pruned {
+    pub(super) fn pruned(&self) -> PrunedPrefix {
         *self.pruned.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn set_pruned(&self, pruned: Pruned) {
+    fn set_pruned(&self, pruned: PrunedPrefix) {
         *self.pruned.write().unwrap_or_else(PoisonError::into_inner) = pruned;
     }
 
@@ -136,23 +139,23 @@ impl<D> Shared<D> {
 
 impl<D: Disk> Shared<D> {
     /// After the log was cut to `size`: nothing behind it counts as pruned, or has a seal.
-    pub(super) fn cut_pruned(&self, size: u64) -> Result<(), LogError> {
-        self.cut_seals(size)?;
+    pub(super) fn truncate_pruned(&self, size: u64) -> Result<(), LogError> {
+        self.truncate_seals(size)?;
         let pruned = self.pruned();
         if pruned.below <= size {
             return Ok(());
         }
-        let (_, start) = ends(&self.disk, size)?;
+        let (_, start) = record_ends(&self.disk, size)?;
         self.freed.fetch_min(start, Ordering::AcqRel);
         self.freeable.fetch_min(start, Ordering::AcqRel);
-        Pruned { below: size, start, opening: None, ..pruned }.write(self)
+        PrunedPrefix { below: size, start, opening: None, ..pruned }.write(self)
     }
 
-    fn cut_seals(&self, size: u64) -> Result<(), LogError> {
+    fn truncate_seals(&self, size: u64) -> Result<(), LogError> {
         let mut seals = self.seals.write().unwrap_or_else(PoisonError::into_inner);
         let kept = seals.partition_point(|seal| seal.size <= size);
         if kept < seals.len() {
-            cut(&self.disk, SEALS, seals_end(kept))?;
+            truncate_file(&self.disk, SEALS, seals_end(kept))?;
             seals.truncate(kept);
         }
         Ok(())
@@ -160,20 +163,20 @@ impl<D: Disk> Shared<D> {
 
     /// Reads the seals, as far as they are whole, and cuts what follows.
     pub(super) fn load_seals(&self, size: u64) -> Result<(), LogError> {
-        let header = match Header::read(&self.disk, SEALS, Kind::Seals, self.owner) {
+        let header = match Header::read(&self.disk, SEALS, FileKind::Seals, self.owner) {
             Err(DiskError::Missing { .. }) => return Ok(()),
             header => header?,
         };
         match header {
             Ok(_) => {}
             // They are a help to others, and come again.
-            Err(HeaderFault::Damaged) => return Ok(cut(&self.disk, SEALS, 0)?),
-            Err(fault) => return Err(LogError::header(fault, SEALS, self.owner)),
+            Err(HeaderError::Damaged) => return Ok(truncate_file(&self.disk, SEALS, 0)?),
+            Err(error) => return Err(LogError::from_header_error(error, SEALS, self.owner)),
         }
         let mut seals: Vec<Seal> = Vec::new();
         let length = FRAME_BYTES + SEAL_BYTES;
         while let Some(frame) = read_exactly(&self.disk, SEALS, seals_end(seals.len()), length)? {
-            let seal = unframed(&frame, seals.len() as u64, b"seal").and_then(|payload| {
+            let seal = frame_payload(&frame, seals.len() as u64, b"seal").and_then(|payload| {
                 let signatures = Digest(payload.get(8..)?.try_into().ok()?);
                 Some(Seal { size: u64_at(payload, 0), signatures })
             });
@@ -182,9 +185,9 @@ impl<D: Disk> Shared<D> {
                 None => break,
             }
         }
-        cut(&self.disk, SEALS, seals_end(seals.len()))?;
+        truncate_file(&self.disk, SEALS, seals_end(seals.len()))?;
         *self.seals.write().unwrap_or_else(PoisonError::into_inner) = seals;
-        self.cut_seals(size)
+        self.truncate_seals(size)
     }
 }
 
@@ -199,7 +202,7 @@ impl<D: Disk> Log<D> {
     /// # Errors
     /// [`LogError::Disk`].
     pub fn put_seal(&mut self, seal: Seal) -> Result<(), LogError> {
-        self.alive()?;
+        self.check_not_failed()?;
         let shared = &self.shared;
         let mut seals = shared.seals.write().unwrap_or_else(PoisonError::into_inner);
         if seal.size > self.size() || seals.last().is_some_and(|last| last.size >= seal.size) {
@@ -207,10 +210,10 @@ impl<D: Disk> Log<D> {
         }
         let end = seals_end(seals.len());
         // What an append left that failed.
-        cut(&shared.disk, SEALS, if seals.is_empty() { 0 } else { end })?;
+        truncate_file(&shared.disk, SEALS, if seals.is_empty() { 0 } else { end })?;
         let mut bytes = Vec::new();
         if seals.is_empty() {
-            bytes.extend_from_slice(&Header::new(Kind::Seals, shared.owner).to_bytes());
+            bytes.extend_from_slice(&Header::new(FileKind::Seals, shared.owner).to_bytes());
         }
         let payload = [&seal.size.to_le_bytes()[..], &seal.signatures.0].concat();
         push_frame(&mut bytes, seals.len() as u64, b"seal", &payload);
@@ -219,38 +222,39 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// What [`Pruning::prune`] needs of this moment. As for [`Self::sync_point`], nobody else syncs
+    /// What [`PrunePoint::prune`] needs of this moment. As for [`Self::sync_point`], nobody else syncs
     /// or cuts the log meanwhile.
     #[must_use]
-    pub fn pruning(&self) -> Pruning<D> {
-        Pruning(self.sync_point())
+    pub fn pruning(&self) -> PrunePoint<D> {
+        PrunePoint(self.sync_point())
     }
 }
 
 /// Prunes the log without holding up whoever appends.
 #[derive(Debug)]
-pub struct Pruning<D>(SyncPoint<D>);
+pub struct PrunePoint<D>(SyncPoint<D>);
 
-impl<D: Disk> Pruning<D> {
+impl<D: Disk> PrunePoint<D> {
     /// Keeps exchanges from the newest seal on that is not behind `size`, and tells where that is.
-    /// What was pruned before stays so. [`Room::free`] then gives the room back.
+    /// What was pruned before stays so. [`SpaceReclaimer::free`] then gives the room back.
     ///
     /// # Errors
     /// As [`Log::sync`].
     pub fn prune(self, size: u64) -> Result<u64, LogError> {
         let shared = Arc::clone(&self.0.shared);
-        shared.alive()?;
-        let before = shared.pruned();
-        let most = size.min(self.0.marked.load(Ordering::Acquire));
-        let below = super::LogReader(Arc::clone(&shared)).seal_up_to(most).map(|seal| seal.size);
-        let Some(below) = below.filter(|below| *below > before.below) else {
-            return Ok(before.below);
+        shared.check_not_failed()?;
+        let previous = shared.pruned();
+        let size_max = size.min(self.0.durable_size.load(Ordering::Acquire));
+        let below =
+            super::LogReader(Arc::clone(&shared)).seal_up_to(size_max).map(|seal| seal.size);
+        let Some(below) = below.filter(|below| *below > previous.below) else {
+            return Ok(previous.below);
         };
         let reader = super::LogReader(Arc::clone(&shared));
         let opening = reader.item(Index(below - 1))?.and_then(|last| last.opening);
         let certificates = reader.certificates_before(below)?;
-        let (_, start) = ends(&shared.disk, below)?;
-        Pruned { below, start, opening, certificates }.write(&shared)?;
+        let (_, start) = record_ends(&shared.disk, below)?;
+        PrunedPrefix { below, start, opening, certificates }.write(&shared)?;
         // From here on the mark says that exchanges may be missing, and their room may be freed.
         self.0.sync()?;
         Ok(below)
@@ -259,9 +263,9 @@ impl<D: Disk> Pruning<D> {
 
 /// Gives back the room of what was pruned.
 #[derive(Clone, Debug)]
-pub struct Room<D>(pub(super) Arc<Shared<D>>);
+pub struct SpaceReclaimer<D>(pub(super) Arc<Shared<D>>);
 
-impl<D: Disk> Room<D> {
+impl<D: Disk> SpaceReclaimer<D> {
     /// Gives some of it back; `true` while more is left. Nobody cuts the log meanwhile.
     ///
     /// # Errors
@@ -270,7 +274,7 @@ impl<D: Disk> Room<D> {
         let shared = &self.0;
         let (from, end) =
             (shared.freed.load(Ordering::Acquire), shared.freeable.load(Ordering::Acquire));
-        let to = end.min(from.saturating_add(FREED_BYTES));
+        let to = end.min(from.saturating_add(FREE_STEP_BYTES));
         if from >= to {
             return self.free_certificates(end > 0);
         }
@@ -280,19 +284,20 @@ impl<D: Disk> Room<D> {
     }
 
     /// The same for certificates: all but the last one of each group.
-    fn free_certificates(&self, may: bool) -> Result<bool, LogError> {
+    fn free_certificates(&self, allowed: bool) -> Result<bool, LogError> {
         let (disk, freed) = (&self.0.disk, &self.0.freed_groups);
-        let (first, end) = (freed.load(Ordering::Acquire), self.0.pruned().certificates / GROUP);
-        let last = end.min(first.saturating_add(FREED_GROUPS));
-        if !may || first >= last {
+        let (first, end) =
+            (freed.load(Ordering::Acquire), self.0.pruned().certificates / CERTIFICATE_GROUP);
+        let last = end.min(first.saturating_add(FREE_STEP_GROUPS));
+        if !allowed || first >= last {
             return Ok(false);
         }
         for group in first..last {
-            let from = match (group * GROUP).checked_sub(1) {
+            let from = match (group * CERTIFICATE_GROUP).checked_sub(1) {
                 None => HEADER_BYTES as u64,
-                Some(before) => index_line(disk, before)?.end,
+                Some(previous) => read_index_row(disk, previous)?.end,
             };
-            let to = index_line(disk, (group + 1) * GROUP - 2)?.end;
+            let to = read_index_row(disk, (group + 1) * CERTIFICATE_GROUP - 2)?.end;
             disk.free(CERTIFICATES, from, to)?;
             freed.store(group + 1, Ordering::Release);
         }
@@ -306,12 +311,13 @@ impl<D: Disk> Room<D> {
 /// vouches for the log, if there is one.
 pub(super) fn open<D: Disk>(
     shared: &Shared<D>,
-    is_marked: bool,
-    (size, exchanges_end): (Option<u64>, u64),
+    mark_says_pruned: bool,
+    size: Option<u64>,
+    exchanges_end: u64,
 ) -> Result<(), LogError> {
-    let found = Pruned::read(&shared.disk, shared.owner)?;
+    let found = PrunedPrefix::read(&shared.disk, shared.owner)?;
     let Some(pruned) = found else {
-        return match is_marked {
+        return match mark_says_pruned {
             true => Err(corrupt(PRUNED, 0, "it does not say from where on exchanges are kept")),
             false => Ok(()),
         };
@@ -319,12 +325,12 @@ pub(super) fn open<D: Disk>(
     if size.is_some_and(|size| size < pruned.below) {
         // The log was being cut further than it was pruned.
         let below = size.unwrap_or(0);
-        let cut = Pruned { below, start: exchanges_end, opening: None, ..pruned };
-        cut.write(shared)?;
+        let truncated = PrunedPrefix { below, start: exchanges_end, opening: None, ..pruned };
+        truncated.write(shared)?;
     } else {
         shared.set_pruned(pruned);
     }
-    if is_marked {
+    if mark_says_pruned {
         shared.freeable.store(shared.pruned().start, Ordering::Release);
     }
     Ok(())

@@ -2,13 +2,13 @@
 
 use super::{
     CERTIFICATE_INDEX, CERTIFICATES, END_BYTES, ENTRIES, ENTRY_BYTES_MAX, ENTRY_ENDS,
-    EXCHANGE_BYTES_MAX, EXCHANGE_ENDS, EXCHANGES, HASH_BYTES, INDEX_BYTES, LogError, TILES,
-    prune::{Pruned, Seal},
+    EXCHANGE_BYTES_MAX, EXCHANGE_ENDS, EXCHANGES, HASH_BYTES, INDEX_ROW_BYTES, LogError, TILES,
+    prune::{PrunedPrefix, Seal},
 };
 use crate::{
+    buffered_reader::BufferedReader,
     disk::{Disk, DiskError, read_array, read_exactly},
-    format::{FRAME_BYTES, HEADER_BYTES, Owner, u32_at, u64_at, unframed},
-    source::Source,
+    format::{FRAME_BYTES, HEADER_BYTES, Owner, frame_payload, u32_at, u64_at},
     tile::{TILE_WIDTH, hashes_in_level, subtree_root},
 };
 use quorate_proof::tree::{Frontier, empty_root, leaf_hash, node_hash, root_from_path};
@@ -30,7 +30,7 @@ pub(super) struct Shared<D> {
     /// How many certificates are whole in both files.
     pub(super) certificates: AtomicU64,
     /// From where on exchanges are kept.
-    pub(super) pruned: RwLock<Pruned>,
+    pub(super) pruned: RwLock<PrunedPrefix>,
     /// The seals, by ascending size.
     pub(super) seals: RwLock<Vec<Seal>>,
     /// Up to where the room of exchanges was given back, and up to where it may be.
@@ -82,7 +82,7 @@ impl<D: Disk> LogReader<D> {
         if index.0 >= self.size() {
             return Ok(None);
         }
-        hash(&self.0.disk, index.0).map(Some)
+        read_leaf(&self.0.disk, index.0).map(Some)
     }
 
     /// The first entry whose exchange is kept.
@@ -97,7 +97,7 @@ impl<D: Disk> LogReader<D> {
     /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn exchange_bytes(&self) -> Result<u64, LogError> {
         let start = self.0.pruned().start.max(HEADER_BYTES as u64);
-        Ok(ends(&self.0.disk, self.size())?.1.saturating_sub(start))
+        Ok(record_ends(&self.0.disk, self.size())?.1.saturating_sub(start))
     }
 
     /// The first seal behind a size.
@@ -111,8 +111,8 @@ impl<D: Disk> LogReader<D> {
     #[must_use]
     pub fn seal_up_to(&self, size: u64) -> Option<Seal> {
         let seals = self.0.seals();
-        let behind = seals.partition_point(|seal| seal.size <= size);
-        behind.checked_sub(1).and_then(|last| seals.get(last).copied())
+        let after = seals.partition_point(|seal| seal.size <= size);
+        after.checked_sub(1).and_then(|last| seals.get(last).copied())
     }
 
     /// The exchange behind an entry; `Some(None)` for an entry that has none, or whose exchange was
@@ -141,31 +141,32 @@ impl<D: Disk> LogReader<D> {
     }
 
     fn kept_item(&self, index: u64, entry: &str) -> Result<LogItem, LogError> {
-        let (start, end) = range(&self.0.disk, EXCHANGE_ENDS, index)?;
-        let frame = self.record(EXCHANGES, index, start, end, EXCHANGE_BYTES_MAX + FRAME_BYTES)?;
-        let payload = unframed(&frame, index, entry.as_bytes())
+        let (start, end) = record_range(&self.0.disk, EXCHANGE_ENDS, index)?;
+        let frame =
+            self.read_record(EXCHANGES, index, start, end, EXCHANGE_BYTES_MAX + FRAME_BYTES)?;
+        let payload = frame_payload(&frame, index, entry.as_bytes())
             .ok_or_else(|| corrupt(EXCHANGES, index, "the checksum is wrong"))?;
-        item(index, entry.to_owned(), payload)
+        decode_item(index, entry.to_owned(), payload)
     }
 
     /// All items from a place on, checked as [`Self::item`] does, in fewer reads than one by one.
     ///
     /// # Errors
     /// Each item's, after which nothing follows: [`LogError::Corrupt`], [`LogError::Disk`].
-    pub fn items(&self, from: Index) -> Result<Items<'_, D>, LogError> {
+    pub fn items(&self, from: Index) -> Result<LogItems<'_, D>, LogError> {
         let disk = &self.0.disk;
         let (size, next) = (self.size(), from.0);
-        let (entries, exchanges) = ends(disk, next.min(size))?;
+        let (entries, exchanges) = record_ends(disk, next.min(size))?;
         let pruned = self.0.pruned();
         let exchanges = if next < pruned.below { pruned.start } else { exchanges };
-        Ok(Items {
+        Ok(LogItems {
             shared: &self.0,
             pruned,
             next,
             size,
-            entries: Source::new(disk, ENTRIES, entries),
-            exchanges: Source::new(disk, EXCHANGES, exchanges),
-            leaves: Source::new(disk, TILES[0], next.saturating_mul(HASH_BYTES)),
+            entries: BufferedReader::new(disk, ENTRIES, entries),
+            exchanges: BufferedReader::new(disk, EXCHANGES, exchanges),
+            leaves: BufferedReader::new(disk, TILES[0], next.saturating_mul(HASH_BYTES)),
             leaf: Digest::ZERO,
             ends: [entries, exchanges],
         })
@@ -184,7 +185,7 @@ impl<D: Disk> LogReader<D> {
         let (mut low, mut high) = (0, size);
         let mut path = Vec::new();
         while high - low > 1 {
-            let middle = low + split(high - low);
+            let middle = low + split_point(high - low);
             if index.0 < middle {
                 path.push(range_root(disk, middle, high)?);
                 high = middle;
@@ -243,10 +244,10 @@ impl<D: Disk> LogReader<D> {
         if low >= high {
             return Ok(Index(high));
         }
-        let (start, _) = range(disk, EXCHANGE_ENDS, first.0)?;
+        let (start, _) = record_range(disk, EXCHANGE_ENDS, first.0)?;
         while low < high {
             let middle = low + (high - low) / 2;
-            if range(disk, EXCHANGE_ENDS, middle)?.1.saturating_sub(start) >= bytes {
+            if record_range(disk, EXCHANGE_ENDS, middle)?.1.saturating_sub(start) >= bytes {
                 high = middle;
             } else {
                 low = middle + 1;
@@ -262,12 +263,14 @@ impl<D: Disk> LogReader<D> {
     /// [`LogError::Corrupt`] when a full tile does not hash to its parent, [`LogError::Disk`].
     pub fn tile(&self, level: u8, n: u64, width: u16) -> Result<Option<Vec<u8>>, LogError> {
         let size = self.size();
-        let Some(first) = place(n, width, hashes_in_level(size, level)) else { return Ok(None) };
-        let tile = hashes(&self.0.disk, level, first, u64::from(width))?;
+        let Some(first) = tile_start(n, width, hashes_in_level(size, level)) else {
+            return Ok(None);
+        };
+        let tile = read_hashes(&self.0.disk, level, first, u64::from(width))?;
         let above = level.saturating_add(1);
         if u64::from(width) == TILE_WIDTH
             && n < hashes_in_level(size, above)
-            && subtree_root(&tile) != hashes(&self.0.disk, above, n, 1)?.first().copied()
+            && subtree_root(&tile) != read_hashes(&self.0.disk, above, n, 1)?.first().copied()
         {
             return Err(corrupt(TILES[0], first, "a tile does not hash to its parent"));
         }
@@ -280,7 +283,7 @@ impl<D: Disk> LogReader<D> {
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn entry_bundle(&self, n: u64, width: u16) -> Result<Option<Vec<u8>>, LogError> {
-        let Some(first) = place(n, width, self.size()) else { return Ok(None) };
+        let Some(first) = tile_start(n, width, self.size()) else { return Ok(None) };
         let mut bundle = Vec::new();
         for index in first..first + u64::from(width) {
             let entry = self.entry_bytes(index)?;
@@ -298,7 +301,7 @@ impl<D: Disk> LogReader<D> {
         &self,
         index: Index,
     ) -> Result<Option<StableCertificate>, LogError> {
-        self.first_certificate(|line| line.size > index.0)
+        self.first_certificate(|row| row.size > index.0)
     }
 
     /// The oldest stored certificate of a slot not below this one.
@@ -306,7 +309,7 @@ impl<D: Disk> LogReader<D> {
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn certificate_from(&self, slot: Slot) -> Result<Option<StableCertificate>, LogError> {
-        self.first_certificate(|line| line.slot >= slot.0)
+        self.first_certificate(|row| row.slot >= slot.0)
     }
 
     /// The newest stored certificate. Its head may be ahead of the log.
@@ -334,7 +337,7 @@ impl<D: Disk> LogReader<D> {
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn certificate_up_to(&self, size: u64) -> Result<Option<StableCertificate>, LogError> {
-        let ahead = self.first_number(|line| line.size > size)?;
+        let ahead = self.first_number(|row| row.size > size)?;
         let newest = ahead.checked_sub(1).and_then(|newest| self.0.pruned().kept_up_to(newest));
         newest.map(|number| self.certificate(number)).transpose()
     }
@@ -357,14 +360,14 @@ impl<D: Disk> LogReader<D> {
         Ok(items)
     }
 
-    fn read_all(&self, mut take: impl FnMut(LogItem)) -> Result<(), LogError> {
+    fn read_all(&self, mut visit: impl FnMut(LogItem)) -> Result<(), LogError> {
         let mut frontier = Frontier::new();
         let mut items = self.items(Index(0))?;
         let disk = &self.0.disk;
-        let mut files = [ENTRY_ENDS, EXCHANGE_ENDS].map(|file| Source::new(disk, file, 0));
+        let mut files = [ENTRY_ENDS, EXCHANGE_ENDS].map(|file| BufferedReader::new(disk, file, 0));
         while let Some(item) = items.next() {
             let (index, size) = (items.next - 1, items.size);
-            take(item?);
+            visit(item?);
             frontier.push(items.leaf);
             for (ends, found) in files.iter_mut().zip(items.ends) {
                 let end = ends.take(END_BYTES as usize)?.map(|end| u64_at(end, 0));
@@ -391,7 +394,7 @@ impl<D: Disk> LogReader<D> {
         Ok(())
     }
 
-    fn record(
+    fn read_record(
         &self,
         file: &'static str,
         record: u64,
@@ -410,8 +413,8 @@ impl<D: Disk> LogReader<D> {
 
     /// An entry's text as bytes, checked with its leaf hash. The index is below the size.
     fn entry_bytes(&self, index: u64) -> Result<Vec<u8>, LogError> {
-        let (start, end) = range(&self.0.disk, ENTRY_ENDS, index)?;
-        let mut bytes = self.record(ENTRIES, index, start, end, 2 + ENTRY_BYTES_MAX)?;
+        let (start, end) = record_range(&self.0.disk, ENTRY_ENDS, index)?;
+        let mut bytes = self.read_record(ENTRIES, index, start, end, 2 + ENTRY_BYTES_MAX)?;
         let length = match bytes.get(..2) {
             Some(length) => u16::from_be_bytes([length[0], length[1]]),
             None => return Err(corrupt(ENTRIES, index, "its ends are wrong")),
@@ -420,7 +423,7 @@ impl<D: Disk> LogReader<D> {
         if usize::from(length) != bytes.len() {
             return Err(corrupt(ENTRIES, index, "its length is wrong"));
         }
-        if hash(&self.0.disk, index)? != leaf_hash(&bytes) {
+        if read_leaf(&self.0.disk, index)? != leaf_hash(&bytes) {
             return Err(corrupt(ENTRIES, index, "its hash is not the leaf's"));
         }
         Ok(bytes)
@@ -429,10 +432,10 @@ impl<D: Disk> LogReader<D> {
     /// Binary search over the index: sizes and slots ascend.
     fn first_certificate(
         &self,
-        late_enough: impl Fn(&IndexLine) -> bool,
+        is_match: impl Fn(&IndexRow) -> bool,
     ) -> Result<Option<StableCertificate>, LogError> {
         let count = self.0.certificates.load(Ordering::Acquire);
-        let number = self.first_number(late_enough)?;
+        let number = self.first_number(is_match)?;
         if number >= count {
             return Ok(None);
         }
@@ -449,15 +452,15 @@ impl<D: Disk> LogReader<D> {
     /// How many certificates of heads below a size there are, the newest one of all left out.
     pub(super) fn certificates_before(&self, size: u64) -> Result<u64, LogError> {
         let count = self.0.certificates.load(Ordering::Acquire);
-        Ok(self.first_number(|line| line.size >= size)?.min(count.saturating_sub(1)))
+        Ok(self.first_number(|row| row.size >= size)?.min(count.saturating_sub(1)))
     }
 
     /// The number of the first certificate that is late enough, or how many there are.
-    fn first_number(&self, late_enough: impl Fn(&IndexLine) -> bool) -> Result<u64, LogError> {
+    fn first_number(&self, is_match: impl Fn(&IndexRow) -> bool) -> Result<u64, LogError> {
         let (mut low, mut high) = (0, self.0.certificates.load(Ordering::Acquire));
         while low < high {
             let middle = low + (high - low) / 2;
-            if late_enough(&index_line(&self.0.disk, middle)?) {
+            if is_match(&read_index_row(&self.0.disk, middle)?) {
                 high = middle;
             } else {
                 low = middle + 1;
@@ -469,40 +472,40 @@ impl<D: Disk> LogReader<D> {
     fn certificate(&self, number: u64) -> Result<StableCertificate, LogError> {
         let start = match number.checked_sub(1) {
             None => HEADER_BYTES as u64,
-            Some(previous) => index_line(&self.0.disk, previous)?.end,
+            Some(previous) => read_index_row(&self.0.disk, previous)?.end,
         };
-        let line = index_line(&self.0.disk, number)?;
-        let most = EXCHANGE_BYTES_MAX + FRAME_BYTES;
-        let frame = self.record(CERTIFICATES, number, start, line.end, most)?;
-        unframed(&frame, number, b"")
+        let row = read_index_row(&self.0.disk, number)?;
+        let bytes_max = EXCHANGE_BYTES_MAX + FRAME_BYTES;
+        let frame = self.read_record(CERTIFICATES, number, start, row.end, bytes_max)?;
+        frame_payload(&frame, number, b"")
             .and_then(|payload| StableCertificate::from_wire(payload, EXCHANGE_BYTES_MAX).ok())
-            .filter(|found| (found.head.size, found.slot().0) == (line.size, line.slot))
+            .filter(|found| (found.head.size, found.slot().0) == (row.size, row.slot))
             .ok_or_else(|| corrupt(CERTIFICATES, number, "the checksum or the index is wrong"))
     }
 }
 
 /// Items in order; see [`LogReader::items`].
-pub struct Items<'r, D> {
+pub struct LogItems<'r, D> {
     shared: &'r Shared<D>,
-    pruned: Pruned,
+    pruned: PrunedPrefix,
     next: u64,
     size: u64,
-    entries: Source<'r, D>,
-    exchanges: Source<'r, D>,
-    leaves: Source<'r, D>,
+    entries: BufferedReader<'r, D>,
+    exchanges: BufferedReader<'r, D>,
+    leaves: BufferedReader<'r, D>,
     /// The last item's leaf hash.
     leaf: Digest,
     /// Where its records end.
     ends: [u64; 2],
 }
 
-impl<D: Disk> Items<'_, D> {
+impl<D: Disk> LogItems<'_, D> {
     fn read(&mut self, index: u64) -> Result<LogItem, LogError> {
-        let short = |file| corrupt(file, index, "the file ends before it");
-        let length = self.entries.peek(2)?.ok_or_else(|| short(ENTRIES))?;
+        let too_short = |file| corrupt(file, index, "the file ends before it");
+        let length = self.entries.peek(2)?.ok_or_else(|| too_short(ENTRIES))?;
         let length = 2 + usize::from(u16::from_be_bytes([length[0], length[1]]));
-        let entry = &self.entries.take(length)?.ok_or_else(|| short(ENTRIES))?[2..];
-        let leaf = self.leaves.take(Digest::SIZE)?.ok_or_else(|| short(TILES[0]))?;
+        let entry = &self.entries.take(length)?.ok_or_else(|| too_short(ENTRIES))?[2..];
+        let leaf = self.leaves.take(Digest::SIZE)?.ok_or_else(|| too_short(TILES[0]))?;
         self.leaf = leaf_hash(entry);
         if leaf != self.leaf.0 {
             return Err(corrupt(ENTRIES, index, "its hash is not the leaf's"));
@@ -516,7 +519,8 @@ impl<D: Disk> Items<'_, D> {
                     // It was pruned meanwhile.
                     self.pruned = self.shared.pruned();
                     self.ends[1] = self.pruned.start;
-                    self.exchanges = Source::new(&self.shared.disk, EXCHANGES, self.pruned.start);
+                    self.exchanges =
+                        BufferedReader::new(&self.shared.disk, EXCHANGES, self.pruned.start);
                 }
                 read => return read,
             }
@@ -533,13 +537,13 @@ impl<D: Disk> Items<'_, D> {
         };
         let frame = frame.ok_or_else(|| corrupt(EXCHANGES, index, "the file ends before it"))?;
         self.ends[1] += frame.len() as u64;
-        let payload = unframed(frame, index, entry.as_bytes())
+        let payload = frame_payload(frame, index, entry.as_bytes())
             .ok_or_else(|| corrupt(EXCHANGES, index, "the checksum is wrong"))?;
-        item(index, entry.to_owned(), payload)
+        decode_item(index, entry.to_owned(), payload)
     }
 }
 
-impl<D: Disk> Iterator for Items<'_, D> {
+impl<D: Disk> Iterator for LogItems<'_, D> {
     type Item = Result<LogItem, LogError>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -552,7 +556,7 @@ impl<D: Disk> Iterator for Items<'_, D> {
     }
 }
 
-fn item(index: u64, entry: String, payload: &[u8]) -> Result<LogItem, LogError> {
+fn decode_item(index: u64, entry: String, payload: &[u8]) -> Result<LogItem, LogError> {
     let (exchange, opening) =
         <(Option<Exchange>, Option<Opening>)>::from_wire(payload, EXCHANGE_BYTES_MAX)
             .map_err(|_| corrupt(EXCHANGES, index, "it is no exchange"))?;
@@ -560,37 +564,40 @@ fn item(index: u64, entry: String, payload: &[u8]) -> Result<LogItem, LogError> 
 }
 
 /// A line of the certificates' index.
-pub(super) struct IndexLine {
+pub(super) struct IndexRow {
     pub(super) size: u64,
     pub(super) slot: u64,
     pub(super) end: u64,
 }
 
-pub(super) fn index_line<D: Disk>(disk: &D, number: u64) -> Result<IndexLine, LogError> {
-    let (file, offset) = (CERTIFICATE_INDEX, number * INDEX_BYTES);
-    let line = read_array::<{ INDEX_BYTES as usize }>(disk, file, offset)?
+pub(super) fn read_index_row<D: Disk>(disk: &D, number: u64) -> Result<IndexRow, LogError> {
+    let (file, offset) = (CERTIFICATE_INDEX, number * INDEX_ROW_BYTES);
+    let row = read_array::<{ INDEX_ROW_BYTES as usize }>(disk, file, offset)?
         .ok_or_else(|| corrupt(file, number, "it is too short"))?;
-    Ok(IndexLine { size: u64_at(&line, 0), slot: u64_at(&line, 8), end: u64_at(&line, 16) })
+    Ok(IndexRow { size: u64_at(&row, 0), slot: u64_at(&row, 8), end: u64_at(&row, 16) })
 }
 
 /// Where the records of the first `size` entries end, in both files.
-pub(super) fn ends<D: Disk>(disk: &D, size: u64) -> Result<(u64, u64), LogError> {
+pub(super) fn record_ends<D: Disk>(disk: &D, size: u64) -> Result<(u64, u64), LogError> {
     let header = HEADER_BYTES as u64;
     match size.checked_sub(1) {
         None => Ok((header, header)),
-        Some(last) => Ok((range(disk, ENTRY_ENDS, last)?.1, range(disk, EXCHANGE_ENDS, last)?.1)),
+        Some(last) => Ok((
+            record_range(disk, ENTRY_ENDS, last)?.1,
+            record_range(disk, EXCHANGE_ENDS, last)?.1,
+        )),
     }
 }
 
 /// Where an entry's record starts and ends, from a file of ends.
-fn range<D: Disk>(disk: &D, file: &'static str, index: u64) -> Result<(u64, u64), LogError> {
-    let short = || corrupt(file, index, "it is too short");
+fn record_range<D: Disk>(disk: &D, file: &'static str, index: u64) -> Result<(u64, u64), LogError> {
+    let too_short = || corrupt(file, index, "it is too short");
     let Some(previous) = index.checked_sub(1) else {
-        let end = read_array::<{ END_BYTES as usize }>(disk, file, 0)?.ok_or_else(short)?;
+        let end = read_array::<{ END_BYTES as usize }>(disk, file, 0)?.ok_or_else(too_short)?;
         return Ok((HEADER_BYTES as u64, u64_at(&end, 0)));
     };
     let ends = read_array::<{ 2 * END_BYTES as usize }>(disk, file, previous * END_BYTES)?
-        .ok_or_else(short)?;
+        .ok_or_else(too_short)?;
     Ok((u64_at(&ends, 0), u64_at(&ends, 8)))
 }
 
@@ -599,14 +606,14 @@ pub(super) fn corrupt(file: &'static str, record: u64, reason: &'static str) -> 
 }
 
 /// The first hash or entry of a tile, if the level holds all of it.
-fn place(n: u64, width: u16, available: u64) -> Option<u64> {
+fn tile_start(n: u64, width: u16, available: u64) -> Option<u64> {
     let first = n.checked_mul(TILE_WIDTH)?;
     let end = first.checked_add(u64::from(width))?;
     ((1..=256).contains(&width) && end <= available).then_some(first)
 }
 
 /// The hash of a leaf.
-fn hash<D: Disk>(disk: &D, index: u64) -> Result<Digest, LogError> {
+fn read_leaf<D: Disk>(disk: &D, index: u64) -> Result<Digest, LogError> {
     let file = TILES[0];
     let hash = match read_array(disk, file, index * HASH_BYTES) {
         Err(DiskError::Missing { .. }) => None,
@@ -616,7 +623,7 @@ fn hash<D: Disk>(disk: &D, index: u64) -> Result<Digest, LogError> {
 }
 
 /// Consecutive hashes of a level.
-pub(super) fn hashes<D: Disk>(
+pub(super) fn read_hashes<D: Disk>(
     disk: &D,
     level: u8,
     first: u64,
@@ -636,7 +643,7 @@ pub(super) fn hashes<D: Disk>(
 }
 
 /// The largest power of two below `count`, which is at least 2: where RFC 6962 splits a tree.
-fn split(count: u64) -> u64 {
+fn split_point(count: u64) -> u64 {
     1 << (63 - (count - 1).leading_zeros())
 }
 
@@ -660,7 +667,7 @@ fn subtree_roots<D: Disk>(disk: &D, low: u64, high: u64) -> Result<Vec<Digest>, 
     for height in (0..64).rev() {
         let leaves = 1_u64 << height;
         if (high - low) & leaves != 0 {
-            roots.push(node(disk, height, start >> height)?);
+            roots.push(read_node(disk, height, start >> height)?);
             start += leaves;
         }
     }
@@ -668,9 +675,9 @@ fn subtree_roots<D: Disk>(disk: &D, low: u64, high: u64) -> Result<Vec<Digest>, 
 }
 
 /// The root of the `k`-th complete subtree of 2^height leaves: one read of at most 128 hashes.
-fn node<D: Disk>(disk: &D, height: u32, k: u64) -> Result<Digest, LogError> {
+fn read_node<D: Disk>(disk: &D, height: u32, k: u64) -> Result<Digest, LogError> {
     let level = u8::try_from(height / 8).unwrap_or(0);
-    let wide = height % 8;
-    let row = hashes(disk, level, k << wide, 1 << wide)?;
+    let height_in_tile = height % 8;
+    let row = read_hashes(disk, level, k << height_in_tile, 1 << height_in_tile)?;
     subtree_root(&row).ok_or_else(|| corrupt(TILES[0], k << height, "hashes are missing"))
 }

@@ -1,18 +1,20 @@
 //! Opening the log: find what is whole, cut the rest, make again what is derived.
 
 use super::{
-    CERTIFICATE_INDEX, CERTIFICATES, Certificates, END_BYTES, ENTRIES, ENTRY_BYTES_MAX, ENTRY_ENDS,
-    EXCHANGE_BYTES_MAX, EXCHANGE_ENDS, EXCHANGES, HASH_BYTES, INDEX_BYTES, Log, LogError, Opened,
-    Shared, TILES,
-    grow::{Growth, Pending, cut_derived},
-    mark::Mark,
-    prune::{self, Pruned},
-    reader::{IndexLine, corrupt, ends, index_line},
+    CERTIFICATE_INDEX, CERTIFICATES, CertificateTip, END_BYTES, ENTRIES, ENTRY_BYTES_MAX,
+    ENTRY_ENDS, EXCHANGE_BYTES_MAX, EXCHANGE_ENDS, EXCHANGES, HASH_BYTES, INDEX_ROW_BYTES, Log,
+    LogError, OpenedLog, Shared, TILES,
+    mark::SyncMark,
+    prune::{self, PrunedPrefix},
+    reader::{IndexRow, corrupt, read_index_row, record_ends},
+    tip::{PendingWrites, Tip, truncate_derived},
 };
 use crate::{
-    disk::{Disk, DiskError, cut, read_exactly, replace},
-    format::{FRAME_BYTES, HEADER_BYTES, Header, HeaderFault, Kind, Owner, u32_at, unframed},
-    source::Source,
+    buffered_reader::BufferedReader,
+    disk::{Disk, DiskError, read_exactly, replace_atomically, truncate_file},
+    format::{
+        FRAME_BYTES, FileKind, HEADER_BYTES, Header, HeaderError, Owner, frame_payload, u32_at,
+    },
     tile::hashes_in_level,
 };
 use quorate_types::{Slot, StableCertificate, Wire};
@@ -22,35 +24,35 @@ use std::sync::{
 };
 
 /// Entries whose derived bytes are written at once.
-const BATCH: usize = 1024;
+const WRITE_BATCH_ENTRIES: usize = 1024;
 /// Where a file is copied to before the copy takes its place.
-const COPY: &str = "log.new";
+const TEMPORARY: &str = "log.new";
 /// Bytes behind the mark that are written once more when the log is opened, at most.
-const WRITTEN_AGAIN_MAX: usize = 256 << 20;
+const REWRITE_BYTES_MAX: usize = 256 << 20;
 
-pub(super) fn open<D: Disk>(disk: D, owner: Owner) -> Result<Opened<D>, LogError> {
-    let (marked, is_pruned) = Mark::read(&disk, owner)?;
-    let mark = marked.unwrap_or_else(Mark::none);
+pub(super) fn open<D: Disk>(disk: D, owner: Owner) -> Result<OpenedLog<D>, LogError> {
+    let (marked, is_pruned) = SyncMark::read(&disk, owner)?;
+    let mark = marked.unwrap_or_else(SyncMark::empty);
     let shared = Arc::new(Shared::new(disk, owner));
-    prune::open(&shared, is_pruned, (marked.map(|mark| mark.size), mark.exchanges_end))?;
-    for (file, kind, needed) in [
-        (ENTRIES, Kind::Entries, mark.entries_end),
-        (EXCHANGES, Kind::Exchanges, mark.exchanges_end),
-        (CERTIFICATES, Kind::Certificates, mark.certificates_end),
+    prune::open(&shared, is_pruned, marked.map(|mark| mark.size), mark.exchanges_end)?;
+    for (file, kind, durable_length) in [
+        (ENTRIES, FileKind::Entries, mark.entries_end),
+        (EXCHANGES, FileKind::Exchanges, mark.exchanges_end),
+        (CERTIFICATES, FileKind::Certificates, mark.certificates_end),
     ] {
-        prepare(&shared, file, kind, needed)?;
-        write_again(&shared, file, needed)?;
+        ensure_header(&shared, file, kind, durable_length)?;
+        rewrite_unsynced(&shared, file, durable_length)?;
     }
-    let before = lengths(&shared.disk)?;
-    let (growth, rebuilt_entries) = entries(&shared.disk, &mark, shared.pruned())?;
-    let (certificates, rebuilt_index) = certificates(&shared.disk, &mark)?;
-    let after = lengths(&shared.disk)?;
-    shared.size.store(growth.frontier.size(), Ordering::Release);
-    shared.load_seals(growth.frontier.size())?;
+    let before = primary_bytes(&shared.disk)?;
+    let (tip, rebuilt_entries) = recover_entries(&shared.disk, &mark, shared.pruned())?;
+    let (certificates, rebuilt_index) = recover_certificates(&shared.disk, &mark)?;
+    let after = primary_bytes(&shared.disk)?;
+    shared.size.store(tip.frontier.size(), Ordering::Release);
+    shared.load_seals(tip.frontier.size())?;
     shared.certificates.store(certificates.count, Ordering::Release);
     let marked = Arc::new(AtomicU64::new(mark.size));
-    Ok(Opened {
-        log: Log { shared, growth, certificates, marked, untidy: false },
+    Ok(OpenedLog {
+        log: Log { shared, tip, certificates, durable_size: marked, needs_trim: false },
         cut: before - after,
         rebuilt: rebuilt_entries || rebuilt_index,
     })
@@ -58,28 +60,28 @@ pub(super) fn open<D: Disk>(disk: D, owner: Owner) -> Result<Opened<D>, LogError
 
 /// Checks a primary file's header, or writes it where there is none, durably: whatever a power
 /// loss leaves of the records behind it, the header is there.
-fn prepare<D: Disk>(
+fn ensure_header<D: Disk>(
     shared: &Shared<D>,
     file: &'static str,
-    kind: Kind,
-    needed: u64,
+    kind: FileKind,
+    durable_length: u64,
 ) -> Result<(), LogError> {
     let (disk, owner) = (&shared.disk, shared.owner);
-    let length = length(disk, file)?;
-    if length < needed && needed > HEADER_BYTES as u64 {
+    let length = file_length(disk, file)?;
+    if length < durable_length && durable_length > HEADER_BYTES as u64 {
         return Err(corrupt(file, 0, "it is shorter than when it was last synced"));
     }
     if length > 0 {
         match Header::read(disk, file, kind, owner)? {
             Ok(_) => return Ok(()),
             // Records follow only when the header is durable: this one never had any.
-            Err(HeaderFault::Damaged) if length <= HEADER_BYTES as u64 => {}
-            Err(fault) => return Err(LogError::header(fault, file, owner)),
+            Err(HeaderError::Damaged) if length <= HEADER_BYTES as u64 => {}
+            Err(error) => return Err(LogError::from_header_error(error, file, owner)),
         }
     }
-    cut(disk, file, 0)?;
+    truncate_file(disk, file, 0)?;
     disk.append(file, &Header::new(kind, owner).to_bytes())?;
-    disk.sync(file).map_err(|error| shared.fail(&error))
+    disk.sync(file).map_err(|error| shared.record_fsync_failure(&error))
 }
 
 /// Writes anew what is not known to be durable, so that the next sync makes it so: after a failed
@@ -88,118 +90,125 @@ fn prepare<D: Disk>(
 ///
 /// Where no mark vouches for anything, not even the header is known to be durable; and if the mark
 /// was damaged, all of it may be. A copy takes the file's place then, and nothing is ever lost.
-fn write_again<D: Disk>(shared: &Shared<D>, file: &str, durable: u64) -> Result<(), LogError> {
+fn rewrite_unsynced<D: Disk>(shared: &Shared<D>, file: &str, durable: u64) -> Result<(), LogError> {
     let disk = &shared.disk;
     let marked = durable > HEADER_BYTES as u64;
     let from = if marked { durable } else { 0 };
-    let behind = usize::try_from(length(disk, file)?.saturating_sub(from)).unwrap_or(usize::MAX);
+    let unsynced =
+        usize::try_from(file_length(disk, file)?.saturating_sub(from)).unwrap_or(usize::MAX);
     // More than that is there only if the mark is damaged, and is left alone.
-    if behind == 0 || behind > WRITTEN_AGAIN_MAX {
+    if unsynced == 0 || unsynced > REWRITE_BYTES_MAX {
         return Ok(());
     }
-    let Some(bytes) = read_exactly(disk, file, from, behind)? else { return Ok(()) };
+    let Some(bytes) = read_exactly(disk, file, from, unsynced)? else { return Ok(()) };
     if marked {
-        cut(disk, file, from)?;
+        truncate_file(disk, file, from)?;
         return Ok(disk.append(file, &bytes)?);
     }
-    replace(disk, COPY, file, &bytes, |error| shared.fail(&error))
+    replace_atomically(disk, TEMPORARY, file, &bytes, |error| shared.record_fsync_failure(&error))
 }
 
-fn length<D: Disk>(disk: &D, file: &str) -> Result<u64, DiskError> {
+fn file_length<D: Disk>(disk: &D, file: &str) -> Result<u64, DiskError> {
     let files = disk.list()?;
     Ok(files.into_iter().find(|(name, _)| name == file).map_or(0, |(_, length)| length))
 }
 
 /// Bytes in the primary files.
-fn lengths<D: Disk>(disk: &D) -> Result<u64, DiskError> {
+fn primary_bytes<D: Disk>(disk: &D) -> Result<u64, DiskError> {
     let mut sum = 0;
     for file in [ENTRIES, EXCHANGES, CERTIFICATES] {
-        sum += length(disk, file)?;
+        sum += file_length(disk, file)?;
     }
     Ok(sum)
 }
 
 /// Takes what the mark vouches for from the derived files, or makes them again; then goes on with
 /// what stands behind the mark. True if all was made again.
-fn entries<D: Disk>(disk: &D, mark: &Mark, pruned: Pruned) -> Result<(Growth, bool), LogError> {
-    if let Some(growth) = vouched(disk, mark)? {
-        cut_derived(disk, mark.size)?;
-        return Ok((scan(disk, growth, mark, pruned)?, false));
+fn recover_entries<D: Disk>(
+    disk: &D,
+    mark: &SyncMark,
+    pruned: PrunedPrefix,
+) -> Result<(Tip, bool), LogError> {
+    if let Some(tip) = load_tip_at_mark(disk, mark)? {
+        truncate_derived(disk, mark.size)?;
+        return Ok((scan(disk, tip, mark, pruned)?, false));
     }
-    cut_derived(disk, 0)?;
-    Ok((scan(disk, Growth::empty(), mark, pruned)?, true))
+    truncate_derived(disk, 0)?;
+    Ok((scan(disk, Tip::empty(), mark, pruned)?, true))
 }
 
 /// The log at the mark, from the derived files; `None` if they do not bear it out.
-fn vouched<D: Disk>(disk: &D, mark: &Mark) -> Result<Option<Growth>, LogError> {
+fn load_tip_at_mark<D: Disk>(disk: &D, mark: &SyncMark) -> Result<Option<Tip>, LogError> {
     let files = disk.list()?;
     let length = |file: &str| files.iter().find(|(name, _)| name == file).map_or(0, |(_, l)| *l);
-    let ends_whole =
+    let ends_complete =
         [ENTRY_ENDS, EXCHANGE_ENDS].iter().all(|file| length(file) >= mark.size * END_BYTES);
-    let tiles_whole = (0..)
+    let tiles_complete = (0..)
         .zip(TILES)
         .all(|(level, file)| length(file) >= hashes_in_level(mark.size, level) * HASH_BYTES);
-    if !ends_whole || !tiles_whole {
+    if !ends_complete || !tiles_complete {
         return Ok(None);
     }
-    if ends(disk, mark.size)? != (mark.entries_end, mark.exchanges_end) {
+    if record_ends(disk, mark.size)? != (mark.entries_end, mark.exchanges_end) {
         return Ok(None);
     }
-    let growth = Growth::load(disk, mark.size, mark.entries_end, mark.exchanges_end)?;
-    Ok((growth.frontier.root() == mark.root).then_some(growth))
+    let tip = Tip::load(disk, mark.size, mark.entries_end, mark.exchanges_end)?;
+    Ok((tip.frontier.root() == mark.root).then_some(tip))
 }
 
 /// Reads entries with their exchanges from where `growth` ends, adds what is derived from them,
 /// and cuts the files behind the last whole pair.
 fn scan<D: Disk>(
     disk: &D,
-    mut growth: Growth,
-    mark: &Mark,
-    pruned: Pruned,
-) -> Result<Growth, LogError> {
-    if growth.frontier.size() < pruned.below && length(disk, EXCHANGES)? < pruned.start {
+    mut tip: Tip,
+    mark: &SyncMark,
+    pruned: PrunedPrefix,
+) -> Result<Tip, LogError> {
+    if tip.frontier.size() < pruned.below && file_length(disk, EXCHANGES)? < pruned.start {
         return Err(corrupt(EXCHANGES, pruned.below, "it is shorter than when it was pruned"));
     }
-    let mut entries = Source::new(disk, ENTRIES, growth.entries_end);
-    let mut exchanges = Source::new(disk, EXCHANGES, growth.exchanges_end.max(pruned.start));
-    let mut pending = Pending::default();
-    let mut waiting = 0;
+    let mut entries = BufferedReader::new(disk, ENTRIES, tip.entries_end);
+    let mut exchanges = BufferedReader::new(disk, EXCHANGES, tip.exchanges_end.max(pruned.start));
+    let mut pending = PendingWrites::default();
+    let mut pending_count = 0;
     loop {
-        let index = growth.frontier.size();
-        if index == mark.size && !agrees(&growth, mark) {
+        let index = tip.frontier.size();
+        if index == mark.size && !matches_mark(&tip, mark) {
             return Err(corrupt(ENTRIES, index, "the entries are not those last synced"));
         }
         let Some(entry) = next_entry(&mut entries)? else { break };
         if index < pruned.below {
-            growth.push_pruned(entry, pruned.start, &mut pending);
+            tip.push_pruned(entry, pruned.start, &mut pending);
         } else {
             let Some(frame) = next_frame(&mut exchanges)? else { break };
-            let Some(exchange) = unframed(frame, index, entry) else { break };
-            growth.push(entry, exchange, &mut pending);
+            let Some(exchange) = frame_payload(frame, index, entry) else { break };
+            tip.push(entry, exchange, &mut pending);
         }
-        waiting += 1;
-        if waiting == BATCH {
+        pending_count += 1;
+        if pending_count == WRITE_BATCH_ENTRIES {
             std::mem::take(&mut pending).write_derived(disk)?;
-            waiting = 0;
+            pending_count = 0;
         }
     }
-    if growth.frontier.size() < mark.size {
+    if tip.frontier.size() < mark.size {
         let reason = "an entry or its exchange is damaged that was durable";
-        return Err(corrupt(ENTRIES, growth.frontier.size(), reason));
+        return Err(corrupt(ENTRIES, tip.frontier.size(), reason));
     }
     pending.write_derived(disk)?;
-    growth.cut(disk)?;
-    Ok(growth)
+    tip.truncate_files(disk)?;
+    Ok(tip)
 }
 
-fn agrees(growth: &Growth, mark: &Mark) -> bool {
-    (growth.entries_end, growth.exchanges_end) == (mark.entries_end, mark.exchanges_end)
-        && growth.frontier.root() == mark.root
+fn matches_mark(tip: &Tip, mark: &SyncMark) -> bool {
+    (tip.entries_end, tip.exchanges_end) == (mark.entries_end, mark.exchanges_end)
+        && tip.frontier.root() == mark.root
 }
 
 /// The next entry's text, if all of it is there.
-fn next_entry<'a, D: Disk>(source: &'a mut Source<'_, D>) -> Result<Option<&'a [u8]>, LogError> {
-    let length = match source.peek(2)? {
+fn next_entry<'a, D: Disk>(
+    reader: &'a mut BufferedReader<'_, D>,
+) -> Result<Option<&'a [u8]>, LogError> {
+    let length = match reader.peek(2)? {
         Some(length) => usize::from(u16::from_be_bytes([length[0], length[1]])),
         None => return Ok(None),
     };
@@ -207,65 +216,67 @@ fn next_entry<'a, D: Disk>(source: &'a mut Source<'_, D>) -> Result<Option<&'a [
     if length == 0 {
         return Ok(None);
     }
-    Ok(source.take(2 + length)?.map(|record| &record[2..]))
+    Ok(reader.take(2 + length)?.map(|record| &record[2..]))
 }
 
 /// The next frame, if all of it is there.
-fn next_frame<'a, D: Disk>(source: &'a mut Source<'_, D>) -> Result<Option<&'a [u8]>, LogError> {
-    let length = match source.peek(FRAME_BYTES)? {
+fn next_frame<'a, D: Disk>(
+    reader: &'a mut BufferedReader<'_, D>,
+) -> Result<Option<&'a [u8]>, LogError> {
+    let length = match reader.peek(FRAME_BYTES)? {
         Some(header) => u32_at(header, 0) as usize,
         None => return Ok(None),
     };
     if length > EXCHANGE_BYTES_MAX {
         return Ok(None);
     }
-    Ok(source.take(FRAME_BYTES + length)?)
+    Ok(reader.take(FRAME_BYTES + length)?)
 }
 
 /// Checks the certificates behind the mark, or all where their index is short; cuts behind the
 /// last whole one. True if the index was made again.
-fn certificates<D: Disk>(disk: &D, mark: &Mark) -> Result<(Certificates, bool), LogError> {
-    let whole = length(disk, CERTIFICATE_INDEX)? >= mark.certificates * INDEX_BYTES;
-    let last = match mark.certificates.checked_sub(1).filter(|_| whole) {
-        None => IndexLine { size: 0, slot: 0, end: HEADER_BYTES as u64 },
-        Some(last) => index_line(disk, last)?,
+fn recover_certificates<D: Disk>(
+    disk: &D,
+    mark: &SyncMark,
+) -> Result<(CertificateTip, bool), LogError> {
+    let index_complete =
+        file_length(disk, CERTIFICATE_INDEX)? >= mark.certificates * INDEX_ROW_BYTES;
+    let last = match mark.certificates.checked_sub(1).filter(|_| index_complete) {
+        None => IndexRow { size: 0, slot: 0, end: HEADER_BYTES as u64 },
+        Some(last) => read_index_row(disk, last)?,
     };
-    let mut known = match last {
-        IndexLine { size, slot, end } if whole && end == mark.certificates_end => {
-            Certificates { count: mark.certificates, end, size, slot: Slot(slot) }
+    let mut tip = match last {
+        IndexRow { size, slot, end } if index_complete && end == mark.certificates_end => {
+            CertificateTip { count: mark.certificates, end, size, slot: Slot(slot) }
         }
-        _ => Certificates { count: 0, end: HEADER_BYTES as u64, size: 0, slot: Slot(0) },
+        _ => CertificateTip { count: 0, end: HEADER_BYTES as u64, size: 0, slot: Slot(0) },
     };
-    let rebuilt = known.count < mark.certificates;
-    cut(disk, CERTIFICATE_INDEX, known.count * INDEX_BYTES)?;
-    let mut source = Source::new(disk, CERTIFICATES, known.end);
-    let mut lines = Vec::new();
-    while let Some(frame) = next_frame(&mut source)? {
-        let Some(certificate) = unframed(frame, known.count, b"")
+    let rebuilt = tip.count < mark.certificates;
+    truncate_file(disk, CERTIFICATE_INDEX, tip.count * INDEX_ROW_BYTES)?;
+    let mut reader = BufferedReader::new(disk, CERTIFICATES, tip.end);
+    let mut rows = Vec::new();
+    while let Some(frame) = next_frame(&mut reader)? {
+        let Some(certificate) = frame_payload(frame, tip.count, b"")
             .and_then(|payload| StableCertificate::from_wire(payload, EXCHANGE_BYTES_MAX).ok())
         else {
             break;
         };
-        known = Certificates {
-            count: known.count + 1,
-            end: known.end + frame.len() as u64,
+        tip = CertificateTip {
+            count: tip.count + 1,
+            end: tip.end + frame.len() as u64,
             size: certificate.head.size,
             slot: certificate.slot(),
         };
-        for number in [known.size, known.slot.0, known.end] {
-            lines.extend_from_slice(&number.to_le_bytes());
+        for number in [tip.size, tip.slot.0, tip.end] {
+            rows.extend_from_slice(&number.to_le_bytes());
         }
     }
-    if known.count < mark.certificates {
-        return Err(corrupt(
-            CERTIFICATES,
-            known.count,
-            "a certificate is damaged that was durable",
-        ));
+    if tip.count < mark.certificates {
+        return Err(corrupt(CERTIFICATES, tip.count, "a certificate is damaged that was durable"));
     }
-    if !lines.is_empty() {
-        disk.append(CERTIFICATE_INDEX, &lines)?;
+    if !rows.is_empty() {
+        disk.append(CERTIFICATE_INDEX, &rows)?;
     }
-    cut(disk, CERTIFICATES, known.end)?;
-    Ok((known, rebuilt))
+    truncate_file(disk, CERTIFICATES, tip.end)?;
+    Ok((tip, rebuilt))
 }

@@ -49,12 +49,12 @@ impl Fault {
 /// How often something really went wrong, by its name: [`Fault::name`], and `disk-full`,
 /// `disk-read-only` (operations that were refused), `fsync-ignored`, `disk-rot` (bits), `disk-torn`
 /// (crashes that changed bytes that a process had seen).
-pub type Struck = BTreeMap<&'static str, u64>;
+pub type DiskFaultCounts = BTreeMap<&'static str, u64>;
 
 /// What is to go wrong.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Faults {
-    pub(super) room: Option<u64>,
+pub(super) struct FaultPlan {
+    pub(super) space: Option<u64>,
     pub(super) read_only: bool,
     pub(super) ignores_syncs: bool,
     pub(super) writes_until_stop: Option<u64>,
@@ -62,16 +62,16 @@ pub(super) struct Faults {
     pub(super) planned: BTreeMap<Fault, u64>,
 }
 
-impl Faults {
+impl FaultPlan {
     /// Counts a fault down; true when it strikes.
-    pub(super) fn strikes(&mut self, fault: Fault) -> bool {
+    pub(super) fn fires(&mut self, fault: Fault) -> bool {
         match self.planned.get_mut(&fault) {
             Some(0) => {
                 self.planned.remove(&fault);
                 true
             }
-            Some(left) => {
-                *left -= 1;
+            Some(remaining) => {
+                *remaining -= 1;
                 false
             }
             None => false,
@@ -79,13 +79,13 @@ impl Faults {
     }
 
     /// Which of the faults that an append may meet strikes.
-    pub(super) fn strike_append(&mut self) -> Option<Fault> {
+    pub(super) fn next_append_fault(&mut self) -> Option<Fault> {
         if self.planned.is_empty() {
             return None;
         }
-        let met =
+        let candidates =
             [Fault::WriteError, Fault::LostWrite, Fault::ForgottenWrite, Fault::MisdirectedWrite];
         // Each counts this append, whether or not another strikes first.
-        met.into_iter().filter(|&fault| self.strikes(fault)).min()
+        candidates.into_iter().filter(|&fault| self.fires(fault)).min()
     }
 }

@@ -19,22 +19,22 @@ fn log() -> Log<MemoryDisk> {
 }
 
 fn read(disk: &MemoryDisk, part: Part) -> Result<Vec<LogItem>, ArchiveError> {
-    let holds = |_: &StableCertificate| Ok::<_, String>(());
-    Archived::open_if(disk.clone(), part, owner().chain, holds)?.items().collect()
+    let verify = |_: &StableCertificate| Ok::<_, String>(());
+    Archived::open_with(disk.clone(), part, owner().chain, verify)?.items().collect()
 }
 
-fn archived(disk: &MemoryDisk, log: &Log<MemoryDisk>, first: u64, most: u64) -> Option<Part> {
-    archive::write(&log.reader(), first, most, (disk, "test")).unwrap()
+fn write_part(disk: &MemoryDisk, log: &Log<MemoryDisk>, first: u64, size_max: u64) -> Option<Part> {
+    archive::write(&log.reader(), first, size_max, (disk, "test")).unwrap()
 }
 
 #[test]
 fn files_hold_the_log_up_to_certified_heads() {
     let (log, disk) = (log(), MemoryDisk::new());
-    assert_eq!(archived(&disk, &log, 0, 9), None, "no head is certified there");
-    let first = archived(&disk, &log, 0, 25).unwrap();
+    assert_eq!(write_part(&disk, &log, 0, 9), None, "no head is certified there");
+    let first = write_part(&disk, &log, 0, 25).unwrap();
     assert_eq!(first, Part { first: 0, end: 20 });
-    let second = archived(&disk, &log, 20, 40).unwrap();
-    assert_eq!(archived(&disk, &log, 40, 40), None);
+    let second = write_part(&disk, &log, 20, 40).unwrap();
+    assert_eq!(write_part(&disk, &log, 40, 40), None);
     assert_eq!(archive::parts(&disk).unwrap(), [first, second]);
     let items = [read(&disk, first).unwrap(), read(&disk, second).unwrap()].concat();
     assert_eq!(items, (0..40).map(item).collect::<Vec<_>>());
@@ -43,7 +43,7 @@ fn files_hold_the_log_up_to_certified_heads() {
 }
 
 #[test]
-fn a_missing_file_is_named_by_its_entries_and_overlaps_are_none() {
+fn a_gap_is_reported_by_its_entries_and_files_may_overlap() {
     let part = |first, end| Part { first, end };
     let order = |parts: &[Part]| archive::in_order(parts).map_err(|error| error.to_string());
     assert_eq!(order(&[part(5, 9), part(9, 12)]).unwrap(), [part(5, 9), part(9, 12)]);
@@ -59,53 +59,53 @@ fn a_missing_file_is_named_by_its_entries_and_overlaps_are_none() {
 }
 
 #[test]
-fn every_changed_byte_and_every_cut_is_found() {
+fn every_changed_byte_and_every_truncation_is_detected() {
     let (log, disk) = (log(), MemoryDisk::new());
-    let part = archived(&disk, &log, 10, 20).unwrap();
+    let part = write_part(&disk, &log, 10, 20).unwrap();
     let file = part.to_string();
-    let sound = disk.bytes(&file).unwrap();
-    for at in 0..sound.len() {
-        let mut bytes = sound.clone();
-        bytes[at] ^= 1;
+    let intact = disk.bytes(&file).unwrap();
+    for offset in 0..intact.len() {
+        let mut bytes = intact.clone();
+        bytes[offset] ^= 1;
         disk.place(&file, bytes);
         let error = read(&disk, part).unwrap_err();
-        assert!(error.to_string().contains(&file), "byte {at}: {error}");
-        disk.place(&file, &sound[..at]);
-        assert!(read(&disk, part).is_err(), "cut to {at} bytes");
+        assert!(error.to_string().contains(&file), "byte {offset}: {error}");
+        disk.place(&file, &intact[..offset]);
+        assert!(read(&disk, part).is_err(), "cut to {offset} bytes");
     }
-    disk.place(&file, [&sound[..], b"more"].concat());
+    disk.place(&file, [&intact[..], b"more"].concat());
     assert!(read(&disk, part).is_err());
     let other = Part { first: 10, end: 21 };
-    disk.place(&other.to_string(), sound);
+    disk.place(&other.to_string(), intact);
     assert!(read(&disk, other).is_err(), "a file under another's name");
 }
 
 #[test]
-fn whatever_moment_the_power_fails_no_half_file_has_a_name() {
+fn a_power_loss_never_leaves_a_partial_file_under_its_final_name() {
     let log = log();
     for stop in 0..20 {
         let disk = MemoryDisk::new();
-        archived(&disk, &log, 0, 10);
+        write_part(&disk, &log, 0, 10);
         disk.stop_after(stop);
         let written = archive::write(&log.reader(), 10, 40, (&disk, "test"));
         let done = written.is_ok();
         for seed in 0..8 {
-            let left = disk.crash(seed);
-            let parts = archive::parts(&left).unwrap();
-            parts.iter().for_each(|part| drop(read(&left, *part).unwrap()));
+            let crashed = disk.crash(seed);
+            let parts = archive::parts(&crashed).unwrap();
+            parts.iter().for_each(|part| drop(read(&crashed, *part).unwrap()));
             assert!(!done || parts.len() == 2, "what was said to be there is there");
         }
     }
 }
 
 #[test]
-fn a_full_disk_leaves_nothing_of_the_file_and_all_before_it() {
+fn a_full_disk_leaves_no_partial_file_and_keeps_earlier_files() {
     let (log, disk) = (log(), MemoryDisk::new());
-    archived(&disk, &log, 0, 10);
+    write_part(&disk, &log, 0, 10);
     disk.limit_room(Some(100));
     let error = archive::write(&log.reader(), 10, 40, (&disk, "test")).unwrap_err();
     assert_eq!(error.code(), "disk-full");
     assert_eq!(disk.list().unwrap().len(), 1);
     disk.limit_room(None);
-    assert!(archived(&disk, &log, 10, 40).is_some());
+    assert!(write_part(&disk, &log, 10, 40).is_some());
 }

@@ -10,7 +10,7 @@ fn read(disk: &impl Disk, file: &str, offset: u64, length: usize) -> Result<Vec<
     Ok(bytes)
 }
 
-fn keeps_the_contract(disk: &impl Disk) {
+fn check_contract(disk: &impl Disk) {
     assert_eq!(disk.list().unwrap(), []);
     assert_eq!(read(disk, "a", 0, 1), Err("file-missing".to_owned()));
     assert_eq!(disk.sync("a").unwrap_err().code(), "file-missing");
@@ -50,14 +50,14 @@ fn keeps_the_contract(disk: &impl Disk) {
 }
 
 #[test]
-fn a_real_folder_keeps_the_contract() {
+fn a_file_disk_meets_the_contract() {
     let folder = tempfile::tempdir().unwrap();
-    keeps_the_contract(&FileDisk::open(folder.path().join("deep/er")).unwrap());
+    check_contract(&FileDisk::open(folder.path().join("deep/er")).unwrap());
 }
 
 #[test]
-fn a_folder_in_memory_keeps_the_contract() {
-    keeps_the_contract(&MemoryDisk::new());
+fn a_memory_disk_meets_the_contract() {
+    check_contract(&MemoryDisk::new());
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn a_real_folder_is_private_to_its_owner() {
 }
 
 #[test]
-fn a_folder_that_cannot_be_made_is_an_error_with_a_code() {
+fn a_folder_that_cannot_be_created_is_an_error_with_a_code() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("file"), b"").unwrap();
     let error = FileDisk::open(folder.path().join("file/data")).unwrap_err();
@@ -80,7 +80,7 @@ fn a_folder_that_cannot_be_made_is_an_error_with_a_code() {
 }
 
 #[test]
-fn system_errors_are_told_apart() {
+fn system_errors_map_to_their_codes() {
     let code = |number| {
         DiskError::from_io("append", "f", std::io::Error::from_raw_os_error(number)).code()
     };
@@ -119,7 +119,7 @@ fn a_crash_keeps_what_was_synced_and_may_lose_the_rest() {
 }
 
 #[test]
-fn a_write_that_is_lost_holds_zeros_and_one_that_is_forgotten_is_gone_after_the_crash() {
+fn a_lost_write_reads_as_zeros_and_a_forgotten_write_is_gone_after_a_crash() {
     let disk = MemoryDisk::new();
     disk.strike_after(1, Fault::LostWrite);
     disk.strike_after(2, Fault::ForgottenWrite);
@@ -133,15 +133,15 @@ fn a_write_that_is_lost_holds_zeros_and_one_that_is_forgotten_is_gone_after_the_
         (0..20).map(|seed| disk.crash(seed).bytes("f").unwrap()).collect();
     let expected = [&b"one\0\0\0"[..], b"one\0\0\0\0\0\0"];
     assert_eq!(left.iter().collect::<Vec<_>>(), expected);
-    let struck = disk.take_struck();
-    assert_eq!(struck.keys().copied().collect::<Vec<_>>(), FORGETFUL);
+    let counts = disk.take_struck();
+    assert_eq!(counts.keys().copied().collect::<Vec<_>>(), LOST_WRITE_NAMES);
     assert!(disk.take_struck().is_empty(), "it was told");
 }
 
-const FORGETFUL: [&str; 2] = ["disk-forgotten-write", "disk-lost-write"];
+const LOST_WRITE_NAMES: [&str; 2] = ["disk-forgotten-write", "disk-lost-write"];
 
 #[test]
-fn a_sync_that_is_ignored_makes_nothing_durable_until_one_is_not() {
+fn an_ignored_sync_makes_nothing_durable_until_the_next_real_sync() {
     let disk = MemoryDisk::new();
     disk.append("f", b"one").unwrap();
     disk.sync("f").unwrap();
@@ -156,8 +156,8 @@ fn a_sync_that_is_ignored_makes_nothing_durable_until_one_is_not() {
 }
 
 #[test]
-fn a_misdirected_write_lies_over_others_and_not_where_it_belongs() {
-    let mut places = std::collections::BTreeSet::new();
+fn a_misdirected_write_overwrites_other_bytes() {
+    let mut locations = std::collections::BTreeSet::new();
     for n in 0..60 {
         let disk = MemoryDisk::new();
         disk.append("a", &vec![1; 1500 + n]).unwrap();
@@ -173,14 +173,14 @@ fn a_misdirected_write_lies_over_others_and_not_where_it_belongs() {
         let (in_a, in_b) = (found(&a), found(&b));
         assert!(in_a.is_none() || in_b.is_none());
         assert!(a[1500 + n..].iter().all(|byte| [0, 7].contains(byte)));
-        places.extend(in_a.map(|at| ("a", at)).or(in_b.map(|at| ("b", at))));
+        locations.extend(in_a.map(|at| ("a", at)).or(in_b.map(|at| ("b", at))));
     }
-    assert!(places.len() > 4, "{places:?}");
-    assert!(places.iter().all(|(_, at)| at % 512 == 0), "{places:?}");
+    assert!(locations.len() > 4, "{locations:?}");
+    assert!(locations.iter().all(|(_, at)| at % 512 == 0), "{locations:?}");
 }
 
 #[test]
-fn a_failed_write_leaves_a_part_and_strikes_once() {
+fn a_write_error_fires_once_and_leaves_a_partial_write() {
     let disk = MemoryDisk::new();
     disk.strike_after(1, Fault::WriteError);
     disk.append("f", b"whole").unwrap();
@@ -192,7 +192,7 @@ fn a_failed_write_leaves_a_part_and_strikes_once() {
 }
 
 #[test]
-fn rot_inverts_one_bit_of_what_is_durable() {
+fn bit_rot_flips_one_durable_bit() {
     let disk = MemoryDisk::new();
     assert_eq!(disk.rot(1), None, "nothing is there");
     disk.append("f", &[0; 100]).unwrap();
@@ -201,9 +201,9 @@ fn rot_inverts_one_bit_of_what_is_durable() {
     disk.sync("f").unwrap();
     disk.append("f", &[0; 100]).unwrap();
     for seed in 0..50 {
-        let rotten = disk.fork();
-        assert_eq!(rotten.rot(seed).as_deref(), Some("f"));
-        let bytes = rotten.bytes("f").unwrap();
+        let damaged = disk.fork();
+        assert_eq!(damaged.rot(seed).as_deref(), Some("f"));
+        let bytes = damaged.bytes("f").unwrap();
         let ones: u32 = bytes.iter().map(|byte| byte.count_ones()).sum();
         assert_eq!(ones, 1);
         assert!(bytes[100..].iter().all(|byte| *byte == 0));
@@ -258,7 +258,7 @@ fn bytes_whose_sync_failed_are_lost_whatever_syncs_follow() {
 }
 
 #[test]
-fn an_unsynced_cut_has_happened_or_not() {
+fn an_unsynced_truncation_may_or_may_not_survive_a_crash() {
     let disk = MemoryDisk::new();
     disk.append("f", b"abcdef").unwrap();
     disk.sync("f").unwrap();

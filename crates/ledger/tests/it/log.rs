@@ -1,6 +1,6 @@
 //! The Merkle log: growth, and recovery from every cut and every flipped bit.
 
-use crate::support::{assert_holds, certificate, item, items, log_of, open_log, owner};
+use crate::support::{assert_has_items, certificate, item, items, log_of, open_log, owner};
 use quorate_ledger::{Disk, FileDisk, Log, LogError, MemoryDisk, Owner, log::ENTRY_BYTES_MAX};
 use quorate_types::{Chain, Head, Index, LogItem, ReplicaId, StableCertificate};
 
@@ -19,7 +19,7 @@ fn derived(disk: &MemoryDisk) -> Vec<String> {
 }
 
 /// `marked` items made durable, then more up to `count`; a certificate for every fifth.
-fn trace(marked: u64, count: u64) -> MemoryDisk {
+fn disk_with_log(synced: u64, count: u64) -> MemoryDisk {
     let disk = MemoryDisk::new();
     let mut log = open_log(&disk);
     for n in 0..count {
@@ -27,7 +27,7 @@ fn trace(marked: u64, count: u64) -> MemoryDisk {
         if n % 5 == 4 {
             assert!(log.put_certificate(&certificate(n + 1, n)).unwrap());
         }
-        if n + 1 == marked {
+        if n + 1 == synced {
             log.sync().unwrap();
         }
     }
@@ -45,7 +45,7 @@ fn certificates_of(log: &Log<MemoryDisk>) -> Vec<StableCertificate> {
     found
 }
 
-/// What was there is a prefix of the certificates of [`trace`]; tells how long.
+/// What was there is a prefix of the certificates of [`disk_with_log`]; tells how long.
 fn certificates_kept(log: &Log<MemoryDisk>) -> u64 {
     let found = certificates_of(log);
     let kept = found.len() as u64;
@@ -54,21 +54,21 @@ fn certificates_kept(log: &Log<MemoryDisk>) -> u64 {
 }
 
 #[test]
-fn a_log_grows_and_is_found_again() {
+fn a_log_grows_and_reopens() {
     let disk = MemoryDisk::new();
     for size in [0, 1, 2, 3, 8, 255, 256, 257, 600] {
         drop(log_of(&disk, size));
-        assert_holds(&open_log(&disk), size);
+        assert_has_items(&open_log(&disk), size);
     }
     let mut log = open_log(&disk);
     log.sync().unwrap();
     let opened = Log::open(disk.crash(3), owner()).unwrap();
     assert!(!opened.rebuilt && opened.cut == 0);
-    assert_holds(&opened.log, 600);
+    assert_has_items(&opened.log, 600);
 }
 
 #[test]
-fn a_real_folder_holds_a_log_too() {
+fn the_log_works_on_a_file_disk() {
     let folder = tempfile::tempdir().unwrap();
     let disk = || FileDisk::open(folder.path()).unwrap();
     let mut log = Log::open(disk(), owner()).unwrap().log;
@@ -97,7 +97,7 @@ fn a_batch_touches_each_file_once_and_syncs_none() {
 }
 
 #[test]
-fn items_that_cannot_be_stored_are_refused_whole() {
+fn one_invalid_item_fails_the_whole_append() {
     let disk = MemoryDisk::new();
     let mut log = log_of(&disk, 3);
     for length in [0, ENTRY_BYTES_MAX + 1] {
@@ -122,8 +122,8 @@ fn ends(disk: &MemoryDisk, file: &str) -> Vec<usize> {
 }
 
 #[test]
-fn unsynced_files_cut_at_every_byte_agree_on_the_shorter_one() {
-    let disk = trace(0, 12);
+fn truncating_an_unsynced_file_at_any_byte_shortens_the_log() {
+    let disk = disk_with_log(0, 12);
     for file in [ENTRIES, EXCHANGES] {
         let (bytes, ends) = (disk.bytes(file).unwrap(), ends(&disk, file));
         for cut in 0..bytes.len() {
@@ -133,17 +133,17 @@ fn unsynced_files_cut_at_every_byte_agree_on_the_shorter_one() {
             if cut < HEADER && cut > 0 {
                 // The header was durable before anything else was written.
                 let log = opened.unwrap().log;
-                assert_holds(&log, 0);
+                assert_has_items(&log, 0);
                 continue;
             }
             let opened = opened.unwrap();
-            let whole = ends.iter().filter(|end| **end <= cut).count() as u64;
-            assert_holds(&opened.log, whole);
+            let complete = ends.iter().filter(|end| **end <= cut).count() as u64;
+            assert_has_items(&opened.log, complete);
             assert_eq!(certificates_kept(&opened.log), 2);
             drop(opened);
             // What is executed again continues where the log now ends.
-            assert_holds(&log_of(&disk, 12), 12);
-            assert_holds(&open_log(&disk), 12);
+            assert_has_items(&log_of(&disk, 12), 12);
+            assert_has_items(&open_log(&disk), 12);
         }
     }
     let bytes = disk.bytes(CERTIFICATES).unwrap();
@@ -152,7 +152,7 @@ fn unsynced_files_cut_at_every_byte_agree_on_the_shorter_one() {
         let disk = disk.fork();
         disk.place(CERTIFICATES, &bytes[..cut]);
         let mut log = open_log(&disk);
-        assert_holds(&log, 12);
+        assert_has_items(&log, 12);
         assert_eq!(certificates_kept(&log), u64::from(cut >= first));
         for n in [4, 9] {
             log.put_certificate(&certificate(n + 1, n)).unwrap();
@@ -162,8 +162,8 @@ fn unsynced_files_cut_at_every_byte_agree_on_the_shorter_one() {
 }
 
 #[test]
-fn synced_files_cut_at_every_byte_are_corrupt() {
-    let disk = trace(6, 12);
+fn truncating_synced_bytes_is_corruption() {
+    let disk = disk_with_log(6, 12);
     for (file, durable) in [
         (ENTRIES, ends(&disk, ENTRIES)[5]),
         (EXCHANGES, ends(&disk, EXCHANGES)[5]),
@@ -177,7 +177,7 @@ fn synced_files_cut_at_every_byte_are_corrupt() {
                 Ok(opened) => {
                     assert!(cut >= durable, "{file} cut at {cut}");
                     assert!((6..=12).contains(&opened.log.size()));
-                    assert_holds(&opened.log, opened.log.size());
+                    assert_has_items(&opened.log, opened.log.size());
                 }
                 Err(error) => {
                     assert_eq!(error.code(), "corrupt-log", "{file} cut at {cut}");
@@ -189,8 +189,8 @@ fn synced_files_cut_at_every_byte_are_corrupt() {
 }
 
 #[test]
-fn derived_files_cut_at_every_byte_or_deleted_are_made_again() {
-    let disk = trace(280, 290);
+fn truncated_or_deleted_derived_files_are_rebuilt() {
+    let disk = disk_with_log(280, 290);
     for file in derived(&disk) {
         let bytes = disk.bytes(&file).unwrap();
         for cut in (0..bytes.len()).filter(|cut| cut % 41 == 0 || cut + 40 > bytes.len()) {
@@ -204,14 +204,14 @@ fn derived_files_cut_at_every_byte_or_deleted_are_made_again() {
         disk.fork().remove(&file).unwrap();
         let disk = disk.fork();
         disk.remove(&file).unwrap();
-        assert_holds(&open_log(&disk), 290);
+        assert_has_items(&open_log(&disk), 290);
     }
     let bare = disk.fork();
     for file in derived(&bare) {
         bare.remove(&file).unwrap();
     }
     let opened = Log::open(bare.clone(), owner()).unwrap();
-    assert_holds(&opened.log, 290);
+    assert_has_items(&opened.log, 290);
     assert_eq!(certificates_kept(&opened.log), 58);
     for file in derived(&bare) {
         assert_eq!(bare.bytes(&file), disk.bytes(&file), "{file}");
@@ -219,26 +219,26 @@ fn derived_files_cut_at_every_byte_or_deleted_are_made_again() {
 }
 
 /// Everything read from a log is right or an error; nothing false is handed out.
-fn assert_right_or_refused(log: &Log<MemoryDisk>, heads: &[Head]) -> bool {
+fn assert_correct_or_refused(log: &Log<MemoryDisk>, heads: &[Head]) -> bool {
     let (reader, mut refused) = (log.reader(), false);
-    let mut judge = |result: Result<bool, LogError>| match result {
-        Ok(right) => assert!(right),
+    let mut check = |result: Result<bool, LogError>| match result {
+        Ok(is_correct) => assert!(is_correct),
         Err(error) => {
             assert_eq!(error.code(), "corrupt-log");
             refused = true;
         }
     };
     for n in 0..log.size() {
-        judge(reader.entry(Index(n)).map(|found| found == Some(item(n).entry)));
-        judge(reader.exchange(Index(n)).map(|found| found == Some(item(n).exchange)));
+        check(reader.entry(Index(n)).map(|found| found == Some(item(n).entry)));
+        check(reader.exchange(Index(n)).map(|found| found == Some(item(n).exchange)));
         for head in heads.iter().filter(|head| n < head.size && head.size <= log.size()) {
-            judge(reader.path_to(Index(n), head).map(|path| path.is_some()));
+            check(reader.path_to(Index(n), head).map(|path| path.is_some()));
         }
-        judge(reader.certificate_covering(Index(n)).map(|found| {
+        check(reader.certificate_covering(Index(n)).map(|found| {
             found.is_none_or(|found| found == certificate(found.head.size, found.head.size - 1))
         }));
     }
-    judge(reader.entry_bundle(0, 3).map(|found| {
+    check(reader.entry_bundle(0, 3).map(|found| {
         let texts = (0..3).map(|n| item(n).entry);
         let expected: Vec<u8> = texts
             .flat_map(|text| [&(text.len() as u16).to_be_bytes()[..], text.as_bytes()].concat())
@@ -250,7 +250,7 @@ fn assert_right_or_refused(log: &Log<MemoryDisk>, heads: &[Head]) -> bool {
 
 #[test]
 fn a_flipped_bit_anywhere_is_refused_repaired_or_cut_off() {
-    let disk = trace(7, 12);
+    let disk = disk_with_log(7, 12);
     let heads: Vec<_> = {
         let reader = open_log(&disk).reader();
         [3, 7, 12].map(|size| Head { size, root: reader.root(size).unwrap().unwrap() }).to_vec()
@@ -269,7 +269,7 @@ fn a_flipped_bit_anywhere_is_refused_repaired_or_cut_off() {
                     let mark_lost = file == "log-mark";
                     assert!(opened.log.size() >= 7 || mark_lost, "{file} byte {byte}");
                     let cut = opened.log.size() < 12;
-                    if assert_right_or_refused(&opened.log, &heads) {
+                    if assert_correct_or_refused(&opened.log, &heads) {
                         assert!(opened.log.reader().verify().is_err());
                         "found when read"
                     } else {
@@ -292,8 +292,8 @@ fn a_flipped_bit_anywhere_is_refused_repaired_or_cut_off() {
 }
 
 #[test]
-fn rot_in_a_full_tile_is_not_served() {
-    let disk = trace(0, 600);
+fn a_full_tile_with_bit_rot_is_not_served() {
+    let disk = disk_with_log(0, 600);
     let log = open_log(&disk);
     let reader = log.reader();
     assert!(reader.tile(0, 1, 256).unwrap().is_some());
@@ -303,12 +303,12 @@ fn rot_in_a_full_tile_is_not_served() {
     assert_eq!(reader.entry(Index(300)).unwrap_err().code(), "corrupt-log");
     assert_eq!(reader.verify().unwrap_err().code(), "corrupt-log");
     // Opening finds the hashes wrong where they are vouched for, and else makes them again.
-    assert_holds(&open_log(&disk), 600);
+    assert_has_items(&open_log(&disk), 600);
 }
 
 #[test]
-fn data_of_another_cluster_or_replica_is_refused_by_name() {
-    let disk = trace(5, 6);
+fn data_of_another_cluster_or_replica_is_refused_and_its_owner_is_named() {
+    let disk = disk_with_log(5, 6);
     let other_chain = Owner { chain: Chain::parse("00000000000000aa").unwrap(), ..owner() };
     let other_replica = Owner { replica: ReplicaId(3), ..owner() };
     for other in [other_chain, other_replica] {
@@ -326,20 +326,20 @@ fn data_of_another_cluster_or_replica_is_refused_by_name() {
 }
 
 #[test]
-fn a_log_is_cut_to_any_size_and_grows_again() {
-    for (marked, count) in [(0, 9), (4, 9), (9, 9), (260, 270)] {
+fn a_log_can_be_truncated_to_any_size_and_grows_again() {
+    for (synced, count) in [(0, 9), (4, 9), (9, 9), (260, 270)] {
         for size in (0..=count).filter(|size| count < 20 || size % 29 == 0 || *size > 250) {
-            let disk = trace(marked, count);
+            let disk = disk_with_log(synced, count);
             let mut log = open_log(&disk);
             let certificates = certificates_kept(&log);
             log.truncate_to(size).unwrap();
             log.truncate_to(count + 1).unwrap();
-            assert_holds(&log, size);
+            assert_has_items(&log, size);
             assert_eq!(certificates_kept(&log), certificates);
-            assert_holds(&open_log(&disk), size);
+            assert_has_items(&open_log(&disk), size);
             drop(log);
-            assert_holds(&log_of(&disk, size + 3), size + 3);
-            assert_holds(&open_log(&disk), size + 3);
+            assert_has_items(&log_of(&disk, size + 3), size + 3);
+            assert_has_items(&open_log(&disk), size + 3);
         }
     }
 }

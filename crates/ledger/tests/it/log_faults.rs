@@ -1,18 +1,18 @@
 //! The Merkle log on a disk that fills up, turns read-only, fails, tears and forgets.
 
-use crate::support::{assert_holds, certificate, item, items, log_of, open_log, owner};
+use crate::support::{assert_has_items, certificate, item, items, log_of, open_log, owner};
 use proptest::prelude::*;
 use quorate_ledger::{Log, LogError, MemoryDisk, memory_disk::Fault};
 use quorate_types::Index;
 
 #[test]
-fn a_full_disk_leaves_the_log_as_it_was_at_every_byte() {
-    for room in 0..3000 {
+fn a_disk_that_fills_up_at_any_byte_leaves_the_log_unchanged() {
+    for space in 0..3000 {
         let disk = MemoryDisk::new();
         let mut log = log_of(&disk, 254);
-        disk.limit_room(Some(room));
+        disk.limit_room(Some(space));
         let Err(error) = log.append(&items(254..260)) else {
-            assert!(room > 1000);
+            assert!(space > 1000);
             return;
         };
         assert_eq!(error.code(), "disk-full");
@@ -21,25 +21,25 @@ fn a_full_disk_leaves_the_log_as_it_was_at_every_byte() {
         assert_eq!(log.reader().entry(Index(254)).unwrap(), None);
         // Killed now, a prefix is found; going on, everything is.
         let found = open_log(&disk.fork());
-        assert!((254..=260).contains(&found.size()), "room {room}");
+        assert!((254..=260).contains(&found.size()), "room {space}");
         disk.limit_room(None);
         log.append(&items(254..260)).unwrap();
-        if room % 50 == 0 {
-            assert_holds(&log, 260);
+        if space % 50 == 0 {
+            assert_has_items(&log, 260);
         }
-        assert_eq!(open_log(&disk).size(), 260, "room {room}");
+        assert_eq!(open_log(&disk).size(), 260, "room {space}");
     }
     panic!("the items never fitted");
 }
 
 #[test]
-fn a_full_disk_refuses_certificates_and_marks_and_both_are_tried_again() {
-    for room in 0..2000 {
+fn certificates_and_marks_can_be_retried_after_a_full_disk() {
+    for space in 0..2000 {
         let disk = MemoryDisk::new();
         let mut log = log_of(&disk, 3);
         log.sync().unwrap();
         log.append(&[item(3)]).unwrap();
-        disk.limit_room(Some(room));
+        disk.limit_room(Some(space));
         let stored = log.put_certificate(&certificate(4, 1));
         let synced = log.sync();
         let codes = [stored.as_ref().err().map(LogError::code), synced.err().map(|e| e.code())];
@@ -47,12 +47,12 @@ fn a_full_disk_refuses_certificates_and_marks_and_both_are_tried_again() {
             return;
         }
         assert!(codes.iter().flatten().all(|code| *code == "disk-full"), "{codes:?}");
-        assert!(open_log(&disk.crash(room)).size() >= 3);
+        assert!(open_log(&disk.crash(space)).size() >= 3);
         disk.limit_room(None);
         assert_eq!(log.put_certificate(&certificate(4, 1)).unwrap(), stored.is_err());
         log.sync().unwrap();
-        let found = open_log(&disk.crash(room));
-        assert_holds(&found, 4);
+        let found = open_log(&disk.crash(space));
+        assert_has_items(&found, 4);
         let certificate = found.reader().newest_certificate().unwrap();
         assert_eq!(certificate, Some(crate::support::certificate(4, 1)));
     }
@@ -60,7 +60,7 @@ fn a_full_disk_refuses_certificates_and_marks_and_both_are_tried_again() {
 }
 
 #[test]
-fn a_read_only_disk_is_named_and_can_still_be_read() {
+fn a_read_only_disk_is_reported_and_can_still_be_read() {
     let disk = MemoryDisk::new();
     let mut log = log_of(&disk, 5);
     disk.set_read_only(true);
@@ -70,7 +70,7 @@ fn a_read_only_disk_is_named_and_can_still_be_read() {
     assert_eq!(log.reader().item(Index(4)).unwrap(), Some(item(4)));
     disk.set_read_only(false);
     log.append(&[item(5)]).unwrap();
-    assert_holds(&open_log(&disk), 6);
+    assert_has_items(&open_log(&disk), 6);
 }
 
 #[test]
@@ -91,13 +91,13 @@ fn after_a_failed_fsync_the_log_refuses_to_grow() {
             assert_eq!(result.unwrap_err().code(), "fsync-failed");
         }
         let found = open_log(&disk.crash(successes));
-        assert_holds(&found, found.size());
+        assert_has_items(&found, found.size());
     }
 }
 
 /// After a failed fsync pages are readable and clean, and may never have reached the disk.
 #[test]
-fn what_the_next_process_reads_after_a_failed_fsync_can_be_made_durable() {
+fn the_next_process_can_sync_the_data_that_it_reads_after_a_failed_fsync() {
     for successes in 0..14 {
         let disk = MemoryDisk::new();
         let mut log = log_of(&disk, 5);
@@ -109,11 +109,11 @@ fn what_the_next_process_reads_after_a_failed_fsync_can_be_made_durable() {
         // The pages are in memory, and held for clean.
         let next = disk.fork();
         let mut log = open_log(&next);
-        assert_holds(&log, 9);
+        assert_has_items(&log, 9);
         log.sync().unwrap();
         for seed in 0..20 {
             let found = open_log(&next.crash(seed));
-            assert_holds(&found, 9);
+            assert_has_items(&found, 9);
             assert_eq!(found.reader().newest_certificate().unwrap(), Some(certificate(9, 1)));
         }
     }
@@ -151,7 +151,7 @@ fn a_log_that_lost_its_tail_is_covered_by_the_newest_certificate_within_it() {
 }
 
 #[test]
-fn a_failed_read_is_an_error_and_not_an_absence() {
+fn a_failed_read_is_an_error_and_not_a_missing_entry() {
     let disk = MemoryDisk::new();
     let log = log_of(&disk, 5);
     disk.strike_after(0, Fault::ReadError);
@@ -196,7 +196,7 @@ fn a_crash_between_any_two_operations_leaves_a_prefix() {
             finished = run().is_ok();
             let found = open_log(&disk.crash(seed));
             assert!((durable..=longest).contains(&found.size()), "stop {stop} seed {seed}");
-            assert_holds(&found, found.size());
+            assert_has_items(&found, found.size());
         }
     }
     assert!(finished, "the trace is longer than the stops");
@@ -217,7 +217,7 @@ proptest! {
 
     /// Through any history, what was synced comes back, and what comes back is a prefix.
     #[test]
-    fn whatever_was_synced_comes_back(
+    fn synced_entries_survive_any_history(
         steps in prop::collection::vec(
             prop_oneof![
                 4 => (1..60_u64).prop_map(Step::Append),
@@ -276,7 +276,7 @@ proptest! {
                     if matches!(step, Step::Kill) {
                         prop_assert_eq!(log.size(), size);
                     }
-                    assert_holds(&log, log.size());
+                    assert_has_items(&log, log.size());
                     let newest = log.reader().newest_certificate().unwrap();
                     slot = newest.as_ref().map_or(0, |newest| newest.slot().0);
                     certified = newest.map_or(0, |newest| newest.head.size);

@@ -2,11 +2,11 @@
 
 mod archive;
 mod disk;
-mod false_disk;
 mod log;
 mod log_faults;
 mod prune;
 mod rotation;
+mod silent_faults;
 mod snapshots;
 mod support;
 mod tiles;

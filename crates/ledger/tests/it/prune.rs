@@ -44,8 +44,8 @@ fn assert_pruned(log: &Log<MemoryDisk>, size: u64, below: u64) {
     assert_eq!((reader.size(), reader.pruned()), (size, below));
     let expected: Vec<_> = (0..size).map(|n| kept(n, below)).collect();
     assert!(reader.verified().unwrap() == expected);
-    let singly = (0..size).map(|n| reader.item(Index(n)).unwrap().unwrap());
-    assert!(singly.eq(expected));
+    let one_by_one = (0..size).map(|n| reader.item(Index(n)).unwrap().unwrap());
+    assert!(one_by_one.eq(expected));
     assert_eq!(reader.root(size).unwrap(), Some(naive_root(&leaves(size))));
     for n in 0..size.min(300) {
         let covering = reader.certificate_covering(Index(n)).unwrap().unwrap();
@@ -60,7 +60,7 @@ fn assert_pruned(log: &Log<MemoryDisk>, size: u64, below: u64) {
 }
 
 #[test]
-fn exchanges_before_a_seal_go_and_all_entries_and_proofs_stay() {
+fn pruning_drops_exchanges_before_a_seal_and_keeps_all_entries_and_proofs() {
     let disk = MemoryDisk::new();
     let mut log = log(&disk);
     let before = log.reader().exchange_bytes().unwrap();
@@ -91,7 +91,7 @@ fn exchanges_before_a_seal_go_and_all_entries_and_proofs_stay() {
 }
 
 #[test]
-fn a_build_that_knows_no_pruning_refuses_the_folder() {
+fn pruning_raises_the_format_version_so_that_older_builds_refuse_the_folder() {
     let disk = MemoryDisk::new();
     let log = log(&disk);
     let version = || disk.bytes(MARK).unwrap()[6];
@@ -101,7 +101,7 @@ fn a_build_that_knows_no_pruning_refuses_the_folder() {
 }
 
 #[test]
-fn a_power_loss_at_any_moment_leaves_at_worst_something_to_prune_again() {
+fn after_a_power_loss_pruning_at_worst_has_to_be_repeated() {
     for stop in 0..60 {
         let disk = MemoryDisk::new();
         let mut log = log(&disk);
@@ -113,21 +113,21 @@ fn a_power_loss_at_any_moment_leaves_at_worst_something_to_prune_again() {
             Ok(())
         };
         let done = step(100).and_then(|()| step(200)).is_ok();
-        for left in [disk.fork(), disk.crash(stop), disk.crash(stop + 1000)] {
-            let log = open_log(&left);
+        for restarted in [disk.fork(), disk.crash(stop), disk.crash(stop + 1000)] {
+            let log = open_log(&restarted);
             let (size, below) = (log.size(), log.reader().pruned());
             assert!((300..=303).contains(&size), "{size}");
             assert!([0, 100, 200].contains(&below) && (!done || below == 200), "{below}");
             assert_pruned(&log, size, below);
             log.pruning().prune(200).unwrap();
             free(&log);
-            assert_pruned(&open_log(&left), size, 200);
+            assert_pruned(&open_log(&restarted), size, 200);
         }
     }
 }
 
 #[test]
-fn a_log_that_is_cut_below_what_was_pruned_grows_on_from_there() {
+fn a_log_that_is_truncated_into_its_pruned_prefix_grows_again() {
     for stop in 0..40 {
         let disk = MemoryDisk::new();
         let mut log = log(&disk);
@@ -135,8 +135,8 @@ fn a_log_that_is_cut_below_what_was_pruned_grows_on_from_there() {
         free(&log);
         disk.stop_after(stop);
         let done = log.truncate_to(150).is_ok();
-        let left = if done { disk.fork() } else { disk.crash(stop) };
-        let mut log = open_log(&left);
+        let restarted = if done { disk.fork() } else { disk.crash(stop) };
+        let mut log = open_log(&restarted);
         let size = log.size();
         assert!(size == 300 || size == 150, "{size}");
         log.truncate_to(150).unwrap();
@@ -146,28 +146,31 @@ fn a_log_that_is_cut_below_what_was_pruned_grows_on_from_there() {
         log.sync().unwrap();
         free(&log);
         assert_pruned(&log, 160, 150);
-        assert_pruned(&open_log(&left), 160, 150);
+        assert_pruned(&open_log(&restarted), 160, 150);
     }
 }
 
 #[test]
-fn a_pruned_log_that_does_not_say_so_is_refused() {
+fn a_pruned_log_without_an_intact_pruned_file_is_refused() {
     let disk = MemoryDisk::new();
     log(&disk).pruning().prune(200).unwrap();
-    let sound = disk.bytes(PRUNED).unwrap();
-    for at in 0..sound.len() {
-        disk.flip(PRUNED, at as u64, 3);
+    let intact = disk.bytes(PRUNED).unwrap();
+    for offset in 0..intact.len() {
+        disk.flip(PRUNED, offset as u64, 3);
         let error = Log::open(disk.clone(), owner()).unwrap_err();
         let code = error.code();
-        assert!(["corrupt-log", "unknown-format", "foreign-data"].contains(&code), "{at}: {error}");
-        disk.place(PRUNED, sound.clone());
+        assert!(
+            ["corrupt-log", "unknown-format", "foreign-data"].contains(&code),
+            "{offset}: {error}"
+        );
+        disk.place(PRUNED, intact.clone());
     }
     disk.remove(PRUNED).unwrap();
     assert_eq!(Log::open(disk, owner()).unwrap_err().code(), "corrupt-log");
 }
 
 #[test]
-fn a_seal_that_was_torn_is_passed_over() {
+fn a_torn_seal_is_skipped() {
     let disk = MemoryDisk::new();
     drop(log(&disk));
     let length = disk.bytes("log-seals").unwrap().len() as u64;
@@ -183,7 +186,7 @@ fn a_seal_that_was_torn_is_passed_over() {
 }
 
 #[test]
-fn a_folder_gets_its_room_back() {
+fn pruning_frees_space_on_a_file_disk() {
     use std::os::unix::fs::MetadataExt as _;
     let dir = tempfile::tempdir().unwrap();
     let disk = FileDisk::open(dir.path()).unwrap();
@@ -193,10 +196,10 @@ fn a_folder_gets_its_room_back() {
     log.append(&[item(0), large, item(2), item(3)]).unwrap();
     log.put_seal(seal(3)).unwrap();
     log.sync().unwrap();
-    let taken = || dir.path().join("log-exchanges").metadata().unwrap().blocks() * 512;
-    assert!(taken() > 1 << 20);
+    let allocated = || dir.path().join("log-exchanges").metadata().unwrap().blocks() * 512;
+    assert!(allocated() > 1 << 20);
     log.pruning().prune(3).unwrap();
     free(&log);
-    assert!(taken() < 1 << 17, "{}", taken());
+    assert!(allocated() < 1 << 17, "{}", allocated());
     assert_eq!(log.reader().item(Index(3)).unwrap(), Some(item(3)));
 }

@@ -58,7 +58,7 @@ impl Engine {
 }
 
 /// All votes that are needed are there, once and in order, and the newest view is the last one.
-fn assert_whole(records: &[WalRecord], below: u64, slot: u64, newest_view: u64) {
+fn assert_complete(records: &[WalRecord], below: u64, slot: u64, newest_view: u64) {
     let votes: Vec<_> = records.iter().filter_map(|record| record.slot).map(|s| s.0).collect();
     let needed: Vec<_> = votes.iter().copied().filter(|slot| *slot >= below).collect();
     assert_eq!(needed, (below.max(1)..slot).collect::<Vec<_>>());
@@ -68,14 +68,14 @@ fn assert_whole(records: &[WalRecord], below: u64, slot: u64, newest_view: u64) 
 }
 
 #[test]
-fn segments_go_once_their_slots_and_their_view_are_superseded() {
+fn segments_are_removed_once_their_slots_and_their_view_are_superseded() {
     let mut engine = Engine::new();
     for round in 0..20 {
         (0..10).for_each(|_| engine.vote());
         engine.forget(engine.slot - 5);
         engine.wal.sync().unwrap();
         let found = open(&engine.disk).unwrap();
-        assert_whole(&found.records, engine.below, engine.slot, 0);
+        assert_complete(&found.records, engine.below, engine.slot, 0);
         assert!(engine.segments() <= 4, "round {round}: {} segments", engine.segments());
     }
 }
@@ -89,7 +89,7 @@ fn a_view_that_was_not_written_again_is_never_dropped() {
         // The driver rotates, and the engine's newest view never comes.
         engine.wal.rotate(Slot(engine.slot)).unwrap();
     }
-    assert_whole(&open(&engine.disk).unwrap().records, engine.slot, engine.slot, 1);
+    assert_complete(&open(&engine.disk).unwrap().records, engine.slot, engine.slot, 1);
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn a_slot_that_is_needed_keeps_its_segment_and_all_later_ones() {
     }
     engine.wal.sync().unwrap();
     let found = open(&engine.disk).unwrap();
-    assert_whole(&found.records, 7, engine.slot, 0);
+    assert_complete(&found.records, 7, engine.slot, 0);
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn a_crash_between_a_rotation_and_the_new_view_record_loses_no_view() {
             for below in slot..slot + 3 {
                 // And again after the restart, and after the next one.
                 let found = open(&disk).unwrap();
-                assert_whole(&found.records, slot, slot, 1);
+                assert_complete(&found.records, slot, slot, 1);
                 let mut wal = found.wal;
                 wal.rotate(Slot(below)).unwrap();
                 disk = disk.crash(seed);
@@ -147,7 +147,7 @@ proptest! {
     /// Through any history with crashes, all votes from the lowest needed slot on and the newest
     /// view come back.
     #[test]
-    fn what_is_needed_survives_rotations_and_crashes(
+    fn needed_records_survive_rotations_and_crashes(
         steps in prop::collection::vec(
             prop_oneof![
                 3 => (1..20_u64).prop_map(Step::Votes),
@@ -188,7 +188,7 @@ proptest! {
                     let last = views.clone().find(|n| last == Some(&view(*n)));
                     prop_assert!(last.is_some(), "no view of {views:?}");
                     engine.view = last.unwrap_or_default();
-                    assert_whole(&found.records, engine.below, engine.slot, engine.view);
+                    assert_complete(&found.records, engine.below, engine.slot, engine.view);
                     (slot, newest_view) = (engine.slot, engine.view);
                     engine.wal = found.wal;
                 }

@@ -6,7 +6,7 @@ use quorate_ledger::{
 };
 use quorate_types::{ReplicaId, Slot};
 
-fn name(slot: u64) -> String {
+fn file_name(slot: u64) -> String {
     format!("snapshot-{slot:016x}")
 }
 
@@ -48,11 +48,11 @@ fn the_newest_of_two_kept_snapshots_is_found() {
         assert_eq!(newest(&disk), (Some(slot), 0));
     }
     let files: Vec<_> = disk.list().unwrap().into_iter().map(|(name, _)| name).collect();
-    assert_eq!(files, [name(20_000), name(20_001)]);
+    assert_eq!(files, [file_name(20_000), file_name(20_001)]);
 }
 
 #[test]
-fn a_real_folder_holds_snapshots_too() {
+fn snapshots_work_on_a_file_disk() {
     let folder = tempfile::tempdir().unwrap();
     let snapshots = || Snapshots::new(FileDisk::open(folder.path()).unwrap(), owner());
     for slot in 1..5 {
@@ -64,7 +64,7 @@ fn a_real_folder_holds_snapshots_too() {
 }
 
 #[test]
-fn a_snapshot_without_chunks_is_one() {
+fn a_snapshot_may_have_no_chunks() {
     let disk = MemoryDisk::new();
     let mut snapshots = Snapshots::new(disk, owner());
     snapshots.save(Slot(1), b"", [b""; 0]).unwrap();
@@ -74,44 +74,44 @@ fn a_snapshot_without_chunks_is_one() {
 }
 
 #[test]
-fn a_damaged_snapshot_gives_way_to_the_older_one_with_a_warning() {
+fn a_damaged_snapshot_is_skipped_with_a_warning() {
     let disk = MemoryDisk::new();
     save(&disk, 5).unwrap();
     save(&disk, 6).unwrap();
-    let bytes = disk.bytes(&name(6)).unwrap();
+    let bytes = disk.bytes(&file_name(6)).unwrap();
     for byte in 0..bytes.len() {
         let flipped = disk.fork();
-        flipped.flip(&name(6), byte as u64, (byte % 8) as u8);
+        flipped.flip(&file_name(6), byte as u64, (byte % 8) as u8);
         assert_eq!(newest(&flipped), (Some(5), 1), "bit of byte {byte} flipped");
         let cut = disk.fork();
-        cut.place(&name(6), &bytes[..byte]);
+        cut.place(&file_name(6), &bytes[..byte]);
         assert_eq!(newest(&cut), (Some(5), 1), "cut at {byte}");
     }
     let longer = disk.fork();
-    longer.place(&name(6), [&bytes[..], b"more"].concat());
+    longer.place(&file_name(6), [&bytes[..], b"more"].concat());
     assert_eq!(newest(&longer), (Some(6), 0), "what follows the end is not read");
 }
 
 #[test]
-fn a_damaged_snapshot_is_not_kept_in_place_of_a_sound_one() {
+fn a_damaged_snapshot_is_not_kept_instead_of_an_intact_one() {
     let disk = MemoryDisk::new();
     save(&disk, 5).unwrap();
     save(&disk, 6).unwrap();
-    disk.flip(&name(6), 60, 0);
+    disk.flip(&file_name(6), 60, 0);
     let mut snapshots = Snapshots::new(disk.clone(), owner());
     assert_eq!(snapshots.newest().unwrap().snapshot.unwrap().slot(), Slot(5));
     snapshots.save(Slot(7), &manifest(7), chunks(7)).unwrap();
     let files: Vec<_> = disk.list().unwrap().into_iter().map(|(name, _)| name).collect();
-    assert_eq!(files, [name(5), name(7)]);
+    assert_eq!(files, [file_name(5), file_name(7)]);
 }
 
 #[test]
-fn rot_after_loading_is_noticed_chunk_by_chunk() {
+fn bit_rot_after_loading_is_detected_per_chunk() {
     let disk = MemoryDisk::new();
     save(&disk, 5).unwrap();
     let snapshot = Snapshots::new(disk.clone(), owner()).newest().unwrap().snapshot.unwrap();
-    let last = disk.bytes(&name(5)).unwrap().len() as u64 - 17;
-    disk.flip(&name(5), last, 1);
+    let last = disk.bytes(&file_name(5)).unwrap().len() as u64 - 17;
+    disk.flip(&file_name(5), last, 1);
     assert!(snapshot.chunk(2).unwrap().is_some());
     let error = snapshot.chunk(3).unwrap_err();
     assert_eq!(error.code(), "corrupt-snapshot");
@@ -129,7 +129,7 @@ fn snapshots_of_another_replica_are_refused() {
 }
 
 #[test]
-fn a_save_is_done_or_not_wherever_a_crash_interrupts_it() {
+fn a_save_is_atomic_at_every_crash_point() {
     let mut outcomes = std::collections::BTreeSet::new();
     for (stop, seed) in (0..16).flat_map(|stop| (0..20).map(move |seed| (stop, seed))) {
         let disk = MemoryDisk::new();
@@ -137,26 +137,26 @@ fn a_save_is_done_or_not_wherever_a_crash_interrupts_it() {
         save(&disk, 6).unwrap();
         disk.stop_after(stop);
         let saved = save(&disk, 7).is_ok();
-        let left = disk.crash(seed);
-        let (found, warnings) = newest(&left);
+        let crashed = disk.crash(seed);
+        let (found, warnings) = newest(&crashed);
         assert_eq!(warnings, 0, "an interrupted save is not damage");
         assert!(found == Some(7) || (found == Some(6) && !saved));
         outcomes.insert((saved, found));
-        save(&left, 8).unwrap();
-        assert_eq!(newest(&left), (Some(8), 0));
-        assert!(left.list().unwrap().len() <= 2);
+        save(&crashed, 8).unwrap();
+        assert_eq!(newest(&crashed), (Some(8), 0));
+        assert!(crashed.list().unwrap().len() <= 2);
     }
     assert_eq!(outcomes.len(), 3, "{outcomes:?}");
 }
 
 #[test]
 fn a_full_or_read_only_disk_leaves_the_older_snapshots() {
-    for room in 0..1000 {
+    for space in 0..1000 {
         let disk = MemoryDisk::new();
         save(&disk, 5).unwrap();
-        disk.limit_room(Some(room));
+        disk.limit_room(Some(space));
         let Err(error) = save(&disk, 6) else {
-            assert!(room > 150);
+            assert!(space > 150);
             break;
         };
         assert_eq!(error.code(), "disk-full");
@@ -164,7 +164,7 @@ fn a_full_or_read_only_disk_leaves_the_older_snapshots() {
         assert_eq!(newest(&disk), (Some(5), 0));
         disk.limit_room(None);
         save(&disk, 6).unwrap();
-        assert_eq!(newest(&disk.crash(room)), (Some(6), 0));
+        assert_eq!(newest(&disk.crash(space)), (Some(6), 0));
     }
     let disk = MemoryDisk::new();
     save(&disk, 5).unwrap();
@@ -204,7 +204,7 @@ fn a_long_snapshot_is_synced_in_portions_each_of_which_may_fail() {
         let saved = Snapshots::new(disk.clone(), owner()).save(Slot(6), b"long", long());
         assert!(saved.unwrap_err().is_fatal());
         let loaded = Snapshots::new(disk.crash(1), owner()).newest().unwrap();
-        let is_named = successes + 1 == syncs;
-        assert_eq!(loaded.snapshot.unwrap().slot().0, if is_named { 6 } else { 5 });
+        let is_renamed = successes + 1 == syncs;
+        assert_eq!(loaded.snapshot.unwrap().slot().0, if is_renamed { 6 } else { 5 });
     }
 }

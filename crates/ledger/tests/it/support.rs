@@ -108,7 +108,7 @@ pub(crate) fn log_of(disk: &MemoryDisk, count: u64) -> Log<MemoryDisk> {
 }
 
 /// Everything that can be read from a log is that of the first `size` items.
-pub(crate) fn assert_holds(log: &Log<MemoryDisk>, size: u64) {
+pub(crate) fn assert_has_items(log: &Log<MemoryDisk>, size: u64) {
     assert_eq!(log.size(), size);
     let reader = log.reader();
     reader.verify().unwrap();

@@ -26,7 +26,7 @@ fn roots_and_paths_are_those_of_the_naive_tree_at_every_size() {
 }
 
 #[test]
-fn a_path_that_does_not_lead_to_the_head_is_not_handed_out() {
+fn a_path_that_does_not_lead_to_the_head_is_not_returned() {
     let reader = log_of(&MemoryDisk::new(), 20).reader();
     let head = Head { size: 20, root: Digest([1; 32]) };
     assert_eq!(reader.path_to(Index(3), &head).unwrap_err().code(), "corrupt-log");
@@ -67,7 +67,7 @@ fn hash_tiles_are_the_subtrees_of_the_naive_tree() {
 }
 
 #[test]
-fn entry_bundles_are_length_prefixed_texts_end_to_end() {
+fn entry_bundles_are_concatenated_length_prefixed_texts() {
     let reader = log_of(&MemoryDisk::new(), 300).reader();
     for (n, width) in [(0, 256), (0, 7), (1, 44), (1, 1)] {
         let mut expected = Vec::new();
@@ -84,9 +84,9 @@ fn entry_bundles_are_length_prefixed_texts_end_to_end() {
 }
 
 /// Serves our tiles to the other crate, by the path that it asks for.
-struct Served(LogReader<MemoryDisk>);
+struct TileServer(LogReader<MemoryDisk>);
 
-impl TileReader for Served {
+impl TileReader for TileServer {
     fn height(&self) -> u8 {
         8
     }
@@ -115,16 +115,16 @@ fn another_implementation_reads_our_tiles_and_finds_our_roots_and_paths() {
     let mut log = log_of(&MemoryDisk::new(), 0);
     let all: Vec<_> = (0..LARGE).map(item).collect();
     log.append(&all).unwrap();
-    let served = Served(log.reader());
+    let server = TileServer(log.reader());
     for size in [1, 2, 255, 256, 257, 1000, 65_535, 65_536, 65_537, LARGE] {
-        let root = served.0.root(size).unwrap().unwrap();
-        let theirs = TileHashReader::new(size, tlog_tiles::Hash(root.0), &served);
+        let root = server.0.root(size).unwrap().unwrap();
+        let theirs = TileHashReader::new(size, tlog_tiles::Hash(root.0), &server);
         assert_eq!(tlog_tiles::tree_hash(size, &theirs).unwrap().0, root.0, "size {size}");
         for index in [0, 1, 254, 255, 256, 511, 65_535, 65_536, LARGE - 1, size - 1, size / 2] {
             if index >= size {
                 continue;
             }
-            let path = served.0.path(Index(index), size).unwrap().unwrap();
+            let path = server.0.path(Index(index), size).unwrap().unwrap();
             let proof = tlog_tiles::prove_record(size, index, &theirs).unwrap();
             let same = proof.iter().map(|hash| Digest(hash.0)).eq(path.iter().copied());
             assert!(same, "path of {index} in {size}");
@@ -134,9 +134,9 @@ fn another_implementation_reads_our_tiles_and_finds_our_roots_and_paths() {
         }
     }
     let leaf = tlog_tiles::stored_hash_index(0, LARGE - 1);
-    let root = tlog_tiles::Hash(served.0.root(LARGE).unwrap().unwrap().0);
-    let hash = TileHashReader::new(LARGE, root, &served).read_hashes(&[leaf]).unwrap();
-    assert_eq!(Some(Digest(hash[0].0)), served.0.leaf(Index(LARGE - 1)).unwrap());
+    let root = tlog_tiles::Hash(server.0.root(LARGE).unwrap().unwrap().0);
+    let hash = TileHashReader::new(LARGE, root, &server).read_hashes(&[leaf]).unwrap();
+    assert_eq!(Some(Digest(hash[0].0)), server.0.leaf(Index(LARGE - 1)).unwrap());
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn the_log_can_be_synced_on_another_thread_while_it_grows() {
 }
 
 #[test]
-fn certificates_are_found_by_what_they_cover() {
+fn certificates_are_found_by_entry_and_by_slot() {
     let mut log = log_of(&MemoryDisk::new(), 30);
     let reader = log.reader();
     assert_eq!(reader.newest_certificate().unwrap(), None);

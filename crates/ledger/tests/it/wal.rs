@@ -2,7 +2,8 @@
 
 use crate::support::owner;
 use quorate_ledger::{
-    Disk, FileDisk, MemoryDisk, Owner, Recovered, Wal, WalError, WalRecord, wal::RECORD_BYTES_MAX,
+    Disk, FileDisk, MemoryDisk, Owner, RecoveredWal, Wal, WalError, WalRecord,
+    wal::RECORD_BYTES_MAX,
 };
 use quorate_types::{Chain, ReplicaId, Slot};
 
@@ -26,12 +27,12 @@ pub(crate) fn append(wal: &mut Wal<impl Disk>, range: std::ops::Range<u64>) {
     }
 }
 
-pub(crate) fn open(disk: &MemoryDisk) -> Result<Recovered<MemoryDisk>, WalError> {
+pub(crate) fn open(disk: &MemoryDisk) -> Result<RecoveredWal<MemoryDisk>, WalError> {
     Wal::open(disk.clone(), owner())
 }
 
 /// Groups of 1, 2, 3, ... records, each synced, all in one segment.
-fn in_groups(disk: &MemoryDisk, groups: u64) -> u64 {
+fn write_groups(disk: &MemoryDisk, groups: u64) -> u64 {
     let mut wal = Wal::create(disk.clone(), owner()).unwrap();
     let mut n = 0;
     for group in 1..=groups {
@@ -55,9 +56,9 @@ fn ends(count: u64) -> Vec<usize> {
 }
 
 #[test]
-fn records_come_back_in_order_with_their_slots() {
+fn records_are_recovered_in_order_with_their_slots() {
     let disk = MemoryDisk::new();
-    let count = in_groups(&disk, 6);
+    let count = write_groups(&disk, 6);
     let found = open(&disk).unwrap();
     assert_eq!(found.records, records(0..count));
     assert!(found.existed);
@@ -84,7 +85,7 @@ fn a_group_costs_one_write_and_one_sync_and_an_empty_one_nothing() {
 }
 
 #[test]
-fn a_real_folder_holds_a_log_too() {
+fn the_wal_works_on_a_file_disk() {
     let folder = tempfile::tempdir().unwrap();
     let disk = || FileDisk::open(folder.path().join("wal")).unwrap();
     let mut wal = Wal::create(disk(), owner()).unwrap();
@@ -100,33 +101,33 @@ fn a_real_folder_holds_a_log_too() {
 }
 
 #[test]
-fn cut_at_every_byte_the_newest_segment_gives_its_whole_records() {
+fn truncating_the_newest_segment_at_any_byte_keeps_its_complete_records() {
     let disk = MemoryDisk::new();
-    let count = in_groups(&disk, 5);
+    let count = write_groups(&disk, 5);
     let (bytes, ends) = (disk.bytes(FIRST).unwrap(), ends(count));
     assert_eq!(ends.last(), Some(&bytes.len()));
     for cut in 0..=bytes.len() {
         let disk = MemoryDisk::new();
         disk.place(FIRST, &bytes[..cut]);
         let found = open(&disk).unwrap();
-        let whole = ends.iter().filter(|end| **end <= cut).count() as u64;
-        assert_eq!(found.records, records(0..whole), "cut at {cut}");
+        let complete = ends.iter().filter(|end| **end <= cut).count() as u64;
+        assert_eq!(found.records, records(0..complete), "cut at {cut}");
         // Within the header, no log was ever there; behind it, one was.
         assert_eq!(found.existed, cut >= HEADER, "cut at {cut}");
-        let kept = ends[..whole as usize].last().copied().unwrap_or(HEADER);
+        let kept = ends[..complete as usize].last().copied().unwrap_or(HEADER);
         assert_eq!(found.cut, cut.saturating_sub(kept) as u64, "cut at {cut}");
         let mut wal = found.wal;
-        append(&mut wal, whole..whole + 3);
+        append(&mut wal, complete..complete + 3);
         wal.sync().unwrap();
         let found = open(&disk.crash(cut as u64)).unwrap();
-        assert_eq!(found.records, records(0..whole + 3), "cut at {cut}");
+        assert_eq!(found.records, records(0..complete + 3), "cut at {cut}");
     }
 }
 
 #[test]
-fn cut_at_every_byte_an_older_segment_is_corrupt() {
+fn truncating_an_older_segment_at_any_byte_is_corruption() {
     let disk = MemoryDisk::new();
-    let count = in_groups(&disk, 3);
+    let count = write_groups(&disk, 3);
     let mut wal = open(&disk).unwrap().wal;
     wal.rotate(Slot(0)).unwrap();
     append(&mut wal, count..count + 2);
@@ -143,7 +144,7 @@ fn cut_at_every_byte_an_older_segment_is_corrupt() {
 #[test]
 fn a_flipped_bit_is_noticed_or_looks_like_a_torn_last_group() {
     let disk = MemoryDisk::new();
-    let count = in_groups(&disk, 4);
+    let count = write_groups(&disk, 4);
     let (length, last_group) = (disk.bytes(FIRST).unwrap().len() as u64, count - 4);
     let durable_before_last = ends(count)[last_group as usize - 1] as u64;
     for byte in 0..length {
@@ -170,7 +171,7 @@ fn a_flipped_bit_is_noticed_or_looks_like_a_torn_last_group() {
 #[test]
 fn a_flipped_bit_in_an_older_segment_is_corrupt() {
     let disk = MemoryDisk::new();
-    let count = in_groups(&disk, 3);
+    let count = write_groups(&disk, 3);
     let mut wal = open(&disk).unwrap().wal;
     wal.rotate(Slot(0)).unwrap();
     append(&mut wal, count..count + 2);
@@ -202,9 +203,9 @@ fn segments_that_are_missing_or_swapped_are_corrupt() {
 }
 
 #[test]
-fn data_of_another_cluster_replica_or_version_is_refused_by_name() {
+fn data_of_another_cluster_replica_or_version_is_refused_with_the_reason() {
     let disk = MemoryDisk::new();
-    in_groups(&disk, 2);
+    write_groups(&disk, 2);
     let other_chain = Owner { chain: Chain::parse("00000000000000aa").unwrap(), ..owner() };
     let other_replica = Owner { replica: ReplicaId(3), ..owner() };
     for other in [other_chain, other_replica] {
@@ -225,7 +226,7 @@ fn data_of_another_cluster_replica_or_version_is_refused_by_name() {
 }
 
 #[test]
-fn a_record_that_is_too_long_is_refused_and_the_log_goes_on() {
+fn a_record_that_is_too_long_is_refused_and_the_log_stays_usable() {
     let disk = MemoryDisk::new();
     let mut wal = Wal::create(disk.clone(), owner()).unwrap();
     let error = wal.append(None, &vec![0; RECORD_BYTES_MAX + 1]).unwrap_err();
@@ -237,9 +238,9 @@ fn a_record_that_is_too_long_is_refused_and_the_log_goes_on() {
 }
 
 #[test]
-fn zeros_and_garbage_behind_the_records_are_a_torn_tail() {
+fn zeros_and_garbage_after_the_records_are_a_torn_tail() {
     let disk = MemoryDisk::new();
-    let count = in_groups(&disk, 3);
+    let count = write_groups(&disk, 3);
     let bytes = disk.bytes(FIRST).unwrap();
     for tail in [vec![0; 4096], vec![0xff; 100], (0..=255).collect(), bytes.clone()] {
         let disk = MemoryDisk::new();
@@ -251,7 +252,7 @@ fn zeros_and_garbage_behind_the_records_are_a_torn_tail() {
 }
 
 #[test]
-fn a_log_is_never_made_over_another() {
+fn creating_a_log_never_overwrites_an_existing_one() {
     let disk = MemoryDisk::new();
     Wal::create(disk.clone(), owner()).unwrap();
     let error = Wal::create(disk.clone(), owner()).unwrap_err();
@@ -260,7 +261,7 @@ fn a_log_is_never_made_over_another() {
 }
 
 #[test]
-fn a_lost_disk_is_known_until_the_replica_has_rejoined() {
+fn a_lost_disk_is_remembered_until_the_replica_has_rejoined() {
     let disk = MemoryDisk::new();
     for start in 0..3 {
         let found = open(&disk).unwrap();

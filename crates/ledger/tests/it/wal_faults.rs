@@ -9,55 +9,55 @@ use quorate_ledger::{MemoryDisk, Wal, WalError, WalRecord, memory_disk::Fault};
 use quorate_types::Slot;
 
 #[test]
-fn a_full_disk_loses_nothing_and_the_group_is_written_when_there_is_room() {
-    for room in 0..400 {
+fn a_full_disk_loses_nothing_and_the_group_is_written_when_there_is_space() {
+    for space in 0..400 {
         let disk = MemoryDisk::new();
         let mut wal = Wal::create(disk.clone(), owner()).unwrap();
         append(&mut wal, 0..3);
         wal.sync().unwrap();
         append(&mut wal, 3..9);
-        disk.limit_room(Some(room));
+        disk.limit_room(Some(space));
         let Err(error) = wal.sync() else {
-            assert!(room > 200, "{room} bytes were enough");
+            assert!(space > 200, "{space} bytes were enough");
             continue;
         };
         assert_eq!(error.code(), "disk-full");
         assert!(!error.is_fatal());
         // Killed now, the log holds what was synced, perhaps more, and in order.
         let found = open(&disk.fork()).unwrap().records;
-        assert!(found.len() >= 3 && found == records(0..found.len() as u64), "room {room}");
+        assert!(found.len() >= 3 && found == records(0..found.len() as u64), "room {space}");
         // The caller goes on: nothing has to be appended again.
         append(&mut wal, 9..10);
         assert_eq!(wal.sync().unwrap_err().code(), "disk-full");
         disk.limit_room(None);
         wal.sync().unwrap();
-        assert_eq!(open(&disk.crash(room)).unwrap().records, records(0..10), "room {room}");
+        assert_eq!(open(&disk.crash(space)).unwrap().records, records(0..10), "room {space}");
     }
 }
 
 #[test]
 fn a_disk_full_at_rotation_leaves_the_old_segment_in_use() {
-    for room in 0..60 {
+    for space in 0..60 {
         let disk = MemoryDisk::new();
         let mut wal = Wal::create(disk.clone(), owner()).unwrap();
         append(&mut wal, 0..3);
         wal.sync().unwrap();
-        disk.limit_room(Some(room));
+        disk.limit_room(Some(space));
         let full = wal.rotate(Slot(1)).is_err();
-        assert_eq!(full, room < 56);
+        assert_eq!(full, space < 56);
         disk.limit_room(None);
         append(&mut wal, 3..5);
         wal.sync().unwrap();
-        assert_eq!(open(&disk.crash(room)).unwrap().records, records(0..5), "room {room}");
+        assert_eq!(open(&disk.crash(space)).unwrap().records, records(0..5), "room {space}");
         wal.rotate(Slot(1)).unwrap();
         append(&mut wal, 5..6);
         wal.sync().unwrap();
-        assert_eq!(open(&disk.crash(room)).unwrap().records, records(0..6), "room {room}");
+        assert_eq!(open(&disk.crash(space)).unwrap().records, records(0..6), "room {space}");
     }
 }
 
 #[test]
-fn a_read_only_disk_is_named_and_loses_nothing() {
+fn a_read_only_disk_is_reported_and_loses_nothing() {
     let disk = MemoryDisk::new();
     let mut wal = Wal::create(disk.clone(), owner()).unwrap();
     append(&mut wal, 0..2);
@@ -108,7 +108,7 @@ fn after_a_failed_fsync_the_log_refuses_everything_and_never_syncs_again() {
 }
 
 #[test]
-fn what_the_next_process_reads_after_a_failed_fsync_is_durable_although_the_machine_went_on() {
+fn records_that_the_next_process_reads_after_a_failed_fsync_are_durable() {
     let disk = MemoryDisk::new();
     let mut wal = Wal::create(disk.clone(), owner()).unwrap();
     append(&mut wal, 0..3);
@@ -118,10 +118,10 @@ fn what_the_next_process_reads_after_a_failed_fsync_is_durable_although_the_mach
     wal.sync().unwrap_err();
     // The pages are in memory, and held for clean.
     let next = disk.fork();
-    let mut again = open(&next).unwrap();
-    assert_eq!(again.records, records(0..5));
-    append(&mut again.wal, 5..7);
-    again.wal.sync().unwrap();
+    let mut recovered = open(&next).unwrap();
+    assert_eq!(recovered.records, records(0..5));
+    append(&mut recovered.wal, 5..7);
+    recovered.wal.sync().unwrap();
     for seed in 0..20 {
         assert_eq!(open(&next.crash(seed)).unwrap().records, records(0..7));
     }
@@ -177,7 +177,7 @@ fn a_failed_read_is_an_error_and_not_an_empty_log() {
 }
 
 #[test]
-fn what_a_killed_process_left_unsynced_is_durable_once_it_was_opened() {
+fn opening_makes_the_unsynced_records_of_a_killed_process_durable() {
     let disk = MemoryDisk::new();
     let mut wal = Wal::create(disk.clone(), owner()).unwrap();
     append(&mut wal, 0..3);
@@ -193,7 +193,7 @@ fn what_a_killed_process_left_unsynced_is_durable_once_it_was_opened() {
 }
 
 #[test]
-fn a_rejoin_that_a_crash_interrupts_is_done_or_not() {
+fn marking_a_rejoin_is_atomic_at_every_crash_point() {
     let mut outcomes = std::collections::BTreeSet::new();
     for (stop, seed) in (0..6).flat_map(|stop| (0..20).map(move |seed| (stop, seed))) {
         let disk = MemoryDisk::new();
@@ -245,7 +245,7 @@ proptest! {
     /// Torn and lost unsynced writes never look like corruption, never invent or reorder a record,
     /// and never take one that was synced.
     #[test]
-    fn whatever_was_synced_comes_back(steps in prop::collection::vec(step(), 1..40)) {
+    fn synced_records_survive_any_history(steps in prop::collection::vec(step(), 1..40)) {
         let mut disk = MemoryDisk::new();
         let mut wal = Wal::create(disk.clone(), owner()).unwrap();
         let (mut appended, mut synced) = (0, 0);

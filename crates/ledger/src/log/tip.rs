@@ -4,7 +4,7 @@ use super::{
     END_BYTES, ENTRIES, ENTRY_ENDS, EXCHANGE_ENDS, EXCHANGES, HASH_BYTES, LogError, TILES, reader,
 };
 use crate::{
-    disk::{Disk, DiskError, cut},
+    disk::{Disk, DiskError, truncate_file},
     format::{HEADER_BYTES, push_frame},
     tile::{TILE_LEVELS, TILE_WIDTH, hashes_in_level, subtree_root},
 };
@@ -13,7 +13,7 @@ use quorate_types::Digest;
 
 /// Where the log ends, and what the next entry has to be joined with.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Growth {
+pub(super) struct Tip {
     pub(super) frontier: Frontier,
     /// Of each level, the hashes of its rightmost tile; fewer than 256.
     tails: [Vec<Digest>; TILE_LEVELS as usize],
@@ -23,10 +23,10 @@ pub(super) struct Growth {
 
 /// What a log goes back to when items cannot be written.
 #[derive(Debug)]
-pub(super) struct Before {
+pub(super) struct SavedTip {
     frontier: Frontier,
     /// How many hashes the lowest tail has.
-    lowest: usize,
+    leaf_count: usize,
     /// All tails, where a tile would be filled and another tail change.
     tails: Option<[Vec<Digest>; TILE_LEVELS as usize]>,
     entries_end: u64,
@@ -35,7 +35,7 @@ pub(super) struct Before {
 
 /// Bytes that are to be appended to the files.
 #[derive(Debug, Default)]
-pub(super) struct Pending {
+pub(super) struct PendingWrites {
     pub(super) entries: Vec<u8>,
     pub(super) exchanges: Vec<u8>,
     entry_ends: Vec<u8>,
@@ -43,7 +43,7 @@ pub(super) struct Pending {
     tiles: [Vec<u8>; TILE_LEVELS as usize],
 }
 
-impl Growth {
+impl Tip {
     /// The empty log, whose primary files hold their headers.
     pub(super) fn empty() -> Self {
         let end = HEADER_BYTES as u64;
@@ -61,7 +61,7 @@ impl Growth {
         for (level, tail) in (0..).zip(&mut tails) {
             let hashes = hashes_in_level(size, level);
             let partial = hashes % TILE_WIDTH;
-            *tail = reader::hashes(disk, level, hashes - partial, partial)?;
+            *tail = reader::read_hashes(disk, level, hashes - partial, partial)?;
         }
         let peaks = reader::peaks(disk, size)?;
         let frontier = Frontier::from_peaks(size, peaks).unwrap_or_default();
@@ -69,44 +69,49 @@ impl Growth {
     }
 
     /// What to go back to if so many items cannot be written.
-    pub(super) fn before(&self, items: usize) -> Before {
-        let lowest = self.tails[0].len();
-        let fills = lowest.saturating_add(items) as u64 >= TILE_WIDTH;
-        Before {
+    pub(super) fn save(&self, items: usize) -> SavedTip {
+        let leaf_count = self.tails[0].len();
+        let fills_tile = leaf_count.saturating_add(items) as u64 >= TILE_WIDTH;
+        SavedTip {
             frontier: self.frontier.clone(),
-            lowest,
-            tails: fills.then(|| self.tails.clone()),
+            leaf_count,
+            tails: fills_tile.then(|| self.tails.clone()),
             entries_end: self.entries_end,
             exchanges_end: self.exchanges_end,
         }
     }
 
     /// Forgets what was pushed since.
-    pub(super) fn go_back(&mut self, to: Before) {
-        match to.tails {
+    pub(super) fn restore(&mut self, saved: SavedTip) {
+        match saved.tails {
             Some(tails) => self.tails = tails,
-            None => self.tails[0].truncate(to.lowest),
+            None => self.tails[0].truncate(saved.leaf_count),
         }
-        self.frontier = to.frontier;
-        (self.entries_end, self.exchanges_end) = (to.entries_end, to.exchanges_end);
+        self.frontier = saved.frontier;
+        (self.entries_end, self.exchanges_end) = (saved.entries_end, saved.exchanges_end);
     }
 
     /// Adds one item: `exchange` is the wire form of what stands in the exchanges file.
-    pub(super) fn push(&mut self, entry: &[u8], exchange: &[u8], pending: &mut Pending) {
+    pub(super) fn push(&mut self, entry: &[u8], exchange: &[u8], pending: &mut PendingWrites) {
         let index = self.frontier.size();
-        let framed = pending.exchanges.len();
+        let frame_start = pending.exchanges.len();
         push_frame(&mut pending.exchanges, index, entry, exchange);
-        self.exchanges_end += (pending.exchanges.len() - framed) as u64;
+        self.exchanges_end += (pending.exchanges.len() - frame_start) as u64;
         self.push_entry(entry, pending);
     }
 
     /// Adds an entry whose exchange was pruned: the next one's record begins there.
-    pub(super) fn push_pruned(&mut self, entry: &[u8], next: u64, pending: &mut Pending) {
-        self.exchanges_end = next;
+    pub(super) fn push_pruned(
+        &mut self,
+        entry: &[u8],
+        next_offset: u64,
+        pending: &mut PendingWrites,
+    ) {
+        self.exchanges_end = next_offset;
         self.push_entry(entry, pending);
     }
 
-    fn push_entry(&mut self, entry: &[u8], pending: &mut Pending) {
+    fn push_entry(&mut self, entry: &[u8], pending: &mut PendingWrites) {
         // The caller has checked that the length fits.
         let length = u16::try_from(entry.len()).unwrap_or(u16::MAX);
         pending.entries.extend_from_slice(&length.to_be_bytes());
@@ -130,26 +135,26 @@ impl Growth {
     }
 
     /// Cuts all files of entries and exchanges to where this ends.
-    pub(super) fn cut<D: Disk>(&self, disk: &D) -> Result<(), DiskError> {
-        cut(disk, ENTRIES, self.entries_end)?;
-        cut(disk, EXCHANGES, self.exchanges_end)?;
-        cut_derived(disk, self.frontier.size())
+    pub(super) fn truncate_files<D: Disk>(&self, disk: &D) -> Result<(), DiskError> {
+        truncate_file(disk, ENTRIES, self.entries_end)?;
+        truncate_file(disk, EXCHANGES, self.exchanges_end)?;
+        truncate_derived(disk, self.frontier.size())
     }
 }
 
 /// Cuts the derived files of entries and exchanges to what belongs to a log of that size.
-pub(super) fn cut_derived<D: Disk>(disk: &D, size: u64) -> Result<(), DiskError> {
-    cut(disk, ENTRY_ENDS, size * END_BYTES)?;
-    cut(disk, EXCHANGE_ENDS, size * END_BYTES)?;
+pub(super) fn truncate_derived<D: Disk>(disk: &D, size: u64) -> Result<(), DiskError> {
+    truncate_file(disk, ENTRY_ENDS, size * END_BYTES)?;
+    truncate_file(disk, EXCHANGE_ENDS, size * END_BYTES)?;
     for (level, file) in (0..).zip(TILES) {
-        cut(disk, file, hashes_in_level(size, level) * HASH_BYTES)?;
+        truncate_file(disk, file, hashes_in_level(size, level) * HASH_BYTES)?;
     }
     Ok(())
 }
 
-impl Pending {
+impl PendingWrites {
     /// With room for so many items of the usual size.
-    pub(super) fn of(items: usize) -> Self {
+    pub(super) fn with_capacity(items: usize) -> Self {
         let mut pending = Self {
             entries: Vec::with_capacity(items * 256),
             exchanges: Vec::with_capacity(items * 768),

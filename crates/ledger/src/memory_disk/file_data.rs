@@ -1,23 +1,23 @@
 //! One file's bytes: those that a process sees, and those that a crash leaves.
 
-use super::Seed;
+use super::SplitMix64;
 use std::{ops::Range, sync::Arc};
 
 /// The unit that a torn write loses or keeps.
 pub(super) const SECTOR_BYTES: usize = 512;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Content {
+pub(super) struct FileData {
     pub(super) bytes: Arc<Vec<u8>>,
     /// How many bytes, from the start, a power loss cannot take.
     pub(super) synced: usize,
     /// What was durable before a change below it that is not durable yet.
-    uncut: Option<Arc<Vec<u8>>>,
+    last_durable: Option<Arc<Vec<u8>>>,
     /// Ranges that no sync will keep: readable until the crash, and gone after it.
     dropped: Vec<Range<usize>>,
 }
 
-impl Content {
+impl FileData {
     /// Bytes that are all durable.
     pub(super) fn durable(bytes: Vec<u8>) -> Self {
         let synced = bytes.len();
@@ -41,10 +41,10 @@ impl Content {
     }
 
     /// Bytes that were meant for another place. What does not fit is nowhere.
-    pub(super) fn overwrite(&mut self, at: usize, bytes: &[u8]) {
-        let end = self.bytes.len().min(at.saturating_add(bytes.len()));
-        if at < end {
-            Arc::make_mut(&mut self.bytes)[at..end].copy_from_slice(&bytes[..end - at]);
+    pub(super) fn overwrite(&mut self, offset: usize, bytes: &[u8]) {
+        let end = self.bytes.len().min(offset.saturating_add(bytes.len()));
+        if offset < end {
+            Arc::make_mut(&mut self.bytes)[offset..end].copy_from_slice(&bytes[..end - offset]);
         }
     }
 
@@ -57,7 +57,7 @@ impl Content {
 
     pub(super) fn sync(&mut self) {
         self.synced = self.bytes.len();
-        self.uncut = None;
+        self.last_durable = None;
     }
 
     /// A failed sync: the system forgets that the bytes were never written.
@@ -94,20 +94,20 @@ impl Content {
 
     /// Remembers what is durable before a change at a place, which is not durable yet.
     fn keep_durable(&mut self, changed: usize) {
-        if changed < self.synced && self.uncut.is_none() {
+        if changed < self.synced && self.last_durable.is_none() {
             let mut durable = Arc::clone(&self.bytes);
             if self.synced < durable.len() {
                 Arc::make_mut(&mut durable).truncate(self.synced);
             }
-            self.uncut = Some(durable);
+            self.last_durable = Some(durable);
         }
     }
 
     /// What a power loss leaves.
-    pub(super) fn crash(&self, seed: &mut Seed) -> Self {
-        let mut bytes = match &self.uncut {
-            Some(uncut) if seed.below(2) == 0 => Arc::clone(uncut),
-            _ => self.tear(seed),
+    pub(super) fn crash(&self, rng: &mut SplitMix64) -> Self {
+        let mut bytes = match &self.last_durable {
+            Some(last_durable) if rng.below(2) == 0 => Arc::clone(last_durable),
+            _ => self.tear(rng),
         };
         for range in self.dropped.iter().rev() {
             let end = range.end.min(bytes.len());
@@ -115,7 +115,7 @@ impl Content {
                 continue;
             }
             // The new length may have reached the disk although the bytes did not.
-            match end == bytes.len() && seed.below(2) == 0 {
+            match end == bytes.len() && rng.below(2) == 0 {
                 true => Arc::make_mut(&mut bytes).truncate(range.start),
                 false => Arc::make_mut(&mut bytes)[range.start..end].fill(0),
             }
@@ -124,31 +124,31 @@ impl Content {
     }
 
     /// Whether [`Self::crash`] left something else than a process saw.
-    pub(super) fn differs(&self, left: &Self) -> bool {
-        !Arc::ptr_eq(&self.bytes, &left.bytes) && self.bytes != left.bytes
+    pub(super) fn differs(&self, survivor: &Self) -> bool {
+        !Arc::ptr_eq(&self.bytes, &survivor.bytes) && self.bytes != survivor.bytes
     }
 
-    fn tear(&self, seed: &mut Seed) -> Arc<Vec<u8>> {
+    fn tear(&self, rng: &mut SplitMix64) -> Arc<Vec<u8>> {
         let unsynced = self.bytes.len() - self.synced;
         let mut bytes = Arc::clone(&self.bytes);
         if unsynced == 0 {
             return bytes;
         }
-        match seed.below(8) {
+        match rng.below(8) {
             0 => {}
             1 => Arc::make_mut(&mut bytes).truncate(self.synced),
-            2 | 3 => Arc::make_mut(&mut bytes).truncate(self.synced + seed.below(unsynced)),
+            2 | 3 => Arc::make_mut(&mut bytes).truncate(self.synced + rng.below(unsynced)),
             kind => {
                 let torn = Arc::make_mut(&mut bytes);
-                torn.truncate(self.synced + seed.below(unsynced + 1));
+                torn.truncate(self.synced + rng.below(unsynced + 1));
                 let stale = Arc::clone(&self.bytes);
                 for (n, sector) in torn.chunks_mut(SECTOR_BYTES).enumerate() {
                     let from = self.synced.saturating_sub(n * SECTOR_BYTES);
-                    if from < sector.len() && seed.below(2) == 0 {
+                    if from < sector.len() && rng.below(2) == 0 {
                         match kind {
                             4 | 5 => sector[from..].fill(0),
-                            6 => garble(&mut sector[from..], seed),
-                            _ => stale_copy(&mut sector[from..], &stale, seed),
+                            6 => fill_with_garbage(&mut sector[from..], rng),
+                            _ => fill_with_stale_bytes(&mut sector[from..], &stale, rng),
                         }
                     }
                 }
@@ -159,16 +159,16 @@ impl Content {
 }
 
 /// What happened to lie on the device.
-fn garble(bytes: &mut [u8], seed: &mut Seed) {
-    for eight in bytes.chunks_mut(8) {
-        let drawn = seed.next().to_le_bytes();
-        eight.copy_from_slice(&drawn[..eight.len()]);
+fn fill_with_garbage(bytes: &mut [u8], rng: &mut SplitMix64) {
+    for chunk in bytes.chunks_mut(8) {
+        let random = rng.next().to_le_bytes();
+        chunk.copy_from_slice(&random[..chunk.len()]);
     }
 }
 
 /// An older version of the sector: what is written elsewhere in the same file.
-fn stale_copy(bytes: &mut [u8], file: &[u8], seed: &mut Seed) {
-    let from = seed.below(file.len().saturating_sub(bytes.len()) + 1);
+fn fill_with_stale_bytes(bytes: &mut [u8], file: &[u8], rng: &mut SplitMix64) {
+    let from = rng.below(file.len().saturating_sub(bytes.len()) + 1);
     if let Some(stale) = file.get(from..from + bytes.len()) {
         bytes.copy_from_slice(stale);
     }

@@ -14,13 +14,14 @@ use quorate_types::{Index, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What a disk does that reports success.
-const FALSE: [Fault; 3] = [Fault::LostWrite, Fault::ForgottenWrite, Fault::MisdirectedWrite];
+const SILENT_FAULTS: [Fault; 3] =
+    [Fault::LostWrite, Fault::ForgottenWrite, Fault::MisdirectedWrite];
 
 /// How one false disk was met, by word.
-type Met = BTreeMap<&'static str, u64>;
+type Outcomes = BTreeMap<&'static str, u64>;
 
-fn met(counts: &mut Met, word: &'static str) {
-    *counts.entry(word).or_default() += 1;
+fn count_outcome(counts: &mut Outcomes, outcome: &'static str) {
+    *counts.entry(outcome).or_default() += 1;
 }
 
 /// Groups of records, of which rotations drop the oldest; tells how many were appended, and where
@@ -41,26 +42,26 @@ fn write_votes(disk: &MemoryDisk) -> Result<(u64, [u64; 2]), WalError> {
 }
 
 /// Opens the log and compares; `count` records were synced, and those from `last` on may be lost.
-fn judge_votes(disk: &MemoryDisk, count: u64, last: u64, counts: &mut Met) {
+fn check_votes(disk: &MemoryDisk, count: u64, last: u64, counts: &mut Outcomes) {
     let found = match Wal::open(disk.clone(), owner()) {
         Ok(found) => found,
         Err(error) => {
             assert!(error.is_fatal(), "{error}");
-            return met(counts, error.code());
+            return count_outcome(counts, error.code());
         }
     };
     if !found.existed {
-        return met(counts, "lost");
+        return count_outcome(counts, "lost");
     }
     let end = found.records.last().map_or(0, |record| number(record) + 1);
     let start = end - found.records.len() as u64;
     assert_eq!(found.records, records(start..end), "what is found is what was written, in order");
     assert!(start == 0 || start < count / 3, "what is needed is there: {start}");
     match end {
-        _ if end == count => met(counts, "whole"),
+        _ if end == count => count_outcome(counts, "whole"),
         _ => {
             assert!(end >= last, "too much is missing: {end} of {last}..{count}");
-            met(counts, "rolled-back");
+            count_outcome(counts, "rolled-back");
         }
     }
 }
@@ -71,37 +72,39 @@ fn number(found: &WalRecord) -> u64 {
 }
 
 #[test]
-fn a_false_write_of_votes_is_noticed_or_costs_the_end_at_most() {
+fn a_silent_write_fault_in_the_wal_is_detected_or_loses_only_the_tail() {
     let appends = {
         let disk = MemoryDisk::new();
         write_votes(&disk).unwrap();
         disk.counts().appends
     };
-    let mut counts = Met::new();
-    for (fault, place) in FALSE.into_iter().flat_map(|it| (0..appends).map(move |n| (it, n))) {
+    let mut counts = Outcomes::new();
+    for (fault, successes) in
+        SILENT_FAULTS.into_iter().flat_map(|it| (0..appends).map(move |n| (it, n)))
+    {
         let disk = MemoryDisk::new();
-        disk.strike_after(place, fault);
+        disk.strike_after(successes, fault);
         let (count, last) = write_votes(&disk).unwrap();
         // One that lands elsewhere is missing, and does damage to what it lands on.
         let last = last[usize::from(fault != Fault::MisdirectedWrite)];
         assert_eq!(disk.take_struck().keys().collect::<Vec<_>>(), [&fault.name()]);
-        for left in (0..4).map(|seed| disk.crash(seed)).chain([disk.fork()]) {
-            judge_votes(&left, count, last, &mut counts);
+        for damaged_disk in (0..4).map(|seed| disk.crash(seed)).chain([disk.fork()]) {
+            check_votes(&damaged_disk, count, last, &mut counts);
         }
     }
-    let words: BTreeSet<_> = counts.keys().copied().collect();
-    assert_eq!(words, ["corrupt-log", "rolled-back", "whole"].into(), "{counts:?}");
+    let outcomes: BTreeSet<_> = counts.keys().copied().collect();
+    assert_eq!(outcomes, ["corrupt-log", "rolled-back", "whole"].into(), "{counts:?}");
 }
 
 #[test]
-fn rot_of_votes_is_noticed_or_costs_the_last_group_at_most() {
-    let mut counts = Met::new();
+fn bit_rot_in_the_wal_is_detected_or_loses_only_the_last_group() {
+    let mut counts = Outcomes::new();
     let disk = MemoryDisk::new();
     let (count, last) = write_votes(&disk).unwrap();
     for seed in 0..600 {
-        let left = disk.fork();
-        left.rot(seed).unwrap();
-        judge_votes(&left, count, last[1], &mut counts);
+        let damaged_disk = disk.fork();
+        damaged_disk.rot(seed).unwrap();
+        check_votes(&damaged_disk, count, last[1], &mut counts);
     }
     assert!(counts["corrupt-log"] > 300 && counts.contains_key("rolled-back"), "{counts:?}");
 }
@@ -121,12 +124,12 @@ fn write_log(disk: &MemoryDisk) -> Result<(), LogError> {
 }
 
 /// Opens the log and reads all that can be read: what is wrong is an error.
-fn judge_log(disk: &MemoryDisk, counts: &mut Met) {
+fn check_log(disk: &MemoryDisk, counts: &mut Outcomes) {
     let log = match Log::open(disk.clone(), owner()) {
         Ok(opened) => opened.log,
         Err(error) => {
             assert!(error.is_fatal(), "{error}");
-            return met(counts, error.code());
+            return count_outcome(counts, error.code());
         }
     };
     let (reader, mut damaged) = (log.reader(), false);
@@ -140,44 +143,46 @@ fn judge_log(disk: &MemoryDisk, counts: &mut Met) {
         match reader.certificate_from(Slot(slot)) {
             Ok(found) => {
                 let size = found.as_ref().map_or(1, |found| found.head.size);
-                let due = found.is_none() || found == Some(certificate(size, size / 50));
-                assert!(due, "slot {slot}: {found:?}");
+                let is_correct = found.is_none() || found == Some(certificate(size, size / 50));
+                assert!(is_correct, "slot {slot}: {found:?}");
             }
             Err(_) => damaged = true,
         }
     }
     damaged |= reader.verify().is_err();
-    met(counts, if damaged { "damaged" } else { "sound" });
+    count_outcome(counts, if damaged { "damaged" } else { "sound" });
 }
 
 #[test]
-fn a_false_write_of_the_log_is_never_read_as_something_else() {
+fn a_silent_write_fault_in_the_log_never_yields_wrong_data() {
     let appends = {
         let disk = MemoryDisk::new();
         write_log(&disk).unwrap();
         disk.counts().appends
     };
-    let mut counts = Met::new();
-    for (fault, place) in FALSE.into_iter().flat_map(|it| (0..appends).map(move |n| (it, n))) {
+    let mut counts = Outcomes::new();
+    for (fault, successes) in
+        SILENT_FAULTS.into_iter().flat_map(|it| (0..appends).map(move |n| (it, n)))
+    {
         let disk = MemoryDisk::new();
-        disk.strike_after(place, fault);
+        disk.strike_after(successes, fault);
         write_log(&disk).unwrap();
-        judge_log(&disk.fork(), &mut counts);
-        judge_log(&disk.crash(place), &mut counts);
+        check_log(&disk.fork(), &mut counts);
+        check_log(&disk.crash(successes), &mut counts);
     }
-    let words: Vec<_> = counts.keys().copied().collect();
-    assert_eq!(words, ["corrupt-log", "damaged", "sound"], "{counts:?}");
+    let outcomes: Vec<_> = counts.keys().copied().collect();
+    assert_eq!(outcomes, ["corrupt-log", "damaged", "sound"], "{counts:?}");
 }
 
 #[test]
-fn rot_of_the_log_is_never_read_as_something_else() {
+fn bit_rot_in_the_log_never_yields_wrong_data() {
     let disk = MemoryDisk::new();
     write_log(&disk).unwrap();
-    let mut counts = Met::new();
+    let mut counts = Outcomes::new();
     for seed in 0..150 {
-        let left = disk.fork();
-        left.rot(seed).unwrap();
-        judge_log(&left, &mut counts);
+        let damaged_disk = disk.fork();
+        damaged_disk.rot(seed).unwrap();
+        check_log(&damaged_disk, &mut counts);
     }
     assert!(counts["damaged"] > 0 && counts["sound"] > 0, "{counts:?}");
 }
@@ -200,25 +205,25 @@ fn chunk(slot: u64, n: u64) -> Vec<u8> {
 }
 
 #[test]
-fn a_false_write_of_a_snapshot_or_its_rot_costs_that_snapshot_at_most() {
+fn a_silent_write_fault_or_bit_rot_loses_at_most_one_snapshot() {
     let appends = {
         let disk = MemoryDisk::new();
         write_snapshots(&disk).unwrap();
         disk.counts().appends
     };
-    let writes = FALSE.into_iter().flat_map(|it| (0..appends).map(move |n| (Some(it), n)));
-    let mut newest = Met::new();
+    let writes = SILENT_FAULTS.into_iter().flat_map(|it| (0..appends).map(move |n| (Some(it), n)));
+    let mut newest = Outcomes::new();
     for (fault, n) in writes.chain((0..200).map(|n| (None, n))) {
         let disk = MemoryDisk::new();
         fault.into_iter().for_each(|fault| disk.strike_after(n, fault));
         write_snapshots(&disk).unwrap();
-        let left = disk.crash(n);
+        let damaged_disk = disk.crash(n);
         if fault.is_none() {
-            left.rot(n).unwrap();
+            damaged_disk.rot(n).unwrap();
         }
-        let found = Snapshots::new(left, owner()).newest().unwrap();
+        let found = Snapshots::new(damaged_disk, owner()).newest().unwrap();
         let Some(snapshot) = found.snapshot else {
-            met(&mut newest, "none");
+            count_outcome(&mut newest, "none");
             continue;
         };
         let slot = snapshot.slot().0;
@@ -227,9 +232,9 @@ fn a_false_write_of_a_snapshot_or_its_rot_costs_that_snapshot_at_most() {
         for n in 0..5 {
             assert_eq!(snapshot.chunk(n as usize).unwrap(), Some(chunk(slot, n)));
         }
-        let passed_over = found.warnings.len() as u64;
-        assert_eq!(slot + passed_over, 4, "{fault:?} {n} {:?}", found.warnings);
-        met(&mut newest, if slot == 4 { "newest" } else { "the one before" });
+        let skipped = found.warnings.len() as u64;
+        assert_eq!(slot + skipped, 4, "{fault:?} {n} {:?}", found.warnings);
+        count_outcome(&mut newest, if slot == 4 { "newest" } else { "the one before" });
     }
     assert_eq!(newest.keys().copied().collect::<Vec<_>>(), ["newest", "the one before"]);
 }
