@@ -1,10 +1,10 @@
 //! ZIP-215 verification of many Ed25519 signatures, single or batched, with the same result.
 //!
-//! A batch asks one question of all its signatures: is a random linear combination of their
-//! equations zero? It answers yes for valid ones, and for a set that holds an invalid one with
-//! probability 2^-128. Both forms multiply by the cofactor, so they agree on every signature
-//! (ZIP-215; Chalkias, Garillot, Nikolaenko, "Taming the many EdDSAs"). Strict verification has no
-//! equal batch form, which is why votes do not use it.
+//! A batch checks that a random linear combination of its signatures' equations is zero. Valid
+//! signatures always pass, and a set with an invalid one passes with probability 2^-128. Both forms
+//! multiply by the cofactor, so they agree on every signature (ZIP-215; Chalkias, Garillot,
+//! Nikolaenko, "Taming the many EdDSAs"). Strict verification has no equivalent batch form, which
+//! is why votes do not use it.
 
 use ed25519_zebra::{Signature as ZebraSignature, VerificationKey, VerificationKeyBytes, batch};
 use quorate_types::{PublicKey, ReplicaId, Signature};
@@ -14,32 +14,32 @@ use zeroize::Zeroizing;
 
 /// Fewer signatures than this are verified one by one.
 ///
-/// Measured by the ignored test `cost_of_one_signature_by_batch_size_slow`, per signature: singly
-/// 47 us; in a batch of 1, 2, 3, 8 and 64 by four keys 67, 45, 36, 28 and 17 us.
+/// The ignored test `cost_of_one_signature_by_batch_size_slow` measures 47 us per single signature,
+/// and 67, 45, 36, 28 and 17 us per signature in batches of 1, 2, 3, 8 and 64 with four keys.
 pub(crate) const BATCH_SIZE_MIN: usize = 3;
 
-/// One signature to verify. Comparable, so that the same one is verified once.
+/// One signature to verify. It is `Ord`, so that duplicates are verified only once.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct SignedBytes<'a> {
-    // First in the order: two different signatures nearly always differ in their first bytes.
+    // Compared first, because different signatures nearly always differ in their first bytes.
     pub(crate) signature: &'a Signature,
     pub(crate) key: PublicKey,
-    /// The replica whose vote key it is, when it is a vote.
+    /// The replica that owns the key, if this is a vote.
     pub(crate) voter: Option<ReplicaId>,
     pub(crate) bytes: &'a [u8],
 }
 
-/// Whether `signature` over `bytes` is right by ZIP-215 for a key in its parsed form.
+/// Verifies one signature by ZIP-215, with a key that is already parsed.
 pub(crate) fn verify_parsed(key: &VerificationKey, bytes: &[u8], signature: &Signature) -> bool {
     key.verify(&ZebraSignature::from_bytes(&signature.0), bytes).is_ok()
 }
 
-/// Whether `signature` over `bytes` is right by ZIP-215.
+/// Verifies one signature by ZIP-215.
 pub(crate) fn verify_single(key: &PublicKey, bytes: &[u8], signature: &Signature) -> bool {
     VerificationKey::try_from(key.0).is_ok_and(|key| verify_parsed(&key, bytes, signature))
 }
 
-/// Verifies all in one batch. `None` when the operating system gives no randomness.
+/// Verifies all signatures in one batch. Returns `None` if no randomness is available.
 pub(crate) fn verify_all(signed: &[SignedBytes<'_>]) -> Option<bool> {
     let coefficients = Coefficients::generate().ok()?;
     let mut verifier = batch::Verifier::new();
@@ -50,12 +50,12 @@ pub(crate) fn verify_all(signed: &[SignedBytes<'_>]) -> Option<bool> {
     Some(verifier.verify(coefficients).is_ok())
 }
 
-/// Which of the signatures are right, given that some are suspected not to be: bisection, until a
-/// part is small or both of its halves hold a wrong one.
+/// Appends each signature's validity to `valid`, for a set that may hold invalid ones. It bisects
+/// until a part is small, or both of its halves hold an invalid signature.
 ///
-/// The second rule bounds what a sender of nothing but forgeries can cost: a part that fails in
-/// both halves is finished one by one, and the batches on the way to it, each half as long as the
-/// one before, add up to at most twice the whole.
+/// The second condition bounds the cost of a peer that sends only forgeries. A part that fails in
+/// both halves is verified one by one. The batches before that point halve in size each time, so
+/// they add up to at most twice the whole set.
 pub(crate) fn verify_each(
     signed: &[SignedBytes<'_>],
     single: &impl Fn(&SignedBytes<'_>) -> bool,
@@ -74,7 +74,7 @@ pub(crate) fn verify_each(
         }
     };
     match (all_valid(left), all_valid(rest)) {
-        // Nothing is wrong after all, or was suspected for want of randomness.
+        // All are valid: the set was not batched before, or its batch lacked randomness.
         (true, true) => valid.extend(signed.iter().map(|_| true)),
         (true, false) => {
             valid.extend(left.iter().map(|_| true));
@@ -90,8 +90,8 @@ pub(crate) fn verify_each(
 
 /// The random coefficients of one batch: SHA-256 over a fresh secret seed and a counter.
 ///
-/// One call to the operating system a batch, and none that can fail in the middle: a coefficient
-/// that an attacker knows lets wrong signatures cancel out.
+/// Each batch makes one system call, up front, so no call can fail midway. A coefficient that an
+/// attacker knows would let invalid signatures cancel out.
 struct Coefficients {
     seed: Zeroizing<[u8; 32]>,
     counter: u64,

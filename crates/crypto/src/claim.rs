@@ -1,31 +1,31 @@
-//! What a message claims: every signature in it, nested ones too.
+//! The claims of a message: all signatures in it, including nested ones.
 
 use crate::Domain;
 use quorate_types::{PublicKey, ReplicaId, Signature, StableCertificate};
 use std::sync::Arc;
 
-/// One claim of a message, to be checked before the message is believed.
+/// A claim that must be verified before its message is trusted.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Claim {
     /// A replica signed `bytes` with its vote key.
     Vote {
-        /// Whose vote key.
+        /// The replica that signed.
         signer: ReplicaId,
         /// The statement, from [`Domain::statement`].
         bytes: Vec<u8>,
-        /// By ZIP-215.
+        /// The signature, verified by ZIP-215.
         signature: Signature,
     },
-    /// A replica's trusted counter certified `bytes`. That the key is that counter's is for the
-    /// engine to know.
+    /// A replica's trusted counter certified `bytes`. The engine must check that `key` belongs to
+    /// that counter.
     Counter {
-        /// Whose counter.
+        /// The replica that owns the counter.
         signer: ReplicaId,
         /// The counter's key.
         key: PublicKey,
         /// The statement, from [`crate::counter::statement`].
         bytes: Vec<u8>,
-        /// By ZIP-215.
+        /// The signature, verified by ZIP-215.
         signature: Signature,
     },
     /// A client signed `bytes`.
@@ -34,23 +34,23 @@ pub enum Claim {
         key: PublicKey,
         /// The RFC 9421 signature base.
         bytes: Vec<u8>,
-        /// By ZIP-215.
+        /// The signature, verified by ZIP-215.
         signature: Signature,
     },
-    /// A quorum of replicas cosigned a head, which proves a slot stable.
+    /// A quorum of replicas cosigned a head, which proves that a slot is stable.
     Stable(Arc<StableCertificate>),
-    /// The message is broken in a way that only its parts show; it is refused as a whole.
+    /// A part of the message is malformed, so the whole message is refused.
     Broken(&'static str),
 }
 
 /// A message that can list its claims.
 pub trait Claims {
-    /// Who made the message, when it carries its maker's signature; else whoever sent it made it.
+    /// Returns the message's author if it is signed. Otherwise the sender counts as the author.
     ///
-    /// Whoever is named must have a [`Claim::Vote`] or [`Claim::Counter`] among the claims: the
-    /// verify stage refuses a message that borrows a name.
+    /// The claims must include a [`Claim::Vote`] or [`Claim::Counter`] by that replica, or the
+    /// verify stage refuses the message.
     fn signer(&self) -> Option<ReplicaId>;
 
-    /// Adds every claim in it, nested ones too. A message without claims adds nothing.
+    /// Appends all claims of the message to `out`, including nested ones.
     fn claims(&self, domain: &Domain, out: &mut Vec<Claim>);
 }

@@ -1,33 +1,29 @@
-//! Trusted counters: what lets 2f + 1 replicas tolerate f Byzantine ones.
+//! Trusted counters, which let 2f + 1 replicas tolerate f Byzantine ones.
 //!
-//! A replica that signs its votes by itself may sign two for one place. Here a small component
-//! signs them, beside the replica, and binds each to a value of a counter that only rises: of two
-//! votes for one value it signs the first. Whoever runs the replica may ask it for anything, but
-//! cannot make it go back. That the component keeps to this is *trusted*, and nothing else is.
+//! A replica that signs its own votes can sign two for one slot. Instead, a small component next to
+//! the replica signs them, and binds each to a value of a monotonic counter. Of two votes for one
+//! value, it signs only the first. The replica's operator can send it any request, but cannot roll
+//! it back. This behaviour of the component is *trusted*, and nothing else is.
 //!
-//! | operation | the new value is | what it shows |
+//! | operation | the new value is | the certificate proves |
 //! |---|---|---|
-//! | [`Operation::Share`] | the next one of its view | one message a value; the same text for all signers |
-//! | [`Operation::Continuing`] | the last, or above it | where the counter stood: nothing lies between |
+//! | [`CounterOperation::Share`] | the next one in its view | one message per value; all signers sign the same bytes |
+//! | [`CounterOperation::Continuing`] | the current one, or higher | the previous value, so nothing was certified in between |
 //!
 //! # Rules
 //!
-//! 1. The component hashes the message itself, and signs the hash *beside* the value, the value
-//!    before and the length, each in a place of its own. (A published one signs the exclusive or of
-//!    a hash that it is handed and the value: who chooses the hash gets two messages for one
-//!    value.)
-//! 2. The key is made inside, at the start, and leaves it never. **So a key is an epoch:** a
-//!    component that was started again has another key, and one that was copied could only have
-//!    been copied with its memory. Nobody has to notice that an old counter is back, since there is
-//!    no way to bring it back.
-//! 3. A certificate that was given out is given out again, for the same message only: a replica
-//!    that died between the signature and the sending of it asks again. Far below the newest value
-//!    none is given out.
+//! 1. The component hashes the message itself. It signs the hash, the new value, the previous value
+//!    and the length as *separate* fields. (One published design signs the XOR of the value and a
+//!    hash from the caller, who can then get two messages certified for one value.)
+//! 2. The component generates its key at startup and never reveals it. **So each key is one counter
+//!    epoch.** A restarted component has a new key, and cloning one requires a copy of its memory.
+//!    An old counter cannot be restored, so no rollback detection is needed.
+//! 3. The component reissues a certificate, but only for the same message. A replica that crashes
+//!    between signing and sending repeats its request. Values far below the newest are refused.
 //! 4. Values are compared as (view, slot), never as packed bits.
 //!
-//! [`Counter`] is the component itself, a state machine without input or output. It runs in memory
-//! in tests, and in a process of its own otherwise. [`conformance`] is what every form of it
-//! passes.
+//! [`Counter`] is the component: a state machine without I/O. It runs in memory in tests, and
+//! otherwise in its own process. Every backend must pass the suite in [`conformance`].
 
 pub mod conformance;
 mod keys;
@@ -41,23 +37,23 @@ use sha2::{Digest as _, Sha256};
 use std::{collections::BTreeMap, fmt};
 use zeroize::Zeroizing;
 
-/// How many certificates of each counter are given out again. More than the slots of which a
-/// replica keeps anything.
+/// The number of recent certificates that each counter can reissue. It exceeds the number of slots
+/// that a replica retains.
 pub const ISSUED_MAX: usize = 8_192;
 
-/// A value of a counter: the slots of a higher view come after all of a lower one.
+/// A counter value. All slots of a higher view come after all slots of a lower view.
 #[derive(
     BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd,
 )]
 pub struct Value {
     /// Compared first.
     pub view: View,
-    /// Compared where the view is the same.
+    /// Compared if the views are equal.
     pub slot: Slot,
 }
 
 impl Value {
-    /// Where a counter stands in a view before it certified anything there.
+    /// Returns the counter's value in `view` before its first certificate there.
     #[must_use]
     pub fn begin(view: View) -> Self {
         Self { view, slot: Slot(0) }
@@ -70,56 +66,56 @@ impl fmt::Display for Value {
     }
 }
 
-/// What is asked for.
+/// The kind of certificate that a replica requests.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 #[borsh(use_discriminant = true)]
 pub enum Operation {
-    /// A vote, in the same words as everybody's.
+    /// Certifies a vote. All replicas' counters sign the same bytes for it.
     Share = 0,
     // Number 1 is reserved: earlier versions gave it to another operation.
-    /// A message that shows where the counter stood.
+    /// Certifies a message together with the counter's previous value.
     Continuing = 2,
 }
 
 /// A message to certify.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Request {
-    /// Which counter: each instance of an engine has one.
+    /// The engine instance. Each has its own counter.
     pub instance: u32,
-    /// How.
+    /// The kind of certificate.
     pub operation: Operation,
     /// The value that the message gets.
     pub new: Value,
-    /// The message itself: it is hashed inside.
+    /// The whole message, which the component hashes itself.
     pub message: Vec<u8>,
 }
 
-/// A certificate, but for what who asked knows already.
+/// A certificate, without the fields that are already in the request.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Certified {
-    /// Where the counter stood before.
+    /// The counter's previous value.
     pub old: Value,
-    /// Over [`statement`].
+    /// The signature over [`statement`].
     pub signature: Signature,
 }
 
-/// Why there is no certificate.
+/// The reason why a counter issued no certificate.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum CounterError {
     /// The value is taken, or is not the next one.
     #[error("the counter stands at {at}")]
     Refused {
-        /// Where the counter stands.
+        /// The counter's current value.
         at: Value,
     },
-    /// The component does not answer any more.
+    /// The component no longer responds.
     #[error("the trusted counter is gone: {0}")]
     Gone(String),
 }
 
-/// A form in which the component runs.
+/// The interface to the component, wherever it runs.
 pub trait Backend: Send {
-    /// Under which key it signs now.
+    /// Returns the public key that the component currently signs with.
     ///
     /// # Errors
     /// [`CounterError::Gone`].
@@ -132,14 +128,14 @@ pub trait Backend: Send {
     fn certify(&mut self, request: &Request) -> Result<Certified, CounterError>;
 }
 
-/// The bytes that a counter of the chain of this origin signs.
+/// Returns the bytes that a counter signs for `request` on the chain `origin`.
 #[must_use]
 pub fn statement(origin: &str, request: &Request, old: Value) -> Vec<u8> {
     let kind = match request.operation {
         Operation::Share => "quorate-counter-share/1",
         Operation::Continuing => "quorate-counter-continuing/1",
     };
-    // What all signers of one vote sign must be equal, and they need not come from one value.
+    // All signers of a vote must sign the same bytes, but their previous values may differ.
     let old = (request.operation != Operation::Share).then_some(old);
     let length = u64::try_from(request.message.len()).unwrap_or(u64::MAX);
     let digest = Digest(Sha256::digest(&request.message).into());
@@ -150,14 +146,13 @@ pub fn statement(origin: &str, request: &Request, old: Value) -> Vec<u8> {
     bytes
 }
 
-/// How the component signs.
 #[derive(Clone)]
 enum Scheme {
     Ed25519,
     Mac(MacKeyring),
 }
 
-/// The component. See the module.
+/// The trusted component: a signing key, and one monotonic counter per engine instance.
 pub struct Counter {
     origin: String,
     scheme: Scheme,
@@ -166,11 +161,10 @@ pub struct Counter {
     counters: BTreeMap<u32, CounterState>,
 }
 
-/// One counter.
 #[derive(Clone, Debug, Default)]
 struct CounterState {
     current: Value,
-    /// What the newest values were given to.
+    /// The most recent certificates, kept for reissuing.
     issued: BTreeMap<(Value, Operation), Issued>,
 }
 
@@ -189,13 +183,13 @@ impl fmt::Debug for Counter {
 }
 
 impl Counter {
-    /// A component of a chain, with a key that follows from the seed, which nobody else may know.
+    /// Creates a component for a chain. Its key is derived from `seed`, which must stay secret.
     #[must_use]
     pub fn new(origin: &str, seed: &[u8; 32]) -> Self {
         Self::with_scheme(origin, Scheme::Ed25519, seed)
     }
 
-    /// One that signs by keyed hashes, for simulations.
+    /// Creates a component that signs with keyed hashes, for simulations.
     #[must_use]
     pub fn mac(origin: &str, keyring: MacKeyring, seed: &[u8; 32]) -> Self {
         Self::with_scheme(origin, Scheme::Mac(keyring), seed)
@@ -207,8 +201,8 @@ impl Counter {
         Self { origin: origin.to_owned(), scheme, seed, key, counters: BTreeMap::new() }
     }
 
-    /// What a copy of the component's memory would be, key included. Simulations show with it what
-    /// is trusted; no [`Backend`] offers it.
+    /// Clones the component, including its key. Simulations use this to show what the protocol
+    /// trusts. No [`CounterBackend`] offers it.
     #[must_use]
     pub fn copy_of_memory(&self) -> Self {
         Self {
@@ -217,12 +211,12 @@ impl Counter {
         }
     }
 
-    /// The key that checks what it signs.
+    /// Returns the public key that verifies its certificates.
     #[must_use]
     pub fn key(&self) -> PublicKey {
         match self.scheme {
             Scheme::Ed25519 => self.key.public(),
-            // A point of the curve would cost more than all signatures of a short simulation.
+            // Deriving a curve point would cost more than all signatures of a short simulation.
             Scheme::Mac(_) => PublicKey(Sha256::digest(*self.seed).into()),
         }
     }

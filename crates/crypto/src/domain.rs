@@ -1,14 +1,14 @@
-//! What ties a signature to one chain and one kind of statement.
+//! Domain separation, which binds a signature to one chain and one kind of statement.
 
 use crate::{Claim, CounterKeys};
 use borsh::BorshSerialize;
 use quorate_types::{PublicKey, ReplicaId, Signature};
 use std::sync::Arc;
 
-/// What most statements take beside their kind and origin, at most: a vote takes 60 bytes.
+/// The capacity to reserve besides a statement's kind and origin. A vote takes 60 bytes.
 const PAYLOAD_BYTES_TYPICAL: usize = 96;
 
-/// The chain for which votes are signed: a vote of one chain means nothing in another.
+/// The chain for which votes are signed. A vote for one chain is invalid in any other.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Domain {
     origin: String,
@@ -18,38 +18,39 @@ pub struct Domain {
 }
 
 impl Domain {
-    /// The domain of a chain by its origin, `NAME/quorate/CHAIN/MODEL`.
+    /// Creates the domain of the chain with the origin `NAME/quorate/CHAIN/MODEL`.
     #[must_use]
     pub fn new(origin: &str) -> Self {
         let authority = origin.split('/').next().unwrap_or_default().to_owned();
         Self { origin: origin.to_owned(), authority, counters: None, identities: Arc::default() }
     }
 
-    /// The same, where votes are signed by trusted counters, whose keys an engine keeps here.
+    /// Adds the table in which an engine keeps the keys of the trusted counters that sign votes.
     #[must_use]
     pub fn trusting(self, counters: CounterKeys) -> Self {
         Self { counters: Some(counters), ..self }
     }
 
-    /// The keys of trusted counters, where votes are signed by these.
+    /// Returns the keys of the trusted counters, if counters sign the votes.
     #[must_use]
     pub fn counters(&self) -> Option<&CounterKeys> {
         self.counters.as_ref()
     }
 
-    /// The same, where a counter's key needs the endorsement of its identity; these are by replica.
+    /// Requires each counter key to be endorsed by its identity. `identities` is in replica order.
     #[must_use]
     pub fn identifying(self, identities: &[PublicKey]) -> Self {
         Self { identities: identities.into(), ..self }
     }
 
-    /// What an identity signs to say that a key was made inside its counter.
+    /// Returns the bytes that an identity signs to attest that its counter generated `key`.
     #[must_use]
     pub fn endorsement(&self, key: &PublicKey) -> Vec<u8> {
         self.statement("quorate-counter-key/1", key)
     }
 
-    /// What a replica claims by naming a key as its counter's; nothing without identities.
+    /// Returns the claim that `key` belongs to the counter of `signer`, or `None` without
+    /// identities.
     #[must_use]
     pub fn endorsement_claim(
         &self,
@@ -66,20 +67,20 @@ impl Domain {
         })
     }
 
-    /// The origin.
+    /// Returns the origin.
     #[must_use]
     pub fn origin(&self) -> &str {
         &self.origin
     }
 
-    /// NAME: the public authority that all replicas serve.
+    /// Returns the origin's NAME: the public authority that all replicas serve.
     #[must_use]
     pub fn authority(&self) -> &str {
         &self.authority
     }
 
-    /// The bytes that a replica signs to state `content` as a `kind` (`quorate-pbft-prepare/1`):
-    /// the wire form of (kind, origin, content).
+    /// Returns the bytes to sign for a statement of a `kind` such as `quorate-pbft-prepare/1`. They
+    /// are the wire format of (kind, origin, payload).
     #[must_use]
     pub fn statement(&self, kind: &str, payload: &impl BorshSerialize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(kind.len() + self.origin.len() + PAYLOAD_BYTES_TYPICAL);

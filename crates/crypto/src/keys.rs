@@ -1,7 +1,7 @@
-//! A replica's secret keys, and the files they lie in.
+//! A replica's secret keys, and their files.
 //!
-//! A keys folder holds one text file a key: `vote.key`, `cosign.key`, `log.key`, `tls.key`, each of
-//! mode 0600 and of exactly four lines:
+//! A keys folder holds one text file per key: `vote.key`, `cosign.key`, `log.key` and `tls.key`.
+//! Each has mode 0600 and exactly four lines:
 //!
 //! ```text
 //! quorate-key/1
@@ -10,9 +10,9 @@
 //! secret <64 lower-case hex digits: the seed of RFC 8032>
 //! ```
 //!
-//! What an editor does to such a file (a byte-order mark, other line ends, upper-case digits) is no
-//! matter. A file is created or refused, never overwritten. The role and the public key stand in it
-//! so that a file under a wrong name, and a file with a flipped digit, are noticed.
+//! Reading tolerates an editor's changes: a byte-order mark, other line endings, upper-case digits.
+//! A file is never overwritten. The role and the public key in it reveal a file with the wrong name
+//! or a changed digit.
 
 use crate::{KeyLock, signer::CosignKeys, signer::Cosigner, signer::VoteSigner};
 use ed25519_dalek::{Signer as _, SigningKey};
@@ -29,13 +29,13 @@ use zeroize::Zeroizing;
 /// The first line of every key file.
 const FORMAT: &str = "quorate-key/1";
 
-/// More than any key file has; what is longer is no key file, and is not read to its end.
+/// A longer file cannot be a key file, and is not read to its end.
 const FILE_BYTES_MAX: u64 = 1024;
 
-/// `O_NONBLOCK`: opening a FIFO that stands where a key should must not wait for a writer.
+/// `O_NONBLOCK`, so that opening a FIFO at a key's path does not wait for a writer.
 const NON_BLOCKING: i32 = rustix::fs::OFlags::NONBLOCK.bits().cast_signed();
 
-/// What a key is for. A key signs for one role only, so that no signature can pass as another.
+/// The purpose of a key. Each key has one role, so that no signature is valid for another purpose.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Role {
     /// Votes of the ordering engine.
@@ -48,20 +48,20 @@ pub enum Role {
     Tls,
     /// A client's signatures over its requests.
     Client,
-    /// No signatures: a replica's part of the secret that all instances of the service share. See
-    /// [`crate::Share`].
+    /// Not a signing key: a replica's share of the common secret. See [`crate::SecretShare`].
     Share,
-    /// No signatures: that secret itself. See [`crate::CommonSecret`].
+    /// Not a signing key: the secret that all service instances share. See [`crate::CommonSecret`].
     Common,
-    /// A trusted counter's identity, which vouches for the key of each of its starts.
+    /// A trusted counter's identity, which endorses the key that the counter generates at each
+    /// start.
     Counter,
 }
 
 impl Role {
-    /// The four keys of a replica.
+    /// The roles of a replica's four keys.
     pub const REPLICA_ROLES: [Self; 4] = [Self::Vote, Self::Cosign, Self::Log, Self::Tls];
 
-    /// The word in the file: its name in lower case.
+    /// Returns the role's name as it appears in a key file.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -76,7 +76,7 @@ impl Role {
         }
     }
 
-    /// The name of the key's file in a keys folder.
+    /// Returns the name of the key's file in a keys folder.
     #[must_use]
     pub fn file_name(self) -> String {
         format!("{}.key", self.as_str())
@@ -89,18 +89,18 @@ impl fmt::Display for Role {
     }
 }
 
-/// Why keys cannot be used. Every message names the file.
+/// An error in creating, reading or locking a key. Messages about a file name that file.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     /// There is no such file.
     #[error("the {role} key {} is missing", path.display())]
     Missing {
-        /// Which key.
+        /// The key's role.
         role: Role,
         /// Its file.
         path: PathBuf,
     },
-    /// Others than the owner may use the file, or it is executable.
+    /// Other users have access to the file, or it is executable.
     #[error("{} has mode {mode:04o}; a key must have mode 0600 (chmod 600 it)", path.display())]
     Mode {
         /// The file.
@@ -108,23 +108,23 @@ pub enum KeyError {
         /// Its permission bits.
         mode: u32,
     },
-    /// The file is no key file.
+    /// The file is not a key file.
     #[error("{} is not a key file: {reason}", path.display())]
     Malformed {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The reason.
         reason: &'static str,
     },
-    /// The file is a key file, but not of this key.
+    /// The file is a key file, but does not hold the expected key.
     #[error("{} does not fit: {reason}", path.display())]
     Mismatch {
         /// The file.
         path: PathBuf,
-        /// What does not fit.
+        /// The reason.
         reason: &'static str,
     },
-    /// The file to be written is already there.
+    /// The file to create already exists.
     #[error("{} already exists; keys are never overwritten", path.display())]
     Exists {
         /// The file.
@@ -142,29 +142,29 @@ pub enum KeyError {
         /// The lock that is held.
         path: PathBuf,
     },
-    /// No lock could be taken at all.
+    /// Locking failed for another reason.
     #[error("no lock for the vote key can be made at {}: {source}", path.display())]
     Lock {
         /// The lock's file.
         path: PathBuf,
-        /// Why not.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The operating system refused to read or write.
+    /// A read or write failed.
     #[error("{}: {source}", path.display())]
     Io {
         /// The file or folder.
         path: PathBuf,
-        /// Its reason.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The operating system gave no random bytes.
+    /// The operating system provided no random bytes.
     #[error("the operating system gives no random bytes: {0}")]
     Randomness(getrandom::Error),
 }
 
 impl KeyError {
-    /// A stable word for `quorate explain`.
+    /// Returns the stable error code for `quorate explain`.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -181,7 +181,7 @@ impl KeyError {
     }
 }
 
-/// One Ed25519 secret key and what it is for. Wiped from memory when dropped.
+/// An Ed25519 secret key with its role. It is wiped from memory when dropped.
 #[derive(Clone)]
 pub struct SecretKey {
     role: Role,
@@ -195,7 +195,7 @@ impl fmt::Debug for SecretKey {
 }
 
 impl SecretKey {
-    /// A new key from the operating system's randomness.
+    /// Generates a key from the operating system's randomness.
     ///
     /// # Errors
     /// [`KeyError::Randomness`].
@@ -205,19 +205,19 @@ impl SecretKey {
         Ok(Self::from_seed(role, &seed))
     }
 
-    /// The key of a 32-byte seed (RFC 8032 section 5.1.5).
+    /// Derives a key from a 32-byte seed (RFC 8032 section 5.1.5).
     #[must_use]
     pub fn from_seed(role: Role, seed: &[u8; 32]) -> Self {
         Self { role, key: SigningKey::from_bytes(seed) }
     }
 
-    /// What it is for.
+    /// Returns the key's role.
     #[must_use]
     pub fn role(&self) -> Role {
         self.role
     }
 
-    /// Its public half.
+    /// Returns the public key.
     #[must_use]
     pub fn public(&self) -> PublicKey {
         PublicKey(self.key.verifying_key().to_bytes())
@@ -229,7 +229,7 @@ impl SecretKey {
         Signature(self.key.sign(message).to_bytes())
     }
 
-    /// The key as PKCS#8 version 1 in DER (RFC 8410 section 7), as TLS libraries read it.
+    /// Encodes the key as PKCS#8 version 1 in DER (RFC 8410 section 7), for TLS libraries.
     #[must_use]
     pub fn pkcs8(&self) -> Zeroizing<Vec<u8>> {
         /// SEQUENCE { INTEGER 0, SEQUENCE { OID 1.3.101.112 },
@@ -247,8 +247,7 @@ impl SecretKey {
     /// Writes the key into a new file of mode 0600, durably.
     ///
     /// # Errors
-    /// [`KeyError::Exists`] when anything stands there, else [`KeyError::Io`], and then no file is
-    /// left.
+    /// [`KeyError::Exists`] if the path exists. After [`KeyError::Io`], no file is left behind.
     pub fn create(&self, path: &Path) -> Result<(), KeyError> {
         create_secret(path, &self.text())
     }
@@ -262,7 +261,7 @@ impl SecretKey {
         Self::read_open(path, role).map(|(key, _)| key)
     }
 
-    /// Reads the key, and gives the open file too, so that it can be locked.
+    /// Reads the key, and also returns the open file so that it can be locked.
     pub(crate) fn read_open(path: &Path, role: Role) -> Result<(Self, File), KeyError> {
         let (bytes, file) = read_secret(path, role)?;
         let key = Self::parse(&bytes, role).map_err(|fault| match fault {
@@ -273,7 +272,7 @@ impl SecretKey {
     }
 
     fn text(&self) -> Zeroizing<String> {
-        // Built in one allocation, so that no half-grown copy of the secret stays behind.
+        // Allocate once, so that no reallocation leaves a partial copy of the secret in memory.
         let mut text = Zeroizing::new(String::with_capacity(256));
         for part in [FORMAT, "\nrole ", self.role.as_str(), "\npublic "] {
             text.push_str(part);
@@ -326,14 +325,14 @@ pub(crate) fn create_secret(path: &Path, text: &str) -> Result<(), KeyError> {
         .and_then(|()| file.write_all(text.as_bytes()))
         .and_then(|()| file.sync_all());
     written.map_err(|source| {
-        // Half a key is of no use, and would block the next try.
+        // A partial file is useless, and would block the next attempt.
         let _ = std::fs::remove_file(path);
         KeyError::Io { path: path.to_owned(), source }
     })
 }
 
-/// Reads a secret file that its owner alone may use, as far as any key file is long; gives the open
-/// file too, so that it can be locked.
+/// Reads a secret file that only its owner can access, up to one byte beyond the size limit. Also
+/// returns the open file so that it can be locked.
 pub(crate) fn read_secret(path: &Path, role: Role) -> Result<(Zeroizing<Vec<u8>>, File), KeyError> {
     let io_error = |source| KeyError::Io { path: path.to_owned(), source };
     let mut file =
@@ -343,7 +342,7 @@ pub(crate) fn read_secret(path: &Path, role: Role) -> Result<(Zeroizing<Vec<u8>>
                 _ => io_error(source),
             }
         })?;
-    // Asked of the open file, not of the path, so that nothing can be swapped in between.
+    // Check the open file and not the path, so that the file cannot be swapped in between.
     let metadata = file.metadata().map_err(io_error)?;
     if !metadata.is_file() {
         return Err(KeyError::Malformed { path: path.to_owned(), reason: "not a plain file" });
@@ -358,12 +357,11 @@ pub(crate) fn read_secret(path: &Path, role: Role) -> Result<(Zeroizing<Vec<u8>>
     Ok((bytes, file))
 }
 
-/// The text of a secret file, however an editor saved it.
+/// Decodes a secret file, and undoes an editor's changes such as a BOM or CRLF.
 pub(crate) fn key_text(bytes: &[u8]) -> Option<Zeroizing<String>> {
     plain_text(bytes).ok().map(Zeroizing::new)
 }
 
-/// What is wrong with a key file's text.
 enum TextFault {
     Malformed(&'static str),
     Mismatch(&'static str),
@@ -395,7 +393,7 @@ pub(crate) fn parse_hex_32(text: &str) -> Option<Zeroizing<[u8; 32]>> {
     Some(bytes)
 }
 
-/// The public halves of a replica's keys.
+/// A replica's public keys.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct PublicKeys {
     /// Checks its votes, by ZIP-215.
@@ -422,7 +420,7 @@ pub struct ReplicaKeys {
 }
 
 impl ReplicaKeys {
-    /// Four new keys.
+    /// Generates four new keys.
     ///
     /// # Errors
     /// [`KeyError::Randomness`].
@@ -435,7 +433,7 @@ impl ReplicaKeys {
         })
     }
 
-    /// The public halves.
+    /// Returns the public keys.
     #[must_use]
     pub fn public(&self) -> PublicKeys {
         PublicKeys {
@@ -446,11 +444,11 @@ impl ReplicaKeys {
         }
     }
 
-    /// Writes the four files into a folder, which is made with mode 0700 if it is not there.
+    /// Writes the four files into a folder. Creates the folder with mode 0700 if it is missing.
     ///
     /// # Errors
-    /// [`KeyError::Exists`] when one of them is there, else [`KeyError::Io`]; files written until
-    /// then are removed again.
+    /// [`KeyError::Exists`] if one of the files exists, or [`KeyError::Io`]. If a file cannot be
+    /// created, the files written before it are removed.
     pub fn save(&self, folder: &Path) -> Result<(), KeyError> {
         let io_error = |source| KeyError::Io { path: folder.to_owned(), source };
         DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(io_error)?;
@@ -468,12 +466,12 @@ impl ReplicaKeys {
         File::open(folder).and_then(|folder| folder.sync_all()).map_err(io_error)
     }
 
-    /// Reads the four files and takes the lock on the vote key: as long as it is held, no other
-    /// process of this host can load the same keys, from this folder or from a copy of it.
+    /// Reads the four files and locks the vote key. While the lock is held, no other process on
+    /// this host can load the same keys, from this folder or from a copy.
     ///
     /// # Errors
-    /// Those of [`SecretKey::read`] and [`KeyLock::take`]; [`KeyError::Mismatch`] when one key
-    /// stands in two files.
+    /// Those of [`SecretKey::read`] and [`KeyLock::acquire`]; [`KeyError::Mismatch`] if two files
+    /// hold the same key.
     pub fn load(folder: &Path) -> Result<(Self, KeyLock), KeyError> {
         let path = |role: Role| folder.join(role.file_name());
         let (vote, vote_file) = SecretKey::read_open(&path(Role::Vote), Role::Vote)?;
@@ -495,13 +493,13 @@ impl ReplicaKeys {
         Ok((keys, lock))
     }
 
-    /// What signs this replica's votes.
+    /// Returns the signer of this replica's votes.
     #[must_use]
     pub fn vote_signer(&self) -> VoteSigner {
         VoteSigner::Ed25519(Box::new(self.vote.clone()))
     }
 
-    /// What cosigns this replica's heads.
+    /// Returns the signer of this replica's log heads.
     #[must_use]
     pub fn cosigner(&self) -> Cosigner {
         let keys = CosignKeys { cosign: self.cosign.clone(), log: self.log.clone() };

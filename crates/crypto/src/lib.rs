@@ -1,23 +1,26 @@
-//! Keys, signatures, and the stage that verifies before anything is believed.
+//! Keys, signatures, and the stage that verifies each message before a replica trusts it.
 //!
 //! | file | holds |
 //! |---|---|
 //! | [`keys`] | a replica's four secret keys and their files |
-//! | [`share`] | the secret that all replicas have in common, and each one's part of it |
+//! | [`share`] | the secret that all replicas share, and each replica's contribution to it |
 //! | [`lock`] | the lock that keeps one key from being used by two processes |
-//! | [`signer`] | what signs votes, and what cosigns heads |
-//! | [`mac`] | keyed hashes that stand in for keys in simulation |
-//! | [`counter`] | trusted counters: one message a value |
-//! | [`domain`] | what ties a vote to one chain and one kind of statement |
-//! | [`claim`] | what a message claims: every signature in it |
-//! | [`request_claims`] | what requests, batches and rejoins claim |
+//! | [`signer`] | the signers of votes and of log heads |
+//! | [`mac`] | keyed hashes that replace signatures in simulations |
+//! | [`counter`] | trusted counters, which certify one message per value |
+//! | [`domain`] | domain separation by chain and kind of statement |
+//! | [`claim`] | claims: the signatures in a message that must be verified |
+//! | [`request_claims`] | the claims of requests, batches and rejoins |
 //! | [`membership`] | the replicas of one epoch, and their public keys |
-//! | [`verifier`] | what decides whether a claim is true |
-//! | [`verify`] | the stage: decoded messages in, verified or refused ones out |
+//! | [`verifier`] | the verification of claims |
+//! | [`verify`] | the verify stage, which accepts or refuses decoded messages |
 //!
-//! Two rules for Ed25519, never mixed. What a proof holds (cosignatures, log signatures) is checked
-//! strictly and singly, by `quorate_proof::Strict`. Votes and client signatures follow ZIP-215,
-//! singly or batched with the same result, so that all replicas agree on every one of them.
+//! Ed25519 is verified in two ways, which are never mixed. `quorate_proof::Strict` checks the
+//! signatures in a proof (cosignatures, log signatures) strictly and one by one. Votes and client
+//! signatures follow ZIP-215, which gives the same result singly and in a batch, so all replicas
+//! agree on each of them.
+//!
+//! Comments cite rules by name; `docs/internals/rules.md` lists them.
 
 mod batch;
 pub mod claim;

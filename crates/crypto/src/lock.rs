@@ -1,17 +1,17 @@
 //! The lock that keeps one key from being used by two processes.
 //!
-//! It is named after the key, not after a folder, so that a *copy* of a replica's folder started
-//! beside the original is refused. There are two, because two processes of one host may see
-//! different files and networks:
+//! The lock is tied to the key and not to a folder, so starting a *copy* of a replica's folder next
+//! to the original fails. It has two parts, because two processes on one host may see different
+//! file systems and networks:
 //!
-//! - an abstract Unix socket `@quorate-<key hash>.lock`. It is a name in the kernel, not a file, so
-//!   that nobody who cleans a folder, and no private `/tmp`, takes it away. Nothing is ever sent to
-//!   it, and `ss -xl` shows who has it;
-//! - an advisory lock (`flock`) on the key's own file, which also meets a second start from the
-//!   same folder in another container.
+//! - An abstract Unix socket `@quorate-<key hash>.lock`. It is a name in the kernel and not a file,
+//!   so neither a folder cleanup nor a private `/tmp` defeats it. Nothing is ever sent to it, and
+//!   `ss -xl` lists it.
+//! - An advisory lock (`flock`) on the key file. It also stops a second start from the same folder
+//!   in another container.
 //!
-//! The kernel releases both when the process ends, however it ends. They do not reach across hosts:
-//! there the peers notice that one member's links are replaced again and again.
+//! The kernel releases both when the process ends for any reason. Neither works across hosts. In
+//! that case, the peers notice that one member's links are replaced repeatedly.
 
 use crate::KeyError;
 use quorate_types::PublicKey;
@@ -34,12 +34,12 @@ use std::{
 #[derive(Debug)]
 pub struct KeyLock {
     _key_file: File,
-    /// None where a sandbox allows no Unix sockets: the lock on the file then stands alone.
+    /// `None` if a sandbox forbids Unix sockets. Only the file lock then applies.
     _socket: Option<UnixListener>,
 }
 
 impl KeyLock {
-    /// Takes the locks for a key, of which `key_file` is the open file at `key_path`.
+    /// Acquires both locks for `key`. `key_file` is the open file at `key_path`.
     ///
     /// # Errors
     /// [`KeyError::InUse`] when either is held elsewhere; [`KeyError::Lock`] when the system
@@ -50,7 +50,7 @@ impl KeyLock {
             Err(Errno::WOULDBLOCK) => {
                 return Err(KeyError::InUse { key: *key, path: key_path.to_owned() });
             }
-            // Some network file systems have no locks; the name then stands alone.
+            // Some network file systems have no locks. Only the socket then applies.
             Err(Errno::NOTSUP | Errno::NOSYS | Errno::NOLCK | Errno::INVAL) => {}
             Err(error) => {
                 return Err(KeyError::Lock { path: key_path.to_owned(), source: error.into() });
@@ -69,18 +69,19 @@ impl KeyLock {
     }
 }
 
-/// Takes a name that no other process of this host then can.
+/// Binds an abstract socket name, which no other process on this host can then bind.
 fn listen(name: &str) -> io::Result<UnixListener> {
     UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?)
 }
 
-/// Whether a sandbox has no Unix sockets, as `RestrictAddressFamilies=` without `AF_UNIX`.
+/// Returns whether a sandbox forbids Unix sockets, like `RestrictAddressFamilies=` without
+/// `AF_UNIX`.
 fn is_forbidden(error: &io::Error) -> bool {
     let refused = [Errno::AFNOSUPPORT, Errno::ACCESS, Errno::PERM];
     error.raw_os_error().is_some_and(|code| refused.iter().any(|it| it.raw_os_error() == code))
 }
 
-/// `quorate-` and the first 16 bytes of a hash of the key, in hex.
+/// Returns `quorate-HASH.lock`, where HASH is the first 16 bytes of a hash of the key, in hex.
 fn lock_name(key: &PublicKey) -> String {
     let mut hash = Sha256::new();
     hash.update(b"quorate-key-lock/1");
@@ -102,7 +103,7 @@ mod tests {
         KeyLock::acquire(&key, File::open(&path).unwrap(), &path)
     }
 
-    /// A key that no test before used, and none that runs beside this one.
+    /// Returns a random key, so that no other test holds its lock.
     fn key() -> PublicKey {
         let mut bytes = [0; 32];
         getrandom::fill(&mut bytes).unwrap();
@@ -113,7 +114,7 @@ mod tests {
     fn a_copy_of_the_key_is_locked_even_if_the_original_folder_is_deleted() {
         let (one, two, key) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), key());
         let lock = acquire(key, one.path(), "a").unwrap();
-        // The lock holds without its folder: it is no file.
+        // The socket is not a file, so the lock outlives the folder.
         one.close().unwrap();
         let refused = acquire(key, two.path(), "b").unwrap_err();
         assert_eq!(refused.code(), "key-in-use");
@@ -126,7 +127,7 @@ mod tests {
     fn the_key_file_itself_is_locked_too() {
         let (home, held) = (tempfile::tempdir().unwrap(), key());
         let _lock = acquire(held, home.path(), "a").unwrap();
-        // Another name stands for a container, where the first is not known.
+        // A different key has a different socket name, which simulates another container.
         assert_eq!(acquire(key(), home.path(), "a").unwrap_err().code(), "key-in-use");
     }
 

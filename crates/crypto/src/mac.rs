@@ -1,60 +1,61 @@
-//! Keyed hashes that stand in for key pairs in simulation.
+//! Keyed hashes that replace signatures in simulations.
 
 use ed25519_dalek::SigningKey;
 use quorate_proof::{Origin, Policy, PolicyError, flat_policy};
 use quorate_types::{Committee, PublicKey, ReplicaId, Signature};
 use sha2::{Digest as _, Sha256};
 
-/// One secret for everybody: as cheap as a hash, and forgeable by whoever holds it.
+/// One secret for all signers. A MAC is as cheap as a hash, and any holder of the secret can forge
+/// it.
 ///
-/// A vote's MAC is keyed by its replica, any other by its public key, so that a MAC of one does not
-/// pass for that of another. The public keys are points of the curve, so that a policy takes them.
+/// A vote's MAC covers its replica id, and any other MAC covers a public key, so one signer's MAC
+/// is invalid for another. The public keys are curve points, so that a policy accepts them.
 #[derive(Clone, Copy, Debug)]
 pub struct MacKeyring {
     seed: u64,
 }
 
 impl MacKeyring {
-    /// The keyring of a seed.
+    /// Creates the keyring for a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self { seed }
     }
 
-    /// The MAC of `replica`'s vote over `bytes`.
+    /// Returns the MAC of `replica`'s vote over `bytes`.
     #[must_use]
     pub fn mac(&self, replica: ReplicaId, bytes: &[u8]) -> Signature {
         self.tag(b"quorate-simulation-mac/1", &replica.0.to_be_bytes(), bytes)
     }
 
-    /// The MAC of the holder of `key` (a cosigner, a log, a client) over `bytes`.
+    /// Returns the MAC over `bytes` by the holder of `key`: a cosigner, log, counter or client.
     #[must_use]
     pub fn mac_by(&self, key: &PublicKey, bytes: &[u8]) -> Signature {
         self.tag(b"quorate-simulation-mac-by-key/1", &key.0, bytes)
     }
 
-    /// The public key under which a replica cosigns.
+    /// Returns the public key of a replica's cosignatures.
     #[must_use]
     pub fn cosign_key(&self, replica: ReplicaId) -> PublicKey {
         self.public(b"cosign", replica.0.into())
     }
 
-    /// The public key under which a replica signs as a log.
+    /// Returns the public key of a replica's log signatures.
     #[must_use]
     pub fn log_key(&self, replica: ReplicaId) -> PublicKey {
         self.public(b"log", replica.0.into())
     }
 
-    /// The public key of the client of that number.
+    /// Returns the public key of the client with the given number.
     #[must_use]
     pub fn client_key(&self, client: u64) -> PublicKey {
         self.public(b"client", client)
     }
 
-    /// The flat policy of a committee that signs by this keyring: a quorum of all replicas.
+    /// Returns the flat policy that requires a quorum of the committee, with this keyring's keys.
     ///
     /// # Errors
-    /// [`PolicyError`], which would be a defect of the keyring.
+    /// [`PolicyError`], which would be a bug in the keyring.
     pub fn policy(&self, origin: &Origin, committee: Committee) -> Result<Policy, PolicyError> {
         let member = |replica| {
             let name = format!("simulation.localhost/{replica}");

@@ -4,7 +4,7 @@ use crate::{MacKeyring, Verifier, VerifierError};
 use quorate_proof::Policy;
 use quorate_types::{Committee, Epoch, PublicKey};
 
-/// Says who the replicas are and which keys they sign with. It is equal at all replicas.
+/// The replicas and their public keys. All replicas hold the same value.
 #[derive(Clone, Debug)]
 pub struct Membership {
     /// The epoch in which this membership applies.

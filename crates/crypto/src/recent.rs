@@ -1,19 +1,18 @@
-//! A bounded memory of what was verified lately.
+//! A bounded cache of recently verified signatures.
 //!
-//! Measured by the ignored test `cost_of_a_view_change_with_and_without_the_memory_slow`: a view
-//! change at n = 4 whose reports nest the votes of 64 slots costs 2 ms with it and 26 ms without,
-//! at n = 31 41 ms and 480 ms. A vote that is new pays one SHA-256 of itself for that, of 1 us.
+//! The ignored test `cost_of_a_view_change_with_and_without_the_cache_slow` measures a view change
+//! whose messages nest the votes of 64 slots. At n = 4 it takes 2 ms with the cache and 26 ms
+//! without; at n = 31, 41 ms and 480 ms. The cache adds one SHA-256 (1 us) to each new vote.
 
 use std::{collections::HashSet, hash::Hash};
 
 /// A hash that binds a key, a signature and the bytes signed.
 pub(crate) type Fingerprint = [u8; 32];
 
-/// Remembers at least the last [`Self::GENERATION_SIZE`] marks and at most twice as many.
+/// A set that keeps at least the last [`Self::GENERATION_SIZE`] values, and at most twice as many.
 ///
-/// Two generations: when the young one is full it becomes the old one, and the old one is
-/// forgotten at once, so nothing is ever evicted one by one. Sets by hash, since nothing asks for
-/// an order: a look-up touches one place of the memory instead of one at each level of a tree.
+/// When the young generation is full, it replaces the old one, so values are never evicted one by
+/// one. Order is not needed, and a hash lookup touches less memory than a tree lookup.
 #[derive(Clone, Debug)]
 pub struct Recent<M> {
     young: HashSet<M>,
@@ -27,19 +26,20 @@ impl<M> Default for Recent<M> {
 }
 
 impl<M: Eq + Hash> Recent<M> {
-    /// The votes of a whole window of a middle-sized committee; of 32-byte marks 2.2 MB at most.
+    /// Enough for a full window of a medium-sized committee. With 32-byte values, the set takes at
+    /// most 2.2 MB.
     pub const GENERATION_SIZE: usize = 16_384;
 
-    /// Whether the mark is remembered.
+    /// Returns whether the set holds the value.
     #[must_use]
     pub fn contains(&self, fingerprint: &M) -> bool {
         self.young.contains(fingerprint) || self.old.contains(fingerprint)
     }
 
-    /// Remembers a mark.
+    /// Adds a value.
     pub fn insert(&mut self, fingerprint: M) {
         if self.young.len() >= Self::GENERATION_SIZE {
-            // Emptied instead of replaced, so that it does not grow anew.
+            // Reuse the old set's memory, so that it does not have to grow again.
             std::mem::swap(&mut self.old, &mut self.young);
             self.young.clear();
         }

@@ -1,4 +1,4 @@
-//! What requests, batches, rejoins and reports claim: clients' signatures, and replicas' words.
+//! The claims of requests, batches, rejoins and outcome reports.
 
 use crate::{Claim, Claims, Domain};
 use quorate_proof::signature_base;
@@ -91,20 +91,21 @@ impl Claims for Report {
     }
 }
 
-/// The bytes that an operator's word for a version of the service's program signs.
+/// Returns the bytes that an operator signs to approve a version of the service's program.
 #[must_use]
 pub fn acceptance_statement(domain: &Domain, acceptance: &Acceptance) -> Vec<u8> {
     let Acceptance { replica, deployment, version, serial, .. } = acceptance;
     domain.statement("quorate-deploy/1", &(replica, deployment, version, serial))
 }
 
-/// The bytes that a report on a copy's answers signs.
+/// Returns the bytes that a replica signs in an outcome report on its instance's responses.
 #[must_use]
 pub fn report_statement(domain: &Domain, slot: Slot, answers: &[Option<Digest>]) -> Vec<u8> {
     domain.statement("quorate-copy-report/1", &(slot, answers))
 }
 
-/// What a report claims to a rejoining replica's nonce (rule 28a): its own word, and a certificate.
+/// Returns the claims of a reply to a rejoining replica's nonce: the reporter's signature, and its
+/// certificate if it has one (rule `rejoin-before-voting`).
 pub fn rejoin_claims(
     domain: &Domain,
     nonce: &Digest,
@@ -121,7 +122,7 @@ pub fn rejoin_claims(
     std::iter::once(vote).chain(stable)
 }
 
-/// The bytes that a report signs: how far the reporter is, as the answer to a nonce.
+/// Returns the bytes that a rejoin report signs: the reporter's progress, bound to the nonce.
 #[must_use]
 pub fn rejoin_statement(
     domain: &Domain,

@@ -1,16 +1,16 @@
-//! A replica's part of a secret that all replicas will have in common.
+//! The secret that all replicas have in common, and each replica's share of it.
 //!
-//! Replicas agree over their links on one secret for all instances of the service: each adds its
-//! share. Its public hash stands in the configuration of every member from the beginning, so that
-//! nobody can choose a share after seeing those of the others. It lies beside the keys, in
-//! `share.key`, of mode 0600 and of exactly two lines:
+//! The replicas exchange shares over their links, and derive one secret for all service instances.
+//! Every member's configuration holds the hash of each share from the start, so no replica can
+//! choose its share after seeing the others. The share is stored with the keys, in `share.key`,
+//! which has mode 0600 and exactly two lines:
 //!
 //! ```text
 //! quorate-share/1
 //! secret <64 lower-case hex digits>
 //! ```
 //!
-//! The secret itself lies in `common.key`, which has the same form and begins with
+//! The common secret is in `common.key`, which has the same format but begins with
 //! `quorate-common/1`.
 
 use crate::{
@@ -26,7 +26,7 @@ use zeroize::Zeroizing;
 const SHARE: &str = "quorate-share/1\n";
 const COMMON: &str = "quorate-common/1\n";
 
-/// 32 random bytes. Wiped from memory when dropped.
+/// A replica's 32 random bytes for the common secret. They are wiped from memory when dropped.
 #[derive(Clone, Eq, PartialEq)]
 pub struct Share(Zeroizing<[u8; 32]>);
 
@@ -37,7 +37,7 @@ impl fmt::Debug for Share {
 }
 
 impl Share {
-    /// A new share from the operating system's randomness.
+    /// Generates a share from the operating system's randomness.
     ///
     /// # Errors
     /// [`KeyError::Randomness`].
@@ -47,34 +47,34 @@ impl Share {
         Ok(Self(bytes))
     }
 
-    /// What another replica gave as its share, if it has the hash that was known beforehand.
+    /// Accepts a peer's share if it matches the hash that was known in advance.
     #[must_use]
     pub fn received(bytes: &[u8], hash: &Digest) -> Option<Self> {
         let share = Self(Zeroizing::new(bytes.try_into().ok()?));
         (share.hash() == *hash).then_some(share)
     }
 
-    /// The share itself.
+    /// Returns the secret bytes.
     #[must_use]
     pub fn bytes(&self) -> &[u8; 32] {
         &self.0
     }
 
-    /// What may be known of it before it is given to the others: SHA-256 of its 32 bytes.
+    /// Returns the SHA-256 of the share, which may be published before the share itself.
     #[must_use]
     pub fn hash(&self) -> Digest {
         Digest(Sha256::digest(*self.0).into())
     }
 
-    /// Writes it into a folder of keys, durably but for the folder itself.
+    /// Writes the share into a keys folder. Syncs the file, but not the folder.
     ///
     /// # Errors
-    /// [`KeyError::Exists`] when there is one, else [`KeyError::Io`].
+    /// [`KeyError::Exists`] if the file exists, or [`KeyError::Io`].
     pub fn create(&self, folder: &Path) -> Result<(), KeyError> {
         create(folder, Role::Share, SHARE, &self.0)
     }
 
-    /// Reads it from a folder of keys. Those of clusters made before there were shares have none.
+    /// Reads the share from a keys folder. Clusters from older versions have no such file.
     ///
     /// # Errors
     /// [`KeyError::Missing`], [`KeyError::Mode`], [`KeyError::Malformed`] or [`KeyError::Io`].
@@ -94,8 +94,8 @@ impl fmt::Debug for CommonSecret {
 }
 
 impl CommonSecret {
-    /// What the shares of all replicas, in the order of their numbers, make together: nobody who
-    /// lacks one of them knows anything of it.
+    /// Derives the secret from all replicas' shares, in replica order. A party that lacks any share
+    /// learns nothing about it.
     #[must_use]
     pub fn of<'a>(shares: impl IntoIterator<Item = &'a Share>) -> Self {
         let mut hash = Sha256::new_with_prefix(COMMON);
@@ -105,21 +105,21 @@ impl CommonSecret {
         Self(Zeroizing::new(hash.finalize().into()))
     }
 
-    /// The secret itself.
+    /// Returns the secret bytes.
     #[must_use]
     pub fn bytes(&self) -> &[u8; 32] {
         &self.0
     }
 
-    /// Writes it into a folder of keys, durably but for the folder itself.
+    /// Writes the secret into a keys folder. Syncs the file, but not the folder.
     ///
     /// # Errors
-    /// [`KeyError::Exists`] when there is one, else [`KeyError::Io`].
+    /// [`KeyError::Exists`] if the file exists, or [`KeyError::Io`].
     pub fn create(&self, folder: &Path) -> Result<(), KeyError> {
         create(folder, Role::Common, COMMON, &self.0)
     }
 
-    /// Reads it from a folder of keys.
+    /// Reads the secret from a keys folder.
     ///
     /// # Errors
     /// [`KeyError::Missing`], [`KeyError::Mode`], [`KeyError::Malformed`] or [`KeyError::Io`].

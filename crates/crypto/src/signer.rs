@@ -1,19 +1,19 @@
-//! What signs for a replica: its Ed25519 keys, or a keyed MAC in simulation.
+//! A replica's signers, which use Ed25519 keys, or MACs in simulations.
 
 use crate::{MacKeyring, SecretKey};
 use quorate_types::{PublicKey, ReplicaId, Signature};
 use std::fmt;
 
-/// Signs votes. Deterministic: the same bytes give the same signature.
+/// Signs votes deterministically: the same bytes give the same signature.
 #[derive(Clone)]
 pub enum VoteSigner {
-    /// Production.
+    /// The signer in production.
     Ed25519(Box<SecretKey>),
-    /// Simulation and engine tests.
+    /// The signer in simulations and engine tests.
     Mac {
         /// The shared keyring.
         keyring: MacKeyring,
-        /// Whose key of it signs.
+        /// The replica that signs.
         replica: ReplicaId,
     },
 }
@@ -38,7 +38,7 @@ impl fmt::Debug for VoteSigner {
     }
 }
 
-/// The two keys with which a replica signs heads, and nothing else.
+/// The two keys that a replica uses only to sign log heads.
 #[derive(Clone, Debug)]
 pub struct CosignKeys {
     /// C2SP cosignatures.
@@ -47,24 +47,24 @@ pub struct CosignKeys {
     pub log: SecretKey,
 }
 
-/// Signs heads. Deterministic, so that signing a head again gives the same bytes.
+/// Signs log heads deterministically, so that signing a head again gives the same bytes.
 #[derive(Clone)]
 pub enum Cosigner {
-    /// Production.
+    /// The cosigner in production.
     Ed25519(Box<CosignKeys>),
-    /// Simulation; see [`Cosigner::mac`].
+    /// The cosigner in simulations; see [`Cosigner::mac`].
     Mac {
         /// The shared keyring.
         keyring: MacKeyring,
-        /// Whose cosignatures they are.
+        /// The public key of the cosignatures.
         cosign: PublicKey,
-        /// Whose log signatures they are.
+        /// The public key of the log signatures.
         log: PublicKey,
     },
 }
 
 impl Cosigner {
-    /// The cosigner of a replica in simulation.
+    /// Creates a replica's cosigner for a simulation.
     #[must_use]
     pub fn mac(keyring: MacKeyring, replica: ReplicaId) -> Self {
         let (cosign, log) = (keyring.cosign_key(replica), keyring.log_key(replica));
@@ -80,7 +80,7 @@ impl Cosigner {
         }
     }
 
-    /// Signs the text of a head as a log.
+    /// Creates the log signature over a head's text.
     #[must_use]
     pub fn log_sign(&self, message: &[u8]) -> Signature {
         match self {

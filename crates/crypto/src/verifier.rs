@@ -1,4 +1,4 @@
-//! What decides whether a claim is true.
+//! Verifies claims.
 
 use crate::{
     Claim, MacKeyring,
@@ -15,20 +15,20 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-/// Why a message is refused.
+/// The reason why a message is refused.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum MessageFault {
-    /// Who delivered it, or who is said to have made it, is not of the committee.
+    /// The sender or a claimed signer is not in the committee.
     UnknownReplica(ReplicaId),
-    /// It names its maker but holds no vote of that replica.
+    /// The message names this replica as its author, but holds no signature by it.
     Unsigned(ReplicaId),
-    /// It is broken as a whole; the reason is for the log.
+    /// The message is malformed. The reason is for logging.
     Malformed(&'static str),
-    /// This replica did not sign the vote that is said to be its own.
+    /// A vote in this replica's name has an invalid signature.
     Vote(ReplicaId),
-    /// This client did not sign.
+    /// This client's signature is invalid.
     Client(PublicKey),
-    /// A certificate proves nothing.
+    /// A certificate is invalid.
     Certificate,
 }
 
@@ -60,29 +60,29 @@ impl fmt::Display for MessageFault {
     }
 }
 
-/// Why a committee's keys make no verifier.
+/// The reason why a verifier cannot be built from a committee's keys.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum VerifierError {
-    /// Not one vote key, log line and witness line for each replica.
+    /// The number of vote keys, log lines or witness lines differs from the number of replicas.
     #[error("{found} {what} for {n} replicas")]
     Count {
         /// `vote keys`, `log lines` or `witness lines`.
         what: &'static str,
-        /// How many replicas there are.
+        /// The number of replicas.
         n: usize,
-        /// How many of them there are.
+        /// The number of keys or lines.
         found: usize,
     },
-    /// A vote key is not canonical, no point of the curve, or one for which anybody can sign.
+    /// A vote key is not canonical, is not a curve point, or lets anyone forge signatures.
     #[error("the vote key of {0} is not usable")]
     VoteKey(ReplicaId),
-    /// Two replicas have one vote key, so that one could vote twice.
+    /// Two replicas have the same vote key, so one of them could vote twice.
     #[error("{0} and {1} have the same vote key")]
     SharedVoteKey(ReplicaId, ReplicaId),
 }
 
 impl VerifierError {
-    /// A stable word for `quorate explain`.
+    /// Returns the stable error code for `quorate explain`.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -93,11 +93,11 @@ impl VerifierError {
     }
 }
 
-/// Decides claims for one committee under one policy. Shared by threads.
+/// Verifies claims for one committee and one policy. Threads may share it.
 ///
-/// Votes and client signatures follow ZIP-215, batched where there are several; certificates are
-/// checked strictly and one signature at a time, as everything that a proof holds. The answer
-/// depends on the claim alone: neither on what it is batched with nor on what was verified before.
+/// Votes and client signatures follow ZIP-215, and are batched if there are several. Certificates
+/// are checked strictly and one signature at a time, like everything in a proof. The result depends
+/// only on the claim, and not on its batch or on earlier calls.
 #[derive(Debug)]
 pub struct Verifier {
     committee: Committee,
@@ -108,22 +108,22 @@ pub struct Verifier {
 #[derive(Debug)]
 enum Scheme {
     Ed25519 {
-        /// By replica, parsed once.
+        /// The parsed vote keys, in replica order.
         vote_keys: Vec<VerificationKey>,
         /// The policy's log and witness keys, parsed once.
         policy_keys: BTreeMap<[u8; 32], SoundKey>,
-        /// A view change nests votes that were verified when they came alone, and a proposal
-        /// holds requests that were verified when they were forwarded.
+        /// Avoids repeated work: a view change nests votes that were already verified, and a
+        /// proposal holds requests that were verified when they were forwarded.
         recent: Mutex<Recent<Fingerprint>>,
     },
     Mac(MacKeyring),
 }
 
 impl Verifier {
-    /// The production verifier. `vote_keys` and the policy's lines are in the replicas' order.
+    /// Creates the production verifier. `vote_keys` and the policy's lines are in replica order.
     ///
     /// # Errors
-    /// [`VerifierError`] when the keys are not one usable key for each replica.
+    /// [`VerifierError`] unless each replica has its own valid key.
     pub fn new(
         committee: Committee,
         vote_keys: &[PublicKey],
@@ -145,7 +145,7 @@ impl Verifier {
             if let Some(owner) = owners.insert(key.0, replica) {
                 return Err(VerifierError::SharedVoteKey(owner, replica));
             }
-            // Under a key of small order, anybody's signature over anything is right.
+            // With a key of small order, anyone could forge a signature over any message.
             match VerificationKey::try_from(key.0) {
                 Ok(point) if is_sound_key(key) => parsed.push(point),
                 _ => return Err(VerifierError::VoteKey(replica)),
@@ -161,32 +161,32 @@ impl Verifier {
         Ok(Self { committee, policy, scheme })
     }
 
-    /// The verifier of a simulation: MACs for every kind of claim, and no randomness.
+    /// Creates a verifier for simulations. It uses MACs for all claims, and no randomness.
     #[must_use]
     pub fn mac(committee: Committee, keyring: MacKeyring, policy: Policy) -> Self {
         Self { committee, policy, scheme: Scheme::Mac(keyring) }
     }
 
-    /// The committee.
+    /// Returns the committee.
     #[must_use]
     pub fn committee(&self) -> Committee {
         self.committee
     }
 
-    /// The policy by which certificates are checked.
+    /// Returns the policy that certificates must satisfy.
     #[must_use]
     pub fn policy(&self) -> &Policy {
         &self.policy
     }
 
-    /// Whether all claims are true.
+    /// Returns whether all claims are valid.
     #[must_use]
     pub fn check(&self, claims: &[Claim]) -> bool {
-        // Who delivered them matters for the order of work alone.
+        // The sender affects only how signatures are batched.
         self.fault(ReplicaId(0), claims).is_none()
     }
 
-    /// For each list of claims, with who delivered it, the fault of the first wrong one.
+    /// Returns the first fault, if any, of each message. A message is its sender and its claims.
     pub(crate) fn faults(&self, messages: &[(ReplicaId, &[Claim])]) -> Vec<Option<MessageFault>> {
         let structural = messages.iter().map(|(_, claims)| self.structural_fault(claims));
         let mut faults: Vec<Option<MessageFault>> = structural.collect();
@@ -206,7 +206,7 @@ impl Verifier {
         faults
     }
 
-    /// The fault of the first wrong claim of one list.
+    /// Returns the first fault of one message, if any.
     pub(crate) fn fault(&self, via: ReplicaId, claims: &[Claim]) -> Option<MessageFault> {
         let Scheme::Mac(keyring) = &self.scheme else {
             return self.faults(&[(via, claims)]).pop().flatten();
@@ -224,7 +224,7 @@ impl Verifier {
         claims.iter().any(is_invalid).then_some(MessageFault::Certificate)
     }
 
-    /// What is wrong before any signature is looked at.
+    /// Finds a fault that needs no signature check.
     fn structural_fault(&self, claims: &[Claim]) -> Option<MessageFault> {
         claims.iter().find_map(|claim| match claim {
             Claim::Broken(reason) => Some(MessageFault::Malformed(reason)),
@@ -237,7 +237,7 @@ impl Verifier {
         })
     }
 
-    /// Whether a certificate proves its slot stable.
+    /// Returns whether a certificate proves that its slot is stable.
     fn is_valid_certificate(&self, certificate: &StableCertificate) -> bool {
         let Scheme::Ed25519 { recent, .. } = &self.scheme else {
             return verify_stable(&self.policy, self, certificate).is_ok();
@@ -255,7 +255,7 @@ impl Verifier {
 }
 
 impl SignatureCheck for Verifier {
-    /// Strict, for what a proof holds: cosignatures and log signatures.
+    /// Checks a proof's cosignature or log signature strictly.
     fn check(&self, key: &PublicKey, message: &[u8], signature: &Signature) -> bool {
         match &self.scheme {
             Scheme::Ed25519 { policy_keys, .. } => match policy_keys.get(&key.0) {
@@ -282,7 +282,7 @@ fn mac_fault(keyring: &MacKeyring, claims: &[Claim]) -> Option<MessageFault> {
     })
 }
 
-/// The memory; a thread that panicked while it held it cannot have left a wrong mark in it.
+/// Locks the cache. Poisoning is harmless, because a panic cannot leave a wrong entry in it.
 fn lock_recent(recent: &Mutex<Recent<Fingerprint>>) -> MutexGuard<'_, Recent<Fingerprint>> {
     recent.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -296,15 +296,15 @@ fn fingerprint(kind: &[u8], parts: &[&[u8]]) -> Fingerprint {
     hash.finalize().into()
 }
 
-/// The Ed25519 claims of many messages at once.
+/// Verifies the Ed25519 claims of many messages together.
 struct Ed25519Claims<'a> {
     vote_keys: &'a [VerificationKey],
     recent: &'a Mutex<Recent<Fingerprint>>,
 }
 
-/// A signature that stands in one message or in several.
+/// The status of a signature that occurs in one or more messages.
 struct SignatureStatus {
-    /// Who delivered the first of them.
+    /// The sender of the first such message.
     via: ReplicaId,
     valid: bool,
 }
@@ -337,7 +337,7 @@ impl<'a> Ed25519Claims<'a> {
     fn signed(&self, claim: &'a Claim) -> Option<SignedBytes<'a>> {
         match claim {
             Claim::Vote { signer, bytes, signature } => {
-                // Membership was checked before; who is no member has no key and no claim.
+                // `structural_fault` has already refused signers that are not in the committee.
                 let key = PublicKey((*self.vote_keys.get(signer.position())?).into());
                 Some(SignedBytes { signature, key, voter: Some(*signer), bytes })
             }
@@ -349,8 +349,8 @@ impl<'a> Ed25519Claims<'a> {
         }
     }
 
-    /// Decides every signature: remembered ones first, then all others in one batch, and if that
-    /// fails in one batch for each peer, so that one peer's forgeries leave the others' batched.
+    /// Verifies every signature that is not cached, in one batch. If that batch fails, it uses one
+    /// batch per peer, so that one peer's forgeries do not slow down the checks for the others.
     fn verify(&self, distinct: &mut BTreeMap<SignedBytes<'_>, SignatureStatus>) {
         let mut unverified = Vec::new();
         {
@@ -377,7 +377,7 @@ impl<'a> Ed25519Claims<'a> {
             for peer in unverified.chunk_by(|(one, ..), (other, ..)| one == other) {
                 let part: Vec<SignedBytes<'_>> =
                     peer.iter().map(|(_, signed, _)| *signed).collect();
-                // A part that is the whole was seen to fail already.
+                // Do not repeat the batch that has just failed.
                 let is_everything = part.len() == signed.len();
                 if !is_everything && part.len() >= BATCH_SIZE_MIN && verify_all(&part) == Some(true)
                 {
@@ -407,7 +407,7 @@ impl<'a> Ed25519Claims<'a> {
     }
 }
 
-/// The fault of a claim whose signature is wrong.
+/// Returns the fault for a claim whose signature is invalid.
 fn signature_fault(claim: &Claim) -> Option<MessageFault> {
     match claim {
         Claim::Vote { signer, .. } | Claim::Counter { signer, .. } => {

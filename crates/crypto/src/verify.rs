@@ -1,74 +1,75 @@
-//! The verify stage: what turns a decoded message into one that may be believed.
+//! The verify stage, which turns a decoded message into a trusted one.
 
 use crate::{Claim, Claims, Domain, MessageFault, Verifier};
 use quorate_types::ReplicaId;
 
-/// A message whose every claim was checked. Made by the verify stage alone.
+/// A message whose claims are all valid. Only the verify stage can create one.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Verified<M>(M);
 
 impl<M> Verified<M> {
-    /// The message.
+    /// Returns the message.
     pub fn get(&self) -> &M {
         &self.0
     }
 
-    /// The message, by value.
+    /// Returns the message by value.
     pub fn into_inner(self) -> M {
         self.0
     }
 
-    /// A part of a verified message is verified.
+    /// Extracts a part of the message, which is then verified too.
     pub fn map<N>(self, part: impl FnOnce(M) -> N) -> Verified<N> {
         Verified(part(self.0))
     }
 
-    /// A part of a verified message is verified, and so is the whole where it has no such part.
+    /// Like [`Self::map`], for a part that the message may not have.
     ///
     /// # Errors
-    /// The whole.
+    /// Returns the whole message if it has no such part.
     pub fn split<N>(self, part: impl FnOnce(M) -> Result<N, M>) -> Result<Verified<N>, Self> {
         part(self.0).map(Verified).map_err(Self)
     }
 }
 
-/// A decoded message that nobody has checked yet.
+/// A decoded message that is not verified yet.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Inbound<M> {
-    /// Who delivered it, by the authenticated link.
+    /// The sender, as authenticated by the link.
     pub via: ReplicaId,
     /// The message.
     pub message: M,
 }
 
-/// A verified message, with who made it and who delivered it.
+/// A verified message, with its author and its sender.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Delivery<M> {
-    /// Who made it.
+    /// The author.
     pub signer: ReplicaId,
-    /// Who delivered it.
+    /// The sender.
     pub via: ReplicaId,
     /// The message.
     pub message: Verified<M>,
 }
 
-/// A refused message. A correct replica verifies what it passes on, so who delivered it is faulty.
+/// A refused message. A correct replica verifies everything that it relays, so the sender is
+/// faulty.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Forged {
-    /// Who delivered it, and is to blame.
+    /// The sender, which is to blame.
     pub via: ReplicaId,
-    /// Who is said to have made it.
+    /// The claimed author.
     pub signer: ReplicaId,
-    /// What is wrong with it.
+    /// The reason for the refusal.
     pub fault: MessageFault,
 }
 
-/// Verifies messages together; the results are in their order, and a message is refused for its
-/// own claims only.
+/// Verifies messages together, and returns the results in the same order. A message is refused only
+/// for its own claims.
 ///
-/// The caller asked `wants` before: what reaches this stage is paid for. Its cost for `s` distinct
-/// signatures is one batch of `s`; each peer that delivered forgeries costs at most about twice its
-/// own share more.
+/// The caller first filters with `wants`, because every message here costs verification. The cost
+/// of `s` distinct signatures is one batch of `s`. Each peer that sent forgeries adds at most about
+/// twice the cost of its own signatures.
 #[must_use]
 pub fn verify_batch<M: Claims>(
     verifier: &Verifier,
@@ -84,10 +85,10 @@ pub fn verify_batch<M: Claims>(
     results.map(|((inbound, claims), fault)| decide(verifier, inbound, claims, fault)).collect()
 }
 
-/// Verifies one message: [`verify_batch`] for who has one at a time.
+/// Verifies one message, like [`verify_batch`].
 ///
 /// # Errors
-/// [`Forged`] says what is wrong with it, and who is to blame.
+/// [`ForgedMessage`], which names the fault and the replica to blame.
 pub fn verify_one<M: Claims>(
     verifier: &Verifier,
     domain: &Domain,
@@ -110,7 +111,7 @@ fn claims_of<M: Claims>(
     claims
 }
 
-/// What becomes of a message whose claims were checked, with the `fault` found in them.
+/// Accepts or refuses a message, given the `fault` that was found in its claims.
 fn decide<M: Claims>(
     verifier: &Verifier,
     Inbound { via, message }: Inbound<M>,
@@ -128,7 +129,7 @@ fn decide<M: Claims>(
     }
 }
 
-/// Who delivered and who signed must both be of the committee.
+/// Checks that the sender and the author are in the committee.
 fn member_fault(
     verifier: &Verifier,
     via: ReplicaId,
@@ -141,8 +142,8 @@ fn member_fault(
         .map(MessageFault::UnknownReplica)
 }
 
-/// A message that names its maker holds at least one vote of that replica: else anybody could
-/// have made it, and to name another would cost nothing.
+/// Checks that a message holds at least one signature by its claimed author. Otherwise anyone could
+/// send it in that replica's name.
 fn unsigned_fault(signer: ReplicaId, claims: &[Claim]) -> Option<MessageFault> {
     let is_by_signer = |claim: &Claim| match claim {
         Claim::Vote { signer: voter, .. } | Claim::Counter { signer: voter, .. } => {

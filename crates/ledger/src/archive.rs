@@ -1,13 +1,12 @@
-//! Archives: runs of the log in files that prove themselves, for what the log itself no longer
-//! keeps.
+//! Archives, which keep pruned ranges of the log in self-verifying files.
 //!
-//! A file `log-FIRST-END.archive` holds the entries from FIRST to before END with their exchanges:
-//! a file header, then frames with the [`Frontier`] before FIRST and the certificate whose head has
-//! the size END, each item, and how many there are. So it needs no other file to be checked: the
+//! A file `log-FIRST-END.archive` holds the entries `FIRST..END` with their exchanges. After the
+//! header come a frame with the [`Frontier`] before FIRST and the certificate for size END, one
+//! frame per item, and a frame with the item count. Verifying it needs no other file, because the
 //! frontier and the entries lead to a head that a quorum signed.
 //!
-//! A file is written under another name, synced, and renamed. Whoever copies, moves or removes
-//! files of an archive does no harm to the others.
+//! A file is written under a temporary name, synced, and renamed. Copying, moving or removing one
+//! file does not affect the others.
 
 use crate::{
     buffered_reader::BufferedReader,
@@ -20,36 +19,34 @@ use quorate_proof::{Frontier, Policy, Strict, leaf_hash, verify_stable};
 use quorate_types::{Chain, Index, LogItem, ReplicaId, StableCertificate, Wire};
 use std::fmt;
 
-/// Bytes of exchanges from which on a file ends, at the next certified head.
+/// A file ends at the first certified head after its exchanges reach this size.
 const PART_BYTES: u64 = 64 << 20;
 
-/// From how many bytes on frames are written, and synced: what is synced in one piece keeps the
-/// disk from others meanwhile.
+/// Frames are written and synced in pieces of this size, because a large sync blocks other writers.
 const WRITE_BYTES: usize = 1 << 20;
 
-/// The longest description, in bytes.
 const DESCRIPTION_BYTES_MAX: usize = 1 << 20;
 const ITEM_BYTES_MAX: usize = EXCHANGE_BYTES_MAX + ENTRY_BYTES_MAX + 64;
 
 const NAME_PREFIX: &str = "log-";
 const NAME_SUFFIX: &str = ".archive";
 
-/// What tells the frames of a file apart: their checksums' contexts.
+/// The checksum contexts, which distinguish the kinds of frame.
 const DESCRIPTION: &[u8] = b"archive";
 const ITEM: &[u8] = b"item";
 const COUNT: &[u8] = b"count";
 
-/// A file of an archive, by the entries that its name says it holds.
+/// The range of entries in one archive file, according to the file's name.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Part {
     /// The first entry.
     pub first: u64,
-    /// The one after the last.
+    /// The entry after the last.
     pub end: u64,
 }
 
 impl Part {
-    /// Reads a file's name; `None` for any other file.
+    /// Parses a file name. Returns `None` unless it names an archive file.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         let (first, end) =
@@ -65,34 +62,34 @@ impl fmt::Display for Part {
     }
 }
 
-/// Why an archive cannot be written or read.
+/// An error in writing or reading an archive.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     /// The log cannot be read.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// The archive's disk refused. What was archived before stays.
+    /// An operation on the archive's disk failed. Earlier files are unaffected.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// A file is not as it was written.
+    /// A file has changed since it was written.
     #[error("{file} is damaged: {reason}")]
     Damaged {
         /// The file.
         file: String,
-        /// What is wrong.
+        /// A description of the damage.
         reason: String,
     },
-    /// A file of another chain.
+    /// A file belongs to another chain.
     #[error("{file} is an archive of the chain {found}, not of {expected}")]
     Foreign {
         /// The file.
         file: String,
         /// Its chain.
         found: Chain,
-        /// The chain that it should be of.
+        /// The expected chain.
         expected: Chain,
     },
-    /// Written by another version of Quorate.
+    /// Another version of Quorate wrote the file.
     #[error("{file} has format version {version}, which this version of Quorate does not know")]
     Version {
         /// The file.
@@ -100,26 +97,26 @@ pub enum ArchiveError {
         /// Its version.
         version: u16,
     },
-    /// The head that should vouch for a file does not verify.
+    /// A file's certificate is invalid, or does not match its entries.
     #[error("{file} is not what a quorum certified: {reason}")]
     NotCertified {
         /// The file.
         file: String,
-        /// What is wrong.
+        /// The check that failed.
         reason: String,
     },
-    /// Entries that no file holds.
+    /// The archive has a gap.
     #[error("no file holds the entries from {first} to {last}")]
     Missing {
-        /// The first of them.
+        /// The first missing entry.
         first: u64,
-        /// The last of them.
+        /// The last missing entry.
         last: u64,
     },
 }
 
 impl ArchiveError {
-    /// The stable word for this error.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -134,14 +131,14 @@ impl ArchiveError {
     }
 }
 
-/// What stands before the items.
+/// The payload of a file's first frame.
 #[derive(BorshDeserialize, BorshSerialize, Debug)]
 struct Description {
     start_frontier: Frontier,
     certificate: StableCertificate,
 }
 
-/// The files of an archive, by their first entries.
+/// Lists the files of an archive, sorted by their first entry.
 ///
 /// # Errors
 /// [`DiskError`].
@@ -152,7 +149,7 @@ pub fn parts<D: Disk>(disk: &D) -> Result<Vec<Part>, DiskError> {
     Ok(parts)
 }
 
-/// Those files that together hold all entries of an archive, in order: files may overlap where
+/// Selects files that together cover all entries of an archive, in order. Files may overlap if
 /// several replicas wrote them.
 ///
 /// # Errors
@@ -174,12 +171,12 @@ pub fn in_order(parts: &[Part]) -> Result<Vec<Part>, ArchiveError> {
     Ok(chosen)
 }
 
-/// Writes one more file: the log from `first` on, up to a certified head of at most `most`
-/// entries. `None` where there is no such head behind `first`. `writer` tells apart who writes into
-/// one folder at a time.
+/// Writes one file with the log from `first` up to a certified head of at most `size_max` entries.
+/// Returns `None` if there is no such head after `first`. `writer` names the temporary file, so
+/// concurrent writers to one folder need different values.
 ///
 /// # Errors
-/// [`ArchiveError::Log`], [`ArchiveError::Disk`]; nothing is left of the file then.
+/// [`ArchiveError::Log`], [`ArchiveError::Disk`]; the temporary file is then removed.
 pub fn write<S: Disk, T: Disk>(
     log: &LogReader<S>,
     first: u64,
@@ -195,13 +192,13 @@ pub fn write<S: Disk, T: Disk>(
         Ok(to.sync(&part.to_string())?)
     });
     if result.is_err() {
-        // A disk that is full needs the room.
+        // Free the space, in case the disk is full.
         let _ = to.remove(&temporary);
     }
     result.map(|()| Some(part))
 }
 
-/// The certificate at which a file that begins at `first` ends.
+/// Returns the certificate that ends the file that starts at `first`.
 fn end_certificate<D: Disk>(
     log: &LogReader<D>,
     first: u64,
@@ -249,19 +246,19 @@ fn write_items<S: Disk, T: Disk>(
     Ok(to.sync(file)?)
 }
 
-/// A file of an archive, open for reading.
+/// An archive file that is open for reading.
 #[derive(Debug)]
 pub struct Archived<D> {
     disk: D,
     part: Part,
     file: String,
-    /// Where the items begin.
+    /// The offset of the first item.
     offset: u64,
     description: Description,
 }
 
 impl<D: Disk> Archived<D> {
-    /// Opens a file, and checks that a quorum vouches for its end.
+    /// Opens a file, and verifies that a quorum certified its end.
     ///
     /// # Errors
     /// [`ArchiveError`].
@@ -270,7 +267,7 @@ impl<D: Disk> Archived<D> {
         Self::open_with(disk, part, policy.origin().chain, verify)
     }
 
-    /// [`Self::open`], where `holds` says whether a certificate is that of a quorum.
+    /// Like [`Self::open`], but checks the certificate with `verify`.
     ///
     /// # Errors
     /// [`ArchiveError`].
@@ -313,20 +310,20 @@ impl<D: Disk> Archived<D> {
         Ok(Self { disk, part, file, offset, description })
     }
 
-    /// The certificate of its end.
+    /// Returns the certificate for the file's end.
     #[must_use]
     pub fn certificate(&self) -> &StableCertificate {
         &self.description.certificate
     }
 
-    /// The log before its first entry.
+    /// Returns the log's frontier before the file's first entry.
     #[must_use]
     pub fn before(&self) -> &Frontier {
         &self.description.start_frontier
     }
 
-    /// All items in order. That they are those which were certified is known once the last one was
-    /// followed by `None`.
+    /// Iterates over all items. They are known to match the certificate only after the iterator has
+    /// ended without an error.
     #[must_use]
     pub fn items(&self) -> ArchiveItems<'_, D> {
         let reader = BufferedReader::new(&self.disk, &self.file, self.offset);
@@ -334,7 +331,7 @@ impl<D: Disk> Archived<D> {
     }
 }
 
-/// See [`Archived::items`].
+/// The iterator of [`ArchiveReader::items`].
 pub struct ArchiveItems<'a, D> {
     archive: &'a Archived<D>,
     frontier: Frontier,
@@ -382,7 +379,7 @@ impl<D: Disk> Iterator for ArchiveItems<'_, D> {
     }
 }
 
-/// The payload of the next frame, if it is whole and belongs there.
+/// Returns the next frame's payload, if the frame is valid at `position`.
 fn next_payload<'a, D: Disk>(
     reader: &'a mut BufferedReader<'_, D>,
     position: u64,

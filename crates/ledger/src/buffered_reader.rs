@@ -1,19 +1,18 @@
-//! Reading a file in order, without asking the disk for each record.
+//! Sequential reads that avoid one disk access per record.
 
 use crate::disk::{Disk, DiskError};
 
-/// Reads a file from front to back in large pieces.
+/// Reads a file sequentially through a buffer.
 pub(crate) struct BufferedReader<'d, D> {
     disk: &'d D,
     file: &'d str,
-    /// Where the next piece of the file begins.
+    /// The file offset of the next disk read.
     offset: u64,
-    /// How much is asked for at once: little at first, since most files end soon.
+    /// The size of the next disk read. It starts small, because most files are short.
     read_size: usize,
     buffer: Vec<u8>,
-    /// How much of the buffer was taken.
+    /// The number of buffered bytes that the caller has taken.
     consumed: usize,
-    /// Whether the buffer reaches the file's end.
     at_eof: bool,
 }
 
@@ -21,21 +20,21 @@ impl<'d, D: Disk> BufferedReader<'d, D> {
     const READ_BYTES_MIN: usize = 1 << 12;
     const READ_BYTES_MAX: usize = 1 << 16;
 
-    /// From that place of the file on.
+    /// Starts reading at `offset`.
     pub(crate) fn new(disk: &'d D, file: &'d str, offset: u64) -> Self {
         let (read_size, buffer) = (Self::READ_BYTES_MIN, Vec::new());
         Self { disk, file, offset, read_size, buffer, consumed: 0, at_eof: false }
     }
 
-    /// The file that is read.
     pub(crate) fn file(&self) -> &'d str {
         self.file
     }
 
-    /// The next bytes, which stay; `None` if the file has fewer.
+    /// Returns the next `count` bytes without consuming them, or `None` if the file is too short.
     pub(crate) fn peek(&mut self, count: usize) -> Result<Option<&[u8]>, DiskError> {
         if self.buffer.len() - self.consumed < count && !self.at_eof {
-            // A damaged length must not cost memory: the last byte it promises has to be there.
+            // A damaged length must not cause a large allocation, so check that its last byte
+            // exists.
             let last = self.offset + (count - (self.buffer.len() - self.consumed)) as u64 - 1;
             if count > Self::READ_BYTES_MAX && self.disk.read(self.file, last, &mut [0])? == 0 {
                 return Ok(None);
@@ -53,7 +52,7 @@ impl<'d, D: Disk> BufferedReader<'d, D> {
         Ok(self.buffer.get(self.consumed..self.consumed + count))
     }
 
-    /// The next bytes, and past them.
+    /// Like [`Self::peek`], but consumes the bytes.
     pub(crate) fn take(&mut self, count: usize) -> Result<Option<&[u8]>, DiskError> {
         if self.peek(count)?.is_none() {
             return Ok(None);

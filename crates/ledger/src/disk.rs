@@ -1,70 +1,67 @@
-//! The seam to storage: named byte files that only grow at their end.
+//! The storage interface: named, append-only files.
 //!
-//! House rule: a seam has four methods. The four that move bytes are here ([`Disk::append`],
-//! [`Disk::sync`], [`Disk::read`], [`Disk::truncate`]); three more move names, because a
-//! segmented log and an atomic snapshot cannot be told without them: [`Disk::list`] finds the
-//! segments and snapshots after a restart, [`Disk::rename`] gives a finished snapshot its name in
-//! one step (so that an interrupted save is told from a damaged one), [`Disk::remove`] drops what
-//! is no longer needed. [`Disk::free`] does so within a file, and is all that ever changes bytes in
-//! their place.
+//! Four methods move bytes: append, sync, read and truncate. A segmented log and atomic snapshots
+//! also need to manage names. [`Disk::list`] finds the files after a restart. [`Disk::rename`]
+//! publishes a finished snapshot in one step, so that an interrupted save never looks like damage.
+//! [`Disk::remove`] deletes obsolete files. Only [`Disk::punch_hole`] changes bytes in place.
 
 use std::io;
 
-/// `ENFILE` and `EMFILE`, which the standard library has no name for.
+/// `ENFILE` and `EMFILE`, which have no `io::ErrorKind`.
 const DESCRIPTOR_LIMIT_ERRNOS: [i32; 2] = [23, 24];
 
 /// A folder of append-only files.
 ///
 /// # The contract
 ///
-/// - A clone is another handle of the same folder. Reads may run beside an append to the same
-///   file and see its bytes from the moment the append returns; one thread at a time appends to a
-///   file, truncates, renames or removes it.
-/// - Only what was in a file when [`Self::sync`] returned survives a power loss. Later bytes may
-///   be lost, kept, or torn: some of their sectors there and others zero, in any combination.
-/// - Creating, renaming and removing are durable, in order, from the next `sync` of any file on.
-/// - After a failed `sync` nothing is known about the file's bytes, and a second one may succeed
-///   although they are lost. It is never tried again: the process ends.
-/// - A failed `append` may have written a part.
+/// - A clone is another handle to the same folder. Reads may run concurrently with an append, and
+///   see its bytes once it returns. Only one thread at a time appends to, truncates, renames or
+///   removes a file.
+/// - Only bytes that were in a file when [`Self::sync`] returned are sure to survive a power loss.
+///   Later bytes may be lost, kept or torn: any subset of their sectors may be zero.
+/// - Creations, renames and removals become durable, in order, with the next `sync` of any file.
+/// - After a failed `sync`, the file's bytes are unknown, and a retry may succeed although they are
+///   lost. The process must exit instead of retrying.
+/// - A failed `append` may have written some of its bytes.
 pub trait Disk: Clone + Send + Sync + 'static {
-    /// Writes at the end of a file, creating it if there is none.
+    /// Appends to a file, and creates it if it does not exist.
     ///
     /// # Errors
     /// [`DiskError::Full`], [`DiskError::ReadOnly`], [`DiskError::Io`].
     fn append(&self, file: &str, bytes: &[u8]) -> Result<(), DiskError>;
 
-    /// Makes the file, and all changes of names so far, durable.
+    /// Makes the file and all earlier name changes durable.
     ///
     /// # Errors
-    /// [`DiskError`]; none may be tried again.
+    /// [`DiskError`]. Never retry a failed sync.
     fn sync(&self, file: &str) -> Result<(), DiskError>;
 
-    /// Reads from `offset` until `out` is full or the file ends; tells how many bytes were read.
+    /// Reads from `offset` until `out` is full or the file ends. Returns the number of bytes read.
     ///
     /// # Errors
     /// [`DiskError::Missing`], [`DiskError::Io`].
     fn read(&self, file: &str, offset: u64, out: &mut [u8]) -> Result<usize, DiskError>;
 
-    /// Cuts a file to `length` bytes; a shorter one stays as it is.
+    /// Truncates a file to `length` bytes. A shorter file is unchanged.
     ///
     /// # Errors
     /// [`DiskError`].
     fn truncate(&self, file: &str, length: u64) -> Result<(), DiskError>;
 
-    /// Gives back the room of the bytes of a file from one place to before another, which are zeros
-    /// from then on. The file keeps its length.
+    /// Frees the space of the byte range `from..to`, which then reads as zeros. The file keeps its
+    /// length.
     ///
     /// # Errors
-    /// [`DiskError`]; [`DiskError::Io`] where the file system cannot do it.
+    /// [`DiskError`]; [`DiskError::Io`] if the file system does not support holes.
     fn free(&self, file: &str, from: u64, to: u64) -> Result<(), DiskError>;
 
-    /// All files with their lengths in bytes, by name.
+    /// Returns all files with their lengths in bytes, sorted by name.
     ///
     /// # Errors
     /// [`DiskError::Io`].
     fn list(&self) -> Result<Vec<(String, u64)>, DiskError>;
 
-    /// Gives a file another name, atomically, replacing what had that name.
+    /// Renames a file atomically, replacing any file named `to`.
     ///
     /// # Errors
     /// [`DiskError`].
@@ -77,47 +74,47 @@ pub trait Disk: Clone + Send + Sync + 'static {
     fn remove(&self, file: &str) -> Result<(), DiskError>;
 }
 
-/// Why storage did not do as asked.
+/// A failed storage operation.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
-    /// No room is left, or a quota is used up.
+    /// The disk is full, or a quota is used up.
     #[error("no space left on the device, writing {file}")]
     Full {
-        /// The file concerned.
+        /// The file.
         file: String,
     },
     /// The file system is mounted read-only, or the file may not be written.
     #[error("the file system is read-only, writing {file}")]
     ReadOnly {
-        /// The file concerned.
+        /// The file.
         file: String,
     },
-    /// The process, or the system, has as many files open as it may.
+    /// The process or the system has reached its limit of open files.
     #[error("no file descriptor is left to open {file}")]
     OutOfDescriptors {
-        /// The file concerned.
+        /// The file.
         file: String,
     },
     /// There is no such file.
     #[error("{file} does not exist")]
     Missing {
-        /// The file concerned.
+        /// The file.
         file: String,
     },
-    /// Anything else that the operating system reports.
+    /// Any other error from the operating system.
     #[error("{operation} of {file} failed: {source}")]
     Io {
-        /// What was being done: `append`, `sync`, `read`, ...
+        /// The failed operation: `append`, `sync`, `read`, ...
         operation: &'static str,
-        /// The file concerned.
+        /// The file.
         file: String,
-        /// What the operating system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
 impl DiskError {
-    /// The stable word for this error.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -132,14 +129,14 @@ impl DiskError {
         }
     }
 
-    /// Whether nothing was done and the same may succeed later: once there is room, the disk is
-    /// writable again, or other files were closed.
+    /// Returns whether a retry may succeed: once there is space, the disk is writable again, or
+    /// other files are closed.
     #[must_use]
     pub fn is_passing(&self) -> bool {
         matches!(self, Self::Full { .. } | Self::ReadOnly { .. } | Self::OutOfDescriptors { .. })
     }
 
-    /// Names an operating system's error.
+    /// Classifies an error from the operating system.
     #[must_use]
     pub fn from_io(operation: &'static str, file: &str, source: io::Error) -> Self {
         let file = file.to_owned();
@@ -158,7 +155,7 @@ impl DiskError {
     }
 }
 
-/// Reads exactly `N` bytes at `offset`, or `None` where the file is shorter.
+/// Reads exactly `N` bytes at `offset`. Returns `None` if the file is too short.
 pub(crate) fn read_array<const N: usize>(
     disk: &impl Disk,
     file: &str,
@@ -169,7 +166,7 @@ pub(crate) fn read_array<const N: usize>(
     Ok((read == N).then_some(bytes))
 }
 
-/// Reads exactly `length` bytes at `offset`, or `None` where the file is shorter.
+/// Reads exactly `length` bytes at `offset`. Returns `None` if the file is too short.
 pub(crate) fn read_exactly<D: Disk>(
     disk: &D,
     file: &str,
@@ -181,7 +178,7 @@ pub(crate) fn read_exactly<D: Disk>(
     Ok((read == length).then_some(bytes))
 }
 
-/// Cuts a file; to cut one that does not exist to nothing is no error.
+/// Truncates a file. Truncating a missing file to length 0 succeeds.
 pub(crate) fn truncate_file<D: Disk>(disk: &D, file: &str, length: u64) -> Result<(), DiskError> {
     match disk.truncate(file, length) {
         Err(DiskError::Missing { .. }) if length == 0 => Ok(()),
@@ -189,9 +186,8 @@ pub(crate) fn truncate_file<D: Disk>(disk: &D, file: &str, length: u64) -> Resul
     }
 }
 
-/// Puts a file of these bytes in the place of another, atomically and durably: a crash leaves the
-/// one or the other. It is written under the name `copy` first; `failed` says what an fsync that
-/// failed comes to.
+/// Replaces `file` with `bytes`, atomically and durably: a crash leaves the old or the new file.
+/// The bytes go to `temporary` first. `sync_error` converts the error of a failed fsync.
 pub(crate) fn replace_atomically<D: Disk, E: From<DiskError>>(
     disk: &D,
     temporary: &str,

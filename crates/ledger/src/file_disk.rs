@@ -1,4 +1,4 @@
-//! Storage in a real folder.
+//! Storage in the file system.
 
 use crate::disk::{Disk, DiskError};
 use rustix::fs::{FallocateFlags, fallocate};
@@ -13,26 +13,26 @@ use std::{
 
 /// A folder of the file system.
 ///
-/// Files are opened with `O_APPEND` and mode 0600 and stay open; their number is small and bounded
-/// by the ledger. [`Disk::sync`] is `fdatasync`, plus an `fsync` of the folder when a name in it
-/// has changed since the last one.
+/// Files are opened with `O_APPEND` and mode 0600, and stay open; the ledger keeps their number
+/// small. [`Disk::sync`] calls `fdatasync`, and also syncs the folder if a name has changed since
+/// the last sync.
 #[derive(Clone, Debug)]
 pub struct FileDisk(Arc<Folder>);
 
 #[derive(Debug)]
 struct Folder {
     path: PathBuf,
-    /// Open as long as the disk is, so that syncing it never fails for want of a descriptor.
+    /// Stays open, so that syncing the folder never fails for lack of a file descriptor.
     handle: File,
     writers: RwLock<BTreeMap<String, Arc<File>>>,
     readers: RwLock<BTreeMap<String, Arc<File>>>,
-    /// Whether names changed since the folder was last synced. Held while it is: whoever syncs
-    /// meanwhile must not return before the folder is durable.
+    /// Whether names changed since the folder was last synced. The lock is held during that sync,
+    /// so that a concurrent sync cannot return before the folder is durable.
     names_changed: Mutex<bool>,
 }
 
 impl FileDisk {
-    /// Opens a folder, and creates it (mode 0700) with its parents where it does not exist.
+    /// Opens a folder. Creates it and its parents with mode 0700 if they do not exist.
     ///
     /// # Errors
     /// [`DiskError`] when it cannot be created or opened.
@@ -53,19 +53,19 @@ impl FileDisk {
             handle,
             writers: RwLock::default(),
             readers: RwLock::default(),
-            // What an earlier process left unsynced is made durable by the first sync.
+            // The first sync also covers names that an earlier process left unsynced.
             names_changed: Mutex::new(true),
         })))
     }
 
-    /// The folder.
+    /// Returns the folder's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0.path
     }
 }
 
-/// A new folder is durable once its parent is; a parent that may not be opened is left alone.
+/// Syncs a new folder and its parent, which makes it durable. Skips a parent that cannot be opened.
 fn sync_parents(path: &Path) -> std::io::Result<()> {
     File::open(path)?.sync_all()?;
     match path.parent().filter(|parent| !parent.as_os_str().is_empty()).map(File::open) {
@@ -99,7 +99,7 @@ impl Folder {
         Ok(handle)
     }
 
-    /// Reading needs no permission to write: a read-only file system can still be read.
+    /// Opens without write permission, so that a read-only file system can still be read.
     fn reader(&self, file: &str) -> Result<Arc<File>, DiskError> {
         if let Some(handle) = self.readers.read().unwrap_or_else(PoisonError::into_inner).get(file)
         {
@@ -182,7 +182,7 @@ impl Disk for FileDisk {
         for entry in fs::read_dir(&self.0.path).map_err(disk_error)? {
             let entry = entry.map_err(disk_error)?;
             let metadata = entry.metadata().map_err(disk_error)?;
-            // A name that is not UTF-8 is none of the ledger's.
+            // The ledger's file names are all UTF-8.
             if let (true, Ok(file)) = (metadata.is_file(), entry.file_name().into_string()) {
                 files.push((file, metadata.len()));
             }

@@ -1,27 +1,26 @@
-//! What all files have in common: a header that names the owner, and framed bytes with a checksum.
+//! The format that all files share: a header that names the owner, and frames with checksums.
 //!
 //! Header, 56 bytes, little-endian: magic `QRTE`, kind (1 byte), flags (1), format version (2),
 //! chain (16), replica (2), two zero bytes, number (8), number of the oldest file still needed (8),
-//! length of the file before this one (8), CRC-32 of the 52 bytes before. What a kind of file does
-//! not need is zero.
+//! length of the previous file (8), CRC-32 of the first 52 bytes. Unused fields are zero.
 //!
-//! Frame: payload length (4), CRC-32 (4) of the frame's place, a context and the payload; so a
-//! frame that was copied or moved to another place does not count there.
+//! Frame: payload length (4), CRC-32 (4), payload. The CRC covers the frame's position, a context
+//! and the payload, so a frame that was copied or moved to another position is invalid.
 
 use crate::disk::{Disk, DiskError, read_array};
 use quorate_types::{Chain, ReplicaId};
 
-/// Bytes of a file header.
+/// The length of a file header.
 pub(crate) const HEADER_BYTES: usize = 56;
-/// Bytes before a frame's payload.
+/// The length of a frame without its payload.
 pub(crate) const FRAME_BYTES: usize = 8;
 
 const MAGIC: &[u8; 4] = b"QRTE";
 const VERSION: u16 = 2;
-/// The version of a mark whose log lacks exchanges, which builds without pruning refuse.
+/// The version of a pruned log's mark. Builds without pruning refuse it.
 const PRUNED_VERSION: u16 = 3;
 
-/// Whose data it is: a folder of another chain or replica is refused.
+/// The owner of a data folder. A folder of another chain or replica is refused.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Owner {
     /// The chain.
@@ -36,7 +35,6 @@ impl std::fmt::Display for Owner {
     }
 }
 
-/// What a file holds.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[repr(u8)]
 pub(crate) enum FileKind {
@@ -56,24 +54,24 @@ pub(crate) struct Header {
     pub(crate) kind: FileKind,
     pub(crate) flags: u8,
     pub(crate) owner: Owner,
-    /// Of a mark: whether exchanges may be missing from the log.
+    /// For a mark: whether exchanges may be missing from the log.
     pub(crate) pruned: bool,
-    /// Of a segment or a snapshot: which one it is.
+    /// For a segment, snapshot or archive file: the number that identifies it.
     pub(crate) number: u64,
-    /// Of a segment: the oldest one still needed when this one was begun.
+    /// For a segment: the oldest segment that was still needed when this one was started.
     pub(crate) oldest_needed: u64,
-    /// Of a segment: how long the one before it is, all of it durable.
+    /// For a segment: the length of the previous segment, all of which is durable.
     pub(crate) previous_length: u64,
 }
 
-/// Why a header is not the expected one.
+/// The reason why a header is refused.
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) enum HeaderError {
-    /// Too short, or its checksum is wrong.
+    /// The header is too short, or its checksum is wrong.
     Damaged,
-    /// Written by a version of Quorate that this one does not know.
+    /// The format version is unknown.
     Version(u16),
-    /// Sound, and somebody else's.
+    /// The header is valid but names another owner.
     Foreign(Owner),
 }
 
@@ -107,7 +105,7 @@ impl Header {
         bytes
     }
 
-    /// Reads the header of a file of this kind that should be `owner`'s.
+    /// Parses a header, and checks its kind and owner.
     pub(crate) fn parse(bytes: &[u8], kind: FileKind, owner: Owner) -> Result<Self, HeaderError> {
         let bytes = bytes.get(..HEADER_BYTES).ok_or(HeaderError::Damaged)?;
         if &bytes[..4] != MAGIC || u32_at(bytes, 52) != crc32fast::hash(&bytes[..52]) {
@@ -153,12 +151,12 @@ impl Header {
     }
 }
 
-/// The checksum of a payload at a place: `context` tells apart what else must not be exchanged.
+/// Computes a frame's checksum. It covers `position` and `context`, so frames cannot be swapped.
 pub(crate) fn frame_crc(position: u64, context: &[u8], payload: &[u8]) -> u32 {
     let length = 8 + context.len() + payload.len();
     let mut short = [0; 64];
     if let Some(bytes) = short.get_mut(..length) {
-        // Most chunks of a small state are empty: one step instead of three.
+        // Most chunks of a small state are empty, and one hash call is faster than three.
         let (start, rest) = bytes.split_at_mut(8);
         start.copy_from_slice(&position.to_le_bytes());
         rest[..context.len()].copy_from_slice(context);
@@ -182,7 +180,7 @@ pub(crate) fn push_frame(out: &mut Vec<u8>, position: u64, context: &[u8], paylo
     out.extend_from_slice(payload);
 }
 
-/// The payload of a frame that fills `frame`, if its length and checksum are right.
+/// Returns the payload if `frame` is exactly one frame with a correct length and checksum.
 pub(crate) fn frame_payload<'a>(
     frame: &'a [u8],
     position: u64,
@@ -194,13 +192,13 @@ pub(crate) fn frame_payload<'a>(
     valid.then_some(payload)
 }
 
-/// The four bytes at an offset as a number; 0 beyond the end.
+/// Reads a little-endian `u32` at `offset`. Returns 0 if it is out of bounds.
 pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
     let slice = bytes.get(offset..offset + 4).and_then(|slice| slice.try_into().ok());
     slice.map_or(0, u32::from_le_bytes)
 }
 
-/// The eight bytes at an offset as a number; 0 beyond the end.
+/// Reads a little-endian `u64` at `offset`. Returns 0 if it is out of bounds.
 pub(crate) fn u64_at(bytes: &[u8], offset: usize) -> u64 {
     let slice = bytes.get(offset..offset + 8).and_then(|slice| slice.try_into().ok());
     slice.map_or(0, u64::from_le_bytes)

@@ -1,42 +1,43 @@
-//! Bytes on disk: write-ahead log, Merkle log, exchanges, snapshots.
+//! Durable storage: the write-ahead log, the Merkle log with its exchanges, and snapshots.
 //!
-//! Three values over one seam. They share nothing but the folder, so each can live on a thread of
-//! its own:
+//! Three types store their data through the [`Disk`] trait. They share only the folder, so each can
+//! run on its own thread:
 //!
-//! | value | holds | synced |
+//! | type | holds | synced |
 //! |---|---|---|
-//! | [`Wal`] | what a replica must not forget, before it is said | once a group, on the request path |
+//! | [`Wal`] | votes and other records that a replica must not forget | once per group, on the request path |
 //! | [`Log`], read through [`LogReader`] | entries as C2SP tiles, exchanges, certificates | before a snapshot |
 //! | [`Snapshots`] | the replicated state at a stable slot | when saved |
 //!
 //! | file | holds |
 //! |---|---|
-//! | [`disk`] | the seam [`Disk`]: append, sync, read, truncate, and names |
-//! | [`file_disk`] | a real folder |
-//! | [`memory_disk`] | a folder in memory that loses, tears, fills up and fails on demand |
+//! | [`disk`] | the [`Disk`] trait |
+//! | [`file_disk`] | a folder in the file system |
+//! | [`memory_disk`] | a folder in memory, with fault injection |
 //! | [`wal`] | the write-ahead log |
 //! | [`log`] | the Merkle log |
-//! | [`tile`] | how C2SP `tlog-tiles` names tiles |
+//! | [`tile`] | tile paths of C2SP `tlog-tiles` |
 //! | [`snapshots`] | snapshots |
-//! | [`archive`] | runs of the log in files that prove themselves |
-//! | `source` | reading a file in order |
+//! | [`archive`] | ranges of the log in self-verifying files |
+//! | `format`, `buffered_reader` | file headers and frames; sequential reads |
 //!
-//! # The order that makes a restart whole
+//! # Write order
 //!
-//! 1. A vote's record is in a [`Wal::sync`]ed group before the vote is sent.
-//! 2. A decided slot's items are [`Log::append`]ed, unsynced, before its head is cosigned: the
-//!    cosignature follows from the synced payload and vote by execution.
+//! 1. [`Wal::sync`] makes a vote's record durable before the vote is sent.
+//! 2. [`Log::append`] writes a decided slot's items, without a sync, before the head is cosigned.
+//!    Executing the synced payload and vote again yields the same cosignature.
 //! 3. [`Log::sync`], then [`Snapshots::save`], then [`Wal::rotate`] up to the snapshot's slot.
 //!
-//! So after any crash, snapshot plus write-ahead log lead to a state not behind anything that was
-//! sent, and make again what the log lost.
+//! So after any crash, the snapshot and the write-ahead log restore a state that is at least as new
+//! as any message sent. They also rebuild the entries that the log lost.
 //!
-//! # Failing
+//! # Errors
 //!
-//! Every operation has an error enum with a stable [`WalError::code`] and the same for the others,
-//! and says whether the process has to end. A failed fsync always ends it: what a second attempt
-//! would call durable may be lost. Files carry the chain and the replica that wrote them, and a
-//! folder of any other is refused.
+//! Each error has a stable code, such as [`WalError::code`], and says whether the process must
+//! exit. A failed fsync is always fatal, because a retry may report lost bytes as durable. Files
+//! record their chain and replica, and a folder with another owner is refused.
+//!
+//! Comments cite rules by name; `docs/internals/rules.md` lists them.
 
 pub mod archive;
 mod buffered_reader;

@@ -2,40 +2,39 @@
 //!
 //! # Files
 //!
-//! All only grow at their end, and none is synced on the request path.
+//! No file is synced on the request path. New records are only ever appended.
 //!
 //! | file | holds |
 //! |---|---|
-//! | `log-entries` | header; each entry's length (2 bytes, big-endian) and text: C2SP entry bundles, end to end |
-//! | `log-exchanges` | header; for each entry a frame with its exchange, or none, and its slot's opening, or none; the checksum covers the entry too |
+//! | `log-entries` | header; each entry's length (2 bytes, big-endian) and text, which form C2SP entry bundles |
+//! | `log-exchanges` | header; one frame per entry, with its optional exchange and its slot's optional `Opening`; the checksum also covers the entry |
 //! | `log-certificates` | header; frames with stable certificates, by ascending size |
-//! | `log-pruned` | header; a frame that says from which entry on exchanges are kept; only where not all are |
-//! | `log-seals` | header; frames by which others go on behind what is pruned |
+//! | `log-pruned` | header; a frame with the first entry whose exchange is kept; exists only after pruning |
+//! | `log-seals` | header; frames with the seals that let peers continue after the pruned prefix |
 //! | `log-mark` | header; a frame that says how much of the other files is durable; replaced by renaming |
-//! | `log-tiles-L` | 32-byte roots of complete subtrees of 256^L leaves, side by side: tiles, end to end |
-//! | `log-entries-ends`, `log-exchanges-ends` | for each entry 8 bytes: where its record ends |
-//! | `log-certificates-index` | for each certificate 24 bytes: size, slot, where its frame ends |
+//! | `log-tiles-L` | 32-byte roots of complete subtrees of 256^L leaves, which form the tiles of level L |
+//! | `log-entries-ends`, `log-exchanges-ends` | 8 bytes per entry: the end offset of its record |
+//! | `log-certificates-index` | 24 bytes per certificate: size, slot, and the end offset of its frame |
 //!
-//! The last three rows are derived: whatever of them is lost or short is made again from the
-//! others when the log is opened.
+//! The files in the last three rows are *derived*: opening the log rebuilds them if they are
+//! missing or short. The *primary* files hold the entries, exchanges and certificates.
 //!
 //! # Opening
 //!
-//! Up to the mark everything is durable: primary files that are shorter are an error
-//! (`corrupt-log`), and the hashes must lead to the root in the mark. Behind it, a power loss may
-//! have left anything: entries are read one by one with their exchanges, up to the first whose
-//! checksum is wrong, and all files are cut there, so that they agree. They are written once more,
-//! since an fsync that failed may have left them in memory alone. What is missing then is
-//! executed again from the write-ahead log; so **[`Log::sync`] comes before a snapshot is saved,
-//! and the write-ahead log is rotated below that snapshot only**.
+//! Everything up to the mark is durable. A shorter primary file is an error (`corrupt-log`), and
+//! the hashes must lead to the root in the mark. After the mark, a power loss may have left
+//! anything. Opening reads entries and exchanges up to the first wrong checksum, and truncates all
+//! files there. It also rewrites that tail, because a failed fsync may have left it only in memory.
+//! The replica executes the missing entries again from the write-ahead log. So **call [`Log::sync`]
+//! before saving a snapshot, and rotate the write-ahead log only below that snapshot**.
 //!
-//! Rot in the durable part is found when it is read: every entry is checked with its leaf hash,
-//! every exchange with its checksum, every full tile with its parent; [`LogReader::verify`] reads
-//! everything. Nothing that fails is served.
+//! Reads detect bit rot in the durable part: they check an entry against its leaf hash, an exchange
+//! against its checksum, and a full tile against its parent. Data that fails is never served.
+//! [`LogReader::verify`] checks everything.
 //!
 //! # Pruning
 //!
-//! See `prune`. An item whose exchange is not kept is read as its entry alone.
+//! See the module `prune`. Reading a pruned item returns its entry without the exchange.
 
 mod mark;
 mod prune;
@@ -65,9 +64,9 @@ use std::sync::{
 };
 use tip::{PendingWrites, Tip};
 
-/// The longest entry, in bytes: its length is written in two (C2SP `tlog-tiles`).
+/// The maximum length of an entry. C2SP `tlog-tiles` stores the length in two bytes.
 pub const ENTRY_BYTES_MAX: usize = 65_535;
-/// The longest exchange or certificate, in bytes of its wire form.
+/// The maximum length of an exchange or certificate in wire format.
 pub const EXCHANGE_BYTES_MAX: usize = 65 << 20;
 
 const ENTRIES: &str = "log-entries";
@@ -87,22 +86,21 @@ const TILES: [&str; TILE_LEVELS as usize] = [
     "log-tiles-6",
     "log-tiles-7",
 ];
-/// Bytes of one end in the files of ends.
+/// The length of one end offset in the `-ends` files.
 const END_BYTES: u64 = 8;
-/// Bytes of one line of the certificates' index.
 const INDEX_ROW_BYTES: u64 = 24;
 const HASH_BYTES: u64 = Digest::SIZE as u64;
 
-/// Why the log cannot do as asked.
+/// An error of the Merkle log.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The disk refused. On a full or read-only disk the log stays as it was.
+    /// A disk operation failed. A full or read-only disk leaves the log unchanged.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// An fsync failed, now or before: end the process, never try again.
+    /// This fsync or an earlier one failed. The process must exit and never retry.
     #[error("the log could not be made durable ({reason})")]
     FsyncFailed {
-        /// What the disk said.
+        /// The disk's error message.
         reason: String,
     },
     /// The folder belongs to another chain or another replica.
@@ -110,12 +108,12 @@ pub enum LogError {
     Foreign {
         /// The file.
         file: &'static str,
-        /// Whose it is.
+        /// The owner in its header.
         found: Owner,
-        /// Whose it should be.
+        /// The expected owner.
         expected: Owner,
     },
-    /// Written by another version of Quorate.
+    /// Another version of Quorate wrote the file.
     #[error("{file} has format version {version}, which this version of Quorate does not know")]
     Version {
         /// The file.
@@ -123,27 +121,27 @@ pub enum LogError {
         /// Its version.
         version: u16,
     },
-    /// What was durable is damaged or missing (P8).
+    /// Durable data is damaged or missing (rule `stop-and-explain`).
     #[error("{file} is damaged at record {record}: {reason}")]
     Corrupt {
         /// The file.
         file: &'static str,
-        /// The entry's index, the certificate's number, or the tile's first hash.
+        /// The index of the entry, of the certificate, or of the tile's first hash.
         record: u64,
-        /// What is wrong there.
+        /// A description of the damage.
         reason: &'static str,
     },
-    /// An item that cannot be stored: an empty entry, or one above [`ENTRY_BYTES_MAX`], or an
-    /// exchange above [`EXCHANGE_BYTES_MAX`].
+    /// The entry is empty or exceeds [`ENTRY_BYTES_MAX`], or the exchange exceeds
+    /// [`EXCHANGE_BYTES_MAX`].
     #[error("an item of {bytes} bytes cannot be stored in the log")]
     Item {
-        /// The length of the part that is too long, or 0.
+        /// The length of the part that is too long; for an empty entry, that of the exchange.
         bytes: usize,
     },
 }
 
 impl LogError {
-    /// The stable word for this error.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -156,8 +154,8 @@ impl LogError {
         }
     }
 
-    /// Whether the process has to end. Only a full or read-only disk and a refused item leave the
-    /// log as it was.
+    /// Returns whether the process must exit. Only a transient disk error and a refused item leave
+    /// the log unchanged.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
         match self {
@@ -178,19 +176,19 @@ impl LogError {
     }
 }
 
-/// The log of one replica: the side that appends. [`LogReader`] is the other.
+/// The writing side of a replica's log. [`LogReader`] is the reading side.
 #[derive(Debug)]
 pub struct Log<D> {
     shared: Arc<Shared<D>>,
     tip: Tip,
     certificates: CertificateTip,
-    /// The newest durable mark's size.
+    /// The log size in the newest durable mark.
     durable_size: Arc<AtomicU64>,
-    /// Whether a failed write may have left bytes behind the ends.
+    /// Whether a failed write may have left extra bytes at the ends of the files.
     needs_trim: bool,
 }
 
-/// Where the certificates end.
+/// The number of stored certificates, and the end offset, head size and slot of the newest one.
 #[derive(Clone, Copy, Debug)]
 struct CertificateTip {
     count: u64,
@@ -199,19 +197,19 @@ struct CertificateTip {
     slot: Slot,
 }
 
-/// A log with what opening found.
+/// The result of [`Log::open`].
 #[derive(Debug)]
 pub struct OpenedLog<D> {
-    /// The log, ready for more.
+    /// The log, ready for appends.
     pub log: Log<D>,
-    /// Bytes of torn tails that were cut off; 0 after an orderly end.
+    /// The number of bytes removed from torn tails; 0 after a clean shutdown.
     pub cut: u64,
-    /// Whether derived files were made again from the first entry on.
+    /// Whether derived files were rebuilt from the first entry.
     pub rebuilt: bool,
 }
 
 impl<D: Disk> Log<D> {
-    /// Opens the log, or starts an empty one; repairs what the module says can be repaired.
+    /// Opens the log, or creates an empty one. Truncates torn tails and rebuilds derived files.
     ///
     /// # Errors
     /// [`LogError`].
@@ -219,34 +217,34 @@ impl<D: Disk> Log<D> {
         recover::open(disk, owner)
     }
 
-    /// How many entries there are.
+    /// Returns the number of entries.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.tip.frontier.size()
     }
 
-    /// The frontier at [`Self::size`].
+    /// Returns the frontier at [`Self::size`].
     #[must_use]
     pub fn frontier(&self) -> &Frontier {
         &self.tip.frontier
     }
 
-    /// A handle for reading, for any number of threads.
+    /// Returns a read handle, which any number of threads may use.
     #[must_use]
     pub fn reader(&self) -> LogReader<D> {
         LogReader(Arc::clone(&self.shared))
     }
 
-    /// A handle for giving back the room of what was pruned.
+    /// Returns a handle that frees the disk space of pruned data.
     #[must_use]
     pub fn room(&self) -> SpaceReclaimer<D> {
         SpaceReclaimer(Arc::clone(&self.shared))
     }
 
-    /// Appends items, all or none, and lets readers see them.
+    /// Appends all items or none, and makes them visible to readers.
     ///
-    /// The bytes are with the operating system when it returns, so they outlive the process, but
-    /// not a power loss before the next [`Self::sync`].
+    /// On return, the operating system has the bytes. They survive a crash of the process, but
+    /// survive a power loss only after the next [`Self::sync`].
     ///
     /// # Errors
     /// [`LogError::Item`], [`LogError::Disk`]; nothing was appended.
@@ -266,7 +264,7 @@ impl<D: Disk> Log<D> {
         let mut pending = PendingWrites::with_capacity(items.len());
         let mut exchange = Vec::with_capacity(1024);
         for item in items {
-            // The wire form of both, one behind the other, is that of the pair. Appending to a Vec
+            // Concatenating both encodings yields the encoding of the pair. Appending to a Vec
             // cannot fail; see `Wire::to_wire`.
             exchange.clear();
             let _ = item.exchange.serialize(&mut exchange);
@@ -284,9 +282,9 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Stores a certificate that is newer than all stored ones; others are ignored (`false`).
+    /// Stores a certificate if it is newer than all stored ones, and returns whether it was.
     ///
-    /// It may be ahead of the log. The caller has checked it.
+    /// The certificate may be ahead of the log. The caller must have verified it.
     ///
     /// # Errors
     /// [`LogError::Disk`].
@@ -318,26 +316,25 @@ impl<D: Disk> Log<D> {
         Ok(true)
     }
 
-    /// Makes everything durable, and remembers it with a mark: opening reads from there on.
+    /// Makes everything durable, and writes a mark from which the next [`Self::open`] scans.
     ///
-    /// A handful of fsyncs: for the time before a snapshot, not for the request path.
+    /// This takes several fsyncs, so call it before a snapshot and not on the request path.
     ///
     /// # Errors
-    /// [`LogError::FsyncFailed`]: end the process. [`LogError::Disk`] if the mark could not be
-    /// written.
+    /// [`LogError::FsyncFailed`], which is fatal; [`LogError::Disk`] if the mark was not written.
     pub fn sync(&mut self) -> Result<(), LogError> {
         self.trim_files()?;
         self.sync_point().sync()
     }
 
-    /// Whether nothing was appended since it was last synced.
+    /// Returns whether all entries are durable.
     #[must_use]
     pub fn is_synced(&self) -> bool {
         self.durable_size.load(Ordering::Acquire) == self.size()
     }
 
-    /// What [`Self::sync`] would make durable now, to be synced on another thread while this one
-    /// goes on appending. There must be one at a time, and no [`Self::truncate_to`] meanwhile.
+    /// Captures the log's current end, so that another thread can sync it while appends continue.
+    /// Use only one sync point at a time, and do not call [`Self::truncate_to`] meanwhile.
     #[must_use]
     pub fn sync_point(&self) -> SyncPoint<D> {
         SyncPoint {
@@ -354,12 +351,12 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Cuts the log to its first `size` entries; a shorter log stays as it is. Certificates stay.
+    /// Truncates the log to its first `size` entries, if it is longer. Certificates are kept.
     ///
-    /// Readers that are at work on what is cut off may see it as damaged.
+    /// Concurrent readers of the removed entries may report them as damaged.
     ///
     /// # Errors
-    /// [`LogError`]; the log must then be opened anew.
+    /// [`LogError`]; the log must then be reopened.
     pub fn truncate_to(&mut self, size: u64) -> Result<(), LogError> {
         self.check_not_failed()?;
         if size >= self.size() {
@@ -369,7 +366,7 @@ impl<D: Disk> Log<D> {
         let reader = self.reader();
         let (entries_end, exchanges_end) = reader::record_ends(&self.shared.disk, size)?;
         if size < self.durable_size.load(Ordering::Acquire) {
-            // First the mark, then the cut: after a crash in between, the log is merely longer.
+            // Write the mark before truncating: a crash in between only leaves a longer log.
             let root = reader.root(size)?.unwrap_or(Digest::ZERO);
             let mark =
                 SyncMark { size, entries_end, exchanges_end, root, ..self.sync_point().mark };
@@ -382,7 +379,7 @@ impl<D: Disk> Log<D> {
         self.shared.truncate_pruned(size)
     }
 
-    /// Cuts all files to where the log ends.
+    /// Removes any bytes after the log's end from all files.
     fn trim_files(&mut self) -> Result<(), LogError> {
         if !self.needs_trim {
             return Ok(());
@@ -408,7 +405,7 @@ impl<D: Disk> Log<D> {
     }
 }
 
-/// A moment of the log that can be made durable without holding up whoever appends.
+/// A prefix of the log that can be made durable without blocking appends.
 #[derive(Debug)]
 pub struct SyncPoint<D> {
     shared: Arc<Shared<D>>,
@@ -417,13 +414,13 @@ pub struct SyncPoint<D> {
 }
 
 impl<D: Disk> SyncPoint<D> {
-    /// The log's size at that moment.
+    /// Returns the number of entries in the prefix.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.mark.size
     }
 
-    /// Makes it durable, and writes the mark that says so.
+    /// Makes the prefix durable, and writes its mark.
     ///
     /// # Errors
     /// As [`Log::sync`].
@@ -438,7 +435,7 @@ impl<D: Disk> SyncPoint<D> {
             .chain(TILES);
         for file in files {
             match self.shared.disk.sync(file) {
-                // A derived file that nothing was written to does not exist.
+                // A derived file does not exist until its first write.
                 Ok(()) | Err(DiskError::Missing { .. }) => {}
                 Err(error) => return Err(self.shared.record_fsync_failure(&error)),
             }

@@ -1,22 +1,20 @@
-//! Storage in memory that fails on demand: for tests, and for the simulator.
+//! In-memory storage with fault injection, for tests and the simulator.
 //!
-//! It keeps apart what a process sees and what a power loss would leave. Which part of the
-//! unsynced bytes survives [`MemoryDisk::crash`] follows from a seed alone, so that a failing seed
-//! can be run again.
+//! It tracks separately what a process reads and what survives a power loss. A seed alone decides
+//! which unsynced bytes survive [`MemoryDisk::crash`], so a failure can be reproduced.
 //!
-//! | fault | brought on by |
+//! | fault | injected by |
 //! |---|---|
-//! | one operation fails, or does something else than it says | [`MemoryDisk::strike_after`] |
-//! | lost and torn writes at a loss of power | [`MemoryDisk::crash`] |
-//! | bit rot of what was synced | [`MemoryDisk::rot`], [`MemoryDisk::flip`] |
-//! | no room | [`MemoryDisk::limit_room`] |
-//! | read-only | [`MemoryDisk::set_read_only`] |
-//! | syncs that are reported done, and are not | [`MemoryDisk::ignore_syncs`] |
-//! | death between two operations | [`MemoryDisk::stop_after`] |
-//! | emptied | [`MemoryDisk::new`] |
+//! | one operation fails, or wrongly reports success | [`MemoryDisk::inject_after`] |
+//! | lost and torn writes at a power loss | [`MemoryDisk::crash`] |
+//! | bit rot in synced bytes | [`MemoryDisk::flip_random_bit`], [`MemoryDisk::flip`] |
+//! | full disk | [`MemoryDisk::limit_space`] |
+//! | read-only disk | [`MemoryDisk::set_read_only`] |
+//! | syncs that report success but do nothing | [`MemoryDisk::ignore_syncs`] |
+//! | a stop between two operations | [`MemoryDisk::stop_after`] |
+//! | wiped disk | [`MemoryDisk::new`] |
 //!
-//! What really happened, [`MemoryDisk::take_struck`] says. How long a slow disk takes is for its
-//! user to model.
+//! [`MemoryDisk::take_fault_counts`] reports which faults occurred. The caller models latency.
 
 mod fault;
 mod file_data;
@@ -34,8 +32,8 @@ use std::{
 
 /// A folder in memory.
 ///
-/// A clone is another handle of the same folder; [`Self::crash`] and [`Self::fork`] make folders
-/// of their own. Bytes are shared until one side writes, so both are cheap.
+/// A clone is another handle to the same folder. [`Self::crash`] and [`Self::fork`] create
+/// independent folders. Both are cheap, because bytes are copied only on write.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDisk(Arc<Mutex<Folder>>);
 
@@ -51,7 +49,7 @@ struct Folder {
     fault_counts: DiskFaultCounts,
 }
 
-/// A change of names that the next sync makes durable.
+/// A name change that the next sync makes durable.
 #[derive(Clone, Debug)]
 enum NameChange {
     Create(String, u64),
@@ -59,7 +57,7 @@ enum NameChange {
     Remove(String),
 }
 
-/// How often each operation was carried out.
+/// The number of operations of each kind.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct OperationCounts {
     /// Appends, failed ones included.
@@ -70,24 +68,23 @@ pub struct OperationCounts {
     pub syncs: u64,
     /// Reads.
     pub reads: u64,
-    /// Operations that write and that [`MemoryDisk::stop_after`] let pass.
+    /// Write operations that [`MemoryDisk::stop_after`] allowed.
     pub writes: u64,
 }
 
 impl MemoryDisk {
-    /// An empty folder without faults.
+    /// Creates an empty folder without faults.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// What a power loss at this moment leaves, as a folder of its own, without faults.
+    /// Returns a new folder, without faults, that holds what a power loss would leave now.
     ///
-    /// Of the changes of names since the last sync a prefix survives. Of a file's unsynced bytes
-    /// the seed picks: all (in one case of eight), none, a prefix that ends anywhere, or any
-    /// combination of its sectors with zeros, garbage or older bytes in place of the others. An
-    /// unsynced cut has happened, or not. Bytes whose sync failed, and those that the disk only
-    /// said to have written, are zeros, or the file ends before them.
+    /// A prefix of the unsynced name changes survives. For each file, the seed picks which unsynced
+    /// bytes survive: all (one time in eight), none, any prefix, or any subset of the sectors, with
+    /// zeros, garbage or older bytes in the others. An unsynced truncation may or may not survive.
+    /// Bytes of a failed sync or a forgotten write become zeros, or the file ends before them.
     #[must_use]
     pub fn crash(&self, seed: u64) -> Self {
         let folder = self.lock();
@@ -117,8 +114,8 @@ impl MemoryDisk {
         Self(Arc::new(Mutex::new(left)))
     }
 
-    /// An independent folder with the same bytes, durable or not: what the next process finds when
-    /// this one is killed and the machine goes on. Faults are not taken over.
+    /// Returns an independent copy with all bytes, durable or not, and without faults. The next
+    /// process finds this state if this one is killed and the machine keeps running.
     #[must_use]
     pub fn fork(&self) -> Self {
         let mut folder = self.lock().clone();
@@ -128,43 +125,43 @@ impl MemoryDisk {
         Self(Arc::new(Mutex::new(folder)))
     }
 
-    /// From now on there is room for so many more bytes; an append that does not fit writes what
-    /// fits and fails as [`DiskError::Full`]. Cutting and removing make room. `None` lifts it.
+    /// Limits the free space to `bytes`; `None` lifts the limit. An append that exceeds it writes
+    /// what fits and fails with [`DiskError::Full`]. Truncating and removing files frees space.
     pub fn limit_room(&self, bytes: Option<u64>) {
         self.lock().faults.space = bytes;
     }
 
-    /// From now on nothing can be written ([`DiskError::ReadOnly`]), or again it can.
+    /// Sets whether writes fail with [`DiskError::ReadOnly`].
     pub fn set_read_only(&self, read_only: bool) {
         self.lock().faults.read_only = read_only;
     }
 
-    /// From now on syncs are reported done and do nothing, as on a disk that keeps its cache for
-    /// itself, or again they do something; then the first one of a file makes all of it durable.
+    /// Sets whether syncs report success but do nothing, as on a disk that does not flush its
+    /// cache. The next real sync of a file makes all of it durable.
     pub fn ignore_syncs(&self, ignored: bool) {
         self.lock().faults.ignores_syncs = ignored;
     }
 
-    /// Lets so many more writing operations (append, sync, truncate, rename, remove) pass, and
-    /// refuses all further ones, without effect: the machine has stopped between two of them.
-    /// [`Self::crash`] then gives what is left; so every crash point of a trace can be visited.
+    /// Allows this many more write operations (append, sync, truncate, free, rename, remove), and
+    /// then fails all others without effect, as if the machine had stopped. Together with
+    /// [`Self::crash`], this lets a test visit every crash point.
     pub fn stop_after(&self, operations: u64) {
         self.lock().faults.writes_until_stop = Some(operations);
     }
 
-    /// Lets so many more operations of its kind pass and has the fault strike the next one, once.
-    /// A fault of this kind that waits already is forgotten.
+    /// Injects `fault` once, after `successes` more operations of its kind. Replaces a pending
+    /// fault of the same kind.
     pub fn strike_after(&self, successes: u64, fault: Fault) {
         self.lock().faults.planned.insert(fault, successes);
     }
 
-    /// Forgets all faults that wait, lifts the limit of room, and lets write again.
+    /// Clears all pending faults and limits, and makes the disk writable again.
     pub fn heal(&self) {
         self.lock().faults = FaultPlan::default();
     }
 
-    /// Inverts one bit of what is durable, in a file that the seed picks; tells which. `None` where
-    /// nothing is durable.
+    /// Flips one durable bit that the seed picks. Returns its file, or `None` if nothing is
+    /// durable.
     pub fn rot(&self, seed: u64) -> Option<String> {
         let mut rng = SplitMix64(seed);
         let mut folder = self.lock();
@@ -181,7 +178,7 @@ impl MemoryDisk {
         Some(file)
     }
 
-    /// Inverts one bit, durably: bit rot. Nothing happens beyond the file's end.
+    /// Flips one bit durably, like bit rot. Does nothing beyond the file's end.
     pub fn flip(&self, file: &str, byte: u64, bit: u8) {
         let mut folder = self.lock();
         if let Some(data) = folder.data_mut(file) {
@@ -189,13 +186,13 @@ impl MemoryDisk {
         }
     }
 
-    /// The bytes of a file as a process sees them.
+    /// Returns a file's bytes as a process reads them.
     #[must_use]
     pub fn bytes(&self, file: &str) -> Option<Vec<u8>> {
         self.lock().data_mut(file).map(|data| data.bytes.to_vec())
     }
 
-    /// Sets a file's bytes, durably, whatever the faults.
+    /// Sets a file's bytes durably, ignoring all faults.
     pub fn place(&self, file: &str, bytes: impl Into<Vec<u8>>) {
         let mut folder = self.lock();
         let id = folder.create(file);
@@ -203,13 +200,13 @@ impl MemoryDisk {
         folder.inodes.insert(id, FileData::durable(bytes.into()));
     }
 
-    /// How often each operation was carried out.
+    /// Returns the number of operations so far.
     #[must_use]
     pub fn counts(&self) -> OperationCounts {
         self.lock().counts
     }
 
-    /// What went wrong since this was last asked, by name.
+    /// Returns and resets the counts of the faults that occurred.
     #[must_use]
     pub fn take_struck(&self) -> DiskFaultCounts {
         std::mem::take(&mut self.lock().fault_counts)
@@ -229,7 +226,7 @@ impl Folder {
         self.data_mut(file).ok_or_else(|| DiskError::Missing { file: file.to_owned() })
     }
 
-    /// Whether a writing operation may be carried out.
+    /// Counts a write operation, and fails if the disk is stopped or read-only.
     fn begin_write(&mut self, operation: &'static str, file: &str) -> Result<(), DiskError> {
         match &mut self.faults.writes_until_stop {
             Some(0) => return Err(eio(operation, file)),
@@ -248,7 +245,7 @@ impl Folder {
         *self.fault_counts.entry(name).or_default() += 1;
     }
 
-    /// What the disk really does with bytes that are to go to the end of a file.
+    /// Appends `bytes` to a file, as changed by `fault`.
     fn write(&mut self, id: u64, bytes: &[u8], fault: Option<Fault>) {
         let mut rng = SplitMix64(self.counts.appends ^ self.counts.bytes.rotate_left(32));
         let Some(data) = self.inodes.get_mut(&id) else { return };
@@ -278,7 +275,7 @@ impl Folder {
         }
     }
 
-    /// The identity of a file's content, made where there is none.
+    /// Returns a file's inode, and creates the file if it does not exist.
     fn create(&mut self, file: &str) -> u64 {
         if let Some(id) = self.names.get(file) {
             return *id;
@@ -303,7 +300,7 @@ impl Folder {
             change.apply(&mut self.durable_names);
         }
         debug_assert_eq!(self.durable_names, self.names, "what is durable is what was done");
-        // A name that was given away or removed leaves a content without any.
+        // Drop the inodes that a rename or removal left without a name.
         if self.inodes.len() > self.names.len() {
             let alive: BTreeSet<u64> = self.names.values().copied().collect();
             self.inodes.retain(|id, _| alive.contains(id));
@@ -440,7 +437,7 @@ impl Disk for MemoryDisk {
     }
 }
 
-/// A small generator (SplitMix64): what survives is a function of the seed.
+/// A small seeded random number generator.
 struct SplitMix64(u64);
 
 impl SplitMix64 {
@@ -452,7 +449,7 @@ impl SplitMix64 {
         z ^ (z >> 31)
     }
 
-    /// A number below `bound`; 0 where there is none.
+    /// Returns a number below `bound`, or 0 if `bound` is 0.
     fn below(&mut self, bound: usize) -> usize {
         match bound as u64 {
             0 => 0,

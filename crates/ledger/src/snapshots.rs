@@ -1,10 +1,9 @@
 //! Snapshots: the replicated state at a stable slot, as a manifest and chunks.
 //!
-//! A snapshot is one file `snapshot-NNNNNNNNNNNNNNNN` (the slot, in hex): a file header, frames for
-//! the manifest and each chunk, and an end frame with their number, so that a file that lacks
-//! anything is known as damaged. It is written under another name, synced, and renamed; a save
-//! that a crash interrupts leaves nothing to be mistaken for a snapshot. The two newest are kept:
-//! rot in one leaves the other.
+//! A snapshot is one file `snapshot-NNNNNNNNNNNNNNNN` (the slot, in hex). It holds a header, one
+//! frame each for the manifest and the chunks, and an end frame with their count, which reveals an
+//! incomplete file. It is written under a temporary name, synced, and renamed, so an interrupted
+//! save never looks like a snapshot. The two newest are kept, in case one suffers bit rot.
 
 use crate::{
     buffered_reader::BufferedReader,
@@ -17,37 +16,36 @@ use crate::{
 use quorate_types::Slot;
 use std::collections::BTreeSet;
 
-/// The longest manifest or chunk, in bytes.
+/// The maximum length of a manifest or chunk.
 pub const CHUNK_BYTES_MAX: usize = 1 << 30;
-/// The most chunks of one snapshot.
+/// The maximum number of chunks in a snapshot.
 pub const CHUNKS_MAX: usize = 65_536;
 
 const NAME_PREFIX: &str = "snapshot-";
-/// Where a snapshot is written before it takes its name.
 const TEMPORARY: &str = "snapshot.new";
 const SNAPSHOTS_KEPT: usize = 2;
 
-/// From how many bytes on frames are written.
+/// Frames are buffered until they reach this size.
 const WRITE_BYTES: usize = 1 << 16;
 
-/// From how many bytes on they are synced. What is synced in one piece keeps the disk from the
-/// write-ahead log meanwhile, and a request waits for that.
+/// Written frames are synced when they reach this size. A large sync would block the write-ahead
+/// log, and so delay requests.
 const SYNC_BYTES: usize = 1 << 20;
 
-/// What tells an end frame from a chunk: its checksum's context.
+/// The checksum contexts, which distinguish a chunk from the end frame.
 const CHUNK: &[u8] = b"chunk";
 const END: &[u8] = b"end";
 
-/// Why a snapshot was not saved or read.
+/// An error in saving or reading a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// The disk refused. A full or read-only disk leaves older snapshots as they were.
+    /// A disk operation failed. A full or read-only disk leaves older snapshots unchanged.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// An fsync failed: end the process.
+    /// An fsync failed. The process must exit.
     #[error("the snapshot could not be made durable ({reason})")]
     FsyncFailed {
-        /// What the disk said.
+        /// The disk's error message.
         reason: String,
     },
     /// The folder belongs to another chain or another replica.
@@ -55,12 +53,12 @@ pub enum SnapshotError {
     Foreign {
         /// The file.
         file: String,
-        /// Whose it is.
+        /// The owner in its header.
         found: Owner,
-        /// Whose it should be.
+        /// The expected owner.
         expected: Owner,
     },
-    /// Written by another version of Quorate.
+    /// Another version of Quorate wrote the file.
     #[error("{file} has format version {version}, which this version of Quorate does not know")]
     Version {
         /// The file.
@@ -68,21 +66,21 @@ pub enum SnapshotError {
         /// Its version.
         version: u16,
     },
-    /// A chunk is not what was saved; read again after [`Snapshots::newest`] found it sound.
+    /// A chunk was damaged after [`Snapshots::newest`] checked the file.
     #[error("{file} is damaged: {reason}")]
     Corrupt {
         /// The file.
         file: String,
-        /// What is wrong.
+        /// A description of the damage.
         reason: &'static str,
     },
-    /// More than [`CHUNKS_MAX`] chunks, or one above [`CHUNK_BYTES_MAX`].
+    /// There are more than [`CHUNKS_MAX`] chunks, or one exceeds [`CHUNK_BYTES_MAX`].
     #[error("a snapshot of more or larger chunks than allowed")]
     TooLarge,
 }
 
 impl SnapshotError {
-    /// The stable word for this error.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -95,8 +93,8 @@ impl SnapshotError {
         }
     }
 
-    /// Whether the process has to end. A save refused by a full or read-only disk is tried again
-    /// at a later slot, and a damaged chunk is not served.
+    /// Returns whether the process must exit. After a full or read-only disk, the replica saves
+    /// again at a later slot. A damaged chunk is just not served.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
         match self {
@@ -107,12 +105,12 @@ impl SnapshotError {
     }
 }
 
-/// A file that was passed over because it is damaged.
+/// A snapshot file that was skipped because it is damaged.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct SnapshotWarning {
     /// The file.
     pub file: String,
-    /// What is wrong with it.
+    /// A description of the damage.
     pub reason: &'static str,
 }
 
@@ -121,40 +119,40 @@ pub struct SnapshotWarning {
 pub struct Snapshots<D> {
     disk: D,
     owner: Owner,
-    /// Found damaged; the next save removes them.
+    /// The slots of damaged snapshots, which the next save removes.
     damaged: BTreeSet<u64>,
 }
 
-/// The newest sound snapshot, with what was passed over to find it.
+/// The result of [`Snapshots::newest`].
 #[derive(Debug)]
 pub struct LoadedSnapshot<D> {
-    /// The snapshot; `None` where there is no sound one.
+    /// The newest intact snapshot, if there is one.
     pub snapshot: Option<Snapshot<D>>,
-    /// Newer ones that are damaged.
+    /// The newer snapshots that are damaged.
     pub warnings: Vec<SnapshotWarning>,
 }
 
-/// The end of a snapshot that is being saved.
+/// The write state of a snapshot that is being saved.
 struct WriteBuffer {
-    /// Not written yet.
+    /// The frames that are not written yet.
     frames: Vec<u8>,
-    /// How many bytes were written since the last sync.
+    /// The number of bytes written since the last sync.
     unsynced: usize,
 }
 
 impl<D: Disk> Snapshots<D> {
-    /// The snapshots in a folder; nothing is read yet.
+    /// Creates a handle to the snapshots in a folder, without reading them.
     #[must_use]
     pub fn new(disk: D, owner: Owner) -> Self {
         Self { disk, owner, damaged: BTreeSet::new() }
     }
 
-    /// Saves a snapshot, durably and all or nothing, and drops those older than the two newest.
+    /// Saves a snapshot atomically and durably, and removes all but the two newest.
     ///
-    /// [`crate::Log::sync`] comes first, so that the log is not behind its own snapshot.
+    /// Call [`crate::Log::sync`] first, so that the log is never older than its snapshot.
     ///
     /// # Errors
-    /// [`SnapshotError`]; older snapshots stay.
+    /// [`SnapshotError`]; older snapshots are kept.
     pub fn save(
         &mut self,
         slot: Slot,
@@ -163,7 +161,7 @@ impl<D: Disk> Snapshots<D> {
     ) -> Result<(), SnapshotError> {
         let saved = self.write(slot, manifest, chunks);
         if let Err(SnapshotError::Disk(DiskError::Full { .. })) = saved {
-            // The write-ahead log needs the room more than half a snapshot does.
+            // Free the space of the partial file, because the write-ahead log needs it.
             let _ = self.disk.truncate(TEMPORARY, 0);
         }
         saved
@@ -205,8 +203,7 @@ impl<D: Disk> Snapshots<D> {
         self.disk.sync(file).map_err(sync_error)
     }
 
-    /// Adds a frame to those that are open, writes them if they are many, and syncs what was
-    /// written if it is much.
+    /// Buffers a frame, and writes and syncs at [`WRITE_BYTES`] and [`SYNC_BYTES`].
     fn append(
         &self,
         buffer: &mut WriteBuffer,
@@ -242,7 +239,7 @@ impl<D: Disk> Snapshots<D> {
         Ok(())
     }
 
-    /// Slots of all files, newest first.
+    /// Returns the slots of all snapshot files, newest first.
     fn slots(&self) -> Result<Vec<u64>, DiskError> {
         let slot = |file: &str| {
             let digits = file.strip_prefix(NAME_PREFIX).filter(|digits| digits.len() == 16)?;
@@ -255,11 +252,11 @@ impl<D: Disk> Snapshots<D> {
         Ok(slots)
     }
 
-    /// The newest snapshot all of whose bytes are as they were saved.
+    /// Finds the newest intact snapshot.
     ///
     /// # Errors
-    /// [`SnapshotError::Foreign`], [`SnapshotError::Version`], [`SnapshotError::Disk`]. Damage is
-    /// no error: the next older one is taken, with a warning.
+    /// [`SnapshotError::Foreign`], [`SnapshotError::Version`], [`SnapshotError::Disk`]. A damaged
+    /// snapshot is not an error: it is skipped with a warning.
     pub fn newest(&mut self) -> Result<LoadedSnapshot<D>, SnapshotError> {
         let mut warnings = Vec::new();
         for slot in self.slots()? {
@@ -276,41 +273,41 @@ impl<D: Disk> Snapshots<D> {
     }
 }
 
-/// A sound snapshot. Its chunks are read one at a time, when asked for.
+/// A snapshot that was checked when it was opened. Its chunks are read on demand.
 #[derive(Clone, Debug)]
 pub struct Snapshot<D> {
     disk: D,
     slot: Slot,
     file: String,
     manifest: Vec<u8>,
-    /// Where each chunk's frame starts, and where the end frame does.
+    /// The offset of each chunk's frame, and of the end frame.
     starts: Vec<u64>,
 }
 
 impl<D: Disk> Snapshot<D> {
-    /// The slot after which it is the state.
+    /// Returns the last slot that the state includes.
     #[must_use]
     pub fn slot(&self) -> Slot {
         self.slot
     }
 
-    /// The manifest, as it was saved.
+    /// Returns the manifest.
     #[must_use]
     pub fn manifest(&self) -> &[u8] {
         &self.manifest
     }
 
-    /// How many chunks there are.
+    /// Returns the number of chunks.
     #[must_use]
     pub fn chunks(&self) -> usize {
         self.starts.len() - 1
     }
 
-    /// A chunk, by its place; `None` beyond the last.
+    /// Reads chunk `n`. Returns `None` if there is no such chunk.
     ///
     /// # Errors
-    /// [`SnapshotError::Corrupt`] if it is damaged, [`SnapshotError::Disk`], also when a newer
-    /// snapshot has displaced this one.
+    /// [`SnapshotError::Corrupt`] if it is damaged. [`SnapshotError::Disk`] if the read fails, for
+    /// example because a newer snapshot has replaced this one.
     pub fn chunk(&self, n: usize) -> Result<Option<Vec<u8>>, SnapshotError> {
         if n >= self.chunks() {
             return Ok(None);
@@ -321,7 +318,7 @@ impl<D: Disk> Snapshot<D> {
         chunk.map(|chunk| Some(chunk.to_vec())).ok_or_else(|| self.damaged())
     }
 
-    /// All chunks, in order: in fewer reads than one by one.
+    /// Reads all chunks in order, in fewer reads than [`Self::chunk`] needs.
     ///
     /// # Errors
     /// As [`Self::chunk`].
@@ -340,7 +337,7 @@ impl<D: Disk> Snapshot<D> {
         SnapshotError::Corrupt { file: self.file.clone(), reason: "a chunk is damaged" }
     }
 
-    /// Reads the whole file once, keeping a piece at a time.
+    /// Checks the whole file, without keeping it in memory.
     fn open(disk: &D, owner: Owner, slot: u64) -> Result<Self, SnapshotError> {
         let file = file_name(slot);
         let corrupt = |reason| SnapshotError::Corrupt { file: file.clone(), reason };
@@ -375,7 +372,7 @@ impl<D: Disk> Snapshot<D> {
     }
 }
 
-/// The payload of the next frame, and past it, if it is sound at that place.
+/// Consumes the next frame and returns its payload, if the frame is valid at `position`.
 fn next_payload<'s, D: Disk>(
     reader: &'s mut BufferedReader<'_, D>,
     position: u64,

@@ -1,22 +1,22 @@
-//! Tiles: how C2SP `tlog-tiles` names and cuts a Merkle log, with tiles of height 8.
+//! Tiles of height 8, as C2SP `tlog-tiles` names and divides a Merkle log.
 //!
-//! A tile of level L holds, side by side, the roots of 256 complete subtrees of 256^L leaves each;
-//! the rightmost one of a level may be partial. An entry bundle holds the 256 entries below a tile
-//! of level 0. Names: `tile/L/N`, `tile/L/N.p/W`, `tile/entries/N`, `tile/entries/N.p/W`; N in
-//! groups of three digits, all but the last behind an `x`: 1234067 is `x001/x234/067`.
+//! A tile of level L holds the roots of 256 complete subtrees of 256^L leaves each. The rightmost
+//! tile of a level may be partial. An entry bundle holds the 256 entries below a tile of level 0.
+//! The paths are `tile/L/N`, `tile/L/N.p/W`, `tile/entries/N` and `tile/entries/N.p/W`. N has
+//! groups of three digits, all but the last prefixed with `x`: 1234067 is `x001/x234/067`.
 
 use quorate_types::Digest;
 use std::fmt;
 
-/// Hashes in a full tile, and entries in a full bundle.
+/// The number of hashes in a full tile, and of entries in a full bundle.
 pub const TILE_WIDTH: u64 = 256;
-/// Levels that a log of fewer than 2^64 entries can have.
+/// The number of levels that a log of fewer than 2^64 entries can have.
 pub const TILE_LEVELS: u8 = 8;
 
-/// The highest level that has a name.
+/// The highest level that a path may name.
 const LEVEL_MAX: u8 = 63;
 
-/// What a tile's path names.
+/// The kind of data in a tile.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum TileKind {
     /// Hashes of a level, 0 to 63.
@@ -30,14 +30,14 @@ pub enum TileKind {
 pub struct TilePath {
     /// Hashes or entries.
     pub kind: TileKind,
-    /// Its place in its level.
+    /// The tile's index within its level.
     pub n: u64,
-    /// How many hashes or entries: 256 for a full one, 1 to 255 for a partial one.
+    /// The number of hashes or entries: 256 in a full tile, 1 to 255 in a partial one.
     pub width: u16,
 }
 
 impl TilePath {
-    /// Reads a path such as `tile/0/x001/234.p/5`, in its one canonical form; `None` otherwise.
+    /// Parses a path such as `tile/0/x001/234.p/5`. Returns `None` unless it is in canonical form.
     #[must_use]
     pub fn parse(path: &str) -> Option<Self> {
         let rest = path.strip_prefix("tile/")?;
@@ -87,7 +87,7 @@ impl fmt::Display for TilePath {
     }
 }
 
-/// A decimal number without leading zeros, of at most four digits.
+/// Parses a decimal number of at most four digits, without leading zeros.
 fn parse_decimal(digits: &str) -> Option<u64> {
     let is_decimal =
         !digits.is_empty() && digits.len() <= 4 && digits.bytes().all(|b| b.is_ascii_digit());
@@ -114,7 +114,7 @@ fn parse_index(index_path: &str) -> Option<u64> {
     Some(n)
 }
 
-/// The root of a complete subtree over hashes whose number is a power of two.
+/// Returns the root over `hashes`, or `None` unless their number is a power of two.
 pub(crate) fn subtree_root(hashes: &[Digest]) -> Option<Digest> {
     if !hashes.len().is_power_of_two() {
         return None;
@@ -129,7 +129,7 @@ pub(crate) fn subtree_root(hashes: &[Digest]) -> Option<Digest> {
     row.pop()
 }
 
-/// How many hashes level `level` holds in a log of `size` entries: size / 256^level.
+/// Returns the number of hashes at `level` in a log of `size` entries: size / 256^level.
 pub(crate) fn hashes_in_level(size: u64, level: u8) -> u64 {
     size.checked_shr(8 * u32::from(level)).unwrap_or(0)
 }

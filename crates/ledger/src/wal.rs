@@ -1,42 +1,42 @@
-//! The write-ahead log: what a replica must not forget, made durable before it is said.
+//! The write-ahead log, which makes a replica's votes durable before it sends them.
 //!
 //! # Files
 //!
-//! Segments `wal-NNNNNNNNNNNNNNNN` (hex, from 1), each a file header (chain, replica, number,
-//! whether the log is whole) and records:
+//! The log consists of segments `wal-NNNNNNNNNNNNNNNN` (hex, from 1). Each has a file header
+//! (chain, replica, number, whether the log is complete), followed by records:
 //!
 //! | bytes | field |
 //! |---|---|
 //! | 4 | length of the payload |
 //! | 4 | CRC-32 of the payload |
 //! | 1 + 8 | whether it has a slot, and the slot |
-//! | 8 | how long the segment was known to be durable when the record was written |
+//! | 8 | the segment's durable length when the record was written |
 //! | 4 | CRC-32 of segment number, offset and the 25 bytes above |
 //! | | payload |
 //!
-//! # Torn or rotten
+//! # Torn tails and corruption
 //!
-//! Records are written in groups, one write and one `fdatasync` each, and a power loss may leave
-//! any combination of an unsynced group's sectors. So a bad record is a *torn tail*, and is cut
-//! off, as long as no sound record after it was written when the bad one was already durable; the
-//! fifth field tells. If one was, or if the segment is not the newest, durable votes have been
-//! damaged: that cannot be masked, and opening fails with `corrupt-log` (promise P8). Damage to
-//! the last group alone looks like a torn tail; it is one of the f faults that the protocol bears.
+//! Records are written in groups, with one write and one `fdatasync` per group. A power loss may
+//! keep any subset of an unsynced group's sectors. So a bad record is normally a *torn tail*, and
+//! is truncated. But if it is in an older segment, or the durable length in a later valid record
+//! covers it, then durable votes are damaged. That cannot be masked, so opening fails with
+//! `corrupt-log` (rule `stop-and-explain`). Damage to only the last group looks like a torn tail,
+//! and counts as one of the f faults that the protocol tolerates.
 //!
-//! # Lost
+//! # A lost disk
 //!
-//! `init` writes an empty log ([`Wal::create`]). Where [`Wal::open`] finds none, the disk is lost
-//! and earlier votes are unknown (rule 28a). It then starts a log that is marked as not whole, and
-//! stays so, across restarts, until the replica has rejoined ([`Wal::rejoined`]).
+//! `init` writes an empty log ([`Wal::create`]). If [`Wal::open`] finds no log, the disk was lost
+//! and earlier votes are unknown (rule `rejoin-before-voting`). It then starts a log that is marked
+//! as incomplete, across restarts, until [`Wal::mark_rejoined`].
 //!
-//! # Failure
+//! # Disk errors
 //!
-//! A failed fsync is fatal: bytes may be lost that a second fsync would call durable. The log
-//! refuses everything from then on, and the process must end ([`WalError::is_fatal`]). The next one
-//! may still read those bytes, from memory; so [`Wal::open`] writes the newest segment anew before
-//! it calls anything durable. A full disk
-//! met while writing is not: the group waits in memory, and [`Wal::sync`] may be called again when
-//! there is room; it first cuts off what the failed write left.
+//! A failed fsync is fatal, because a retry may report lost bytes as durable. The log then refuses
+//! all operations, and the process must exit ([`WalError::is_fatal`]). The next process may still
+//! read those bytes from the page cache, so [`Wal::open`] rewrites the newest segment.
+//!
+//! A write to a full disk is not fatal. The group stays in memory, and [`Wal::sync`] may be called
+//! again when there is space. It first removes the bytes that the failed write left.
 
 use crate::{
     disk::{Disk, DiskError, read_exactly, replace_atomically, truncate_file},
@@ -48,12 +48,11 @@ use quorate_types::{
 };
 use std::collections::VecDeque;
 
-/// The longest payload of one record, in bytes.
+/// The maximum length of a record's payload.
 pub const RECORD_BYTES_MAX: usize = 64 << 20;
 
 const RECORD_HEADER_BYTES: usize = 29;
 const NAME_PREFIX: &str = "wal-";
-/// Where a segment is copied to before the copy takes its place.
 const TEMPORARY: &str = "wal.new";
 /// Header flag: the log lacks votes that the replica may have sent before it lost its disk.
 const INCOMPLETE: u8 = 1;
@@ -61,24 +60,24 @@ const INCOMPLETE: u8 = 1;
 /// One record, as it was appended.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct WalRecord {
-    /// The slot that it is about, if it is about one.
+    /// The slot that the record belongs to, if any.
     pub slot: Option<Slot>,
     /// The payload.
     pub bytes: Vec<u8>,
 }
 
-/// Why the write-ahead log cannot go on.
+/// An error of the write-ahead log.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
-    /// The disk refused. Full and read-only disks leave the log usable.
+    /// A disk operation failed. A full or read-only disk leaves the log usable.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// An fsync failed, now or before: end the process, never try again.
+    /// This fsync or an earlier one failed. The process must exit and never retry.
     #[error("{file} could not be made durable; votes must not be sent any more ({reason})")]
     FsyncFailed {
         /// The segment.
         file: String,
-        /// What the disk said.
+        /// The disk's error message.
         reason: String,
     },
     /// The folder belongs to another chain or another replica.
@@ -86,12 +85,12 @@ pub enum WalError {
     Foreign {
         /// The segment.
         file: String,
-        /// Whose it is.
+        /// The owner in its header.
         found: Owner,
-        /// Whose it should be.
+        /// The expected owner.
         expected: Owner,
     },
-    /// Written by another version of Quorate.
+    /// Another version of Quorate wrote the file.
     #[error("{file} has format version {version}, which this version of Quorate does not know")]
     Version {
         /// The segment.
@@ -99,29 +98,29 @@ pub enum WalError {
         /// Its version.
         version: u16,
     },
-    /// Durable records are damaged or missing: the replica must not vote (P8).
+    /// Durable records are damaged or missing. The replica must not vote (rule `stop-and-explain`).
     #[error("{file} is damaged at byte {offset}: {reason}")]
     Corrupt {
         /// The segment.
         file: String,
-        /// Where.
+        /// The offset of the damage.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the damage.
         reason: &'static str,
     },
-    /// A record above [`RECORD_BYTES_MAX`].
+    /// A record exceeds [`RECORD_BYTES_MAX`].
     #[error("a record of {bytes} bytes; at most {RECORD_BYTES_MAX} are allowed")]
     TooLarge {
         /// Its length.
         bytes: usize,
     },
-    /// A log was to be created where there is one: nothing is ever overwritten.
+    /// [`Wal::create`] found an existing log, and never overwrites one.
     #[error("there is a write-ahead log already")]
     Exists,
 }
 
 impl WalError {
-    /// The stable word for this error.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -135,8 +134,8 @@ impl WalError {
         }
     }
 
-    /// Whether the process has to end. Only a full or read-only disk and a refused record leave
-    /// the log as it was.
+    /// Returns whether the process must exit. Only a transient disk error and a refused call leave
+    /// the log unchanged.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
         match self {
@@ -153,20 +152,20 @@ pub struct Wal<D> {
     disk: D,
     owner: Owner,
     is_complete: bool,
-    /// Segments that are complete, oldest first, and then the one being written.
+    /// The segments before the active one, oldest first.
     closed: VecDeque<Segment>,
     active: Segment,
-    /// The open segment's name: each group is written and synced by it.
+    /// The active segment's file name, cached because every group needs it.
     file: String,
-    /// Bytes of the open segment that are in its file, and durable.
+    /// The durable length of the active segment.
     durable: u64,
-    /// Whether a failed write may have left a part of the group behind these.
+    /// Whether a failed write may have left part of the group after the durable bytes.
     needs_trim: bool,
     group: Vec<u8>,
     fsync_failure: Option<String>,
 }
 
-/// What rotation has to know of a segment.
+/// The facts about a segment that rotation needs.
 #[derive(Clone, Copy, Debug)]
 struct Segment {
     number: u64,
@@ -191,25 +190,25 @@ impl Segment {
     }
 }
 
-/// A write-ahead log with what it held.
+/// The result of [`Wal::open`].
 #[derive(Debug)]
 pub struct RecoveredWal<D> {
-    /// The log, ready for more.
+    /// The log, ready for appends.
     pub wal: Wal<D>,
-    /// All records that were not dropped, oldest first. All of them are durable.
+    /// All records that rotation has not dropped, oldest first. All of them are durable.
     pub records: Vec<WalRecord>,
-    /// False if the replica may have voted without a trace here: its disk was lost, and it has not
-    /// rejoined since (rule 28a).
+    /// False if the log may lack votes that the replica sent: it lost its disk and has not rejoined
+    /// yet (rule `rejoin-before-voting`).
     pub existed: bool,
-    /// Bytes of a torn tail that were cut off; 0 after an orderly end.
+    /// The number of bytes removed from a torn tail; 0 after a clean shutdown.
     pub cut: u64,
 }
 
 impl<D: Disk> Wal<D> {
-    /// Writes the empty log of a replica that never voted. For `init` alone.
+    /// Creates the empty log of a replica that has never voted. Only `init` may call this.
     ///
     /// # Errors
-    /// [`WalError::Exists`] if there is one, [`WalError::Disk`], [`WalError::FsyncFailed`].
+    /// [`WalError::Exists`], [`WalError::Disk`], [`WalError::FsyncFailed`].
     pub fn create(disk: D, owner: Owner) -> Result<Self, WalError> {
         if !segments(&disk)?.is_empty() {
             return Err(WalError::Exists);
@@ -217,11 +216,10 @@ impl<D: Disk> Wal<D> {
         Self::start(disk, owner, true)
     }
 
-    /// Opens the log, checks every record, cuts a torn tail and makes the rest durable, for which
-    /// the newest segment is written once more.
+    /// Opens the log, checks every record, truncates a torn tail, and makes the rest durable.
     ///
     /// # Errors
-    /// [`WalError`] as the module says.
+    /// [`WalError`] if the disk fails, or the log is corrupt, foreign or in an unknown format.
     pub fn open(disk: D, owner: Owner) -> Result<RecoveredWal<D>, WalError> {
         let mut segments = segments(&disk)?;
         remove_unfinished_segment(&disk, owner, &mut segments)?;
@@ -247,7 +245,7 @@ impl<D: Disk> Wal<D> {
             (is_complete, oldest) = (header.flags & INCOMPLETE == 0, header.oldest_needed);
             let valid = scan(&bytes, &mut segment, &mut records);
             if valid < bytes.len() {
-                // A later segment is begun only when this one is durable.
+                // A new segment starts only after the previous one is durable.
                 if number != newest || was_durable(&bytes, number, valid) {
                     let reason = "a record is damaged that was durable";
                     return Err(WalError::Corrupt { file, offset: valid as u64, reason });
@@ -273,12 +271,11 @@ impl<D: Disk> Wal<D> {
         Ok(RecoveredWal { wal, records, existed: is_complete, cut: truncated_bytes })
     }
 
-    /// Puts a copy in the place of the newest segment.
+    /// Replaces the active segment with a durable copy.
     ///
-    /// What was read may be in the page cache alone: a killed process had not synced it, or had
-    /// tried to, in vain. It is acted upon from now on, so it must be durable from now on; and
-    /// after a failed fsync the system holds pages for clean that are not on the disk, so that
-    /// only writing them anew helps.
+    /// The bytes may exist only in the page cache, because a killed process did not sync them or
+    /// its sync failed. The replica is about to act on them, so they must be durable. Syncing is
+    /// not enough: after a failed fsync, the kernel treats unwritten pages as clean.
     fn rewrite_active_segment(&self, bytes: &[u8]) -> Result<(), WalError> {
         let sync_error = |error: DiskError| WalError::FsyncFailed {
             file: self.file.clone(),
@@ -333,17 +330,17 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Whether there are records that [`Self::sync`] has not made durable.
+    /// Returns whether any appended records still need a [`Self::sync`].
     #[must_use]
     pub fn has_unsynced(&self) -> bool {
         !self.group.is_empty()
     }
 
-    /// Makes all appended records durable: one write, one `fdatasync`; nothing if there are none.
+    /// Makes all appended records durable with one write and one `fdatasync`, if there are any.
     ///
     /// # Errors
-    /// [`WalError::Disk`] when the group could not be written: nothing is durable, and if the disk
-    /// is full or read-only the call may be repeated. [`WalError::FsyncFailed`]: end the process.
+    /// [`WalError::Disk`] if the write failed: the group is not durable, and the call may be
+    /// repeated if the disk is full or read-only. [`WalError::FsyncFailed`] is fatal.
     pub fn sync(&mut self) -> Result<(), WalError> {
         self.check_not_failed()?;
         if self.group.is_empty() {
@@ -361,23 +358,23 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Starts a new segment, and drops the oldest ones as far as they hold nothing that is needed.
+    /// Starts a new segment, and removes old segments up to the first one that is still needed.
     ///
-    /// A segment goes when every slot in it is `< below`, and it is either free of slotless records
-    /// or was closed at an earlier rotation, with a lower `below`, and slotless records were
-    /// written after it. Engines persist their slotless records anew right after each
-    /// `Effect::Forget`; so this rule keeps the newest ones if rotations are carried out where
-    /// `Forget` stands among the effects (perhaps with a lower slot, as far as the replica's own
-    /// snapshot reaches), or later with the newest slot.
+    /// A segment is obsolete when all its slots are `< below` and its slotless records, if any, are
+    /// superseded. They are superseded if an earlier rotation with a lower `below` closed the
+    /// segment, and a later segment has slotless records. Engines persist their slotless records
+    /// again right after each `Effect::Forget`. So the newest ones are kept if the caller rotates
+    /// either in effect order at the `Forget` (possibly with the lower slot of the replica's
+    /// snapshot), or later with the newest slot.
     ///
     /// # Errors
-    /// As [`Self::sync`]; a log that could not begin its next segment goes on with the old one.
+    /// As [`Self::sync`]. If the next segment cannot be started, the log keeps using the old one.
     pub fn rotate(&mut self, below: Slot) -> Result<(), WalError> {
         self.sync()?;
         let mut closed = self.closed.clone();
         closed.push_back(self.active);
-        // Whether a segment found at opening was followed by newer slotless records nobody knows:
-        // it counts as closed now.
+        // For a segment found by `open`, it is unknown whether its slotless records were written
+        // again. So it counts as closed by this rotation.
         for segment in &mut closed {
             segment.closed_at.get_or_insert(below);
         }
@@ -400,9 +397,10 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// The replica has rejoined: from now on the log holds every vote that binds it (rule 28a).
+    /// Records that the replica has rejoined, so the log now holds every vote that binds it (rule
+    /// `rejoin-before-voting`).
     ///
-    /// Durable when it returns; from then on [`Self::open`] says that the log existed.
+    /// The change is durable on return, and [`Self::open`] then reports the log as complete.
     ///
     /// # Errors
     /// As [`Self::sync`].
@@ -473,7 +471,7 @@ impl<D: Disk> Wal<D> {
     }
 }
 
-/// Numbers and lengths of the segments, oldest first.
+/// Returns the number and length of each segment, oldest first.
 fn segments<D: Disk>(disk: &D) -> Result<Vec<(u64, u64)>, DiskError> {
     let number = |name: &str| {
         let digits = name.strip_prefix(NAME_PREFIX).filter(|digits| digits.len() == 16)?;
@@ -486,8 +484,8 @@ fn segments<D: Disk>(disk: &D) -> Result<Vec<(u64, u64)>, DiskError> {
     Ok(found)
 }
 
-/// Drops a newest segment whose creation a crash interrupted: records follow only when the header
-/// is durable, so a damaged header with nothing behind it never had any.
+/// Removes the newest segment if a crash interrupted its creation. Records are written only after
+/// the header is durable, so a file with only a damaged header never had any.
 fn remove_unfinished_segment<D: Disk>(
     disk: &D,
     owner: Owner,
@@ -517,7 +515,7 @@ fn parse_header(bytes: &[u8], file: &str, owner: Owner, number: u64) -> Result<H
     }
 }
 
-/// Whether a segment is the one after another of that length.
+/// Returns whether `header` starts the successor of `previous`, which is `length` bytes long.
 fn follows(previous: &Segment, length: u64, header: &Header) -> bool {
     header.number == previous.number + 1 && header.previous_length == length
 }
@@ -530,7 +528,7 @@ fn header_crc(number: u64, offset: u64, header: &[u8]) -> u32 {
     crc.finalize()
 }
 
-/// The 29 bytes at `offset`, if they are a record's header there.
+/// Returns the record header at `offset`, if it is valid there.
 fn record_header(bytes: &[u8], number: u64, offset: usize) -> Option<&[u8]> {
     let header = bytes.get(offset..offset + RECORD_HEADER_BYTES)?;
     let slotless_is_zero = header[8] == 1 || (header[8] == 0 && u64_at(header, 9) == 0);
@@ -540,7 +538,7 @@ fn record_header(bytes: &[u8], number: u64, offset: usize) -> Option<&[u8]> {
     valid.then_some(header)
 }
 
-/// Collects records up to the first bad one; tells where that is, or the end.
+/// Collects the records before the first bad one, and returns their end offset.
 fn scan(bytes: &[u8], segment: &mut Segment, records: &mut Vec<WalRecord>) -> usize {
     let mut offset = HEADER_BYTES;
     while let Some(header) = record_header(bytes, segment.number, offset) {
@@ -558,7 +556,7 @@ fn scan(bytes: &[u8], segment: &mut Segment, records: &mut Vec<WalRecord>) -> us
     offset
 }
 
-/// Whether a sound record header after the bad byte says that the bad byte was durable before it.
+/// Returns whether a later valid record header says that the byte at `bad_offset` was durable.
 fn was_durable(bytes: &[u8], number: u64, bad_offset: usize) -> bool {
     (bad_offset + 1..bytes.len().saturating_sub(RECORD_HEADER_BYTES - 1)).any(|offset| {
         record_header(bytes, number, offset)

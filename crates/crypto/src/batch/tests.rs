@@ -32,8 +32,8 @@ fn challenge(r: &[u8; 32], key: &[u8; 32]) -> Scalar {
     Scalar::from_bytes_mod_order_wide(&hash.finalize().into())
 }
 
-/// Every encoding that decodes to a point of order 1, 2, 4 or 8: y of each such point, y + p where
-/// that still fits into 255 bits, each with both signs.
+/// Returns every encoding of a point of order 1, 2, 4 or 8: each such point's y, and y + p if that
+/// fits into 255 bits, each with both signs.
 fn small_order_encodings() -> Vec<[u8; 32]> {
     let mut encodings = Vec::new();
     let canonical = EIGHT_TORSION.iter().map(|point| {
@@ -60,7 +60,7 @@ fn small_order_encodings() -> Vec<[u8; 32]> {
     encodings
 }
 
-/// Signatures with S = 0 by every small-order key with every small-order nonce.
+/// Returns a signature with S = 0 for every pair of a small-order key and a small-order nonce.
 fn small_order_cases() -> Vec<Case> {
     let encodings = small_order_encodings();
     assert_eq!(encodings.len(), 14, "8 points, and 6 encodings that are not canonical");
@@ -68,8 +68,8 @@ fn small_order_cases() -> Vec<Case> {
     pairs.map(|(key, r)| case(*key, *r, [0; 32])).collect()
 }
 
-/// Signatures that an ordinary secret made with torsion added to its key and its nonce, with
-/// whether the cofactorless equation holds for them.
+/// Returns signatures by an ordinary secret, with torsion added to the key and the nonce. Each
+/// comes with whether it satisfies the cofactorless equation.
 fn mixed_order_cases() -> Vec<(Case, bool)> {
     let (secret, nonce) = (Scalar::from(0x5eed_u64), Scalar::from(0xface_u64));
     let torsion = EIGHT_TORSION.iter();
@@ -200,7 +200,7 @@ fn bisection_finds_exactly_the_invalid_signatures() {
 #[test]
 fn two_wrong_signatures_that_cancel_in_a_plain_sum_do_not_pass_as_a_batch() {
     let mut cases = honest(2);
-    // s of the one is raised and of the other lowered by one: the sum of both equations holds.
+    // Add 1 to one s and subtract 1 from the other, so that the sum of both equations still holds.
     let shift = |signature: &mut Signature, by: Scalar| {
         let s = Scalar::from_canonical_bytes(signature.0[32..].try_into().unwrap()).unwrap();
         signature.0[32..].copy_from_slice(&(s + by).to_bytes());

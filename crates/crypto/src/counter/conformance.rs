@@ -1,4 +1,4 @@
-//! What every form of a trusted counter passes. Test code, hence it may panic.
+//! The test suite that every counter backend must pass. It is test code, so it may panic.
 
 #![allow(clippy::panic, clippy::unwrap_used, reason = "test code: a panic is how it says no")]
 
@@ -22,10 +22,10 @@ fn refused(result: Result<Certified, CounterError>) -> Value {
     }
 }
 
-/// The whole suite, on components of this chain that sign by Ed25519; `make` starts one each time.
+/// Runs the whole suite. Each call of `start` must start a new Ed25519 component for the chain.
 ///
 /// # Panics
-/// If one fails it.
+/// If a check fails.
 pub fn passes(origin: &str, mut start: impl FnMut(&str) -> Box<dyn Backend>) {
     let verifies = |key: &PublicKey, request: &Request, certified: &Certified| {
         verify_single(key, &statement(origin, request, certified.old), &certified.signature)
@@ -58,7 +58,7 @@ fn certificates_match_their_requests(
     let certified_change = counter.certify(&view_change).unwrap();
     assert_eq!(certified_change.old, value(2, 9), "where it stood cannot be hidden");
     assert!(!verifies(&key, &view_change, &Certified { old: value(2, 0), ..certified_change }));
-    // The highest slot of a view lies below the first of the next.
+    // The highest slot of a view comes before the first slot of the next view.
     let far = request(Operation::Continuing, value(4, u64::MAX), b"");
     counter.certify(&far).unwrap();
     assert_eq!(
@@ -70,8 +70,8 @@ fn certificates_match_their_requests(
     assert!(verifies(&key, &other, &counter.certify(&other).unwrap()), "each instance has its own");
 }
 
-/// The attack on the published component: it signs the exclusive or of a hash that it is handed
-/// and the value, so that two messages whose hashes differ as their values do have one signature.
+/// Tries the attack on a published design that signs the XOR of the value and a hash from the
+/// caller. There, two messages share a signature if their hashes differ by the XOR of their values.
 fn no_two_messages_share_a_value(
     counter: &mut dyn Backend,
     verifies: impl Fn(&PublicKey, &Request, &Certified) -> bool,
@@ -90,10 +90,11 @@ fn no_two_messages_share_a_value(
     assert_eq!(refused(counter.certify(&longer)), value(0, 2));
 }
 
-/// Who died before it sent a certificate gets it again, and no other for the same value.
+/// Checks that a repeated request gets the same certificate, and that another message for the same
+/// value gets none.
 ///
 /// # Panics
-/// If not.
+/// If a check fails.
 pub fn reissues_certificates(counter: &mut dyn Backend) {
     let votes: Vec<_> =
         (1..=9u64).map(|it| request(Operation::Share, value(0, it), &it.to_be_bytes())).collect();

@@ -1,4 +1,4 @@
-//! Which counter keys hold in which view.
+//! The counter keys that are valid in each view.
 
 use quorate_types::{PublicKey, ReplicaId, View};
 use std::{
@@ -6,23 +6,23 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// Tables that are kept of one instance: a replica that lags may be sent votes of earlier ones.
+/// The number of tables kept per instance. A lagging replica may receive votes of earlier views.
 const TABLES_MAX: usize = 64;
 
-/// The keys of one run of views, by replica; none for who may not vote in them.
+/// The keys for a range of views, indexed by replica. A replica that may not vote has `None`.
 #[derive(Clone, Debug)]
 struct Table {
     until: View,
     keys: Arc<[Option<PublicKey>]>,
 }
 
-/// The keys that a replica's engine believes, for the stage that checks votes. Both hold the same
-/// table; the engine alone writes it.
+/// The counter keys that a replica's engine trusts. The engine writes them, and the verify stage
+/// reads them through a clone.
 #[derive(Clone, Debug, Default)]
 pub struct CounterKeys(Arc<Mutex<BTreeMap<u32, BTreeMap<View, Table>>>>);
 
 impl PartialEq for CounterKeys {
-    /// Whether it is the same table.
+    /// Returns whether both handles share one table.
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
@@ -31,13 +31,13 @@ impl PartialEq for CounterKeys {
 impl Eq for CounterKeys {}
 
 impl CounterKeys {
-    /// No keys yet.
+    /// Creates an empty table.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Under which key a replica votes in a view, as far as that is known.
+    /// Returns the key that a replica votes with in `view`, if it is known.
     #[must_use]
     pub fn key(&self, instance: u32, view: View, replica: ReplicaId) -> Option<PublicKey> {
         let tables = self.lock();
@@ -45,7 +45,7 @@ impl CounterKeys {
         table.keys.get(replica.position()).copied().flatten().filter(|_| view <= table.until)
     }
 
-    /// Notes the keys of an instance's views from `since` through `until`.
+    /// Records an instance's keys for the views `since..=until`.
     pub fn set(
         &self,
         instance: u32,
@@ -62,13 +62,13 @@ impl CounterKeys {
         }
     }
 
-    /// The same as it stands now, for somebody else.
+    /// Returns an independent copy of the current keys.
     #[must_use]
     pub fn copied(&self) -> Self {
         Self(Arc::new(Mutex::new(self.lock().clone())))
     }
 
-    // Nothing that holds the lock can panic half-way through a change.
+    // No code that holds the lock can panic in the middle of a change.
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, BTreeMap<View, Table>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -13,7 +13,7 @@ fn set_mode(path: &Path, mode: u32) {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).unwrap();
 }
 
-/// A file with a mode that a key may have.
+/// Writes a file with a valid mode for a key.
 fn write(path: &Path, text: &[u8]) {
     std::fs::write(path, text).unwrap();
     set_mode(path, 0o600);
@@ -44,7 +44,7 @@ fn keys_are_never_overwritten_and_a_refused_save_leaves_nothing_behind() {
     assert_eq!(refused.code(), "key-exists");
     assert_eq!(std::fs::read(&tls).unwrap(), b"mine");
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
-    // A link that leads nowhere is something, too: writing through it would create its target.
+    // A dangling link also counts as existing, because writing through it would create its target.
     let link = folder.path().join("link.key");
     symlink(folder.path().join("target"), &link).unwrap();
     assert_eq!(keys.vote.create(&link).unwrap_err().code(), "key-exists");
@@ -123,7 +123,7 @@ fn a_directory_or_fifo_is_refused_without_blocking() {
     std::fs::create_dir(&path).unwrap();
     assert_eq!(SecretKey::read(&path, Role::Vote).unwrap_err().code(), "key-malformed");
     let fifo = folder.path().join("fifo.key");
-    // Not by `mkfifo`: until a child process runs its program, it holds the locks of other tests.
+    // Do not run `mkfifo`: until a child process calls exec, it holds the locks of other tests.
     rustix::fs::mkfifoat(rustix::fs::CWD, &fifo, 0o600.into()).unwrap();
     assert_eq!(SecretKey::read(&fifo, Role::Vote).unwrap_err().code(), "key-malformed");
 }

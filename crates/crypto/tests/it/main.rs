@@ -1,4 +1,4 @@
-//! The crate from outside, as the crates above use it.
+//! Tests the crate through its public interface.
 
 mod process;
 mod stage;

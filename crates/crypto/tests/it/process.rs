@@ -1,4 +1,4 @@
-//! One key is never used by two processes of a host.
+//! Two processes on one host never use the same key.
 
 use quorate_crypto::{ReplicaKeys, Role};
 use std::{
@@ -9,7 +9,7 @@ use std::{
 
 const FOLDER: &str = "QUORATE_TEST_KEYS_FOLDER";
 
-/// What the other process runs: holds the keys until its standard input ends.
+/// Runs in the child process, and holds the keys until standard input ends.
 #[test]
 #[ignore = "run by the tests below, in a process of its own"]
 fn hold_the_keys() {
@@ -23,12 +23,12 @@ fn hold_the_keys() {
     }
 }
 
-/// Starts the other process; waits for its first word.
+/// Starts the child process, and waits for its status line.
 fn other_process(folder: &Path, runtime: &Path) -> (Child, String) {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "process::hold_the_keys", "--ignored", "--nocapture"])
         .env(FOLDER, folder)
-        // Another environment than ours: nothing depends on it.
+        // The lock must not depend on the environment.
         .env("XDG_RUNTIME_DIR", runtime)
         .env("TMPDIR", runtime)
         .stdin(Stdio::piped())
@@ -54,7 +54,7 @@ fn a_copied_folder_started_twice_is_refused_until_the_first_process_is_gone() {
     for folder in [&original, &copy] {
         assert_eq!(ReplicaKeys::load(folder.path()).unwrap_err().code(), "key-in-use");
     }
-    // Killed hard: it cleans nothing up, and yet nothing stays locked.
+    // SIGKILL allows no cleanup, but the kernel releases the locks.
     child.kill().unwrap();
     child.wait().unwrap();
     let (_keys, _lock) = ReplicaKeys::load(copy.path()).unwrap();

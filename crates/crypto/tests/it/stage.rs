@@ -1,4 +1,4 @@
-//! Decoded messages in, verified or refused ones out.
+//! The verify stage accepts or refuses decoded messages.
 
 use crate::world::{TestMessage, World, forged, inbound};
 use proptest::prelude::*;
@@ -6,7 +6,7 @@ use quorate_crypto::{Claim, Claims, Domain, Forged, Inbound, MessageFault, verif
 use quorate_types::{ReplicaId, Signature};
 use std::time::Instant;
 
-/// Who is refused, by position, and why.
+/// Returns the position and the fault of each refused message.
 fn refused(world: &World, messages: &[Inbound<TestMessage>]) -> Vec<(usize, Forged)> {
     let results = world.verify(messages.to_vec());
     assert_eq!(results.len(), messages.len());
@@ -47,7 +47,7 @@ fn a_forgery_is_blamed_on_the_sender_and_not_on_the_claimed_signer() {
         let mut messages =
             vec![inbound(0, Some(0), vec![world.vote(0, 1)]), inbound(1, Some(1), vec![])];
         messages[1].message.claims.push(world.vote(1, 2));
-        // r3 relays what r2 signed, and invents what r1 did not.
+        // r3 relays a vote that r2 signed, and forges a vote by r1.
         messages.push(inbound(3, Some(2), vec![world.vote(2, 3)]));
         messages.push(inbound(3, Some(1), vec![forged(world.vote(1, 4))]));
         let expected = Forged {
@@ -62,7 +62,7 @@ fn a_forgery_is_blamed_on_the_sender_and_not_on_the_claimed_signer() {
 #[test]
 fn a_message_whose_signer_claims_to_be_another_is_refused() {
     for world in World::both(4) {
-        // r1's true signature under r2's name.
+        // The claim has r1's valid signature, but names r2.
         let Claim::Vote { bytes, signature, .. } = world.vote(1, 7) else { unreachable!() };
         let claim = Claim::Vote { signer: ReplicaId(2), bytes, signature };
         let fault =
@@ -71,14 +71,14 @@ fn a_message_whose_signer_claims_to_be_another_is_refused() {
             refused(&world, &[inbound(1, Some(2), vec![claim])]),
             [(0, fault(2, MessageFault::Vote(ReplicaId(2))))]
         );
-        // r2's name over a message that holds r1's vote alone, or none at all.
+        // The message names r2, but holds only r1's vote or no vote.
         for claims in [vec![world.vote(1, 7)], vec![]] {
             assert_eq!(
                 refused(&world, &[inbound(1, Some(2), claims)]),
                 [(0, fault(2, MessageFault::Unsigned(ReplicaId(2))))]
             );
         }
-        // A message that names no maker is its deliverer's, whatever votes it passes on.
+        // A message that names no author belongs to its sender, whichever votes it relays.
         assert_eq!(refused(&world, &[inbound(1, None, vec![world.vote(2, 7)])]), []);
     }
 }
@@ -189,7 +189,7 @@ fn a_cached_signature_validates_no_other_claim() {
                 assert_eq!(refused(&world, &[inbound(1, None, vec![wrong])]).len(), 1);
             }
         }
-        // The boundary between the parts is part of what is remembered.
+        // Shifting the boundary between the signature and the bytes must not hit the cache.
         let Claim::Client { key, bytes, signature } = world.client(1, "text") else {
             unreachable!()
         };
@@ -261,7 +261,7 @@ proptest! {
     }
 }
 
-/// What the memory of verified signatures saves when a view changes, and costs when it does not.
+/// Measures how much the signature cache saves in a view change, and the cost of new votes.
 #[test]
 #[ignore = "slow"]
 fn cost_of_a_view_change_with_and_without_the_cache_slow() {

@@ -29,7 +29,7 @@ fn a_certificate_needs_a_quorum_of_valid_cosignatures() {
             |c| c.record.slot.0 += 1,
             |c| c.last_entry.push('\n'),
         ];
-        // Twice, so that what is remembered is judged as well.
+        // The second round tests the cache.
         for _ in 0..2 {
             assert!(is_valid(&certificate));
             for edit in edits {
@@ -59,7 +59,7 @@ fn an_invalid_certificate_invalidates_only_its_own_message() {
 #[test]
 fn a_signature_with_torsion_is_valid_as_a_vote_but_not_as_a_cosignature() {
     let world = World::ed25519(4);
-    // r0 signs with a point of order eight added to its nonce: right by ZIP-215 alone.
+    // r0 adds a point of order eight to its nonce, so only ZIP-215 accepts the signature.
     let seed = |tag: u8| {
         let mut seed = [tag; 32];
         seed[..2].copy_from_slice(&[0, 0]);

@@ -1,4 +1,4 @@
-//! A committee with keys, under Ed25519 or under MACs, and messages made of bare claims.
+//! A test committee with Ed25519 keys or MACs, and messages that consist only of claims.
 
 use quorate_crypto::{
     Claim, Claims, Cosigner, Delivery, Domain, Forged, Inbound, MacKeyring, ReplicaKeys, Role,
@@ -14,7 +14,7 @@ use quorate_types::{
 };
 use std::sync::Arc;
 
-/// A message that consists of what it claims.
+/// A message that consists only of its claims.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct TestMessage {
     pub(crate) signer: Option<ReplicaId>,
@@ -31,7 +31,7 @@ impl Claims for TestMessage {
     }
 }
 
-/// A committee, everybody's signers, and a verifier of its own.
+/// A committee, the signers of all its replicas, and a verifier.
 pub(crate) struct World {
     pub(crate) committee: Committee,
     pub(crate) domain: Domain,
@@ -106,20 +106,20 @@ impl World {
         [Self::ed25519(n), Self::mac(n)]
     }
 
-    /// The same world with a verifier that remembers nothing.
+    /// Returns the same world with a new verifier.
     pub(crate) fn with_empty_cache(&self) -> Self {
         let n = u16::try_from(self.committee.n()).unwrap();
         if self.keyring.is_some() { Self::mac(n) } else { Self::ed25519(n) }
     }
 
-    /// A vote by a replica over a number.
+    /// Returns a replica's vote over a number.
     pub(crate) fn vote(&self, signer: u16, number: u64) -> Claim {
         let bytes = self.domain.statement("quorate-test/1", &number);
         let signature = self.voters[usize::from(signer)].sign(&bytes);
         Claim::Vote { signer: ReplicaId(signer), bytes, signature }
     }
 
-    /// A client's signature over a text.
+    /// Returns a client's signature over a text.
     pub(crate) fn client(&self, client: u8, text: &str) -> Claim {
         let bytes = text.as_bytes().to_vec();
         if let Some(keyring) = self.keyring {
@@ -130,7 +130,7 @@ impl World {
         Claim::Client { key: secret.public(), signature: secret.sign(&bytes), bytes }
     }
 
-    /// A certificate of the first quorum for a log of one entry.
+    /// Returns a certificate by the first quorum of replicas for a log of one entry.
     pub(crate) fn certificate(&self) -> StableCertificate {
         let record = StateRecord {
             slot: Slot(0),
@@ -181,12 +181,12 @@ impl World {
     }
 }
 
-/// A message by `signer` with these claims, delivered by `via`.
+/// Builds a message by `signer` with these claims, sent by `via`.
 pub(crate) fn inbound(via: u16, signer: Option<u16>, claims: Vec<Claim>) -> Inbound<TestMessage> {
     Inbound { via: ReplicaId(via), message: TestMessage { signer: signer.map(ReplicaId), claims } }
 }
 
-/// The claim with another signature.
+/// Makes a claim's signature invalid.
 pub(crate) fn forged(mut claim: Claim) -> Claim {
     match &mut claim {
         Claim::Vote { signature: Signature(bytes), .. }

@@ -1,4 +1,4 @@
-//! The mark: how much of the log is durable.
+//! The mark file, which records how much of the log is durable.
 
 use super::{LogError, MARK, reader::Shared};
 use crate::{
@@ -10,11 +10,10 @@ use crate::{
 };
 use quorate_types::Digest;
 
-/// Where the next mark is written before it takes its name.
 const MARK_TEMPORARY: &str = "log-mark.new";
 const MARK_BYTES: usize = 72;
 
-/// Everything below these ends was durable before the mark was written.
+/// A durable prefix of the log. All of it was synced before the mark was written.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct SyncMark {
     pub(super) size: u64,
@@ -26,7 +25,7 @@ pub(super) struct SyncMark {
 }
 
 impl SyncMark {
-    /// The mark of a log of which nothing is known to be durable but the headers.
+    /// Returns the mark of an empty log, which covers only the headers.
     pub(super) fn empty() -> Self {
         let header = HEADER_BYTES as u64;
         Self {
@@ -69,7 +68,7 @@ impl SyncMark {
         })
     }
 
-    /// Puts this mark in the place of the one before, atomically and durably.
+    /// Replaces the mark file, atomically and durably.
     pub(super) fn write<D: Disk>(self, shared: &Shared<D>) -> Result<(), LogError> {
         let pruned = shared.pruned().below > 0;
         let header = Header { pruned, ..Header::new(FileKind::Mark, shared.owner) };
@@ -80,8 +79,8 @@ impl SyncMark {
         })
     }
 
-    /// The mark, and whether it says that exchanges may be missing. A damaged or missing one counts
-    /// as none: all is then checked from the start.
+    /// Returns the mark, and whether it says that the log is pruned. A damaged or missing mark
+    /// yields `None`, and recovery then checks the log from the start.
     pub(super) fn read<D: Disk>(disk: &D, owner: Owner) -> Result<(Option<Self>, bool), LogError> {
         let header = match Header::read(disk, MARK, FileKind::Mark, owner) {
             Err(DiskError::Missing { .. }) => return Ok((None, false)),

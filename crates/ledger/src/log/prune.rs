@@ -1,14 +1,14 @@
-//! What the log no longer keeps: the exchanges from the first one on.
+//! Pruning, which drops the exchanges of a prefix of the log.
 //!
-//! Entries and hashes stay, and of the certificates before that place one of 64: a later
-//! head proves an earlier entry, and with them every proof stands. First `log-pruned` says from
-//! which entry on exchanges are kept; then the mark gets a version that older builds refuse; then
-//! the room is given back, a part at a time, and the files keep their lengths. After a crash at
-//! any moment the log is whole, and at worst some room is still to be given back.
+//! The prefix keeps its entries, its hashes and one of every 64 certificates. A later head proves
+//! an earlier entry, so every entry can still be proven. Pruning has three steps. First,
+//! `log-pruned` records the first entry whose exchange is kept. Then the mark gets a format version
+//! that older builds refuse. Finally the space is freed piece by piece; files keep their lengths. A
+//! crash at any point leaves the log intact, at worst with some space not yet freed.
 //!
-//! Who is sent entries without their exchanges cannot add up the clients' signatures, and needs
-//! them to check what follows. So the log keeps **seals**: for some sizes what the signatures came
-//! to there. It is pruned at seals alone.
+//! A peer that receives entries without exchanges cannot compute the running hash of the clients'
+//! signatures, but needs it to verify later entries. So the log keeps **seals**, which record that
+//! hash at some sizes, and is pruned only at a seal.
 
 use super::{
     CERTIFICATES, EXCHANGES, Log, LogError, SyncPoint,
@@ -28,41 +28,40 @@ const PRUNED: &str = "log-pruned";
 const PRUNED_TEMPORARY: &str = "log-pruned.new";
 pub(super) const SEALS: &str = "log-seals";
 
-/// The longest payload of `log-pruned`.
 const PRUNED_BYTES_MAX: usize = 256;
 const SEAL_BYTES: usize = 8 + Digest::SIZE;
 
-/// How much room is given back at once: the file system holds up who appends meanwhile.
+/// The most that one step frees, because the file system blocks appends meanwhile.
 const FREE_STEP_BYTES: u64 = 64 << 20;
 const FREE_STEP_GROUPS: u64 = 256;
 
-/// Of so many certificates the last one stays.
+/// Pruning keeps the last certificate of each group of this size.
 const CERTIFICATE_GROUP: u64 = 64;
 
-/// What the clients' signatures of the first `size` entries come to.
+/// The running hash of the clients' signatures in the first `size` entries.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Seal {
-    /// How many entries: the end of a slot.
+    /// The number of entries. It is always the end of a slot.
     pub size: u64,
-    /// The running hash, which this crate does not look into.
+    /// The running hash, which is opaque to this crate.
     pub signatures: Digest,
 }
 
-/// From where on exchanges are kept.
+/// The end of the log's pruned prefix.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(super) struct PrunedPrefix {
-    /// The first entry whose exchange is.
+    /// The first entry whose exchange is kept.
     pub(super) below: u64,
-    /// Where its record begins.
+    /// The offset of that exchange's record.
     pub(super) start: u64,
-    /// What opens the slot before it.
+    /// The `Opening` of the last pruned slot.
     pub(super) opening: Option<Opening>,
-    /// The number of the first certificate from which on all are kept.
+    /// All certificates from this number on are kept.
     pub(super) certificates: u64,
 }
 
 impl PrunedPrefix {
-    /// The first certificate that is kept from this one on.
+    /// Returns the number of the first kept certificate at or after `number`.
     pub(super) fn kept_from(&self, number: u64) -> u64 {
         if number < self.certificates {
             (number | (CERTIFICATE_GROUP - 1)).min(self.certificates)
@@ -71,7 +70,7 @@ impl PrunedPrefix {
         }
     }
 
-    /// The last certificate that is kept up to this one.
+    /// Returns the number of the last kept certificate at or before `number`.
     pub(super) fn kept_up_to(&self, number: u64) -> Option<u64> {
         match self.kept_from(number) == number {
             true => Some(number),
@@ -79,13 +78,13 @@ impl PrunedPrefix {
         }
     }
 
-    /// The item of an entry whose exchange is not kept.
+    /// Builds the item for an entry whose exchange was pruned.
     pub(super) fn item(&self, index: u64, entry: String) -> LogItem {
         let opening = self.opening.filter(|_| index + 1 == self.below);
         LogItem { entry, exchange: None, opening }
     }
 
-    /// Puts this in the place of what was, atomically and durably.
+    /// Replaces `log-pruned` atomically and durably, then publishes this value to readers.
     pub(super) fn write<D: Disk>(&self, shared: &Shared<D>) -> Result<(), LogError> {
         let mut bytes = Header::new(FileKind::Pruned, shared.owner).to_bytes().to_vec();
         let payload = (self.below, self.start, self.opening, self.certificates).to_wire();
@@ -97,7 +96,7 @@ impl PrunedPrefix {
         Ok(())
     }
 
-    /// What the folder says; `None` where it says nothing that can be read.
+    /// Reads `log-pruned`. Returns `None` if it is missing or damaged.
     pub(super) fn read<D: Disk>(disk: &D, owner: Owner) -> Result<Option<Self>, LogError> {
         let header = match Header::read(disk, PRUNED, FileKind::Pruned, owner) {
             Err(DiskError::Missing { .. }) => return Ok(None),
@@ -138,7 +137,7 @@ impl<D> Shared<D> {
 }
 
 impl<D: Disk> Shared<D> {
-    /// After the log was cut to `size`: nothing behind it counts as pruned, or has a seal.
+    /// Limits the pruned prefix and the seals to `size`, after the log was truncated there.
     pub(super) fn truncate_pruned(&self, size: u64) -> Result<(), LogError> {
         self.truncate_seals(size)?;
         let pruned = self.pruned();
@@ -161,7 +160,7 @@ impl<D: Disk> Shared<D> {
         Ok(())
     }
 
-    /// Reads the seals, as far as they are whole, and cuts what follows.
+    /// Loads the seals up to the first invalid one, and truncates the file there.
     pub(super) fn load_seals(&self, size: u64) -> Result<(), LogError> {
         let header = match Header::read(&self.disk, SEALS, FileKind::Seals, self.owner) {
             Err(DiskError::Missing { .. }) => return Ok(()),
@@ -169,7 +168,7 @@ impl<D: Disk> Shared<D> {
         };
         match header {
             Ok(_) => {}
-            // They are a help to others, and come again.
+            // Only peers need the seals, and new ones will be written.
             Err(HeaderError::Damaged) => return Ok(truncate_file(&self.disk, SEALS, 0)?),
             Err(error) => return Err(LogError::from_header_error(error, SEALS, self.owner)),
         }
@@ -191,13 +190,13 @@ impl<D: Disk> Shared<D> {
     }
 }
 
-/// Where so many seals end in their file.
+/// Returns the end offset of the first `count` seals.
 fn seals_end(count: usize) -> u64 {
     (HEADER_BYTES + count * (FRAME_BYTES + SEAL_BYTES)) as u64
 }
 
 impl<D: Disk> Log<D> {
-    /// Keeps a seal that is behind all others; any other one is ignored.
+    /// Stores a seal. Ignores it unless it is within the log and newer than all stored seals.
     ///
     /// # Errors
     /// [`LogError::Disk`].
@@ -209,7 +208,7 @@ impl<D: Disk> Log<D> {
             return Ok(());
         }
         let end = seals_end(seals.len());
-        // What an append left that failed.
+        // Remove any bytes that a failed append left.
         truncate_file(&shared.disk, SEALS, if seals.is_empty() { 0 } else { end })?;
         let mut bytes = Vec::new();
         if seals.is_empty() {
@@ -222,21 +221,21 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// What [`PrunePoint::prune`] needs of this moment. As for [`Self::sync_point`], nobody else syncs
-    /// or cuts the log meanwhile.
+    /// Captures the log's current end for [`PrunePoint::prune`]. As with [`Self::sync_point`],
+    /// nothing else may sync or truncate the log meanwhile.
     #[must_use]
     pub fn pruning(&self) -> PrunePoint<D> {
         PrunePoint(self.sync_point())
     }
 }
 
-/// Prunes the log without holding up whoever appends.
+/// Prunes the log without blocking appends.
 #[derive(Debug)]
 pub struct PrunePoint<D>(SyncPoint<D>);
 
 impl<D: Disk> PrunePoint<D> {
-    /// Keeps exchanges from the newest seal on that is not behind `size`, and tells where that is.
-    /// What was pruned before stays so. [`SpaceReclaimer::free`] then gives the room back.
+    /// Prunes up to the newest durable seal at or before `size`, and returns the first entry whose
+    /// exchange is kept. That entry never moves back. [`SpaceReclaimer::free`] frees the space.
     ///
     /// # Errors
     /// As [`Log::sync`].
@@ -255,21 +254,21 @@ impl<D: Disk> PrunePoint<D> {
         let certificates = reader.certificates_before(below)?;
         let (_, start) = record_ends(&shared.disk, below)?;
         PrunedPrefix { below, start, opening, certificates }.write(&shared)?;
-        // From here on the mark says that exchanges may be missing, and their room may be freed.
+        // The new mark says that the log is pruned. Only then may the space be freed.
         self.0.sync()?;
         Ok(below)
     }
 }
 
-/// Gives back the room of what was pruned.
+/// Frees the disk space of pruned data.
 #[derive(Clone, Debug)]
 pub struct SpaceReclaimer<D>(pub(super) Arc<Shared<D>>);
 
 impl<D: Disk> SpaceReclaimer<D> {
-    /// Gives some of it back; `true` while more is left. Nobody cuts the log meanwhile.
+    /// Frees one piece, and returns whether more may be left. Do not truncate the log meanwhile.
     ///
     /// # Errors
-    /// [`LogError::Disk`]: the file system cannot, or the disk failed. Nothing is lost.
+    /// [`LogError::Disk`] if the disk failed or does not support holes. No data is lost.
     pub fn free(&self) -> Result<bool, LogError> {
         let shared = &self.0;
         let (from, end) =
@@ -283,7 +282,7 @@ impl<D: Disk> SpaceReclaimer<D> {
         Ok(true)
     }
 
-    /// The same for certificates: all but the last one of each group.
+    /// Frees all but the last certificate of each pruned group.
     fn free_certificates(&self, allowed: bool) -> Result<bool, LogError> {
         let (disk, freed) = (&self.0.disk, &self.0.freed_groups);
         let (first, end) =
@@ -305,10 +304,9 @@ impl<D: Disk> SpaceReclaimer<D> {
     }
 }
 
-/// The pruned part that a folder's log begins with.
+/// Loads the pruned prefix when the log is opened.
 ///
-/// `is_marked` is whether the mark says that exchanges may be missing, `size` up to where it
-/// vouches for the log, if there is one.
+/// `size` and `exchanges_end` come from the mark. `size` is `None` if there is no valid mark.
 pub(super) fn open<D: Disk>(
     shared: &Shared<D>,
     mark_says_pruned: bool,
@@ -323,7 +321,7 @@ pub(super) fn open<D: Disk>(
         };
     };
     if size.is_some_and(|size| size < pruned.below) {
-        // The log was being cut further than it was pruned.
+        // A crash interrupted a truncation into the pruned prefix.
         let below = size.unwrap_or(0);
         let truncated = PrunedPrefix { below, start: exchanges_end, opening: None, ..pruned };
         truncated.write(shared)?;

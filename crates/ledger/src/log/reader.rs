@@ -1,4 +1,4 @@
-//! Reading the log, from any thread, while another one appends.
+//! Reads the log from any thread, while another thread appends.
 
 use super::{
     CERTIFICATE_INDEX, CERTIFICATES, END_BYTES, ENTRIES, ENTRY_BYTES_MAX, ENTRY_ENDS,
@@ -20,23 +20,23 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
-/// What the appending and the reading sides share.
+/// The state that the writer and the readers share.
 #[derive(Debug)]
 pub(super) struct Shared<D> {
     pub(super) disk: D,
     pub(super) owner: Owner,
-    /// How many entries are whole in all files. Stored after them, loaded before them.
+    /// The number of entries that are complete in all files. The writer stores it after writing
+    /// them, and a reader loads it before reading them.
     pub(super) size: AtomicU64,
-    /// How many certificates are whole in both files.
+    /// The number of certificates that are complete in both of their files.
     pub(super) certificates: AtomicU64,
-    /// From where on exchanges are kept.
     pub(super) pruned: RwLock<PrunedPrefix>,
     /// The seals, by ascending size.
     pub(super) seals: RwLock<Vec<Seal>>,
-    /// Up to where the room of exchanges was given back, and up to where it may be.
+    /// The offsets up to which the exchanges file has been freed, and may be freed.
     pub(super) freed: AtomicU64,
     pub(super) freeable: AtomicU64,
-    /// Of how many groups of certificates the room was given back.
+    /// The number of certificate groups whose space has been freed.
     pub(super) freed_groups: AtomicU64,
     /// Whether an fsync failed.
     pub(super) failed: AtomicBool,
@@ -44,25 +44,25 @@ pub(super) struct Shared<D> {
 
 /// A handle for reading the log.
 ///
-/// Cheap to clone. Nothing is kept in memory: a read is a few `pread`s, checked before it is
-/// handed out. What lies beyond the log's present size is `None`, not an error.
+/// It is cheap to clone and caches nothing: a read is a few `pread`s, whose result is checked
+/// before it is returned. A read beyond the log's current size returns `None`, not an error.
 #[derive(Clone, Debug)]
 pub struct LogReader<D>(pub(super) Arc<Shared<D>>);
 
 impl<D: Disk> LogReader<D> {
-    /// Whose log it is.
+    /// Returns the log's owner.
     #[must_use]
     pub fn owner(&self) -> Owner {
         self.0.owner
     }
 
-    /// How many entries can be read.
+    /// Returns the number of readable entries.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.0.size.load(Ordering::Acquire)
     }
 
-    /// An entry's text.
+    /// Returns an entry's text.
     ///
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Disk`].
@@ -74,7 +74,7 @@ impl<D: Disk> LogReader<D> {
         String::from_utf8(bytes).map(Some).map_err(|_| corrupt(ENTRIES, index.0, "it is no text"))
     }
 
-    /// An entry's leaf hash.
+    /// Returns an entry's leaf hash.
     ///
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Disk`].
@@ -85,13 +85,13 @@ impl<D: Disk> LogReader<D> {
         read_leaf(&self.0.disk, index.0).map(Some)
     }
 
-    /// The first entry whose exchange is kept.
+    /// Returns the index of the first entry whose exchange is kept.
     #[must_use]
     pub fn pruned(&self) -> u64 {
         self.0.pruned().below
     }
 
-    /// The bytes of the exchanges that are kept.
+    /// Returns the total length of the kept exchanges.
     ///
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Disk`].
@@ -100,14 +100,14 @@ impl<D: Disk> LogReader<D> {
         Ok(record_ends(&self.0.disk, self.size())?.1.saturating_sub(start))
     }
 
-    /// The first seal behind a size.
+    /// Returns the first seal after `size`.
     #[must_use]
     pub fn seal_behind(&self, size: u64) -> Option<Seal> {
         let seals = self.0.seals();
         seals.get(seals.partition_point(|seal| seal.size <= size)).copied()
     }
 
-    /// The last seal of at most a size.
+    /// Returns the last seal at or before `size`.
     #[must_use]
     pub fn seal_up_to(&self, size: u64) -> Option<Seal> {
         let seals = self.0.seals();
@@ -115,8 +115,7 @@ impl<D: Disk> LogReader<D> {
         after.checked_sub(1).and_then(|last| seals.get(last).copied())
     }
 
-    /// The exchange behind an entry; `Some(None)` for an entry that has none, or whose exchange was
-    /// pruned.
+    /// Returns an entry's exchange, or `Some(None)` if the entry has none or it was pruned.
     ///
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Disk`].
@@ -124,7 +123,7 @@ impl<D: Disk> LogReader<D> {
         Ok(self.item(index)?.map(|item| item.exchange))
     }
 
-    /// An entry with its exchange, unless that was pruned.
+    /// Returns an entry with its exchange, unless the exchange was pruned.
     ///
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Disk`].
@@ -149,10 +148,10 @@ impl<D: Disk> LogReader<D> {
         decode_item(index, entry.to_owned(), payload)
     }
 
-    /// All items from a place on, checked as [`Self::item`] does, in fewer reads than one by one.
+    /// Iterates over the items from `from` on. It checks them like [`Self::item`], in fewer reads.
     ///
     /// # Errors
-    /// Each item's, after which nothing follows: [`LogError::Corrupt`], [`LogError::Disk`].
+    /// [`LogError::Corrupt`], [`LogError::Disk`]. The iterator ends after its first error.
     pub fn items(&self, from: Index) -> Result<LogItems<'_, D>, LogError> {
         let disk = &self.0.disk;
         let (size, next) = (self.size(), from.0);
@@ -172,8 +171,8 @@ impl<D: Disk> LogReader<D> {
         })
     }
 
-    /// The inclusion path of an entry in the tree of the first `size` entries, from the leaf's
-    /// sibling up (RFC 6962 section 2.1.1); `None` unless index < size <= [`Self::size`].
+    /// Returns an entry's inclusion path in the tree of the first `size` entries, from the leaf's
+    /// sibling up (RFC 6962 section 2.1.1). Returns `None` unless index < size <= [`Self::size`].
     ///
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Disk`].
@@ -198,10 +197,10 @@ impl<D: Disk> LogReader<D> {
         Ok(Some(path))
     }
 
-    /// The inclusion path of an entry under a head, checked to lead there.
+    /// Returns an entry's inclusion path, after checking that it leads to `head`.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] when it does not: hashes are damaged, or the head is not of this log.
+    /// [`LogError::Corrupt`] if it does not: hashes are damaged, or the head is from another log.
     pub fn path_to(&self, index: Index, head: &Head) -> Result<Option<Vec<Digest>>, LogError> {
         let Some(path) = self.path(index, head.size)? else { return Ok(None) };
         let leaf = leaf_hash(&self.entry_bytes(index.0)?);
@@ -211,7 +210,7 @@ impl<D: Disk> LogReader<D> {
         Err(corrupt(TILES[0], index.0, "its path does not lead to the head"))
     }
 
-    /// The root of the tree of the first `size` entries; `None` beyond [`Self::size`].
+    /// Returns the root over the first `size` entries, or `None` if the log is shorter.
     ///
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Disk`].
@@ -223,7 +222,7 @@ impl<D: Disk> LogReader<D> {
         }
     }
 
-    /// The right edge of the tree of the first `size` entries, of which there are as many.
+    /// Returns the right edge of the tree of the first `size` entries, which must all exist.
     ///
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Disk`].
@@ -233,8 +232,8 @@ impl<D: Disk> LogReader<D> {
             .ok_or_else(|| corrupt(TILES[0], size, "hashes are missing"))
     }
 
-    /// The first entry with which the exchanges from `first` on take as many bytes; the last entry
-    /// where all are fewer.
+    /// Returns the first entry at which the exchanges from `first` on add up to at least `bytes`,
+    /// or the last entry if they never do.
     ///
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Disk`].
@@ -256,8 +255,8 @@ impl<D: Disk> LogReader<D> {
         Ok(Index(low))
     }
 
-    /// The `width` hashes from `256 n` on of a level, side by side: a C2SP tile; `None` unless
-    /// width is 1 to 256 and all of them exist.
+    /// Returns a C2SP tile: `width` hashes of a level, starting at `256 n`. Returns `None` unless
+    /// `width` is 1 to 256 and all those hashes exist.
     ///
     /// # Errors
     /// [`LogError::Corrupt`] when a full tile does not hash to its parent, [`LogError::Disk`].
@@ -277,8 +276,8 @@ impl<D: Disk> LogReader<D> {
         Ok(Some(tile.iter().flat_map(|hash| hash.0).collect()))
     }
 
-    /// The `width` entries from `256 n` on, each behind its length in two big-endian bytes: a C2SP
-    /// entry bundle; `None` unless width is 1 to 256 and all of them exist.
+    /// Returns a C2SP entry bundle: `width` entries starting at `256 n`, each prefixed with its
+    /// length in two big-endian bytes. Returns `None` unless `width` is 1 to 256 and all exist.
     ///
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Disk`].
@@ -293,7 +292,7 @@ impl<D: Disk> LogReader<D> {
         Ok(Some(bundle))
     }
 
-    /// The oldest stored certificate whose head covers an entry: the earliest proof of it.
+    /// Returns the oldest stored certificate whose head covers an entry.
     ///
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Disk`].
@@ -304,7 +303,7 @@ impl<D: Disk> LogReader<D> {
         self.first_certificate(|row| row.size > index.0)
     }
 
-    /// The oldest stored certificate of a slot not below this one.
+    /// Returns the oldest stored certificate for `slot` or a later slot.
     ///
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Disk`].
@@ -312,7 +311,7 @@ impl<D: Disk> LogReader<D> {
         self.first_certificate(|row| row.slot >= slot.0)
     }
 
-    /// The newest stored certificate. Its head may be ahead of the log.
+    /// Returns the newest stored certificate. Its head may be ahead of the log.
     ///
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Disk`].
@@ -323,8 +322,8 @@ impl<D: Disk> LogReader<D> {
         }
     }
 
-    /// The newest stored certificate whose head lies within the log: the log may have lost its
-    /// tail, which certificates stored beside it still cover.
+    /// Returns the newest stored certificate whose head is within the log. Newer ones exist if the
+    /// log has lost its tail.
     ///
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Disk`].
@@ -332,7 +331,7 @@ impl<D: Disk> LogReader<D> {
         self.certificate_up_to(self.size())
     }
 
-    /// The newest stored certificate of a head of at most `size` entries.
+    /// Returns the newest stored certificate whose head has at most `size` entries.
     ///
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Disk`].
@@ -342,7 +341,7 @@ impl<D: Disk> LogReader<D> {
         newest.map(|number| self.certificate(number)).transpose()
     }
 
-    /// Reads and checks everything: every entry, exchange, hash and certificate. Slow.
+    /// Reads and checks every entry, exchange, hash and certificate. This is slow.
     ///
     /// # Errors
     /// The first damage found, as [`LogError::Corrupt`].
@@ -350,7 +349,7 @@ impl<D: Disk> LogReader<D> {
         self.read_all(|_| {})
     }
 
-    /// All items, after everything was read and checked as [`Self::verify`] does.
+    /// Checks everything like [`Self::verify`], and returns all items.
     ///
     /// # Errors
     /// The first damage found, as [`LogError::Corrupt`].
@@ -371,13 +370,13 @@ impl<D: Disk> LogReader<D> {
             frontier.push(items.leaf);
             for (ends, found) in files.iter_mut().zip(items.ends) {
                 let end = ends.take(END_BYTES as usize)?.map(|end| u64_at(end, 0));
-                // Where a record ended that was pruned, nobody asks.
+                // The end offset of a pruned exchange is never used.
                 let is_pruned = ends.file() == EXCHANGE_ENDS && index < items.pruned.below;
                 if end != Some(found) && !is_pruned {
                     return Err(corrupt(ENTRY_ENDS, index, "its ends are wrong"));
                 }
             }
-            // Nodes above the leaves: at every size that ends a tile, all levels must agree.
+            // Check the higher levels at the end of each tile, and at the end of the log.
             if (index + 1) % TILE_WIDTH == 0 || index + 1 == size {
                 let root = range_root(disk, 0, index + 1)?;
                 if root != frontier.root() {
@@ -411,7 +410,7 @@ impl<D: Disk> LogReader<D> {
             .ok_or_else(|| corrupt(file, record, "the file ends before it"))
     }
 
-    /// An entry's text as bytes, checked with its leaf hash. The index is below the size.
+    /// Reads an entry and checks it against its leaf hash. `index` must be within the log.
     fn entry_bytes(&self, index: u64) -> Result<Vec<u8>, LogError> {
         let (start, end) = record_range(&self.0.disk, ENTRY_ENDS, index)?;
         let mut bytes = self.read_record(ENTRIES, index, start, end, 2 + ENTRY_BYTES_MAX)?;
@@ -429,7 +428,7 @@ impl<D: Disk> LogReader<D> {
         Ok(bytes)
     }
 
-    /// Binary search over the index: sizes and slots ascend.
+    /// Returns the first kept certificate that matches.
     fn first_certificate(
         &self,
         is_match: impl Fn(&IndexRow) -> bool,
@@ -449,13 +448,14 @@ impl<D: Disk> LogReader<D> {
         }
     }
 
-    /// How many certificates of heads below a size there are, the newest one of all left out.
+    /// Counts the certificates whose head is smaller than `size`. The newest is never counted.
     pub(super) fn certificates_before(&self, size: u64) -> Result<u64, LogError> {
         let count = self.0.certificates.load(Ordering::Acquire);
         Ok(self.first_number(|row| row.size >= size)?.min(count.saturating_sub(1)))
     }
 
-    /// The number of the first certificate that is late enough, or how many there are.
+    /// Returns the number of the first matching certificate, or the count if none matches. Binary
+    /// search works because sizes and slots ascend.
     fn first_number(&self, is_match: impl Fn(&IndexRow) -> bool) -> Result<u64, LogError> {
         let (mut low, mut high) = (0, self.0.certificates.load(Ordering::Acquire));
         while low < high {
@@ -484,7 +484,7 @@ impl<D: Disk> LogReader<D> {
     }
 }
 
-/// Items in order; see [`LogReader::items`].
+/// The iterator of [`LogReader::items`].
 pub struct LogItems<'r, D> {
     shared: &'r Shared<D>,
     pruned: PrunedPrefix,
@@ -495,7 +495,7 @@ pub struct LogItems<'r, D> {
     leaves: BufferedReader<'r, D>,
     /// The last item's leaf hash.
     leaf: Digest,
-    /// Where its records end.
+    /// The end offsets of the last item's entry and exchange.
     ends: [u64; 2],
 }
 
@@ -563,7 +563,7 @@ fn decode_item(index: u64, entry: String, payload: &[u8]) -> Result<LogItem, Log
     Ok(LogItem { entry, exchange, opening })
 }
 
-/// A line of the certificates' index.
+/// A row of the certificate index.
 pub(super) struct IndexRow {
     pub(super) size: u64,
     pub(super) slot: u64,
@@ -577,7 +577,7 @@ pub(super) fn read_index_row<D: Disk>(disk: &D, number: u64) -> Result<IndexRow,
     Ok(IndexRow { size: u64_at(&row, 0), slot: u64_at(&row, 8), end: u64_at(&row, 16) })
 }
 
-/// Where the records of the first `size` entries end, in both files.
+/// Returns the end offsets of the first `size` entries and of their exchanges.
 pub(super) fn record_ends<D: Disk>(disk: &D, size: u64) -> Result<(u64, u64), LogError> {
     let header = HEADER_BYTES as u64;
     match size.checked_sub(1) {
@@ -589,7 +589,7 @@ pub(super) fn record_ends<D: Disk>(disk: &D, size: u64) -> Result<(u64, u64), Lo
     }
 }
 
-/// Where an entry's record starts and ends, from a file of ends.
+/// Reads the start and end offset of a record from an `-ends` file.
 fn record_range<D: Disk>(disk: &D, file: &'static str, index: u64) -> Result<(u64, u64), LogError> {
     let too_short = || corrupt(file, index, "it is too short");
     let Some(previous) = index.checked_sub(1) else {
@@ -605,14 +605,13 @@ pub(super) fn corrupt(file: &'static str, record: u64, reason: &'static str) -> 
     LogError::Corrupt { file, record, reason }
 }
 
-/// The first hash or entry of a tile, if the level holds all of it.
+/// Returns the index of a tile's first hash or entry, if the whole tile is available.
 fn tile_start(n: u64, width: u16, available: u64) -> Option<u64> {
     let first = n.checked_mul(TILE_WIDTH)?;
     let end = first.checked_add(u64::from(width))?;
     ((1..=256).contains(&width) && end <= available).then_some(first)
 }
 
-/// The hash of a leaf.
 fn read_leaf<D: Disk>(disk: &D, index: u64) -> Result<Digest, LogError> {
     let file = TILES[0];
     let hash = match read_array(disk, file, index * HASH_BYTES) {
@@ -622,7 +621,7 @@ fn read_leaf<D: Disk>(disk: &D, index: u64) -> Result<Digest, LogError> {
     hash.map(Digest).ok_or_else(|| corrupt(file, index, "it is too short"))
 }
 
-/// Consecutive hashes of a level.
+/// Reads consecutive hashes of a level.
 pub(super) fn read_hashes<D: Disk>(
     disk: &D,
     level: u8,
@@ -642,25 +641,26 @@ pub(super) fn read_hashes<D: Disk>(
     Ok(hashes.iter().copied().map(Digest).collect())
 }
 
-/// The largest power of two below `count`, which is at least 2: where RFC 6962 splits a tree.
+/// Returns the largest power of two below `count` (at least 2), where RFC 6962 splits a tree.
 fn split_point(count: u64) -> u64 {
     1 << (63 - (count - 1).leading_zeros())
 }
 
-/// The root over the leaves from `low` to below `high`, a range that RFC 6962 splits off: it
-/// starts at a multiple of its size rounded up to a power of two.
+/// Returns the root over the leaves `low..high`. The range must be a subtree in RFC 6962: it starts
+/// at a multiple of its size rounded up to a power of two.
 fn range_root<D: Disk>(disk: &D, low: u64, high: u64) -> Result<Digest, LogError> {
     let mut roots = subtree_roots(disk, low, high)?.into_iter().rev();
     let smallest = roots.next().unwrap_or_else(empty_root);
     Ok(roots.fold(smallest, |right, left| node_hash(&left, &right)))
 }
 
-/// The frontier's peaks at a size, largest first.
+/// Returns the frontier's peaks at `size`, largest first.
 pub(super) fn peaks<D: Disk>(disk: &D, size: u64) -> Result<Vec<Digest>, LogError> {
     subtree_roots(disk, 0, size)
 }
 
-/// The complete subtrees, largest first, that such a range consists of: at most one a height.
+/// Returns the roots of the complete subtrees in `low..high`: at most one per height, largest
+/// first.
 fn subtree_roots<D: Disk>(disk: &D, low: u64, high: u64) -> Result<Vec<Digest>, LogError> {
     let mut roots = Vec::new();
     let mut start = low;
@@ -674,7 +674,7 @@ fn subtree_roots<D: Disk>(disk: &D, low: u64, high: u64) -> Result<Vec<Digest>, 
     Ok(roots)
 }
 
-/// The root of the `k`-th complete subtree of 2^height leaves: one read of at most 128 hashes.
+/// Returns the root of the `k`-th complete subtree of 2^height leaves. Reads at most 128 hashes.
 fn read_node<D: Disk>(disk: &D, height: u32, k: u64) -> Result<Digest, LogError> {
     let level = u8::try_from(height / 8).unwrap_or(0);
     let height_in_tile = height % 8;

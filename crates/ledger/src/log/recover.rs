@@ -1,4 +1,4 @@
-//! Opening the log: find what is whole, cut the rest, make again what is derived.
+//! Opens the log: keeps the intact records, truncates the rest, and rebuilds derived files.
 
 use super::{
     CERTIFICATE_INDEX, CERTIFICATES, CertificateTip, END_BYTES, ENTRIES, ENTRY_BYTES_MAX,
@@ -23,11 +23,10 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-/// Entries whose derived bytes are written at once.
+/// The number of entries whose derived bytes are written together.
 const WRITE_BATCH_ENTRIES: usize = 1024;
-/// Where a file is copied to before the copy takes its place.
 const TEMPORARY: &str = "log.new";
-/// Bytes behind the mark that are written once more when the log is opened, at most.
+/// The most bytes after the mark that opening the log rewrites.
 const REWRITE_BYTES_MAX: usize = 256 << 20;
 
 pub(super) fn open<D: Disk>(disk: D, owner: Owner) -> Result<OpenedLog<D>, LogError> {
@@ -58,8 +57,8 @@ pub(super) fn open<D: Disk>(disk: D, owner: Owner) -> Result<OpenedLog<D>, LogEr
     })
 }
 
-/// Checks a primary file's header, or writes it where there is none, durably: whatever a power
-/// loss leaves of the records behind it, the header is there.
+/// Checks a primary file's header, or writes and syncs a missing one. The header thus survives any
+/// power loss that tears the records after it.
 fn ensure_header<D: Disk>(
     shared: &Shared<D>,
     file: &'static str,
@@ -74,7 +73,7 @@ fn ensure_header<D: Disk>(
     if length > 0 {
         match Header::read(disk, file, kind, owner)? {
             Ok(_) => return Ok(()),
-            // Records follow only when the header is durable: this one never had any.
+            // Records are written only after the header is durable, so this file never had any.
             Err(HeaderError::Damaged) if length <= HEADER_BYTES as u64 => {}
             Err(error) => return Err(LogError::from_header_error(error, file, owner)),
         }
@@ -84,19 +83,19 @@ fn ensure_header<D: Disk>(
     disk.sync(file).map_err(|error| shared.record_fsync_failure(&error))
 }
 
-/// Writes anew what is not known to be durable, so that the next sync makes it so: after a failed
-/// fsync the system holds pages for clean that are not on the disk. A crash meanwhile may lose it,
-/// as it might before.
+/// Rewrites the bytes that may not be durable, so that the next sync covers them. After a failed
+/// fsync, the kernel treats pages as clean although they are not on the disk. A crash during the
+/// rewrite may lose these bytes, but it could have lost them before too.
 ///
-/// Where no mark vouches for anything, not even the header is known to be durable; and if the mark
-/// was damaged, all of it may be. A copy takes the file's place then, and nothing is ever lost.
+/// If the mark covers no record, even the header may not be durable. But if the mark was damaged,
+/// the whole file may be durable. So the file is then replaced atomically, which loses nothing.
 fn rewrite_unsynced<D: Disk>(shared: &Shared<D>, file: &str, durable: u64) -> Result<(), LogError> {
     let disk = &shared.disk;
     let marked = durable > HEADER_BYTES as u64;
     let from = if marked { durable } else { 0 };
     let unsynced =
         usize::try_from(file_length(disk, file)?.saturating_sub(from)).unwrap_or(usize::MAX);
-    // More than that is there only if the mark is damaged, and is left alone.
+    // A tail above the limit occurs only if the mark is damaged, and is not rewritten.
     if unsynced == 0 || unsynced > REWRITE_BYTES_MAX {
         return Ok(());
     }
@@ -113,7 +112,7 @@ fn file_length<D: Disk>(disk: &D, file: &str) -> Result<u64, DiskError> {
     Ok(files.into_iter().find(|(name, _)| name == file).map_or(0, |(_, length)| length))
 }
 
-/// Bytes in the primary files.
+/// Returns the total length of the primary files.
 fn primary_bytes<D: Disk>(disk: &D) -> Result<u64, DiskError> {
     let mut sum = 0;
     for file in [ENTRIES, EXCHANGES, CERTIFICATES] {
@@ -122,8 +121,8 @@ fn primary_bytes<D: Disk>(disk: &D) -> Result<u64, DiskError> {
     Ok(sum)
 }
 
-/// Takes what the mark vouches for from the derived files, or makes them again; then goes on with
-/// what stands behind the mark. True if all was made again.
+/// Loads the marked prefix from the derived files, or rebuilds them, and then scans the entries
+/// after the mark. Also returns whether the derived files were rebuilt.
 fn recover_entries<D: Disk>(
     disk: &D,
     mark: &SyncMark,
@@ -137,7 +136,7 @@ fn recover_entries<D: Disk>(
     Ok((scan(disk, Tip::empty(), mark, pruned)?, true))
 }
 
-/// The log at the mark, from the derived files; `None` if they do not bear it out.
+/// Loads the tip at the mark from the derived files. Returns `None` if they do not match the mark.
 fn load_tip_at_mark<D: Disk>(disk: &D, mark: &SyncMark) -> Result<Option<Tip>, LogError> {
     let files = disk.list()?;
     let length = |file: &str| files.iter().find(|(name, _)| name == file).map_or(0, |(_, l)| *l);
@@ -156,8 +155,8 @@ fn load_tip_at_mark<D: Disk>(disk: &D, mark: &SyncMark) -> Result<Option<Tip>, L
     Ok((tip.frontier.root() == mark.root).then_some(tip))
 }
 
-/// Reads entries with their exchanges from where `growth` ends, adds what is derived from them,
-/// and cuts the files behind the last whole pair.
+/// Reads the entries and exchanges after `tip`, writes their derived data, and truncates the files
+/// after the last intact pair.
 fn scan<D: Disk>(
     disk: &D,
     mut tip: Tip,
@@ -204,7 +203,7 @@ fn matches_mark(tip: &Tip, mark: &SyncMark) -> bool {
         && tip.frontier.root() == mark.root
 }
 
-/// The next entry's text, if all of it is there.
+/// Returns the next entry's text, if it is complete.
 fn next_entry<'a, D: Disk>(
     reader: &'a mut BufferedReader<'_, D>,
 ) -> Result<Option<&'a [u8]>, LogError> {
@@ -219,7 +218,7 @@ fn next_entry<'a, D: Disk>(
     Ok(reader.take(2 + length)?.map(|record| &record[2..]))
 }
 
-/// The next frame, if all of it is there.
+/// Returns the next frame, if it is complete.
 fn next_frame<'a, D: Disk>(
     reader: &'a mut BufferedReader<'_, D>,
 ) -> Result<Option<&'a [u8]>, LogError> {
@@ -233,8 +232,8 @@ fn next_frame<'a, D: Disk>(
     Ok(reader.take(FRAME_BYTES + length)?)
 }
 
-/// Checks the certificates behind the mark, or all where their index is short; cuts behind the
-/// last whole one. True if the index was made again.
+/// Checks the certificates after the mark, or all of them if their index is short, and truncates
+/// the file after the last intact one. Also returns whether the index was rebuilt.
 fn recover_certificates<D: Disk>(
     disk: &D,
     mark: &SyncMark,

@@ -1,4 +1,4 @@
-//! How the log grows: what an item adds to each file.
+//! The end of the log, and the bytes that a new item adds to each file.
 
 use super::{
     END_BYTES, ENTRIES, ENTRY_ENDS, EXCHANGE_ENDS, EXCHANGES, HASH_BYTES, LogError, TILES, reader,
@@ -11,29 +11,29 @@ use crate::{
 use quorate_proof::tree::{Frontier, leaf_hash};
 use quorate_types::Digest;
 
-/// Where the log ends, and what the next entry has to be joined with.
+/// The end of the log: all the state that is needed to append the next entry.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tip {
     pub(super) frontier: Frontier,
-    /// Of each level, the hashes of its rightmost tile; fewer than 256.
+    /// For each level, the hashes of its partial tile (fewer than 256).
     tails: [Vec<Digest>; TILE_LEVELS as usize],
     pub(super) entries_end: u64,
     pub(super) exchanges_end: u64,
 }
 
-/// What a log goes back to when items cannot be written.
+/// The state that a [`Tip`] rolls back to if a write fails.
 #[derive(Debug)]
 pub(super) struct SavedTip {
     frontier: Frontier,
-    /// How many hashes the lowest tail has.
+    /// The number of hashes in the tail of level 0.
     leaf_count: usize,
-    /// All tails, where a tile would be filled and another tail change.
+    /// A copy of all tails, needed only if the write fills a tile and so changes other levels.
     tails: Option<[Vec<Digest>; TILE_LEVELS as usize]>,
     entries_end: u64,
     exchanges_end: u64,
 }
 
-/// Bytes that are to be appended to the files.
+/// Bytes to append to each file.
 #[derive(Debug, Default)]
 pub(super) struct PendingWrites {
     pub(super) entries: Vec<u8>,
@@ -44,13 +44,13 @@ pub(super) struct PendingWrites {
 }
 
 impl Tip {
-    /// The empty log, whose primary files hold their headers.
+    /// Returns the tip of an empty log, whose primary files hold only their headers.
     pub(super) fn empty() -> Self {
         let end = HEADER_BYTES as u64;
         Self { entries_end: end, exchanges_end: end, ..Self::default() }
     }
 
-    /// Reads it back from the derived files of a log of that size.
+    /// Loads the tip of a log of `size` entries from the derived files.
     pub(super) fn load<D: Disk>(
         disk: &D,
         size: u64,
@@ -68,7 +68,7 @@ impl Tip {
         Ok(Self { frontier, tails, entries_end, exchanges_end })
     }
 
-    /// What to go back to if so many items cannot be written.
+    /// Saves the state for a rollback, before `items` items are pushed.
     pub(super) fn save(&self, items: usize) -> SavedTip {
         let leaf_count = self.tails[0].len();
         let fills_tile = leaf_count.saturating_add(items) as u64 >= TILE_WIDTH;
@@ -81,7 +81,7 @@ impl Tip {
         }
     }
 
-    /// Forgets what was pushed since.
+    /// Undoes all pushes since [`Self::save`].
     pub(super) fn restore(&mut self, saved: SavedTip) {
         match saved.tails {
             Some(tails) => self.tails = tails,
@@ -91,7 +91,7 @@ impl Tip {
         (self.entries_end, self.exchanges_end) = (saved.entries_end, saved.exchanges_end);
     }
 
-    /// Adds one item: `exchange` is the wire form of what stands in the exchanges file.
+    /// Adds one item. `exchange` is the payload of its frame in the exchanges file.
     pub(super) fn push(&mut self, entry: &[u8], exchange: &[u8], pending: &mut PendingWrites) {
         let index = self.frontier.size();
         let frame_start = pending.exchanges.len();
@@ -100,7 +100,7 @@ impl Tip {
         self.push_entry(entry, pending);
     }
 
-    /// Adds an entry whose exchange was pruned: the next one's record begins there.
+    /// Adds an entry whose exchange was pruned. The first kept exchange starts at `next_offset`.
     pub(super) fn push_pruned(
         &mut self,
         entry: &[u8],
@@ -134,7 +134,7 @@ impl Tip {
         }
     }
 
-    /// Cuts all files of entries and exchanges to where this ends.
+    /// Truncates the primary and derived files of entries and exchanges to this tip.
     pub(super) fn truncate_files<D: Disk>(&self, disk: &D) -> Result<(), DiskError> {
         truncate_file(disk, ENTRIES, self.entries_end)?;
         truncate_file(disk, EXCHANGES, self.exchanges_end)?;
@@ -142,7 +142,7 @@ impl Tip {
     }
 }
 
-/// Cuts the derived files of entries and exchanges to what belongs to a log of that size.
+/// Truncates the derived files of entries and exchanges to a log of `size` entries.
 pub(super) fn truncate_derived<D: Disk>(disk: &D, size: u64) -> Result<(), DiskError> {
     truncate_file(disk, ENTRY_ENDS, size * END_BYTES)?;
     truncate_file(disk, EXCHANGE_ENDS, size * END_BYTES)?;
@@ -153,7 +153,7 @@ pub(super) fn truncate_derived<D: Disk>(disk: &D, size: u64) -> Result<(), DiskE
 }
 
 impl PendingWrites {
-    /// With room for so many items of the usual size.
+    /// Reserves memory for `items` items of typical size.
     pub(super) fn with_capacity(items: usize) -> Self {
         let mut pending = Self {
             entries: Vec::with_capacity(items * 256),
@@ -173,7 +173,7 @@ impl PendingWrites {
         self.write_derived(disk)
     }
 
-    /// Appends to the derived files alone, where the primary ones have their bytes already.
+    /// Appends only to the derived files. Recovery uses this, because the primary files are intact.
     pub(super) fn write_derived<D: Disk>(&self, disk: &D) -> Result<(), DiskError> {
         append(disk, ENTRY_ENDS, &self.entry_ends)?;
         append(disk, EXCHANGE_ENDS, &self.exchange_ends)?;

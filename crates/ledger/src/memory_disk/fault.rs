@@ -1,28 +1,28 @@
-//! What may go wrong with a folder in memory, and how often it did.
+//! The faults that can be injected into a memory disk, and their counts.
 
 use std::collections::BTreeMap;
 
-/// What goes wrong, once, with one operation that a process asks for.
+/// A fault that affects one disk operation.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Fault {
     /// A read fails with EIO.
     ReadError,
-    /// An append writes a part of its bytes and fails with EIO.
+    /// An append writes some of its bytes and fails with EIO.
     WriteError,
-    /// A sync fails with EIO. The bytes that it should have made durable stay readable, and are
-    /// lost at the next crash whatever syncs follow.
+    /// A sync fails with EIO. The unsynced bytes stay readable, but the next crash loses them, even
+    /// after later syncs.
     SyncError,
-    /// An append is reported done, and its place holds zeros from the beginning.
+    /// An append reports success, but writes zeros.
     LostWrite,
-    /// An append is reported done, and readable, and synced; at the next crash it is lost.
+    /// An append succeeds and is readable, but the next crash loses it, even after a sync.
     ForgottenWrite,
-    /// An append is reported done, and its place holds zeros: its bytes lie over others, elsewhere
-    /// in the file or in another one.
+    /// An append reports success, but writes zeros. Its bytes overwrite other data, in the same
+    /// file or in another one.
     MisdirectedWrite,
 }
 
 impl Fault {
-    /// All of them.
+    /// All faults.
     pub const ALL: [Self; 6] = [
         Self::ReadError,
         Self::WriteError,
@@ -32,7 +32,7 @@ impl Fault {
         Self::MisdirectedWrite,
     ];
 
-    /// The name under which it is counted.
+    /// Returns the name under which the fault is counted.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -46,24 +46,24 @@ impl Fault {
     }
 }
 
-/// How often something really went wrong, by its name: [`Fault::name`], and `disk-full`,
-/// `disk-read-only` (operations that were refused), `fsync-ignored`, `disk-rot` (bits), `disk-torn`
-/// (crashes that changed bytes that a process had seen).
+/// The number of times that each fault occurred. The keys are [`InjectedFault::name`], `disk-full`
+/// and `disk-read-only` (refused operations), `fsync-ignored`, `disk-rot` (flipped bits) and
+/// `disk-torn` (crashes that changed bytes that a process could read).
 pub type DiskFaultCounts = BTreeMap<&'static str, u64>;
 
-/// What is to go wrong.
+/// The faults that are active or pending.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FaultPlan {
     pub(super) space: Option<u64>,
     pub(super) read_only: bool,
     pub(super) ignores_syncs: bool,
     pub(super) writes_until_stop: Option<u64>,
-    /// Of each planned fault, how many operations of its kind succeed before it.
+    /// For each pending fault, the number of operations of its kind that succeed before it.
     pub(super) planned: BTreeMap<Fault, u64>,
 }
 
 impl FaultPlan {
-    /// Counts a fault down; true when it strikes.
+    /// Counts one operation, and returns whether `fault` occurs now.
     pub(super) fn fires(&mut self, fault: Fault) -> bool {
         match self.planned.get_mut(&fault) {
             Some(0) => {
@@ -78,14 +78,14 @@ impl FaultPlan {
         }
     }
 
-    /// Which of the faults that an append may meet strikes.
+    /// Counts one append, and returns the fault that affects it, if any.
     pub(super) fn next_append_fault(&mut self) -> Option<Fault> {
         if self.planned.is_empty() {
             return None;
         }
         let candidates =
             [Fault::WriteError, Fault::LostWrite, Fault::ForgottenWrite, Fault::MisdirectedWrite];
-        // Each counts this append, whether or not another strikes first.
+        // Every pending fault counts this append, even if another one fires.
         candidates.into_iter().filter(|&fault| self.fires(fault)).min()
     }
 }

@@ -1,4 +1,4 @@
-//! One file's bytes: those that a process sees, and those that a crash leaves.
+//! One file's bytes: those that a process reads, and those that survive a crash.
 
 use super::SplitMix64;
 use std::{ops::Range, sync::Arc};
@@ -9,16 +9,16 @@ pub(super) const SECTOR_BYTES: usize = 512;
 #[derive(Clone, Debug, Default)]
 pub(super) struct FileData {
     pub(super) bytes: Arc<Vec<u8>>,
-    /// How many bytes, from the start, a power loss cannot take.
+    /// The length of the prefix that survives a power loss.
     pub(super) synced: usize,
-    /// What was durable before a change below it that is not durable yet.
+    /// The durable bytes from before an unsynced truncation or hole.
     last_durable: Option<Arc<Vec<u8>>>,
-    /// Ranges that no sync will keep: readable until the crash, and gone after it.
+    /// Ranges that no sync can make durable. They stay readable until the next crash.
     dropped: Vec<Range<usize>>,
 }
 
 impl FileData {
-    /// Bytes that are all durable.
+    /// Creates a file whose bytes are all durable.
     pub(super) fn durable(bytes: Vec<u8>) -> Self {
         let synced = bytes.len();
         Self { bytes: Arc::new(bytes), synced, ..Self::default() }
@@ -28,7 +28,7 @@ impl FileData {
         Arc::make_mut(&mut self.bytes).extend_from_slice(bytes);
     }
 
-    /// An append that is lost: at once, or, if it is to be `readable`, at the crash.
+    /// Appends bytes that are lost: at the next crash if `readable`, and otherwise immediately.
     pub(super) fn append_lost(&mut self, bytes: &[u8], readable: bool) {
         let start = self.bytes.len();
         match readable {
@@ -40,7 +40,7 @@ impl FileData {
         }
     }
 
-    /// Bytes that were meant for another place. What does not fit is nowhere.
+    /// Applies a misdirected write. Bytes beyond the file's end are dropped.
     pub(super) fn overwrite(&mut self, offset: usize, bytes: &[u8]) {
         let end = self.bytes.len().min(offset.saturating_add(bytes.len()));
         if offset < end {
@@ -48,7 +48,7 @@ impl FileData {
         }
     }
 
-    /// Inverts a bit; nothing happens beyond the end.
+    /// Flips a bit. Does nothing beyond the file's end.
     pub(super) fn flip(&mut self, byte: usize, bit: u8) {
         if let Some(byte) = Arc::make_mut(&mut self.bytes).get_mut(byte) {
             *byte ^= 1 << (bit % 8);
@@ -60,7 +60,7 @@ impl FileData {
         self.last_durable = None;
     }
 
-    /// A failed sync: the system forgets that the bytes were never written.
+    /// Models a failed sync: the kernel marks the bytes as clean without writing them.
     pub(super) fn drop_unsynced(&mut self) {
         if self.synced < self.bytes.len() {
             self.dropped.push(self.synced..self.bytes.len());
@@ -81,7 +81,7 @@ impl FileData {
         });
     }
 
-    /// Puts zeros in the place of bytes; tells how many there were.
+    /// Zeroes a range, and returns its length within the file.
     pub(super) fn free(&mut self, from: usize, to: usize) -> usize {
         let to = to.min(self.bytes.len());
         if from >= to {
@@ -92,7 +92,7 @@ impl FileData {
         to - from
     }
 
-    /// Remembers what is durable before a change at a place, which is not durable yet.
+    /// Saves the durable bytes before an unsynced change at the offset `changed`.
     fn keep_durable(&mut self, changed: usize) {
         if changed < self.synced && self.last_durable.is_none() {
             let mut durable = Arc::clone(&self.bytes);
@@ -103,7 +103,7 @@ impl FileData {
         }
     }
 
-    /// What a power loss leaves.
+    /// Returns the bytes that survive a power loss.
     pub(super) fn crash(&self, rng: &mut SplitMix64) -> Self {
         let mut bytes = match &self.last_durable {
             Some(last_durable) if rng.below(2) == 0 => Arc::clone(last_durable),
@@ -123,7 +123,7 @@ impl FileData {
         Self { synced: bytes.len(), bytes, ..Self::default() }
     }
 
-    /// Whether [`Self::crash`] left something else than a process saw.
+    /// Returns whether the result of [`Self::crash`] differs from the bytes that a process read.
     pub(super) fn differs(&self, survivor: &Self) -> bool {
         !Arc::ptr_eq(&self.bytes, &survivor.bytes) && self.bytes != survivor.bytes
     }
@@ -158,7 +158,6 @@ impl FileData {
     }
 }
 
-/// What happened to lie on the device.
 fn fill_with_garbage(bytes: &mut [u8], rng: &mut SplitMix64) {
     for chunk in bytes.chunks_mut(8) {
         let random = rng.next().to_le_bytes();
@@ -166,7 +165,7 @@ fn fill_with_garbage(bytes: &mut [u8], rng: &mut SplitMix64) {
     }
 }
 
-/// An older version of the sector: what is written elsewhere in the same file.
+/// Fills a sector with bytes from elsewhere in the same file, like an older version of it.
 fn fill_with_stale_bytes(bytes: &mut [u8], file: &[u8], rng: &mut SplitMix64) {
     let from = rng.below(file.len().saturating_sub(bytes.len()) + 1);
     if let Some(stale) = file.get(from..from + bytes.len()) {

@@ -1,4 +1,4 @@
-//! Archives: whole files only, each of which proves itself.
+//! Archive files are complete and self-verifying.
 
 use crate::support::{certificate, item, leaves, log_of, naive_root, owner};
 use quorate_ledger::{
@@ -7,7 +7,7 @@ use quorate_ledger::{
 };
 use quorate_types::{Head, Index, LogItem, StableCertificate};
 
-/// A log of 40 items, with true heads after every tenth.
+/// Returns a log of 40 items, with a certificate for the real head after every tenth.
 fn log() -> Log<MemoryDisk> {
     let mut log = log_of(&MemoryDisk::new(), 40);
     for size in [10, 20, 30, 40] {

@@ -1,4 +1,4 @@
-//! Both folders keep the same contract; the one in memory also loses what it may lose.
+//! Both disks meet the same contract, and the memory disk injects the faults that it promises.
 
 use proptest::prelude::*;
 use quorate_ledger::{Disk, DiskError, FileDisk, MemoryDisk, memory_disk::Fault};
@@ -34,7 +34,7 @@ fn check_contract(disk: &impl Disk) {
     disk.append("a", b"!").unwrap();
     assert_eq!(read(disk, "a", 0, 100).unwrap(), b"hello!");
 
-    // Another handle sees the same folder, and a replaced file is the new one at once.
+    // Another handle sees the same folder, and sees a replaced file immediately.
     let other = disk.clone();
     other.append("b", b"second").unwrap();
     assert_eq!(read(disk, "b", 0, 100).unwrap(), b"second");
@@ -84,7 +84,7 @@ fn system_errors_map_to_their_codes() {
     let code = |number| {
         DiskError::from_io("append", "f", std::io::Error::from_raw_os_error(number)).code()
     };
-    // ENOSPC, EDQUOT, EROFS, ENOENT, EACCES, EIO as Linux numbers them.
+    // The Linux numbers of ENOSPC, EDQUOT, EROFS, ENOENT, EACCES and EIO.
     assert_eq!(
         [28, 122, 30, 2, 13, 5].map(code),
         ["disk-full", "disk-full", "read-only", "file-missing", "file-denied", "disk-failed"]
@@ -283,7 +283,7 @@ fn a_fork_is_independent_and_free_of_faults() {
 }
 
 proptest! {
-    /// Whatever is done to it, both folders show a process the same bytes.
+    /// After any sequence of operations, both disks return the same bytes.
     #[test]
     fn memory_and_files_agree(
         steps in prop::collection::vec((0..6_u8, 0..3_usize, 0..40_u64), 1..60)

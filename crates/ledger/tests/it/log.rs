@@ -1,4 +1,4 @@
-//! The Merkle log: growth, and recovery from every cut and every flipped bit.
+//! The Merkle log grows, and recovers from every truncation and every flipped bit.
 
 use crate::support::{assert_has_items, certificate, item, items, log_of, open_log, owner};
 use quorate_ledger::{Disk, FileDisk, Log, LogError, MemoryDisk, Owner, log::ENTRY_BYTES_MAX};
@@ -18,7 +18,7 @@ fn derived(disk: &MemoryDisk) -> Vec<String> {
     files(disk).into_iter().filter(|name| !PRIMARY.contains(&name.as_str())).collect()
 }
 
-/// `marked` items made durable, then more up to `count`; a certificate for every fifth.
+/// Writes `count` items with a certificate for every fifth, and syncs after the first `synced`.
 fn disk_with_log(synced: u64, count: u64) -> MemoryDisk {
     let disk = MemoryDisk::new();
     let mut log = open_log(&disk);
@@ -45,7 +45,8 @@ fn certificates_of(log: &Log<MemoryDisk>) -> Vec<StableCertificate> {
     found
 }
 
-/// What was there is a prefix of the certificates of [`disk_with_log`]; tells how long.
+/// Checks that the log has a prefix of the certificates of [`disk_with_log`], and returns its
+/// length.
 fn certificates_kept(log: &Log<MemoryDisk>) -> u64 {
     let found = certificates_of(log);
     let kept = found.len() as u64;
@@ -92,7 +93,7 @@ fn a_batch_touches_each_file_once_and_syncs_none() {
     let before = disk.counts();
     log.append(&items(0..200)).unwrap();
     let after = disk.counts();
-    // Entries, exchanges, the ends of both, and the leaf hashes.
+    // The five files hold entries, exchanges, the end offsets of both, and leaf hashes.
     assert_eq!((after.appends - before.appends, after.syncs - before.syncs), (5, 0));
 }
 
@@ -115,7 +116,7 @@ fn one_invalid_item_fails_the_whole_append() {
     assert_eq!(log.reader().item(Index(3)).unwrap(), Some(longest));
 }
 
-/// The records of a file as `(start, end)`, the n-th of which belongs to the n-th item.
+/// Returns the end offset of each item's record in `file`.
 fn ends(disk: &MemoryDisk, file: &str) -> Vec<usize> {
     let bytes = disk.bytes(&format!("{file}-ends")).unwrap();
     bytes.chunks_exact(8).map(|end| u64::from_le_bytes(end.try_into().unwrap()) as usize).collect()
@@ -141,7 +142,7 @@ fn truncating_an_unsynced_file_at_any_byte_shortens_the_log() {
             assert_has_items(&opened.log, complete);
             assert_eq!(certificates_kept(&opened.log), 2);
             drop(opened);
-            // What is executed again continues where the log now ends.
+            // Entries that are executed again continue at the log's new end.
             assert_has_items(&log_of(&disk, 12), 12);
             assert_has_items(&open_log(&disk), 12);
         }
@@ -218,7 +219,7 @@ fn truncated_or_deleted_derived_files_are_rebuilt() {
     }
 }
 
-/// Everything read from a log is right or an error; nothing false is handed out.
+/// Asserts that every read returns correct data or an error, and returns whether any read failed.
 fn assert_correct_or_refused(log: &Log<MemoryDisk>, heads: &[Head]) -> bool {
     let (reader, mut refused) = (log.reader(), false);
     let mut check = |result: Result<bool, LogError>| match result {
@@ -302,7 +303,7 @@ fn a_full_tile_with_bit_rot_is_not_served() {
     assert!(reader.tile(0, 0, 256).unwrap().is_some());
     assert_eq!(reader.entry(Index(300)).unwrap_err().code(), "corrupt-log");
     assert_eq!(reader.verify().unwrap_err().code(), "corrupt-log");
-    // Opening finds the hashes wrong where they are vouched for, and else makes them again.
+    // No mark covers the damaged hashes, so opening the log rebuilds them.
     assert_has_items(&open_log(&disk), 600);
 }
 

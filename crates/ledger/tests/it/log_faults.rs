@@ -19,7 +19,7 @@ fn a_disk_that_fills_up_at_any_byte_leaves_the_log_unchanged() {
         assert!(!error.is_fatal());
         assert_eq!(log.size(), 254);
         assert_eq!(log.reader().entry(Index(254)).unwrap(), None);
-        // Killed now, a prefix is found; going on, everything is.
+        // A process that is killed now leaves a prefix. One that continues stores everything.
         let found = open_log(&disk.fork());
         assert!((254..=260).contains(&found.size()), "room {space}");
         disk.limit_room(None);
@@ -106,7 +106,7 @@ fn the_next_process_can_sync_the_data_that_it_reads_after_a_failed_fsync() {
         log.put_certificate(&certificate(9, 1)).unwrap();
         disk.strike_after(successes, Fault::SyncError);
         let _ = log.sync();
-        // The pages are in memory, and held for clean.
+        // The pages are still in memory, and marked as clean.
         let next = disk.fork();
         let mut log = open_log(&next);
         assert_has_items(&log, 9);
@@ -119,7 +119,7 @@ fn the_next_process_can_sync_the_data_that_it_reads_after_a_failed_fsync() {
     }
 }
 
-/// Somebody dies while the files are made, and the next one finds their headers in memory alone.
+/// A process dies while it creates the files, and the next one finds the headers only in memory.
 #[test]
 fn headers_that_were_never_synced_are_made_durable_by_the_next_process() {
     for writes in 0..14 {
@@ -165,7 +165,7 @@ fn a_failed_read_is_an_error_and_not_a_missing_entry() {
     }
 }
 
-/// Every crash point of appending, certifying, syncing, cutting and appending again.
+/// Visits every crash point of appending, certifying, syncing, truncating and appending again.
 #[test]
 fn a_crash_between_any_two_operations_leaves_a_prefix() {
     let mut finished = false;
@@ -185,7 +185,7 @@ fn a_crash_between_any_two_operations_leaves_a_prefix() {
                 log.append(&items(4..7))?;
                 log.put_certificate(&certificate(7, 2))?;
                 log.sync()?;
-                // From here on the cut may be found done, or not.
+                // From here on, the truncation may or may not survive.
                 durable = 2;
                 log.truncate_to(2)?;
                 log.append(&items(2..5))?;
@@ -215,7 +215,7 @@ enum Step {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// Through any history, what was synced comes back, and what comes back is a prefix.
+    /// After any history, recovery yields a prefix that includes all synced entries.
     #[test]
     fn synced_entries_survive_any_history(
         steps in prop::collection::vec(
@@ -256,7 +256,7 @@ proptest! {
                     synced = synced.min(size);
                 }
                 Step::Kill | Step::Crash(..) => {
-                    // Until the next sync, whatever was cut off may come back.
+                    // Until the next sync, truncated entries may reappear.
                     let size = log.size();
                     longest = longest.max(size + 3);
                     disk = match step {

@@ -1,4 +1,4 @@
-//! The ledger through its public interface: recovery after every cut, flip and fault.
+//! Tests the ledger's public interface: recovery after every truncation, bit flip and fault.
 
 mod archive;
 mod disk;

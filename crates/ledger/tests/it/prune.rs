@@ -1,4 +1,4 @@
-//! Pruning: exchanges go, everything else stays, and no crash leaves less.
+//! Pruning drops exchanges and keeps all entries provable, even across a crash.
 
 use crate::support::{
     certificate, item, items, leaves, log_of, naive_path, naive_root, open_log, owner,
@@ -13,7 +13,7 @@ fn seal(size: u64) -> Seal {
     Seal { size, signatures: Digest([size as u8; 32]) }
 }
 
-/// A durable log of 300 items with a certificate for each, and seals at 100, 200 and 290.
+/// Returns a durable log of 300 items with a certificate for each, and seals at 100, 200 and 290.
 fn log(disk: &MemoryDisk) -> Log<MemoryDisk> {
     let mut log = log_of(disk, 300);
     for size in 1..=300 {
@@ -28,7 +28,7 @@ fn free<D: Disk>(log: &Log<D>) {
     while log.room().free().unwrap() {}
 }
 
-/// What the log holds of entry `n` where exchanges are kept from `below` on.
+/// Returns the expected item `n` of a log that keeps exchanges from `below` on.
 fn kept(n: u64, below: u64) -> LogItem {
     let LogItem { entry, exchange, opening } = item(n);
     match n >= below {
@@ -37,7 +37,7 @@ fn kept(n: u64, below: u64) -> LogItem {
     }
 }
 
-/// The log has all entries and proofs, and exchanges from `below` on.
+/// Asserts that the log has all entries and proofs, and the exchanges from `below` on.
 #[track_caller]
 fn assert_pruned(log: &Log<MemoryDisk>, size: u64, below: u64) {
     let reader = log.reader();
@@ -80,7 +80,7 @@ fn pruning_drops_exchanges_before_a_seal_and_keeps_all_entries_and_proofs() {
     drop(log);
     assert_pruned(&open_log(&disk), 310, 200);
 
-    // Whatever is derived is made again without the exchanges.
+    // The derived files are rebuilt without the pruned exchanges.
     for file in ["log-entries-ends", "log-exchanges-ends", "log-tiles-0"] {
         disk.remove(file).unwrap();
     }

@@ -1,11 +1,11 @@
-//! Rotation drops only what nobody needs any more.
+//! Rotation drops only records that are no longer needed.
 
 use crate::{support::owner, wal::open};
 use proptest::prelude::*;
 use quorate_ledger::{Disk, MemoryDisk, Wal, WalRecord};
 use quorate_types::Slot;
 
-/// An engine as its contract has it: slotless records are written again right after a `Forget`.
+/// A model engine. As the contract requires, it writes its slotless record again after a `Forget`.
 struct Engine {
     wal: Wal<MemoryDisk>,
     disk: MemoryDisk,
@@ -57,7 +57,7 @@ impl Engine {
     }
 }
 
-/// All votes that are needed are there, once and in order, and the newest view is the last one.
+/// Asserts that all needed votes are present, once and in order, and that the newest view is last.
 fn assert_complete(records: &[WalRecord], below: u64, slot: u64, newest_view: u64) {
     let votes: Vec<_> = records.iter().filter_map(|record| record.slot).map(|s| s.0).collect();
     let needed: Vec<_> = votes.iter().copied().filter(|slot| *slot >= below).collect();
@@ -86,7 +86,7 @@ fn a_view_that_was_not_written_again_is_never_dropped() {
     engine.change_view();
     for _ in 0..5 {
         (0..10).for_each(|_| engine.vote());
-        // The driver rotates, and the engine's newest view never comes.
+        // The driver rotates, but the engine never writes its view again.
         engine.wal.rotate(Slot(engine.slot)).unwrap();
     }
     assert_complete(&open(&engine.disk).unwrap().records, engine.slot, engine.slot, 1);
@@ -117,11 +117,11 @@ fn a_crash_between_a_rotation_and_the_new_view_record_loses_no_view() {
             engine.wal.sync().unwrap();
             let slot = engine.slot;
             engine.disk.stop_after(stop);
-            // The rotation is carried out as far as it goes; the view is never written again.
+            // The rotation runs until the disk stops, and the view is never written again.
             let _ = engine.wal.rotate(Slot(slot));
             let mut disk = engine.disk.crash(seed);
             for below in slot..slot + 3 {
-                // And again after the restart, and after the next one.
+                // The view also survives further rotations and restarts.
                 let found = open(&disk).unwrap();
                 assert_complete(&found.records, slot, slot, 1);
                 let mut wal = found.wal;
@@ -144,8 +144,8 @@ enum Step {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
-    /// Through any history with crashes, all votes from the lowest needed slot on and the newest
-    /// view come back.
+    /// After any history with crashes, recovery yields the newest view and all votes from the
+    /// lowest needed slot on.
     #[test]
     fn needed_records_survive_rotations_and_crashes(
         steps in prop::collection::vec(
@@ -176,7 +176,7 @@ proptest! {
                 Step::Crash(stop, seed) => {
                     engine.disk.stop_after(stop);
                     let below = engine.slot.saturating_sub(2);
-                    // Even a rotation that a crash cuts short may have dropped segments.
+                    // Even a rotation that a crash interrupts may have dropped segments.
                     engine.below = engine.below.max(below);
                     let _ = engine.wal.rotate(Slot(below));
                     engine.disk = engine.disk.crash(seed);

@@ -1,6 +1,5 @@
-//! A disk that does not do what it says: writes that are lost, forgotten or land elsewhere, bits
-//! that rot. Whatever is read then is what was written, or an error, or, at most, the end of the
-//! write-ahead log is missing.
+//! Silent disk faults: lost, forgotten and misdirected writes, and bit rot. Every read returns the
+//! written data or an error. At worst, the tail of the write-ahead log is missing.
 
 use crate::{
     support::{certificate, item, items, owner},
@@ -13,19 +12,19 @@ use quorate_ledger::{
 use quorate_types::{Index, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a disk does that reports success.
+/// The write faults that report success.
 const SILENT_FAULTS: [Fault; 3] =
     [Fault::LostWrite, Fault::ForgottenWrite, Fault::MisdirectedWrite];
 
-/// How one false disk was met, by word.
+/// The number of runs with each outcome.
 type Outcomes = BTreeMap<&'static str, u64>;
 
 fn count_outcome(counts: &mut Outcomes, outcome: &'static str) {
     *counts.entry(outcome).or_default() += 1;
 }
 
-/// Groups of records, of which rotations drop the oldest; tells how many were appended, and where
-/// the last but one group begins, and the last.
+/// Writes groups of records, with rotations that drop the oldest. Returns the number of records,
+/// and the first record of each of the last two groups.
 fn write_votes(disk: &MemoryDisk) -> Result<(u64, [u64; 2]), WalError> {
     let mut wal = Wal::create(disk.clone(), owner())?;
     let (mut count, mut last) = (0, [0; 2]);
@@ -41,7 +40,7 @@ fn write_votes(disk: &MemoryDisk) -> Result<(u64, [u64; 2]), WalError> {
     Ok((count, last))
 }
 
-/// Opens the log and compares; `count` records were synced, and those from `last` on may be lost.
+/// Opens the log and checks it. `count` records were synced, and those from `last` on may be lost.
 fn check_votes(disk: &MemoryDisk, count: u64, last: u64, counts: &mut Outcomes) {
     let found = match Wal::open(disk.clone(), owner()) {
         Ok(found) => found,
@@ -66,7 +65,7 @@ fn check_votes(disk: &MemoryDisk, count: u64, last: u64, counts: &mut Outcomes) 
     }
 }
 
-/// The number from which [`crate::wal::record`] made a record.
+/// Returns the number from which [`crate::wal::record`] built a record.
 fn number(found: &WalRecord) -> u64 {
     (0..).find(|&n| records(n..n + 1) == [found.clone()]).unwrap()
 }
@@ -85,7 +84,7 @@ fn a_silent_write_fault_in_the_wal_is_detected_or_loses_only_the_tail() {
         let disk = MemoryDisk::new();
         disk.strike_after(successes, fault);
         let (count, last) = write_votes(&disk).unwrap();
-        // One that lands elsewhere is missing, and does damage to what it lands on.
+        // A misdirected write is lost, and also damages the bytes that it overwrites.
         let last = last[usize::from(fault != Fault::MisdirectedWrite)];
         assert_eq!(disk.take_struck().keys().collect::<Vec<_>>(), [&fault.name()]);
         for damaged_disk in (0..4).map(|seed| disk.crash(seed)).chain([disk.fork()]) {
@@ -109,7 +108,7 @@ fn bit_rot_in_the_wal_is_detected_or_loses_only_the_last_group() {
     assert!(counts["corrupt-log"] > 300 && counts.contains_key("rolled-back"), "{counts:?}");
 }
 
-/// A log that grows over two tiles, with certificates and marks.
+/// Writes a log of more than two tiles, with certificates and marks.
 fn write_log(disk: &MemoryDisk) -> Result<(), LogError> {
     let mut log = Log::open(disk.clone(), owner())?.log;
     for group in 0..12 {
@@ -123,7 +122,7 @@ fn write_log(disk: &MemoryDisk) -> Result<(), LogError> {
     Ok(())
 }
 
-/// Opens the log and reads all that can be read: what is wrong is an error.
+/// Opens the log and reads everything. Each read must return correct data or an error.
 fn check_log(disk: &MemoryDisk, counts: &mut Outcomes) {
     let log = match Log::open(disk.clone(), owner()) {
         Ok(opened) => opened.log,
@@ -187,7 +186,7 @@ fn bit_rot_in_the_log_never_yields_wrong_data() {
     assert!(counts["damaged"] > 0 && counts["sound"] > 0, "{counts:?}");
 }
 
-/// Four snapshots of a few chunks each, of which two stay.
+/// Saves four snapshots of a few chunks each. Two of them are kept.
 fn write_snapshots(disk: &MemoryDisk) -> Result<(), SnapshotError> {
     let mut snapshots = Snapshots::new(disk.clone(), owner());
     for slot in 1..5 {

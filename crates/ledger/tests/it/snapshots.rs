@@ -1,4 +1,4 @@
-//! Snapshots: all or nothing, two kept, and the older one when the newer is damaged.
+//! Saves are atomic, two snapshots are kept, and the older one replaces a damaged newer one.
 
 use crate::support::owner;
 use quorate_ledger::{

@@ -1,4 +1,4 @@
-//! What the tests share: an owner, and items and certificates that differ by their number.
+//! Shared test data: an owner, and numbered items and certificates.
 
 use quorate_ledger::{Log, MemoryDisk, Owner};
 use quorate_proof::tree::{leaf_hash, node_hash};
@@ -12,7 +12,7 @@ pub(crate) fn owner() -> Owner {
     Owner { chain: Chain::parse("5f2c9a17d0e84b63").unwrap(), replica: ReplicaId(2) }
 }
 
-/// Item `n`; every third one answers no request.
+/// Returns item `n`. Every third item has no exchange.
 pub(crate) fn item(n: u64) -> LogItem {
     let entry = format!("quorate-mark/1\nindex {n}\nepoch 0\ntime {}\n", 1_763_658_123_456 + n);
     let exchange = (!n.is_multiple_of(3)).then(|| Exchange {
@@ -41,7 +41,7 @@ pub(crate) fn items(range: std::ops::Range<u64>) -> Vec<LogItem> {
     range.map(item).collect()
 }
 
-/// A certificate for a head of that size and slot; its contents are arbitrary but for these.
+/// Returns a certificate with the given head size and slot. Its other fields are arbitrary.
 pub(crate) fn certificate(size: u64, slot: u64) -> StableCertificate {
     StableCertificate {
         head: Head { size, root: Digest([size as u8; 32]) },
@@ -60,7 +60,7 @@ pub(crate) fn certificate(size: u64, slot: u64) -> StableCertificate {
     }
 }
 
-/// The root of RFC 6962 section 2.1, by its definition.
+/// Computes the root directly from the definition in RFC 6962 section 2.1.
 pub(crate) fn naive_root(leaves: &[Digest]) -> Digest {
     match leaves {
         [] => quorate_proof::tree::empty_root(),
@@ -72,7 +72,7 @@ pub(crate) fn naive_root(leaves: &[Digest]) -> Digest {
     }
 }
 
-/// The path of RFC 6962 section 2.1.1, by its definition.
+/// Computes the path directly from the definition in RFC 6962 section 2.1.1.
 pub(crate) fn naive_path(index: usize, leaves: &[Digest]) -> Vec<Digest> {
     if leaves.len() <= 1 {
         return Vec::new();
@@ -90,12 +90,12 @@ pub(crate) fn leaves(count: u64) -> Vec<Digest> {
     (0..count).map(|n| leaf_hash(item(n).entry.as_bytes())).collect()
 }
 
-/// Opens a log that must open.
+/// Opens a log, and panics if that fails.
 pub(crate) fn open_log(disk: &MemoryDisk) -> Log<MemoryDisk> {
     Log::open(disk.clone(), owner()).unwrap().log
 }
 
-/// A log of `count` items, appended a few at a time, never synced.
+/// Grows the log to `count` items, a few at a time, without syncing.
 pub(crate) fn log_of(disk: &MemoryDisk, count: u64) -> Log<MemoryDisk> {
     let mut log = open_log(disk);
     let mut n = log.size();
@@ -107,7 +107,7 @@ pub(crate) fn log_of(disk: &MemoryDisk, count: u64) -> Log<MemoryDisk> {
     log
 }
 
-/// Everything that can be read from a log is that of the first `size` items.
+/// Asserts that the log holds exactly the first `size` items.
 pub(crate) fn assert_has_items(log: &Log<MemoryDisk>, size: u64) {
     assert_eq!(log.size(), size);
     let reader = log.reader();

@@ -1,4 +1,4 @@
-//! Tiles, bundles and paths, judged by the definition and by a crate that others wrote.
+//! Checks tiles, bundles and paths against the definition and an independent implementation.
 
 use crate::support::{certificate, item, leaves, log_of, naive_path, naive_root};
 use quorate_ledger::{FileDisk, Log, LogReader, MemoryDisk, TileKind, TilePath};
@@ -83,7 +83,7 @@ fn entry_bundles_are_concatenated_length_prefixed_texts() {
     }
 }
 
-/// Serves our tiles to the other crate, by the path that it asks for.
+/// Serves our tiles to the other implementation.
 struct TileServer(LogReader<MemoryDisk>);
 
 impl TileReader for TileServer {
@@ -93,7 +93,7 @@ impl TileReader for TileServer {
 
     fn read_tiles(&self, tiles: &[Tile]) -> Result<Vec<Vec<u8>>, Error> {
         let read = |tile: &Tile| {
-            // Their paths name the height, which C2SP fixes and leaves out.
+            // Its paths include the tile height, which C2SP fixes at 8 and omits.
             let path = tile.path().replacen("tile/8/", "tile/", 1);
             let ours = TilePath::parse(&path).unwrap();
             assert_eq!(ours.to_string(), path);

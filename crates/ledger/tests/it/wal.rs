@@ -1,4 +1,4 @@
-//! The write-ahead log: what comes back, after every cut and every flipped bit.
+//! The records that the write-ahead log recovers after every truncation and every flipped bit.
 
 use crate::support::owner;
 use quorate_ledger::{
@@ -31,7 +31,7 @@ pub(crate) fn open(disk: &MemoryDisk) -> Result<RecoveredWal<MemoryDisk>, WalErr
     Wal::open(disk.clone(), owner())
 }
 
-/// Groups of 1, 2, 3, ... records, each synced, all in one segment.
+/// Writes and syncs groups of 1, 2, 3, ... records in one segment. Returns the number of records.
 fn write_groups(disk: &MemoryDisk, groups: u64) -> u64 {
     let mut wal = Wal::create(disk.clone(), owner()).unwrap();
     let mut n = 0;
@@ -43,7 +43,7 @@ fn write_groups(disk: &MemoryDisk, groups: u64) -> u64 {
     n
 }
 
-/// Where each record of a segment ends, by the format in the module's documentation.
+/// Computes each record's end offset from the documented format.
 fn ends(count: u64) -> Vec<usize> {
     let mut end = HEADER;
     records(0..count)
@@ -112,7 +112,7 @@ fn truncating_the_newest_segment_at_any_byte_keeps_its_complete_records() {
         let found = open(&disk).unwrap();
         let complete = ends.iter().filter(|end| **end <= cut).count() as u64;
         assert_eq!(found.records, records(0..complete), "cut at {cut}");
-        // Within the header, no log was ever there; behind it, one was.
+        // A file with an incomplete header counts as a missing log.
         assert_eq!(found.existed, cut >= HEADER, "cut at {cut}");
         let kept = ends[..complete as usize].last().copied().unwrap_or(HEADER);
         assert_eq!(found.cut, cut.saturating_sub(kept) as u64, "cut at {cut}");

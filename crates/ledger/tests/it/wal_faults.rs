@@ -23,10 +23,10 @@ fn a_full_disk_loses_nothing_and_the_group_is_written_when_there_is_space() {
         };
         assert_eq!(error.code(), "disk-full");
         assert!(!error.is_fatal());
-        // Killed now, the log holds what was synced, perhaps more, and in order.
+        // A process that is killed now leaves at least the synced records, in order.
         let found = open(&disk.fork()).unwrap().records;
         assert!(found.len() >= 3 && found == records(0..found.len() as u64), "room {space}");
-        // The caller goes on: nothing has to be appended again.
+        // A process that continues does not have to append the records again.
         append(&mut wal, 9..10);
         assert_eq!(wal.sync().unwrap_err().code(), "disk-full");
         disk.limit_room(None);
@@ -68,7 +68,7 @@ fn a_read_only_disk_is_reported_and_loses_nothing() {
         assert_eq!(wal.sync().unwrap_err().code(), "read-only");
         assert_eq!(wal.rotate(Slot(1)).unwrap_err().code(), "read-only");
     }
-    // A process that starts now cannot make what it finds durable, so it must not start.
+    // A process that starts now cannot make the records durable, so it must not start.
     assert_eq!(open(&disk).unwrap_err().code(), "read-only");
     disk.set_read_only(false);
     wal.sync().unwrap();
@@ -101,7 +101,7 @@ fn after_a_failed_fsync_the_log_refuses_everything_and_never_syncs_again() {
         assert!(matches!(result, Err(WalError::FsyncFailed { .. })));
     }
     assert_eq!(disk.counts().syncs, syncs);
-    // The disk forgot the second group; the first is there, and nothing false.
+    // The disk lost the second group. Recovery yields exactly the first.
     for seed in 0..20 {
         assert_eq!(open(&disk.crash(seed)).unwrap().records, records(0..3));
     }
@@ -116,7 +116,7 @@ fn records_that_the_next_process_reads_after_a_failed_fsync_are_durable() {
     append(&mut wal, 3..5);
     disk.strike_after(0, Fault::SyncError);
     wal.sync().unwrap_err();
-    // The pages are in memory, and held for clean.
+    // The pages are still in memory, and marked as clean.
     let next = disk.fork();
     let mut recovered = open(&next).unwrap();
     assert_eq!(recovered.records, records(0..5));
@@ -181,7 +181,7 @@ fn opening_makes_the_unsynced_records_of_a_killed_process_durable() {
     let disk = MemoryDisk::new();
     let mut wal = Wal::create(disk.clone(), owner()).unwrap();
     append(&mut wal, 0..3);
-    // Killed between write and fsync: the bytes are in the page cache alone.
+    // The process is killed between write and fsync, so the bytes are only in the page cache.
     disk.stop_after(1);
     wal.sync().unwrap_err();
     let next = disk.fork();
@@ -212,7 +212,7 @@ fn marking_a_rejoin_is_atomic_at_every_crash_point() {
     assert!(outcomes.contains(&(true, true)) && outcomes.contains(&(false, false)));
 }
 
-/// One thing that happens to a log.
+/// An operation or fault in a random history.
 #[derive(Clone, Debug)]
 enum Step {
     Append(u64),
@@ -232,7 +232,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A record long enough for groups to span sectors.
+/// Returns a record that is long enough for groups to span sectors.
 fn long(n: u64) -> WalRecord {
     let mut record = record(n);
     record.bytes.extend(std::iter::repeat_n(n as u8, (n * 37 % 700) as usize));
@@ -243,7 +243,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     /// Torn and lost unsynced writes never look like corruption, never invent or reorder a record,
-    /// and never take one that was synced.
+    /// and never lose a synced record.
     #[test]
     fn synced_records_survive_any_history(steps in prop::collection::vec(step(), 1..40)) {
         let mut disk = MemoryDisk::new();
@@ -267,7 +267,7 @@ proptest! {
                     synced = appended;
                 }
                 Step::Kill | Step::Crash(_) => {
-                    // In the middle of a group: it is written, and not synced.
+                    // Stop after the group is written, and before it is synced.
                     disk.stop_after(1);
                     let _ = wal.sync();
                     disk = match step {
