@@ -103,7 +103,7 @@ pub struct Certified {
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum CounterError {
     /// The value is taken, or is not the next one.
-    #[error("the counter stands at {at}")]
+    #[error("the counter is at {at}")]
     Refused {
         /// The counter's current value.
         at: Value,
@@ -269,7 +269,7 @@ impl Backend for Counter {
         if state.issued.len() > ISSUED_MAX {
             state.issued.pop_first();
         }
-        debug_assert!(state.current >= current, "a counter never falls");
+        debug_assert!(state.current >= current, "a counter never decreases");
         Ok(self.sign(request, current))
     }
 }

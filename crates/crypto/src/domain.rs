@@ -63,7 +63,7 @@ impl Domain {
             Some(signature) => {
                 Claim::Counter { signer, key: identity, bytes: self.endorsement(key), signature }
             }
-            None => Claim::Broken("a counter's key that its identity did not endorse"),
+            None => Claim::Broken("a counter key is not endorsed by its identity"),
         })
     }
 

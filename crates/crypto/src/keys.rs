@@ -117,7 +117,7 @@ pub enum KeyError {
         reason: &'static str,
     },
     /// The file is a key file, but does not hold the expected key.
-    #[error("{} does not fit: {reason}", path.display())]
+    #[error("{} holds the wrong key: {reason}", path.display())]
     Mismatch {
         /// The file.
         path: PathBuf,
@@ -133,7 +133,7 @@ pub enum KeyError {
     /// Another process uses the key.
     #[error(
         "the vote key {key} is already in use on this host (lock {}); \
-         two processes with one key would sign against each other",
+         two processes with one key could sign conflicting votes",
         path.display()
     )]
     InUse {
@@ -143,7 +143,7 @@ pub enum KeyError {
         path: PathBuf,
     },
     /// Locking failed for another reason.
-    #[error("no lock for the vote key can be made at {}: {source}", path.display())]
+    #[error("cannot lock the vote key at {}: {source}", path.display())]
     Lock {
         /// The lock's file.
         path: PathBuf,
@@ -159,7 +159,7 @@ pub enum KeyError {
         source: io::Error,
     },
     /// The operating system provided no random bytes.
-    #[error("the operating system gives no random bytes: {0}")]
+    #[error("cannot get random bytes from the operating system: {0}")]
     Randomness(getrandom::Error),
 }
 
@@ -306,7 +306,7 @@ impl SecretKey {
         }
         let key = Self::from_seed(role, &secret);
         if key.public().0 != *public {
-            return Err(Mismatch("its public key is not that of its secret"));
+            return Err(Mismatch("its public key does not match its secret key"));
         }
         Ok(key)
     }
@@ -345,7 +345,7 @@ pub(crate) fn read_secret(path: &Path, role: Role) -> Result<(Zeroizing<Vec<u8>>
     // Check the open file and not the path, so that the file cannot be swapped in between.
     let metadata = file.metadata().map_err(io_error)?;
     if !metadata.is_file() {
-        return Err(KeyError::Malformed { path: path.to_owned(), reason: "not a plain file" });
+        return Err(KeyError::Malformed { path: path.to_owned(), reason: "not a regular file" });
     }
     let mode = metadata.permissions().mode() & 0o7777;
     if mode & !0o600 != 0 {

@@ -143,7 +143,7 @@ fn read(folder: &Path, role: Role, format: &str) -> Result<Zeroizing<[u8; 32]>, 
     let text = key_text(&bytes);
     let line = text.as_ref().and_then(|text| text.strip_prefix(format)?.strip_suffix('\n'));
     let secret = line.and_then(|line| parse_hex_32(line.strip_prefix("secret ")?));
-    let reason = "not the two lines of a secret of this kind";
+    let reason = "expected a format line and a secret line";
     secret.ok_or(KeyError::Malformed { path, reason })
 }
 
@@ -187,6 +187,6 @@ mod tests {
         let share = Share(Zeroizing::new([0; 32]));
         let known = "66687aadf862bd776c8fc18b8e9f8e20089714856ee233b3902a591d0d5f2925";
         assert_eq!(share.hash().to_string(), known);
-        assert!(!format!("{share:?}").contains("0000"), "a share is not for logs");
+        assert!(!format!("{share:?}").contains("0000"), "debug output must hide the share");
     }
 }

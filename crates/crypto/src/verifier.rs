@@ -50,12 +50,12 @@ impl MessageFault {
 impl fmt::Display for MessageFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::UnknownReplica(replica) => write!(f, "{replica} is not of the committee"),
-            Self::Unsigned(replica) => write!(f, "it names {replica}, who did not sign it"),
-            Self::Malformed(reason) => write!(f, "it is broken: {reason}"),
-            Self::Vote(replica) => write!(f, "a vote in it is not {replica}'s"),
+            Self::UnknownReplica(replica) => write!(f, "{replica} is not in the committee"),
+            Self::Unsigned(replica) => write!(f, "its claimed author {replica} did not sign it"),
+            Self::Malformed(reason) => write!(f, "it is malformed: {reason}"),
+            Self::Vote(replica) => write!(f, "a vote in it is not signed by {replica}"),
             Self::Client(key) => write!(f, "a request in it is not signed by {key}"),
-            Self::Certificate => f.write_str("a certificate in it proves nothing"),
+            Self::Certificate => f.write_str("a certificate in it is invalid"),
         }
     }
 }
@@ -64,7 +64,7 @@ impl fmt::Display for MessageFault {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum VerifierError {
     /// The number of vote keys, log lines or witness lines differs from the number of replicas.
-    #[error("{found} {what} for {n} replicas")]
+    #[error("found {found} {what} for {n} replicas")]
     Count {
         /// `vote keys`, `log lines` or `witness lines`.
         what: &'static str,

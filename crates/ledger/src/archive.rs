@@ -80,7 +80,7 @@ pub enum ArchiveError {
         reason: String,
     },
     /// A file belongs to another chain.
-    #[error("{file} is an archive of the chain {found}, not of {expected}")]
+    #[error("{file} belongs to chain {found}, not to {expected}")]
     Foreign {
         /// The file.
         file: String,
@@ -98,7 +98,7 @@ pub enum ArchiveError {
         version: u16,
     },
     /// A file's certificate is invalid, or does not match its entries.
-    #[error("{file} is not what a quorum certified: {reason}")]
+    #[error("{file} is not certified by a quorum: {reason}")]
     NotCertified {
         /// The file.
         file: String,
@@ -283,7 +283,7 @@ impl<D: Disk> Archived<D> {
         let owner = Owner { chain: expected, replica: ReplicaId(0) };
         match Header::read(&disk, &file, FileKind::Archive, owner)? {
             Ok(header) if header.number == part.first => {}
-            Ok(_) => return Err(damaged("its name is that of another file")),
+            Ok(_) => return Err(damaged("its name does not match its entries")),
             Err(HeaderError::Damaged) => return Err(damaged("its header is damaged")),
             Err(HeaderError::Version(version)) => {
                 return Err(ArchiveError::Version { file, version });
@@ -301,7 +301,7 @@ impl<D: Disk> Archived<D> {
         let offset = start + FRAME_BYTES as u64 + description.to_wire().len() as u64;
         let Description { start_frontier, certificate } = &description;
         if (start_frontier.size(), certificate.head.size) != (part.first, part.end) {
-            return Err(damaged("its name is that of another file"));
+            return Err(damaged("its name does not match its entries"));
         }
         verify(certificate).map_err(|error| ArchiveError::NotCertified {
             file: file.clone(),
@@ -356,7 +356,7 @@ impl<D: Disk> ArchiveItems<'_, D> {
             return Err(damaged("its end is missing".to_owned()));
         }
         if self.reader.peek(1)?.is_some() {
-            return Err(damaged("something follows its end".to_owned()));
+            return Err(damaged("it has extra bytes after its end".to_owned()));
         }
         if self.frontier.root() != description.certificate.head.root {
             let reason = "its entries do not lead to the certified head".to_owned();

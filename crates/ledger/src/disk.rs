@@ -78,13 +78,13 @@ pub trait Disk: Clone + Send + Sync + 'static {
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
     /// The disk is full, or a quota is used up.
-    #[error("no space left on the device, writing {file}")]
+    #[error("cannot write {file}: no space left on the device")]
     Full {
         /// The file.
         file: String,
     },
     /// The file system is mounted read-only, or the file may not be written.
-    #[error("the file system is read-only, writing {file}")]
+    #[error("cannot write {file}: the file system is read-only")]
     ReadOnly {
         /// The file.
         file: String,

@@ -299,7 +299,10 @@ impl Folder {
         for change in self.unsynced_names.drain(..) {
             change.apply(&mut self.durable_names);
         }
-        debug_assert_eq!(self.durable_names, self.names, "what is durable is what was done");
+        debug_assert_eq!(
+            self.durable_names, self.names,
+            "the durable names match the visible names"
+        );
         // Drop the inodes that a rename or removal left without a name.
         if self.inodes.len() > self.names.len() {
             let alive: BTreeSet<u64> = self.names.values().copied().collect();

@@ -75,7 +75,7 @@ pub enum SnapshotError {
         reason: &'static str,
     },
     /// There are more than [`CHUNKS_MAX`] chunks, or one exceeds [`CHUNK_BYTES_MAX`].
-    #[error("a snapshot of more or larger chunks than allowed")]
+    #[error("the snapshot has too many chunks, or a chunk that is too large")]
     TooLarge,
 }
 
@@ -343,7 +343,7 @@ impl<D: Disk> Snapshot<D> {
         let corrupt = |reason| SnapshotError::Corrupt { file: file.clone(), reason };
         match Header::read(disk, &file, FileKind::Snapshot, owner)? {
             Ok(header) if header.number == slot => {}
-            Ok(_) => return Err(corrupt("it is another slot's")),
+            Ok(_) => return Err(corrupt("the header names another slot")),
             Err(HeaderError::Damaged) => return Err(corrupt("the header is damaged")),
             Err(HeaderError::Version(version)) => {
                 return Err(SnapshotError::Version { file, version });

@@ -73,7 +73,7 @@ pub enum WalError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// This fsync or an earlier one failed. The process must exit and never retry.
-    #[error("{file} could not be made durable; votes must not be sent any more ({reason})")]
+    #[error("{file} could not be made durable, so the replica must stop voting ({reason})")]
     FsyncFailed {
         /// The segment.
         file: String,
@@ -109,13 +109,13 @@ pub enum WalError {
         reason: &'static str,
     },
     /// A record exceeds [`RECORD_BYTES_MAX`].
-    #[error("a record of {bytes} bytes; at most {RECORD_BYTES_MAX} are allowed")]
+    #[error("a record has {bytes} bytes; at most {RECORD_BYTES_MAX} are allowed")]
     TooLarge {
         /// Its length.
         bytes: usize,
     },
     /// [`Wal::create`] found an existing log, and never overwrites one.
-    #[error("there is a write-ahead log already")]
+    #[error("a write-ahead log already exists")]
     Exists,
 }
 
@@ -247,7 +247,7 @@ impl<D: Disk> Wal<D> {
             if valid < bytes.len() {
                 // A new segment starts only after the previous one is durable.
                 if number != newest || was_durable(&bytes, number, valid) {
-                    let reason = "a record is damaged that was durable";
+                    let reason = "a durable record is damaged";
                     return Err(WalError::Corrupt { file, offset: valid as u64, reason });
                 }
                 truncated_bytes = (bytes.len() - valid) as u64;
@@ -260,7 +260,7 @@ impl<D: Disk> Wal<D> {
             closed.push_back(segment);
         }
         if closed.front().is_some_and(|first| first.number > oldest) {
-            let (file, reason) = (Segment::new(oldest).file(), "it is missing");
+            let (file, reason) = (Segment::new(oldest).file(), "the segment is missing");
             return Err(WalError::Corrupt { file, offset: 0, reason });
         }
         let active = closed.pop_back().unwrap_or(Segment::new(newest));
@@ -506,7 +506,9 @@ fn parse_header(bytes: &[u8], file: &str, owner: Owner, number: u64) -> Result<H
     let file = file.to_owned();
     match Header::parse(bytes, FileKind::Wal, owner) {
         Ok(header) if header.number == number => Ok(header),
-        Ok(_) => Err(WalError::Corrupt { file, offset: 0, reason: "it is another segment" }),
+        Ok(_) => {
+            Err(WalError::Corrupt { file, offset: 0, reason: "the header names another segment" })
+        }
         Err(HeaderError::Damaged) => {
             Err(WalError::Corrupt { file, offset: 0, reason: "the header is damaged" })
         }

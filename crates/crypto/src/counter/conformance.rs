@@ -1,6 +1,6 @@
 //! The test suite that every counter backend must pass. It is test code, so it may panic.
 
-#![allow(clippy::panic, clippy::unwrap_used, reason = "test code: a panic is how it says no")]
+#![allow(clippy::panic, clippy::unwrap_used, reason = "test code reports failure by panicking")]
 
 use super::{Backend, Certified, CounterError, Operation, Request, Value, statement};
 use crate::batch::verify_single;
@@ -18,7 +18,7 @@ fn request(operation: Operation, new: Value, message: &[u8]) -> Request {
 fn refused(result: Result<Certified, CounterError>) -> Value {
     match result {
         Err(CounterError::Refused { at }) => at,
-        other => panic!("it should have refused: {other:?}"),
+        other => panic!("the counter should have refused: {other:?}"),
     }
 }
 
@@ -34,7 +34,7 @@ pub fn passes(origin: &str, mut start: impl FnMut(&str) -> Box<dyn Backend>) {
     no_two_messages_share_a_value(&mut *start(origin), verifies);
     reissues_certificates(&mut *start(origin));
     let [mut first, mut second] = [start(origin), start(origin)];
-    assert_ne!(first.public(), second.public(), "a start has a key of its own");
+    assert_ne!(first.public(), second.public(), "each start generates a new key");
 }
 
 fn certificates_match_their_requests(
@@ -56,7 +56,7 @@ fn certificates_match_their_requests(
     assert!(certified.old == value(2, 3) && verifies(&key, &jump, &certified));
     let view_change = request(Operation::Continuing, value(4, 0), b"left");
     let certified_change = counter.certify(&view_change).unwrap();
-    assert_eq!(certified_change.old, value(2, 9), "where it stood cannot be hidden");
+    assert_eq!(certified_change.old, value(2, 9), "the certificate reveals the previous value");
     assert!(!verifies(&key, &view_change, &Certified { old: value(2, 0), ..certified_change }));
     // The highest slot of a view comes before the first slot of the next view.
     let far = request(Operation::Continuing, value(4, u64::MAX), b"");
@@ -67,7 +67,7 @@ fn certificates_match_their_requests(
     );
     counter.certify(&request(Operation::Continuing, value(5, 0), b"")).unwrap();
     let other = Request { instance: 1, ..request(Operation::Share, value(0, 1), b"") };
-    assert!(verifies(&key, &other, &counter.certify(&other).unwrap()), "each instance has its own");
+    assert!(verifies(&key, &other, &counter.certify(&other).unwrap()), "one counter per instance");
 }
 
 /// Tries the attack on a published design that signs the XOR of the value and a hash from the
@@ -84,7 +84,7 @@ fn no_two_messages_share_a_value(
     let two = request(Operation::Share, value(0, 2), &first);
     assert!(verifies(&key, &one, &certified) && !verifies(&key, &two, &certified));
     let next = counter.certify(&two).unwrap();
-    assert!(!verifies(&key, &one, &next), "one signature, two messages for one value");
+    assert!(!verifies(&key, &one, &next), "one signature is valid for two messages");
     let longer = request(Operation::Share, value(0, 1), &[&one.message[..], &[0]].concat());
     assert!(!verifies(&key, &longer, &certified));
     assert_eq!(refused(counter.certify(&longer)), value(0, 2));

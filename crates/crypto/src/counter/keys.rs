@@ -91,7 +91,7 @@ mod tests {
         assert_eq!(
             seen,
             [None, Some(1), Some(1), Some(1), None, None, Some(2), None],
-            "a view that nobody established has no keys"
+            "a view that was never established has no keys"
         );
         assert_eq!(keys.key(0, View(4), ReplicaId(1)), None);
         assert_eq!(keys.key(1, View(4), ReplicaId(0)), None);

@@ -113,7 +113,7 @@ fn a_message_of_an_unknown_replica_is_refused_before_its_claims_are_listed() {
             Some(ReplicaId(9))
         }
         fn claims(&self, _: &Domain, _: &mut Vec<Claim>) {
-            panic!("listed");
+            panic!("the claims must not be listed");
         }
     }
     let world = World::mac(4);
@@ -128,9 +128,9 @@ fn a_message_of_an_unknown_replica_is_refused_before_its_claims_are_listed() {
 #[test]
 fn a_malformed_part_invalidates_the_message() {
     for world in World::both(4) {
-        let claims = vec![world.vote(0, 1), Claim::Broken("twice the same slot")];
+        let claims = vec![world.vote(0, 1), Claim::Broken("a slot occurs twice")];
         let [(0, forged)] = refused(&world, &[inbound(0, Some(0), claims)])[..] else { panic!() };
-        assert_eq!(forged.fault, MessageFault::Malformed("twice the same slot"));
+        assert_eq!(forged.fault, MessageFault::Malformed("a slot occurs twice"));
     }
 }
 
@@ -252,7 +252,7 @@ proptest! {
                 .collect();
             let together = world.verify(messages.clone());
             let again = world.verify(messages.clone());
-            prop_assert_eq!(&together, &again, "whether remembered or not");
+            prop_assert_eq!(&together, &again, "the cache changes no result");
             let alone = world.with_empty_cache();
             for (message, result) in messages.into_iter().zip(together) {
                 prop_assert_eq!(alone.verify(vec![message]).remove(0), result);
@@ -297,8 +297,8 @@ fn cost_of_a_view_change_with_and_without_the_cache_slow() {
         }
         let uncached_time = start.elapsed();
         println!(
-            "n = {n}: {} votes when they came {first:?}; {quorum} view changes that nest them \
-             {cached_time:?} remembered, {uncached_time:?} forgotten",
+            "n = {n}: {} votes on arrival {first:?}; {quorum} view changes that nest them \
+             {cached_time:?} cached, {uncached_time:?} uncached",
             votes.len()
         );
     }

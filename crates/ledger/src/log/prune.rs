@@ -316,7 +316,9 @@ pub(super) fn open<D: Disk>(
     let found = PrunedPrefix::read(&shared.disk, shared.owner)?;
     let Some(pruned) = found else {
         return match mark_says_pruned {
-            true => Err(corrupt(PRUNED, 0, "it does not say from where on exchanges are kept")),
+            true => {
+                Err(corrupt(PRUNED, 0, "the log is pruned, but this file is missing or invalid"))
+            }
             false => Ok(()),
         };
     };

@@ -71,7 +71,9 @@ impl<D: Disk> LogReader<D> {
             return Ok(None);
         }
         let bytes = self.entry_bytes(index.0)?;
-        String::from_utf8(bytes).map(Some).map_err(|_| corrupt(ENTRIES, index.0, "it is no text"))
+        String::from_utf8(bytes)
+            .map(Some)
+            .map_err(|_| corrupt(ENTRIES, index.0, "the entry is not UTF-8"))
     }
 
     /// Returns an entry's leaf hash.
@@ -373,14 +375,14 @@ impl<D: Disk> LogReader<D> {
                 // The end offset of a pruned exchange is never used.
                 let is_pruned = ends.file() == EXCHANGE_ENDS && index < items.pruned.below;
                 if end != Some(found) && !is_pruned {
-                    return Err(corrupt(ENTRY_ENDS, index, "its ends are wrong"));
+                    return Err(corrupt(ENTRY_ENDS, index, "its offsets are invalid"));
                 }
             }
             // Check the higher levels at the end of each tile, and at the end of the log.
             if (index + 1) % TILE_WIDTH == 0 || index + 1 == size {
                 let root = range_root(disk, 0, index + 1)?;
                 if root != frontier.root() {
-                    return Err(corrupt(TILES[0], index, "the levels disagree"));
+                    return Err(corrupt(TILES[0], index, "the tile levels do not match"));
                 }
             }
         }
@@ -405,9 +407,9 @@ impl<D: Disk> LogReader<D> {
             .checked_sub(start)
             .and_then(|length| usize::try_from(length).ok())
             .filter(|length| *length <= bytes_max)
-            .ok_or_else(|| corrupt(file, record, "its ends are wrong"))?;
+            .ok_or_else(|| corrupt(file, record, "its offsets are invalid"))?;
         read_exactly(&self.0.disk, file, start, length)?
-            .ok_or_else(|| corrupt(file, record, "the file ends before it"))
+            .ok_or_else(|| corrupt(file, record, "the file ends before the record does"))
     }
 
     /// Reads an entry and checks it against its leaf hash. `index` must be within the log.
@@ -416,14 +418,14 @@ impl<D: Disk> LogReader<D> {
         let mut bytes = self.read_record(ENTRIES, index, start, end, 2 + ENTRY_BYTES_MAX)?;
         let length = match bytes.get(..2) {
             Some(length) => u16::from_be_bytes([length[0], length[1]]),
-            None => return Err(corrupt(ENTRIES, index, "its ends are wrong")),
+            None => return Err(corrupt(ENTRIES, index, "its offsets are invalid")),
         };
         bytes.drain(..2);
         if usize::from(length) != bytes.len() {
             return Err(corrupt(ENTRIES, index, "its length is wrong"));
         }
         if read_leaf(&self.0.disk, index)? != leaf_hash(&bytes) {
-            return Err(corrupt(ENTRIES, index, "its hash is not the leaf's"));
+            return Err(corrupt(ENTRIES, index, "the entry does not match its leaf hash"));
         }
         Ok(bytes)
     }
@@ -501,17 +503,17 @@ pub struct LogItems<'r, D> {
 
 impl<D: Disk> LogItems<'_, D> {
     fn read(&mut self, index: u64) -> Result<LogItem, LogError> {
-        let too_short = |file| corrupt(file, index, "the file ends before it");
+        let too_short = |file| corrupt(file, index, "the file ends before the record does");
         let length = self.entries.peek(2)?.ok_or_else(|| too_short(ENTRIES))?;
         let length = 2 + usize::from(u16::from_be_bytes([length[0], length[1]]));
         let entry = &self.entries.take(length)?.ok_or_else(|| too_short(ENTRIES))?[2..];
         let leaf = self.leaves.take(Digest::SIZE)?.ok_or_else(|| too_short(TILES[0]))?;
         self.leaf = leaf_hash(entry);
         if leaf != self.leaf.0 {
-            return Err(corrupt(ENTRIES, index, "its hash is not the leaf's"));
+            return Err(corrupt(ENTRIES, index, "the entry does not match its leaf hash"));
         }
         let text = std::str::from_utf8(entry);
-        let text = text.map_err(|_| corrupt(ENTRIES, index, "it is no text"))?.to_owned();
+        let text = text.map_err(|_| corrupt(ENTRIES, index, "the entry is not UTF-8"))?.to_owned();
         self.ends[0] += length as u64;
         if index >= self.pruned.below {
             match self.kept_item(index, &text) {
@@ -535,7 +537,8 @@ impl<D: Disk> LogItems<'_, D> {
             }
             _ => None,
         };
-        let frame = frame.ok_or_else(|| corrupt(EXCHANGES, index, "the file ends before it"))?;
+        let frame = frame
+            .ok_or_else(|| corrupt(EXCHANGES, index, "the file ends before the record does"))?;
         self.ends[1] += frame.len() as u64;
         let payload = frame_payload(frame, index, entry.as_bytes())
             .ok_or_else(|| corrupt(EXCHANGES, index, "the checksum is wrong"))?;
@@ -559,7 +562,7 @@ impl<D: Disk> Iterator for LogItems<'_, D> {
 fn decode_item(index: u64, entry: String, payload: &[u8]) -> Result<LogItem, LogError> {
     let (exchange, opening) =
         <(Option<Exchange>, Option<Opening>)>::from_wire(payload, EXCHANGE_BYTES_MAX)
-            .map_err(|_| corrupt(EXCHANGES, index, "it is no exchange"))?;
+            .map_err(|_| corrupt(EXCHANGES, index, "the exchange cannot be decoded"))?;
     Ok(LogItem { entry, exchange, opening })
 }
 
@@ -573,7 +576,7 @@ pub(super) struct IndexRow {
 pub(super) fn read_index_row<D: Disk>(disk: &D, number: u64) -> Result<IndexRow, LogError> {
     let (file, offset) = (CERTIFICATE_INDEX, number * INDEX_ROW_BYTES);
     let row = read_array::<{ INDEX_ROW_BYTES as usize }>(disk, file, offset)?
-        .ok_or_else(|| corrupt(file, number, "it is too short"))?;
+        .ok_or_else(|| corrupt(file, number, "the file is too short"))?;
     Ok(IndexRow { size: u64_at(&row, 0), slot: u64_at(&row, 8), end: u64_at(&row, 16) })
 }
 
@@ -591,7 +594,7 @@ pub(super) fn record_ends<D: Disk>(disk: &D, size: u64) -> Result<(u64, u64), Lo
 
 /// Reads the start and end offset of a record from an `-ends` file.
 fn record_range<D: Disk>(disk: &D, file: &'static str, index: u64) -> Result<(u64, u64), LogError> {
-    let too_short = || corrupt(file, index, "it is too short");
+    let too_short = || corrupt(file, index, "the file is too short");
     let Some(previous) = index.checked_sub(1) else {
         let end = read_array::<{ END_BYTES as usize }>(disk, file, 0)?.ok_or_else(too_short)?;
         return Ok((HEADER_BYTES as u64, u64_at(&end, 0)));
@@ -618,7 +621,7 @@ fn read_leaf<D: Disk>(disk: &D, index: u64) -> Result<Digest, LogError> {
         Err(DiskError::Missing { .. }) => None,
         read => read?,
     };
-    hash.map(Digest).ok_or_else(|| corrupt(file, index, "it is too short"))
+    hash.map(Digest).ok_or_else(|| corrupt(file, index, "the file is too short"))
 }
 
 /// Reads consecutive hashes of a level.
@@ -636,7 +639,7 @@ pub(super) fn read_hashes<D: Disk>(
         Err(DiskError::Missing { .. }) => None,
         read => read?,
     };
-    let bytes = bytes.ok_or_else(|| corrupt(file, first, "it is too short"))?;
+    let bytes = bytes.ok_or_else(|| corrupt(file, first, "the file is too short"))?;
     let (hashes, _) = bytes.as_chunks::<{ Digest::SIZE }>();
     Ok(hashes.iter().copied().map(Digest).collect())
 }

@@ -68,7 +68,7 @@ fn ensure_header<D: Disk>(
     let (disk, owner) = (&shared.disk, shared.owner);
     let length = file_length(disk, file)?;
     if length < durable_length && durable_length > HEADER_BYTES as u64 {
-        return Err(corrupt(file, 0, "it is shorter than when it was last synced"));
+        return Err(corrupt(file, 0, "the file is shorter than when it was last synced"));
     }
     if length > 0 {
         match Header::read(disk, file, kind, owner)? {
@@ -164,7 +164,11 @@ fn scan<D: Disk>(
     pruned: PrunedPrefix,
 ) -> Result<Tip, LogError> {
     if tip.frontier.size() < pruned.below && file_length(disk, EXCHANGES)? < pruned.start {
-        return Err(corrupt(EXCHANGES, pruned.below, "it is shorter than when it was pruned"));
+        return Err(corrupt(
+            EXCHANGES,
+            pruned.below,
+            "the file is shorter than when it was pruned",
+        ));
     }
     let mut entries = BufferedReader::new(disk, ENTRIES, tip.entries_end);
     let mut exchanges = BufferedReader::new(disk, EXCHANGES, tip.exchanges_end.max(pruned.start));
@@ -173,7 +177,7 @@ fn scan<D: Disk>(
     loop {
         let index = tip.frontier.size();
         if index == mark.size && !matches_mark(&tip, mark) {
-            return Err(corrupt(ENTRIES, index, "the entries are not those last synced"));
+            return Err(corrupt(ENTRIES, index, "the entries differ from those last synced"));
         }
         let Some(entry) = next_entry(&mut entries)? else { break };
         if index < pruned.below {
@@ -190,7 +194,7 @@ fn scan<D: Disk>(
         }
     }
     if tip.frontier.size() < mark.size {
-        let reason = "an entry or its exchange is damaged that was durable";
+        let reason = "a durable entry or its exchange is damaged";
         return Err(corrupt(ENTRIES, tip.frontier.size(), reason));
     }
     pending.write_derived(disk)?;
@@ -271,7 +275,7 @@ fn recover_certificates<D: Disk>(
         }
     }
     if tip.count < mark.certificates {
-        return Err(corrupt(CERTIFICATES, tip.count, "a certificate is damaged that was durable"));
+        return Err(corrupt(CERTIFICATES, tip.count, "a durable certificate is damaged"));
     }
     if !rows.is_empty() {
         disk.append(CERTIFICATE_INDEX, &rows)?;

@@ -77,7 +77,7 @@ fn every_changed_byte_and_every_truncation_is_detected() {
     assert!(read(&disk, part).is_err());
     let other = Part { first: 10, end: 21 };
     disk.place(&other.to_string(), intact);
-    assert!(read(&disk, other).is_err(), "a file under another's name");
+    assert!(read(&disk, other).is_err(), "the file has the wrong name");
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn a_power_loss_never_leaves_a_partial_file_under_its_final_name() {
             let crashed = disk.crash(seed);
             let parts = archive::parts(&crashed).unwrap();
             parts.iter().for_each(|part| drop(read(&crashed, *part).unwrap()));
-            assert!(!done || parts.len() == 2, "what was said to be there is there");
+            assert!(!done || parts.len() == 2, "a successful write is durable");
         }
     }
 }

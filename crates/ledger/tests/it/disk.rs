@@ -111,11 +111,11 @@ fn a_crash_keeps_what_was_synced_and_may_lose_the_rest() {
         seen.iter_mut().zip(kinds).for_each(|(count, kind)| *count += u64::from(kind));
         assert_eq!(crashed.take_struck().contains_key("disk-torn"), !kinds[0]);
         lengths.insert(left.len());
-        assert_eq!(disk.crash(seed).bytes("f").unwrap(), left, "a seed says what is left");
+        assert_eq!(disk.crash(seed).bytes("f").unwrap(), left, "the seed determines the result");
     }
     assert!(lengths.contains(&1000) && lengths.contains(&4000) && lengths.len() > 50);
-    assert!(seen[0] <= 40, "of an unsynced write, all survived {} times in 200", seen[0]);
-    assert!(seen.iter().all(|&count| count > 5), "whole, holes, older bytes, garbage: {seen:?}");
+    assert!(seen[0] <= 40, "an unsynced write survived intact {} times in 200", seen[0]);
+    assert!(seen.iter().all(|&count| count > 5), "intact, holes, older bytes, garbage: {seen:?}");
 }
 
 #[test]
@@ -128,14 +128,14 @@ fn a_lost_write_reads_as_zeros_and_a_forgotten_write_is_gone_after_a_crash() {
     }
     disk.sync("f").unwrap();
     assert_eq!(disk.bytes("f").unwrap(), b"one\0\0\0six");
-    assert_eq!(disk.fork().bytes("f").unwrap(), b"one\0\0\0six", "the machine goes on");
+    assert_eq!(disk.fork().bytes("f").unwrap(), b"one\0\0\0six", "a kill loses nothing");
     let left: std::collections::BTreeSet<_> =
         (0..20).map(|seed| disk.crash(seed).bytes("f").unwrap()).collect();
     let expected = [&b"one\0\0\0"[..], b"one\0\0\0\0\0\0"];
     assert_eq!(left.iter().collect::<Vec<_>>(), expected);
     let counts = disk.take_struck();
     assert_eq!(counts.keys().copied().collect::<Vec<_>>(), LOST_WRITE_NAMES);
-    assert!(disk.take_struck().is_empty(), "it was told");
+    assert!(disk.take_struck().is_empty(), "the counts were reset");
 }
 
 const LOST_WRITE_NAMES: [&str; 2] = ["disk-forgotten-write", "disk-lost-write"];
@@ -168,7 +168,7 @@ fn a_misdirected_write_overwrites_other_bytes() {
         disk.append("a", &[7; 100]).unwrap();
         disk.sync("a").unwrap();
         let [a, b] = ["a", "b"].map(|file| disk.crash(1).bytes(file).unwrap());
-        assert_eq!((a.len(), b.len()), (1600 + n, 1500), "no file is longer for it");
+        assert_eq!((a.len(), b.len()), (1600 + n, 1500), "the fault changes no length");
         let found = |file: &[u8]| file.iter().position(|byte| *byte == 7);
         let (in_a, in_b) = (found(&a), found(&b));
         assert!(in_a.is_none() || in_b.is_none());
@@ -234,7 +234,7 @@ fn names_become_durable_in_order_with_the_next_sync() {
     for seed in 0..100 {
         let left = disk.crash(seed);
         let files: Vec<_> = left.list().unwrap().into_iter().map(|(name, _)| name).collect();
-        assert!(files.contains(&"old".to_owned()), "a name is never without a file");
+        assert!(files.contains(&"old".to_owned()), "a rename is atomic");
         seen.insert(files.join(" "));
     }
     assert_eq!(seen.into_iter().collect::<Vec<_>>(), ["new old", "old", "old other"]);

@@ -199,7 +199,7 @@ fn a_crash_between_any_two_operations_leaves_a_prefix() {
             assert_has_items(&found, found.size());
         }
     }
-    assert!(finished, "the trace is longer than the stops");
+    assert!(finished, "the run has more crash points than were tried");
 }
 
 #[derive(Clone, Debug)]

@@ -64,9 +64,9 @@ fn pruning_drops_exchanges_before_a_seal_and_keeps_all_entries_and_proofs() {
     let disk = MemoryDisk::new();
     let mut log = log(&disk);
     let before = log.reader().exchange_bytes().unwrap();
-    assert_eq!(log.pruning().prune(99).unwrap(), 0, "there is no seal before");
+    assert_eq!(log.pruning().prune(99).unwrap(), 0, "there is no earlier seal");
     assert_eq!(log.pruning().prune(250).unwrap(), 200);
-    assert_eq!(log.pruning().prune(150).unwrap(), 200, "it never grows back");
+    assert_eq!(log.pruning().prune(150).unwrap(), 200, "pruning is never undone");
     assert_pruned(&log, 300, 200);
     free(&log);
     assert_pruned(&log, 300, 200);

@@ -54,8 +54,8 @@ fn check_votes(disk: &MemoryDisk, count: u64, last: u64, counts: &mut Outcomes) 
     }
     let end = found.records.last().map_or(0, |record| number(record) + 1);
     let start = end - found.records.len() as u64;
-    assert_eq!(found.records, records(start..end), "what is found is what was written, in order");
-    assert!(start == 0 || start < count / 3, "what is needed is there: {start}");
+    assert_eq!(found.records, records(start..end), "the records are unchanged and in order");
+    assert!(start == 0 || start < count / 3, "needed records are missing before {start}");
     match end {
         _ if end == count => count_outcome(counts, "whole"),
         _ => {
@@ -149,7 +149,7 @@ fn check_log(disk: &MemoryDisk, counts: &mut Outcomes) {
         }
     }
     damaged |= reader.verify().is_err();
-    count_outcome(counts, if damaged { "damaged" } else { "sound" });
+    count_outcome(counts, if damaged { "damaged" } else { "intact" });
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn a_silent_write_fault_in_the_log_never_yields_wrong_data() {
         check_log(&disk.crash(successes), &mut counts);
     }
     let outcomes: Vec<_> = counts.keys().copied().collect();
-    assert_eq!(outcomes, ["corrupt-log", "damaged", "sound"], "{counts:?}");
+    assert_eq!(outcomes, ["corrupt-log", "damaged", "intact"], "{counts:?}");
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn bit_rot_in_the_log_never_yields_wrong_data() {
         damaged_disk.rot(seed).unwrap();
         check_log(&damaged_disk, &mut counts);
     }
-    assert!(counts["damaged"] > 0 && counts["sound"] > 0, "{counts:?}");
+    assert!(counts["damaged"] > 0 && counts["intact"] > 0, "{counts:?}");
 }
 
 /// Saves four snapshots of a few chunks each. Two of them are kept.

@@ -89,7 +89,7 @@ fn a_damaged_snapshot_is_skipped_with_a_warning() {
     }
     let longer = disk.fork();
     longer.place(&file_name(6), [&bytes[..], b"more"].concat());
-    assert_eq!(newest(&longer), (Some(6), 0), "what follows the end is not read");
+    assert_eq!(newest(&longer), (Some(6), 0), "bytes after the end frame are ignored");
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn a_long_snapshot_is_synced_in_portions_each_of_which_may_fail() {
     let before = disk.counts().syncs;
     save_long().unwrap();
     let syncs = disk.counts().syncs - before;
-    assert_eq!(syncs, 40 / 8 + 2, "one a portion, one for the rest, and one for its name");
+    assert_eq!(syncs, 40 / 8 + 2, "one per portion, one for the rest, and one for the rename");
     for successes in 0..syncs {
         let disk = MemoryDisk::new();
         save(&disk, 5).unwrap();

@@ -140,7 +140,7 @@ fn a_crash_while_opening_loses_nothing_that_was_durable() {
         let next = disk.fork();
         next.stop_after(stop);
         let opened = open(&next).is_ok();
-        assert_eq!(opened, stop >= 5, "clear, copy, sync, name, sync");
+        assert_eq!(opened, stop >= 5, "truncate, copy, sync, rename, sync");
         let found = open(&next.crash(seed)).unwrap().records;
         assert!(found.len() == 40 || (!opened && found.len() >= 30), "{stop} {}", found.len());
         assert_eq!(found, records(0..found.len() as u64));
