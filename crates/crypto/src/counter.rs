@@ -221,12 +221,6 @@ impl Counter {
         }
     }
 
-    /// Where a counter stands.
-    #[must_use]
-    pub fn at(&self, instance: u32) -> Value {
-        self.counters.get(&instance).map(|state| state.current).unwrap_or_default()
-    }
-
     fn sign(&self, request: &Request, old: Value) -> Certified {
         let bytes = statement(&self.origin, request, old);
         let signature = match &self.scheme {

@@ -85,9 +85,7 @@ impl Domain {
     pub fn statement(&self, kind: &str, payload: &impl BorshSerialize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(kind.len() + self.origin.len() + PAYLOAD_BYTES_TYPICAL);
         // Appending to a Vec cannot fail; see `Wire::to_wire`.
-        let _ = kind.serialize(&mut bytes);
-        let _ = self.origin.serialize(&mut bytes);
-        let _ = payload.serialize(&mut bytes);
+        let _ = (kind, &self.origin, payload).serialize(&mut bytes);
         bytes
     }
 }

@@ -264,11 +264,7 @@ impl SecretKey {
     /// Reads the key, and also returns the open file so that it can be locked.
     pub(crate) fn read_open(path: &Path, role: Role) -> Result<(Self, File), KeyError> {
         let (bytes, file) = read_secret(path, role)?;
-        let key = Self::parse(&bytes, role).map_err(|fault| match fault {
-            TextFault::Malformed(reason) => KeyError::Malformed { path: path.to_owned(), reason },
-            TextFault::Mismatch(reason) => KeyError::Mismatch { path: path.to_owned(), reason },
-        })?;
-        Ok((key, file))
+        Ok((Self::parse(&bytes, role, path)?, file))
     }
 
     fn text(&self) -> Zeroizing<String> {
@@ -284,29 +280,30 @@ impl SecretKey {
         text
     }
 
-    fn parse(bytes: &[u8], role: Role) -> Result<Self, TextFault> {
-        use TextFault::{Malformed, Mismatch};
+    fn parse(bytes: &[u8], role: Role, path: &Path) -> Result<Self, KeyError> {
+        let malformed = |reason| KeyError::Malformed { path: path.to_owned(), reason };
+        let mismatch = |reason| KeyError::Mismatch { path: path.to_owned(), reason };
         if bytes.len() as u64 > FILE_BYTES_MAX {
-            return Err(Malformed("too long"));
+            return Err(malformed("too long"));
         }
-        let text = key_text(bytes).ok_or(Malformed("not text in UTF-8"))?;
+        let text = key_text(bytes).ok_or(malformed("not text in UTF-8"))?;
         let mut lines = text.lines();
         if lines.next() != Some(FORMAT) {
-            return Err(Malformed("the first line is not quorate-key/1"));
+            return Err(malformed("the first line is not quorate-key/1"));
         }
         let mut line = |name: &str| lines.next().and_then(|line| line.strip_prefix(name));
-        let stated_role = line("role ").ok_or(Malformed("no role line"))?;
-        let public = line("public ").and_then(parse_hex_32).ok_or(Malformed("no public key"))?;
-        let secret = line("secret ").and_then(parse_hex_32).ok_or(Malformed("no secret key"))?;
+        let stated_role = line("role ").ok_or(malformed("no role line"))?;
+        let public = line("public ").and_then(parse_hex_32).ok_or(malformed("no public key"))?;
+        let secret = line("secret ").and_then(parse_hex_32).ok_or(malformed("no secret key"))?;
         if lines.next().is_some() {
-            return Err(Malformed("more than four lines"));
+            return Err(malformed("more than four lines"));
         }
         if stated_role != role.as_str() {
-            return Err(Mismatch("it is a key for another role"));
+            return Err(mismatch("it is a key for another role"));
         }
         let key = Self::from_seed(role, &secret);
         if key.public().0 != *public {
-            return Err(Mismatch("its public key does not match its secret key"));
+            return Err(mismatch("its public key does not match its secret key"));
         }
         Ok(key)
     }
@@ -362,11 +359,6 @@ pub(crate) fn key_text(bytes: &[u8]) -> Option<Zeroizing<String>> {
     plain_text(bytes).ok().map(Zeroizing::new)
 }
 
-enum TextFault {
-    Malformed(&'static str),
-    Mismatch(&'static str),
-}
-
 pub(crate) fn push_hex(text: &mut String, bytes: &[u8]) {
     for byte in bytes {
         for nibble in [byte >> 4, byte & 15] {
@@ -376,12 +368,7 @@ pub(crate) fn push_hex(text: &mut String, bytes: &[u8]) {
 }
 
 pub(crate) fn parse_hex_32(text: &str) -> Option<Zeroizing<[u8; 32]>> {
-    let nibble = |digit: u8| match digit {
-        b'0'..=b'9' => Some(digit - b'0'),
-        b'a'..=b'f' => Some(digit - b'a' + 10),
-        b'A'..=b'F' => Some(digit - b'A' + 10),
-        _ => None,
-    };
+    let nibble = |digit: u8| u8::try_from(char::from(digit).to_digit(16)?).ok();
     let (pairs, rest) = text.as_bytes().as_chunks::<2>();
     if pairs.len() != 32 || !rest.is_empty() {
         return None;

@@ -13,7 +13,7 @@
 //! The kernel releases both when the process ends for any reason. Neither works across hosts. In
 //! that case, the peers notice that one member's links are replaced repeatedly.
 
-use crate::KeyError;
+use crate::{KeyError, keys::push_hex};
 use quorate_types::PublicKey;
 use rustix::{
     fs::{FlockOperation, flock},
@@ -87,9 +87,7 @@ fn lock_name(key: &PublicKey) -> String {
     hash.update(b"quorate-key-lock/1");
     hash.update(key.0);
     let mut name = String::from("quorate-");
-    for byte in hash.finalize().iter().take(16) {
-        name.push_str(&format!("{byte:02x}"));
-    }
+    push_hex(&mut name, &hash.finalize()[..16]);
     name + ".lock"
 }
 

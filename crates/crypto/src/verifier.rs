@@ -32,21 +32,6 @@ pub enum MessageFault {
     Certificate,
 }
 
-impl MessageFault {
-    /// A stable word: `stranger`, `unsigned`, `broken`, `vote`, `client` or `certificate`.
-    #[must_use]
-    pub fn code(&self) -> &'static str {
-        match self {
-            Self::UnknownReplica(_) => "stranger",
-            Self::Unsigned(_) => "unsigned",
-            Self::Malformed(_) => "broken",
-            Self::Vote(_) => "vote",
-            Self::Client(_) => "client",
-            Self::Certificate => "certificate",
-        }
-    }
-}
-
 impl fmt::Display for MessageFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -11,7 +11,7 @@
 use crate::{
     buffered_reader::BufferedReader,
     disk::{Disk, DiskError, truncate_file},
-    format::{FRAME_BYTES, FileKind, HEADER_BYTES, Header, HeaderError, Owner, push_frame, u32_at},
+    format::{FRAME_BYTES, FileKind, HEADER_BYTES, Header, HeaderError, Owner, push_frame},
     log::{ENTRY_BYTES_MAX, EXCHANGE_BYTES_MAX, LogError, LogReader},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -294,7 +294,7 @@ impl<D: Disk> Archived<D> {
         }
         let start = HEADER_BYTES as u64;
         let mut reader = BufferedReader::new(&disk, &file, start);
-        let payload = next_payload(&mut reader, part.first, DESCRIPTION, DESCRIPTION_BYTES_MAX)?;
+        let payload = reader.take_payload(part.first, DESCRIPTION, DESCRIPTION_BYTES_MAX)?;
         let description: Description = payload
             .and_then(|bytes| Wire::from_wire(bytes, DESCRIPTION_BYTES_MAX).ok())
             .ok_or_else(|| damaged("its description is damaged"))?;
@@ -345,14 +345,16 @@ impl<D: Disk> ArchiveItems<'_, D> {
         let damaged = |reason: String| ArchiveError::Damaged { file: file.clone(), reason };
         let index = self.frontier.size();
         if index < part.end {
-            let item: LogItem = next_payload(&mut self.reader, index, ITEM, ITEM_BYTES_MAX)?
+            let item: LogItem = self
+                .reader
+                .take_payload(index, ITEM, ITEM_BYTES_MAX)?
                 .and_then(|bytes| Wire::from_wire(bytes, ITEM_BYTES_MAX).ok())
                 .ok_or_else(|| damaged(format!("entry {index} is damaged or missing")))?;
             self.frontier.push(leaf_hash(item.entry.as_bytes()));
             return Ok(Some(item));
         }
         let count = (part.end - part.first).to_le_bytes();
-        if next_payload(&mut self.reader, part.end, COUNT, count.len())? != Some(&count) {
+        if self.reader.take_payload(part.end, COUNT, count.len())? != Some(&count) {
             return Err(damaged("its end is missing".to_owned()));
         }
         if self.reader.peek(1)?.is_some() {
@@ -377,18 +379,4 @@ impl<D: Disk> Iterator for ArchiveItems<'_, D> {
         self.finished = !matches!(item, Some(Ok(_)));
         item
     }
-}
-
-/// Returns the next frame's payload, if the frame is valid at `position`.
-fn next_payload<'a, D: Disk>(
-    reader: &'a mut BufferedReader<'_, D>,
-    position: u64,
-    context: &[u8],
-    size_max: usize,
-) -> Result<Option<&'a [u8]>, DiskError> {
-    let length = reader.peek(FRAME_BYTES)?.map(|header| u32_at(header, 0) as usize);
-    let Some(length) = length.filter(|length| *length <= size_max) else { return Ok(None) };
-    let next_payload = reader.take(FRAME_BYTES + length)?;
-    Ok(next_payload
-        .and_then(|next_payload| crate::format::frame_payload(next_payload, position, context)))
 }

@@ -1,6 +1,9 @@
 //! Sequential reads that avoid one disk access per record.
 
-use crate::disk::{Disk, DiskError};
+use crate::{
+    disk::{Disk, DiskError},
+    format::{FRAME_BYTES, frame_payload, u32_at},
+};
 
 /// Reads a file sequentially through a buffer.
 pub(crate) struct BufferedReader<'d, D> {
@@ -59,5 +62,33 @@ impl<'d, D: Disk> BufferedReader<'d, D> {
         }
         self.consumed += count;
         Ok(self.buffer.get(self.consumed - count..self.consumed))
+    }
+
+    /// Returns the next frame without consuming it, if it is complete and within `payload_max`.
+    fn peek_frame(&mut self, payload_max: usize) -> Result<Option<&[u8]>, DiskError> {
+        match self.peek(FRAME_BYTES)?.map(|header| u32_at(header, 0) as usize) {
+            Some(length) if length <= payload_max => self.peek(FRAME_BYTES + length),
+            _ => Ok(None),
+        }
+    }
+
+    /// Like [`Self::peek_frame`], but consumes the frame. Does not check its checksum.
+    pub(crate) fn take_frame(&mut self, payload_max: usize) -> Result<Option<&[u8]>, DiskError> {
+        let Some(frame) = self.peek_frame(payload_max)? else { return Ok(None) };
+        let length = frame.len();
+        self.take(length)
+    }
+
+    /// Consumes the next frame and returns its payload, only if the frame is valid at `position`.
+    pub(crate) fn take_payload(
+        &mut self,
+        position: u64,
+        context: &[u8],
+        payload_max: usize,
+    ) -> Result<Option<&[u8]>, DiskError> {
+        let frame = self.peek_frame(payload_max)?;
+        let payload = frame.and_then(|frame| frame_payload(frame, position, context));
+        let Some(length) = payload.map(<[u8]>::len) else { return Ok(None) };
+        Ok(self.take(FRAME_BYTES + length)?.map(|frame| &frame[FRAME_BYTES..]))
     }
 }

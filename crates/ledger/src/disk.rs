@@ -201,3 +201,14 @@ pub(crate) fn replace_atomically<D: Disk, E: From<DiskError>>(
     disk.rename(temporary, file)?;
     disk.sync(file).map_err(sync_error)
 }
+
+/// Returns the number and length of each file named `prefix` plus 16 hex digits, lowest first.
+pub(crate) fn numbered_files(disk: &impl Disk, prefix: &str) -> Result<Vec<(u64, u64)>, DiskError> {
+    let parse = |(name, length): (String, u64)| {
+        let digits = name.strip_prefix(prefix).filter(|digits| digits.len() == 16)?;
+        Some((u64::from_str_radix(digits, 16).ok()?, length))
+    };
+    let mut files: Vec<_> = disk.list()?.into_iter().filter_map(parse).collect();
+    files.sort_unstable();
+    Ok(files)
+}

@@ -152,7 +152,7 @@ impl Header {
 }
 
 /// Computes a frame's checksum. It covers `position` and `context`, so frames cannot be swapped.
-pub(crate) fn frame_crc(position: u64, context: &[u8], payload: &[u8]) -> u32 {
+fn frame_crc(position: u64, context: &[u8], payload: &[u8]) -> u32 {
     let length = 8 + context.len() + payload.len();
     let mut short = [0; 64];
     if let Some(bytes) = short.get_mut(..length) {

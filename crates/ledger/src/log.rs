@@ -46,8 +46,8 @@ pub use prune::{PrunePoint, Seal, SpaceReclaimer};
 pub use reader::{LogItems, LogReader};
 
 use crate::{
-    disk::{Disk, DiskError, truncate_file},
-    format::{HEADER_BYTES, HeaderError, Owner, push_frame},
+    disk::{Disk, DiskError, replace_atomically, truncate_file},
+    format::{FileKind, HEADER_BYTES, Header, HeaderError, Owner, push_frame},
     tile::TILE_LEVELS,
 };
 use borsh::BorshSerialize as _;
@@ -249,7 +249,7 @@ impl<D: Disk> Log<D> {
     /// # Errors
     /// [`LogError::Item`], [`LogError::Disk`]; nothing was appended.
     pub fn append(&mut self, items: &[LogItem]) -> Result<(), LogError> {
-        self.check_not_failed()?;
+        self.shared.check_not_failed()?;
         self.trim_files()?;
         let saved = self.tip.save(items.len());
         let result = self.write_items(items);
@@ -289,7 +289,7 @@ impl<D: Disk> Log<D> {
     /// # Errors
     /// [`LogError::Disk`].
     pub fn put_certificate(&mut self, certificate: &StableCertificate) -> Result<bool, LogError> {
-        self.check_not_failed()?;
+        self.shared.check_not_failed()?;
         let previous = self.certificates;
         let (size, slot) = (certificate.head.size, certificate.slot());
         if previous.count > 0 && (size <= previous.size || slot <= previous.slot) {
@@ -302,10 +302,7 @@ impl<D: Disk> Log<D> {
         let mut frame = Vec::new();
         push_frame(&mut frame, previous.count, b"", &bytes);
         let end = previous.end + frame.len() as u64;
-        let mut row = Vec::new();
-        for number in [size, slot.0, end] {
-            row.extend_from_slice(&number.to_le_bytes());
-        }
+        let row = [size, slot.0, end].map(u64::to_le_bytes).concat();
         self.trim_files()?;
         self.needs_trim = true;
         self.shared.disk.append(CERTIFICATES, &frame)?;
@@ -358,7 +355,7 @@ impl<D: Disk> Log<D> {
     /// # Errors
     /// [`LogError`]; the log must then be reopened.
     pub fn truncate_to(&mut self, size: u64) -> Result<(), LogError> {
-        self.check_not_failed()?;
+        self.shared.check_not_failed()?;
         if size >= self.size() {
             return Ok(());
         }
@@ -384,13 +381,10 @@ impl<D: Disk> Log<D> {
         if !self.needs_trim {
             return Ok(());
         }
-        self.tip.truncate_files(&self.shared.disk)?;
-        truncate_file(&self.shared.disk, CERTIFICATES, self.certificates.end)?;
-        truncate_file(
-            &self.shared.disk,
-            CERTIFICATE_INDEX,
-            self.certificates.count * INDEX_ROW_BYTES,
-        )?;
+        let disk = &self.shared.disk;
+        self.tip.truncate_files(disk)?;
+        truncate_file(disk, CERTIFICATES, self.certificates.end)?;
+        truncate_file(disk, CERTIFICATE_INDEX, self.certificates.count * INDEX_ROW_BYTES)?;
         self.needs_trim = false;
         Ok(())
     }
@@ -398,10 +392,6 @@ impl<D: Disk> Log<D> {
     fn publish(&self) {
         self.shared.size.store(self.size(), Ordering::Release);
         self.shared.certificates.store(self.certificates.count, Ordering::Release);
-    }
-
-    fn check_not_failed(&self) -> Result<(), LogError> {
-        self.shared.check_not_failed()
     }
 }
 
@@ -464,6 +454,11 @@ impl<D: Disk> Shared<D> {
         }
     }
 
+    fn replace_file(&self, temporary: &str, file: &str, bytes: &[u8]) -> Result<(), LogError> {
+        let sync_error = |error| self.record_fsync_failure(&error);
+        replace_atomically(&self.disk, temporary, file, bytes, sync_error)
+    }
+
     fn record_fsync_failure(&self, error: &DiskError) -> LogError {
         self.failed.store(true, Ordering::Release);
         LogError::FsyncFailed { reason: error.to_string() }
@@ -473,6 +468,21 @@ impl<D: Disk> Shared<D> {
         match self.failed.load(Ordering::Acquire) {
             true => Err(LogError::FsyncFailed { reason: "an earlier fsync failed".to_owned() }),
             false => Ok(()),
+        }
+    }
+}
+
+/// Reads a file's header. Returns `None` if the file is missing or its header is damaged.
+fn read_optional_header(
+    disk: &impl Disk,
+    file: &'static str,
+    kind: FileKind,
+    owner: Owner,
+) -> Result<Option<Header>, LogError> {
+    match Header::read(disk, file, kind, owner) {
+        Err(DiskError::Missing { .. }) | Ok(Err(HeaderError::Damaged)) => Ok(None),
+        header => {
+            header?.map(Some).map_err(|error| LogError::from_header_error(error, file, owner))
         }
     }
 }

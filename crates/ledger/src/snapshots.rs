@@ -7,10 +7,10 @@
 
 use crate::{
     buffered_reader::BufferedReader,
-    disk::{Disk, DiskError, read_exactly, truncate_file},
+    disk::{Disk, DiskError, numbered_files, read_exactly, truncate_file},
     format::{
         FRAME_BYTES, FileKind, HEADER_BYTES, Header, HeaderError, Owner, frame_payload, push_frame,
-        u32_at, u64_at,
+        u64_at,
     },
 };
 use quorate_types::Slot;
@@ -198,9 +198,9 @@ impl<D: Disk> Snapshots<D> {
     }
 
     fn sync(&self, file: &str) -> Result<(), SnapshotError> {
-        let sync_error =
-            |error: DiskError| SnapshotError::FsyncFailed { reason: error.to_string() };
-        self.disk.sync(file).map_err(sync_error)
+        self.disk
+            .sync(file)
+            .map_err(|error| SnapshotError::FsyncFailed { reason: error.to_string() })
     }
 
     /// Buffers a frame, and writes and syncs at [`WRITE_BYTES`] and [`SYNC_BYTES`].
@@ -241,15 +241,8 @@ impl<D: Disk> Snapshots<D> {
 
     /// Returns the slots of all snapshot files, newest first.
     fn slots(&self) -> Result<Vec<u64>, DiskError> {
-        let slot = |file: &str| {
-            let digits = file.strip_prefix(NAME_PREFIX).filter(|digits| digits.len() == 16)?;
-            u64::from_str_radix(digits, 16).ok()
-        };
-        let mut slots: Vec<_> =
-            self.disk.list()?.iter().filter_map(|(file, _)| slot(file)).collect();
-        slots.sort_unstable();
-        slots.reverse();
-        Ok(slots)
+        let files = numbered_files(&self.disk, NAME_PREFIX)?;
+        Ok(files.into_iter().rev().map(|(slot, _)| slot).collect())
     }
 
     /// Finds the newest intact snapshot.
@@ -327,7 +320,7 @@ impl<D: Disk> Snapshot<D> {
         let mut reader = BufferedReader::new(&self.disk, &self.file, first);
         let mut chunks = Vec::with_capacity(self.chunks());
         for position in 1..=self.chunks() as u64 {
-            let chunk = next_payload(&mut reader, position, CHUNK)?;
+            let chunk = reader.take_payload(position, CHUNK, CHUNK_BYTES_MAX)?;
             chunks.push(chunk.ok_or_else(|| self.damaged())?.to_vec());
         }
         Ok(chunks)
@@ -354,39 +347,23 @@ impl<D: Disk> Snapshot<D> {
         }
         let mut start = HEADER_BYTES as u64;
         let mut reader = BufferedReader::new(disk, &file, start);
-        let manifest = next_payload(&mut reader, 0, CHUNK)?
+        let manifest = reader
+            .take_payload(0, CHUNK, CHUNK_BYTES_MAX)?
             .ok_or_else(|| corrupt("the manifest is damaged"))?
             .to_vec();
         start += (FRAME_BYTES + manifest.len()) as u64;
         let mut starts = vec![start];
-        while let Some(chunk) = next_payload(&mut reader, starts.len() as u64, CHUNK)? {
+        while let Some(chunk) = reader.take_payload(starts.len() as u64, CHUNK, CHUNK_BYTES_MAX)? {
             start += (FRAME_BYTES + chunk.len()) as u64;
             starts.push(start);
         }
         let frames = starts.len() as u64;
-        let end = next_payload(&mut reader, frames, END)?;
+        let end = reader.take_payload(frames, END, CHUNK_BYTES_MAX)?;
         if end.is_none_or(|end| end.len() != 8 || u64_at(end, 0) != frames) {
             return Err(corrupt("a chunk is damaged or missing"));
         }
         Ok(Self { disk: disk.clone(), slot: Slot(slot), file, manifest, starts })
     }
-}
-
-/// Consumes the next frame and returns its payload, if the frame is valid at `position`.
-fn next_payload<'s, D: Disk>(
-    reader: &'s mut BufferedReader<'_, D>,
-    position: u64,
-    context: &[u8],
-) -> Result<Option<&'s [u8]>, DiskError> {
-    let Some(header) = reader.peek(FRAME_BYTES)? else { return Ok(None) };
-    let length = FRAME_BYTES + u32_at(header, 0) as usize;
-    if length > FRAME_BYTES + CHUNK_BYTES_MAX {
-        return Ok(None);
-    }
-    let valid =
-        reader.peek(length)?.is_some_and(|frame| frame_payload(frame, position, context).is_some());
-    let frame = if valid { reader.take(length)? } else { None };
-    Ok(frame.map(|frame| &frame[FRAME_BYTES..]))
 }
 
 fn file_name(slot: u64) -> String {

@@ -39,7 +39,7 @@
 //! again when there is space. It first removes the bytes that the failed write left.
 
 use crate::{
-    disk::{Disk, DiskError, read_exactly, replace_atomically, truncate_file},
+    disk::{Disk, DiskError, numbered_files, read_exactly, replace_atomically, truncate_file},
     format::{FileKind, HEADER_BYTES, Header, HeaderError, Owner, u32_at, u64_at},
 };
 use quorate_types::{
@@ -210,7 +210,7 @@ impl<D: Disk> Wal<D> {
     /// # Errors
     /// [`WalError::Exists`], [`WalError::Disk`], [`WalError::FsyncFailed`].
     pub fn create(disk: D, owner: Owner) -> Result<Self, WalError> {
-        if !segments(&disk)?.is_empty() {
+        if !numbered_files(&disk, NAME_PREFIX)?.is_empty() {
             return Err(WalError::Exists);
         }
         Self::start(disk, owner, true)
@@ -221,7 +221,7 @@ impl<D: Disk> Wal<D> {
     /// # Errors
     /// [`WalError`] if the disk fails, or the log is corrupt, foreign or in an unknown format.
     pub fn open(disk: D, owner: Owner) -> Result<RecoveredWal<D>, WalError> {
-        let mut segments = segments(&disk)?;
+        let mut segments = numbered_files(&disk, NAME_PREFIX)?;
         remove_unfinished_segment(&disk, owner, &mut segments)?;
         let Some(&(newest, _)) = segments.last() else {
             let is_complete = seeded(Bug::LostDiskUnnoticed);
@@ -243,20 +243,20 @@ impl<D: Disk> Wal<D> {
                 return Err(WalError::Corrupt { file, offset: 0, reason });
             }
             (is_complete, oldest) = (header.flags & INCOMPLETE == 0, header.oldest_needed);
-            let valid = scan(&bytes, &mut segment, &mut records);
-            if valid < bytes.len() {
+            let valid_end = scan(&bytes, &mut segment, &mut records);
+            if valid_end < bytes.len() {
                 // A new segment starts only after the previous one is durable.
-                if number != newest || was_durable(&bytes, number, valid) {
+                if number != newest || was_durable(&bytes, number, valid_end) {
                     let reason = "a durable record is damaged";
-                    return Err(WalError::Corrupt { file, offset: valid as u64, reason });
+                    return Err(WalError::Corrupt { file, offset: valid_end as u64, reason });
                 }
-                truncated_bytes = (bytes.len() - valid) as u64;
+                truncated_bytes = (bytes.len() - valid_end) as u64;
             }
             if number == newest {
                 newest_bytes = bytes;
-                newest_bytes.truncate(valid);
+                newest_bytes.truncate(valid_end);
             }
-            durable = valid as u64;
+            durable = valid_end as u64;
             closed.push_back(segment);
         }
         if closed.front().is_some_and(|first| first.number > oldest) {
@@ -420,15 +420,6 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Bytes in all segments' files and in the waiting group, an upper bound for memory at start.
-    ///
-    /// # Errors
-    /// [`WalError::Disk`].
-    pub fn bytes(&self) -> Result<u64, WalError> {
-        let files: u64 = segments(&self.disk)?.iter().map(|(_, length)| length).sum();
-        Ok(files + self.group.len() as u64)
-    }
-
     fn begin_segment(&mut self, oldest: u64) -> Result<(), WalError> {
         self.check_not_failed()?;
         let segment = Segment::new(self.active.number + 1);
@@ -450,15 +441,10 @@ impl<D: Disk> Wal<D> {
     }
 
     fn fsync(&mut self) -> Result<(), WalError> {
-        match self.disk.sync(&self.file) {
-            Ok(()) => Ok(()),
-            Err(error) => Err(self.fail(error.to_string())),
+        if let Err(error) = self.disk.sync(&self.file) {
+            self.fsync_failure = Some(error.to_string());
         }
-    }
-
-    fn fail(&mut self, reason: String) -> WalError {
-        self.fsync_failure = Some(reason.clone());
-        WalError::FsyncFailed { file: self.file.clone(), reason }
+        self.check_not_failed()
     }
 
     fn check_not_failed(&self) -> Result<(), WalError> {
@@ -469,19 +455,6 @@ impl<D: Disk> Wal<D> {
             }
         }
     }
-}
-
-/// Returns the number and length of each segment, oldest first.
-fn segments<D: Disk>(disk: &D) -> Result<Vec<(u64, u64)>, DiskError> {
-    let number = |name: &str| {
-        let digits = name.strip_prefix(NAME_PREFIX).filter(|digits| digits.len() == 16)?;
-        u64::from_str_radix(digits, 16).ok()
-    };
-    let files = disk.list()?;
-    let mut found: Vec<_> =
-        files.iter().filter_map(|(name, length)| Some((number(name)?, *length))).collect();
-    found.sort_unstable();
-    Ok(found)
 }
 
 /// Removes the newest segment if a crash interrupted its creation. Records are written only after
@@ -504,17 +477,16 @@ fn remove_unfinished_segment<D: Disk>(
 
 fn parse_header(bytes: &[u8], file: &str, owner: Owner, number: u64) -> Result<Header, WalError> {
     let file = file.to_owned();
-    match Header::parse(bytes, FileKind::Wal, owner) {
-        Ok(header) if header.number == number => Ok(header),
-        Ok(_) => {
-            Err(WalError::Corrupt { file, offset: 0, reason: "the header names another segment" })
+    let reason = match Header::parse(bytes, FileKind::Wal, owner) {
+        Ok(header) if header.number == number => return Ok(header),
+        Ok(_) => "the header names another segment",
+        Err(HeaderError::Damaged) => "the header is damaged",
+        Err(HeaderError::Version(version)) => return Err(WalError::Version { file, version }),
+        Err(HeaderError::Foreign(found)) => {
+            return Err(WalError::Foreign { file, found, expected: owner });
         }
-        Err(HeaderError::Damaged) => {
-            Err(WalError::Corrupt { file, offset: 0, reason: "the header is damaged" })
-        }
-        Err(HeaderError::Version(version)) => Err(WalError::Version { file, version }),
-        Err(HeaderError::Foreign(found)) => Err(WalError::Foreign { file, found, expected: owner }),
-    }
+    };
+    Err(WalError::Corrupt { file, offset: 0, reason })
 }
 
 /// Returns whether `header` starts the successor of `previous`, which is `length` bytes long.

@@ -149,7 +149,7 @@ fn a_client_signature_is_valid_only_for_its_own_key() {
         let refused = refused(&world, &messages);
         assert_eq!(refused.len(), 2);
         assert_eq!((refused[0].0, refused[0].1.fault), (1, MessageFault::Client(key)));
-        assert_eq!((refused[1].0, refused[1].1.fault.code()), (2, "client"));
+        assert!(matches!((refused[1].0, refused[1].1.fault), (2, MessageFault::Client(_))));
     }
 }
 

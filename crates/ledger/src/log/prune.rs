@@ -11,16 +11,16 @@
 //! hash at some sizes, and is pruned only at a seal.
 
 use super::{
-    CERTIFICATES, EXCHANGES, Log, LogError, SyncPoint,
-    reader::{Shared, corrupt, read_index_row, record_ends},
+    CERTIFICATES, EXCHANGES, Log, LogError, LogReader, SyncPoint, read_optional_header,
+    reader::{Shared, certificate_start, corrupt, read_index_row, record_ends},
 };
 use crate::{
-    disk::{Disk, DiskError, read_exactly, replace_atomically, truncate_file},
+    disk::{Disk, DiskError, read_exactly, truncate_file},
     format::{
         FRAME_BYTES, FileKind, HEADER_BYTES, Header, HeaderError, Owner, frame_payload, push_frame,
-        u64_at,
     },
 };
+use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, Index, LogItem, Opening, Wire};
 use std::sync::{Arc, PoisonError, atomic::Ordering};
 
@@ -38,8 +38,8 @@ const FREE_STEP_GROUPS: u64 = 256;
 /// Pruning keeps the last certificate of each group of this size.
 const CERTIFICATE_GROUP: u64 = 64;
 
-/// The running hash of the clients' signatures in the first `size` entries.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+/// The running hash of the clients' signatures in the first `size` entries. Stored as Borsh.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Seal {
     /// The number of entries. It is always the end of a slot.
     pub size: u64,
@@ -47,8 +47,8 @@ pub struct Seal {
     pub signatures: Digest,
 }
 
-/// The end of the log's pruned prefix.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+/// The end of the log's pruned prefix. Stored as Borsh, so the field order is fixed.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(super) struct PrunedPrefix {
     /// The first entry whose exchange is kept.
     pub(super) below: u64,
@@ -87,38 +87,22 @@ impl PrunedPrefix {
     /// Replaces `log-pruned` atomically and durably, then publishes this value to readers.
     pub(super) fn write<D: Disk>(&self, shared: &Shared<D>) -> Result<(), LogError> {
         let mut bytes = Header::new(FileKind::Pruned, shared.owner).to_bytes().to_vec();
-        let payload = (self.below, self.start, self.opening, self.certificates).to_wire();
-        push_frame(&mut bytes, 0, b"pruned", &payload);
-        replace_atomically(&shared.disk, PRUNED_TEMPORARY, PRUNED, &bytes, |error| {
-            shared.record_fsync_failure(&error)
-        })?;
+        push_frame(&mut bytes, 0, b"pruned", &self.to_wire());
+        shared.replace_file(PRUNED_TEMPORARY, PRUNED, &bytes)?;
         shared.set_pruned(*self);
         Ok(())
     }
 
     /// Reads `log-pruned`. Returns `None` if it is missing or damaged.
     pub(super) fn read<D: Disk>(disk: &D, owner: Owner) -> Result<Option<Self>, LogError> {
-        let header = match Header::read(disk, PRUNED, FileKind::Pruned, owner) {
-            Err(DiskError::Missing { .. }) => return Ok(None),
-            header => header?,
-        };
-        match header {
-            Ok(_) => {}
-            Err(HeaderError::Damaged) => return Ok(None),
-            Err(error) => return Err(LogError::from_header_error(error, PRUNED, owner)),
+        if read_optional_header(disk, PRUNED, FileKind::Pruned, owner)?.is_none() {
+            return Ok(None);
         }
         let mut frame = vec![0; FRAME_BYTES + PRUNED_BYTES_MAX];
         let read = disk.read(PRUNED, HEADER_BYTES as u64, &mut frame)?;
         frame.truncate(read);
         let payload = frame_payload(&frame, 0, b"pruned");
-        let parts = payload
-            .and_then(|payload| <(u64, u64, Option<Opening>, u64)>::from_wire(payload, read).ok());
-        Ok(parts.map(|(below, start, opening, certificates)| Self {
-            below,
-            start,
-            opening,
-            certificates,
-        }))
+        Ok(payload.and_then(|payload| Self::from_wire(payload, read).ok()))
     }
 }
 
@@ -175,10 +159,8 @@ impl<D: Disk> Shared<D> {
         let mut seals: Vec<Seal> = Vec::new();
         let length = FRAME_BYTES + SEAL_BYTES;
         while let Some(frame) = read_exactly(&self.disk, SEALS, seals_end(seals.len()), length)? {
-            let seal = frame_payload(&frame, seals.len() as u64, b"seal").and_then(|payload| {
-                let signatures = Digest(payload.get(8..)?.try_into().ok()?);
-                Some(Seal { size: u64_at(payload, 0), signatures })
-            });
+            let payload = frame_payload(&frame, seals.len() as u64, b"seal");
+            let seal = payload.and_then(|payload| Seal::from_wire(payload, SEAL_BYTES).ok());
             match seal.filter(|seal| seals.last().is_none_or(|last| last.size < seal.size)) {
                 Some(seal) => seals.push(seal),
                 None => break,
@@ -201,7 +183,7 @@ impl<D: Disk> Log<D> {
     /// # Errors
     /// [`LogError::Disk`].
     pub fn put_seal(&mut self, seal: Seal) -> Result<(), LogError> {
-        self.check_not_failed()?;
+        self.shared.check_not_failed()?;
         let shared = &self.shared;
         let mut seals = shared.seals.write().unwrap_or_else(PoisonError::into_inner);
         if seal.size > self.size() || seals.last().is_some_and(|last| last.size >= seal.size) {
@@ -214,8 +196,7 @@ impl<D: Disk> Log<D> {
         if seals.is_empty() {
             bytes.extend_from_slice(&Header::new(FileKind::Seals, shared.owner).to_bytes());
         }
-        let payload = [&seal.size.to_le_bytes()[..], &seal.signatures.0].concat();
-        push_frame(&mut bytes, seals.len() as u64, b"seal", &payload);
+        push_frame(&mut bytes, seals.len() as u64, b"seal", &seal.to_wire());
         shared.disk.append(SEALS, &bytes)?;
         seals.push(seal);
         Ok(())
@@ -244,12 +225,11 @@ impl<D: Disk> PrunePoint<D> {
         shared.check_not_failed()?;
         let previous = shared.pruned();
         let size_max = size.min(self.0.durable_size.load(Ordering::Acquire));
-        let below =
-            super::LogReader(Arc::clone(&shared)).seal_up_to(size_max).map(|seal| seal.size);
+        let reader = LogReader(Arc::clone(&shared));
+        let below = reader.seal_up_to(size_max).map(|seal| seal.size);
         let Some(below) = below.filter(|below| *below > previous.below) else {
             return Ok(previous.below);
         };
-        let reader = super::LogReader(Arc::clone(&shared));
         let opening = reader.item(Index(below - 1))?.and_then(|last| last.opening);
         let certificates = reader.certificates_before(below)?;
         let (_, start) = record_ends(&shared.disk, below)?;
@@ -292,10 +272,7 @@ impl<D: Disk> SpaceReclaimer<D> {
             return Ok(false);
         }
         for group in first..last {
-            let from = match (group * CERTIFICATE_GROUP).checked_sub(1) {
-                None => HEADER_BYTES as u64,
-                Some(previous) => read_index_row(disk, previous)?.end,
-            };
+            let from = certificate_start(disk, group * CERTIFICATE_GROUP)?;
             let to = read_index_row(disk, (group + 1) * CERTIFICATE_GROUP - 2)?.end;
             disk.free(CERTIFICATES, from, to)?;
             freed.store(group + 1, Ordering::Release);
@@ -313,18 +290,12 @@ pub(super) fn open<D: Disk>(
     size: Option<u64>,
     exchanges_end: u64,
 ) -> Result<(), LogError> {
-    let found = PrunedPrefix::read(&shared.disk, shared.owner)?;
-    let Some(pruned) = found else {
-        return match mark_says_pruned {
-            true => {
-                Err(corrupt(PRUNED, 0, "the log is pruned, but this file is missing or invalid"))
-            }
-            false => Ok(()),
-        };
+    let Some(pruned) = PrunedPrefix::read(&shared.disk, shared.owner)? else {
+        let reason = "the log is pruned, but this file is missing or invalid";
+        return if mark_says_pruned { Err(corrupt(PRUNED, 0, reason)) } else { Ok(()) };
     };
-    if size.is_some_and(|size| size < pruned.below) {
+    if let Some(below) = size.filter(|size| *size < pruned.below) {
         // A crash interrupted a truncation into the pruned prefix.
-        let below = size.unwrap_or(0);
         let truncated = PrunedPrefix { below, start: exchanges_end, opening: None, ..pruned };
         truncated.write(shared)?;
     } else {

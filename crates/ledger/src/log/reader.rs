@@ -8,7 +8,7 @@ use super::{
 use crate::{
     buffered_reader::BufferedReader,
     disk::{Disk, DiskError, read_array, read_exactly},
-    format::{FRAME_BYTES, HEADER_BYTES, Owner, frame_payload, u32_at, u64_at},
+    format::{FRAME_BYTES, HEADER_BYTES, Owner, frame_payload, u64_at},
     tile::{TILE_WIDTH, hashes_in_level, subtree_root},
 };
 use quorate_proof::tree::{Frontier, empty_root, leaf_hash, node_hash, root_from_path};
@@ -145,9 +145,7 @@ impl<D: Disk> LogReader<D> {
         let (start, end) = record_range(&self.0.disk, EXCHANGE_ENDS, index)?;
         let frame =
             self.read_record(EXCHANGES, index, start, end, EXCHANGE_BYTES_MAX + FRAME_BYTES)?;
-        let payload = frame_payload(&frame, index, entry.as_bytes())
-            .ok_or_else(|| corrupt(EXCHANGES, index, "the checksum is wrong"))?;
-        decode_item(index, entry.to_owned(), payload)
+        decode_item(index, entry, &frame)
     }
 
     /// Iterates over the items from `from` on. It checks them like [`Self::item`], in fewer reads.
@@ -229,7 +227,7 @@ impl<D: Disk> LogReader<D> {
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn frontier(&self, size: u64) -> Result<Frontier, LogError> {
-        let peaks = peaks(&self.0.disk, size)?;
+        let peaks = subtree_roots(&self.0.disk, 0, size)?;
         Frontier::from_peaks(size, peaks)
             .ok_or_else(|| corrupt(TILES[0], size, "hashes are missing"))
     }
@@ -241,20 +239,14 @@ impl<D: Disk> LogReader<D> {
     /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn reach(&self, first: Index, bytes: u64) -> Result<Index, LogError> {
         let disk = &self.0.disk;
-        let (mut low, mut high) = (first.0, self.size().saturating_sub(1));
+        let (low, high) = (first.0, self.size().saturating_sub(1));
         if low >= high {
             return Ok(Index(high));
         }
         let (start, _) = record_range(disk, EXCHANGE_ENDS, first.0)?;
-        while low < high {
-            let middle = low + (high - low) / 2;
-            if record_range(disk, EXCHANGE_ENDS, middle)?.1.saturating_sub(start) >= bytes {
-                high = middle;
-            } else {
-                low = middle + 1;
-            }
-        }
-        Ok(Index(low))
+        let is_enough =
+            |index| Ok(record_range(disk, EXCHANGE_ENDS, index)?.1.saturating_sub(start) >= bytes);
+        first_match(low, high, is_enough).map(Index)
     }
 
     /// Returns a C2SP tile: `width` hashes of a level, starting at `256 n`. Returns `None` unless
@@ -459,23 +451,12 @@ impl<D: Disk> LogReader<D> {
     /// Returns the number of the first matching certificate, or the count if none matches. Binary
     /// search works because sizes and slots ascend.
     fn first_number(&self, is_match: impl Fn(&IndexRow) -> bool) -> Result<u64, LogError> {
-        let (mut low, mut high) = (0, self.0.certificates.load(Ordering::Acquire));
-        while low < high {
-            let middle = low + (high - low) / 2;
-            if is_match(&read_index_row(&self.0.disk, middle)?) {
-                high = middle;
-            } else {
-                low = middle + 1;
-            }
-        }
-        Ok(low)
+        let count = self.0.certificates.load(Ordering::Acquire);
+        first_match(0, count, |number| Ok(is_match(&read_index_row(&self.0.disk, number)?)))
     }
 
     fn certificate(&self, number: u64) -> Result<StableCertificate, LogError> {
-        let start = match number.checked_sub(1) {
-            None => HEADER_BYTES as u64,
-            Some(previous) => read_index_row(&self.0.disk, previous)?.end,
-        };
+        let start = certificate_start(&self.0.disk, number)?;
         let row = read_index_row(&self.0.disk, number)?;
         let bytes_max = EXCHANGE_BYTES_MAX + FRAME_BYTES;
         let frame = self.read_record(CERTIFICATES, number, start, row.end, bytes_max)?;
@@ -531,18 +512,11 @@ impl<D: Disk> LogItems<'_, D> {
     }
 
     fn kept_item(&mut self, index: u64, entry: &str) -> Result<LogItem, LogError> {
-        let frame = match self.exchanges.peek(FRAME_BYTES)?.map(|header| u32_at(header, 0)) {
-            Some(length) if length as usize <= EXCHANGE_BYTES_MAX => {
-                self.exchanges.take(FRAME_BYTES + length as usize)?
-            }
-            _ => None,
-        };
+        let frame = self.exchanges.take_frame(EXCHANGE_BYTES_MAX)?;
         let frame = frame
             .ok_or_else(|| corrupt(EXCHANGES, index, "the file ends before the record does"))?;
         self.ends[1] += frame.len() as u64;
-        let payload = frame_payload(frame, index, entry.as_bytes())
-            .ok_or_else(|| corrupt(EXCHANGES, index, "the checksum is wrong"))?;
-        decode_item(index, entry.to_owned(), payload)
+        decode_item(index, entry, frame)
     }
 }
 
@@ -559,11 +533,27 @@ impl<D: Disk> Iterator for LogItems<'_, D> {
     }
 }
 
-fn decode_item(index: u64, entry: String, payload: &[u8]) -> Result<LogItem, LogError> {
+/// Checks an exchange's frame against its entry, and decodes it.
+fn decode_item(index: u64, entry: &str, frame: &[u8]) -> Result<LogItem, LogError> {
+    let payload = frame_payload(frame, index, entry.as_bytes())
+        .ok_or_else(|| corrupt(EXCHANGES, index, "the checksum is wrong"))?;
     let (exchange, opening) =
         <(Option<Exchange>, Option<Opening>)>::from_wire(payload, EXCHANGE_BYTES_MAX)
             .map_err(|_| corrupt(EXCHANGES, index, "the exchange cannot be decoded"))?;
-    Ok(LogItem { entry, exchange, opening })
+    Ok(LogItem { entry: entry.to_owned(), exchange, opening })
+}
+
+/// Finds the first match in `low..high` by binary search. Returns `high` if there is none.
+fn first_match(
+    mut low: u64,
+    mut high: u64,
+    is_match: impl Fn(u64) -> Result<bool, LogError>,
+) -> Result<u64, LogError> {
+    while low < high {
+        let middle = low + (high - low) / 2;
+        (low, high) = if is_match(middle)? { (low, middle) } else { (middle + 1, high) };
+    }
+    Ok(low)
 }
 
 /// A row of the certificate index.
@@ -580,16 +570,17 @@ pub(super) fn read_index_row<D: Disk>(disk: &D, number: u64) -> Result<IndexRow,
     Ok(IndexRow { size: u64_at(&row, 0), slot: u64_at(&row, 8), end: u64_at(&row, 16) })
 }
 
+/// Returns the offset of a certificate's frame.
+pub(super) fn certificate_start<D: Disk>(disk: &D, number: u64) -> Result<u64, LogError> {
+    let Some(previous) = number.checked_sub(1) else { return Ok(HEADER_BYTES as u64) };
+    Ok(read_index_row(disk, previous)?.end)
+}
+
 /// Returns the end offsets of the first `size` entries and of their exchanges.
 pub(super) fn record_ends<D: Disk>(disk: &D, size: u64) -> Result<(u64, u64), LogError> {
     let header = HEADER_BYTES as u64;
-    match size.checked_sub(1) {
-        None => Ok((header, header)),
-        Some(last) => Ok((
-            record_range(disk, ENTRY_ENDS, last)?.1,
-            record_range(disk, EXCHANGE_ENDS, last)?.1,
-        )),
-    }
+    let Some(last) = size.checked_sub(1) else { return Ok((header, header)) };
+    Ok((record_range(disk, ENTRY_ENDS, last)?.1, record_range(disk, EXCHANGE_ENDS, last)?.1))
 }
 
 /// Reads the start and end offset of a record from an `-ends` file.
@@ -657,14 +648,13 @@ fn range_root<D: Disk>(disk: &D, low: u64, high: u64) -> Result<Digest, LogError
     Ok(roots.fold(smallest, |right, left| node_hash(&left, &right)))
 }
 
-/// Returns the frontier's peaks at `size`, largest first.
-pub(super) fn peaks<D: Disk>(disk: &D, size: u64) -> Result<Vec<Digest>, LogError> {
-    subtree_roots(disk, 0, size)
-}
-
 /// Returns the roots of the complete subtrees in `low..high`: at most one per height, largest
 /// first.
-fn subtree_roots<D: Disk>(disk: &D, low: u64, high: u64) -> Result<Vec<Digest>, LogError> {
+pub(super) fn subtree_roots<D: Disk>(
+    disk: &D,
+    low: u64,
+    high: u64,
+) -> Result<Vec<Digest>, LogError> {
     let mut roots = Vec::new();
     let mut start = low;
     for height in (0..64).rev() {

@@ -11,10 +11,8 @@ use super::{
 };
 use crate::{
     buffered_reader::BufferedReader,
-    disk::{Disk, DiskError, read_exactly, replace_atomically, truncate_file},
-    format::{
-        FRAME_BYTES, FileKind, HEADER_BYTES, Header, HeaderError, Owner, frame_payload, u32_at,
-    },
+    disk::{Disk, DiskError, read_exactly, truncate_file},
+    format::{FileKind, HEADER_BYTES, Header, HeaderError, Owner, frame_payload},
     tile::hashes_in_level,
 };
 use quorate_types::{Slot, StableCertificate, Wire};
@@ -104,7 +102,7 @@ fn rewrite_unsynced<D: Disk>(shared: &Shared<D>, file: &str, durable: u64) -> Re
         truncate_file(disk, file, from)?;
         return Ok(disk.append(file, &bytes)?);
     }
-    replace_atomically(disk, TEMPORARY, file, &bytes, |error| shared.record_fsync_failure(&error))
+    shared.replace_file(TEMPORARY, file, &bytes)
 }
 
 fn file_length<D: Disk>(disk: &D, file: &str) -> Result<u64, DiskError> {
@@ -114,11 +112,7 @@ fn file_length<D: Disk>(disk: &D, file: &str) -> Result<u64, DiskError> {
 
 /// Returns the total length of the primary files.
 fn primary_bytes<D: Disk>(disk: &D) -> Result<u64, DiskError> {
-    let mut sum = 0;
-    for file in [ENTRIES, EXCHANGES, CERTIFICATES] {
-        sum += file_length(disk, file)?;
-    }
-    Ok(sum)
+    [ENTRIES, EXCHANGES, CERTIFICATES].into_iter().map(|file| file_length(disk, file)).sum()
 }
 
 /// Loads the marked prefix from the derived files, or rebuilds them, and then scans the entries
@@ -164,11 +158,8 @@ fn scan<D: Disk>(
     pruned: PrunedPrefix,
 ) -> Result<Tip, LogError> {
     if tip.frontier.size() < pruned.below && file_length(disk, EXCHANGES)? < pruned.start {
-        return Err(corrupt(
-            EXCHANGES,
-            pruned.below,
-            "the file is shorter than when it was pruned",
-        ));
+        let reason = "the file is shorter than when it was pruned";
+        return Err(corrupt(EXCHANGES, pruned.below, reason));
     }
     let mut entries = BufferedReader::new(disk, ENTRIES, tip.entries_end);
     let mut exchanges = BufferedReader::new(disk, EXCHANGES, tip.exchanges_end.max(pruned.start));
@@ -183,7 +174,7 @@ fn scan<D: Disk>(
         if index < pruned.below {
             tip.push_pruned(entry, pruned.start, &mut pending);
         } else {
-            let Some(frame) = next_frame(&mut exchanges)? else { break };
+            let Some(frame) = exchanges.take_frame(EXCHANGE_BYTES_MAX)? else { break };
             let Some(exchange) = frame_payload(frame, index, entry) else { break };
             tip.push(entry, exchange, &mut pending);
         }
@@ -222,20 +213,6 @@ fn next_entry<'a, D: Disk>(
     Ok(reader.take(2 + length)?.map(|record| &record[2..]))
 }
 
-/// Returns the next frame, if it is complete.
-fn next_frame<'a, D: Disk>(
-    reader: &'a mut BufferedReader<'_, D>,
-) -> Result<Option<&'a [u8]>, LogError> {
-    let length = match reader.peek(FRAME_BYTES)? {
-        Some(header) => u32_at(header, 0) as usize,
-        None => return Ok(None),
-    };
-    if length > EXCHANGE_BYTES_MAX {
-        return Ok(None);
-    }
-    Ok(reader.take(FRAME_BYTES + length)?)
-}
-
 /// Checks the certificates after the mark, or all of them if their index is short, and truncates
 /// the file after the last intact one. Also returns whether the index was rebuilt.
 fn recover_certificates<D: Disk>(
@@ -258,7 +235,7 @@ fn recover_certificates<D: Disk>(
     truncate_file(disk, CERTIFICATE_INDEX, tip.count * INDEX_ROW_BYTES)?;
     let mut reader = BufferedReader::new(disk, CERTIFICATES, tip.end);
     let mut rows = Vec::new();
-    while let Some(frame) = next_frame(&mut reader)? {
+    while let Some(frame) = reader.take_frame(EXCHANGE_BYTES_MAX)? {
         let Some(certificate) = frame_payload(frame, tip.count, b"")
             .and_then(|payload| StableCertificate::from_wire(payload, EXCHANGE_BYTES_MAX).ok())
         else {
@@ -270,9 +247,7 @@ fn recover_certificates<D: Disk>(
             size: certificate.head.size,
             slot: certificate.slot(),
         };
-        for number in [tip.size, tip.slot.0, tip.end] {
-            rows.extend_from_slice(&number.to_le_bytes());
-        }
+        rows.extend([tip.size, tip.slot.0, tip.end].map(u64::to_le_bytes).concat());
     }
     if tip.count < mark.certificates {
         return Err(corrupt(CERTIFICATES, tip.count, "a durable certificate is damaged"));

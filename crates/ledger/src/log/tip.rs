@@ -63,7 +63,7 @@ impl Tip {
             let partial = hashes % TILE_WIDTH;
             *tail = reader::read_hashes(disk, level, hashes - partial, partial)?;
         }
-        let peaks = reader::peaks(disk, size)?;
+        let peaks = reader::subtree_roots(disk, 0, size)?;
         let frontier = Frontier::from_peaks(size, peaks).unwrap_or_default();
         Ok(Self { frontier, tails, entries_end, exchanges_end })
     }
