@@ -74,7 +74,7 @@ pub(crate) fn verify_each(
         }
     };
     match (all_valid(left), all_valid(rest)) {
-        // All are valid: the set was not batched before, or its batch lacked randomness.
+        // This happens if the set was not batched before, or its batch lacked randomness.
         (true, true) => valid.extend(signed.iter().map(|_| true)),
         (true, false) => {
             valid.extend(left.iter().map(|_| true));

@@ -309,7 +309,7 @@ impl SecretKey {
     }
 }
 
-/// Writes a secret text into a new file of mode 0600, durably; after a failure no file is left.
+/// Writes a secret into a new file of mode 0600, durably. A failure leaves no file behind.
 pub(crate) fn create_secret(path: &Path, text: &str) -> Result<(), KeyError> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(
         |source| match source.kind() {

@@ -171,7 +171,7 @@ struct Segment {
     number: u64,
     highest_slot: Option<Slot>,
     has_slotless: bool,
-    /// The lowest slot still needed at the rotation that closed it.
+    /// The `below` argument of the rotation that closed the segment.
     closed_at: Option<Slot>,
 }
 

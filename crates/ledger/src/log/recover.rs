@@ -47,9 +47,9 @@ pub(super) fn open<D: Disk>(disk: D, owner: Owner) -> Result<OpenedLog<D>, LogEr
     shared.size.store(tip.frontier.size(), Ordering::Release);
     shared.load_seals(tip.frontier.size())?;
     shared.certificates.store(certificates.count, Ordering::Release);
-    let marked = Arc::new(AtomicU64::new(mark.size));
+    let durable_size = Arc::new(AtomicU64::new(mark.size));
     Ok(OpenedLog {
-        log: Log { shared, tip, certificates, durable_size: marked, needs_trim: false },
+        log: Log { shared, tip, certificates, durable_size, needs_trim: false },
         cut: before - after,
         rebuilt: rebuilt_entries || rebuilt_index,
     })

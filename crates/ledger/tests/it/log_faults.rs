@@ -21,13 +21,13 @@ fn a_disk_that_fills_up_at_any_byte_leaves_the_log_unchanged() {
         assert_eq!(log.reader().entry(Index(254)).unwrap(), None);
         // A process that is killed now leaves a prefix. One that continues stores everything.
         let found = open_log(&disk.fork());
-        assert!((254..=260).contains(&found.size()), "room {space}");
+        assert!((254..=260).contains(&found.size()), "space {space}");
         disk.limit_room(None);
         log.append(&items(254..260)).unwrap();
         if space % 50 == 0 {
             assert_has_items(&log, 260);
         }
-        assert_eq!(open_log(&disk).size(), 260, "room {space}");
+        assert_eq!(open_log(&disk).size(), 260, "space {space}");
     }
     panic!("the items never fitted");
 }

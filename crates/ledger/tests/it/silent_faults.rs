@@ -57,7 +57,7 @@ fn check_votes(disk: &MemoryDisk, count: u64, last: u64, counts: &mut Outcomes) 
     assert_eq!(found.records, records(start..end), "the records are unchanged and in order");
     assert!(start == 0 || start < count / 3, "needed records are missing before {start}");
     match end {
-        _ if end == count => count_outcome(counts, "whole"),
+        _ if end == count => count_outcome(counts, "complete"),
         _ => {
             assert!(end >= last, "too much is missing: {end} of {last}..{count}");
             count_outcome(counts, "rolled-back");
@@ -92,7 +92,7 @@ fn a_silent_write_fault_in_the_wal_is_detected_or_loses_only_the_tail() {
         }
     }
     let outcomes: BTreeSet<_> = counts.keys().copied().collect();
-    assert_eq!(outcomes, ["corrupt-log", "rolled-back", "whole"].into(), "{counts:?}");
+    assert_eq!(outcomes, ["corrupt-log", "rolled-back", "complete"].into(), "{counts:?}");
 }
 
 #[test]

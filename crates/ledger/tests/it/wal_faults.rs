@@ -25,13 +25,13 @@ fn a_full_disk_loses_nothing_and_the_group_is_written_when_there_is_space() {
         assert!(!error.is_fatal());
         // A process that is killed now leaves at least the synced records, in order.
         let found = open(&disk.fork()).unwrap().records;
-        assert!(found.len() >= 3 && found == records(0..found.len() as u64), "room {space}");
+        assert!(found.len() >= 3 && found == records(0..found.len() as u64), "space {space}");
         // A process that continues does not have to append the records again.
         append(&mut wal, 9..10);
         assert_eq!(wal.sync().unwrap_err().code(), "disk-full");
         disk.limit_room(None);
         wal.sync().unwrap();
-        assert_eq!(open(&disk.crash(space)).unwrap().records, records(0..10), "room {space}");
+        assert_eq!(open(&disk.crash(space)).unwrap().records, records(0..10), "space {space}");
     }
 }
 
@@ -48,11 +48,11 @@ fn a_disk_full_at_rotation_leaves_the_old_segment_in_use() {
         disk.limit_room(None);
         append(&mut wal, 3..5);
         wal.sync().unwrap();
-        assert_eq!(open(&disk.crash(space)).unwrap().records, records(0..5), "room {space}");
+        assert_eq!(open(&disk.crash(space)).unwrap().records, records(0..5), "space {space}");
         wal.rotate(Slot(1)).unwrap();
         append(&mut wal, 5..6);
         wal.sync().unwrap();
-        assert_eq!(open(&disk.crash(space)).unwrap().records, records(0..6), "room {space}");
+        assert_eq!(open(&disk.crash(space)).unwrap().records, records(0..6), "space {space}");
     }
 }
 
