@@ -9,12 +9,12 @@ use std::{
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     let package = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default());
-    println!("cargo::rustc-env=QUORATE_COMMIT={}", commit(&package));
+    println!("cargo::rustc-env=QUORATE_COMMIT={}", describe_commit(&package));
 }
 
 /// The commit, and who says so.
-fn commit(package: &Path) -> String {
-    if let Some(commit) = of_package(package) {
+fn describe_commit(package: &Path) -> String {
+    if let Some(commit) = commit_from_package(package) {
         return format!("{commit}, as the package says");
     }
     let root = package.join("../..");
@@ -23,30 +23,31 @@ fn commit(package: &Path) -> String {
         if env::var("PROFILE").is_ok_and(|profile| profile != "release") {
             return "not looked up in a debug build".to_owned();
         }
-        return of_repository(&root).unwrap_or_else(|| "unknown: git did not tell".to_owned());
+        return commit_from_repository(&root)
+            .unwrap_or_else(|| "unknown: git did not tell".to_owned());
     }
-    match of_archive(package) {
+    match commit_from_archive(package) {
         Some(commit) => format!("{commit}, as the archive says"),
         None => "unknown: built from sources without a history".to_owned(),
     }
 }
 
 /// What `cargo package` wrote down.
-fn of_package(package: &Path) -> Option<String> {
+fn commit_from_package(package: &Path) -> Option<String> {
     let text = fs::read_to_string(package.join(".cargo_vcs_info.json")).ok()?;
     let changed = if text.contains("\"dirty\": true") { " with changes" } else { "" };
-    Some(format!("{}{changed}", hash_in(&text)?))
+    Some(format!("{}{changed}", find_hash(&text)?))
 }
 
 /// What `git archive` put in the place of a mark.
-fn of_archive(package: &Path) -> Option<String> {
+fn commit_from_archive(package: &Path) -> Option<String> {
     let text = fs::read_to_string(package.join("commit.txt")).ok()?;
-    hash_in(&text).map(str::to_owned)
+    find_hash(&text).map(str::to_owned)
 }
 
 /// What the repository says, which is this project's: a package that was copied into another one
 /// has no `.git` two folders above.
-fn of_repository(root: &Path) -> Option<String> {
+fn commit_from_repository(root: &Path) -> Option<String> {
     let git = |arguments: &[&str]| {
         let output = Command::new("git").arg("-C").arg(root).args(arguments).output().ok()?;
         let text = String::from_utf8(output.stdout).ok()?;
@@ -68,7 +69,7 @@ fn of_repository(root: &Path) -> Option<String> {
 }
 
 /// The first text of forty hex digits.
-fn hash_in(text: &str) -> Option<&str> {
+fn find_hash(text: &str) -> Option<&str> {
     let is_hash = |word: &&str| word.len() == 40 && word.bytes().all(|it| it.is_ascii_hexdigit());
     text.split(|c: char| !c.is_ascii_alphanumeric()).find(is_hash)
 }

@@ -24,7 +24,7 @@ pub(crate) mod walk;
 pub(crate) use overlay::Overlay;
 
 use crate::{console::Console, failure::Failure};
-use folder::Folder;
+use folder::DataFolder;
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_ledger::{DiskError, FileDisk, Owner};
 use quorate_node::backup::Folders;
@@ -32,10 +32,10 @@ use quorate_proof::{ChainRules, Coverage, Entry, Policy};
 use quorate_replica::Rules;
 use quorate_service::Services;
 use quorate_types::{Index, UnixMillis};
-use source::{Exchanges, Source};
+use source::{Exchanges, LogSource};
 use std::{path::Path, time::Instant};
-use upstream::Upstream;
-use walk::Walk;
+use upstream::FreshInstance;
+use walk::LogWalk;
 
 /// What an audit found wrong.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -50,9 +50,9 @@ pub(crate) struct Finding {
 
 /// Why an audit ends early.
 #[derive(Clone, Debug)]
-pub(crate) enum Stop {
+pub(crate) enum AuditError {
     /// Something is wrong.
-    Found(Finding),
+    Finding(Finding),
     /// The audit cannot go on, which says nothing about the log.
     Failed(Failure),
 }
@@ -64,84 +64,86 @@ impl Finding {
 
     /// Returns the failure, with exit code 3.
     pub(crate) fn failure(&self) -> Failure {
-        let place = self.index.map_or_else(String::new, |index| format!("entry {index}: "));
-        Failure::not_verified(self.code, format!("{place}{}", self.reason))
+        let prefix = self.index.map_or_else(String::new, |index| format!("entry {index}: "));
+        Failure::not_verified(self.code, format!("{prefix}{}", self.reason))
     }
 }
 
-impl From<Finding> for Stop {
+impl From<Finding> for AuditError {
     fn from(finding: Finding) -> Self {
-        Self::Found(finding)
+        Self::Finding(finding)
     }
 }
 
-impl From<Failure> for Stop {
+impl From<Failure> for AuditError {
     fn from(failure: Failure) -> Self {
         Self::Failed(failure)
     }
 }
 
 /// What executes the requests again.
-pub(crate) enum By {
+pub(crate) enum Replayer {
     /// A built-in service: the named one, or else the one that the source names.
     Service(Option<String>),
     /// A fresh instance of an HTTP program.
-    Copy(Box<Upstream>),
+    Instance(Box<FreshInstance>),
 }
 
 /// Audits a data folder or a backup against a trusted policy, and executes all requests again.
-pub(crate) async fn of_folder(
+pub(crate) async fn audit_folder(
     dir: &Path,
     policy: &Policy,
-    (services, service): (&Services, Option<&str>),
+    services: &Services,
+    service: Option<&str>,
     console: &Console,
 ) -> Result<(), Failure> {
     let audited = async {
-        let mut source = Source::Folder(Box::new(Folder::open(dir.to_owned(), policy)?));
-        let by = By::Service(service.map(str::to_owned));
-        audit(policy, &mut source, 0, (services, by), console).await
+        let mut source = LogSource::Folder(Box::new(DataFolder::open(dir.to_owned(), policy)?));
+        let replayer = Replayer::Service(service.map(str::to_owned));
+        audit(policy, &mut source, 0, services, replayer, console).await
     };
     match audited.await {
         Ok(_) => Ok(()),
-        Err(Stop::Failed(failure)) => Err(failure),
-        Err(Stop::Found(finding)) => Err(finding.failure()),
+        Err(AuditError::Failed(failure)) => Err(failure),
+        Err(AuditError::Finding(finding)) => Err(finding.failure()),
     }
 }
 
 /// Opens the log and the snapshots of a data folder or a backup without changing them.
-pub(crate) fn read_only(dir: &Path, owner: Owner) -> Result<Folders<Overlay>, DiskError> {
-    let part = |name: &str| {
+pub(crate) fn open_read_only(dir: &Path, owner: Owner) -> Result<Folders<Overlay>, DiskError> {
+    let open = |name: &str| {
         let path = dir.join(name);
         if !path.is_dir() {
             let missing = std::io::ErrorKind::NotFound.into();
             return Err(DiskError::from_io("read", &path.display().to_string(), missing));
         }
-        Overlay::over(FileDisk::open(path)?)
+        Overlay::new(FileDisk::open(path)?)
     };
-    Ok(Folders { log: part("log")?, snapshots: part("snapshots")?, owner })
+    Ok(Folders { log: open("log")?, snapshots: open("snapshots")?, owner })
 }
 
 /// Audits the log of a source, from entry `from` on.
 pub(crate) async fn audit(
     policy: &Policy,
-    source: &mut Source,
+    source: &mut LogSource,
     from: u64,
-    (services, by): (&Services, By),
+    services: &Services,
+    replayer: Replayer,
     console: &Console,
-) -> Result<report::Report, Stop> {
+) -> Result<report::AuditReport, AuditError> {
     let started = Instant::now();
     ChainRules::of_policy(policy.text()).map_err(|error| Failure::usage(error.code(), error))?;
     let certified = source.head(policy).await?;
-    let (service, mut instance) = match by {
-        By::Service(Some(service)) => (Some(service), None),
-        By::Service(None) => (source.service().await, None),
-        By::Copy(instance) => (Some(instance.url().to_owned()), Some(instance)),
+    let (service, mut instance) = match replayer {
+        Replayer::Service(Some(service)) => (Some(service), None),
+        Replayer::Service(None) => (source.service().await, None),
+        Replayer::Instance(instance) => (Some(instance.url().to_owned()), Some(instance)),
     };
-    let mut walk = Walk::new(policy, certified.head, from, (services, service.as_deref()))?;
+    let mut walk = LogWalk::new(policy, certified.head, from, services, service.as_deref())?;
     if let Some(head) = source.snapshot_head(policy)? {
-        walk.state_head(&head, head.size.saturating_sub(1))?;
+        walk.expect_head(&head, head.size.saturating_sub(1))?;
     }
-    let bar = progress(console, certified.head.size);
+    let bar = progress_bar(console, certified.head.size);
     let pruned = source.pruned();
     // No instance can begin after the first request. `--config` has other uses, so with it alone
     // the audit goes on, and its report says that nothing was executed.
@@ -151,62 +153,64 @@ pub(crate) async fn audit(
         return Err(Failure::usage("audit-from", message).into());
     }
     walk.skip_exchanges(pruned);
-    while walk.next() < certified.head.size {
-        bundle(source, &mut walk, (policy, certified.head.size), instance.as_deref_mut(), &bar)
+    while walk.next_index() < certified.head.size {
+        check_bundle(source, &mut walk, policy, certified.head.size, instance.as_deref_mut(), &bar)
             .await?;
     }
     bar.finish_and_clear();
-    let mut walked = walk.finish();
-    if let (Some(instance), None) = (&instance, &walked.not_shown) {
+    let mut summary = walk.finish();
+    if let (Some(instance), None) = (&instance, &summary.withheld) {
         let (executed, accepted) = instance.finish()?;
-        (walked.executed_by, walked.accepted_differences) = (Some(executed), accepted);
+        (summary.executed_by, summary.accepted_differences) = (Some(executed), accepted);
     }
-    Ok(report::Report::new(policy, &certified, walked, source.notes(), started.elapsed()))
+    Ok(report::AuditReport::new(policy, &certified, summary, source.notes(), started.elapsed()))
 }
 
 /// Checks the entries of one tile.
-async fn bundle(
-    source: &mut Source,
-    walk: &mut Walk<'_>,
-    (policy, size): (&Policy, u64),
-    mut instance: Option<&mut Upstream>,
+async fn check_bundle(
+    source: &mut LogSource,
+    walk: &mut LogWalk<'_>,
+    policy: &Policy,
+    size: u64,
+    mut instance: Option<&mut FreshInstance>,
     bar: &ProgressBar,
-) -> Result<(), Stop> {
+) -> Result<(), AuditError> {
     /// How many exchanges are in memory at once.
-    const EXCHANGES: usize = 32;
-    let first = walk.next();
+    const EXCHANGES_MAX: usize = 32;
+    let first = walk.next_index();
     let entries = source.entries(first / 256, (size - first).min(256)).await?;
-    for part in entries.chunks(EXCHANGES) {
-        let run = walk.next()..walk.next() + part.len() as u64;
-        let asked = run.clone().zip(part).map(|(index, entry)| walk.wants_exchange(index, entry));
-        let asked: Vec<bool> = asked.collect();
-        let exchanges = source.exchanges(run, &asked).await?;
+    for chunk in entries.chunks(EXCHANGES_MAX) {
+        let indices = walk.next_index()..walk.next_index() + chunk.len() as u64;
+        let wanted =
+            indices.clone().zip(chunk).map(|(index, entry)| walk.wants_exchange(index, entry));
+        let wanted: Vec<bool> = wanted.collect();
+        let exchanges = source.exchanges(indices, &wanted).await?;
         if let Exchanges::Withheld(reason) = &exchanges {
-            walk.give_up_exchanges(reason);
+            walk.mark_exchanges_withheld(reason);
         }
         // A replica that runs prunes meanwhile.
         walk.skip_exchanges(source.pruned());
-        for (place, entry) in part.iter().enumerate() {
+        for (position, entry) in chunk.iter().enumerate() {
             if walk.slot_ends_before(entry) {
                 close_slot(source, walk, policy).await?;
             }
-            let exchange = exchanges.at(place);
+            let exchange = exchanges.get(position);
             let parts = (instance.as_mut(), exchange.clone(), Entry::parse(entry));
-            walk.take(entry.clone(), exchange)?;
+            walk.check_entry(entry.clone(), exchange)?;
             if let (Some(instance), Some(exchange), Ok(entry)) = parts {
-                instance.repeat(&entry, &exchange).await?;
+                instance.replay(&entry, &exchange).await?;
             }
             bar.inc(1);
         }
     }
-    if walk.next() == size {
+    if walk.next_index() == size {
         close_slot(source, walk, policy).await?;
     }
     walk.compare_tiles(source).await
 }
 
 /// Returns the rules for executing requests, as far as the policy shows them.
-fn rules(policy: &Policy, genesis: UnixMillis, coverage: Coverage) -> Rules {
+fn execution_rules(policy: &Policy, genesis: UnixMillis, coverage: Coverage) -> Rules {
     // Rules that are not known were refused when the audit began.
     let version = ChainRules::of_policy(policy.text()).unwrap_or_default();
     let limits = quorate_config::chain_limits(policy, version);
@@ -226,19 +230,23 @@ fn rules(policy: &Policy, genesis: UnixMillis, coverage: Coverage) -> Rules {
     }
 }
 
-async fn close_slot(source: &mut Source, walk: &mut Walk<'_>, policy: &Policy) -> Result<(), Stop> {
+async fn close_slot(
+    source: &mut LogSource,
+    walk: &mut LogWalk<'_>,
+    policy: &Policy,
+) -> Result<(), AuditError> {
     let proof = match walk.wants_proof() {
         Some(last) => Some(source.proof(policy, last).await?),
         None => None,
     };
-    let engine = match walk.wants_engine() {
-        Some(last) => source.engine(last).await?,
+    let engine = match walk.wants_engine_digest() {
+        Some(last) => source.engine_digest(last).await?,
         None => None,
     };
     Ok(walk.close_slot(proof, engine)?)
 }
 
-fn progress(console: &Console, size: u64) -> ProgressBar {
+fn progress_bar(console: &Console, size: u64) -> ProgressBar {
     if console.is_json() || !console.shows_progress() {
         return ProgressBar::hidden();
     }

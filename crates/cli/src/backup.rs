@@ -17,10 +17,10 @@ use std::{
 pub(crate) const FORMAT: &str = "quorate-backup/1";
 
 /// The manifest's name in the backup.
-pub(crate) const NAME: &str = "manifest.json";
+pub(crate) const MANIFEST_NAME: &str = "manifest.json";
 
 /// A manifest is smaller: a backup has some twenty files.
-const BYTES_MAX: u64 = 1 << 20;
+const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 
 /// `manifest.json`.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -47,13 +47,13 @@ pub(crate) struct Manifest {
     /// The version that wrote it.
     pub(crate) version: String,
     /// All other files, by path.
-    pub(crate) files: Vec<Listed>,
+    pub(crate) files: Vec<ManifestFile>,
 }
 
 /// One file.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Listed {
+pub(crate) struct ManifestFile {
     /// Below the backup, with `/`.
     path: String,
     bytes: u64,
@@ -75,13 +75,13 @@ impl fmt::Display for Manifest {
 
 impl Manifest {
     /// Whether a folder is a backup at all.
-    pub(crate) fn is_in(dir: &Path) -> bool {
-        dir.join(NAME).is_file()
+    pub(crate) fn exists_in(dir: &Path) -> bool {
+        dir.join(MANIFEST_NAME).is_file()
     }
 
     /// Writes it, durably, as the backup's last file.
     pub(crate) fn write(&self, dir: &Path) -> Result<(), Failure> {
-        let path = dir.join(NAME);
+        let path = dir.join(MANIFEST_NAME);
         let failed = |error: io::Error| Failure::file(&path, &error);
         let mut text = serde_json::to_string_pretty(self).map_err(|e| failed(e.into()))?;
         text.push('\n');
@@ -89,16 +89,19 @@ impl Manifest {
     }
 
     /// Reads it, and compares every file of the backup with what it says.
-    pub(crate) fn checked(dir: &Path) -> Result<Self, Failure> {
+    pub(crate) fn read_and_check(dir: &Path) -> Result<Self, Failure> {
         let manifest = Self::read(dir)?;
-        let damaged = |what: String| Failure::not_verified("backup-damaged", what);
-        let found = file_names(dir)?;
+        let damaged = |message: String| Failure::not_verified("backup-damaged", message);
+        let found = list_files(dir)?;
         for listed in &manifest.files {
             match found.iter().find(|file| file.path == listed.path) {
                 Some(file) if file == listed => {}
                 Some(file) if file.bytes != listed.bytes => {
-                    let (is, was) = (file.bytes, listed.bytes);
-                    return Err(damaged(format!("{} has {is} bytes, not {was}", file.path)));
+                    let (actual, expected) = (file.bytes, listed.bytes);
+                    return Err(damaged(format!(
+                        "{} has {actual} bytes, not {expected}",
+                        file.path
+                    )));
                 }
                 Some(file) => {
                     return Err(damaged(format!("{} is not what was written", file.path)));
@@ -106,28 +109,29 @@ impl Manifest {
                 None => return Err(damaged(format!("{} is missing", listed.path))),
             }
         }
-        let strange = found.iter().find(|file| !manifest.files.iter().any(|l| l.path == file.path));
-        match strange {
+        let unlisted =
+            found.iter().find(|file| !manifest.files.iter().any(|l| l.path == file.path));
+        match unlisted {
             Some(file) => Err(damaged(format!("{} does not belong to the backup", file.path))),
             None => Ok(manifest),
         }
     }
 
     fn read(dir: &Path) -> Result<Self, Failure> {
-        let path = dir.join(NAME);
+        let path = dir.join(MANIFEST_NAME);
         let mut text = String::new();
         fs::File::open(&path)
-            .and_then(|file| file.take(BYTES_MAX).read_to_string(&mut text))
+            .and_then(|file| file.take(MANIFEST_BYTES_MAX).read_to_string(&mut text))
             .map_err(|error| match error.kind() {
                 io::ErrorKind::NotFound => Failure::usage(
                     "backup-format",
-                    format_args!("{} is no backup: it holds no {NAME}", dir.display()),
+                    format_args!("{} is no backup: it holds no {MANIFEST_NAME}", dir.display()),
                 )
                 .hint("`quorate snapshot` makes one"),
                 _ => Failure::file(&path, &error),
             })?;
         let value: serde_json::Value = serde_json::from_str(&text).map_err(|error| {
-            Failure::not_verified("backup-damaged", format!("{NAME} is no JSON: {error}"))
+            Failure::not_verified("backup-damaged", format!("{MANIFEST_NAME} is no JSON: {error}"))
         })?;
         let format = value.get("format").and_then(serde_json::Value::as_str);
         if format != Some(FORMAT) {
@@ -135,32 +139,33 @@ impl Manifest {
             let message = format!("the backup's format is {format}; this version reads {FORMAT}");
             return Err(Failure::usage("backup-format", message));
         }
-        serde_json::from_value(value)
-            .map_err(|error| Failure::not_verified("backup-damaged", format!("{NAME}: {error}")))
+        serde_json::from_value(value).map_err(|error| {
+            Failure::not_verified("backup-damaged", format!("{MANIFEST_NAME}: {error}"))
+        })
     }
 }
 
 /// All files of a backup but the manifest, by path, with their hashes.
-pub(crate) fn file_names(dir: &Path) -> Result<Vec<Listed>, Failure> {
+pub(crate) fn list_files(dir: &Path) -> Result<Vec<ManifestFile>, Failure> {
     let mut files = Vec::new();
     collect(dir, "", &mut files)?;
-    files.retain(|file| file.path != NAME);
+    files.retain(|file| file.path != MANIFEST_NAME);
     files.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(files)
 }
 
-fn collect(dir: &Path, below: &str, files: &mut Vec<Listed>) -> Result<(), Failure> {
+fn collect(dir: &Path, prefix: &str, files: &mut Vec<ManifestFile>) -> Result<(), Failure> {
     let failed = |path: &Path, error: &io::Error| Failure::file(path, error);
     for entry in fs::read_dir(dir).map_err(|error| failed(dir, &error))? {
         let entry = entry.map_err(|error| failed(dir, &error))?;
         let path = entry.path();
-        let name = format!("{below}{}", entry.file_name().to_string_lossy());
+        let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
         let kind = entry.file_type().map_err(|error| failed(&path, &error))?;
         // The folders of a backup lie directly in it.
-        if kind.is_dir() && below.is_empty() {
+        if kind.is_dir() && prefix.is_empty() {
             collect(&path, &format!("{name}/"), files)?;
         } else if kind.is_file() {
-            files.push(hashed(path, name)?);
+            files.push(hash_file(path, name)?);
         } else {
             let message = format!("{name} does not belong to the backup");
             return Err(Failure::not_verified("backup-damaged", message));
@@ -169,13 +174,13 @@ fn collect(dir: &Path, below: &str, files: &mut Vec<Listed>) -> Result<(), Failu
     Ok(())
 }
 
-fn hashed(at: PathBuf, path: String) -> Result<Listed, Failure> {
+fn hash_file(location: PathBuf, path: String) -> Result<ManifestFile, Failure> {
     let mut hash = Sha256::new();
-    let bytes = fs::File::open(&at)
+    let bytes = fs::File::open(&location)
         .and_then(|mut file| io::copy(&mut file, &mut hash))
-        .map_err(|error| Failure::file(&at, &error))?;
+        .map_err(|error| Failure::file(&location, &error))?;
     let sha256 = hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
-    Ok(Listed { path, bytes, sha256 })
+    Ok(ManifestFile { path, bytes, sha256 })
 }
 
 /// Turns a backup error into a failure: damage gives exit code 3, everything else 1 or 2.
@@ -207,16 +212,16 @@ mod tests {
             time: 1,
             snapshot: None,
             version: "0.1.0".to_owned(),
-            files: file_names(dir.path()).unwrap(),
+            files: list_files(dir.path()).unwrap(),
         };
         manifest.write(dir.path()).unwrap();
         (dir, manifest)
     }
 
     #[test]
-    fn a_backup_is_what_its_manifest_says() {
+    fn an_intact_backup_matches_its_manifest() {
         let (dir, manifest) = backup();
-        assert_eq!(Manifest::checked(dir.path()).unwrap(), manifest);
+        assert_eq!(Manifest::read_and_check(dir.path()).unwrap(), manifest);
         let listed: Vec<_> = manifest.files.iter().map(|file| &file.path[..]).collect();
         assert_eq!(listed, ["log/log-entries", "policy.txt"]);
         let abc = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
@@ -224,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_changed_is_named() {
+    fn every_kind_of_damage_is_named() {
         type Change = fn(&Path);
         let changes: [(Change, &str); 7] = [
             (|dir| fs::write(dir.join("log/log-entries"), b"abd").unwrap(), "is not what was"),
@@ -232,11 +237,11 @@ mod tests {
             (|dir| fs::remove_file(dir.join("log/log-entries")).unwrap(), "is missing"),
             (|dir| fs::write(dir.join("log/more"), b"").unwrap(), "log/more does not belong"),
             (|dir| fs::create_dir_all(dir.join("log/deep")).unwrap(), "log/deep does not belong"),
-            (|dir| fs::write(dir.join(NAME), b"{").unwrap(), "no JSON"),
+            (|dir| fs::write(dir.join(MANIFEST_NAME), b"{").unwrap(), "no JSON"),
             (
                 |dir| {
-                    let text = fs::read_to_string(dir.join(NAME)).unwrap();
-                    fs::write(dir.join(NAME), text.replace("size", "sice")).unwrap();
+                    let text = fs::read_to_string(dir.join(MANIFEST_NAME)).unwrap();
+                    fs::write(dir.join(MANIFEST_NAME), text.replace("size", "sice")).unwrap();
                 },
                 "unknown field",
             ),
@@ -244,22 +249,23 @@ mod tests {
         for (change, expected) in changes {
             let (dir, _) = backup();
             change(dir.path());
-            let failure = Manifest::checked(dir.path()).unwrap_err();
+            let failure = Manifest::read_and_check(dir.path()).unwrap_err();
             assert_eq!(failure.code, "backup-damaged");
             assert!(failure.message.contains(expected), "{failure:?}");
         }
     }
 
     #[test]
-    fn a_folder_that_is_no_backup_or_one_of_later_days_is_told_apart_from_damage() {
+    fn a_missing_manifest_or_a_newer_format_is_not_reported_as_damage() {
         let (dir, _) = backup();
-        let text = fs::read_to_string(dir.path().join(NAME)).unwrap();
-        fs::write(dir.path().join(NAME), text.replace(FORMAT, "quorate-backup/9")).unwrap();
-        let failure = Manifest::checked(dir.path()).unwrap_err();
+        let text = fs::read_to_string(dir.path().join(MANIFEST_NAME)).unwrap();
+        fs::write(dir.path().join(MANIFEST_NAME), text.replace(FORMAT, "quorate-backup/9"))
+            .unwrap();
+        let failure = Manifest::read_and_check(dir.path()).unwrap_err();
         assert_eq!(failure.code, "backup-format");
         assert!(failure.message.contains("quorate-backup/9"), "{failure:?}");
-        fs::remove_file(dir.path().join(NAME)).unwrap();
-        assert_eq!(Manifest::checked(dir.path()).unwrap_err().code, "backup-format");
-        assert!(!Manifest::is_in(dir.path()));
+        fs::remove_file(dir.path().join(MANIFEST_NAME)).unwrap();
+        assert_eq!(Manifest::read_and_check(dir.path()).unwrap_err().code, "backup-format");
+        assert!(!Manifest::exists_in(dir.path()));
     }
 }

@@ -9,7 +9,7 @@ use std::{
 
 /// How results are written.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
-pub(crate) enum Format {
+pub(crate) enum OutputFormat {
     /// For people.
     Text,
     /// One JSON object a line.
@@ -22,21 +22,21 @@ pub(crate) enum Format {
 /// [`Self::finish`]; a reader that went away (`quorate audit | head`) is none, since it had enough.
 #[derive(Clone, Debug)]
 pub(crate) struct Console {
-    format: Format,
+    format: OutputFormat,
     /// Why standard output took no more. Nothing is written after that: a result with a gap could
     /// pass as a whole one.
-    lost: Arc<OnceLock<io::Error>>,
+    write_error: Arc<OnceLock<io::Error>>,
 }
 
 impl Console {
     /// A console that writes in this format.
-    pub(crate) fn new(format: Format) -> Self {
-        Self { format, lost: Arc::default() }
+    pub(crate) fn new(format: OutputFormat) -> Self {
+        Self { format, write_error: Arc::default() }
     }
 
     /// Whether results are JSON.
     pub(crate) fn is_json(&self) -> bool {
-        self.format == Format::Json
+        self.format == OutputFormat::Json
     }
 
     /// Whether a person watches standard error, so that progress is worth showing.
@@ -51,18 +51,18 @@ impl Console {
         }
         let mut out = io::stdout().lock();
         if let Err(error) = out.write_all(bytes).and_then(|()| out.flush()) {
-            let _ = self.lost.set(error);
+            let _ = self.write_error.set(error);
         }
     }
 
     /// Whether standard output takes nothing any more.
     pub(crate) fn is_lost(&self) -> bool {
-        self.lost.get().is_some()
+        self.write_error.get().is_some()
     }
 
     /// Tells at the end of a command whether its result was written.
     pub(crate) fn finish(&self) -> Result<(), Failure> {
-        self.lost.get().map_or(Ok(()), written)
+        self.write_error.get().map_or(Ok(()), check_write_error)
     }
 
     /// Writes a line of a result, for people.
@@ -101,7 +101,7 @@ impl Console {
 }
 
 /// What a failed write of a result comes to: nothing where its reader went away.
-pub(crate) fn written(error: &io::Error) -> Result<(), Failure> {
+pub(crate) fn check_write_error(error: &io::Error) -> Result<(), Failure> {
     if error.kind() == ErrorKind::BrokenPipe {
         return Ok(());
     }

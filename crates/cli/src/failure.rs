@@ -74,7 +74,7 @@ impl Failure {
     }
 
     /// Blames a setting, if one was changed, for a log that did not replay.
-    pub(crate) fn or_setting(self, changed: Option<String>) -> Self {
+    pub(crate) fn blame_setting(self, changed: Option<String>) -> Self {
         let is_replay = matches!(&*self.code, "halted" | "audit-state" | "config-data-differs");
         match changed.filter(|changed| is_replay && !self.message.contains(changed)) {
             Some(changed) => {

@@ -14,7 +14,7 @@ use std::{
 };
 
 /// How long the programs of instances may still write to their folders.
-const REMOVE_MAX: Duration = Duration::from_secs(3);
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The text of a file, however an editor saved it.
 pub(crate) fn read_text(path: &Path) -> Result<String, Failure> {
@@ -30,34 +30,34 @@ pub(crate) fn write(path: &Path, bytes: impl AsRef<[u8]>) -> Result<(), Failure>
 }
 
 /// Writes files that belong together. After a failure, files that were there are unchanged.
-pub(crate) fn write_all(all: &[(&Path, &[u8])]) -> Result<(), Failure> {
-    files::replace(all).map_err(|(path, error)| Failure::file(path, &error))
+pub(crate) fn write_all(contents: &[(&Path, &[u8])]) -> Result<(), Failure> {
+    files::replace(contents).map_err(|(path, error)| Failure::file(path, &error))
 }
 
 /// Has `make` write into a hidden folder, and moves the result into `dir` if it succeeds.
 pub(crate) fn create<T>(
     dir: &Path,
     label: &str,
-    make: impl FnOnce(&Path) -> Result<T, Failure>,
+    write_into: impl FnOnce(&Path) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let failed = |error| Failure::file(dir, &error);
     let staging = Staging::begin(dir, label).map_err(failed)?;
-    let made = make(staging.path())?;
+    let value = write_into(staging.path())?;
     staging.commit().map_err(failed)?;
-    Ok(made)
+    Ok(value)
 }
 
 /// As [`create`], for one file or folder in a folder that exists. `make` gets the path to write.
 pub(crate) fn create_one<T>(
     path: &Path,
-    make: impl FnOnce(&Path) -> Result<T, Failure>,
+    write_into: impl FnOnce(&Path) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     let parent = parent.unwrap_or(Path::new("."));
     check_exists(parent)?;
     let invalid = || Failure::file(path, &io::ErrorKind::InvalidFilename.into());
     let name = path.file_name().ok_or_else(invalid)?;
-    create(parent, &name.to_string_lossy(), |folder| make(&folder.join(name)))
+    create(parent, &name.to_string_lossy(), |folder| write_into(&folder.join(name)))
 }
 
 /// Makes a folder, and checks that files can be written to it.
@@ -75,8 +75,8 @@ pub(crate) fn check_exists(path: &Path) -> Result<(), Failure> {
 /// Whether an argument that must be a URL is a path. A URL may lack its scheme.
 pub(crate) fn is_path(text: &str) -> bool {
     let Some((first, _)) = possible_host(text) else { return false };
-    let is_there = Path::new(text).exists() || Path::new(first).is_dir();
-    cannot_be_host(first) || Path::new(text).is_file() || is_there && !has_known_host(text)
+    let exists = Path::new(text).exists() || Path::new(first).is_dir();
+    cannot_be_host(first) || Path::new(text).is_file() || exists && !has_known_host(text)
 }
 
 /// Refuses an argument that may be a path or a URL, and looks like a mistyped path.
@@ -140,12 +140,12 @@ fn cannot_be_host(first: &str) -> bool {
 pub(crate) fn read_saved(dir: &Path) -> Result<(SentRequest, ReceivedResponse), Failure> {
     let (request, response) = (dir.join("request.http"), dir.join("response.http"));
     let read = |path: &Path| fs::read(path).map_err(|error| Failure::file(path, &error));
-    let within = |path: &Path, error: quorate_proof::SavedError| {
+    let invalid = |path: &Path, error: quorate_proof::SavedError| {
         Failure::not_verified(error.code(), format!("{}: {error}", path.display()))
     };
-    let sent = parse_request(&read(&request)?).map_err(|error| within(&request, error))?;
+    let sent = parse_request(&read(&request)?).map_err(|error| invalid(&request, error))?;
     let received = parse_response(&read(&response)?, &sent.method);
-    Ok((sent, received.map_err(|error| within(&response, error))?))
+    Ok((sent, received.map_err(|error| invalid(&response, error))?))
 }
 
 /// Creates a temporary folder whose name begins with `prefix`.
@@ -162,8 +162,8 @@ pub(crate) fn fresh_folder(prefix: &str) -> Result<PathBuf, Failure> {
 
 /// Removes a folder, and retries while a program that is ending still writes to it.
 pub(crate) fn remove_folder(path: &Path) {
-    let until = Instant::now() + REMOVE_MAX;
-    while fs::remove_dir_all(path).is_err() && path.exists() && Instant::now() < until {
+    let deadline = Instant::now() + REMOVE_TIMEOUT;
+    while fs::remove_dir_all(path).is_err() && path.exists() && Instant::now() < deadline {
         sleep(Duration::from_millis(50));
     }
 }
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_path_is_told_from_a_url_without_a_scheme() {
+    fn a_missing_path_is_distinguished_from_a_url_without_a_scheme() {
         let is_path = |text| is_meant_as_path(text, |url| url.starts_with("shop.example"));
         for path in ["r0/dta", "backup", "backup.old", "./a", "/a", "~/a", "b-2026-01-01T10:00:00"]
         {

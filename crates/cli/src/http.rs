@@ -49,8 +49,8 @@ pub(crate) fn json_call(method: &str, path: &str, body: Vec<u8>) -> Call {
 /// What an unexpected answer says of itself.
 pub(crate) fn unexpected(endpoint: &Endpoint, response: &ReceivedResponse) -> Failure {
     let problem: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
-    let word = |name: &str| problem.get(name).and_then(|value| value.as_str()).map(str::to_owned);
-    let code = word("code").unwrap_or_else(|| "answer-unexpected".to_owned());
-    let detail = word("detail").unwrap_or_else(|| "no reason is given".to_owned());
+    let member = |name: &str| problem.get(name).and_then(|value| value.as_str()).map(str::to_owned);
+    let code = member("code").unwrap_or_else(|| "answer-unexpected".to_owned());
+    let detail = member("detail").unwrap_or_else(|| "no reason is given".to_owned());
     Failure::failed(code, format!("{endpoint} answers {}: {detail}", response.status))
 }

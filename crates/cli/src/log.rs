@@ -28,7 +28,7 @@ use tracing_subscriber::EnvFilter;
 const LINES_MAX: usize = 4_096;
 
 /// How long the lines that wait at the end may take.
-const LAST_LINES_TIME_MAX: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The argument of commands that run on and log.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -40,7 +40,7 @@ pub(crate) struct LogArgument {
 }
 
 /// A log that is written to; dropped, it writes what waits.
-pub(crate) struct Log(SyncSender<Message>);
+pub(crate) struct LogGuard(SyncSender<Message>);
 
 /// What the writing thread is told.
 enum Message {
@@ -52,7 +52,7 @@ enum Message {
 
 impl LogArgument {
     /// Logs as many events as `QUORATE_LOG` asks for, from now on. SIGHUP ends the process no more.
-    pub(crate) fn start(&self, json: bool) -> Result<Log, Failure> {
+    pub(crate) fn start(&self, json: bool) -> Result<LogGuard, Failure> {
         let failed = |error| Failure::failed("runtime", format!("no log can be written: {error}"));
         let sink = match &self.log {
             None => Sink::StandardError,
@@ -63,27 +63,27 @@ impl LogArgument {
         };
         let (queue, messages) = sync_channel(LINES_MAX);
         let lost = Arc::new(AtomicU64::new(0));
-        let writer = Writer { sink, is_torn: false, lost: Arc::clone(&lost) };
+        let writer = LogWriter { sink, is_torn: false, lost: Arc::clone(&lost) };
         let write = move || writer.run(&messages);
         thread::Builder::new().name("log".into()).spawn(write).map_err(failed)?;
-        reopen_at_hangup(queue.clone()).map_err(failed)?;
+        reopen_on_sighup(queue.clone()).map_err(failed)?;
         let filter = EnvFilter::try_from_env("QUORATE_LOG");
         let builder = tracing_subscriber::fmt()
             .with_env_filter(filter.unwrap_or_else(|_| EnvFilter::new("info")))
             // The subscriber would print a failed write with `eprintln!`, which panics in its turn.
             .log_internal_errors(false)
-            .with_writer(Arc::new(Lines { queue: queue.clone(), lost }))
+            .with_writer(Arc::new(LineSender { queue: queue.clone(), lost }))
             .with_ansi(self.log.is_none() && io::stderr().is_terminal());
         // A second subscriber in one process would be refused; there is only this one.
         let _ = if json { builder.json().try_init() } else { builder.try_init() };
         if self.log.is_some() {
             log_panics();
         }
-        Ok(Log(queue))
+        Ok(LogGuard(queue))
     }
 
     /// Logs why the process ends, where standard error, which is told too, may be nobody's.
-    pub(crate) fn tell(&self, failure: &Failure) {
+    pub(crate) fn record_failure(&self, failure: &Failure) {
         if self.log.is_some() {
             error!(code = %failure.code, "{}", failure.message);
         }
@@ -104,10 +104,10 @@ fn open(path: &Path) -> io::Result<File> {
 }
 
 /// On a thread of its own, so that it works whatever the process is busy with.
-fn reopen_at_hangup(queue: SyncSender<Message>) -> io::Result<()> {
+fn reopen_on_sighup(queue: SyncSender<Message>) -> io::Result<()> {
     let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
     let mut hangups = {
-        let _within = runtime.enter();
+        let _entered = runtime.enter();
         signal(SignalKind::hangup())?
     };
     let listen = async move {
@@ -121,9 +121,9 @@ fn reopen_at_hangup(queue: SyncSender<Message>) -> io::Result<()> {
     Ok(())
 }
 
-impl Drop for Log {
+impl Drop for LogGuard {
     fn drop(&mut self) {
-        let deadline = Instant::now() + LAST_LINES_TIME_MAX;
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
         let (written, wait) = sync_channel(1);
         while self.0.try_send(Message::Flush(written.clone())).is_err() {
             if Instant::now() > deadline {
@@ -136,12 +136,12 @@ impl Drop for Log {
 }
 
 /// Takes lines from the subscriber. Never waits and never fails.
-struct Lines {
+struct LineSender {
     queue: SyncSender<Message>,
     lost: Arc<AtomicU64>,
 }
 
-impl Write for &Lines {
+impl Write for &LineSender {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         if self.queue.try_send(Message::Line(line.to_vec())).is_err() {
             self.lost.fetch_add(1, Relaxed);
@@ -185,14 +185,14 @@ impl Sink {
 }
 
 /// The thread that writes.
-struct Writer {
+struct LogWriter {
     sink: Sink,
     /// Whether a line was cut off, so that the next one begins with a line end.
     is_torn: bool,
     lost: Arc<AtomicU64>,
 }
 
-impl Writer {
+impl LogWriter {
     fn run(mut self, messages: &Receiver<Message>) {
         while let Ok(message) = messages.recv() {
             match message {

@@ -11,10 +11,10 @@ use std::{
 };
 
 /// How long a replica may take to copy files, or to have an acceptance ordered.
-const TAKE_MAX: Duration = Duration::from_secs(120);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The replicas that get an order.
-pub(crate) struct Target {
+pub(crate) struct TargetReplicas {
     /// Their operations listeners.
     pub(crate) operations: Vec<Endpoint>,
     /// The folder of the keys, and the chain's origin, if orders must be signed.
@@ -23,9 +23,9 @@ pub(crate) struct Target {
     pub(crate) needed: usize,
 }
 
-impl Target {
+impl TargetReplicas {
     /// Returns the replica of a `quorate.toml`.
-    pub(crate) fn of_config(path: &Path) -> Result<Self, Failure> {
+    pub(crate) fn from_config(path: &Path) -> Result<Self, Failure> {
         let config = Config::load(path).map_err(|error| Failure::config(path, &error))?;
         let operations = config.file().listen.operations.to_string();
         let endpoint = Endpoint::parse(&operations)
@@ -38,7 +38,10 @@ impl Target {
     }
 
     /// Returns all replicas of the development cluster that has a gateway at `url`.
-    pub(crate) async fn of_cluster(authorities: &Authorities, url: &str) -> Result<Self, Failure> {
+    pub(crate) async fn from_cluster(
+        authorities: &Authorities,
+        url: &str,
+    ) -> Result<Self, Failure> {
         let status = status::of(authorities, &parse_url(url)?.endpoint).await?;
         let others = status.peers.iter().map(|peer| peer.operations.as_ref());
         let all: Option<Vec<_>> = [status.operations.as_ref()].into_iter().chain(others).collect();
@@ -61,19 +64,20 @@ impl Target {
 
 /// Sends an order to a replica's operations listener, and returns its answer.
 pub(crate) async fn post<T: DeserializeOwned>(
-    to: &Endpoint,
+    endpoint: &Endpoint,
     path: &str,
-    order: &impl Serialize,
+    request: &impl Serialize,
 ) -> Result<T, Failure> {
     let body =
-        serde_json::to_vec(order).map_err(|error| Failure::failed("deploy-malformed", error))?;
-    let response =
-        plain(to, http::json_call("POST", path, body), TAKE_MAX).await.map_err(|error| {
-            Failure::failed(error.code(), format!("{to}: {error}")).hint(way_out(&error))
+        serde_json::to_vec(request).map_err(|error| Failure::failed("deploy-malformed", error))?;
+    let response = plain(endpoint, http::json_call("POST", path, body), REQUEST_TIMEOUT)
+        .await
+        .map_err(|error| {
+            Failure::failed(error.code(), format!("{endpoint}: {error}")).hint(way_out(&error))
         })?;
     if response.status != 200 {
-        return Err(http::unexpected(to, &response));
+        return Err(http::unexpected(endpoint, &response));
     }
     serde_json::from_slice(&response.body)
-        .map_err(|error| Failure::failed("answer-unexpected", format!("{to}: {error}")))
+        .map_err(|error| Failure::failed("answer-unexpected", format!("{endpoint}: {error}")))
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     command::Command,
-    console::{Console, Format, written},
+    console::{Console, OutputFormat, check_write_error},
     failure::{Exit, Failure},
 };
 use clap::{CommandFactory as _, FromArgMatches as _};
@@ -22,8 +22,8 @@ use std::{path::Path, process::ExitCode};
 )]
 struct Arguments {
     /// How results are written; `json` gives one object a line
-    #[arg(long, global = true, value_enum, default_value_t = Format::Text)]
-    output: Format,
+    #[arg(long, global = true, value_enum, default_value_t = OutputFormat::Text)]
+    output: OutputFormat,
     #[command(subcommand)]
     command: Command,
 }
@@ -43,7 +43,7 @@ struct Arguments {
 pub struct Program {
     services: Services,
     /// The first name that no service can have.
-    wrong: Option<ServiceNameError>,
+    name_error: Option<ServiceNameError>,
 }
 
 impl Program {
@@ -59,10 +59,10 @@ impl Program {
     pub fn service<S: Service + 'static>(
         mut self,
         name: &str,
-        make: impl Fn() -> S + Send + Sync + 'static,
+        factory: impl Fn() -> S + Send + Sync + 'static,
     ) -> Self {
-        if let Err(error) = self.services.add(name, make) {
-            self.wrong.get_or_insert(error);
+        if let Err(error) = self.services.add(name, factory) {
+            self.name_error.get_or_insert(error);
         }
         self
     }
@@ -73,21 +73,21 @@ impl Program {
         let matches = self.arguments().try_get_matches();
         let arguments = match matches.and_then(|it| Arguments::from_arg_matches(&it)) {
             Ok(arguments) => arguments,
-            Err(said) => return say(&said),
+            Err(parse_error) => return print_parse_error(&parse_error),
         };
         let console = Console::new(arguments.output);
-        let ended = match &self.wrong {
+        let result = match &self.name_error {
             Some(error) => Err(Failure::usage("service-name", error)),
             None => arguments.command.run(&self, &console),
         };
-        if let Err(failure) = &ended {
+        if let Err(failure) = &result {
             console.failure(failure);
         }
-        let exit = ended.unwrap_or_else(|failure| failure.exit);
-        let Err(unwritten) = console.finish() else { return exit.into() };
-        console.failure(&unwritten);
+        let exit = result.unwrap_or_else(|failure| failure.exit);
+        let Err(write_failure) = console.finish() else { return exit.into() };
+        console.failure(&write_failure);
         // What was found out outweighs that it could not be told.
-        if exit == Exit::Done { unwritten.exit.into() } else { exit.into() }
+        if exit == Exit::Done { write_failure.exit.into() } else { exit.into() }
     }
 
     /// The services that it has.
@@ -97,8 +97,8 @@ impl Program {
 
     /// The name by which it was called, for commands that people copy.
     pub(crate) fn name(&self) -> String {
-        let called = std::env::args_os().next();
-        let name = called.as_deref().and_then(|path| Path::new(path).file_name());
+        let argv0 = std::env::args_os().next();
+        let name = argv0.as_deref().and_then(|path| Path::new(path).file_name());
         name.map_or_else(|| "quorate".to_owned(), |name| name.to_string_lossy().into_owned())
     }
 
@@ -123,13 +123,13 @@ impl Program {
 }
 
 /// Prints help or the version, which are results too, or what is wrong with the command line.
-fn say(said: &clap::Error) -> ExitCode {
-    match said.print() {
-        Err(error) if !said.use_stderr() => {
-            let Err(unwritten) = written(&error) else { return ExitCode::SUCCESS };
-            Console::new(Format::Text).failure(&unwritten);
-            unwritten.exit.into()
+fn print_parse_error(parse_error: &clap::Error) -> ExitCode {
+    match parse_error.print() {
+        Err(error) if !parse_error.use_stderr() => {
+            let Err(write_failure) = check_write_error(&error) else { return ExitCode::SUCCESS };
+            Console::new(OutputFormat::Text).failure(&write_failure);
+            write_failure.exit.into()
         }
-        _ => u8::try_from(said.exit_code()).map_or(ExitCode::FAILURE, ExitCode::from),
+        _ => u8::try_from(parse_error.exit_code()).map_or(ExitCode::FAILURE, ExitCode::from),
     }
 }

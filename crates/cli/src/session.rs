@@ -33,7 +33,7 @@ const CERTIFICATE_PERIOD: Duration = Duration::from_secs(2);
 /// The certificate of a listener.
 #[derive(clap::Args)]
 #[group(id = "session-certificate")]
-pub(crate) struct Certificate {
+pub(crate) struct TlsArguments {
     /// Take only connections with TLS, and show this certificate (PEM); a renewal needs no restart
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
@@ -42,7 +42,7 @@ pub(crate) struct Certificate {
     tls_key: Option<PathBuf>,
 }
 
-impl Certificate {
+impl TlsArguments {
     /// Reads the files, and watches them on the current runtime.
     pub(crate) fn load(&self) -> Result<Option<Tls>, Failure> {
         let Some((certificate, key)) = self.tls_cert.clone().zip(self.tls_key.clone()) else {
@@ -59,7 +59,7 @@ impl Certificate {
 /// How many requests a client side handles at once, and for how long.
 #[derive(clap::Args)]
 #[group(id = "session-limits")]
-pub(crate) struct Limits {
+pub(crate) struct SessionLimits {
     /// How many requests are in progress at once: no more than the smallest connection pool of a
     /// middle tier, or requests could wait for each other
     #[arg(long, value_name = "N", default_value_t = 4)]
@@ -71,7 +71,7 @@ pub(crate) struct Limits {
     max_time: u64,
 }
 
-impl Limits {
+impl SessionLimits {
     /// Returns the options of a client side that listens on `listen` and calls `replicas`.
     pub(crate) fn options(&self, listen: SocketAddr, replicas: Vec<Endpoint>) -> Options {
         Options {
@@ -91,12 +91,12 @@ impl Limits {
 
 /// Serves metrics, if an address is given.
 pub(crate) async fn serve_metrics(
-    at: Option<SocketAddr>,
+    address: Option<SocketAddr>,
     text: impl Fn() -> String + Send + Sync + 'static,
 ) -> Result<(), Failure> {
-    if let Some(at) = at {
-        let listener = TcpListener::bind(at).await.map_err(|error| {
-            Failure::failed("session-listen", format!("{at}: {error}"))
+    if let Some(address) = address {
+        let listener = TcpListener::bind(address).await.map_err(|error| {
+            Failure::failed("session-listen", format!("{address}: {error}"))
                 .hint("name another --metrics")
         })?;
         tokio::spawn(metrics::serve(listener, text));
@@ -135,24 +135,24 @@ pub(crate) fn keys_failure(error: &KeysError) -> Failure {
 }
 
 /// Reads the client side's keys.
-pub(crate) fn client_keys(path: &Path) -> Result<Vec<ClientKey>, Failure> {
+pub(crate) fn read_client_keys(path: &Path) -> Result<Vec<ClientKey>, Failure> {
     ClientKey::read(path).map_err(|error| keys_failure(&error))
 }
 
 /// Reads the middle tiers' public keys.
-pub(crate) fn public_keys(path: &Path) -> Result<Vec<PublicKey>, Failure> {
+pub(crate) fn read_public_keys(path: &Path) -> Result<Vec<PublicKey>, Failure> {
     PublicKey::read(path).map_err(|error| keys_failure(&error))
 }
 
 /// Parses a database's URL.
-pub(crate) fn database(url: &str) -> Result<Database, Failure> {
+pub(crate) fn parse_database(url: &str) -> Result<Database, Failure> {
     Database::parse(url).map_err(|error| {
         Failure::usage("gate-upstream", error).hint("postgres://USER:PASSWORD@HOST:PORT/NAME")
     })
 }
 
 /// Reports a middle tier that differed from the others.
-pub(crate) fn say_incident(console: &Console, incident: &Incident) {
+pub(crate) fn print_incident(console: &Console, incident: &Incident) {
     let Incident { replica, request, about, reason } = incident;
     if console.is_json() {
         let event = if replica.is_some() { "deviation" } else { "no-agreement" };
@@ -161,6 +161,6 @@ pub(crate) fn say_incident(console: &Console, incident: &Incident) {
         }));
         return;
     }
-    let who = replica.map_or("no f+1 agree".to_owned(), |id| format!("r{id} differs"));
-    console.line(format_args!("{who}: {reason}\n  in {about}\n  request {request}"));
+    let summary = replica.map_or("no f+1 agree".to_owned(), |id| format!("r{id} differs"));
+    console.line(format_args!("{summary}: {reason}\n  in {about}\n  request {request}"));
 }

@@ -56,15 +56,15 @@ impl ProgramArguments {
 
     /// Returns the program. With `here`, replicas use the files in place, by default those in
     /// `here`. Without it, each replica gets a copy.
-    pub(crate) fn choice(&self, here: Option<&Path>) -> Result<Option<ProgramChoice>, Failure> {
+    pub(crate) fn choice(&self, in_place: Option<&Path>) -> Result<Option<ProgramChoice>, Failure> {
         let Some(run) = &self.run else { return Ok(None) };
-        let files = self.files.as_deref().or(here);
+        let files = self.files.as_deref().or(in_place);
         let files = files.map(|path| {
             let found = path.canonicalize().map_err(|error| Failure::file(path, &error))?;
             let wrong = || Failure::file(path, &std::io::ErrorKind::NotADirectory.into());
             if found.is_dir() { Ok(found) } else { Err(wrong()) }
         });
-        let with_files = here.is_none();
+        let with_files = in_place.is_none();
         let (files, checkpoint_entries) = (files.transpose()?, self.checkpoint_entries);
         let wait = std::time::Duration::from_millis(self.start_wait_ms.unwrap_or(0));
         let readiness = Readiness { output: self.ready_output.clone(), wait };
@@ -109,9 +109,9 @@ impl AnswerArguments {
 }
 
 /// Returns the service of a new cluster, which must be built in or an HTTP program.
-pub(crate) fn service_for(program: &Program, asked: Option<String>) -> Result<String, Failure> {
+pub(crate) fn service_for(program: &Program, requested: Option<String>) -> Result<String, Failure> {
     let services = program.services();
-    let service = asked.unwrap_or_else(|| services.first().to_owned());
+    let service = requested.unwrap_or_else(|| services.first().to_owned());
     if !is_outside(&service) {
         service_named(&service, services).map_err(|error| Failure::usage(error.code(), error))?;
     }

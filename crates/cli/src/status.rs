@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 
 /// Fetches the status from a gateway or an operations listener.
 pub(crate) async fn of(authorities: &Authorities, endpoint: &Endpoint) -> Result<Status, Failure> {
-    parse(document(authorities, endpoint).await?, endpoint)
+    parse(fetch_document(authorities, endpoint).await?, endpoint)
 }
 
 /// Parses a status document that came from `endpoint`.
@@ -20,7 +20,7 @@ pub(crate) fn parse(document: Value, endpoint: &Endpoint) -> Result<Status, Fail
 /// Fetches the status document of a gateway or an operations listener.
 ///
 /// The gateway's path comes first, because a gateway would order `/status` for the service.
-pub(crate) async fn document(
+pub(crate) async fn fetch_document(
     authorities: &Authorities,
     endpoint: &Endpoint,
 ) -> Result<Value, Failure> {
@@ -40,7 +40,7 @@ pub(crate) async fn document(
 
 /// Describes the lanes that have a problem. Returns `None` if the engine has no lanes.
 pub(crate) fn lanes_text(lanes: &[Lane]) -> Option<String> {
-    let trouble = |&Lane { owner, leader, probation, .. }: &Lane| match leader {
+    let problem = |&Lane { owner, leader, probation, .. }: &Lane| match leader {
         None => Some(format!("r{owner}'s changes its view")),
         Some(leader) if leader != owner => Some(format!("r{owner}'s is led by r{leader}")),
         _ if probation > 0 => Some(format!("r{owner}'s is on probation for {probation} batches")),
@@ -48,7 +48,7 @@ pub(crate) fn lanes_text(lanes: &[Lane]) -> Option<String> {
     };
     let led = lanes.iter().filter(|lane| lane.leader == Some(lane.owner)).count();
     let all = format!("{led} of {} led by their owners", lanes.len());
-    let parts = [all].into_iter().chain(lanes.iter().filter_map(trouble));
+    let parts = [all].into_iter().chain(lanes.iter().filter_map(problem));
     (!lanes.is_empty()).then(|| parts.collect::<Vec<_>>().join("; "))
 }
 
@@ -70,23 +70,26 @@ pub(crate) fn heights_text(layer2: &Layer2Status) -> String {
     let Layer2Status { soft, settled, unposted_bytes, oldest_pending_ms, .. } = layer2;
     let unposted = match soft.saturating_sub(*settled) {
         0 => "all of it final".to_owned(),
-        some => {
-            format!("{some} not final: {unposted_bytes} bytes, the oldest {oldest_pending_ms} ms")
+        pending => {
+            format!(
+                "{pending} not final: {unposted_bytes} bytes, the oldest {oldest_pending_ms} ms"
+            )
         }
     };
     format!("soft height {soft}, final height {settled}, {unposted}")
 }
 
 /// Says in one line which replica accepts which version.
-pub(crate) fn accepted(status: &DeploymentStatus) -> String {
+pub(crate) fn acceptances_text(status: &DeploymentStatus) -> String {
     let mut versions: Vec<_> = status.accepted.iter().map(|it| &it.version).collect();
     versions.sort();
     versions.dedup();
     let mut out = String::new();
     for version in versions {
-        let who = status.accepted.iter().filter(|it| it.version == *version);
-        let who: Vec<_> = who.map(|it| format!("r{}", it.replica)).collect();
-        let _ = write!(out, "{} by {}; ", version.get(..16).unwrap_or(version), who.join(", "));
+        let replicas = status.accepted.iter().filter(|it| it.version == *version);
+        let replicas: Vec<_> = replicas.map(|it| format!("r{}", it.replica)).collect();
+        let _ =
+            write!(out, "{} by {}; ", version.get(..16).unwrap_or(version), replicas.join(", "));
     }
     let _ = write!(out, "{} of them are needed", status.needed);
     out
@@ -99,10 +102,10 @@ pub(crate) fn is_silence(evidence: &Value) -> bool {
 
 /// Summarises the evidence against a replica, or how its instance differed from the others.
 pub(crate) fn charge(evidence: &Value) -> String {
-    if let Some(how) = evidence.get("copy").and_then(Value::as_str) {
+    if let Some(kind) = evidence.get("copy").and_then(Value::as_str) {
         let slot = evidence.get("slot").map_or("?".to_owned(), Value::to_string);
-        let how = if how == "silent" { "gave no answer" } else { "answered otherwise" };
-        return format!("its instance of the service {how} in slot {slot}");
+        let kind = if kind == "silent" { "gave no answer" } else { "answered otherwise" };
+        return format!("its instance of the service {kind} in slot {slot}");
     }
     let charge = evidence.get("charge").and_then(Value::as_str);
     let messages = evidence.get("messages").and_then(Value::as_array).map_or(0, Vec::len);
@@ -118,7 +121,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn both_layers_are_told_in_two_lines() {
+    fn layer_2_is_described_in_two_lines() {
         let member = |name: &str, role: Option<&str>| SequencerStatus {
             name: name.to_owned(),
             url: String::new(),
@@ -145,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn lanes_are_named_where_something_is_wrong_with_them() {
+    fn only_lanes_with_a_problem_are_named() {
         let lane =
             |owner, leader, probation| Lane { owner, view: 0, leader, batches: 9, probation };
         let lanes =
@@ -156,11 +159,11 @@ mod tests {
     }
 
     #[test]
-    fn a_lie_is_told_from_a_copy_that_stands_apart() {
-        let lie = json!({ "charge": "double-vote", "messages": ["", ""] });
-        assert_eq!(charge(&lie), "double-vote, proven by 2 messages (see --output json)");
-        let apart = |how: &str| charge(&json!({ "copy": how, "slot": 7 }));
-        assert_eq!(apart("differs"), "its instance of the service answered otherwise in slot 7");
-        assert_eq!(apart("silent"), "its instance of the service gave no answer in slot 7");
+    fn evidence_is_distinguished_from_an_instance_that_differs() {
+        let evidence = json!({ "charge": "double-vote", "messages": ["", ""] });
+        assert_eq!(charge(&evidence), "double-vote, proven by 2 messages (see --output json)");
+        let instance = |kind: &str| charge(&json!({ "copy": kind, "slot": 7 }));
+        assert_eq!(instance("differs"), "its instance of the service answered otherwise in slot 7");
+        assert_eq!(instance("silent"), "its instance of the service gave no answer in slot 7");
     }
 }

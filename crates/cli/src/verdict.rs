@@ -190,12 +190,12 @@ impl SoftReport {
         let Self { verdict, sequencer, id, .. } = self;
         let seconds = self.final_by / 1000 % 86_400;
         let (hours, minutes) = (seconds / 3600, seconds / 60 % 60);
-        let by = format!("{hours:02}:{minutes:02}:{:02} UTC", seconds % 60);
+        let deadline = format!("{hours:02}:{minutes:02}:{:02} UTC", seconds % 60);
         let alone = if self.standby.is_none() { " alone" } else { "" };
         let elapsed = self.elapsed_ms.map_or_else(String::new, |ms| format!(", {ms:.1} ms"));
         let development = if self.development { " (development keys)" } else { "" };
         format!(
-            "{verdict}: sequencer {sequencer}{alone}, final by {by}{elapsed}, receipt {id}\
+            "{verdict}: sequencer {sequencer}{alone}, final by {deadline}{elapsed}, receipt {id}\
              {development}"
         )
     }
@@ -212,12 +212,12 @@ pub(crate) fn unverified(failure: &Failure) -> serde_json::Value {
 
 /// Refuses an answer that was agreed more than `max_age_s` seconds ago.
 pub(crate) fn check_age(verdict: &Verdict, max_age_s: Option<u64>) -> Result<(), Failure> {
-    let Some(most_s) = max_age_s else { return Ok(()) };
+    let Some(limit_s) = max_age_s else { return Ok(()) };
     let age_s = since_epoch().as_secs().saturating_sub(verdict.facts.time.seconds());
-    if age_s <= most_s {
+    if age_s <= limit_s {
         return Ok(());
     }
-    let message = format!("the answer was agreed {age_s} s ago; at most {most_s} s are accepted");
+    let message = format!("the answer was agreed {age_s} s ago; at most {limit_s} s are accepted");
     Err(Failure::not_verified("too-old", message)
         .hint("a gateway may replay old answers; ask another, and see whether the clock is right"))
 }
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_verdict_is_the_line_that_people_know() {
+    fn a_verdict_is_printed_as_one_line() {
         let line = |fresh, development, first_use| {
             Report::new(&verdict(fresh, development), "o", first_use)
                 .after(Duration::from_micros(6_140))
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_verdict_without_a_duration_names_none() {
+    fn a_verdict_without_a_duration_prints_none() {
         let report = Report::new(&verdict(true, false), "o", false);
         assert_eq!(report.line(), "verified: 3 of 4 replicas, entry 17");
     }

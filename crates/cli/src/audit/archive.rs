@@ -1,7 +1,7 @@
 //! An archive, as an audit reads it: files that `quorate archive` or a replica wrote, each of which
 //! proves itself.
 
-use super::{By, Finding, Stop, report, walk::Walk};
+use super::{AuditError, Finding, Replayer, report, walk::LogWalk};
 use crate::{console::Console, failure::Failure};
 use quorate_ledger::{
     FileDisk,
@@ -26,8 +26,8 @@ pub(crate) struct Files {
 impl Files {
     /// Those of a folder, or one of them by its path; `None` where nothing there is an archive.
     pub(crate) fn find(path: &Path) -> Result<Option<Self>, Failure> {
-        let named = path.file_name().and_then(|name| name.to_str()).and_then(Part::parse);
-        let (folder, only) = match named.filter(|_| path.is_file()) {
+        let part_in_name = path.file_name().and_then(|name| name.to_str()).and_then(Part::parse);
+        let (folder, single_part) = match part_in_name.filter(|_| path.is_file()) {
             Some(part) => (path.parent().unwrap_or(Path::new("")), Some(part)),
             None if path.is_dir() => (path, None),
             None => return Ok(None),
@@ -35,7 +35,7 @@ impl Files {
         let folder = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
         let unreadable = |error: ArchiveError| failure(folder, &error);
         let disk = FileDisk::open(folder).map_err(|error| unreadable(error.into()))?;
-        let parts = match only {
+        let parts = match single_part {
             Some(part) => vec![part],
             None => archive::parts(&disk).map_err(|error| unreadable(error.into()))?,
         };
@@ -77,7 +77,7 @@ pub(crate) fn failure(folder: &Path, error: &ArchiveError) -> Failure {
 }
 
 /// Damage is a finding; what the operating system refuses is a failure.
-pub(crate) fn stop(failure: Failure) -> Stop {
+pub(crate) fn to_audit_error(failure: Failure) -> AuditError {
     match failure.exit {
         crate::failure::Exit::NotVerified => {
             Finding { index: None, code: code_of(&failure), reason: failure.message }.into()
@@ -96,8 +96,9 @@ fn code_of(failure: &Failure) -> &'static str {
 
 /// Who vouches for a head.
 pub(super) fn witnessed(policy: &Policy, certificate: &StableCertificate) -> Witnessed {
-    let named = |replica: ReplicaId| policy.witnesses().get(replica.position());
-    let signers = certificate.cosignatures.iter().filter_map(|one| named(one.replica));
+    let witness_key = |replica: ReplicaId| policy.witnesses().get(replica.position());
+    let signers =
+        certificate.cosignatures.iter().filter_map(|cosignature| witness_key(cosignature.replica));
     let names: Vec<String> = signers.map(|key| key.name.clone()).collect();
     Witnessed {
         head: certificate.head,
@@ -112,36 +113,37 @@ pub(crate) async fn audit(
     policy: &Policy,
     files: &Files,
     from: u64,
-    (services, by): (&Services, By),
+    services: &Services,
+    replayer: Replayer,
     console: &Console,
-) -> Result<report::Report, Stop> {
+) -> Result<report::AuditReport, AuditError> {
     let started = Instant::now();
     ChainRules::of_policy(policy.text()).map_err(|error| Failure::usage(error.code(), error))?;
     let (Some(first), Some(last)) = (files.parts().first(), files.parts().last()) else {
         return Err(Failure::usage("audit-folder", "the archive holds no file").into());
     };
-    let open = |part| files.open(part, policy).map_err(stop);
+    let open = |part| files.open(part, policy).map_err(to_audit_error);
     let certified = witnessed(policy, open(*last)?.certificate());
     let from = from.max(first.first);
-    let (service, mut instance) = match by {
-        By::Service(service) => (service, None),
-        By::Copy(_) if from > 1 => {
+    let (service, mut instance) = match replayer {
+        Replayer::Service(service) => (service, None),
+        Replayer::Instance(_) if from > 1 => {
             let message = format!("an instance cannot begin at entry {from}");
             return Err(Failure::usage("audit-from", message).into());
         }
-        By::Copy(instance) => (Some(instance.url().to_owned()), Some(instance)),
+        Replayer::Instance(instance) => (Some(instance.url().to_owned()), Some(instance)),
     };
-    let mut walk = Walk::new(policy, certified.head, from, (services, service.as_deref()))?;
-    walk.begin_behind(open(*first)?.before().clone());
-    let bar = super::progress(console, certified.head.size);
+    let mut walk = LogWalk::new(policy, certified.head, from, services, service.as_deref())?;
+    walk.start_after(open(*first)?.before().clone());
+    let bar = super::progress_bar(console, certified.head.size);
     bar.set_position(first.first);
     for part in files.parts() {
         let archived = open(*part)?;
         let (mut in_slot, mut engine) = (false, None);
         for (index, item) in (part.first..).zip(archived.items()) {
-            let item = item.map_err(|error| stop(files.failure(&error)))?;
+            let item = item.map_err(|error| to_audit_error(files.failure(&error)))?;
             // Files of several replicas may overlap.
-            if index < walk.next() {
+            if index < walk.next_index() {
                 continue;
             }
             if in_slot && walk.slot_ends_before(&item.entry) {
@@ -154,23 +156,23 @@ pub(crate) async fn audit(
                 walk.skip_exchanges(index + 1);
             }
             let executed = (instance.as_mut(), item.exchange.clone(), Entry::parse(&item.entry));
-            walk.take(item.entry, item.exchange)?;
+            walk.check_entry(item.entry, item.exchange)?;
             if let (Some(instance), Some(exchange), Ok(entry)) = executed {
-                instance.repeat(&entry, &exchange).await?;
+                instance.replay(&entry, &exchange).await?;
             }
             bar.inc(1);
         }
         let head = super::source::SlotProof::Head(archived.certificate().head);
         walk.close_slot(Some(head), engine)?;
-        walk.forget_tiles();
+        walk.discard_tiles();
     }
     bar.finish_and_clear();
-    let mut walked = walk.finish();
+    let mut summary = walk.finish();
     if let Some(instance) = instance {
         let (executed, accepted) = instance.finish()?;
-        (walked.executed_by, walked.accepted_differences) = (Some(executed), accepted);
+        (summary.executed_by, summary.accepted_differences) = (Some(executed), accepted);
     }
     let count = files.parts().len();
     let notes = vec![format!("{count} files of an archive, which publishes no tiles")];
-    Ok(report::Report::new(policy, &certified, walked, notes, started.elapsed()))
+    Ok(report::AuditReport::new(policy, &certified, summary, notes, started.elapsed()))
 }

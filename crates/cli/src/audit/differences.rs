@@ -1,6 +1,6 @@
 //! The differences that an audit's instance shows, until the log says that they are accepted.
 
-use super::{Finding, Stop};
+use super::{AuditError, Finding};
 use crate::failure::Failure;
 use quorate_proof::Policy;
 use quorate_replica::{
@@ -10,7 +10,7 @@ use quorate_replica::{
 use quorate_types::{Exchange, Index, Request};
 
 /// How many differences may wait for an acceptance later in the log.
-const OPEN_MAX: usize = 250_000;
+const PENDING_MAX: usize = 250_000;
 
 /// How many acceptances a report lists.
 const LISTED_MAX: usize = 20;
@@ -19,13 +19,13 @@ const LISTED_MAX: usize = 20;
 pub(super) struct Differences {
     acceptances: Acceptances,
     /// The differences that are not accepted so far, with their requests' methods and paths.
-    open: Vec<(Difference, Request)>,
+    pending: Vec<(Difference, Request)>,
     accepted: u64,
 }
 
 impl Differences {
     pub(super) fn new(policy: &Policy) -> Self {
-        Self { acceptances: Acceptances::new(policy.clone()), open: Vec::new(), accepted: 0 }
+        Self { acceptances: Acceptances::new(policy.clone()), pending: Vec::new(), accepted: 0 }
     }
 
     /// How many differences a quorum has accepted.
@@ -34,28 +34,33 @@ impl Differences {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.open.is_empty()
+        self.pending.is_empty()
     }
 
     /// Notes a difference.
-    pub(super) fn add(&mut self, difference: Difference, request: &Request) -> Result<(), Stop> {
+    pub(super) fn add(
+        &mut self,
+        difference: Difference,
+        request: &Request,
+    ) -> Result<(), AuditError> {
         let request = Request { body: Default::default(), fields: Vec::new(), ..request.clone() };
-        self.open.push((difference, request));
-        if self.open.len() > OPEN_MAX { self.verdict() } else { Ok(()) }
+        self.pending.push((difference, request));
+        if self.pending.len() > PENDING_MAX { self.check_all_accepted() } else { Ok(()) }
     }
 
     /// Reads an entry, which may be an acceptance.
-    pub(super) fn read(&mut self, entry: Index, exchange: &Exchange) {
+    pub(super) fn observe(&mut self, entry: Index, exchange: &Exchange) {
         if self.acceptances.read(entry, exchange) {
-            let (before, acceptances) = (self.open.len(), &self.acceptances);
-            self.open.retain(|(it, request)| !acceptances.is_accepted(it.entry, request, it.parts));
-            self.accepted += (before - self.open.len()) as u64;
+            let (before, acceptances) = (self.pending.len(), &self.acceptances);
+            self.pending
+                .retain(|(it, request)| !acceptances.is_accepted(it.entry, request, it.parts));
+            self.accepted += (before - self.pending.len()) as u64;
         }
     }
 
     /// Fails with the first difference that is not accepted.
-    pub(super) fn verdict(&self) -> Result<(), Stop> {
-        let Some((Difference { entry, parts, detail, .. }, _)) = self.open.first() else {
+    pub(super) fn check_all_accepted(&self) -> Result<(), AuditError> {
+        let Some((Difference { entry, parts, detail, .. }, _)) = self.pending.first() else {
             return Ok(());
         };
         // An instance that fails says nothing about the log.

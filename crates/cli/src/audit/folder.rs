@@ -1,7 +1,7 @@
 //! A replica's data folder, as an audit reads it.
 
 use super::{
-    Finding, Stop,
+    AuditError, Finding,
     archive::witnessed,
     overlay::Overlay,
     source::{Exchanges, SlotProof},
@@ -19,12 +19,12 @@ use std::{
 };
 
 /// A folder's log and newest snapshot. Nothing in the folder is changed.
-pub(crate) struct Folder {
+pub(crate) struct DataFolder {
     disk: FileDisk,
     reader: LogReader<Overlay>,
     /// Where snapshots lie, if the folder holds any.
     snapshots: Option<Snapshots<Overlay>>,
-    cut: u64,
+    torn_bytes: u64,
     /// What was pruned since the folder was opened, as far as it was noticed.
     pruned: u64,
     uncertified: u64,
@@ -35,16 +35,16 @@ pub(crate) struct Folder {
 
 /// What the configuration says that lies beside the data folder of this log. An HTTP program would
 /// else be taken for a service of this one, and a sound log for a wrong one.
-fn service_beside(log: &Path) -> Option<String> {
+fn configured_service(log: &Path) -> Option<String> {
     let log = log.canonicalize().ok()?;
     let text = read_text(&log.parent()?.parent()?.join("quorate.toml")).ok()?;
     let file: toml::Table = text.parse().ok()?;
     file.get("service")?.as_str().map(str::to_owned)
 }
 
-impl Folder {
+impl DataFolder {
     /// Opens `DIR/log`, or `DIR/data/log` of a replica's folder.
-    pub(crate) fn open(dir: PathBuf, policy: &Policy) -> Result<Self, Stop> {
+    pub(crate) fn open(dir: PathBuf, policy: &Policy) -> Result<Self, AuditError> {
         let log = [dir.join("log"), dir.join("data/log"), dir.clone()];
         let has_log = |path: &&PathBuf| path.join("log-entries").is_file();
         let log = log.iter().find(has_log).ok_or_else(|| {
@@ -54,22 +54,22 @@ impl Folder {
         })?;
         let unreadable = |error| Failure::failed("file", error);
         let disk = FileDisk::open(log).map_err(unreadable)?;
-        let overlay = Overlay::over(disk.clone()).map_err(unreadable)?;
+        let overlay = Overlay::new(disk.clone()).map_err(unreadable)?;
         let mut foreign = None;
         for replica in 0..policy.witnesses().len() {
             let replica = ReplicaId(u16::try_from(replica).unwrap_or(u16::MAX));
             let owner = Owner { chain: policy.origin().chain, replica };
             match Log::open(overlay.clone(), owner) {
                 Ok(opened) => {
-                    let snapshots = snapshots(log, owner)?;
-                    let (reader, cut) = (opened.log.reader(), opened.cut);
+                    let snapshots = open_snapshots(log, owner)?;
+                    let (reader, torn_bytes) = (opened.log.reader(), opened.cut);
                     let (uncertified, snapshot) = (0, None);
-                    let (pruned, service) = (0, service_beside(log));
+                    let (pruned, service) = (0, configured_service(log));
                     return Ok(Self {
                         disk,
                         reader,
                         snapshots,
-                        cut,
+                        torn_bytes,
                         pruned,
                         uncertified,
                         snapshot,
@@ -77,7 +77,7 @@ impl Folder {
                     });
                 }
                 Err(error @ LogError::Foreign { .. }) => foreign = Some(error),
-                Err(error) => return Err(stop(error)),
+                Err(error) => return Err(log_error(error)),
             }
         }
         let reason = foreign.map_or_else(String::new, |error| error.to_string());
@@ -85,7 +85,7 @@ impl Folder {
     }
 
     /// Takes the service that a backup's manifest names.
-    pub(crate) fn name_service(&mut self, service: String) {
+    pub(crate) fn set_service(&mut self, service: String) {
         self.service = Some(service);
     }
 
@@ -95,8 +95,8 @@ impl Folder {
     }
 
     /// The newest certified head.
-    pub(super) fn head(&mut self, policy: &Policy) -> Result<Witnessed, Stop> {
-        let newest = self.reader.newest_certificate().map_err(stop)?;
+    pub(super) fn head(&mut self, policy: &Policy) -> Result<Witnessed, AuditError> {
+        let newest = self.reader.newest_certificate().map_err(log_error)?;
         let Some(certificate) = newest else {
             return Err(Finding {
                 index: None,
@@ -106,7 +106,7 @@ impl Folder {
             .into());
         };
         let size = self.reader.size();
-        check(policy, &certificate, certificate.head.size.saturating_sub(1))?;
+        check_certificate(policy, &certificate, certificate.head.size.saturating_sub(1))?;
         if certificate.head.size > size {
             let reason = format!(
                 "{} entries are certified, and the folder holds {size}",
@@ -119,20 +119,21 @@ impl Folder {
     }
 
     /// The head of the newest snapshot, whose maps are those that its certificate names.
-    pub(super) fn snapshot_head(&mut self, policy: &Policy) -> Result<Option<Head>, Stop> {
+    pub(super) fn snapshot_head(&mut self, policy: &Policy) -> Result<Option<Head>, AuditError> {
         let Some(snapshots) = &mut self.snapshots else { return Ok(None) };
-        let loaded = snapshots.newest().map_err(snapshot_stop)?;
+        let loaded = snapshots.newest().map_err(snapshot_error)?;
         if let Some(damage) = loaded.warnings.first() {
             let reason = format!("{} is damaged: {}", damage.file, damage.reason);
             return Err(Finding { index: None, code: "corrupt-snapshot", reason }.into());
         }
         let Some(stored) = loaded.snapshot else { return Ok(None) };
-        let chunks = stored.all_chunks().map_err(snapshot_stop)?;
-        let wrong = |reason: String| Finding { index: None, code: "corrupt-snapshot", reason };
+        let chunks = stored.all_chunks().map_err(snapshot_error)?;
+        let corrupt = |reason: String| Finding { index: None, code: "corrupt-snapshot", reason };
         let Snapshot { certificate, frontier, mut service, mut replay, signatures } =
-            Snapshot::read(stored.manifest(), &chunks).map_err(|error| wrong(error.to_string()))?;
+            Snapshot::read(stored.manifest(), &chunks)
+                .map_err(|error| corrupt(error.to_string()))?;
         let last = certificate.head.size.saturating_sub(1);
-        check(policy, &certificate, last)?;
+        check_certificate(policy, &certificate, last)?;
         let record = &certificate.record;
         if (frontier.size(), frontier.root()) != (certificate.head.size, certificate.head.root) {
             let reason = "the snapshot's frontier is not that of its head";
@@ -149,11 +150,11 @@ impl Folder {
 
     /// The first hashes or entries of a tile. Hashes are read from the files themselves: what
     /// opening the log made again would tell nothing of them.
-    pub(super) fn tile(&self, kind: TileKind, n: u64, width: u16) -> Result<Vec<u8>, Stop> {
+    pub(super) fn tile(&self, kind: TileKind, n: u64, width: u16) -> Result<Vec<u8>, AuditError> {
         let first = n.saturating_mul(256);
         match kind {
             TileKind::Entries => {
-                let bundle = self.reader.entry_bundle(n, width).map_err(stop)?;
+                let bundle = self.reader.entry_bundle(n, width).map_err(log_error)?;
                 bundle.ok_or_else(|| Finding::at(first, "audit-entry", "it is missing").into())
             }
             TileKind::Hashes(level) => {
@@ -175,39 +176,43 @@ impl Folder {
     }
 
     /// The exchanges of a run of entries.
-    pub(super) fn exchanges(&mut self, run: Range<u64>, asked: &[bool]) -> Result<Exchanges, Stop> {
-        let mut exchanges = Vec::with_capacity(asked.len());
-        for (index, asked) in run.zip(asked) {
-            exchanges.push(if *asked { self.exchange(index)? } else { None });
+    pub(super) fn exchanges(
+        &mut self,
+        indices: Range<u64>,
+        wanted: &[bool],
+    ) -> Result<Exchanges, AuditError> {
+        let mut exchanges = Vec::with_capacity(wanted.len());
+        for (index, wanted) in indices.zip(wanted) {
+            exchanges.push(if *wanted { self.exchange(index)? } else { None });
         }
-        Ok(Exchanges::Shown(exchanges))
+        Ok(Exchanges::Available(exchanges))
     }
 
-    fn exchange(&mut self, index: u64) -> Result<Option<Exchange>, Stop> {
+    fn exchange(&mut self, index: u64) -> Result<Option<Exchange>, AuditError> {
         match self.reader.exchange(Index(index)) {
             // A replica that runs may have pruned it since the folder was opened.
             Err(error @ LogError::Corrupt { .. }) => {
-                let disk = FileDisk::open(self.disk.path()).and_then(Overlay::over);
-                let fresh = disk.ok().and_then(|disk| Log::open(disk, self.reader.owner()).ok());
-                self.pruned = fresh.map_or(0, |opened| opened.log.reader().pruned());
-                if index < self.pruned { Ok(None) } else { Err(stop(error)) }
+                let disk = FileDisk::open(self.disk.path()).and_then(Overlay::new);
+                let reopened = disk.ok().and_then(|disk| Log::open(disk, self.reader.owner()).ok());
+                self.pruned = reopened.map_or(0, |opened| opened.log.reader().pruned());
+                if index < self.pruned { Ok(None) } else { Err(log_error(error)) }
             }
-            read => Ok(read.map_err(stop)?.flatten()),
+            read => Ok(read.map_err(log_error)?.flatten()),
         }
     }
 
     /// The hash of the engine's own state after the slot that ends with this entry.
-    pub(super) fn engine(&self, last: u64) -> Result<Option<Digest>, Stop> {
-        let item = self.reader.item(Index(last)).map_err(stop)?;
+    pub(super) fn engine_digest(&self, last: u64) -> Result<Option<Digest>, AuditError> {
+        let item = self.reader.item(Index(last)).map_err(log_error)?;
         Ok(item.and_then(|item| item.opening).map(|opening| opening.engine))
     }
 
     /// The head by which the slot that ends with this entry is certified.
-    pub(super) fn proof(&self, policy: &Policy, last: u64) -> Result<SlotProof, Stop> {
-        let certificate = self.reader.certificate_covering(Index(last)).map_err(stop)?;
+    pub(super) fn proof(&self, policy: &Policy, last: u64) -> Result<SlotProof, AuditError> {
+        let certificate = self.reader.certificate_covering(Index(last)).map_err(log_error)?;
         let certificate = certificate
             .ok_or_else(|| Finding::at(last, "audit-head", "no certified head covers it"))?;
-        check(policy, &certificate, last)?;
+        check_certificate(policy, &certificate, last)?;
         Ok(SlotProof::Head(certificate.head))
     }
 
@@ -221,11 +226,11 @@ impl Folder {
             let count = self.uncertified;
             notes.push(format!("{count} entries behind the newest certified head are not checked"));
         }
-        if self.cut > 0 {
+        if self.torn_bytes > 0 {
             notes.push(format!(
                 "{} bytes behind the last whole entry or certificate are passed over, as after a \
                  crash",
-                self.cut
+                self.torn_bytes
             ));
         }
         notes
@@ -233,17 +238,17 @@ impl Folder {
 }
 
 /// The folder of snapshots beside that of the log.
-fn snapshots(log: &Path, owner: Owner) -> Result<Option<Snapshots<Overlay>>, Stop> {
+fn open_snapshots(log: &Path, owner: Owner) -> Result<Option<Snapshots<Overlay>>, AuditError> {
     let Some(dir) = log.parent().map(|data| data.join("snapshots")).filter(|dir| dir.is_dir())
     else {
         return Ok(None);
     };
     let unreadable = |error| Failure::failed("file", error);
     let disk = FileDisk::open(dir).map_err(unreadable)?;
-    Ok(Some(Snapshots::new(Overlay::over(disk).map_err(unreadable)?, owner)))
+    Ok(Some(Snapshots::new(Overlay::new(disk).map_err(unreadable)?, owner)))
 }
 
-fn snapshot_stop(error: SnapshotError) -> Stop {
+fn snapshot_error(error: SnapshotError) -> AuditError {
     match &error {
         SnapshotError::Disk(_) | SnapshotError::FsyncFailed { .. } | SnapshotError::TooLarge => {
             Failure::failed(error.code(), &error).into()
@@ -252,13 +257,17 @@ fn snapshot_stop(error: SnapshotError) -> Stop {
     }
 }
 
-fn check(policy: &Policy, certificate: &StableCertificate, index: u64) -> Result<(), Stop> {
+fn check_certificate(
+    policy: &Policy,
+    certificate: &StableCertificate,
+    index: u64,
+) -> Result<(), AuditError> {
     verify_stable(policy, &Strict, certificate)
         .map_err(|error| Finding::at(index, error.code(), &error).into())
 }
 
 /// Damage is a finding; what the operating system refuses is a failure.
-fn stop(error: LogError) -> Stop {
+fn log_error(error: LogError) -> AuditError {
     match &error {
         LogError::Corrupt { file, record, .. } => {
             // The records of this file are certificates, not entries.
@@ -277,13 +286,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_data_folder_beside_its_configuration_tells_its_service() {
+    fn the_service_is_read_from_the_configuration_next_to_the_data_folder() {
         let home = tempfile::tempdir().unwrap();
         let log = home.path().join("data/log");
         std::fs::create_dir_all(&log).unwrap();
-        assert_eq!(service_beside(&log), None);
+        assert_eq!(configured_service(&log), None);
         let configuration = "service = \"program\"\n[copy]\nrun = \"flask run\"\n";
         std::fs::write(home.path().join("quorate.toml"), configuration).unwrap();
-        assert_eq!(service_beside(&log).as_deref(), Some("program"));
+        assert_eq!(configured_service(&log).as_deref(), Some("program"));
     }
 }

@@ -14,32 +14,34 @@ use std::{
 /// A folder below, and what was written over it.
 #[derive(Clone, Debug)]
 pub(crate) struct Overlay {
-    below: FileDisk,
-    files: Arc<Mutex<BTreeMap<String, File>>>,
+    base: FileDisk,
+    files: Arc<Mutex<BTreeMap<String, OverlayFile>>>,
 }
 
 /// The first bytes of a file below, and what follows them.
 #[derive(Clone, Debug, Default)]
-struct File {
+struct OverlayFile {
     /// Its name below.
     name: String,
-    kept: u64,
+    base_length: u64,
     tail: Vec<u8>,
 }
 
 impl Overlay {
     /// Over a folder, with the files as long as they are now.
-    pub(super) fn over(below: FileDisk) -> Result<Self, DiskError> {
-        let files = below
+    pub(super) fn new(base: FileDisk) -> Result<Self, DiskError> {
+        let files = base
             .list()?
             .into_iter()
-            .map(|(name, kept)| (name.clone(), File { name, kept, tail: Vec::new() }))
+            .map(|(name, base_length)| {
+                (name.clone(), OverlayFile { name, base_length, tail: Vec::new() })
+            })
             .collect();
-        Ok(Self { below, files: Arc::new(Mutex::new(files)) })
+        Ok(Self { base, files: Arc::new(Mutex::new(files)) })
     }
 
-    fn with<T>(&self, act: impl FnOnce(&mut BTreeMap<String, File>) -> T) -> T {
-        act(&mut self.files.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with_files<T>(&self, action: impl FnOnce(&mut BTreeMap<String, OverlayFile>) -> T) -> T {
+        action(&mut self.files.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -49,7 +51,7 @@ fn missing(operation: &'static str, file: &str) -> DiskError {
 
 impl Disk for Overlay {
     fn append(&self, file: &str, bytes: &[u8]) -> Result<(), DiskError> {
-        self.with(|files| {
+        self.with_files(|files| {
             files.entry(file.to_owned()).or_default().tail.extend_from_slice(bytes);
         });
         Ok(())
@@ -60,22 +62,22 @@ impl Disk for Overlay {
     }
 
     fn read(&self, file: &str, offset: u64, out: &mut [u8]) -> Result<usize, DiskError> {
-        let (name, kept, from_tail) = self
-            .with(|files| {
-                let File { name, kept, tail } = files.get(file)?;
-                let skipped = usize::try_from(offset.saturating_sub(*kept)).ok()?;
-                let end =
-                    usize::try_from((offset + out.len() as u64).saturating_sub(*kept)).ok()?;
+        let (name, base_length, from_tail) = self
+            .with_files(|files| {
+                let OverlayFile { name, base_length, tail } = files.get(file)?;
+                let skipped = usize::try_from(offset.saturating_sub(*base_length)).ok()?;
+                let end = usize::try_from((offset + out.len() as u64).saturating_sub(*base_length))
+                    .ok()?;
                 let part = tail.get(skipped.min(tail.len())..end.min(tail.len()));
-                Some((name.clone(), *kept, part.unwrap_or_default().to_vec()))
+                Some((name.clone(), *base_length, part.unwrap_or_default().to_vec()))
             })
             .ok_or_else(|| missing("read", file))?;
-        let below = usize::try_from(kept.saturating_sub(offset)).unwrap_or(usize::MAX);
-        let below = below.min(out.len());
+        let base_bytes = usize::try_from(base_length.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let base_bytes = base_bytes.min(out.len());
         let mut read = 0;
-        if let Some(part) = out.get_mut(..below).filter(|part| !part.is_empty()) {
-            read = self.below.read(&name, offset, part)?;
-            if read < below {
+        if let Some(part) = out.get_mut(..base_bytes).filter(|part| !part.is_empty()) {
+            read = self.base.read(&name, offset, part)?;
+            if read < base_bytes {
                 return Ok(read);
             }
         }
@@ -88,11 +90,12 @@ impl Disk for Overlay {
     }
 
     fn truncate(&self, file: &str, length: u64) -> Result<(), DiskError> {
-        self.with(|files| {
+        self.with_files(|files| {
             let file = files.get_mut(file).ok_or_else(|| missing("truncate", file))?;
-            let tail = usize::try_from(length.saturating_sub(file.kept)).unwrap_or(usize::MAX);
+            let tail =
+                usize::try_from(length.saturating_sub(file.base_length)).unwrap_or(usize::MAX);
             file.tail.truncate(tail);
-            file.kept = file.kept.min(length);
+            file.base_length = file.base_length.min(length);
             Ok(())
         })
     }
@@ -103,14 +106,14 @@ impl Disk for Overlay {
     }
 
     fn list(&self) -> Result<Vec<(String, u64)>, DiskError> {
-        Ok(self.with(|files| {
-            let length = |file: &File| file.kept + file.tail.len() as u64;
+        Ok(self.with_files(|files| {
+            let length = |file: &OverlayFile| file.base_length + file.tail.len() as u64;
             files.iter().map(|(name, file)| (name.clone(), length(file))).collect()
         }))
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        self.with(|files| {
+        self.with_files(|files| {
             let file = files.remove(from).ok_or_else(|| missing("rename", from))?;
             files.insert(to.to_owned(), file);
             Ok(())
@@ -118,7 +121,7 @@ impl Disk for Overlay {
     }
 
     fn remove(&self, file: &str) -> Result<(), DiskError> {
-        self.with(|files| files.remove(file)).map(drop).ok_or_else(|| missing("remove", file))
+        self.with_files(|files| files.remove(file)).map(drop).ok_or_else(|| missing("remove", file))
     }
 }
 
@@ -134,11 +137,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_over_a_folder_is_read_and_never_reaches_it() {
+    fn writes_can_be_read_back_but_never_reach_the_folder() {
         let dir = tempfile::tempdir().unwrap();
-        let below = FileDisk::open(dir.path()).unwrap();
-        below.append("a", b"hello").unwrap();
-        let disk = Overlay::over(below).unwrap();
+        let base = FileDisk::open(dir.path()).unwrap();
+        base.append("a", b"hello").unwrap();
+        let disk = Overlay::new(base).unwrap();
         disk.truncate("a", 4).unwrap();
         disk.append("a", b"! and more").unwrap();
         disk.append("b", b"new").unwrap();
@@ -159,12 +162,12 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_grows_below_stays_as_long_as_it_was() {
+    fn a_file_keeps_its_length_when_the_underlying_file_grows() {
         let dir = tempfile::tempdir().unwrap();
-        let below = FileDisk::open(dir.path()).unwrap();
-        below.append("a", b"one").unwrap();
-        let disk = Overlay::over(below.clone()).unwrap();
-        below.append("a", b"two").unwrap();
+        let base = FileDisk::open(dir.path()).unwrap();
+        base.append("a", b"one").unwrap();
+        let disk = Overlay::new(base.clone()).unwrap();
+        base.append("a", b"two").unwrap();
         assert_eq!(read(&disk, "a"), b"one");
     }
 }

@@ -1,6 +1,6 @@
 //! The report of an audit that found nothing wrong.
 
-use super::walk::Walked;
+use super::walk::WalkSummary;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_proof::{Policy, Witnessed, digest_value};
 use serde::Serialize;
@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 /// In JSON, and as text.
 #[derive(Serialize)]
-pub(crate) struct Report {
+pub(crate) struct AuditReport {
     verified: bool,
     origin: String,
     development: bool,
@@ -37,12 +37,12 @@ pub(crate) struct Report {
     elapsed_s: f64,
 }
 
-impl Report {
+impl AuditReport {
     /// What was found of a log with this head.
     pub(super) fn new(
         policy: &Policy,
         certified: &Witnessed,
-        walked: Walked,
+        summary: WalkSummary,
         notes: Vec<String>,
         elapsed: Duration,
     ) -> Self {
@@ -54,18 +54,18 @@ impl Report {
             root: STANDARD.encode(certified.head.root.0),
             signers: certified.signers,
             replicas: certified.replicas,
-            from: walked.from,
-            slots: walked.slots,
-            heads_checked: walked.heads,
-            tiles_checked: walked.tiles,
-            exchanges_checked: walked.exchanges,
-            entries: walked.kinds,
-            state: walked.state.map(|state| digest_value(&state)),
-            re_executed: walked.not_executed.is_none() || walked.executed_by.is_some(),
-            not_re_executed: walked.not_executed.filter(|_| walked.executed_by.is_none()),
-            re_executed_by: walked.executed_by,
-            accepted_differences: Some(walked.accepted_differences).filter(|count| *count > 0),
-            notes: [notes, walked.acceptances].concat(),
+            from: summary.from,
+            slots: summary.slots,
+            heads_checked: summary.heads,
+            tiles_checked: summary.tiles,
+            exchanges_checked: summary.exchanges,
+            entries: summary.kinds,
+            state: summary.state.map(|state| digest_value(&state)),
+            re_executed: summary.not_executed.is_none() || summary.executed_by.is_some(),
+            not_re_executed: summary.not_executed.filter(|_| summary.executed_by.is_none()),
+            re_executed_by: summary.executed_by,
+            accepted_differences: Some(summary.accepted_differences).filter(|count| *count > 0),
+            notes: [notes, summary.acceptances].concat(),
             elapsed_s: (elapsed.as_secs_f64() * 1000.0).round() / 1000.0,
         }
     }

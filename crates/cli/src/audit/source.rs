@@ -1,6 +1,6 @@
 //! Where an audited log is read from.
 
-use super::{Finding, Stop, folder::Folder};
+use super::{AuditError, Finding, folder::DataFolder};
 use crate::{failure::Failure, http::PER_MEBIBYTE};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{Authorities, Client, Endpoint, Options};
@@ -14,9 +14,9 @@ use std::{ops::Range, sync::Arc, time::Duration};
 use tokio::task::JoinSet;
 
 /// A gateway or a folder.
-pub(crate) enum Source {
-    Gateway(Box<Gateway>),
-    Folder(Box<Folder>),
+pub(crate) enum LogSource {
+    Gateway(Box<GatewaySource>),
+    Folder(Box<DataFolder>),
 }
 
 /// What vouches for the end of a slot.
@@ -30,33 +30,33 @@ pub(super) enum SlotProof {
 /// Exchanges of a run of entries.
 pub(super) enum Exchanges {
     /// One for each entry, where it has one and was asked for.
-    Shown(Vec<Option<Exchange>>),
+    Available(Vec<Option<Exchange>>),
     /// The operator does not show them; why.
     Withheld(String),
 }
 
 impl Exchanges {
     /// The exchange of the entry at this place of the run.
-    pub(super) fn at(&self, place: usize) -> Option<Exchange> {
+    pub(super) fn get(&self, position: usize) -> Option<Exchange> {
         match self {
-            Self::Shown(exchanges) => exchanges.get(place).cloned().flatten(),
+            Self::Available(exchanges) => exchanges.get(position).cloned().flatten(),
             Self::Withheld(_) => None,
         }
     }
 }
 
-impl Source {
+impl LogSource {
     /// A gateway.
     pub(crate) fn gateway(endpoint: Endpoint, policy: &Policy, authorities: Authorities) -> Self {
         let answer_bytes_max = 128 << 20;
         let options = Options { answer_bytes_max, authorities, ..Options::default() };
         let client = Client::new(Arc::new(policy.clone()), vec![endpoint.clone()], options)
             .allowing_per_mebibyte(PER_MEBIBYTE);
-        Self::Gateway(Box::new(Gateway { client, endpoint, withheld: None, pruned: 0 }))
+        Self::Gateway(Box::new(GatewaySource { client, endpoint, withheld: None, pruned: 0 }))
     }
 
     /// The newest certified head.
-    pub(super) async fn head(&mut self, policy: &Policy) -> Result<Witnessed, Stop> {
+    pub(super) async fn head(&mut self, policy: &Policy) -> Result<Witnessed, AuditError> {
         match self {
             Self::Gateway(gateway) => gateway.head(policy).await,
             Self::Folder(folder) => folder.head(policy),
@@ -64,7 +64,7 @@ impl Source {
     }
 
     /// The head of a saved state, where the source holds one; the state was compared with it.
-    pub(super) fn snapshot_head(&mut self, policy: &Policy) -> Result<Option<Head>, Stop> {
+    pub(super) fn snapshot_head(&mut self, policy: &Policy) -> Result<Option<Head>, AuditError> {
         match self {
             Self::Gateway(_) => Ok(None),
             Self::Folder(folder) => folder.snapshot_head(policy),
@@ -84,7 +84,7 @@ impl Source {
     }
 
     /// The first `width` entries of a bundle.
-    pub(super) async fn entries(&mut self, n: u64, width: u64) -> Result<Vec<String>, Stop> {
+    pub(super) async fn entries(&mut self, n: u64, width: u64) -> Result<Vec<String>, AuditError> {
         let bytes = self.tile(TileKind::Entries, n, width).await?;
         split_bundle(&bytes, n * 256, width)
     }
@@ -95,13 +95,13 @@ impl Source {
         kind: TileKind,
         n: u64,
         width: u64,
-    ) -> Result<Vec<u8>, Stop> {
+    ) -> Result<Vec<u8>, AuditError> {
         let width = u16::try_from(width).unwrap_or(256);
         match self {
             Self::Gateway(gateway) => {
                 let path = TilePath { kind, n, width };
                 let first = n.saturating_mul(256);
-                gateway.published(&format!("log/{path}"), first).await
+                gateway.fetch_published(&format!("log/{path}"), first).await
             }
             Self::Folder(folder) => folder.tile(kind, n, width),
         }
@@ -110,12 +110,12 @@ impl Source {
     /// Exchanges of a run of entries, those that are asked for.
     pub(super) async fn exchanges(
         &mut self,
-        run: Range<u64>,
-        asked: &[bool],
-    ) -> Result<Exchanges, Stop> {
+        indices: Range<u64>,
+        wanted: &[bool],
+    ) -> Result<Exchanges, AuditError> {
         match self {
-            Self::Gateway(gateway) => gateway.exchanges(run, asked).await,
-            Self::Folder(folder) => folder.exchanges(run, asked),
+            Self::Gateway(gateway) => gateway.exchanges(indices, wanted).await,
+            Self::Folder(folder) => folder.exchanges(indices, wanted),
         }
     }
 
@@ -128,11 +128,15 @@ impl Source {
     }
 
     /// What vouches for the slot that ends with this entry.
-    pub(super) async fn proof(&mut self, policy: &Policy, last: u64) -> Result<SlotProof, Stop> {
+    pub(super) async fn proof(
+        &mut self,
+        policy: &Policy,
+        last: u64,
+    ) -> Result<SlotProof, AuditError> {
         match self {
             Self::Gateway(gateway) => {
-                let bytes = gateway.published(&format!("proof/{last}"), last).await?;
-                Ok(SlotProof::Text(text(bytes, last)?))
+                let bytes = gateway.fetch_published(&format!("proof/{last}"), last).await?;
+                Ok(SlotProof::Text(parse_utf8(bytes, last)?))
             }
             Self::Folder(folder) => folder.proof(policy, last),
         }
@@ -140,10 +144,10 @@ impl Source {
 
     /// The hash of the engine's own state after the slot that ends with this entry; `None` where it
     /// has none.
-    pub(super) async fn engine(&mut self, last: u64) -> Result<Option<Digest>, Stop> {
+    pub(super) async fn engine_digest(&mut self, last: u64) -> Result<Option<Digest>, AuditError> {
         match self {
-            Self::Gateway(gateway) => gateway.engine(last).await,
-            Self::Folder(folder) => folder.engine(last),
+            Self::Gateway(gateway) => gateway.engine_digest(last).await,
+            Self::Folder(folder) => folder.engine_digest(last),
         }
     }
 
@@ -158,12 +162,12 @@ impl Source {
 
 /// What a gateway tells of the engine's state.
 #[derive(Deserialize)]
-struct ShownEngine {
+struct EngineJson {
     engine: String,
 }
 
 /// A gateway's log.
-pub(crate) struct Gateway {
+pub(crate) struct GatewaySource {
     client: Client,
     endpoint: Endpoint,
     withheld: Option<String>,
@@ -171,67 +175,73 @@ pub(crate) struct Gateway {
     pruned: u64,
 }
 
-impl Gateway {
-    async fn head(&self, policy: &Policy) -> Result<Witnessed, Stop> {
-        let bytes = self.published("log/checkpoint", 0).await?;
-        let wrong = |code, reason: &dyn std::fmt::Display| Finding {
+impl GatewaySource {
+    async fn head(&self, policy: &Policy) -> Result<Witnessed, AuditError> {
+        let bytes = self.fetch_published("log/checkpoint", 0).await?;
+        let invalid = |code, reason: &dyn std::fmt::Display| Finding {
             index: None,
             code,
             reason: format!("the newest head: {reason}"),
         };
-        let text = text(bytes, 0)?;
-        let checkpoint = Checkpoint::parse(&text).map_err(|error| wrong(error.code(), &error))?;
+        let text = parse_utf8(bytes, 0)?;
+        let checkpoint = Checkpoint::parse(&text).map_err(|error| invalid(error.code(), &error))?;
         verify_checkpoint(policy, &Strict, &checkpoint)
-            .map_err(|error| wrong(error.code(), &error).into())
+            .map_err(|error| invalid(error.code(), &error).into())
     }
 
     /// Something published, by its place below the reserved prefix. `index` is what is named if it
     /// is withheld.
-    async fn published(&self, what: &str, index: u64) -> Result<Vec<u8>, Stop> {
-        let response = patient(&self.client, &self.endpoint, what).await?;
+    async fn fetch_published(&self, path: &str, index: u64) -> Result<Vec<u8>, AuditError> {
+        let response = fetch_with_retries(&self.client, &self.endpoint, path).await?;
         match response.status {
             200 => Ok(response.body.to_vec()),
             404 => Err(Finding::at(
                 index,
                 "audit-withheld",
-                format!("the gateway certified it and does not give {what}"),
+                format!("the gateway certified it and does not give {path}"),
             )
             .into()),
             _ => Err(crate::http::unexpected(&self.endpoint, &response).into()),
         }
     }
 
-    async fn engine(&self, last: u64) -> Result<Option<Digest>, Stop> {
-        let response = patient(&self.client, &self.endpoint, &format!("engine/{last}")).await?;
+    async fn engine_digest(&self, last: u64) -> Result<Option<Digest>, AuditError> {
+        let response =
+            fetch_with_retries(&self.client, &self.endpoint, &format!("engine/{last}")).await?;
         // Earlier releases have no such page, and no engine with a state.
         if response.status == 404 {
             return Ok(None);
         }
-        let shown = serde_json::from_slice::<ShownEngine>(&response.body).ok();
-        let bytes = shown.and_then(|shown| STANDARD.decode(shown.engine).ok());
+        let page = serde_json::from_slice::<EngineJson>(&response.body).ok();
+        let bytes = page.and_then(|page| STANDARD.decode(page.engine).ok());
         let digest = bytes.and_then(|bytes| bytes.try_into().ok()).map(Digest);
-        let wrong = || crate::http::unexpected(&self.endpoint, &response);
-        Ok(Some(digest.ok_or_else(wrong)?))
+        let unexpected = || crate::http::unexpected(&self.endpoint, &response);
+        Ok(Some(digest.ok_or_else(unexpected)?))
     }
 
-    async fn exchanges(&mut self, run: Range<u64>, asked: &[bool]) -> Result<Exchanges, Stop> {
+    async fn exchanges(
+        &mut self,
+        indices: Range<u64>,
+        wanted: &[bool],
+    ) -> Result<Exchanges, AuditError> {
         if let Some(reason) = &self.withheld {
             return Ok(Exchanges::Withheld(reason.clone()));
         }
-        let mut exchanges = vec![None; asked.len()];
-        let mut running = JoinSet::new();
-        let wanted = run.zip(asked).enumerate().filter(|(_, (_, asked))| **asked);
-        for (place, (index, _)) in wanted {
+        let mut exchanges = vec![None; wanted.len()];
+        let mut fetches = JoinSet::new();
+        let requested = indices.zip(wanted).enumerate().filter(|(_, (_, wanted))| **wanted);
+        for (position, (index, _)) in requested {
             let (client, endpoint) = (self.client.clone(), self.endpoint.clone());
-            running.spawn(async move {
-                let answer = patient(&client, &endpoint, &format!("exchange/{index}")).await;
-                (place, index, answer)
+            fetches.spawn(async move {
+                let result =
+                    fetch_with_retries(&client, &endpoint, &format!("exchange/{index}")).await;
+                (position, index, result)
             });
         }
-        while let Some(finished) = running.join_next().await {
-            let (place, index, answer) = finished
+        while let Some(finished) = fetches.join_next().await {
+            let (position, index, result) = finished
                 .map_err(|error| Failure::failed("runtime", format!("a request ended: {error}")))?;
-            let response = answer?;
+            let response = result?;
             match response.status {
                 200 => {}
                 410 => {
@@ -254,52 +264,52 @@ impl Gateway {
             let exchange = parse_exchange(&response.body).ok_or_else(|| {
                 Finding::at(index, "audit-exchange", "what the gateway gives is no exchange")
             })?;
-            if let Some(slot) = exchanges.get_mut(place) {
+            if let Some(slot) = exchanges.get_mut(position) {
                 *slot = Some(exchange);
             }
         }
-        Ok(Exchanges::Shown(exchanges))
+        Ok(Exchanges::Available(exchanges))
     }
 }
 
 /// Fetches, and is patient with a gateway that is busy or starts anew.
-async fn patient(
+async fn fetch_with_retries(
     client: &Client,
     endpoint: &Endpoint,
-    what: &str,
+    path: &str,
 ) -> Result<quorate_proof::ReceivedResponse, Failure> {
-    let mut tries = 0;
+    let mut retries = 0;
     loop {
-        let answer = client.fetch(endpoint, what).await;
-        let busy = match &answer {
+        let result = client.fetch(endpoint, path).await;
+        let busy = match &result {
             Ok(response) => matches!(response.status, 429 | 503),
             Err(error) => error.is_passing(),
         };
-        if busy && tries < 4 {
-            tokio::time::sleep(Duration::from_millis(100 << tries)).await;
-            tries += 1;
+        if busy && retries < 4 {
+            tokio::time::sleep(Duration::from_millis(100 << retries)).await;
+            retries += 1;
             continue;
         }
-        return answer.map_err(|error| {
-            Failure::failed(error.code(), format!("{endpoint}: {what}: {error}"))
+        return result.map_err(|error| {
+            Failure::failed(error.code(), format!("{endpoint}: {path}: {error}"))
         });
     }
 }
 
-fn text(bytes: Vec<u8>, index: u64) -> Result<String, Stop> {
+fn parse_utf8(bytes: Vec<u8>, index: u64) -> Result<String, AuditError> {
     String::from_utf8(bytes)
         .map_err(|_| Finding::at(index, "entry-malformed", "it is not text").into())
 }
 
 /// The entries of a C2SP bundle: each behind its length in two bytes.
-fn split_bundle(mut bytes: &[u8], first: u64, width: u64) -> Result<Vec<String>, Stop> {
+fn split_bundle(mut bytes: &[u8], first: u64, width: u64) -> Result<Vec<String>, AuditError> {
     let mut entries = Vec::new();
     for index in first..first + width {
-        let wrong = || Finding::at(index, "entry-malformed", "the bundle ends before it");
-        let (length, rest) = bytes.split_first_chunk::<2>().ok_or_else(wrong)?;
+        let truncated = || Finding::at(index, "entry-malformed", "the bundle ends before it");
+        let (length, rest) = bytes.split_first_chunk::<2>().ok_or_else(truncated)?;
         let length = usize::from(u16::from_be_bytes(*length));
-        let (entry, rest) = rest.split_at_checked(length).ok_or_else(wrong)?;
-        entries.push(text(entry.to_vec(), index)?);
+        let (entry, rest) = rest.split_at_checked(length).ok_or_else(truncated)?;
+        entries.push(parse_utf8(entry.to_vec(), index)?);
         bytes = rest;
     }
     if bytes.is_empty() {
@@ -378,16 +388,18 @@ mod tests {
     fn a_bundle_is_split_exactly() {
         let split = |bytes: &[u8], width| split_bundle(bytes, 256, width);
         assert_eq!(split(b"\0\x02ab\0\x01c", 2).unwrap(), ["ab", "c"]);
-        for (wrong, width, index) in
+        for (malformed, width, index) in
             [(&b"\0\x02ab"[..], 2, 257), (b"\0\x02a", 1, 256), (b"\0\x01ab", 1, 257)]
         {
-            let Err(Stop::Found(finding)) = split(wrong, width) else { panic!("{wrong:?}") };
+            let Err(AuditError::Finding(finding)) = split(malformed, width) else {
+                panic!("{malformed:?}")
+            };
             assert_eq!(finding.index.map(|index| index.0), Some(index));
         }
     }
 
     #[test]
-    fn an_exchange_in_json_is_the_exchange() {
+    fn an_exchange_is_parsed_from_json() {
         let json = br#"{"index":7,"salt":"AAECAwQFBgcICQoLDA0ODw==","request":{"method":"PUT",
             "path":"/kv/a","query":"?","fields":[["accept","*/*"]],"body":"aGk=","signature":null},
             "response":{"status":201,"fields":[["etag","\"7\""]],"body":""}}"#;

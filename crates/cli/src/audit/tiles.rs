@@ -1,13 +1,13 @@
 //! The Merkle tree as tiles, made again from the entries.
 
-use super::{Finding, Stop, source::Source};
+use super::{AuditError, Finding, source::LogSource};
 use quorate_ledger::TileKind;
 use quorate_proof::{node_hash, tree::Frontier};
 use quorate_types::Digest;
 
 /// Hashes of the tile of each level that is not full yet, and how many tiles were before it.
 #[derive(Default)]
-pub(super) struct Tiles {
+pub(super) struct TileChecker {
     levels: Vec<Level>,
     full: Vec<Tile>,
     compared: u64,
@@ -26,20 +26,20 @@ struct Tile {
 }
 
 /// Entries below one hash of a level.
-fn span(level: u8) -> u64 {
+fn entries_per_hash(level: u8) -> u64 {
     1_u64.checked_shl(8 * u32::from(level)).unwrap_or(u64::MAX)
 }
 
-impl Tiles {
+impl TileChecker {
     /// Adds the next entry's leaf hash.
     pub(super) fn push(&mut self, leaf: Digest) {
         let mut hash = leaf;
         for level in 0..8_u8 {
-            let place = usize::from(level);
-            if self.levels.len() == place {
+            let position = usize::from(level);
+            if self.levels.len() == position {
                 self.levels.push(Level::default());
             }
-            let Some(current) = self.levels.get_mut(place) else { return };
+            let Some(current) = self.levels.get_mut(position) else { return };
             current.hashes.push(hash);
             if current.hashes.len() < 256 {
                 return;
@@ -53,9 +53,13 @@ impl Tiles {
 
     /// Compares all tiles that became full with those that the source publishes; and at the end of
     /// the log the partial ones too.
-    pub(super) async fn compare(&mut self, source: &mut Source, at_end: bool) -> Result<(), Stop> {
+    pub(super) async fn compare(
+        &mut self,
+        source: &mut LogSource,
+        at_end: bool,
+    ) -> Result<(), AuditError> {
         for tile in std::mem::take(&mut self.full) {
-            self.compare_one(source, &tile).await?;
+            self.compare_tile(source, &tile).await?;
         }
         if !at_end {
             return Ok(());
@@ -63,7 +67,7 @@ impl Tiles {
         for (level, current) in (0..).zip(std::mem::take(&mut self.levels)) {
             if !current.hashes.is_empty() {
                 let tile = Tile { level, n: current.n, hashes: current.hashes };
-                self.compare_one(source, &tile).await?;
+                self.compare_tile(source, &tile).await?;
             }
         }
         Ok(())
@@ -74,16 +78,20 @@ impl Tiles {
         self.compared
     }
 
-    async fn compare_one(&mut self, source: &mut Source, tile: &Tile) -> Result<(), Stop> {
+    async fn compare_tile(
+        &mut self,
+        source: &mut LogSource,
+        tile: &Tile,
+    ) -> Result<(), AuditError> {
         let Tile { level, n, hashes } = tile;
         let published = source.tile(TileKind::Hashes(*level), *n, hashes.len() as u64).await?;
         let first = n * 256;
-        let entry = |place: u64| (first + place).saturating_mul(span(*level));
-        for (place, hash) in (0..).zip(hashes) {
-            let at = usize::try_from(place).unwrap_or(usize::MAX).saturating_mul(32);
-            if published.get(at..at.saturating_add(32)) != Some(&hash.0[..]) {
+        let entry = |position: u64| (first + position).saturating_mul(entries_per_hash(*level));
+        for (position, hash) in (0..).zip(hashes) {
+            let offset = usize::try_from(position).unwrap_or(usize::MAX).saturating_mul(32);
+            if published.get(offset..offset.saturating_add(32)) != Some(&hash.0[..]) {
                 let reason = format!("the tile of level {level} does not follow from the entries");
-                return Err(Finding::at(entry(place), "audit-tile", reason).into());
+                return Err(Finding::at(entry(position), "audit-tile", reason).into());
             }
         }
         if published.len() != hashes.len() * 32 {
@@ -113,7 +121,7 @@ mod tests {
     fn a_full_tile_hashes_to_the_root_of_its_leaves() {
         let leaves: Vec<Digest> = (0..=255_u8).map(|i| leaf_hash(&[i])).collect();
         let mut frontier = Frontier::new();
-        let mut tiles = Tiles::default();
+        let mut tiles = TileChecker::default();
         for leaf in &leaves {
             frontier.push(*leaf);
             tiles.push(*leaf);
@@ -121,6 +129,9 @@ mod tests {
         assert_eq!(subtree_root(&leaves), frontier.root());
         assert_eq!(tiles.full.len(), 1);
         assert_eq!(tiles.levels[1].hashes, [frontier.root()]);
-        assert_eq!((span(0), span(1), span(2)), (1, 256, 65_536));
+        assert_eq!(
+            (entries_per_hash(0), entries_per_hash(1), entries_per_hash(2)),
+            (1, 256, 65_536)
+        );
     }
 }

@@ -1,6 +1,6 @@
 //! A fresh instance of a service that runs outside, which executes what the log holds again.
 
-use super::{Stop, differences::Differences};
+use super::{AuditError, differences::Differences};
 use crate::{
     arguments::parse_instance,
     failure::Failure,
@@ -27,77 +27,77 @@ use std::{
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// See the module.
-pub(crate) struct Upstream {
+pub(crate) struct FreshInstance {
     url: String,
     policy: Policy,
     rules: Rules,
     instance: ServiceInstance,
     layer2: Option<Unbatcher>,
     /// The entry that decided on another version of the program, and the time of its slot.
-    followed: Option<(Index, UnixMillis)>,
+    next_version: Option<(Index, UnixMillis)>,
     differences: Differences,
     /// The entry that the instance gave no answer to. It executes nothing after that.
-    failed: Option<Index>,
+    unanswered: Option<Index>,
     /// The attempts at the first request, where the audit can start the program again.
     retries: Option<Retries>,
     /// What the audit started itself.
-    started: Option<Started>,
+    owned: Option<OwnedProgram>,
 }
 
 /// A program in a folder of its own, which both go with this value.
-struct Started {
+struct OwnedProgram {
     program: Option<Program>,
     folder: PathBuf,
 }
 
-impl Drop for Started {
+impl Drop for OwnedProgram {
     fn drop(&mut self) {
         self.program = None;
         remove_folder(&self.folder);
     }
 }
 
-impl Upstream {
+impl FreshInstance {
     /// The instance at a URL, which nobody called yet. The policy tells what is covered of its
     /// answers, a replica's configuration how long they may be.
     pub(crate) fn new(url: &str, config: Option<&Path>, policy: &Policy) -> Result<Self, Failure> {
-        let asked = parse_instance(url)?;
-        if asked.path != "/" || asked.query != "?" {
+        let parsed = parse_instance(url)?;
+        if parsed.path != "/" || parsed.query != "?" {
             let message = format!("`{url}` names more than a host and a port");
             return Err(Failure::usage("audit-upstream", message));
         }
-        let config = config.map(|path| load(path, policy)).transpose()?;
-        Self::at(asked.endpoint, url.to_owned(), config.as_ref(), policy)
+        let config = config.map(|path| load_cluster_config(path, policy)).transpose()?;
+        Self::connect(parsed.endpoint, url.to_owned(), config.as_ref(), policy)
     }
 
     /// An instance of the program that a replica runs, started as the replica does.
     pub(crate) async fn start(path: &Path, policy: &Policy) -> Result<Self, Failure> {
-        let config = load(path, policy)?;
+        let config = load_cluster_config(path, policy)?;
         let folder = fresh_folder("quorate-audit")?;
-        let mut started = Started { program: None, folder: folder.clone() };
+        let mut owned = OwnedProgram { program: None, folder: folder.clone() };
         let plan = config.program_in(folder).ok_or_else(|| {
             let message = format!("{} names no program that its replica runs", path.display());
             Failure::usage("audit-upstream", message)
                 .hint("start a fresh instance of the service, and name it by --upstream")
         })?;
         let retries = Retries::new(plan.start_timeout);
-        let program = started.program.insert(Program::new(plan));
-        let at = program.start_anew().await;
-        let at = at.map_err(|error| Failure::failed(error.code(), error))?;
-        let url = format!("http://{}", at.authority());
-        let upstream = Self::at(at, url, Some(&config), policy)?;
+        let program = owned.program.insert(Program::new(plan));
+        let endpoint = program.start_anew().await;
+        let endpoint = endpoint.map_err(|error| Failure::failed(error.code(), error))?;
+        let url = format!("http://{}", endpoint.authority());
+        let upstream = Self::connect(endpoint, url, Some(&config), policy)?;
         let retries = upstream.layer2.is_none().then_some(retries);
-        Ok(Self { started: Some(started), retries, ..upstream })
+        Ok(Self { owned: Some(owned), retries, ..upstream })
     }
 
-    fn at(
+    fn connect(
         endpoint: Endpoint,
         url: String,
         config: Option<&Config>,
         policy: &Policy,
     ) -> Result<Self, Failure> {
-        let wrong = |error: &dyn std::fmt::Display| Failure::usage("policy-answers", error);
-        let answers = AnswerRules::of_policy(policy.text()).map_err(|error| wrong(&error))?;
+        let invalid = |error: &dyn std::fmt::Display| Failure::usage("policy-answers", error);
+        let answers = AnswerRules::of_policy(policy.text()).map_err(|error| invalid(&error))?;
         let chain = ChainRules::of_policy(policy.text()).unwrap_or_default();
         let body_max = config.map(|config| config.file().limits.body_bytes_max);
         let rules = Rules {
@@ -119,17 +119,17 @@ impl Upstream {
             layer2,
             rules,
             instance,
-            followed: None,
+            next_version: None,
             differences: Differences::new(policy),
-            failed: None,
+            unanswered: None,
             retries: None,
-            started: None,
+            owned: None,
         })
     }
 
     /// Whether the operator started the instance, and not the audit.
     pub(crate) fn is_external(&self) -> bool {
-        self.started.is_none()
+        self.owned.is_none()
     }
 
     /// Where the instance is.
@@ -139,10 +139,10 @@ impl Upstream {
 
     /// What it executed, and how many of its answers differ as operators have accepted. Fails with
     /// the first difference that they have not accepted.
-    pub(super) fn finish(&self) -> Result<(String, u64), Stop> {
-        self.differences.verdict()?;
+    pub(super) fn finish(&self) -> Result<(String, u64), AuditError> {
+        self.differences.check_all_accepted()?;
         let url = &self.url;
-        let executed = match (self.failed, self.followed) {
+        let executed = match (self.unanswered, self.next_version) {
             (Some(index), _) => format!("{url}, up to entry {index}, which operators left out"),
             (_, Some((index, _))) => format!("{url}, up to a new version by entry {index}"),
             _ => url.clone(),
@@ -152,42 +152,46 @@ impl Upstream {
 
     /// Has the instance execute an entry's request, if the instances of the service did so with the
     /// same version of the program, and compares.
-    pub(super) async fn repeat(&mut self, entry: &Entry, exchange: &Exchange) -> Result<(), Stop> {
-        self.differences.read(entry.index, exchange);
-        if self.followed.is_none() && deploy::decided(self.rules.chain, exchange).is_some() {
-            self.followed = Some((entry.index, entry.time));
+    pub(super) async fn replay(
+        &mut self,
+        entry: &Entry,
+        exchange: &Exchange,
+    ) -> Result<(), AuditError> {
+        self.differences.observe(entry.index, exchange);
+        if self.next_version.is_none() && deploy::decided(self.rules.chain, exchange).is_some() {
+            self.next_version = Some((entry.index, entry.time));
         }
-        let is_over =
-            self.failed.is_some() || self.followed.is_some_and(|(_, time)| entry.time > time);
+        let is_over = self.unanswered.is_some()
+            || self.next_version.is_some_and(|(_, time)| entry.time > time);
         if is_over || !was_called(self.rules.chain, exchange) {
             self.layer2.iter_mut().for_each(|layer2| layer2.pass(exchange));
             return Ok(());
         }
-        let mut found = self.compare(entry, exchange).await?;
+        let mut result = self.compare(entry, exchange).await?;
         // A program may listen before it is ready. Its first answer then has another status.
-        let is_early =
+        let may_be_unready =
             |it: &Difference| it.parts.contains(Parts::STATUS) || it.parts == Parts::NO_ANSWER;
-        while found.as_ref().is_some_and(is_early) && self.restart().await? {
-            found = self.compare(entry, exchange).await?;
+        while result.as_ref().is_some_and(may_be_unready) && self.restart().await? {
+            result = self.compare(entry, exchange).await?;
         }
         self.retries = None;
-        let Some(difference) = found else { return Ok(()) };
-        self.failed = (difference.parts == Parts::NO_ANSWER).then_some(entry.index);
+        let Some(difference) = result else { return Ok(()) };
+        self.unanswered = (difference.parts == Parts::NO_ANSWER).then_some(entry.index);
         self.differences.add(difference, &exchange.request)
     }
 
     /// Starts the program again and gives it more time. `false` if no attempt is left.
     async fn restart(&mut self) -> Result<bool, Failure> {
-        let program = self.started.as_mut().and_then(|it| it.program.as_mut());
+        let program = self.owned.as_mut().and_then(|it| it.program.as_mut());
         let (Some(retries), Some(program)) = (&mut self.retries, program) else { return Ok(false) };
         retries.fail();
         if retries.is_over() {
             return Ok(false);
         }
-        let at =
+        let endpoint =
             program.start_anew().await.map_err(|error| Failure::failed(error.code(), error))?;
-        self.url = format!("http://{}", at.authority());
-        self.instance = ServiceInstance::new(at, self.rules.clone());
+        self.url = format!("http://{}", endpoint.authority());
+        self.instance = ServiceInstance::new(endpoint, self.rules.clone());
         tokio::time::sleep(retries.wait()).await;
         Ok(true)
     }
@@ -200,7 +204,7 @@ impl Upstream {
         let request = exchange.request.clone();
         let seed = seed(&self.policy.origin().chain, entry.index, &request);
         let call = Call { index: entry.index, time: entry.time, seed, request };
-        let program = self.started.as_mut().and_then(|it| it.program.as_mut());
+        let program = self.owned.as_mut().and_then(|it| it.program.as_mut());
         let answer = match &mut self.layer2 {
             Some(layer2) => layer2.call(&call, (&mut self.instance, program), 1).await,
             None => {
@@ -220,7 +224,7 @@ impl Upstream {
                 return Ok(Some(Difference::unanswered(entry.index, exchange, &error.to_string())));
             }
         };
-        let rules = super::rules(&self.policy, entry.time, self.rules.coverage.clone());
+        let rules = super::execution_rules(&self.policy, entry.time, self.rules.coverage.clone());
         let rules = quorate_replica::Rules { body_max: self.rules.body_max, ..rules };
         let answer = departure(&rules, answer, exchange);
         Ok(answer.map(|answer| Difference::between(entry.index, exchange, &answer)))
@@ -228,7 +232,7 @@ impl Upstream {
 }
 
 /// A replica's configuration, which must be of the cluster that is audited.
-fn load(path: &Path, policy: &Policy) -> Result<Config, Failure> {
+fn load_cluster_config(path: &Path, policy: &Policy) -> Result<Config, Failure> {
     let config = Config::load(path).map_err(|error| Failure::config(path, &error))?;
     if config.policy().digest() != policy.digest() {
         let message = format!("{} is not of the cluster whose policy is believed", path.display());

@@ -1,9 +1,9 @@
 //! The checks, entry by entry.
 
 use super::{
-    Finding, Stop, differences,
-    source::{SlotProof, Source},
-    tiles::Tiles,
+    AuditError, Finding, differences,
+    source::{LogSource, SlotProof},
+    tiles::TileChecker,
 };
 use crate::failure::Failure;
 use quorate_config::AnswerRules;
@@ -18,50 +18,51 @@ use quorate_types::{Digest, Epoch, Exchange, Head, Index, LogItem};
 use std::collections::BTreeMap;
 
 /// How the reason begins why a pruned log is not executed again.
-const PRUNED: &str = "requests and answers before entry";
+const PRUNED_PREFIX: &str = "requests and answers before entry";
 
 /// Why the log of an HTTP program is not executed again without an instance.
-const OUTSIDE: &str = "the service is an HTTP program; --config or --upstream executes it again";
+const NEEDS_INSTANCE: &str =
+    "the service is an HTTP program; --config or --upstream executes it again";
 
 /// The service as the replicas execute it: where the policy names sequencers, by what they ordered.
-fn as_ordered(service: Box<dyn Service>, policy: &Policy) -> Result<Box<dyn Service>, Failure> {
-    let members = layer_members(policy.text())
+fn with_layer2(service: Box<dyn Service>, policy: &Policy) -> Result<Box<dyn Service>, Failure> {
+    let sequencers = layer_members(policy.text())
         .map_err(|error| Failure::not_verified(error.code(), &error))?;
-    Ok(match members.is_empty() {
+    Ok(match sequencers.is_empty() {
         true => service,
-        false => Box::new(Layered::new(service, members, policy.clone().into())),
+        false => Box::new(Layered::new(service, sequencers, policy.clone().into())),
     })
 }
 
-/// An audit under way: everything before [`Self::next`] went through it.
-pub(super) struct Walk<'a> {
+/// An audit under way: everything before [`Self::next_index`] went through it.
+pub(super) struct LogWalk<'a> {
     policy: &'a Policy,
     head: Head,
     /// Executes again, from the first slot on.
     service: Option<Box<dyn Service>>,
     frontier: Frontier,
-    tiles: Tiles,
+    tiles: TileChecker,
     /// Roots that heads state for sizes not reached yet, with the entry whose proof says so.
-    stated: BTreeMap<u64, (Digest, u64)>,
+    expected_roots: BTreeMap<u64, (Digest, u64)>,
     /// The last entry, and with it the slot that is not closed yet.
     last: Option<Entry>,
     slot: Vec<LogItem>,
     execution: Option<Execution>,
     /// The name of the service, if it is only a guess.
-    guessed: Option<String>,
+    guessed_service: Option<String>,
     /// With a guess: the log executed as that of an HTTP program, while it can be one.
-    outside: Option<Execution>,
+    as_program: Option<Execution>,
     acceptances: Acceptances,
     /// The first entry whose exchange the source keeps.
     exchanges_from: u64,
     /// Whether the engine is known to have no state of its own.
     is_stateless: bool,
-    walked: Walked,
+    summary: WalkSummary,
 }
 
 /// What was checked.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Walked {
+pub(super) struct WalkSummary {
     /// The first entry that was.
     pub(super) from: u64,
     pub(super) slots: u64,
@@ -71,7 +72,7 @@ pub(super) struct Walked {
     pub(super) kinds: BTreeMap<&'static str, u64>,
     pub(super) state: Option<Digest>,
     /// Why exchanges were not checked against their entries.
-    pub(super) not_shown: Option<String>,
+    pub(super) withheld: Option<String>,
     /// Why nothing was executed again.
     pub(super) not_executed: Option<String>,
     /// The fresh instance that executed everything again, of a service that runs outside.
@@ -82,17 +83,19 @@ pub(super) struct Walked {
     pub(super) acceptances: Vec<String>,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> LogWalk<'a> {
     /// An audit, from an entry on, of a log with a verified head.
     pub(super) fn new(
         policy: &'a Policy,
         head: Head,
         from: u64,
-        (services, service): (&Services, Option<&str>),
+        services: &Services,
+        service: Option<&str>,
     ) -> Result<Self, Failure> {
         let name = service.unwrap_or_else(|| services.first());
-        let guessed = service.is_none().then(|| name.to_owned());
-        let service = services.make(name).map(|service| as_ordered(service, policy)).transpose()?;
+        let guessed_service = service.is_none().then(|| name.to_owned());
+        let service =
+            services.make(name).map(|service| with_layer2(service, policy)).transpose()?;
         if from >= head.size {
             let message = format!("the log has {} entries, so none is {from}", head.size);
             return Err(Failure::usage("audit-from", message));
@@ -100,7 +103,7 @@ impl<'a> Walk<'a> {
         let not_executed = if from > 1 {
             Some(format!("the state before entry {from} is not known"))
         } else if name == quorate_config::PROGRAM || name.contains("://") {
-            Some(OUTSIDE.to_owned())
+            Some(NEEDS_INSTANCE.to_owned())
         } else if service.is_none() {
             Some(format!("this program has no service `{name}`"))
         } else {
@@ -111,35 +114,36 @@ impl<'a> Walk<'a> {
             head,
             service,
             frontier: Frontier::new(),
-            tiles: Tiles::default(),
-            stated: BTreeMap::from([(head.size, (head.root, head.size - 1))]),
+            tiles: TileChecker::default(),
+            expected_roots: BTreeMap::from([(head.size, (head.root, head.size - 1))]),
             last: None,
             slot: Vec::new(),
             execution: None,
-            guessed,
-            outside: None,
+            guessed_service,
+            as_program: None,
             acceptances: Acceptances::new(policy.clone()),
             exchanges_from: 0,
             is_stateless: false,
-            walked: Walked { from, not_executed, ..Walked::default() },
+            summary: WalkSummary { from, not_executed, ..WalkSummary::default() },
         })
     }
 
     /// Begins where another log ends, and not with the first entry.
-    pub(super) fn begin_behind(&mut self, frontier: Frontier) {
+    pub(super) fn start_after(&mut self, frontier: Frontier) {
         self.frontier = frontier;
     }
 
     /// Exchanges before this entry were pruned. Nothing can be executed then, since everything
     /// follows from them.
     pub(super) fn skip_exchanges(&mut self, below: u64) {
-        if below > self.exchanges_from.max(self.walked.from) {
+        if below > self.exchanges_from.max(self.summary.from) {
             self.exchanges_from = below;
             // Of a gateway it is found out bit by bit.
-            let is_known = |reason: &String| !reason.starts_with(PRUNED);
-            if self.walked.not_executed.as_ref().is_none_or(|reason| !is_known(reason)) {
-                let reason = format!("{PRUNED} {below} were pruned; an archive may have them");
-                self.walked.not_executed = Some(reason);
+            let is_known = |reason: &String| !reason.starts_with(PRUNED_PREFIX);
+            if self.summary.not_executed.as_ref().is_none_or(|reason| !is_known(reason)) {
+                let reason =
+                    format!("{PRUNED_PREFIX} {below} were pruned; an archive may have them");
+                self.summary.not_executed = Some(reason);
             }
             self.execution = None;
             self.slot.clear();
@@ -147,25 +151,25 @@ impl<'a> Walk<'a> {
     }
 
     /// The source publishes no tiles.
-    pub(super) fn forget_tiles(&mut self) {
-        self.tiles = Tiles::default();
+    pub(super) fn discard_tiles(&mut self) {
+        self.tiles = TileChecker::default();
     }
 
     /// The index of the next entry.
-    pub(super) fn next(&self) -> u64 {
+    pub(super) fn next_index(&self) -> u64 {
         self.frontier.size()
     }
 
     /// Whether the exchange of this entry is needed.
     pub(super) fn wants_exchange(&self, index: u64, entry: &str) -> bool {
-        index >= self.walked.from.max(self.exchanges_from)
+        index >= self.summary.from.max(self.exchanges_from)
             && entry.starts_with("quorate-exchange/1\n")
     }
 
     /// The source does not show exchanges.
-    pub(super) fn give_up_exchanges(&mut self, reason: &str) {
-        self.walked.not_shown = Some(reason.to_owned());
-        self.walked.not_executed.get_or_insert_with(|| reason.to_owned());
+    pub(super) fn mark_exchanges_withheld(&mut self, reason: &str) {
+        self.summary.withheld = Some(reason.to_owned());
+        self.summary.not_executed.get_or_insert_with(|| reason.to_owned());
         self.execution = None;
     }
 
@@ -177,22 +181,26 @@ impl<'a> Walk<'a> {
 
     /// The last entry of the open slot, if its head is to be checked.
     pub(super) fn wants_proof(&self) -> Option<u64> {
-        self.last.map(|last| last.index.0).filter(|last| *last >= self.walked.from)
+        self.last.map(|last| last.index.0).filter(|last| *last >= self.summary.from)
     }
 
     /// The last entry of the open slot, if what the engine adds to its state is to be asked for.
-    pub(super) fn wants_engine(&self) -> Option<u64> {
-        let executes = self.execution.is_some() && self.walked.not_executed.is_none();
+    pub(super) fn wants_engine_digest(&self) -> Option<u64> {
+        let executes = self.execution.is_some() && self.summary.not_executed.is_none();
         self.last.map(|last| last.index.0).filter(|_| executes && !self.is_stateless)
     }
 
     /// Checks the next entry, and its exchange where it is shown.
-    pub(super) fn take(&mut self, text: String, exchange: Option<Exchange>) -> Result<(), Finding> {
-        let index = self.next();
+    pub(super) fn check_entry(
+        &mut self,
+        text: String,
+        exchange: Option<Exchange>,
+    ) -> Result<(), Finding> {
+        let index = self.next_index();
         let entry = Entry::parse(&text)
             .map_err(|error| Finding::at(index, error.code(), "it is not an entry"))?;
-        self.check_place(&entry)?;
-        let wanted = self.wants_exchange(index, &text) && self.walked.not_shown.is_none();
+        self.check_order(&entry)?;
+        let wanted = self.wants_exchange(index, &text) && self.summary.withheld.is_none();
         if let (true, EntryKind::Exchange(digest)) = (wanted, entry.kind) {
             let exchange = exchange
                 .as_ref()
@@ -202,38 +210,38 @@ impl<'a> Walk<'a> {
         let leaf = entry.leaf();
         self.frontier.push(leaf);
         self.tiles.push(leaf);
-        *self.walked.kinds.entry(entry.kind.word()).or_default() += 1;
+        *self.summary.kinds.entry(entry.kind.word()).or_default() += 1;
         self.last = Some(entry);
-        if self.walked.not_executed.is_none() {
+        if self.summary.not_executed.is_none() {
             self.slot.push(LogItem { entry: text, exchange, opening: None });
         }
         Ok(())
     }
 
     /// The entry's own claims: its place, its time, and that a slot has one state.
-    fn check_place(&self, entry: &Entry) -> Result<(), Finding> {
-        let index = self.next();
-        let wrong = |reason: &str| Err(Finding::at(index, "audit-entry", reason));
+    fn check_order(&self, entry: &Entry) -> Result<(), Finding> {
+        let index = self.next_index();
+        let invalid = |reason: &str| Err(Finding::at(index, "audit-entry", reason));
         if entry.index.0 != index {
-            return wrong(&format!("it says that it is entry {}", entry.index));
+            return invalid(&format!("it says that it is entry {}", entry.index));
         }
         if entry.epoch != Epoch(0) {
-            return wrong("its epoch is not that of the policy");
+            return invalid("its epoch is not that of the policy");
         }
         match (index, &entry.kind) {
             (0, EntryKind::Policy(digest)) if *digest == self.policy.digest() => {}
-            (0, EntryKind::Policy(_)) => return wrong("the log begins with another policy"),
-            (0, _) => return wrong("the log does not begin with its policy"),
-            (_, EntryKind::Policy(_)) => return wrong("a second policy, which nothing leads to"),
+            (0, EntryKind::Policy(_)) => return invalid("the log begins with another policy"),
+            (0, _) => return invalid("the log does not begin with its policy"),
+            (_, EntryKind::Policy(_)) => return invalid("a second policy, which nothing leads to"),
             _ => {}
         }
         match &self.last {
-            Some(last) if entry.time < last.time => wrong("it is older than the entry before"),
+            Some(last) if entry.time < last.time => invalid("it is older than the entry before"),
             Some(last) if entry.time == last.time && last.index.0 == 0 => {
-                wrong("it is no later than the beginning of the log")
+                invalid("it is no later than the beginning of the log")
             }
             Some(last) if entry.time == last.time && entry.state != last.state => {
-                wrong("the entries of one slot state different states")
+                invalid("the entries of one slot state different states")
             }
             _ => Ok(()),
         }
@@ -247,7 +255,7 @@ impl<'a> Walk<'a> {
     ) -> Result<(), Finding> {
         check_exchange(self.policy, digest, exchange)
             .map_err(|reason| Finding::at(index, "audit-exchange", reason))?;
-        self.walked.exchanges += 1;
+        self.summary.exchanges += 1;
         self.acceptances.read(Index(index), exchange);
         Ok(())
     }
@@ -261,9 +269,9 @@ impl<'a> Walk<'a> {
     ) -> Result<(), Finding> {
         let Some(last) = self.last else { return Ok(()) };
         // What has none never gets one.
-        let none = engine_digest(&self.policy.digest(), "");
-        let told = engine.filter(|engine| *engine != none).is_some();
-        self.is_stateless |= self.wants_engine().is_some() && !told;
+        let stateless = engine_digest(&self.policy.digest(), "");
+        let has_state = engine.filter(|engine| *engine != stateless).is_some();
+        self.is_stateless |= self.wants_engine_digest().is_some() && !has_state;
         self.execute(&last, engine)?;
         if let Some(proof) = proof {
             let head = match proof {
@@ -274,17 +282,17 @@ impl<'a> Walk<'a> {
                 }
                 SlotProof::Head(head) => head,
             };
-            self.state_head(&head, last.index.0)?;
-            self.walked.heads += 1;
+            self.expect_head(&head, last.index.0)?;
+            self.summary.heads += 1;
         }
         self.check_root()?;
-        self.walked.slots += 1;
-        self.walked.state = Some(last.state);
+        self.summary.slots += 1;
+        self.summary.state = Some(last.state);
         Ok(())
     }
 
     /// Notes the root that a head states for its size.
-    pub(super) fn state_head(&mut self, head: &Head, entry: u64) -> Result<(), Finding> {
+    pub(super) fn expect_head(&mut self, head: &Head, entry: u64) -> Result<(), Finding> {
         if head.size <= entry {
             let reason = "the head that should prove it is smaller than the log up to it";
             return Err(Finding::at(entry, "audit-head", reason));
@@ -293,7 +301,7 @@ impl<'a> Walk<'a> {
         if head.size > self.head.size {
             return Ok(());
         }
-        let (root, _) = *self.stated.entry(head.size).or_insert((head.root, entry));
+        let (root, _) = *self.expected_roots.entry(head.size).or_insert((head.root, entry));
         if root == head.root {
             return Ok(());
         }
@@ -305,7 +313,7 @@ impl<'a> Walk<'a> {
     /// Compares the root so far with what a head says of this size.
     fn check_root(&mut self) -> Result<(), Finding> {
         let size = self.frontier.size();
-        let Some((root, entry)) = self.stated.remove(&size) else { return Ok(()) };
+        let Some((root, entry)) = self.expected_roots.remove(&size) else { return Ok(()) };
         if root == self.frontier.root() {
             return Ok(());
         }
@@ -317,31 +325,32 @@ impl<'a> Walk<'a> {
     /// Executes the open slot again.
     fn execute(&mut self, last: &Entry, engine: Option<Digest>) -> Result<(), Finding> {
         let items = std::mem::take(&mut self.slot);
-        if self.walked.not_executed.is_some() {
+        if self.summary.not_executed.is_some() {
             return Ok(());
         }
         if last.index.0 == 0 {
-            return self.begin(last);
+            return self.check_genesis(last);
         }
         let Some(execution) = &mut self.execution else { return Ok(()) };
-        self.outside.take_if(|outside| outside.repeat_with(&items, engine).is_err());
+        self.as_program.take_if(|as_program| as_program.repeat_with(&items, engine).is_err());
         let Err(diverged) = execution.repeat_with(&items, engine) else { return Ok(()) };
-        if self.outside.is_some() {
-            (self.walked.not_executed, self.execution) = (Some(OUTSIDE.to_owned()), None);
+        if self.as_program.is_some() {
+            (self.summary.not_executed, self.execution) = (Some(NEEDS_INSTANCE.to_owned()), None);
             return Ok(());
         }
         let mut reason = diverged.reason;
-        if let Some(name) = &self.guessed {
+        if let Some(name) = &self.guessed_service {
             reason += &format!(" (assuming the service `{name}`; --service names another)");
         }
         Err(Finding::at(diverged.index.0, "audit-state", reason))
     }
 
     /// Makes the state before the first slot, and compares the first entry with it.
-    fn begin(&mut self, genesis: &Entry) -> Result<(), Finding> {
+    fn check_genesis(&mut self, genesis: &Entry) -> Result<(), Finding> {
         let Some(service) = self.service.take() else { return Ok(()) };
         let (request, response) = service.coverage();
-        let rules = super::rules(self.policy, genesis.time, Coverage { request, response });
+        let rules =
+            super::execution_rules(self.policy, genesis.time, Coverage { request, response });
         let execution = Execution::genesis(service, rules);
         let expected = execution.genesis_entry();
         if expected != *genesis {
@@ -353,26 +362,28 @@ impl<'a> Walk<'a> {
             return Err(Finding::at(0, "audit-state", reason));
         }
         self.execution = Some(execution);
-        if self.guessed.is_some() {
+        if self.guessed_service.is_some() {
             let coverage =
                 AnswerRules::of_policy(self.policy.text()).unwrap_or_default().coverage();
-            let rules =
-                Rules { instances: true, ..super::rules(self.policy, genesis.time, coverage) };
-            self.outside = Some(Execution::genesis(Box::new(Elsewhere::default()), rules));
+            let rules = Rules {
+                instances: true,
+                ..super::execution_rules(self.policy, genesis.time, coverage)
+            };
+            self.as_program = Some(Execution::genesis(Box::new(Elsewhere::default()), rules));
         }
         Ok(())
     }
 
     /// Compares the tiles that the entries fill with those that the source publishes.
-    pub(super) async fn compare_tiles(&mut self, source: &mut Source) -> Result<(), Stop> {
-        let at_end = self.next() == self.head.size;
+    pub(super) async fn compare_tiles(&mut self, source: &mut LogSource) -> Result<(), AuditError> {
+        let at_end = self.next_index() == self.head.size;
         self.tiles.compare(source, at_end).await
     }
 
     /// What was checked.
-    pub(super) fn finish(self) -> Walked {
+    pub(super) fn finish(self) -> WalkSummary {
         let acceptances = differences::notes(&self.acceptances);
-        Walked { tiles: self.tiles.compared(), acceptances, ..self.walked }
+        WalkSummary { tiles: self.tiles.compared(), acceptances, ..self.summary }
     }
 }
 
@@ -386,15 +397,15 @@ pub(crate) fn check_exchange(
     exchange: &Exchange,
 ) -> Result<(), String> {
     let Exchange { request, response } = exchange;
-    let wrong = |reason: &dyn std::fmt::Display| reason.to_string();
+    let invalid = |reason: &dyn std::fmt::Display| reason.to_string();
     let coverage = match response.field("quorate-covers") {
-        Some(value) => Coverage::parse(value).map_err(|error| wrong(&error))?,
+        Some(value) => Coverage::parse(value).map_err(|error| invalid(&error))?,
         None => Coverage::default(),
     };
     let base = exchange_base(&policy.origin().name, request, response, &coverage)
-        .map_err(|error| wrong(&error))?;
+        .map_err(|error| invalid(&error))?;
     match exchange_digest(&request.salt, &base) == *digest {
         true => Ok(()),
-        false => Err(wrong(&"the exchange is not the one that its entry was made from")),
+        false => Err(invalid(&"the exchange is not the one that its entry was made from")),
     }
 }

@@ -3,7 +3,7 @@
 use crate::{
     console::Console,
     failure::{Exit, Failure},
-    operations::{Target, post},
+    operations::{TargetReplicas, post},
     runtime::block_on,
     status,
     trust::CacertArgument,
@@ -20,7 +20,7 @@ use std::{
 use tokio::time::sleep;
 
 /// How long the command waits for the replay that follows an acceptance.
-const REPLAY_MAX: Duration = Duration::from_secs(90);
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// How often the replicas are asked about that replay.
 const POLL_PERIOD: Duration = Duration::from_millis(250);
@@ -61,7 +61,7 @@ pub(crate) struct AcceptDifference {
 }
 
 /// A replica whose acceptance is in the log.
-struct Recorded {
+struct Acceptance {
     endpoint: Endpoint,
     replica: u16,
     /// The entry that holds the acceptance.
@@ -73,11 +73,11 @@ struct Recorded {
 /// What has come of the acceptances.
 enum Progress {
     /// The instances are in step.
-    Serves,
+    Serving,
     /// The replay goes on.
-    Replays,
+    Replaying,
     /// More operators must accept.
-    Waits(Box<DifferenceStatus>),
+    AwaitingQuorum(Box<DifferenceStatus>),
 }
 
 impl AcceptDifference {
@@ -85,31 +85,31 @@ impl AcceptDifference {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         block_on(async {
             let target = match &self.config {
-                Some(path) => Target::of_config(path)?,
-                None => Target::of_cluster(&self.cacert.authorities(), &self.url).await?,
+                Some(path) => TargetReplicas::from_config(path)?,
+                None => TargetReplicas::from_cluster(&self.cacert.authorities(), &self.url).await?,
             };
             let mut recorded = Vec::new();
-            for (endpoint, status) in reachable(&target, console).await? {
-                let one = self.record(&target, endpoint, status).await?;
+            for (endpoint, status) in reachable_replicas(&target, console).await? {
+                let acceptance = self.record(&target, endpoint, status).await?;
                 if !console.is_json() {
-                    let Recorded { replica, entry, .. } = &one;
+                    let Acceptance { replica, entry, .. } = &acceptance;
                     console
                         .line(format_args!("recorded  r{replica}'s acceptance in entry {entry}"));
                 }
-                recorded.push(one);
+                recorded.push(acceptance);
             }
-            say(console, &recorded, &wait(&recorded).await?);
+            print_progress(console, &recorded, &wait_for_replay(&recorded).await?);
             Ok(Exit::Done)
         })?
     }
 
     async fn record(
         &self,
-        target: &Target,
+        target: &TargetReplicas,
         endpoint: Endpoint,
         status: Status,
-    ) -> Result<Recorded, Failure> {
-        let mut new = NewAcceptance {
+    ) -> Result<Acceptance, Failure> {
+        let mut request = NewAcceptance {
             entry: self.entry,
             differs: self.differs.to_string(),
             through: status.last_head.as_ref().map_or(0, |head| head.size.saturating_sub(1)),
@@ -118,17 +118,20 @@ impl AcceptDifference {
             signature: None,
         };
         if let Some((keys, origin)) = &target.keys {
-            sign_acceptance(&mut new, keys, origin)
+            sign_acceptance(&mut request, keys, origin)
                 .map_err(|error| Failure::failed(error.code(), error))?;
         }
-        let RecordedAcceptance { entry } = post(&endpoint, "/accept-difference", &new).await?;
+        let RecordedAcceptance { entry } = post(&endpoint, "/accept-difference", &request).await?;
         let before = status.instance.and_then(|instance| instance.difference);
-        Ok(Recorded { endpoint, replica: status.replica, entry, before })
+        Ok(Acceptance { endpoint, replica: status.replica, entry, before })
     }
 }
 
 /// The replicas to tell, each with its status.
-async fn reachable(target: &Target, console: &Console) -> Result<Vec<(Endpoint, Status)>, Failure> {
+async fn reachable_replicas(
+    target: &TargetReplicas,
+    console: &Console,
+) -> Result<Vec<(Endpoint, Status)>, Failure> {
     let mut reached = Vec::new();
     for endpoint in &target.operations {
         match status::of(&Authorities::of_system(), endpoint).await {
@@ -155,75 +158,82 @@ async fn reachable(target: &Target, console: &Console) -> Result<Vec<(Endpoint, 
     Ok(reached)
 }
 
-async fn wait(recorded: &[Recorded]) -> Result<Progress, Failure> {
-    let until = Instant::now() + REPLAY_MAX;
-    let last = recorded.iter().map(|one| one.entry).max().unwrap_or(0);
+async fn wait_for_replay(recorded: &[Acceptance]) -> Result<Progress, Failure> {
+    let deadline = Instant::now() + REPLAY_TIMEOUT;
+    let last = recorded.iter().map(|acceptance| acceptance.entry).max().unwrap_or(0);
     loop {
-        let is_over = Instant::now() >= until;
-        let mut serves = true;
-        for one in recorded {
-            let status = status::of(&Authorities::of_system(), &one.endpoint).await?;
-            match progress(one, status, last, is_over)? {
-                Progress::Serves => {}
-                Progress::Replays => serves = false,
-                waits @ Progress::Waits(_) => return Ok(waits),
+        let timed_out = Instant::now() >= deadline;
+        let mut all_serving = true;
+        for acceptance in recorded {
+            let status = status::of(&Authorities::of_system(), &acceptance.endpoint).await?;
+            match progress(acceptance, status, last, timed_out)? {
+                Progress::Serving => {}
+                Progress::Replaying => all_serving = false,
+                awaiting @ Progress::AwaitingQuorum(_) => return Ok(awaiting),
             }
         }
-        match (serves, is_over) {
-            (true, _) => return Ok(Progress::Serves),
-            (false, true) => return Ok(Progress::Replays),
+        match (all_serving, timed_out) {
+            (true, _) => return Ok(Progress::Serving),
+            (false, true) => return Ok(Progress::Replaying),
             (false, false) => sleep(POLL_PERIOD).await,
         }
     }
 }
 
 /// How one replica's instance stands, where entry `last` holds the last acceptance.
-fn progress(one: &Recorded, status: Status, last: u64, is_over: bool) -> Result<Progress, Failure> {
-    let Some(instance) = status.instance else { return Ok(Progress::Serves) };
-    let still = |code: String| {
+fn progress(
+    acceptance: &Acceptance,
+    status: Status,
+    last: u64,
+    timed_out: bool,
+) -> Result<Progress, Failure> {
+    let Some(instance) = status.instance else { return Ok(Progress::Serving) };
+    let fail = |code: String| {
         let reason = instance.reason.as_deref().unwrap_or_default();
-        let message = format!("the acceptance is recorded, but at r{} {reason}", one.replica);
+        let message =
+            format!("the acceptance is recorded, but at r{} {reason}", acceptance.replica);
         Err(Failure::failed(code, message))
     };
-    let Some(now) = instance.difference.clone() else {
+    let Some(difference) = instance.difference.clone() else {
         return match instance.standing.as_str() {
-            "in-step" => Ok(Progress::Serves),
-            "fenced" => still("copy-fenced".to_owned()),
-            _ => Ok(Progress::Replays),
+            "in-step" => Ok(Progress::Serving),
+            "fenced" => fail("copy-fenced".to_owned()),
+            _ => Ok(Progress::Replaying),
         };
     };
-    let is_same = |it: &DifferenceStatus| (it.entry, &it.differs) == (now.entry, &now.differs);
-    if now.checked <= last {
-        Ok(Progress::Replays)
-    } else if now.accepted_by.contains(&one.replica) {
-        Ok(Progress::Waits(Box::new(now)))
-    } else if is_over || instance.standing == "stopped" || one.before.iter().any(is_same) {
-        still("replay-differs".to_owned())
+    let is_same =
+        |it: &DifferenceStatus| (it.entry, &it.differs) == (difference.entry, &difference.differs);
+    if difference.checked <= last {
+        Ok(Progress::Replaying)
+    } else if difference.accepted_by.contains(&acceptance.replica) {
+        Ok(Progress::AwaitingQuorum(Box::new(difference)))
+    } else if timed_out || instance.standing == "stopped" || acceptance.before.iter().any(is_same) {
+        fail("replay-differs".to_owned())
     } else {
         // A new difference may only mean that the program was not ready yet.
-        Ok(Progress::Replays)
+        Ok(Progress::Replaying)
     }
 }
 
-fn say(console: &Console, recorded: &[Recorded], progress: &Progress) {
+fn print_progress(console: &Console, recorded: &[Acceptance], progress: &Progress) {
     if console.is_json() {
-        let one = |it: &Recorded| json!({ "replica": it.replica, "entry": it.entry });
-        let recorded: Vec<_> = recorded.iter().map(one).collect();
-        let serving = matches!(progress, Progress::Serves);
-        let mut told = json!({ "recorded": recorded, "serving": serving });
-        if let Progress::Waits(difference) = progress {
-            told["accepted_by"] = json!(difference.accepted_by);
-            told["needed"] = json!(difference.needed);
+        let to_json = |it: &Acceptance| json!({ "replica": it.replica, "entry": it.entry });
+        let recorded: Vec<_> = recorded.iter().map(to_json).collect();
+        let serving = matches!(progress, Progress::Serving);
+        let mut output = json!({ "recorded": recorded, "serving": serving });
+        if let Progress::AwaitingQuorum(difference) = progress {
+            output["accepted_by"] = json!(difference.accepted_by);
+            output["needed"] = json!(difference.needed);
         }
-        return console.json(&told);
+        return console.json(&output);
     }
     match progress {
-        Progress::Serves if recorded.len() == 1 => {
+        Progress::Serving if recorded.len() == 1 => {
             console.line("in step   this replica's instance")
         }
-        Progress::Serves => console.line("in step   all instances"),
-        Progress::Replays => console.line("replaying `quorate status` shows how far it is"),
-        Progress::Waits(difference) => {
+        Progress::Serving => console.line("in step   all instances"),
+        Progress::Replaying => console.line("replaying `quorate status` shows how far it is"),
+        Progress::AwaitingQuorum(difference) => {
             let names: Vec<_> = difference.accepted_by.iter().map(|it| format!("r{it}")).collect();
             let (names, needed) = (names.join(", "), difference.needed);
             console.line(format_args!("accepted  by {names}; {needed} operators are needed"));

@@ -18,7 +18,7 @@ use std::{
 };
 
 /// How often a log that changes meanwhile is opened.
-const TRIES: u32 = 3;
+const ATTEMPTS_MAX: u32 = 3;
 
 /// Who writes, beside a replica that may write into the same folder.
 const WRITER: &str = "command";
@@ -43,7 +43,7 @@ pub(crate) struct Archive {
 
 /// What was written.
 #[derive(Serialize)]
-struct Told<'a> {
+struct ArchiveReport<'a> {
     archive: &'a Path,
     /// The first entry that was written, and the one after the last.
     first: u64,
@@ -57,15 +57,15 @@ impl Archive {
         let config =
             Config::load(&self.config).map_err(|error| Failure::config(&self.config, &error))?;
         crate::files::check_exists(&config.data())?;
-        let wrong = |error: ArchiveError| failure(&self.out, &error);
-        let log = open_log(&config).map_err(wrong)?;
+        let to_failure = |error: ArchiveError| failure(&self.out, &error);
+        let log = open_log(&config).map_err(to_failure)?;
         // What the replica has pruned went to its own archive, if it has one.
-        let first = self.next(&config)?.max(log.pruned());
+        let first = self.archived_end(&config)?.max(log.pruned());
         let (mut end, mut files) = (first, Vec::new());
         loop {
             // A disk keeps its files open, of which there may be many here.
-            let to = FileDisk::open(&self.out).map_err(|error| wrong(error.into()))?;
-            match archive::write(&log, end, log.size(), (&to, WRITER)).map_err(wrong)? {
+            let disk = FileDisk::open(&self.out).map_err(|error| to_failure(error.into()))?;
+            match archive::write(&log, end, log.size(), (&disk, WRITER)).map_err(to_failure)? {
                 Some(part) => {
                     end = part.end;
                     files.push(part.to_string());
@@ -73,38 +73,38 @@ impl Archive {
                 None => break,
             }
         }
-        let told = Told { archive: &self.out, first, end, files };
+        let report = ArchiveReport { archive: &self.out, first, end, files };
         if console.is_json() {
-            console.json(&told);
-        } else if told.files.is_empty() {
+            console.json(&report);
+        } else if report.files.is_empty() {
             console.line(format_args!("archived: nothing is certified behind entry {first}"));
         } else {
-            let (last, count) = (end - 1, told.files.len());
+            let (last, count) = (end - 1, report.files.len());
             console.line(format_args!("archived: entries {first} to {last}, files: {count}"));
         }
         Ok(Exit::Done)
     }
 
     /// Where the files of the folder end. One of another cluster is refused.
-    fn next(&self, config: &Config) -> Result<u64, Failure> {
-        let wrong = |error: ArchiveError| failure(&self.out, &error);
-        let disk = FileDisk::open(&self.out).map_err(|error| wrong(error.into()))?;
-        let parts = archive::parts(&disk).map_err(|error| wrong(error.into()))?;
+    fn archived_end(&self, config: &Config) -> Result<u64, Failure> {
+        let to_failure = |error: ArchiveError| failure(&self.out, &error);
+        let disk = FileDisk::open(&self.out).map_err(|error| to_failure(error.into()))?;
+        let parts = archive::parts(&disk).map_err(|error| to_failure(error.into()))?;
         let Some(last) = parts.into_iter().max_by_key(|part| part.end) else { return Ok(0) };
-        Archived::open(disk, last, config.policy()).map_err(wrong)?;
+        Archived::open(disk, last, config.policy()).map_err(to_failure)?;
         Ok(last.end)
     }
 }
 
 /// Opens the log of a replica that may run, of which no byte is changed.
 fn open_log(config: &Config) -> Result<LogReader<audit::Overlay>, ArchiveError> {
-    let mut tries = 1;
+    let mut attempts = 1;
     loop {
-        let folders = audit::read_only(&config.data(), config.owner())?;
+        let folders = audit::open_read_only(&config.data(), config.owner())?;
         match Log::open(folders.log, folders.owner) {
             // A running replica replaces its mark.
-            Err(LogError::Corrupt { .. }) if tries < TRIES => {
-                tries += 1;
+            Err(LogError::Corrupt { .. }) if attempts < ATTEMPTS_MAX => {
+                attempts += 1;
                 thread::sleep(Duration::from_millis(300));
             }
             opened => return Ok(opened?.log.reader()),

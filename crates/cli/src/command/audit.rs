@@ -2,7 +2,10 @@
 
 use crate::{
     arguments::parse_url,
-    audit::{By, Stop, archive, audit, folder::Folder, report, source::Source, upstream::Upstream},
+    audit::{
+        AuditError, Replayer, archive, audit, folder::DataFolder, report, source::LogSource,
+        upstream::FreshInstance,
+    },
     backup::Manifest,
     console::Console,
     failure::{Exit, Failure},
@@ -63,8 +66,8 @@ impl Audit {
                 }
                 Ok(Exit::Done)
             }
-            Err(Stop::Failed(failure)) => Err(files::or_missing_path(&self.source, failure)),
-            Err(Stop::Found(finding)) => {
+            Err(AuditError::Failed(failure)) => Err(files::or_missing_path(&self.source, failure)),
+            Err(AuditError::Finding(finding)) => {
                 let (index, code) = (finding.index, finding.code);
                 let failure = finding.failure();
                 if console.is_json() {
@@ -72,39 +75,45 @@ impl Audit {
                     json["index"] = index.map_or(serde_json::Value::Null, |index| index.0.into());
                     console.json(&json);
                 }
-                let check = match code {
+                let advice = match code {
                     "audit-state" => "check that --service or --config is what made this log; ",
                     _ => "",
                 };
-                Err(failure.hint(format!("{check}`quorate explain {code}` tells more")))
+                Err(failure.hint(format!("{advice}`quorate explain {code}` tells more")))
             }
         }
     }
 
-    async fn audit(&self, program: &Program, console: &Console) -> Result<report::Report, Stop> {
+    async fn audit(
+        &self,
+        program: &Program,
+        console: &Console,
+    ) -> Result<report::AuditReport, AuditError> {
         let services = program.services();
-        if let Some(files) = archive::Files::find(Path::new(&self.source)).map_err(archive::stop)? {
+        if let Some(files) =
+            archive::Files::find(Path::new(&self.source)).map_err(archive::to_audit_error)?
+        {
             let policy = self.policy_for_files()?;
-            let by = (services, self.by(&policy).await?);
-            return archive::audit(&policy, &files, self.from, by, console).await;
+            let replayer = self.replayer(&policy).await?;
+            return archive::audit(&policy, &files, self.from, services, replayer, console).await;
         }
-        let (policy, mut source) = self.open().await?;
-        let by = (services, self.by(&policy).await?);
-        audit(&policy, &mut source, self.from, by, console).await
+        let (policy, mut source) = self.open_source().await?;
+        let replayer = self.replayer(&policy).await?;
+        audit(&policy, &mut source, self.from, services, replayer, console).await
     }
 
     /// What is to execute again.
-    async fn by(&self, policy: &Policy) -> Result<By, Failure> {
+    async fn replayer(&self, policy: &Policy) -> Result<Replayer, Failure> {
         let upstream = match (&self.upstream, &self.config) {
-            (None, None) => return Ok(By::Service(self.service.clone())),
+            (None, None) => return Ok(Replayer::Service(self.service.clone())),
             _ if self.from > 1 => {
                 let message = format!("a fresh instance cannot begin at entry {}", self.from);
                 return Err(Failure::usage("audit-from", message));
             }
-            (Some(url), config) => Upstream::new(url, config.as_deref(), policy)?,
-            (None, Some(config)) => Upstream::start(config, policy).await?,
+            (Some(url), config) => FreshInstance::new(url, config.as_deref(), policy)?,
+            (None, Some(config)) => FreshInstance::start(config, policy).await?,
         };
-        Ok(By::Copy(Box::new(upstream)))
+        Ok(Replayer::Instance(Box::new(upstream)))
     }
 
     fn policy_for_files(&self) -> Result<Policy, Failure> {
@@ -115,21 +124,22 @@ impl Audit {
         trust::read_policy(&file)
     }
 
-    async fn open(&self) -> Result<(Policy, Source), Stop> {
+    async fn open_source(&self) -> Result<(Policy, LogSource), AuditError> {
         let path = Path::new(&self.source);
         if path.is_dir() {
             let policy = self.policy_for_files()?;
-            let manifest = Manifest::is_in(path).then(|| Manifest::checked(path)).transpose()?;
-            let mut folder = Folder::open(PathBuf::from(path), &policy)?;
+            let manifest =
+                Manifest::exists_in(path).then(|| Manifest::read_and_check(path)).transpose()?;
+            let mut folder = DataFolder::open(PathBuf::from(path), &policy)?;
             if let Some(manifest) = manifest {
-                folder.name_service(manifest.service);
+                folder.set_service(manifest.service);
             }
-            return Ok((policy, Source::Folder(Box::new(folder))));
+            return Ok((policy, LogSource::Folder(Box::new(folder))));
         }
         files::check_is_url(&self.source)?;
         let endpoint = parse_url(&self.source)?.endpoint;
         let trusted = self.policy.find(&endpoint).await?;
-        let source = Source::gateway(endpoint, &trusted.policy, self.policy.authorities());
+        let source = LogSource::gateway(endpoint, &trusted.policy, self.policy.authorities());
         Ok((trusted.policy, source))
     }
 }

@@ -3,9 +3,9 @@
 use crate::{
     console::Console,
     failure::{Exit, Failure},
-    operations::{Target, post},
+    operations::{TargetReplicas, post},
     runtime::block_on,
-    status::{self, accepted},
+    status::{self, acceptances_text},
     trust::CacertArgument,
 };
 use quorate_client::{Authorities, Endpoint};
@@ -20,10 +20,10 @@ use std::{
 use tokio::time::sleep;
 
 /// How long it is waited for the new version to run, beyond what its start may take.
-const RUN_MAX: Duration = Duration::from_secs(90);
+const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// How often the replicas are asked how it goes.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_PERIOD: Duration = Duration::from_millis(250);
 
 /// The code of a program that listens, and has not printed that it is ready.
 const NOT_READY: &str = "program-not-ready";
@@ -66,11 +66,11 @@ pub(crate) struct Deploy {
 /// How a deployment stands.
 enum Progress {
     /// Others have to accept.
-    Waits(DeploymentStatus),
+    AwaitingQuorum(DeploymentStatus),
     /// All that were told run it, from this entry on.
-    Runs(u64),
+    Running(u64),
     /// The replica lacked it, to execute the log again.
-    TakenIn,
+    StoredForReplay,
 }
 
 impl Deploy {
@@ -78,26 +78,26 @@ impl Deploy {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         block_on(async {
             let target = match &self.config {
-                Some(path) => Target::of_config(path)?,
-                None => Target::of_cluster(&self.cacert.authorities(), &self.url).await?,
+                Some(path) => TargetReplicas::from_config(path)?,
+                None => TargetReplicas::from_cluster(&self.cacert.authorities(), &self.url).await?,
             };
-            let here = target.keys.is_none().then_some(Path::new("."));
-            let new = NewVersion {
+            let default_files = target.keys.is_none().then_some(Path::new("."));
+            let request = NewVersion {
                 run: self.run.clone(),
-                files: self.files.as_deref().or(here).map(folder).transpose()?,
+                files: self.files.as_deref().or(default_files).map(folder).transpose()?,
                 ready_output: self.ready_output.clone(),
                 start_wait_ms: self.start_wait_ms,
                 accept: false,
                 signature: None,
             };
-            let (TakenVersion { version, is_running, .. }, told) =
-                propose(&target, new, console).await?;
+            let (TakenVersion { version, is_running, .. }, reached) =
+                propose(&target, request, console).await?;
             if !console.is_json() {
                 console.line(format_args!("version   {version}"));
             }
-            let progress = wait(&told, &version, is_running).await?;
-            say(console, &version, &progress);
-            if is_running && !console.is_json() && matches!(progress, Progress::Runs(_)) {
+            let progress = wait_for_rollout(&reached, &version, is_running).await?;
+            print_progress(console, &version, &progress);
+            if is_running && !console.is_json() && matches!(progress, Progress::Running(_)) {
                 console.note("this version was already deployed: a quorum had accepted it");
             }
             Ok(Exit::Done)
@@ -113,17 +113,17 @@ fn folder(path: &Path) -> Result<PathBuf, Failure> {
 
 /// Has all take the version in, and then accept it: so all have it when it goes on.
 async fn propose(
-    target: &Target,
-    mut new: NewVersion,
+    target: &TargetReplicas,
+    mut request: NewVersion,
     console: &Console,
 ) -> Result<(TakenVersion, Vec<Endpoint>), Failure> {
-    let (mut told, mut last, mut is_news) = (Vec::new(), None, false);
+    let (mut reached, mut last, mut is_change) = (Vec::new(), None, false);
     for endpoint in &target.operations {
-        match give(target, endpoint, &new).await {
-            Ok(taken) => {
-                is_news |= taken.is_new || !taken.is_running;
-                last = Some(taken);
-                told.push(endpoint.clone());
+        match send_version(target, endpoint, &request).await {
+            Ok(staged) => {
+                is_change |= staged.is_new || !staged.is_running;
+                last = Some(staged);
+                reached.push(endpoint.clone());
             }
             // One that is down does not keep the others from it.
             Err(failure) if target.needed > 1 && failure.code == "connect" => {
@@ -134,27 +134,27 @@ async fn propose(
             Err(failure) => return Err(failure),
         }
     }
-    let Some(taken) = last.filter(|_| told.len() >= target.needed) else {
+    let Some(staged) = last.filter(|_| reached.len() >= target.needed) else {
         let message = format!("{} replicas have to accept, and too few answer", target.needed);
         return Err(Failure::failed("deploy-unanswered", message));
     };
     // One organisation cannot know whether the others have already made the quorum, and any
     // operator may correct when a deployed version is ready.
     let may_repeat =
-        target.keys.is_some() || new.ready_output.is_some() || new.start_wait_ms.is_some();
-    if !(is_news || may_repeat && is_deployed(&told, &taken.version).await?) {
-        let message = format!("the service runs this very version, {}", taken.version);
+        target.keys.is_some() || request.ready_output.is_some() || request.start_wait_ms.is_some();
+    if !(is_change || may_repeat && is_deployed(&reached, &staged.version).await?) {
+        let message = format!("the service runs this very version, {}", staged.version);
         return Err(Failure::failed("deploy-same-version", message)
             .hint("the command line and the files are those that it was given last"));
     }
-    new.accept = true;
-    for endpoint in &told {
-        if give(target, endpoint, &new).await?.version != taken.version {
+    request.accept = true;
+    for endpoint in &reached {
+        if send_version(target, endpoint, &request).await?.version != staged.version {
             let message = "the files changed while they were read";
             return Err(Failure::failed("deploy-outdated", message));
         }
     }
-    Ok((taken, told))
+    Ok((staged, reached))
 }
 
 /// Whether the newest deployment that a quorum decided is of this version.
@@ -164,27 +164,35 @@ async fn is_deployed(replicas: &[Endpoint], version: &str) -> Result<bool, Failu
     Ok(status.deployment.and_then(|it| it.version).is_some_and(|it| it == version))
 }
 
-async fn give(target: &Target, to: &Endpoint, new: &NewVersion) -> Result<TakenVersion, Failure> {
-    let mut new = new.clone();
+async fn send_version(
+    target: &TargetReplicas,
+    endpoint: &Endpoint,
+    request: &NewVersion,
+) -> Result<TakenVersion, Failure> {
+    let mut request = request.clone();
     if let Some((keys, origin)) = &target.keys {
-        sign_version(&mut new, keys, origin)
+        sign_version(&mut request, keys, origin)
             .map_err(|error| Failure::failed(error.code(), error))?;
     }
-    post(to, "/deploy", &new).await
+    post(endpoint, "/deploy", &request).await
 }
 
 /// Waits until the replicas that were told run the version; not for other organisations, nor for
 /// one that only old requests are for.
-async fn wait(told: &[Endpoint], version: &str, is_old: bool) -> Result<Progress, Failure> {
-    let until = Instant::now() + RUN_MAX;
+async fn wait_for_rollout(
+    reached: &[Endpoint],
+    version: &str,
+    is_old: bool,
+) -> Result<Progress, Failure> {
+    let deadline = Instant::now() + ROLLOUT_TIMEOUT;
     loop {
-        let (mut behind, mut is_away, mut decided) = (None, false, 0);
-        for endpoint in told {
+        let (mut lagging, mut any_unreachable, mut decided) = (None, false, 0);
+        for endpoint in reached {
             let status = match status::of(&Authorities::of_system(), endpoint).await {
                 Ok(status) => status,
                 // It may be on its way back.
-                Err(_) if Instant::now() < until => {
-                    is_away = true;
+                Err(_) if Instant::now() < deadline => {
+                    any_unreachable = true;
                     continue;
                 }
                 Err(failure) => return Err(failure),
@@ -192,24 +200,24 @@ async fn wait(told: &[Endpoint], version: &str, is_old: bool) -> Result<Progress
             let deployment = status.deployment.clone().unwrap_or_default();
             if deployment.version.as_deref() != Some(version) {
                 let is_counted = deployment.accepted.iter().any(|it| it.replica == status.replica);
-                match told {
-                    [_] if is_counted => return Ok(Progress::Waits(deployment)),
-                    [_] if is_old => return Ok(Progress::TakenIn),
+                match reached {
+                    [_] if is_counted => return Ok(Progress::AwaitingQuorum(deployment)),
+                    [_] if is_old => return Ok(Progress::StoredForReplay),
                     _ => {}
                 }
-                behind = Some(status);
+                lagging = Some(status);
                 continue;
             }
             decided = deployment.decided.unwrap_or_default();
-            if !runs(&status, version) {
-                behind = Some(status);
+            if !runs_version(&status, version) {
+                lagging = Some(status);
             }
         }
-        let Some(status) = behind else {
-            if !is_away {
-                return Ok(Progress::Runs(decided));
+        let Some(status) = lagging else {
+            if !any_unreachable {
+                return Ok(Progress::Running(decided));
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_PERIOD).await;
             continue;
         };
         let instance = status.instance.as_ref();
@@ -217,15 +225,17 @@ async fn wait(told: &[Endpoint], version: &str, is_old: bool) -> Result<Progress
         let reason =
             instance.filter(|it| it.version.as_deref() == Some(version) || it.difference.is_some());
         let reason = reason.and_then(|it| Some((it.code.clone()?, it.reason.clone()?)));
-        let is_over = Instant::now() >= until;
+        let timed_out = Instant::now() >= deadline;
         match reason {
             Some((code, reason)) if instance.is_some_and(|it| it.standing == "stopped") => {
                 let message = format!("the new version waits at r{}: {reason}", status.replica);
                 return Err(Failure::failed(code, message));
             }
             // The failure may be that of a start before the readiness was corrected.
-            Some((code, _)) if is_old && !is_over && code == NOT_READY => sleep(LOOK_EVERY).await,
-            Some((code, reason)) if is_over || code.starts_with("program-") => {
+            Some((code, _)) if is_old && !timed_out && code == NOT_READY => {
+                sleep(POLL_PERIOD).await
+            }
+            Some((code, reason)) if timed_out || code.starts_with("program-") => {
                 let message =
                     format!("the new version does not run at r{}: {reason}", status.replica);
                 let hint = match code.as_str() {
@@ -234,41 +244,41 @@ async fn wait(told: &[Endpoint], version: &str, is_old: bool) -> Result<Progress
                 };
                 return Err(Failure::failed(code, message).hint(hint));
             }
-            _ if is_over => {
+            _ if timed_out => {
                 let message = format!("r{} does not run the new version yet", status.replica);
                 return Err(Failure::failed("deploy-unanswered", message)
                     .hint("`quorate status` tells how it goes on"));
             }
-            _ => sleep(LOOK_EVERY).await,
+            _ => sleep(POLL_PERIOD).await,
         }
     }
 }
 
-fn runs(status: &Status, version: &str) -> bool {
+fn runs_version(status: &Status, version: &str) -> bool {
     let instance = status.instance.as_ref();
     instance.is_some_and(|it| it.standing == "in-step" && it.version.as_deref() == Some(version))
 }
 
-fn say(console: &Console, version: &str, progress: &Progress) {
+fn print_progress(console: &Console, version: &str, progress: &Progress) {
     match progress {
-        Progress::Runs(decided) if console.is_json() => {
+        Progress::Running(decided) if console.is_json() => {
             console.json(&json!({ "version": version, "running": true, "decided": decided }));
         }
-        Progress::Waits(status) if console.is_json() => {
+        Progress::AwaitingQuorum(status) if console.is_json() => {
             console.json(&json!({
                 "version": version, "running": false, "accepted": status.accepted,
                 "needed": status.needed,
             }));
         }
-        Progress::TakenIn if console.is_json() => {
+        Progress::StoredForReplay if console.is_json() => {
             console.json(&json!({ "version": version, "running": false, "taken_in": true }));
         }
-        Progress::TakenIn => console.line("taken in, for the requests that it executed"),
-        Progress::Runs(decided) => {
+        Progress::StoredForReplay => console.line("taken in, for the requests that it executed"),
+        Progress::Running(decided) => {
             console.line(format_args!("running   decided by entry {decided}"));
         }
-        Progress::Waits(status) => {
-            console.line(format_args!("accepted  {}", accepted(status)));
+        Progress::AwaitingQuorum(status) => {
+            console.line(format_args!("accepted  {}", acceptances_text(status)));
             console.note(
                 "the others run the same command; where the version that they are told differs, \
                  the command line or the files do",

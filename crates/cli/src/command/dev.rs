@@ -26,7 +26,7 @@ use crate::{
     runtime::block_on,
     setup,
 };
-use cluster::{Cluster, Event, Replica};
+use cluster::{Cluster, ClusterEvent, Replica};
 use quorate_client::{HeldPin, Pins, Url};
 use quorate_config::{
     AnswerRules, Config, Plan,
@@ -89,11 +89,11 @@ pub(crate) struct Dev {
     #[command(flatten)]
     layer2: layer2::Layer2Arguments,
     #[command(flatten)]
-    session: session::Arguments,
+    session: session::SessionArguments,
 }
 
 /// Where the state lies.
-struct Folder {
+struct StateFolder {
     path: PathBuf,
     /// Removed at the end.
     temporary: bool,
@@ -102,62 +102,71 @@ struct Folder {
 }
 
 /// The replicas and the sequencers of a cluster.
-type Processes = (Vec<Replica>, Vec<layer2::Member>);
+type Processes = (Vec<Replica>, Vec<layer2::LocalSequencer>);
 
 impl Dev {
     /// Runs the cluster until it is told to stop.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
-        if self.session.is_asked() {
+        if self.session.is_enabled() {
             return session::run(&self, console);
         }
-        let folder = Folder::open(self.dir.as_deref())?;
-        let ended = self.run_in(&folder, program, console);
+        let folder = StateFolder::open(self.dir.as_deref())?;
+        let result = self.run_in(&folder, program, console);
         if folder.temporary {
             remove_folder(&folder.path);
         }
-        ended.map(|()| Exit::Done)
+        result.map(|()| Exit::Done)
     }
 
-    fn run_in(&self, folder: &Folder, program: &Program, console: &Console) -> Result<(), Failure> {
-        let (replicas, members) = self.cluster(&folder.path, program)?;
-        for address in instances::absent(&replicas) {
+    fn run_in(
+        &self,
+        folder: &StateFolder,
+        program: &Program,
+        console: &Console,
+    ) -> Result<(), Failure> {
+        let (replicas, sequencers) = self.open_cluster(&folder.path, program)?;
+        for address in instances::unreachable(&replicas) {
             console.note(format_args!("nothing listens at {address}: start that instance"));
         }
         let cometbft = self.find_cometbft(&replicas)?;
         let policy = folder.path.join("policy.txt");
         // Kept as long as the cluster runs.
-        let _pins = pin(&replicas, &members, console);
-        let restart = self.restart(process::RESTART);
+        let _pins = pin_policy(&replicas, &sequencers, console);
+        let restart = self.restart_policy(process::RESTART);
         block_on(async {
-            let mut layer2 = layer2::Running::start(&members, restart)?;
-            let (tell, ready) = mpsc::unbounded_channel();
-            let sequencers = layer2.told();
+            let mut layer2 = layer2::SequencerProcesses::start(&sequencers, restart)?;
+            let (ready_sender, ready) = mpsc::unbounded_channel();
+            let reports = layer2.reports();
             let mut cluster = Cluster::start(replicas, restart, cometbft)?;
-            let ended = cluster.run(|event| match event {
-                Event::Ready(replicas) => {
+            let result = cluster.run(|event| match event {
+                ClusterEvent::Ready(replicas) => {
                     unused::unmark(&folder.path);
-                    let told = Ready::new(program, folder, &policy, &replicas, &sequencers);
+                    let report = ReadyReport::new(program, folder, &policy, &replicas, &reports);
                     // Received as long as the cluster runs.
-                    let _ = tell.send(told);
+                    let _ = ready_sender.send(report);
                 }
-                Event::Died { id, pid, how } => say_died(console, id, pid, &how, !self.no_restart),
-                Event::Restarted { id, pid } => say_restarted(console, id, pid),
-                Event::Instance { id, trouble } => instances::say(console, id, trouble),
+                ClusterEvent::Died { id, pid, reason } => {
+                    print_died(console, id, pid, &reason, !self.no_restart)
+                }
+                ClusterEvent::Restarted { id, pid } => print_restarted(console, id, pid),
+                ClusterEvent::Instance { id, problem: trouble } => {
+                    instances::print_change(console, id, trouble)
+                }
             });
-            let ended = tokio::select! {
-                ended = ended => ended,
-                ended = layer2.watch(console), if !members.is_empty() => ended,
-                () = say_ready(ready, &members, console) => Ok(()),
+            let result = tokio::select! {
+                result = result => result,
+                result = layer2.watch(console), if !sequencers.is_empty() => result,
+                () = print_ready(ready, &sequencers, console) => Ok(()),
             };
             layer2.stop().await;
             cluster.stop().await;
-            ended
+            result
         })?
     }
 
     /// Returns the usual restart policy, unless `--no-restart` is given.
-    fn restart(&self, usual: Restart) -> Restart {
-        if self.no_restart { Restart::NEVER } else { usual }
+    fn restart_policy(&self, default: Restart) -> Restart {
+        if self.no_restart { Restart::NEVER } else { default }
     }
 
     /// The program of the engine, where it has one: better missed now than by each replica.
@@ -172,7 +181,7 @@ impl Dev {
     }
 
     /// The replicas and sequencers of the folder, made now where there are none.
-    fn cluster(&self, dir: &Path, program: &Program) -> Result<Processes, Failure> {
+    fn open_cluster(&self, dir: &Path, program: &Program) -> Result<Processes, Failure> {
         Staging::settle(dir, STAGING).map_err(|error| Failure::file(dir, &error))?;
         if dir.join("policy.txt").exists() {
             match self.resume(dir, program) {
@@ -185,7 +194,7 @@ impl Dev {
         }
         unused::discard(dir)?;
         files::create(dir, STAGING, |staged| {
-            self.make(staged, program)?;
+            self.create(staged, program)?;
             // Ports that are taken must not become the cluster's own.
             self.resume(staged, program)?;
             unused::mark(staged)
@@ -193,9 +202,9 @@ impl Dev {
         self.resume(dir, program)
     }
 
-    fn make(&self, dir: &Path, program: &Program) -> Result<(), Failure> {
+    fn create(&self, dir: &Path, program: &Program) -> Result<(), Failure> {
         let plan = Plan {
-            replicas: self.replicas.unwrap_or_else(|| self.replicas_least()),
+            replicas: self.replicas.unwrap_or_else(|| self.replicas_min()),
             dir: dir.to_owned(),
             engine: self.engine.clone().unwrap_or_else(|| "pbft".to_owned()),
             service: setup::service_for(program, self.service.clone())?,
@@ -205,25 +214,25 @@ impl Dev {
             name: self.name.clone().unwrap_or_else(|| "dev.localhost".to_owned()),
             answers: self.answers.rules(),
         };
-        let layer2 = self.layer2.make_keys(dir)?;
-        let made = quorate_config::init_with_layer2(&plan, &layer2);
-        made.map(drop).map_err(|error| setup::failure(&error))
+        let layer2 = self.layer2.create_keys(dir)?;
+        let created = quorate_config::init_with_layer2(&plan, &layer2);
+        created.map(drop).map_err(|error| setup::failure(&error))
     }
 
     /// The processes of a cluster that is there, if its ports are free.
     fn resume(&self, dir: &Path, program: &Program) -> Result<Processes, Failure> {
-        let replicas = self.replicas(dir, program)?;
+        let replicas = self.load_replicas(dir, program)?;
         for replica in &replicas {
             let listen = replica.config.file().listen;
             for address in [listen.gateway, listen.operations, listen.replica] {
-                probe::port_is_free(address)?;
+                probe::check_port_is_free(address)?;
             }
         }
-        let members = self.layer2.members(dir, &replicas)?;
-        Ok((replicas, members))
+        let sequencers = self.layer2.sequencers(dir, &replicas)?;
+        Ok((replicas, sequencers))
     }
 
-    fn replicas(&self, dir: &Path, program: &Program) -> Result<Vec<Replica>, Failure> {
+    fn load_replicas(&self, dir: &Path, program: &Program) -> Result<Vec<Replica>, Failure> {
         let load = |id: u16| {
             let path = dir.join(format!("r{id}")).join("quorate.toml");
             let config = Config::load(&path).map_err(|error| Failure::config(&path, &error))?;
@@ -241,7 +250,7 @@ impl Dev {
     }
 
     /// As many replicas as survive one fault.
-    fn replicas_least(&self) -> u16 {
+    fn replicas_min(&self) -> u16 {
         let kind = self.engine.as_deref().and_then(EngineKind::named).unwrap_or_default();
         if kind.fault_model() == FaultModel::Hybrid { 3 } else { 4 }
     }
@@ -254,14 +263,14 @@ impl Dev {
     /// A cluster that is there keeps its settings; others asked for would be ignored in silence.
     fn check_resumed(&self, config: &Config, n: u16, dir: &Path) -> Result<(), Failure> {
         let file = config.file();
-        let (asked, none) = (self.answers.rules(), AnswerRules::default());
+        let (requested, defaults) = (self.answers.rules(), AnswerRules::default());
         let differs = [
             ("--replicas", self.replicas.is_some_and(|replicas| replicas != n)),
             ("--engine", self.engine.as_ref().is_some_and(|engine| *engine != file.engine)),
             ("--service", self.service_of(file.replica).is_some_and(|it| it != file.service)),
             ("--run", self.program.differs(&file.instance)),
             ("--name", self.name.as_ref().is_some_and(|name| *name != file.name)),
-            ("rule about answers", asked != none && asked != file.instance.answers()),
+            ("rule about answers", requested != defaults && requested != file.instance.answers()),
             ("--port", self.port.is_some_and(|port| port != file.listen.gateway.port())),
         ];
         match differs.iter().find(|(_, differs)| *differs) {
@@ -275,7 +284,7 @@ impl Dev {
     }
 }
 
-impl Folder {
+impl StateFolder {
     fn open(dir: Option<&Path>) -> Result<Self, Failure> {
         let (path, temporary) = match dir {
             Some(path) => (path.to_owned(), false),
@@ -300,7 +309,11 @@ impl Folder {
 
 /// The policy is pinned for every gateway, so that `quorate curl` verifies without a word; the pins
 /// end with the cluster.
-fn pin(replicas: &[Replica], members: &[layer2::Member], console: &Console) -> Vec<HeldPin> {
+fn pin_policy(
+    replicas: &[Replica],
+    sequencers: &[layer2::LocalSequencer],
+    console: &Console,
+) -> Vec<HeldPin> {
     let mut held = Vec::new();
     let mut hold = || -> Result<(), String> {
         let pins = Pins::of_user().map_err(|error| error.to_string())?;
@@ -315,9 +328,9 @@ fn pin(replicas: &[Replica], members: &[layer2::Member], console: &Console) -> V
                 held.push(pin.map_err(|error| error.to_string())?);
             }
         }
-        for (member, replica) in members.iter().zip(replicas) {
-            let (port, name) = (member.gateway.port(), &replica.config.file().name);
-            let names = [member.gateway.to_string(), format!("localhost:{port}")];
+        for (sequencer, replica) in sequencers.iter().zip(replicas) {
+            let (port, name) = (sequencer.gateway.port(), &replica.config.file().name);
+            let names = [sequencer.gateway.to_string(), format!("localhost:{port}")];
             for url in names.into_iter().chain([format!("{name}:{port}")]) {
                 let url = Url::parse(&url).map_err(|error| error.to_string())?;
                 let pin = pins.hold(&url.endpoint, replica.config.policy());
@@ -333,19 +346,19 @@ fn pin(replicas: &[Replica], members: &[layer2::Member], console: &Console) -> V
 }
 
 /// What is said of a cluster that answers.
-struct Ready {
+struct ReadyReport {
     json: serde_json::Value,
     text: String,
 }
 
 /// Says that everything is ready, layer 2 included, as long as somebody may tell.
-async fn say_ready(
-    mut ready: mpsc::UnboundedReceiver<Ready>,
-    members: &[layer2::Member],
+async fn print_ready(
+    mut ready: mpsc::UnboundedReceiver<ReadyReport>,
+    sequencers: &[layer2::LocalSequencer],
     console: &Console,
 ) {
-    while let Some(Ready { json, text }) = ready.recv().await {
-        layer2::until_ready(members).await;
+    while let Some(ReadyReport { json, text }) = ready.recv().await {
+        layer2::wait_until_ready(sequencers).await;
         if console.is_json() {
             console.json(&json);
         } else {
@@ -354,13 +367,13 @@ async fn say_ready(
     }
 }
 
-impl Ready {
+impl ReadyReport {
     fn new(
         program: &Program,
-        folder: &Folder,
+        folder: &StateFolder,
         policy: &Path,
         replicas: &[(&Replica, u32)],
-        sequencers: &[layer2::Told],
+        sequencers: &[layer2::SequencerReport],
     ) -> Self {
         let member =
             |replica: &Replica| replica.config.members()[replica.config.me().position()].clone();
@@ -370,7 +383,7 @@ impl Ready {
             .iter()
             .map(|(replica, _)| format!("http://{}", replica.config.file().listen.operations))
             .collect();
-        let one = |(replica, pid): &(&Replica, u32)| {
+        let replica_json = |(replica, pid): &(&Replica, u32)| {
             let service = &replica.config.file().service;
             json!({ "id": replica.id(), "pid": pid, "dir": replica.dir(), "service": service })
         };
@@ -380,30 +393,31 @@ impl Ready {
             "dir": folder.path,
             "gateways": gateways,
             "operations": operations,
-            "replicas": replicas.iter().map(one).collect::<Vec<_>>(),
+            "replicas": replicas.iter().map(replica_json).collect::<Vec<_>>(),
         });
         if !sequencers.is_empty() {
             json["sequencers"] = json!(sequencers);
         }
         let text =
-            Self::text(program, folder, policy, replicas, (&gateways, &operations), sequencers);
+            Self::text(program, folder, policy, replicas, &gateways, &operations, sequencers);
         Self { json, text }
     }
 
     fn text(
         program: &Program,
-        folder: &Folder,
+        folder: &StateFolder,
         policy: &Path,
         replicas: &[(&Replica, u32)],
-        (gateways, operations): (&[String], &[String]),
-        sequencers: &[layer2::Told],
+        gateways: &[String],
+        operations: &[String],
+        sequencers: &[layer2::SequencerReport],
     ) -> String {
         let Some((first, _)) = replicas.first() else { return String::new() };
         let file = first.config.file();
         let pids = replicas.iter().map(|(_, pid)| *pid).chain(sequencers.iter().map(|it| it.pid));
         let pids: Vec<_> = pids.map(|pid| pid.to_string()).collect();
-        let (service, instances) = instances::described(replicas);
-        let asked = sequencers.first().map(|it| &it.gateway).or(gateways.first());
+        let (service, instances) = instances::describe(replicas);
+        let example_gateway = sequencers.first().map(|it| &it.gateway).or(gateways.first());
         let path = match file.service.as_str() {
             "kv" => "kv/greeting",
             "cart" => "cart/items",
@@ -423,7 +437,7 @@ impl Ready {
             service,
             file.engine,
             instances,
-            layer2::described(sequencers),
+            layer2::describe(sequencers),
             gateways.join(" "),
             operations.join(" "),
             operations.first().map_or("", String::as_str),
@@ -431,22 +445,22 @@ impl Ready {
             policy.display(),
             program.name(),
             if file.service == "kv" { "-X PUT -d hello " } else { "" },
-            asked.map_or(String::new(), |gateway| format!("{gateway}/{path}")),
+            example_gateway.map_or(String::new(), |gateway| format!("{gateway}/{path}")),
             if folder.temporary { ", which also removes all state" } else { "" },
         )
     }
 }
 
-fn say_died(console: &Console, id: u16, pid: u32, how: &str, restart: bool) {
+fn print_died(console: &Console, id: u16, pid: u32, reason: &str, restart: bool) {
     if console.is_json() {
-        console.json(&json!({ "event": "died", "id": id, "pid": pid, "reason": how }));
+        console.json(&json!({ "event": "died", "id": id, "pid": pid, "reason": reason }));
         return;
     }
-    let then = if restart { "; starting it again in 3 s" } else { "" };
-    console.line(format_args!("r{id} (process {pid}) died: {how}{then}"));
+    let suffix = if restart { "; starting it again in 3 s" } else { "" };
+    console.line(format_args!("r{id} (process {pid}) died: {reason}{suffix}"));
 }
 
-fn say_restarted(console: &Console, id: u16, pid: u32) {
+fn print_restarted(console: &Console, id: u16, pid: u32) {
     if console.is_json() {
         console.json(&json!({ "event": "restarted", "id": id, "pid": pid }));
         return;

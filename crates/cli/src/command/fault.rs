@@ -34,7 +34,7 @@ struct Set {
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
-    kind: Kind,
+    kind: FaultKind,
 }
 
 #[derive(clap::Args)]
@@ -58,7 +58,7 @@ struct Target {
 
 #[derive(clap::Args)]
 #[group(required = true, multiple = false)]
-struct Kind {
+struct FaultKind {
     /// Corrupt what it signs and what it serves
     #[arg(long)]
     corrupt_responses: bool,
@@ -85,19 +85,19 @@ impl FaultCommand {
                 let body = serde_json::to_vec(&fault)
                     .map_err(|error| Failure::failed("fault-malformed", error))?;
                 block_on(target.send(http::json_call("POST", "/fault", body)))??;
-                target.say(console, Some(fault));
+                target.print(console, Some(fault));
             }
             Action::Clear(Clear { target }) => {
                 let call = Call { method: "DELETE".to_owned(), ..Call::get("/fault", "?") };
                 block_on(target.send(call))??;
-                target.say(console, None);
+                target.print(console, None);
             }
         }
         Ok(Exit::Done)
     }
 }
 
-impl Kind {
+impl FaultKind {
     fn fault(&self) -> Fault {
         match self.delay {
             Some(ms) => Fault::Delay { ms },
@@ -121,11 +121,11 @@ impl Target {
 
     /// The operations listener of the replica itself, learnt from the one that was named.
     async fn operations(&self) -> Result<Endpoint, Failure> {
-        let asked = parse_url(&self.url)?.endpoint;
-        let status = status::of(&self.cacert.authorities(), &asked).await?;
+        let contacted = parse_url(&self.url)?.endpoint;
+        let status = status::of(&self.cacert.authorities(), &contacted).await?;
         if self.replica == status.replica {
             let own = status.operations.as_deref().map(parse_url).transpose()?;
-            return Ok(own.map_or(asked, |url| url.endpoint));
+            return Ok(own.map_or(contacted, |url| url.endpoint));
         }
         let peer = status.peers.iter().find(|peer| peer.id == self.replica).ok_or_else(|| {
             let message =
@@ -133,21 +133,22 @@ impl Target {
             Failure::usage("replica-unknown", message)
         })?;
         let url = peer.operations.as_deref().ok_or_else(|| {
-            let message = format!("{asked} does not know the operations listener of r{}", peer.id);
+            let message =
+                format!("{contacted} does not know the operations listener of r{}", peer.id);
             Failure::failed("operations-unknown", message)
                 .hint("faults can be injected in development clusters only; else name it by --url")
         })?;
         Ok(parse_url(url)?.endpoint)
     }
 
-    fn say(&self, console: &Console, fault: Option<Fault>) {
+    fn print(&self, console: &Console, fault: Option<Fault>) {
         if console.is_json() {
             console.json(&serde_json::json!({ "replica": self.replica, "fault": fault }));
             return;
         }
         match fault {
             Some(fault) => {
-                console.line(format_args!("r{} is faulty now: {}", self.replica, deed(fault)));
+                console.line(format_args!("r{} is faulty now: {}", self.replica, describe(fault)));
             }
             None => console.line(format_args!("r{} is correct again", self.replica)),
         }
@@ -155,7 +156,7 @@ impl Target {
 }
 
 /// What a faulty replica does, in words.
-fn deed(fault: Fault) -> String {
+fn describe(fault: Fault) -> String {
     match fault {
         Fault::CorruptResponses => "it corrupts what it signs and serves".to_owned(),
         Fault::Mute => "it sends nothing to other replicas".to_owned(),

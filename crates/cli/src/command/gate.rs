@@ -5,7 +5,9 @@ use crate::{
     failure::{Exit, Failure},
     log::LogArgument,
     runtime::end_signal,
-    session::{Certificate, database, gate_failure, public_keys, say_incident, serve_metrics},
+    session::{
+        TlsArguments, gate_failure, parse_database, print_incident, read_public_keys, serve_metrics,
+    },
 };
 use quorate_session::{
     gate::{AUDIT_LOG, Gate as Server, GateError, Options, Summary},
@@ -40,7 +42,7 @@ pub(crate) struct Gate {
     #[arg(long, value_name = "FILE", requires_all = ["keys", "check_log"])]
     earlier_keys: Vec<PathBuf>,
     #[command(flatten)]
-    certificate: Certificate,
+    certificate: TlsArguments,
     /// How many middle tiers there are; 2f+1 survive f faults
     #[arg(long, value_name = "N", default_value_t = 3)]
     replicas: u16,
@@ -73,14 +75,14 @@ impl Gate {
     /// Serves until it is told to stop.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let files = self.earlier_keys.iter().chain(&self.keys);
-        let mut keys = files.map(|it| public_keys(it)).collect::<Result<Vec<_>, _>>()?;
+        let mut keys = files.map(|it| read_public_keys(it)).collect::<Result<Vec<_>, _>>()?;
         if let Some(path) = &self.check_log {
             return check_log(path, &keys, console);
         }
         let mut options = Options {
             listen: self.listen,
-            upstream: database(self.upstream.as_deref().unwrap_or_default())?,
-            reader: self.read_upstream.as_deref().map(database).transpose()?,
+            upstream: parse_database(self.upstream.as_deref().unwrap_or_default())?,
+            reader: self.read_upstream.as_deref().map(parse_database).transpose()?,
             tls: None,
             keys: keys.pop().unwrap_or_default(),
             replicas: self.replicas,
@@ -97,7 +99,7 @@ impl Gate {
             options.tls = self.certificate.load()?;
             let upstream = options.upstream.to_string();
             let gate = Server::open(options).await.map_err(|error| gate_failure(&error))?;
-            self.say_ready(console, &gate, &upstream);
+            self.print_ready(console, &gate, &upstream);
             let counters = gate.counters();
             serve_metrics(self.metrics, move || counters.text()).await?;
             let mut incidents = gate.incidents();
@@ -107,13 +109,13 @@ impl Gate {
                 tokio::select! {
                     () = &mut serving => return Ok(Exit::Done),
                     () = &mut stop => return Ok(Exit::Done),
-                    Ok(incident) = incidents.recv() => say_incident(console, &incident),
+                    Ok(incident) = incidents.recv() => print_incident(console, &incident),
                 }
             }
         })
     }
 
-    fn say_ready(&self, console: &Console, gate: &Server, upstream: &str) {
+    fn print_ready(&self, console: &Console, gate: &Server, upstream: &str) {
         let urls: Vec<String> = (0..self.replicas).filter_map(|id| gate.url(id)).collect();
         let log = self.dir.join(AUDIT_LOG);
         if console.is_json() {

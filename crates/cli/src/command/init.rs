@@ -75,37 +75,37 @@ impl Init {
         if !self.member.is_empty() {
             let joined =
                 quorate_config::join(&plan, &self.member).map_err(|error| failure(&error))?;
-            report_joined(program, console, &joined);
+            print_joined(program, console, &joined);
             return Ok(Exit::Done);
         }
-        let made = quorate_config::init(&plan).map_err(|error| failure(&error))?;
-        report(program, console, &made);
+        let created = quorate_config::init(&plan).map_err(|error| failure(&error))?;
+        print_created(program, console, &created);
         Ok(Exit::Done)
     }
 }
 
-fn report(program: &Program, console: &Console, made: &Made) {
+fn print_created(program: &Program, console: &Console, created: &Made) {
     if console.is_json() {
         console.json(&json!({
-            "policy": made.policy, "configs": made.configs, "exposed": made.exposed,
+            "policy": created.policy, "configs": created.configs, "exposed": created.exposed,
         }));
         return;
     }
-    console.line(format_args!("policy    {}", made.policy.display()));
-    for config in &made.configs {
+    console.line(format_args!("policy    {}", created.policy.display()));
+    for config in &created.configs {
         console.line(format_args!("replica   {}", config.display()));
     }
     let name = program.name();
     console.note("give each organisation its own folder, and start each with");
-    if let Some(config) = made.configs.first() {
+    if let Some(config) = created.configs.first() {
         console.note(format_args!("  {name} start --config {}", config.display()));
     }
-    if !made.exposed.is_empty() {
-        note_certificate(program, console);
+    if !created.exposed.is_empty() {
+        print_tls_advice(program, console);
     }
 }
 
-fn report_joined(program: &Program, console: &Console, joined: &Joined) {
+fn print_joined(program: &Program, console: &Console, joined: &Joined) {
     let Joined { fingerprint, replica, members, policy, config, exposed } = joined;
     if console.is_json() {
         console.json(&json!({
@@ -115,8 +115,8 @@ fn report_joined(program: &Program, console: &Console, joined: &Joined) {
         return;
     }
     for (id, name) in members.iter().enumerate() {
-        let here = if id == replica.position() { "   (this one)" } else { "" };
-        console.line(format_args!("replica r{id}  {name}{here}"));
+        let marker = if id == replica.position() { "   (this one)" } else { "" };
+        console.line(format_args!("replica r{id}  {name}{marker}"));
     }
     console.line(format_args!("fingerprint {fingerprint}"));
     console.note(format_args!(
@@ -127,11 +127,11 @@ fn report_joined(program: &Program, console: &Console, joined: &Joined) {
         config.display()
     ));
     if *exposed {
-        note_certificate(program, console);
+        print_tls_advice(program, console);
     }
 }
 
-fn note_certificate(program: &Program, console: &Console) {
+fn print_tls_advice(program: &Program, console: &Console) {
     let name = program.name();
     console.note(format_args!(
         "gateways that others reach speak TLS. Before it starts, each organisation gets a \

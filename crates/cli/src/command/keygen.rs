@@ -40,7 +40,7 @@ impl Keygen {
     /// Makes the key.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         if self.replica {
-            return self.replica(console);
+            return self.create_replica_keys(console);
         }
         let role = if self.counter { Role::Counter } else { Role::Client };
         let key = SecretKey::generate(role).map_err(key_failure)?;
@@ -57,10 +57,10 @@ impl Keygen {
         Ok(Exit::Done)
     }
 
-    fn replica(&self, console: &Console) -> Result<Exit, Failure> {
+    fn create_replica_keys(&self, console: &Console) -> Result<Exit, Failure> {
         let keys = ReplicaKeys::generate().map_err(key_failure)?;
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.file);
-        made.map_err(|source| key_failure(KeyError::Io { path: self.file.clone(), source }))?;
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.file);
+        created.map_err(|source| key_failure(KeyError::Io { path: self.file.clone(), source }))?;
         let save = |folder: &Path| {
             for key in [&keys.vote, &keys.cosign, &keys.log, &keys.tls] {
                 check_absent(&self.file.join(key.role().file_name()))?;

@@ -33,12 +33,12 @@ impl Man {
         // Names of subcommands become `quorate-curl`, and what is global is known to each.
         quorate.build();
         let Some(dir) = self.dir else {
-            console.bytes(&rendered(quorate)?);
+            console.bytes(&render(quorate)?);
             return Ok(Exit::Done);
         };
         fs::create_dir_all(&dir).map_err(|error| Failure::file(&dir, &error))?;
         let mut written = Vec::new();
-        write(quorate, &dir, &mut written)?;
+        write_pages(quorate, &dir, &mut written)?;
         if console.is_json() {
             console.json(&serde_json::json!({ "dir": dir, "pages": written }));
         } else {
@@ -49,22 +49,26 @@ impl Man {
 }
 
 /// Writes the page of a command and those of its subcommands.
-fn write(command: clap::Command, dir: &Path, written: &mut Vec<String>) -> Result<(), Failure> {
-    for part in command.get_subcommands() {
+fn write_pages(
+    command: clap::Command,
+    dir: &Path,
+    written: &mut Vec<String>,
+) -> Result<(), Failure> {
+    for subcommand in command.get_subcommands() {
         // `help` has a page for each command again, and says the same.
-        if !part.is_hide_set() && part.get_name() != "help" {
-            write(part.clone(), dir, written)?;
+        if !subcommand.is_hide_set() && subcommand.get_name() != "help" {
+            write_pages(subcommand.clone(), dir, written)?;
         }
     }
     let name = command.get_display_name().unwrap_or(command.get_name()).to_owned();
     let file = format!("{name}.1");
     let path = dir.join(&file);
-    files::write(&path, rendered(command)?)?;
+    files::write(&path, render(command)?)?;
     written.push(file);
     Ok(())
 }
 
-fn rendered(command: clap::Command) -> Result<Vec<u8>, Failure> {
+fn render(command: clap::Command) -> Result<Vec<u8>, Failure> {
     let mut page = Vec::new();
     Page::new(command)
         .render(&mut page)

@@ -14,12 +14,12 @@ use std::path::PathBuf;
 #[derive(clap::Args)]
 pub(crate) struct MemberCommand {
     #[command(subcommand)]
-    what: What,
+    action: Action,
 }
 
 /// What is done.
 #[derive(clap::Subcommand)]
-enum What {
+enum Action {
     /// Make an organisation's keys, and the public file that the others need
     New(New),
 }
@@ -55,7 +55,7 @@ struct New {
 impl MemberCommand {
     /// Does it.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
-        let What::New(New { name, host, port, gateway, address, dir }) = self.what;
+        let Action::New(New { name, host, port, gateway, address, dir }) = self.action;
         let member = NewMember { name, host, port, gateway, address, dir };
         let file = quorate_config::new_member(&member).map_err(|error| failure(&error))?;
         if console.is_json() {

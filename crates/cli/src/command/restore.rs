@@ -48,21 +48,21 @@ impl Restore {
         backup::check_empty(&data).map_err(|error| failure(&error))?;
         files::check_exists(&self.backup)
             .map_err(|failure| Failure::usage("backup-format", failure.message))?;
-        let manifest = Manifest::checked(&self.backup)?;
+        let manifest = Manifest::read_and_check(&self.backup)?;
         let origin = config.policy().origin_text();
         if manifest.origin != origin {
             let message = format!("the backup is of {}, not of {origin}", manifest.origin);
             return Err(Failure::usage("backup-other-cluster", message));
         }
-        let service = (program.services(), Some(config.file().service.as_str()));
+        let (services, service) = (program.services(), Some(config.file().service.as_str()));
         let (configured, saved) = (&config.file().service, &manifest.service);
         let changed = (configured != saved).then(|| {
             format!("`service` is {configured:?} in the configuration, and {saved:?} in the backup")
         });
-        block_on(audit::of_folder(&self.backup, config.policy(), service, console))?
-            .map_err(|failure| failure.or_setting(changed))?;
+        block_on(audit::audit_folder(&self.backup, config.policy(), services, service, console))?
+            .map_err(|failure| failure.blame_setting(changed))?;
         let owner = Owner { chain: config.chain(), replica: ReplicaId(manifest.replica) };
-        let copied = audit::read_only(&self.backup, owner)
+        let copied = audit::open_read_only(&self.backup, owner)
             .map_err(backup::BackupError::from)
             .and_then(|from| backup::restore(&config, &from))
             .map_err(|error| failure(&error))?;

@@ -19,7 +19,7 @@ use crate::{
     sequencer_file::SequencerFile,
     trust,
 };
-use front::Front;
+use front::SequencerFront;
 use quorate_client::Authorities;
 use quorate_config::{Config, service_named};
 use quorate_crypto::{Role, SecretKey};
@@ -68,9 +68,9 @@ impl Sequencer {
         // One thread for clients and the member: an answer then waits for no other to wake up.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| Failure::failed("runtime", error))?;
-        let ended = runtime.block_on(self.serve(&file, settings, program));
+        let result = runtime.block_on(self.serve(&file, settings, program));
         runtime.shutdown_timeout(Duration::from_millis(200));
-        ended.inspect_err(|failure| self.log.tell(failure)).map(|()| Exit::Done)
+        result.inspect_err(|failure| self.log.record_failure(failure)).map(|()| Exit::Done)
     }
 
     async fn serve(
@@ -100,9 +100,10 @@ impl Sequencer {
         let (handle, running) =
             start(parts).map_err(|error| Failure::failed(error.code, error.message))?;
         let config = gateway_config(file, &policy, coverage);
-        let gateway = Sequenced::new(&config, Front::new(handle, Arc::clone(&policy), name))
-            .map_err(|error| Failure::usage("sequencer-config", error))?;
-        let stop = self.stop()?;
+        let gateway =
+            Sequenced::new(&config, SequencerFront::new(handle, Arc::clone(&policy), name))
+                .map_err(|error| Failure::usage("sequencer-config", error))?;
+        let stop = self.shutdown_signal()?;
         tokio::select! {
             () = gateway.serve(clients, stop) => Ok(()),
             failure = running.run() => Err(Failure::failed(failure.code, failure.message)),
@@ -124,9 +125,11 @@ impl Sequencer {
                 .map_err(|error| Failure::config(&self.config, &error))?;
             return Ok((Executor::new(service, authority), None));
         };
-        let whole = |path: &Path| path.canonicalize().map_err(|error| Failure::file(path, &error));
-        let config = Config::load(&whole(path)?).map_err(|error| Failure::config(path, &error))?;
-        let home = whole(&self.config)?.with_file_name("program");
+        let canonical =
+            |path: &Path| path.canonicalize().map_err(|error| Failure::file(path, &error));
+        let config =
+            Config::load(&canonical(path)?).map_err(|error| Failure::config(path, &error))?;
+        let home = canonical(&self.config)?.with_file_name("program");
         let found = config.program_in(home).zip(config.instance_rules());
         let (mut plan, rules) =
             found.filter(|_| config.policy().text() == policy.text()).ok_or_else(|| {
@@ -135,7 +138,7 @@ impl Sequencer {
             })?;
         let number = config.committee().n() + usize::from(file.member);
         plan.number = u16::try_from(number).unwrap_or(u16::MAX);
-        plan.closed.extend([whole(&file.key)?, whole(&file.data)?]);
+        plan.closed.extend([canonical(&file.key)?, canonical(&file.data)?]);
         let executor = Executor::outside(rules.coverage.clone(), authority);
         settings.start_timeout = plan.start_timeout;
         let (instance, jobs) = mpsc::channel(1);
@@ -144,13 +147,13 @@ impl Sequencer {
     }
 
     /// Completes when the process is to end.
-    fn stop(&self) -> Result<impl Future<Output = ()> + use<>, Failure> {
+    fn shutdown_signal(&self) -> Result<impl Future<Output = ()> + use<>, Failure> {
         let end = end_signal()?;
         let parent = self.with_parent.then(|| {
-            let (ended, parent) = oneshot::channel::<()>();
+            let (sender, parent) = oneshot::channel::<()>();
             std::thread::spawn(move || {
                 let _ = std::io::stdin().lock().read_to_end(&mut Vec::new());
-                let _ = ended.send(());
+                let _ = sender.send(());
             });
             parent
         });
@@ -170,11 +173,11 @@ impl Sequencer {
 }
 
 fn settings(file: &SequencerFile, policy: &Arc<Policy>) -> Result<Settings, Failure> {
-    let members =
+    let sequencers =
         layer_members(policy.text()).map_err(|error| Failure::usage(error.code(), &error))?;
     let key = SecretKey::read(&file.key, Role::Client).map_err(key_failure)?;
-    let own = members.get(usize::from(file.member)).map(|member| member.key);
-    if own != Some(key.public()) {
+    let expected_key = sequencers.get(usize::from(file.member)).map(|member| member.key);
+    if expected_key != Some(key.public()) {
         let message = format!(
             "the policy does not name the key {} as member {} of layer 2",
             file.key.display(),
@@ -182,8 +185,8 @@ fn settings(file: &SequencerFile, policy: &Arc<Policy>) -> Result<Settings, Fail
         );
         return Err(Failure::usage("sequencer-key", message));
     }
-    if members.len() != 2 {
-        let message = format!("{} members of layer 2; this build runs two", members.len());
+    if sequencers.len() != 2 {
+        let message = format!("{} members of layer 2; this build runs two", sequencers.len());
         return Err(Failure::usage("sequencer-config", message));
     }
     if !file.data.is_dir() {
@@ -194,7 +197,7 @@ fn settings(file: &SequencerFile, policy: &Arc<Policy>) -> Result<Settings, Fail
     }
     let SequencerFile { member: me, synced, thresholds, .. } = *file;
     let (policy, start_timeout) = (Arc::clone(policy), Duration::ZERO);
-    Ok(Settings { me, members, policy, key, synced, thresholds, start_timeout })
+    Ok(Settings { me, members: sequencers, policy, key, synced, thresholds, start_timeout })
 }
 
 fn gateway_config(file: &SequencerFile, policy: &Policy, coverage: Coverage) -> GatewayConfig {

@@ -13,7 +13,9 @@ use crate::{
     failure::{Exit, Failure},
     log::LogArgument,
     runtime::end_signal,
-    session::{Certificate, Limits, client_keys, front_failure, say_incident, serve_metrics},
+    session::{
+        SessionLimits, TlsArguments, front_failure, print_incident, read_client_keys, serve_metrics,
+    },
     trust::CacertArgument,
 };
 use quorate_client::Endpoint;
@@ -44,7 +46,7 @@ pub(crate) struct Session {
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8400")]
     listen: SocketAddr,
     #[command(flatten)]
-    limits: Limits,
+    limits: SessionLimits,
     /// Tell Prometheus figures at this address
     #[arg(long, value_name = "IP:PORT")]
     metrics: Option<SocketAddr>,
@@ -55,14 +57,14 @@ pub(crate) struct Session {
     #[arg(long, value_name = "DIR", requires = "keys")]
     save: Option<PathBuf>,
     #[command(flatten)]
-    certificate: Certificate,
+    certificate: TlsArguments,
     #[command(flatten)]
     cacert: CacertArgument,
     /// Give the first reply, for measuring what the vote costs
     #[arg(long, hide = true)]
     without_votes: bool,
     #[command(flatten)]
-    sealed: sealed::Arguments,
+    sealed: sealed::SealedArguments,
     #[command(flatten)]
     log: LogArgument,
 }
@@ -70,13 +72,9 @@ pub(crate) struct Session {
 impl Session {
     /// Serves until it is told to stop.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        if self.sealed.is_asked() {
+        if self.sealed.is_enabled() {
             let _log = self.log.start(console.is_json())?;
-            return self.sealed.run(
-                (self.listen, &self.certificate),
-                self.keys.as_deref(),
-                console,
-            );
+            return self.sealed.run(self.listen, &self.certificate, self.keys.as_deref(), console);
         }
         let endpoints = self.replica.iter().map(|url| {
             let url = parse_url(url)?;
@@ -95,7 +93,7 @@ impl Session {
             let n = endpoints.len();
             let mut options = self.limits.options(self.listen, endpoints);
             if let Some(path) = &self.keys {
-                options.keys = client_keys(path)?;
+                options.keys = read_client_keys(path)?;
             }
             if let Some(folder) = &self.save {
                 crate::files::prepare_folder(folder)?;
@@ -124,7 +122,7 @@ impl Session {
                 tokio::select! {
                     () = &mut serving => return Ok(Exit::Done),
                     () = &mut stop => return Ok(Exit::Done),
-                    Ok(incident) = incidents.recv() => say_incident(console, &incident),
+                    Ok(incident) = incidents.recv() => print_incident(console, &incident),
                 }
             }
         })

@@ -11,7 +11,7 @@
 
 use crate::{
     audit,
-    backup::{FORMAT, Manifest, failure, file_names},
+    backup::{FORMAT, Manifest, failure, list_files},
     console::Console,
     failure::{Exit, Failure},
     files,
@@ -34,7 +34,7 @@ use std::{
 };
 
 /// How often a copy of a folder that changes meanwhile is tried.
-const TRIES: u32 = 3;
+const ATTEMPTS_MAX: u32 = 3;
 
 /// Arguments.
 #[derive(clap::Args)]
@@ -59,7 +59,7 @@ pub(crate) struct Snapshot {
 
 /// What was backed up.
 #[derive(Serialize)]
-struct Told<'a> {
+struct BackupReport<'a> {
     backup: &'a Path,
     #[serde(flatten)]
     manifest: &'a Manifest,
@@ -78,11 +78,12 @@ impl Snapshot {
             );
         }
         files::check_exists(&config.data())?;
-        let manifest =
-            files::create_one(&self.backup, |dir| self.make(&config, dir, program, console))?;
+        let manifest = files::create_one(&self.backup, |dir| {
+            self.write_backup(&config, dir, program, console)
+        })?;
         if console.is_json() {
             let audited = !self.no_audit;
-            console.json(&Told { backup: &self.backup, manifest: &manifest, audited });
+            console.json(&BackupReport { backup: &self.backup, manifest: &manifest, audited });
         } else {
             let audited = if self.no_audit { "not audited" } else { "audited" };
             console.line(format_args!("backed up: {manifest}; {audited}"));
@@ -90,7 +91,7 @@ impl Snapshot {
         Ok(Exit::Done)
     }
 
-    fn make(
+    fn write_backup(
         &self,
         config: &Config,
         dir: &Path,
@@ -98,8 +99,8 @@ impl Snapshot {
         console: &Console,
     ) -> Result<Manifest, Failure> {
         // Requests and answers are nobody else's business.
-        let made = fs::DirBuilder::new().mode(0o700).create(dir);
-        made.map_err(|error| Failure::file(&self.backup, &error))?;
+        let created = fs::DirBuilder::new().mode(0o700).create(dir);
+        created.map_err(|error| Failure::file(&self.backup, &error))?;
         let copied = copy(config, dir)?;
         files::write(&dir.join("policy.txt"), config.policy().text())?;
         let (head, record) = (copied.certificate.head, copied.certificate.record);
@@ -114,12 +115,13 @@ impl Snapshot {
             time: record.time.0,
             snapshot: copied.snapshot.map(|slot| slot.0),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            files: file_names(dir)?,
+            files: list_files(dir)?,
         };
         if !self.no_audit {
-            let service = (program.services(), Some(config.file().service.as_str()));
-            let audited = block_on(audit::of_folder(dir, config.policy(), service, console))?;
-            audited.map_err(|failure| failure.or_setting(changed_settings(config)))?;
+            let (services, service) = (program.services(), Some(config.file().service.as_str()));
+            let audited =
+                block_on(audit::audit_folder(dir, config.policy(), services, service, console))?;
+            audited.map_err(|failure| failure.blame_setting(changed_settings(config)))?;
         }
         manifest.write(dir)?;
         Ok(manifest)
@@ -129,11 +131,11 @@ impl Snapshot {
 /// Copies what is certified; once more where the folder was changed under the copy in a way that
 /// looks like damage: a running replica replaces its mark, and drops old snapshots.
 fn copy(config: &Config, dir: &Path) -> Result<backup::Copied, Failure> {
-    let mut tries = 1;
+    let mut attempts = 1;
     loop {
         match copy_once(config, dir) {
-            Err(error) if error.is_damage() && tries < TRIES => {
-                tries += 1;
+            Err(error) if error.is_damage() && attempts < ATTEMPTS_MAX => {
+                attempts += 1;
                 for part in ["log", "snapshots"] {
                     let part = dir.join(part);
                     fs::remove_dir_all(&part).map_err(|error| Failure::file(&part, &error))?;
@@ -151,5 +153,5 @@ fn copy_once(config: &Config, dir: &Path) -> Result<backup::Copied, BackupError>
         snapshots: FileDisk::open(dir.join("snapshots"))?,
         owner: config.owner(),
     };
-    backup::copy(&audit::read_only(&config.data(), config.owner())?, &to, config.policy())
+    backup::copy(&audit::open_read_only(&config.data(), config.owner())?, &to, config.policy())
 }

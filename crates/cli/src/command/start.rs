@@ -51,8 +51,8 @@ impl Start {
         let _log = self.log.start(console.is_json())?;
         let options = RunOptions { with_parent: self.with_parent };
         let ended = quorate_node::run(config.clone(), service, &options).map_err(|error| {
-            Failure::failed(error.code, error.message).or_setting(changed_settings(&config))
+            Failure::failed(error.code, error.message).blame_setting(changed_settings(&config))
         });
-        ended.inspect_err(|failure| self.log.tell(failure)).map(|()| Exit::Done)
+        ended.inspect_err(|failure| self.log.record_failure(failure)).map(|()| Exit::Done)
     }
 }

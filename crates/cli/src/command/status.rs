@@ -8,7 +8,8 @@ use crate::{
     failure::{Exit, Failure},
     runtime::block_on,
     status::{
-        accepted, charge, document, heights_text, is_silence, lanes_text, leader_text, parse,
+        acceptances_text, charge, fetch_document, heights_text, is_silence, lanes_text,
+        leader_text, parse,
     },
     trust::CacertArgument,
 };
@@ -19,7 +20,7 @@ use serde_json::Value;
 use std::fmt::Write as _;
 
 /// From how much on it is said that the agreed time is ahead of a clock.
-const AHEAD_MS_TOLD: u64 = 5_000;
+const AHEAD_MS_MIN: u64 = 5_000;
 
 /// Arguments.
 #[derive(clap::Args)]
@@ -40,7 +41,7 @@ impl StatusCommand {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let endpoint = parse_url(&self.url)?.endpoint;
         let authorities = self.cacert.authorities();
-        let document = block_on(document(&authorities, &endpoint))??;
+        let document = block_on(fetch_document(&authorities, &endpoint))??;
         if console.is_json() {
             console.json(&document);
         } else if document.get("sequencer").is_some() {
@@ -53,9 +54,9 @@ impl StatusCommand {
 }
 
 /// What the cluster trusts beside its quorum, if anything.
-fn trusted(status: &Status) -> Option<&'static str> {
-    let what = "a counter beside each replica, which never certifies two votes for one place";
-    (status.fault_model == FaultModel::Hybrid.as_str()).then_some(what)
+fn trust_assumption(status: &Status) -> Option<&'static str> {
+    let assumption = "a counter beside each replica, which never certifies two votes for one place";
+    (status.fault_model == FaultModel::Hybrid.as_str()).then_some(assumption)
 }
 
 fn text(status: &Status) -> String {
@@ -68,7 +69,9 @@ fn text(status: &Status) -> String {
     line("replica", format!("r{} of {}", status.replica, status.replicas));
     line("origin", format!("{}{development}", status.origin));
     line("engine", format!("{} ({})", status.engine, status.fault_model));
-    trusted(status).into_iter().for_each(|what| line("trusts", what.to_owned()));
+    trust_assumption(status)
+        .into_iter()
+        .for_each(|assumption| line("trusts", assumption.to_owned()));
     line("service", status.service.clone());
     line("ready", ready_text(status));
     line("view", format!("{} (primary r{})", status.view, status.primary));
@@ -86,12 +89,14 @@ fn text(status: &Status) -> String {
         .iter()
         .map(|peer| format!("r{} {}", peer.id, if peer.connected { "up" } else { "DOWN" }));
     line("peers", peers.collect::<Vec<_>>().join(", "));
-    divergent(&status.divergent, &status.peers).into_iter().for_each(|(name, it)| line(name, it));
-    for one in &status.acknowledged {
-        line("acknowledged", format!("r{}: {}", one.id, charge(&one.evidence)));
+    divergent_lines(&status.divergent, &status.peers)
+        .into_iter()
+        .for_each(|(name, it)| line(name, it));
+    for replica in &status.acknowledged {
+        line("acknowledged", format!("r{}: {}", replica.id, charge(&replica.evidence)));
     }
     // Clocks differ a little, and the fastest ones lead.
-    if let Some(ahead) = status.agreed_time_ahead_ms.filter(|ahead| *ahead > AHEAD_MS_TOLD) {
+    if let Some(ahead) = status.agreed_time_ahead_ms.filter(|ahead| *ahead > AHEAD_MS_MIN) {
         line("agreed time", ahead_text(status.replica, ahead));
     }
     if let Some(InstanceStatus { url, standing, next, reason, .. }) = &status.instance {
@@ -104,7 +109,7 @@ fn text(status: &Status) -> String {
     sandbox::lines(status).into_iter().for_each(|(name, value)| line(name, value));
     let layer2 = |it| [("layer 2", leader_text(it)), ("", heights_text(it))];
     let layer2 = status.layer2.iter().flat_map(layer2);
-    for (name, value) in status.deployment.iter().flat_map(deployment).chain(layer2) {
+    for (name, value) in status.deployment.iter().flat_map(deployment_lines).chain(layer2) {
         line(name, value);
     }
     if let Some(answers) = &status.answers {
@@ -121,19 +126,20 @@ fn text(status: &Status) -> String {
 }
 
 /// The lines about replicas and instances that differ from the others, or that gave no answer.
-fn divergent(all: &[Divergent], peers: &[Peer]) -> Vec<(&'static str, String)> {
+fn divergent_lines(all: &[Divergent], peers: &[Peer]) -> Vec<(&'static str, String)> {
     let (silent, differing): (Vec<_>, Vec<_>) = all.iter().partition(|it| is_silence(&it.evidence));
-    let named = |one: &Divergent| format!("r{}: {}", one.id, charge(&one.evidence));
-    let mut lines: Vec<_> = differing.into_iter().map(|one| ("DIVERGENT", named(one))).collect();
+    let describe = |replica: &Divergent| format!("r{}: {}", replica.id, charge(&replica.evidence));
+    let mut lines: Vec<_> =
+        differing.into_iter().map(|replica| ("DIVERGENT", describe(replica))).collect();
     if lines.is_empty() {
         lines.push(("divergent", "none".to_owned()));
     }
-    for one in silent {
-        let cause = match peers.iter().any(|peer| peer.id == one.id && !peer.connected) {
+    for replica in silent {
+        let cause = match peers.iter().any(|peer| peer.id == replica.id && !peer.connected) {
             true => "the link to that replica is down",
             false => "the line `copy` in the status of that replica says why",
         };
-        lines.push(("SILENT", format!("{}; {cause}", named(one))));
+        lines.push(("SILENT", format!("{}; {cause}", describe(replica))));
     }
     lines
 }
@@ -166,10 +172,10 @@ fn ready_text(status: &Status) -> String {
 }
 
 /// The version of the program that the service runs, and the one that is proposed.
-fn deployment(status: &DeploymentStatus) -> Vec<(&'static str, String)> {
+fn deployment_lines(status: &DeploymentStatus) -> Vec<(&'static str, String)> {
     let decided = status.version.as_ref().zip(status.decided);
     let runs = decided.map(|(version, entry)| format!("{version}, decided by entry {entry}"));
-    let proposed = || format!("accepted: {}", accepted(status));
+    let proposed = || format!("accepted: {}", acceptances_text(status));
     let proposed = (!status.accepted.is_empty()).then(proposed);
     let lines = [("program", runs), ("deployment", proposed)];
     lines.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
@@ -193,12 +199,12 @@ mod tests {
 
     #[test]
     fn an_instance_that_gave_no_answer_is_silent_and_not_divergent() {
-        let one = |id, how: &str| Divergent { id, evidence: json!({ "copy": how, "slot": 7 }) };
+        let entry = |id, how: &str| Divergent { id, evidence: json!({ "copy": how, "slot": 7 }) };
         let peers = [Peer { id: 2, connected: false, operations: None }];
-        let lines = divergent(&[one(1, "silent"), one(2, "silent")], &peers);
+        let lines = divergent_lines(&[entry(1, "silent"), entry(2, "silent")], &peers);
         assert_eq!(lines[0], ("divergent", "none".to_owned()));
         assert!(lines[1].0 == "SILENT" && lines[1].1.ends_with("that replica says why"));
         assert!(lines[2].0 == "SILENT" && lines[2].1.ends_with("that replica is down"));
-        assert_eq!(divergent(&[one(1, "differs")], &peers)[0].0, "DIVERGENT");
+        assert_eq!(divergent_lines(&[entry(1, "differs")], &peers)[0].0, "DIVERGENT");
     }
 }

@@ -18,7 +18,7 @@ pub(crate) struct Version {
 }
 
 #[derive(Serialize)]
-struct Build<'a> {
+struct BuildInfo<'a> {
     version: &'static str,
     /// And who says so; see `build.rs`.
     commit: &'static str,
@@ -32,7 +32,7 @@ struct Build<'a> {
 impl Version {
     /// Prints it.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
-        let build = Build {
+        let build = BuildInfo {
             version: env!("CARGO_PKG_VERSION"),
             commit: env!("QUORATE_COMMIT"),
             target: format!("{}-{}", std::env::consts::ARCH, std::env::consts::OS),

@@ -19,48 +19,49 @@ use tokio::{
 };
 
 /// How long a program may take until it listens.
-const START_MAX: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How a program that has exited restarts.
 pub(crate) const RESTART: Restart = Restart::after(Duration::from_secs(1));
 
 /// What becomes of an instance.
-pub(crate) enum Event {
+pub(crate) enum InstanceEvent {
     Started(u16, Endpoint),
-    Ended(u16, Ended),
+    Ended(u16, ExitReason),
 }
 
 /// Why an instance does not run.
-pub(crate) struct Ended {
+pub(crate) struct ExitReason {
     pub(crate) code: &'static str,
     pub(crate) reason: String,
 }
 
 /// A program that is about to be started.
-pub(crate) struct Instance {
+pub(crate) struct TierInstance {
     plan: ProgramPlan,
     /// What stands before the typed command line, to load our modules.
-    loading: String,
+    loader_prefix: String,
 }
 
 /// What an instance may not reach.
 #[derive(Clone, Default)]
-pub(crate) struct Closed {
+pub(crate) struct Blocked {
     pub(crate) paths: Vec<PathBuf>,
     pub(crate) ports: Vec<u16>,
 }
 
-impl Instance {
+impl TierInstance {
     /// The instance whose database URL at the gate this is, with a folder of its own. `modules` is
     /// where what it loads is written.
     pub(crate) fn new(
         choice: &ProgramChoice,
         url: &str,
-        (home, modules): (PathBuf, &Path),
+        home: PathBuf,
+        modules: &Path,
         agreed: Agreed,
-        closed: Closed,
+        blocked: Blocked,
     ) -> Result<Self, Failure> {
-        let parts = parts(url).ok_or_else(|| {
+        let parts = split_url(url).ok_or_else(|| {
             Failure::usage("session-database", "the URL is none that a gate prints")
                 .hint("postgres://r0:PASSWORD@HOST:PORT/NAME")
         })?;
@@ -70,7 +71,7 @@ impl Instance {
         let line = quorate_session::program::prepare(modules, &typed);
         let line = line.map_err(|error| Failure::file(modules, &error))?;
         let absolute = std::path::absolute(modules).map_err(|it| Failure::file(modules, &it))?;
-        let loading = line.strip_suffix(&typed).unwrap_or_default().to_owned();
+        let loader_prefix = line.strip_suffix(&typed).unwrap_or_default().to_owned();
         let variables = [
             ("PGHOST", host),
             ("PGPORT", port),
@@ -86,48 +87,48 @@ impl Instance {
             inherits: None,
             home,
             // The gate is the program's only way to the database.
-            closed: closed.paths.into_iter().chain(POSTGRES_SOCKETS.map(PathBuf::from)).collect(),
-            closed_ports: closed.ports,
+            closed: blocked.paths.into_iter().chain(POSTGRES_SOCKETS.map(PathBuf::from)).collect(),
+            closed_ports: blocked.ports,
             exceptions: Exceptions { open: vec![absolute], allow: Vec::new() },
             variables: variables.map(|(name, it)| (name.to_owned(), it.to_owned())).into(),
             agreed: Some(agreed),
-            start_timeout: START_MAX,
+            start_timeout: START_TIMEOUT,
             readiness: choice.readiness.clone(),
             checkpoint_entries: None,
         };
-        Ok(Self { plan, loading })
+        Ok(Self { plan, loader_prefix })
     }
 
     /// Runs the program until `end` is set. Restarts it as the policy says.
-    pub(crate) async fn keep(
+    pub(crate) async fn supervise(
         self,
         mut restart: Restart,
-        events: mpsc::Sender<Event>,
-        mut end: watch::Receiver<bool>,
+        events: mpsc::Sender<InstanceEvent>,
+        mut shutdown: watch::Receiver<bool>,
     ) {
-        let (id, loading) = (self.plan.number, self.loading);
+        let (id, loader_prefix) = (self.plan.number, self.loader_prefix);
         // The command line is shown as it was typed.
-        let ended = |error: &ProgramError| Ended {
+        let ended = |error: &ProgramError| ExitReason {
             code: error.code(),
-            reason: error.to_string().replace(&loading, ""),
+            reason: error.to_string().replace(&loader_prefix, ""),
         };
         let mut program = Program::new(self.plan);
         loop {
-            let round = async {
+            let attempt = async {
                 let error = match program.start_anew().await {
-                    Ok(at) => {
-                        let _ = events.send(Event::Started(id, at)).await;
+                    Ok(endpoint) => {
+                        let _ = events.send(InstanceEvent::Started(id, endpoint)).await;
                         program.wait_for_end().await
                     }
                     Err(error) => error,
                 };
-                let _ = events.send(Event::Ended(id, ended(&error))).await;
+                let _ = events.send(InstanceEvent::Ended(id, ended(&error))).await;
                 sleep(restart.next_pause()?).await;
                 Some(())
             };
             tokio::select! {
-                again = round => if again.is_none() { break },
-                _ = end.wait_for(|end| *end) => break,
+                again = attempt => if again.is_none() { break },
+                _ = shutdown.wait_for(|shutdown| *shutdown) => break,
             }
         }
         program.end().await;
@@ -135,26 +136,26 @@ impl Instance {
 }
 
 /// User, password, host, port and name of a URL that a gate prints.
-fn parts(url: &str) -> Option<[&str; 5]> {
-    let (login, place) = url.strip_prefix("postgres://")?.split_once('@')?;
-    let ((user, password), (address, name)) = (login.split_once(':')?, place.split_once('/')?);
+fn split_url(url: &str) -> Option<[&str; 5]> {
+    let (login, location) = url.strip_prefix("postgres://")?.split_once('@')?;
+    let ((user, password), (address, name)) = (login.split_once(':')?, location.split_once('/')?);
     let (host, port) = address.rsplit_once(':')?;
     Some([user, password, host, port, name])
 }
 
 /// Tells what became of an instance.
-pub(crate) fn say(console: &Console, event: &Event) {
+pub(crate) fn print_event(console: &Console, event: &InstanceEvent) {
     match event {
         _ if console.is_json() => console.json(&match event {
-            Event::Started(id, at) => {
-                json!({ "event": "instance-restored", "id": id, "url": at.to_string() })
+            InstanceEvent::Started(id, endpoint) => {
+                json!({ "event": "instance-restored", "id": id, "url": endpoint.to_string() })
             }
-            Event::Ended(id, Ended { code, reason }) => {
+            InstanceEvent::Ended(id, ExitReason { code, reason }) => {
                 json!({ "event": "instance-lost", "id": id, "code": code, "reason": reason })
             }
         }),
-        Event::Started(id, _) => console.line(format_args!("r{id}'s instance runs again")),
-        Event::Ended(id, Ended { reason, .. }) => {
+        InstanceEvent::Started(id, _) => console.line(format_args!("r{id}'s instance runs again")),
+        InstanceEvent::Ended(id, ExitReason { reason, .. }) => {
             console.line(format_args!("r{id}'s instance ended: {reason}"));
         }
     }
@@ -165,18 +166,19 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_instance_that_ended_is_started_again_only_if_that_is_asked_for() {
+    async fn an_instance_that_exits_restarts_only_if_the_policy_says_so() {
         for (restart, restarts) in [(Restart::NEVER, false), (RESTART, true)] {
             let folder = tempfile::tempdir().unwrap();
             let (path, url) = (folder.path(), "postgres://r0:secret@127.0.0.1:1/shop");
             // Without the common secret, every start fails before a process exists.
             let agreed = Agreed::at_the_beginning(path.to_owned(), 0);
-            let (choice, folders) = (ProgramChoice::default(), (path.join("home"), path));
-            let instance = Instance::new(&choice, url, folders, agreed, Closed::default()).unwrap();
-            let ((events, mut coming), (_end, ended)) = (mpsc::channel(1), watch::channel(false));
-            tokio::spawn(instance.keep(restart, events, ended));
-            assert!(matches!(coming.recv().await, Some(Event::Ended(..))));
-            assert_eq!(coming.recv().await.is_some(), restarts);
+            let (choice, home) = (ProgramChoice::default(), path.join("home"));
+            let instance =
+                TierInstance::new(&choice, url, home, path, agreed, Blocked::default()).unwrap();
+            let ((events, mut receiver), (_end, ended)) = (mpsc::channel(1), watch::channel(false));
+            tokio::spawn(instance.supervise(restart, events, ended));
+            assert!(matches!(receiver.recv().await, Some(InstanceEvent::Ended(..))));
+            assert_eq!(receiver.recv().await.is_some(), restarts);
         }
     }
 }

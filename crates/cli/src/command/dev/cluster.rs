@@ -1,7 +1,7 @@
 //! The processes of a local cluster.
 
 use super::{
-    instances::{self, Trouble},
+    instances::{self, InstanceProblem},
     probe,
     process::{self, not_started},
 };
@@ -23,13 +23,13 @@ use tokio::{
 };
 
 /// How long a replica may take to stop before it is killed.
-const STOP_MAX: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often replicas are asked whether they are ready, and whether they live.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_PERIOD: Duration = Duration::from_millis(50);
 
 /// How often replicas are asked how their instances of the service stand.
-const LOOK_AT_INSTANCES_EVERY: Duration = Duration::from_millis(500);
+const INSTANCE_POLL_PERIOD: Duration = Duration::from_millis(500);
 
 /// One replica of the cluster.
 pub(super) struct Replica {
@@ -56,7 +56,7 @@ impl Replica {
 }
 
 /// What happens to a cluster.
-pub(super) enum Event<'a> {
+pub(super) enum ClusterEvent<'a> {
     /// All replicas that live are ready, and they are a quorum.
     Ready(Vec<(&'a Replica, u32)>),
     /// A replica ended.
@@ -66,7 +66,7 @@ pub(super) enum Event<'a> {
         /// The process that it was.
         pid: u32,
         /// How it ended.
-        how: String,
+        reason: String,
     },
     /// A replica was started again.
     Restarted {
@@ -80,19 +80,19 @@ pub(super) enum Event<'a> {
         /// Whose.
         id: u16,
         /// Why; none where it is in step again.
-        trouble: Option<&'a Trouble>,
+        problem: Option<&'a InstanceProblem>,
     },
 }
 
 /// What the runtime of a replica reads.
-const WORKERS: &str = "TOKIO_WORKER_THREADS";
+const WORKERS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
 
 /// The cluster.
 pub(super) struct Cluster {
     replicas: Vec<Replica>,
     processes: Vec<Child>,
     /// What is known to be wrong with each replica's instance of the service.
-    troubles: Vec<Option<Trouble>>,
+    problems: Vec<Option<InstanceProblem>>,
     /// How many threads of each replica serve sockets.
     workers: usize,
     /// The program that orders, where the engine is one.
@@ -108,37 +108,40 @@ impl Cluster {
         cometbft: Option<PathBuf>,
     ) -> Result<Self, Failure> {
         let stop = Box::pin(stop_signal().map_err(|error| Failure::failed("signals", error))?);
-        let workers = workers_of(replicas.len());
+        let workers = worker_threads(replicas.len());
         let start = |replica: &Replica| {
             Child::start(&mut command(replica, workers, cometbft.as_deref())?, restart)
                 .map_err(|error| not_started(replica.config.me(), &error))
         };
         let processes = replicas.iter().map(start).collect::<Result<_, _>>()?;
-        let troubles = vec![None; replicas.len()];
-        Ok(Self { replicas, processes, troubles, workers, cometbft, stop })
+        let problems = vec![None; replicas.len()];
+        Ok(Self { replicas, processes, problems, workers, cometbft, stop })
     }
 
     /// Watches until a signal comes. Fails when no quorum lives before the cluster was ready.
-    pub(super) async fn run(&mut self, mut tell: impl FnMut(Event<'_>)) -> Result<(), Failure> {
-        let (mut told_ready, mut looked) = (false, Instant::now());
+    pub(super) async fn run(
+        &mut self,
+        mut on_event: impl FnMut(ClusterEvent<'_>),
+    ) -> Result<(), Failure> {
+        let (mut reported_ready, mut last_poll) = (false, Instant::now());
         loop {
             tokio::select! {
                 () = &mut self.stop => return Ok(()),
-                () = sleep(LOOK_EVERY) => {}
+                () = sleep(POLL_PERIOD) => {}
             }
-            self.reap_exited(&mut tell)?;
-            if !told_ready {
+            self.reap_exited(&mut on_event)?;
+            if !reported_ready {
                 self.check_quorum()?;
                 if self.has_started().await? {
-                    told_ready = true;
-                    tell(Event::Ready(self.alive().collect()));
+                    reported_ready = true;
+                    on_event(ClusterEvent::Ready(self.alive().collect()));
                 }
             }
-            if told_ready && looked.elapsed() > LOOK_AT_INSTANCES_EVERY {
-                self.look_at_instances(&mut tell).await;
-                looked = Instant::now();
+            if reported_ready && last_poll.elapsed() > INSTANCE_POLL_PERIOD {
+                self.poll_instances(&mut on_event).await;
+                last_poll = Instant::now();
             }
-            self.restart_due(&mut tell)?;
+            self.restart_due(&mut on_event)?;
         }
     }
 
@@ -146,17 +149,17 @@ impl Cluster {
     /// differs from the log.
     async fn has_started(&mut self) -> Result<bool, Failure> {
         let (mut settled, mut differs) = (true, false);
-        for (replica, known) in self.replicas.iter().zip(&mut self.troubles) {
-            if !instances::is_run(replica) && !replica.config.file().service.contains("://") {
+        for (replica, known) in self.replicas.iter().zip(&mut self.problems) {
+            if !instances::runs_program(replica) && !replica.config.file().service.contains("://") {
                 continue;
             }
-            let standing = instances::ask(replica.config.file().listen.operations).await;
-            let keeps_differing = standing.as_ref().is_some_and(|it| it.keeps_differing);
+            let state = instances::fetch_state(replica.config.file().listen.operations).await;
+            let keeps_differing = state.as_ref().is_some_and(|it| it.keeps_differing);
             differs |= keeps_differing;
-            if instances::is_run(replica) {
-                settled &= keeps_differing || standing.as_ref().is_some_and(|it| it.in_step);
+            if instances::runs_program(replica) {
+                settled &= keeps_differing || state.as_ref().is_some_and(|it| it.in_step);
                 // A difference is news after the start, so that it is reported then.
-                *known = standing.filter(|_| !keeps_differing).and_then(|it| it.trouble);
+                *known = state.filter(|_| !keeps_differing).and_then(|it| it.problem);
             }
         }
         self.check_instances()?;
@@ -164,31 +167,32 @@ impl Cluster {
     }
 
     /// Reports changes of the instances that replicas run themselves.
-    async fn look_at_instances(&mut self, tell: &mut impl FnMut(Event<'_>)) {
-        for (replica, known) in self.replicas.iter().zip(&mut self.troubles) {
-            if !instances::is_run(replica) {
+    async fn poll_instances(&mut self, on_event: &mut impl FnMut(ClusterEvent<'_>)) {
+        for (replica, known) in self.replicas.iter().zip(&mut self.problems) {
+            if !instances::runs_program(replica) {
                 continue;
             }
             let operations = replica.config.file().listen.operations;
-            let Some(standing) = instances::ask(operations).await else { continue };
-            if standing.trouble.is_none() && !standing.in_step {
+            let Some(state) = instances::fetch_state(operations).await else { continue };
+            if state.problem.is_none() && !state.in_step {
                 continue;
             }
-            let differs = |it: &Option<Trouble>| it.as_ref().map(|it| it.code == "replay-differs");
-            let changed = differs(known) != differs(&standing.trouble);
-            *known = standing.trouble;
+            let differs =
+                |it: &Option<InstanceProblem>| it.as_ref().map(|it| it.code == "replay-differs");
+            let changed = differs(known) != differs(&state.problem);
+            *known = state.problem;
             if changed {
-                tell(Event::Instance { id: replica.id(), trouble: known.as_ref() });
+                on_event(ClusterEvent::Instance { id: replica.id(), problem: known.as_ref() });
             }
         }
     }
 
     /// A program that starts at no replica is an error, and not a thing to wait for.
     fn check_instances(&self) -> Result<(), Failure> {
-        let fails = |it: &&Trouble| it.code.starts_with("program-");
-        let failing: Vec<_> = self.troubles.iter().flatten().filter(fails).collect();
+        let fails = |it: &&InstanceProblem| it.code.starts_with("program-");
+        let failing: Vec<_> = self.problems.iter().flatten().filter(fails).collect();
         match failing.first() {
-            Some(Trouble { code, reason }) if failing.len() == self.replicas.len() => {
+            Some(InstanceProblem { code, reason }) if failing.len() == self.replicas.len() => {
                 Err(Failure::failed(code.clone(), reason))
             }
             _ => Ok(()),
@@ -197,33 +201,33 @@ impl Cluster {
 
     /// Stops every replica, in an orderly way while there is time.
     pub(super) async fn stop(&mut self) {
-        Child::terminate(&mut self.processes, STOP_MAX).await;
+        Child::terminate(&mut self.processes, STOP_TIMEOUT).await;
     }
 
     fn alive(&self) -> impl Iterator<Item = (&Replica, u32)> {
         self.replicas.iter().zip(&self.processes).filter_map(|(it, child)| Some((it, child.pid()?)))
     }
 
-    fn reap_exited(&mut self, tell: &mut impl FnMut(Event<'_>)) -> Result<(), Failure> {
+    fn reap_exited(&mut self, on_event: &mut impl FnMut(ClusterEvent<'_>)) -> Result<(), Failure> {
         for (replica, child) in self.replicas.iter().zip(&mut self.processes) {
             let exited = child.reap().map_err(|error| {
                 Failure::failed("dev-wait", format_args!("r{} is lost: {error}", replica.id()))
             })?;
             if let Some((pid, status)) = exited {
-                let how = how_it_ended(status, &replica.log());
-                tell(Event::Died { id: replica.id(), pid, how });
+                let reason = describe_exit(status, &replica.log());
+                on_event(ClusterEvent::Died { id: replica.id(), pid, reason });
             }
         }
         Ok(())
     }
 
-    fn restart_due(&mut self, tell: &mut impl FnMut(Event<'_>)) -> Result<(), Failure> {
+    fn restart_due(&mut self, on_event: &mut impl FnMut(ClusterEvent<'_>)) -> Result<(), Failure> {
         for (replica, child) in self.replicas.iter().zip(&mut self.processes) {
             if child.is_restart_due() {
                 let pid =
                     child.restart(&mut command(replica, self.workers, self.cometbft.as_deref())?);
                 let pid = pid.map_err(|error| not_started(replica.config.me(), &error))?;
-                tell(Event::Restarted { id: replica.id(), pid });
+                on_event(ClusterEvent::Restarted { id: replica.id(), pid });
             }
         }
         Ok(())
@@ -247,7 +251,7 @@ impl Cluster {
         let dead = |(_, child): &(&Replica, &Child)| child.pid().is_none();
         let last = self.replicas.iter().zip(&self.processes).filter(dead).last();
         let (log, reason) = match last {
-            Some((replica, _)) => (replica.log(), last_words(&replica.log())),
+            Some((replica, _)) => (replica.log(), last_error(&replica.log())),
             None => (PathBuf::new(), None),
         };
         let reason = reason.unwrap_or_else(|| format!("see {}", log.display()));
@@ -257,10 +261,10 @@ impl Cluster {
 
 /// How many threads serve a replica's sockets: its part of the cores that all share here, one at
 /// least. More of them only wake each other.
-fn workers_of(replicas: usize) -> usize {
-    let asked = std::env::var(WORKERS).ok().and_then(|text| text.parse().ok());
+fn worker_threads(replicas: usize) -> usize {
+    let configured = std::env::var(WORKERS_VARIABLE).ok().and_then(|text| text.parse().ok());
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    asked.unwrap_or(cores / replicas.max(1)).max(1)
+    configured.unwrap_or(cores / replicas.max(1)).max(1)
 }
 
 /// Returns the command that starts a replica. Each start gets a fresh log, and keeps the last one.
@@ -273,24 +277,24 @@ fn command(replica: &Replica, workers: usize, cometbft: Option<&Path>) -> Result
         _ => {}
     }
     let mut command = process::command("start", &replica.path, &log)?;
-    command.env(WORKERS, workers.to_string());
+    command.env(WORKERS_VARIABLE, workers.to_string());
     command.envs(cometbft.map(|program| (cometbft::VARIABLE, program)));
     Ok(command)
 }
 
-fn how_it_ended(status: ExitStatus, log: &Path) -> String {
+fn describe_exit(status: ExitStatus, log: &Path) -> String {
     if let Some(signal) = status.signal() {
         return format!("signal {signal}");
     }
     let code = status.code().unwrap_or(-1);
-    match last_words(log) {
-        Some(words) => format!("exit code {code}, {words}"),
+    match last_error(log) {
+        Some(error) => format!("exit code {code}, {error}"),
         None => format!("exit code {code}"),
     }
 }
 
 /// The last error that a replica reported.
-fn last_words(log: &Path) -> Option<String> {
+fn last_error(log: &Path) -> Option<String> {
     let text = std::fs::read_to_string(log).ok()?;
     text.lines().rev().find(|line| line.starts_with("error[")).map(str::to_owned)
 }

@@ -12,14 +12,14 @@ use std::{
 };
 
 /// How long an instance on this machine may take to accept a connection.
-const CONNECT_MAX: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// After this many attempts that differ from the log, the start no longer waits for an instance.
 const ATTEMPTS_AWAITED: u32 = 4;
 
 /// Why an instance is out of step.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Trouble {
+pub(super) struct InstanceProblem {
     /// A code that `quorate explain` knows.
     pub(super) code: String,
     /// What happened.
@@ -27,47 +27,48 @@ pub(super) struct Trouble {
 }
 
 /// How the instance of a replica stands, and why it is out of step.
-pub(super) struct Standing {
+pub(super) struct InstanceState {
     /// Whether it executes what is ordered.
     pub(super) in_step: bool,
     /// Whether its replay has differed from the log again and again.
     pub(super) keeps_differing: bool,
     /// Why not, where that is known.
-    pub(super) trouble: Option<Trouble>,
+    pub(super) problem: Option<InstanceProblem>,
 }
 
 /// Whether a replica runs the program of its instance itself.
-pub(super) fn is_run(replica: &Replica) -> bool {
+pub(super) fn runs_program(replica: &Replica) -> bool {
     replica.config.file().service == PROGRAM
 }
 
 /// Asks a replica how its instance stands; `None` where it does not say.
-pub(super) async fn ask(operations: SocketAddr) -> Option<Standing> {
+pub(super) async fn fetch_state(operations: SocketAddr) -> Option<InstanceState> {
     let endpoint = Endpoint::parse(&operations.to_string()).ok()?;
     let response = http::get(&endpoint, "/status").await.ok()?;
     let status: Value = serde_json::from_slice(&response.body).ok()?;
     let status: InstanceStatus = serde_json::from_value(status.get("copy")?.clone()).ok()?;
-    let trouble = status.code.zip(status.reason).map(|(code, reason)| Trouble { code, reason });
+    let problem =
+        status.code.zip(status.reason).map(|(code, reason)| InstanceProblem { code, reason });
     let keeps_differing = status.standing == "stopped"
         || status.difference.is_some_and(|it| it.attempts >= ATTEMPTS_AWAITED);
-    Some(Standing { in_step: status.standing == "in-step", keeps_differing, trouble })
+    Some(InstanceState { in_step: status.standing == "in-step", keeps_differing, problem })
 }
 
 /// Instances that persons start themselves and that take no connection.
-pub(super) fn absent(replicas: &[Replica]) -> Vec<String> {
+pub(super) fn unreachable(replicas: &[Replica]) -> Vec<String> {
     let services = replicas.iter().map(|replica| &replica.config.file().service);
     let urls = services.filter(|service| service.contains("://"));
     urls.filter(|service| {
         let Ok(url) = Url::parse(service) else { return false };
         let address = url.endpoint.address().to_socket_addrs().ok().and_then(|mut it| it.next());
-        address.is_none_or(|it| TcpStream::connect_timeout(&it, CONNECT_MAX).is_err())
+        address.is_none_or(|it| TcpStream::connect_timeout(&it, CONNECT_TIMEOUT).is_err())
     })
     .cloned()
     .collect()
 }
 
 /// The service in a few words, and a line about its instances where it has some.
-pub(super) fn described(replicas: &[(&Replica, u32)]) -> (String, String) {
+pub(super) fn describe(replicas: &[(&Replica, u32)]) -> (String, String) {
     let Some((first, _)) = replicas.first() else { return Default::default() };
     let (service, run) = (&first.config.file().service, &first.config.file().instance.run);
     if let Some(run) = run {
@@ -83,18 +84,18 @@ pub(super) fn described(replicas: &[(&Replica, u32)]) -> (String, String) {
 }
 
 /// Tells that an instance is out of step, or no longer.
-pub(super) fn say(console: &Console, id: u16, trouble: Option<&Trouble>) {
+pub(super) fn print_change(console: &Console, id: u16, problem: Option<&InstanceProblem>) {
     if console.is_json() {
-        let event = if trouble.is_some() { "instance-lost" } else { "instance-restored" };
-        let (code, reason) = trouble.map(|it| (&it.code, &it.reason)).unzip();
+        let event = if problem.is_some() { "instance-lost" } else { "instance-restored" };
+        let (code, reason) = problem.map(|it| (&it.code, &it.reason)).unzip();
         console.json(&json!({ "event": event, "id": id, "code": code, "reason": reason }));
         return;
     }
-    match trouble {
-        Some(Trouble { code, reason }) if code == "replay-differs" => {
+    match problem {
+        Some(InstanceProblem { code, reason }) if code == "replay-differs" => {
             console.line(format_args!("r{id}: {reason}"));
         }
-        Some(Trouble { reason, .. }) => {
+        Some(InstanceProblem { reason, .. }) => {
             console.line(format_args!("r{id}'s instance is restored: {reason}"));
         }
         None => console.line(format_args!("r{id}'s instance is in step again")),

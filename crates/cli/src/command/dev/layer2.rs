@@ -25,10 +25,10 @@ use tokio::{process::Command, time::sleep};
 const NAMES: [&str; 2] = ["s0", "s1"];
 
 /// How often the sequencers are polled.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_PERIOD: Duration = Duration::from_millis(50);
 
 /// How long a member may take to stop before it is killed.
-const STOP_MAX: Duration = Duration::from_secs(3);
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Arguments.
 #[derive(clap::Args)]
@@ -45,41 +45,45 @@ pub(crate) struct Layer2Arguments {
 
 /// A member of layer 2 that this command runs.
 #[derive(Clone, Debug)]
-pub(super) struct Member {
+pub(super) struct LocalSequencer {
     pub(super) name: &'static str,
     pub(super) gateway: SocketAddr,
     config: PathBuf,
     log: PathBuf,
 }
 
-impl Member {
+impl LocalSequencer {
     fn command(&self) -> Result<Command, Failure> {
         process::command("sequencer", &self.config, &self.log)
     }
 }
 
 impl Layer2Arguments {
-    pub(super) fn is_asked(&self) -> bool {
+    pub(super) fn is_enabled(&self) -> bool {
         self.layer2
     }
 
     /// Makes the members' keys; gives them as `layer2` in `quorate.toml` has them.
-    pub(super) fn make_keys(&self, dir: &Path) -> Result<Vec<String>, Failure> {
+    pub(super) fn create_keys(&self, dir: &Path) -> Result<Vec<String>, Failure> {
         if !self.layer2 {
             return Ok(Vec::new());
         }
-        let make = |name: &&str| {
+        let create = |name: &&str| {
             let folder = dir.join(name);
             fs::create_dir_all(&folder).map_err(|error| Failure::file(&folder, &error))?;
             let key = SecretKey::generate(Role::Client).map_err(key_failure)?;
             key.create(&folder.join("client.key")).map_err(key_failure)?;
             Ok(format!("{name} {}", key.public()))
         };
-        NAMES.iter().map(make).collect()
+        NAMES.iter().map(create).collect()
     }
 
     /// The members beside these replicas; none where their chain has no layer 2.
-    pub(super) fn members(&self, dir: &Path, replicas: &[Replica]) -> Result<Vec<Member>, Failure> {
+    pub(super) fn sequencers(
+        &self,
+        dir: &Path,
+        replicas: &[Replica],
+    ) -> Result<Vec<LocalSequencer>, Failure> {
         let Some(first) = replicas.first() else { return Ok(Vec::new()) };
         match (self.layer2, first.config.layer2().is_empty()) {
             (_, false) => {}
@@ -92,13 +96,13 @@ impl Layer2Arguments {
         }
         let count = u16::try_from(replicas.len()).unwrap_or(u16::MAX);
         let listen = first.config.file().listen;
-        let at = |address: SocketAddr, position: u16| {
+        let offset_port = |address: SocketAddr, position: u16| {
             SocketAddr::new(address.ip(), address.port().saturating_add(count + position))
         };
         let gateways =
             replicas.iter().map(|it| format!("http://{}", it.config.file().listen.gateway));
         let gateways: Vec<_> = gateways.collect();
-        let member = |(position, name): (u16, &'static str)| {
+        let sequencer = |(position, name): (u16, &'static str)| {
             let folder = dir.join(name);
             let config = folder.join("sequencer.toml");
             // Only an operator writes this table, so it is kept, and a mistake in it is named.
@@ -112,10 +116,11 @@ impl Layer2Arguments {
                 key: "client.key".into(),
                 data: "data".into(),
                 service: first.config.file().service.clone(),
-                program_of: super::instances::is_run(first).then(|| "../r0/quorate.toml".into()),
-                gateway: at(listen.gateway, position),
-                link: at(listen.replica, position),
-                peer: at(listen.replica, 1 - position),
+                program_of: super::instances::runs_program(first)
+                    .then(|| "../r0/quorate.toml".into()),
+                gateway: offset_port(listen.gateway, position),
+                link: offset_port(listen.replica, position),
+                peer: offset_port(listen.replica, 1 - position),
                 replicas: gateways.clone(),
                 synced: !self.layer2_unsynced,
                 thresholds,
@@ -125,24 +130,29 @@ impl Layer2Arguments {
             fs::create_dir_all(folder.join("data"))
                 .map_err(|error| Failure::file(&folder, &error))?;
             crate::files::write(&config, text)?;
-            super::probe::port_is_free(file.gateway)?;
-            super::probe::port_is_free(file.link)?;
-            Ok(Member { name, gateway: file.gateway, config, log: folder.join("sequencer.log") })
+            super::probe::check_port_is_free(file.gateway)?;
+            super::probe::check_port_is_free(file.link)?;
+            Ok(LocalSequencer {
+                name,
+                gateway: file.gateway,
+                config,
+                log: folder.join("sequencer.log"),
+            })
         };
-        (0..).zip(NAMES).map(member).collect()
+        (0..).zip(NAMES).map(sequencer).collect()
     }
 }
 
 /// What is said of a member.
 #[derive(Debug, Serialize)]
-pub(super) struct Told {
+pub(super) struct SequencerReport {
     name: &'static str,
     pub(super) gateway: String,
     pub(super) pid: u32,
 }
 
 /// The line about the members; empty where there are none.
-pub(super) fn described(sequencers: &[Told]) -> String {
+pub(super) fn describe(sequencers: &[SequencerReport]) -> String {
     if sequencers.is_empty() {
         return String::new();
     }
@@ -152,15 +162,15 @@ pub(super) fn described(sequencers: &[Told]) -> String {
 
 /// Completes once one member orders requests and the other has them, too; at once where there are
 /// none.
-pub(super) async fn until_ready(members: &[Member]) {
-    while !members.is_empty() && !is_ready(members).await {
-        sleep(LOOK_EVERY).await;
+pub(super) async fn wait_until_ready(sequencers: &[LocalSequencer]) {
+    while !sequencers.is_empty() && !is_ready(sequencers).await {
+        sleep(POLL_PERIOD).await;
     }
 }
 
-async fn is_ready(members: &[Member]) -> bool {
-    for member in members {
-        let Ok(endpoint) = Endpoint::parse(&member.gateway.to_string()) else { continue };
+async fn is_ready(sequencers: &[LocalSequencer]) -> bool {
+    for sequencer in sequencers {
+        let Ok(endpoint) = Endpoint::parse(&sequencer.gateway.to_string()) else { continue };
         let Ok(status) = http::get(&endpoint, "/.well-known/quorate/status").await else {
             continue;
         };
@@ -173,32 +183,35 @@ async fn is_ready(members: &[Member]) -> bool {
 }
 
 /// Runs the members until it is dropped or stopped. They are started again when they die.
-pub(super) struct Running<'a> {
-    members: &'a [Member],
+pub(super) struct SequencerProcesses<'a> {
+    sequencers: &'a [LocalSequencer],
     children: Vec<Child>,
 }
 
-impl<'a> Running<'a> {
-    pub(super) fn start(members: &'a [Member], restart: Restart) -> Result<Self, Failure> {
-        let start = |member: &Member| {
-            Child::start(&mut member.command()?, restart)
-                .map_err(|error| not_started(member.name, &error))
+impl<'a> SequencerProcesses<'a> {
+    pub(super) fn start(
+        sequencers: &'a [LocalSequencer],
+        restart: Restart,
+    ) -> Result<Self, Failure> {
+        let start = |sequencer: &LocalSequencer| {
+            Child::start(&mut sequencer.command()?, restart)
+                .map_err(|error| not_started(sequencer.name, &error))
         };
-        Ok(Self { members, children: members.iter().map(start).collect::<Result<_, _>>()? })
+        Ok(Self { sequencers, children: sequencers.iter().map(start).collect::<Result<_, _>>()? })
     }
 
     /// Reports sequencers that die, and restarts them. Returns only after an error.
     pub(super) async fn watch(&mut self, console: &Console) -> Result<(), Failure> {
         loop {
-            sleep(LOOK_EVERY).await;
-            for (member, child) in self.members.iter().zip(&mut self.children) {
+            sleep(POLL_PERIOD).await;
+            for (sequencer, child) in self.sequencers.iter().zip(&mut self.children) {
                 if let Ok(Some((pid, status))) = child.reap() {
-                    say(console, "died", member.name, pid, &status.to_string());
+                    print_event(console, "died", sequencer.name, pid, &status.to_string());
                 }
                 if child.is_restart_due() {
-                    let pid = child.restart(&mut member.command()?);
-                    let pid = pid.map_err(|error| not_started(member.name, &error))?;
-                    say(console, "restarted", member.name, pid, "");
+                    let pid = child.restart(&mut sequencer.command()?);
+                    let pid = pid.map_err(|error| not_started(sequencer.name, &error))?;
+                    print_event(console, "restarted", sequencer.name, pid, "");
                 }
             }
         }
@@ -206,21 +219,21 @@ impl<'a> Running<'a> {
 
     /// Stops the sequencers, in an orderly way while there is time.
     pub(super) async fn stop(&mut self) {
-        Child::terminate(&mut self.children, STOP_MAX).await;
+        Child::terminate(&mut self.children, STOP_TIMEOUT).await;
     }
 
     /// What is said of them.
-    pub(super) fn told(&self) -> Vec<Told> {
-        let told = |(member, child): (&Member, &Child)| Told {
-            name: member.name,
-            gateway: format!("http://{}", member.gateway),
+    pub(super) fn reports(&self) -> Vec<SequencerReport> {
+        let report = |(sequencer, child): (&LocalSequencer, &Child)| SequencerReport {
+            name: sequencer.name,
+            gateway: format!("http://{}", sequencer.gateway),
             pid: child.pid().unwrap_or(0),
         };
-        self.members.iter().zip(&self.children).map(told).collect()
+        self.sequencers.iter().zip(&self.children).map(report).collect()
     }
 }
 
-fn say(console: &Console, event: &str, name: &str, pid: u32, reason: &str) {
+fn print_event(console: &Console, event: &str, name: &str, pid: u32, reason: &str) {
     if console.is_json() {
         console.json(&json!({ "event": event, "sequencer": name, "pid": pid, "reason": reason }));
         return;

@@ -13,17 +13,17 @@ use tokio::{
 };
 
 /// How long a port may still be in use: the processes of a killed cluster end by themselves.
-const FREE_MAX: Duration = Duration::from_secs(1);
+const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a replica may take to say whether it is ready.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const READY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Refuses an address that somebody listens on, by name, before any process is started.
-pub(super) fn port_is_free(address: SocketAddr) -> Result<(), Failure> {
-    let until = Instant::now() + FREE_MAX;
+pub(super) fn check_port_is_free(address: SocketAddr) -> Result<(), Failure> {
+    let deadline = Instant::now() + PORT_RELEASE_TIMEOUT;
     // The standard library sets SO_REUSEADDR, so connections that linger are no obstacle.
     let mut bound = TcpListener::bind(address);
-    while bound.is_err() && Instant::now() < until {
+    while bound.is_err() && Instant::now() < deadline {
         sleep(Duration::from_millis(50));
         bound = TcpListener::bind(address);
     }
@@ -36,7 +36,7 @@ pub(super) fn port_is_free(address: SocketAddr) -> Result<(), Failure> {
 
 /// Whether `/readyz` of an operations listener answers 200.
 pub(super) async fn is_ready(operations: SocketAddr) -> bool {
-    let ask = async {
+    let probe = async {
         let mut stream = TcpStream::connect(operations).await.ok()?;
         let request =
             format!("GET /readyz HTTP/1.1\r\nHost: {operations}\r\nConnection: close\r\n\r\n");
@@ -45,5 +45,5 @@ pub(super) async fn is_ready(operations: SocketAddr) -> bool {
         stream.read_exact(&mut head).await.ok()?;
         Some(head == *b"HTTP/1.1 200")
     };
-    matches!(timeout(ANSWER_MAX, ask).await, Ok(Some(true)))
+    matches!(timeout(READY_TIMEOUT, probe).await, Ok(Some(true)))
 }

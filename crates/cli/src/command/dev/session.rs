@@ -1,15 +1,15 @@
 //! `quorate dev --session`: middle tiers, gate and client side on one machine.
 
-use super::{Dev, Folder};
+use super::{Dev, StateFolder};
 use crate::{
     console::Console,
     failure::{Exit, Failure},
     files::remove_folder,
     runtime::stop_signal,
     session::{
-        self, Limits,
-        instance::{Closed, Ended, Event, Instance, RESTART, say},
-        say_incident,
+        self, SessionLimits,
+        instance::{Blocked, ExitReason, InstanceEvent, RESTART, TierInstance, print_event},
+        print_incident,
     },
 };
 use quorate_client::Endpoint;
@@ -19,7 +19,7 @@ use quorate_host::agreed::Agreed;
 use quorate_session::{
     door::Door,
     front::Front,
-    gate::{AUDIT_LOG, Gate, Options},
+    gate::{AUDIT_LOG, Database, Gate, Options},
     seal::{CLIENT_KEYS, TierKey, make_keys},
 };
 use quorate_system::clock::wall_clock;
@@ -39,7 +39,7 @@ use tokio::{
 /// Arguments.
 #[derive(clap::Args)]
 #[group(id = "session-arguments")]
-pub(crate) struct Arguments {
+pub(crate) struct SessionArguments {
     /// Run a web application whose instances share state only through a database: three instances,
     /// a voting gate before the database, and a client side that votes on replies
     #[arg(long, requires = "run", requires = "database")]
@@ -55,42 +55,42 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "DIR", requires = "sealed")]
     save: Option<PathBuf>,
     #[command(flatten)]
-    limits: Limits,
+    limits: SessionLimits,
 }
 
-impl Arguments {
+impl SessionArguments {
     /// Whether it is asked for.
-    pub(super) fn is_asked(&self) -> bool {
+    pub(super) fn is_enabled(&self) -> bool {
         self.session
     }
 }
 
 /// Runs all of it until it is told to stop.
 pub(super) fn run(dev: &Dev, console: &Console) -> Result<Exit, Failure> {
-    let senseless = [
+    let inapplicable = [
         ("--engine", dev.engine.is_some()),
         ("--service", dev.service.is_some()),
         ("--name", dev.name.is_some()),
-        ("--layer2", dev.layer2.is_asked()),
+        ("--layer2", dev.layer2.is_enabled()),
     ];
     if let Some((option, _)) =
-        senseless.into_iter().chain(dev.program.replay_options()).find(|it| it.1)
+        inapplicable.into_iter().chain(dev.program.replay_options()).find(|it| it.1)
     {
         let message = format!("{option} belongs to a cluster that orders requests");
         return Err(Failure::usage("dev-session", message).hint("leave it out with --session"));
     }
-    let folder = Folder::open(dev.dir.as_deref())?;
+    let folder = StateFolder::open(dev.dir.as_deref())?;
     // The instances need most of this machine, and idle threads would only wake each other.
     let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(4));
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build();
     let runtime = runtime.map_err(|error| Failure::failed("runtime", error))?;
-    let ended = runtime.block_on(serve(dev, &folder.path, console));
+    let result = runtime.block_on(serve(dev, &folder.path, console));
     drop(runtime);
     if folder.temporary {
         remove_folder(&folder.path);
     }
-    ended.map(|()| Exit::Done)
+    result.map(|()| Exit::Done)
 }
 
 /// Where the gate listens: at this port, unless the sandbox closes it to programs.
@@ -102,84 +102,92 @@ fn gate_address(port: u16) -> SocketAddr {
     others.find(|it| is_closed && std::net::TcpListener::bind(it).is_ok()).unwrap_or(wanted)
 }
 
-async fn serve(dev: &Dev, folder: &Path, console: &Console) -> Result<(), Failure> {
-    let mut stop = std::pin::pin!(stop_signal()?);
-    let n = dev.replicas.unwrap_or(3);
-    let port = dev.port.unwrap_or(8400).min(u16::MAX - 1);
-    let database = session::database(dev.session.database.as_deref().unwrap_or_default())?;
-    let closed_ports = database.tcp_port().into_iter().collect();
-    let options = Options {
-        listen: gate_address(port + 1),
-        upstream: database,
+fn gate_options(port: u16, upstream: Database, replicas: u16, folder: &Path) -> Options {
+    Options {
+        listen: gate_address(port),
+        upstream,
         reader: None,
         tls: None,
         keys: Vec::new(),
-        replicas: n,
+        replicas,
         folder: folder.join("gate"),
         connections_max: 20,
         vote_timeout: Duration::from_secs(10),
         idle_timeout: Duration::from_secs(60),
-    };
+    }
+}
+
+async fn serve(dev: &Dev, folder: &Path, console: &Console) -> Result<(), Failure> {
+    let mut stop = std::pin::pin!(stop_signal()?);
+    let n = dev.replicas.unwrap_or(3);
+    let port = dev.port.unwrap_or(8400).min(u16::MAX - 1);
+    let database = session::parse_database(dev.session.database.as_deref().unwrap_or_default())?;
+    let closed_ports = database.tcp_port().into_iter().collect();
+    let options = gate_options(port + 1, database, n, folder);
     let gate = Gate::open(options).await.map_err(|error| session::gate_failure(&error))?;
     let choice = dev.program.choice(Some(Path::new(".")))?.unwrap_or_default();
-    let planned = instances(&choice, folder, &gate, n, closed_ports)?;
+    let planned = plan_instances(&choice, folder, &gate, n, closed_ports)?;
 
-    let (events, mut coming) = mpsc::channel(64);
-    let (end, ended) = watch::channel(false);
+    let (events, mut receiver) = mpsc::channel(64);
+    let (shutdown, shutdown_receiver) = watch::channel(false);
     let mut running = JoinSet::new();
     for instance in planned {
-        running.spawn(instance.keep(dev.restart(RESTART), events.clone(), ended.clone()));
+        running.spawn(instance.supervise(
+            dev.restart_policy(RESTART),
+            events.clone(),
+            shutdown_receiver.clone(),
+        ));
     }
     let mut gate_incidents = gate.incidents();
     tokio::spawn(gate.run());
-    let outcome = async {
+    let result = async {
         let started = tokio::select! {
-            started = all_started(n, &mut coming) => started?,
+            started = wait_until_started(n, &mut receiver) => started?,
             () = &mut stop => return Ok(()),
         };
         let listen = SocketAddr::from(([127, 0, 0, 1], port));
-        let mut doors = Doors::new(dev.session.sealed, folder, n)?;
-        let mut behind = Vec::new();
-        for (id, at) in (0..).zip(&started) {
-            behind.push(doors.before(id, at).await?);
+        let mut sidecars = Sidecars::new(dev.session.sealed, folder, n)?;
+        let mut endpoints = Vec::new();
+        for (id, endpoint) in (0..).zip(&started) {
+            endpoints.push(sidecars.attach(id, endpoint).await?);
         }
-        let mut options = dev.session.limits.options(listen, behind);
-        doors.seal(&mut options)?;
+        let mut options = dev.session.limits.options(listen, endpoints);
+        sidecars.add_client_keys(&mut options)?;
         if let Some(folder) = &dev.session.save {
             fs::create_dir_all(folder).map_err(|error| Failure::file(folder, &error))?;
             options.save = Some(folder.clone());
         }
         let front = Front::open(options).await.map_err(|error| session::front_failure(&error))?;
-        say_ready(console, &choice, folder, front.address(), &started);
-        let (mut front_incidents, mover) = (front.incidents(), front.mover());
+        print_ready(console, &choice, folder, front.address(), &started);
+        let (mut front_incidents, set_endpoint) = (front.incidents(), front.mover());
         tokio::spawn(front.run());
         loop {
             tokio::select! {
                 () = &mut stop => return Ok(()),
-                Ok(incident) = gate_incidents.recv() => say_incident(console, &incident),
-                Ok(incident) = front_incidents.recv() => say_incident(console, &incident),
-                Some(event) = coming.recv() => {
-                    if let Event::Started(id, at) = &event {
-                        mover(*id, doors.before(*id, at).await?);
+                Ok(incident) = gate_incidents.recv() => print_incident(console, &incident),
+                Ok(incident) = front_incidents.recv() => print_incident(console, &incident),
+                Some(event) = receiver.recv() => {
+                    if let InstanceEvent::Started(id, endpoint) = &event {
+                        set_endpoint(*id, sidecars.attach(*id, endpoint).await?);
                     }
-                    say(console, &event);
+                    print_event(console, &event);
                 }
             }
         }
     };
-    let outcome = outcome.await;
-    let _ = end.send(true);
+    let result = result.await;
+    let _ = shutdown.send(true);
     while running.join_next().await.is_some() {}
-    outcome
+    result
 }
 
 /// The doors of instances, where requests are sealed.
-struct Doors {
+struct Sidecars {
     keys: Option<PathBuf>,
     running: BTreeMap<u16, AbortHandle>,
 }
 
-impl Doors {
+impl Sidecars {
     fn new(is_sealed: bool, folder: &Path, n: u16) -> Result<Self, Failure> {
         let keys = folder.join("keys/sealed");
         if is_sealed && !keys.exists() {
@@ -192,15 +200,15 @@ impl Doors {
     }
 
     /// Where the client side finds an instance.
-    async fn before(&mut self, id: u16, at: &Endpoint) -> Result<Endpoint, Failure> {
-        let Some(keys) = &self.keys else { return Ok(at.clone()) };
+    async fn attach(&mut self, id: u16, instance: &Endpoint) -> Result<Endpoint, Failure> {
+        let Some(keys) = &self.keys else { return Ok(instance.clone()) };
         let key = TierKey::read(&keys.join(format!("r{id}.key")));
         let key = key.map_err(|error| Failure::failed(error.code(), error))?;
         let listen = SocketAddr::from(([127, 0, 0, 1], 0));
-        let door = Door::open(listen, at.clone(), key, session::BODY_BYTES_MAX).await;
-        let door = door.map_err(|error| Failure::failed("session-listen", error))?;
-        let endpoint = Endpoint::parse(&door.address().to_string());
-        let old = self.running.insert(id, tokio::spawn(door.run()).abort_handle());
+        let sidecar = Door::open(listen, instance.clone(), key, session::BODY_BYTES_MAX).await;
+        let sidecar = sidecar.map_err(|error| Failure::failed("session-listen", error))?;
+        let endpoint = Endpoint::parse(&sidecar.address().to_string());
+        let old = self.running.insert(id, tokio::spawn(sidecar.run()).abort_handle());
         if let Some(old) = old {
             old.abort();
         }
@@ -208,21 +216,27 @@ impl Doors {
     }
 
     /// Has the client side use the keys.
-    fn seal(&self, options: &mut quorate_session::front::Options) -> Result<(), Failure> {
+    fn add_client_keys(
+        &self,
+        options: &mut quorate_session::front::Options,
+    ) -> Result<(), Failure> {
         if let Some(keys) = &self.keys {
-            options.keys = session::client_keys(&keys.join(CLIENT_KEYS))?;
+            options.keys = session::read_client_keys(&keys.join(CLIENT_KEYS))?;
         }
         Ok(())
     }
 }
 
 /// Waits until all instances listen. One that does not at the first start never will.
-async fn all_started(n: u16, coming: &mut mpsc::Receiver<Event>) -> Result<Vec<Endpoint>, Failure> {
+async fn wait_until_started(
+    n: u16,
+    receiver: &mut mpsc::Receiver<InstanceEvent>,
+) -> Result<Vec<Endpoint>, Failure> {
     let mut started = vec![None; usize::from(n)];
     while started.iter().any(Option::is_none) {
-        match coming.recv().await {
-            Some(Event::Started(id, at)) => started[usize::from(id)] = Some(at),
-            Some(Event::Ended(_, Ended { code, reason })) => {
+        match receiver.recv().await {
+            Some(InstanceEvent::Started(id, instance)) => started[usize::from(id)] = Some(instance),
+            Some(InstanceEvent::Ended(_, ExitReason { code, reason })) => {
                 return Err(Failure::failed(code, reason));
             }
             None => return Err(Failure::failed("program-ended", "all instances ended")),
@@ -233,19 +247,19 @@ async fn all_started(n: u16, coming: &mut mpsc::Receiver<Event>) -> Result<Vec<E
 
 /// How each instance is started: with the gate in the database's place, and out of reach of the
 /// database and of what belongs to the others.
-fn instances(
+fn plan_instances(
     choice: &ProgramChoice,
     folder: &Path,
     gate: &Gate,
     n: u16,
     closed_ports: Vec<u16>,
-) -> Result<Vec<Instance>, Failure> {
+) -> Result<Vec<TierInstance>, Failure> {
     let keys = folder.join("keys");
     fs::create_dir_all(&keys).map_err(|error| Failure::file(&keys, &error))?;
     if CommonSecret::read(&keys).is_err() {
         crate::files::create(&keys, "common", |folder| {
-            let made = Share::generate().and_then(|it| CommonSecret::of([&it]).create(folder));
-            made.map_err(|error| Failure::failed(error.code(), error))
+            let created = Share::generate().and_then(|it| CommonSecret::of([&it]).create(folder));
+            created.map_err(|error| Failure::failed(error.code(), error))
         })?;
     }
     let modules = folder.join("modules");
@@ -254,18 +268,19 @@ fn instances(
     let instance = |id: u16| {
         let others = (0..n).filter(|other| *other != id).map(home);
         let paths = [folder.join("gate"), keys.clone()].into_iter().chain(others).collect();
-        Instance::new(
+        TierInstance::new(
             choice,
             &gate.url(id).unwrap_or_default(),
-            (home(id), &modules),
+            home(id),
+            &modules,
             Agreed::at_the_beginning(keys.clone(), start_ms),
-            Closed { paths, ports: closed_ports.clone() },
+            Blocked { paths, ports: closed_ports.clone() },
         )
     };
     (0..n).map(instance).collect()
 }
 
-fn say_ready(
+fn print_ready(
     console: &Console,
     choice: &ProgramChoice,
     folder: &Path,

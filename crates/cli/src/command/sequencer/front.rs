@@ -15,47 +15,47 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
 /// How long a client waits for the quorum at most.
-const FINAL_MAX: Duration = Duration::from_secs(20);
+const FINAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub(super) struct Front {
-    member: Handle,
+pub(super) struct SequencerFront {
+    handle: Handle,
     policy: Arc<Policy>,
     name: Arc<str>,
 }
 
-impl Front {
-    pub(super) fn new(member: Handle, policy: Arc<Policy>, name: String) -> Self {
-        Self { member, policy, name: name.into() }
+impl SequencerFront {
+    pub(super) fn new(handle: Handle, policy: Arc<Policy>, name: String) -> Self {
+        Self { handle, policy, name: name.into() }
     }
 
     async fn receipt(&self, id: &str) -> Result<SequencerPage, Refusal> {
         let unknown = || codes::NOT_FOUND.refusal("no request of this name was answered here");
         let id = RequestId::parse(id).ok_or_else(unknown)?;
-        match self.member.fate(id).await {
+        match self.handle.fate(id).await {
             Fate::Unknown => Err(unknown()),
             Fate::Unconfirmed => Err(unconfirmed()),
             Fate::Final(receipt) => Ok(page(200, TEXT, receipt.text())),
-            Fate::Pending(place) => {
-                let body = json!({ "state": "pending", "id": id.to_string(), "place": place });
+            Fate::Pending(position) => {
+                let body = json!({ "state": "pending", "id": id.to_string(), "place": position });
                 Ok(page(202, JSON, body.to_string()))
             }
         }
     }
 
-    async fn outcome(&self, place: &str) -> Result<SequencerPage, Refusal> {
+    async fn outcome(&self, position: &str) -> Result<SequencerPage, Refusal> {
         let unknown = || codes::NOT_FOUND.refusal("no proof of that place is known here");
-        let computed = self.member.computed(place.parse().map_err(|_| unknown())?).await;
+        let computed = self.handle.computed(position.parse().map_err(|_| unknown())?).await;
         let body = computed.ok_or_else(unknown)?.to_wire().into();
         Ok(SequencerPage { status: 200, content_type: "application/octet-stream", body })
     }
 
     async fn status(&self) -> Result<MemberStatus, Refusal> {
-        let status = self.member.status().await;
+        let status = self.handle.status().await;
         status.ok_or_else(|| codes::NOT_READY.refusal("the sequencer is stopping"))
     }
 
@@ -64,7 +64,7 @@ impl Front {
         match (role, difference) {
             (_, Some(difference)) => Err(codes::NOT_READY.refusal(difference.reason())),
             (Role::Leading, _) => Ok(page(200, TEXT, "ready\n".to_owned())),
-            _ => Err(codes::NOT_READY.refusal(format!("it is {}", word(role)))),
+            _ => Err(codes::NOT_READY.refusal(format!("it is {}", role_name(role)))),
         }
     }
 
@@ -75,7 +75,7 @@ impl Front {
         let mut body = json!({
             "sequencer": &*self.name,
             "origin": self.policy.origin_text(),
-            "role": word(role),
+            "role": role_name(role),
             "epoch": epoch,
             "leader": leader,
             "paired": paired,
@@ -95,7 +95,7 @@ impl Front {
     async fn metrics(&self) -> Result<SequencerPage, Refusal> {
         let MemberStatus { role, epoch, paired, soft, settled, unposted_bytes, age_ms, .. } =
             self.status().await?;
-        let figures = [
+        let gauges = [
             ("leading", "Whether it orders requests", u64::from(role == Role::Leading)),
             ("paired", "Whether a standby has every answer, too", u64::from(paired)),
             ("epoch", "The leader's run", epoch),
@@ -105,7 +105,7 @@ impl Front {
             ("oldest_pending_milliseconds", "How long the oldest place waits", age_ms),
         ];
         let mut text = String::new();
-        for (name, help, value) in figures {
+        for (name, help, value) in gauges {
             single(
                 &mut text,
                 &format!("quorate_layer2_{name}"),
@@ -118,35 +118,35 @@ impl Front {
     }
 }
 
-impl quorate_gateway::Sequencer for Front {
+impl quorate_gateway::Sequencer for SequencerFront {
     async fn send(&self, request: Request, settled: bool) -> Result<Promised, Refusal> {
-        let again = settled.then(|| request.clone());
-        let mut answer = self.member.ask(request).await?;
-        let mut told = Vec::new();
-        if let Some(request) = again {
-            let waited = timeout(FINAL_MAX, self.member.wait_final(answer.id)).await;
-            let fate = waited.ok().flatten().ok_or_else(|| {
+        let retry = settled.then(|| request.clone());
+        let mut answer = self.handle.ask(request).await?;
+        let mut headers = Vec::new();
+        if let Some(request) = retry {
+            let waited = timeout(FINAL_TIMEOUT, self.handle.wait_final(answer.id)).await;
+            let status = waited.ok().flatten().ok_or_else(|| {
                 let detail = format!(
                     "answered by the sequencer, and not yet proven; ask for receipt/{} later",
                     answer.id
                 );
                 Refusal::new(504, "layer2-not-final", detail)
             })?;
-            let Fate::Final(receipt) = fate else { return Err(unconfirmed()) };
+            let Fate::Final(receipt) = status else { return Err(unconfirmed()) };
             if (receipt.place, receipt.time) != (answer.receipt.place, answer.receipt.time) {
                 // The first answer became void, and the request was ordered again: this is another.
-                answer = self.member.ask(request).await?;
+                answer = self.handle.ask(request).await?;
             }
-            told.push(("quorate-final", format!(":{}:", STANDARD.encode(receipt.text()))));
+            headers.push(("quorate-final", format!(":{}:", STANDARD.encode(receipt.text()))));
         }
-        told.push(("quorate-soft", answer.receipt.value()));
-        Ok(Promised { response: answer.response, told })
+        headers.push(("quorate-soft", answer.receipt.value()));
+        Ok(Promised { response: answer.response, told: headers })
     }
 
     async fn page(&self, path: &str) -> Result<SequencerPage, Refusal> {
         match path.split_once('/') {
             Some(("receipt", id)) => self.receipt(id).await,
-            Some(("outcome", place)) => self.outcome(place).await,
+            Some(("outcome", position)) => self.outcome(position).await,
             None if path == "policy" => Ok(page(200, TEXT, self.policy.text().to_owned())),
             None if path == "status" => self.status_page().await,
             None if path == "readyz" => self.ready().await,
@@ -160,7 +160,7 @@ fn page(status: u16, content_type: &'static str, body: String) -> SequencerPage 
     SequencerPage { status, content_type, body: body.into() }
 }
 
-fn word(role: Role) -> &'static str {
+fn role_name(role: Role) -> &'static str {
     match role {
         Role::Looking(_) => "starting",
         Role::Claiming => "taking over",

@@ -7,9 +7,9 @@ use crate::{
     files::{self, fresh_folder, remove_folder},
     runtime::end_signal,
     session::{
-        BODY_BYTES_MAX, Certificate, client_keys,
-        instance::{Closed, Ended, Event, Instance, RESTART, say},
-        keys_failure,
+        BODY_BYTES_MAX, TlsArguments,
+        instance::{Blocked, ExitReason, InstanceEvent, RESTART, TierInstance, print_event},
+        keys_failure, read_client_keys,
     },
 };
 use quorate_client::Endpoint;
@@ -34,15 +34,12 @@ use tokio::sync::{mpsc, watch};
 
 /// A middle tier's own key, and the time at which programs begin, in its folder.
 const TIER_KEY: &str = "tier.key";
-const MADE: &str = "made";
-
-/// Where a sidecar listens, and its certificate.
-type Listen<'a> = (SocketAddr, &'a Certificate);
+const START_TIME_FILE: &str = "made";
 
 /// Arguments.
 #[derive(clap::Args)]
 #[group(id = "session-sealed")]
-pub(super) struct Arguments {
+pub(super) struct SealedArguments {
     /// Make the keys of the middle tiers and of the client side in this folder
     #[arg(long, value_name = "DIR", conflicts_with = "replica")]
     make_keys: Option<PathBuf>,
@@ -74,9 +71,9 @@ pub(super) struct Arguments {
     check: Option<PathBuf>,
 }
 
-impl Arguments {
+impl SealedArguments {
     /// Whether one of these is to be done.
-    pub(super) fn is_asked(&self) -> bool {
+    pub(super) fn is_enabled(&self) -> bool {
         self.make_keys.is_some()
             || self.door.is_some()
             || self.run.is_some()
@@ -86,22 +83,23 @@ impl Arguments {
     /// Does it.
     pub(super) fn run(
         &self,
-        listen: Listen<'_>,
+        listen: SocketAddr,
+        certificate: &TlsArguments,
         keys: Option<&Path>,
         console: &Console,
     ) -> Result<Exit, Failure> {
         if let Some(folder) = &self.make_keys {
             files::create(folder, "keys", |staged| {
-                let taken = folder.join(CLIENT_KEYS);
-                if taken.symlink_metadata().is_ok() {
+                let existing = folder.join(CLIENT_KEYS);
+                if existing.symlink_metadata().is_ok() {
                     let (path, reason) =
-                        (taken.display().to_string(), ErrorKind::AlreadyExists.into());
+                        (existing.display().to_string(), ErrorKind::AlreadyExists.into());
                     let error = KeysError::File { path, reason };
                     return Err(
                         Failure::usage(error.code(), error).hint("keys are never overwritten")
                     );
                 }
-                make_folders(staged, self.replicas)
+                create_key_folders(staged, self.replicas)
             })?;
             console.line(format_args!(
                 "{0}/r0 and so on: a folder for each middle tier\n\
@@ -112,52 +110,69 @@ impl Arguments {
             return Ok(Exit::Done);
         }
         match (&self.check, keys) {
-            (Some(path), Some(keys)) => check(path, &client_keys(keys)?, console),
-            _ => self.serve(listen, console),
+            (Some(path), Some(keys)) => check_saved(path, &read_client_keys(keys)?, console),
+            _ => self.serve(listen, certificate, console),
         }
     }
 
-    fn serve(&self, listen: Listen<'_>, console: &Console) -> Result<Exit, Failure> {
+    fn serve(
+        &self,
+        listen: SocketAddr,
+        certificate: &TlsArguments,
+        console: &Console,
+    ) -> Result<Exit, Failure> {
         let keys = self.key.as_deref().unwrap_or(Path::new(""));
         let key = TierKey::read(&keys.join(TIER_KEY)).map_err(|error| keys_failure(&error))?;
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
         let runtime = runtime.map_err(|error| Failure::failed("runtime", error))?;
-        let url = runtime.block_on(self.relay(&key))?;
+        let url = runtime.block_on(self.start_relay(&key))?;
         let Some(run) = &self.run else {
             if let Some(url) = url.filter(|_| !console.is_json()) {
                 console.line(format_args!("database {url}"));
             }
             let program = parse_instance(self.door.as_deref().unwrap_or_default())?.endpoint;
-            let (_events, coming) = mpsc::channel(1);
-            return runtime.block_on(stand(listen, program, key, coming, console));
+            let (_events, receiver) = mpsc::channel(1);
+            return runtime.block_on(serve_sidecar(
+                listen,
+                certificate,
+                program,
+                key,
+                receiver,
+                console,
+            ));
         };
         let home = fresh_folder("quorate-session")?;
         let instance = self.instance(run, &url.unwrap_or_default(), keys, &home)?;
-        let ended = runtime.block_on(async {
-            let ((events, mut coming), (end, ended)) = (mpsc::channel(16), watch::channel(false));
-            let running = tokio::spawn(instance.keep(RESTART, events, ended));
-            let outcome = match coming.recv().await {
-                Some(Event::Started(_, at)) => stand(listen, at, key, coming, console).await,
-                Some(Event::Ended(_, Ended { code, reason })) => Err(Failure::failed(code, reason)),
+        let exit = runtime.block_on(async {
+            let ((events, mut receiver), (shutdown, shutdown_receiver)) =
+                (mpsc::channel(16), watch::channel(false));
+            let running = tokio::spawn(instance.supervise(RESTART, events, shutdown_receiver));
+            let result = match receiver.recv().await {
+                Some(InstanceEvent::Started(_, endpoint)) => {
+                    serve_sidecar(listen, certificate, endpoint, key, receiver, console).await
+                }
+                Some(InstanceEvent::Ended(_, ExitReason { code, reason })) => {
+                    Err(Failure::failed(code, reason))
+                }
                 None => Err(Failure::failed("program-ended", "the program ended")),
             };
-            let _ = end.send(true);
+            let _ = shutdown.send(true);
             let _ = running.await;
-            outcome
+            result
         });
         remove_folder(&home);
-        ended
+        exit
     }
 
     /// Starts the program's way to the gate, and gives its URL.
-    async fn relay(&self, key: &TierKey) -> Result<Option<String>, Failure> {
+    async fn start_relay(&self, key: &TierKey) -> Result<Option<String>, Failure> {
         let Some(url) = &self.database else { return Ok(None) };
-        let wrong = |reason: String| {
+        let invalid = |reason: String| {
             Failure::usage("session-database", reason).hint("postgres://r0:PASSWORD@HOST:PORT/NAME")
         };
-        let gate = Database::parse(url).map_err(|error| wrong(error.to_string()))?;
+        let gate = Database::parse(url).map_err(|error| invalid(error.to_string()))?;
         if gate.login().1.is_empty() {
-            return Err(wrong("the URL has no password".to_owned()));
+            return Err(invalid("the URL has no password".to_owned()));
         }
         let free = crate::session::DATABASE_PORTS
             .map(|port| SocketAddr::from((crate::session::DATABASE_HOST, port)));
@@ -169,7 +184,7 @@ impl Arguments {
                     return Ok(Some(url));
                 }
                 Err(error) if error.kind() == ErrorKind::Other => {
-                    return Err(wrong(error.to_string()));
+                    return Err(invalid(error.to_string()));
                 }
                 Err(_) => {}
             }
@@ -186,98 +201,103 @@ impl Arguments {
         url: &str,
         keys: &Path,
         home: &Path,
-    ) -> Result<Instance, Failure> {
-        let made = keys.join(MADE);
-        let text = fs::read_to_string(&made).map_err(|error| Failure::file(&made, &error))?;
+    ) -> Result<TierInstance, Failure> {
+        let path = keys.join(START_TIME_FILE);
+        let text = fs::read_to_string(&path).map_err(|error| Failure::file(&path, &error))?;
         let start_ms = text.trim().parse().unwrap_or(0);
         let files = self.files.as_deref().unwrap_or(Path::new("."));
         let files = files.canonicalize().map_err(|error| Failure::file(files, &error))?;
         let keys = keys.canonicalize().map_err(|error| Failure::file(keys, &error))?;
         let choice =
             ProgramChoice { run: run.to_owned(), files: Some(files), ..ProgramChoice::default() };
-        Instance::new(
+        TierInstance::new(
             &choice,
             url,
-            (home.join("program"), &home.join("modules")),
+            home.join("program"),
+            &home.join("modules"),
             Agreed::at_the_beginning(keys.clone(), start_ms),
-            Closed { paths: vec![keys], ports: Vec::new() },
+            Blocked { paths: vec![keys], ports: Vec::new() },
         )
     }
 }
 
 /// A folder for each middle tier, with its own key and what all have in common.
-fn make_folders(folder: &Path, replicas: u16) -> Result<(), Failure> {
+fn create_key_folders(folder: &Path, replicas: u16) -> Result<(), Failure> {
     make_keys(folder, replicas).map_err(|error| keys_failure(&error))?;
     let secret = Share::generate().map(|share| CommonSecret::of([&share]));
     let secret = secret.map_err(|error| Failure::failed(error.code(), error))?;
-    let made = wall_clock().0;
+    let start_ms = wall_clock().0;
     for id in 0..replicas {
-        let own = folder.join(format!("r{id}"));
-        let file = |error| Failure::file(&own, &error);
-        fs::create_dir_all(&own).map_err(file)?;
-        fs::rename(folder.join(format!("r{id}.key")), own.join(TIER_KEY)).map_err(file)?;
-        fs::write(own.join(MADE), made.to_string()).map_err(file)?;
-        secret.create(&own).map_err(|error| Failure::failed(error.code(), error))?;
+        let tier_folder = folder.join(format!("r{id}"));
+        let failed = |error| Failure::file(&tier_folder, &error);
+        fs::create_dir_all(&tier_folder).map_err(failed)?;
+        fs::rename(folder.join(format!("r{id}.key")), tier_folder.join(TIER_KEY))
+            .map_err(failed)?;
+        fs::write(tier_folder.join(START_TIME_FILE), start_ms.to_string()).map_err(failed)?;
+        secret.create(&tier_folder).map_err(|error| Failure::failed(error.code(), error))?;
     }
     Ok(())
 }
 
 /// Stands before a program until it is told to stop.
-async fn stand(
-    (listen, certificate): Listen<'_>,
+async fn serve_sidecar(
+    listen: SocketAddr,
+    certificate: &TlsArguments,
     program: Endpoint,
     key: TierKey,
-    mut coming: mpsc::Receiver<Event>,
+    mut receiver: mpsc::Receiver<InstanceEvent>,
     console: &Console,
 ) -> Result<Exit, Failure> {
     let stop = end_signal()?;
     let tls = certificate.load()?;
     let scheme = if tls.is_some() { "https" } else { "http" };
     let opened = Door::open(listen, program.clone(), key, BODY_BYTES_MAX).await;
-    let door = opened.map(|door| door.with_tls(tls)).map_err(|error| {
+    let sidecar = opened.map(|sidecar| sidecar.with_tls(tls)).map_err(|error| {
         Failure::failed("session-listen", format!("{listen}: {error}"))
             .hint("name another --listen")
     })?;
     if console.is_json() {
-        console.json(&json!({ "event": "ready", "listen": door.address() }));
+        console.json(&json!({ "event": "ready", "listen": sidecar.address() }));
     } else {
-        console.line(format_args!("ready: {scheme}://{} before {program}", door.address()));
+        console.line(format_args!("ready: {scheme}://{} before {program}", sidecar.address()));
     }
-    let mover = door.mover();
-    let (mut serving, mut stop) = (std::pin::pin!(door.run()), std::pin::pin!(stop));
+    let set_endpoint = sidecar.mover();
+    let (mut serving, mut stop) = (std::pin::pin!(sidecar.run()), std::pin::pin!(stop));
     loop {
         tokio::select! {
             () = &mut serving => return Ok(Exit::Done),
             () = &mut stop => return Ok(Exit::Done),
-            Some(event) = coming.recv() => {
-                say(console, &event);
-                if let Event::Started(_, at) = event {
-                    mover(at);
+            Some(event) = receiver.recv() => {
+                print_event(console, &event);
+                if let InstanceEvent::Started(_, endpoint) = event {
+                    set_endpoint(endpoint);
                 }
             }
         }
     }
 }
 
-fn check(path: &Path, keys: &[ClientKey], console: &Console) -> Result<Exit, Failure> {
+fn check_saved(path: &Path, keys: &[ClientKey], console: &Console) -> Result<Exit, Failure> {
     let text = fs::read(path).map_err(|error| Failure::file(path, &error))?;
     let saved: Saved = serde_json::from_slice(&text).map_err(|error| {
         Failure::usage("session-saved", format!("{}: {error}", path.display()))
             .hint("`quorate session --save DIR` writes such files")
     })?;
-    let Some(by) = saved.check(keys) else {
+    let Some(signers) = saved.check(keys) else {
         let message = format!("{}: fewer than f + 1 signatures hold", path.display());
         return Err(Failure::not_verified("session-unsigned", message));
     };
-    let by: Vec<String> = by.into_iter().map(|it| format!("r{it}")).collect();
+    let signers: Vec<String> = signers.into_iter().map(|it| format!("r{it}")).collect();
     let Saved { method, target, status, request, .. } = &saved;
     if console.is_json() {
         console.json(&json!({
-            "request": request, "method": method, "target": target, "status": status, "by": by,
+            "request": request, "method": method, "target": target, "status": status, "by": signers,
         }));
     } else {
-        let by = by.join(", ");
-        console.line(format_args!("signed by {by}: {method} {target}, status {status}, {request}"));
+        let signers = signers.join(", ");
+        console.line(format_args!(
+            "signed by {signers}: {method} {target}, status {status}, {request}"
+        ));
         console.bytes(&saved.content());
     }
     Ok(Exit::Done)
