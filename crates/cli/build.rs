@@ -1,4 +1,4 @@
-//! Finds out which commit is built, for `version --verbose`: never a guess.
+//! Determines which commit is being built, for `version --verbose`. It never guesses.
 
 use std::{
     env, fs,
@@ -12,14 +12,14 @@ fn main() {
     println!("cargo::rustc-env=QUORATE_COMMIT={}", describe_commit(&package));
 }
 
-/// The commit, and who says so.
+/// Returns the commit, and where that information comes from.
 fn describe_commit(package: &Path) -> String {
     if let Some(commit) = commit_from_package(package) {
         return format!("{commit}, as the package says");
     }
     let root = package.join("../..");
     if root.join(".git").exists() {
-        // A build for development would be made anew for each commit.
+        // Otherwise every commit would trigger a new debug build.
         if env::var("PROFILE").is_ok_and(|profile| profile != "release") {
             return "not looked up in a debug build".to_owned();
         }
@@ -32,21 +32,21 @@ fn describe_commit(package: &Path) -> String {
     }
 }
 
-/// What `cargo package` wrote down.
+/// Reads the commit that `cargo package` recorded.
 fn commit_from_package(package: &Path) -> Option<String> {
     let text = fs::read_to_string(package.join(".cargo_vcs_info.json")).ok()?;
     let changed = if text.contains("\"dirty\": true") { " with changes" } else { "" };
     Some(format!("{}{changed}", find_hash(&text)?))
 }
 
-/// What `git archive` put in the place of a mark.
+/// Reads the commit that `git archive` substituted for a placeholder.
 fn commit_from_archive(package: &Path) -> Option<String> {
     let text = fs::read_to_string(package.join("commit.txt")).ok()?;
     find_hash(&text).map(str::to_owned)
 }
 
-/// What the repository says, which is this project's: a package that was copied into another one
-/// has no `.git` two folders above.
+/// Asks git. The repository is this project's: a package that was copied into another project has
+/// no `.git` two folders up.
 fn commit_from_repository(root: &Path) -> Option<String> {
     let git = |arguments: &[&str]| {
         let output = Command::new("git").arg("-C").arg(root).args(arguments).output().ok()?;
@@ -68,7 +68,7 @@ fn commit_from_repository(root: &Path) -> Option<String> {
     Some(format!("{}{changed}", git(&["rev-parse", "HEAD"])?))
 }
 
-/// The first text of forty hex digits.
+/// Returns the first word of 40 hex digits.
 fn find_hash(text: &str) -> Option<&str> {
     let is_hash = |word: &&str| word.len() == 40 && word.bytes().all(|it| it.is_ascii_hexdigit());
     text.split(|c: char| !c.is_ascii_alphanumeric()).find(is_hash)

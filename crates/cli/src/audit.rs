@@ -1,4 +1,4 @@
-//! Checks a whole log, and trusts nothing in it.
+//! Checks a whole log without trusting any part of it.
 //!
 //! | module | job |
 //! |---|---|
@@ -8,7 +8,7 @@
 //! | [`walk`] | checks each entry |
 //! | [`tiles`] | compares the Merkle tree with the published tiles |
 //! | [`upstream`] | executes all requests again on a fresh service instance |
-//! | [`differences`] | collects its answers that differ from the log, and what operators accepted |
+//! | [`differences`] | collects that instance's differences from the log, and their acceptances |
 //! | [`report`] | prints the result |
 
 pub(crate) mod archive;
@@ -37,23 +37,23 @@ use std::{path::Path, time::Instant};
 use upstream::FreshInstance;
 use walk::LogWalk;
 
-/// What an audit found wrong.
+/// A defect that an audit found in the log.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Finding {
-    /// The entry, where one can be named.
+    /// The affected entry, if it is known.
     pub(crate) index: Option<Index>,
-    /// A stable word.
+    /// A stable error code.
     pub(crate) code: &'static str,
-    /// One sentence.
+    /// The defect, in one sentence.
     pub(crate) reason: String,
 }
 
-/// Why an audit ends early.
+/// The reason why an audit ends early.
 #[derive(Clone, Debug)]
 pub(crate) enum AuditError {
-    /// Something is wrong.
+    /// The log has a defect.
     Finding(Finding),
-    /// The audit cannot go on, which says nothing about the log.
+    /// The audit could not continue. This says nothing about the log.
     Failed(Failure),
 }
 
@@ -81,7 +81,7 @@ impl From<Failure> for AuditError {
     }
 }
 
-/// What executes the requests again.
+/// The service that executes the logged requests again.
 pub(crate) enum Replayer {
     /// A built-in service: the named one, or else the one that the source names.
     Service(Option<String>),
@@ -122,7 +122,7 @@ pub(crate) fn open_read_only(dir: &Path, owner: Owner) -> Result<Folders<Overlay
     Ok(Folders { log: open("log")?, snapshots: open("snapshots")?, owner })
 }
 
-/// Audits the log of a source, from entry `from` on.
+/// Audits the log of a source, starting at entry `from`.
 pub(crate) async fn audit(
     policy: &Policy,
     source: &mut LogSource,
@@ -145,8 +145,8 @@ pub(crate) async fn audit(
     }
     let bar = progress_bar(console, certified.head.size);
     let pruned = source.pruned();
-    // No instance can begin after the first request. `--config` has other uses, so with it alone
-    // the audit goes on, and its report says that nothing was executed.
+    // An instance cannot start after the first request. `--config` has other uses, so without
+    // `--upstream` the audit continues, and reports that nothing was executed.
     if let Some(instance) = instance.take_if(|_| pruned > 0).filter(|it| it.is_external()) {
         let url = instance.url();
         let message = format!("{url} cannot begin at entry {pruned}: what lies before was pruned");
@@ -166,7 +166,7 @@ pub(crate) async fn audit(
     Ok(report::AuditReport::new(policy, &certified, summary, source.notes(), started.elapsed()))
 }
 
-/// Checks the entries of one tile.
+/// Checks the entries of one bundle.
 async fn check_bundle(
     source: &mut LogSource,
     walk: &mut LogWalk<'_>,
@@ -188,7 +188,7 @@ async fn check_bundle(
         if let Exchanges::Withheld(reason) = &exchanges {
             walk.mark_exchanges_withheld(reason);
         }
-        // A replica that runs prunes meanwhile.
+        // A running replica may prune during the audit.
         walk.skip_exchanges(source.pruned());
         for (position, entry) in chunk.iter().enumerate() {
             if walk.slot_ends_before(entry) {
@@ -209,9 +209,9 @@ async fn check_bundle(
     walk.compare_tiles(source).await
 }
 
-/// Returns the rules for executing requests, as far as the policy shows them.
+/// Returns the rules for executing requests, as far as the policy defines them.
 fn execution_rules(policy: &Policy, genesis: UnixMillis, coverage: Coverage) -> Rules {
-    // Rules that are not known were refused when the audit began.
+    // Unknown rules were rejected when the audit began.
     let version = ChainRules::of_policy(policy.text()).unwrap_or_default();
     let limits = quorate_config::chain_limits(policy, version);
     Rules {

@@ -1,7 +1,7 @@
-//! What lies in a backup.
+//! A backup's manifest.
 //!
-//! The manifest is signed by nobody: it finds what rotted or got lost on the way, at once and file
-//! by file. That nobody changed anything on purpose, the audit of log and snapshot shows.
+//! The manifest is not signed. It quickly detects, file by file, what was corrupted or lost.
+//! Deliberate changes are detected by the audit of the log and the snapshot.
 
 use crate::failure::Failure;
 use quorate_node::backup::BackupError;
@@ -13,16 +13,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The form of backups that this version writes, and the only one it reads.
+/// The backup format that this version writes, and the only one that it reads.
 pub(crate) const FORMAT: &str = "quorate-backup/1";
 
-/// The manifest's name in the backup.
 pub(crate) const MANIFEST_NAME: &str = "manifest.json";
 
-/// A manifest is smaller: a backup has some twenty files.
+/// The size limit of a manifest. A backup has only about twenty files.
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 
-/// `manifest.json`.
+/// The contents of `manifest.json`.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Manifest {
@@ -30,34 +29,34 @@ pub(crate) struct Manifest {
     pub(crate) format: String,
     /// The origin of the chain.
     pub(crate) origin: String,
-    /// Whose data it was.
+    /// The replica whose data was backed up.
     pub(crate) replica: u16,
-    /// What executes the requests.
+    /// The service that executes the requests.
     pub(crate) service: String,
-    /// How many entries there are, all of them certified.
+    /// The number of entries. All of them are certified.
     pub(crate) size: u64,
-    /// The certified root over them.
+    /// The certified Merkle root of the entries.
     pub(crate) root: String,
-    /// The slot of the last one.
+    /// The slot of the last entry.
     pub(crate) slot: u64,
-    /// Its agreed time, in Unix milliseconds.
+    /// That slot's agreed time, in Unix milliseconds.
     pub(crate) time: u64,
     /// The slot of the snapshot, if there is one.
     pub(crate) snapshot: Option<u64>,
-    /// The version that wrote it.
+    /// The version of Quorate that wrote the backup.
     pub(crate) version: String,
-    /// All other files, by path.
+    /// All other files, sorted by path.
     pub(crate) files: Vec<ManifestFile>,
 }
 
-/// One file.
+/// A file that the manifest lists.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ManifestFile {
-    /// Below the backup, with `/`.
+    /// The path within the backup, with `/` as the separator.
     path: String,
     bytes: u64,
-    /// In hexadecimal digits.
+    /// The hash, in hex.
     sha256: String,
 }
 
@@ -74,12 +73,12 @@ impl fmt::Display for Manifest {
 }
 
 impl Manifest {
-    /// Whether a folder is a backup at all.
+    /// Returns whether a folder has a manifest, and is therefore a backup.
     pub(crate) fn exists_in(dir: &Path) -> bool {
         dir.join(MANIFEST_NAME).is_file()
     }
 
-    /// Writes it, durably, as the backup's last file.
+    /// Writes the manifest durably. It must be the backup's last file.
     pub(crate) fn write(&self, dir: &Path) -> Result<(), Failure> {
         let path = dir.join(MANIFEST_NAME);
         let failed = |error: io::Error| Failure::file(&path, &error);
@@ -88,7 +87,7 @@ impl Manifest {
         quorate_system::files::write(&path, text).map_err(failed)
     }
 
-    /// Reads it, and compares every file of the backup with what it says.
+    /// Reads the manifest, and checks every file of the backup against it.
     pub(crate) fn read_and_check(dir: &Path) -> Result<Self, Failure> {
         let manifest = Self::read(dir)?;
         let damaged = |message: String| Failure::not_verified("backup-damaged", message);
@@ -145,7 +144,7 @@ impl Manifest {
     }
 }
 
-/// All files of a backup but the manifest, by path, with their hashes.
+/// Lists and hashes all files of a backup except the manifest, sorted by path.
 pub(crate) fn list_files(dir: &Path) -> Result<Vec<ManifestFile>, Failure> {
     let mut files = Vec::new();
     collect(dir, "", &mut files)?;
@@ -161,7 +160,7 @@ fn collect(dir: &Path, prefix: &str, files: &mut Vec<ManifestFile>) -> Result<()
         let path = entry.path();
         let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
         let kind = entry.file_type().map_err(|error| failed(&path, &error))?;
-        // The folders of a backup lie directly in it.
+        // A backup has only one level of folders.
         if kind.is_dir() && prefix.is_empty() {
             collect(&path, &format!("{name}/"), files)?;
         } else if kind.is_file() {

@@ -1,4 +1,4 @@
-//! The commands: a file each, and this table of them.
+//! The table of commands. Each command has its own file.
 
 mod accept_difference;
 mod archive;
@@ -39,7 +39,6 @@ use crate::{
     program::Program,
 };
 
-/// What can be asked for.
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
     /// Run a local cluster for development
@@ -112,7 +111,6 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Does it.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         match self {
             Self::Dev(command) => command.run(program, console),

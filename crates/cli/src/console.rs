@@ -1,4 +1,4 @@
-//! What goes to standard output and standard error.
+//! Writes to standard output and standard error.
 
 use crate::failure::Failure;
 use serde::Serialize;
@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-/// How results are written.
+/// The format of results.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
 pub(crate) enum OutputFormat {
     /// For people.
@@ -16,35 +16,34 @@ pub(crate) enum OutputFormat {
     Json,
 }
 
-/// Standard output for results, standard error for what is said about them.
+/// Writes results to standard output, and notes and errors to standard error.
 ///
-/// What cannot be written ends no command. A result that was lost is an error at its end, by
-/// [`Self::finish`]; a reader that went away (`quorate audit | head`) is none, since it had enough.
+/// A failed write never aborts a command. [`Self::finish`] reports it at the end, unless the reader
+/// merely closed the pipe (`quorate audit | head`).
 #[derive(Clone, Debug)]
 pub(crate) struct Console {
     format: OutputFormat,
-    /// Why standard output took no more. Nothing is written after that: a result with a gap could
-    /// pass as a whole one.
+    /// The first error on standard output. Nothing is written after it, because a result with a gap
+    /// could be mistaken for a complete one.
     write_error: Arc<OnceLock<io::Error>>,
 }
 
 impl Console {
-    /// A console that writes in this format.
     pub(crate) fn new(format: OutputFormat) -> Self {
         Self { format, write_error: Arc::default() }
     }
 
-    /// Whether results are JSON.
+    /// Returns whether results are JSON.
     pub(crate) fn is_json(&self) -> bool {
         self.format == OutputFormat::Json
     }
 
-    /// Whether a person watches standard error, so that progress is worth showing.
+    /// Returns whether standard error is a terminal, so that progress is worth showing.
     pub(crate) fn shows_progress(&self) -> bool {
         io::stderr().is_terminal()
     }
 
-    /// Writes bytes of a result as they are.
+    /// Writes raw bytes to standard output.
     pub(crate) fn bytes(&self, bytes: &[u8]) {
         if self.is_lost() {
             return;
@@ -55,17 +54,17 @@ impl Console {
         }
     }
 
-    /// Whether standard output takes nothing any more.
+    /// Returns whether a write to standard output has failed.
     pub(crate) fn is_lost(&self) -> bool {
         self.write_error.get().is_some()
     }
 
-    /// Tells at the end of a command whether its result was written.
+    /// Fails if the command's result could not be written completely.
     pub(crate) fn finish(&self) -> Result<(), Failure> {
         self.write_error.get().map_or(Ok(()), check_write_error)
     }
 
-    /// Writes a line of a result, for people.
+    /// Writes one line of text to standard output.
     pub(crate) fn line(&self, text: impl std::fmt::Display) {
         self.bytes(format!("{text}\n").as_bytes());
     }
@@ -78,12 +77,12 @@ impl Console {
         }
     }
 
-    /// Says something about a result, on standard error.
+    /// Writes one line to standard error.
     pub(crate) fn note(&self, text: impl std::fmt::Display) {
         let _ = writeln!(io::stderr().lock(), "{text}");
     }
 
-    /// Says why a command failed: on standard error, as JSON where results are.
+    /// Writes a failure to standard error, as JSON if results are JSON.
     pub(crate) fn failure(&self, failure: &Failure) {
         if self.is_json() {
             self.note(serde_json::json!({ "error": {
@@ -100,7 +99,7 @@ impl Console {
     }
 }
 
-/// What a failed write of a result comes to: nothing where its reader went away.
+/// Turns an error on standard output into a failure, unless the reader closed the pipe.
 pub(crate) fn check_write_error(error: &io::Error) -> Result<(), Failure> {
     if error.kind() == ErrorKind::BrokenPipe {
         return Ok(());

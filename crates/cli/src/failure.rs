@@ -1,4 +1,4 @@
-//! How a command ends.
+//! Exit codes, and errors with a code and a hint.
 
 use std::{borrow::Cow, fmt, process::ExitCode};
 
@@ -11,7 +11,7 @@ pub(crate) enum Exit {
     Failed,
     /// 2: the command line or a file that it names cannot be used.
     Usage,
-    /// 3: an answer, a proof, a log or a policy did not verify.
+    /// 3: a response, a proof, a log or a policy did not verify.
     NotVerified,
 }
 
@@ -26,31 +26,31 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Why a command did not do what it was asked: `error[CODE]: message`, and what might help.
+/// A command's error, which is printed as `error[CODE]: message` with an optional hint.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Failure {
-    /// How the process ends.
+    /// The process's exit code.
     pub(crate) exit: Exit,
-    /// A stable code that `quorate explain` knows, unless a server made it up.
+    /// A stable code that `quorate explain` knows, unless it came from a server.
     pub(crate) code: Cow<'static, str>,
     /// One sentence, without a full stop.
     pub(crate) message: String,
-    /// What to do about it.
+    /// Advice on what to do.
     pub(crate) hint: Option<String>,
 }
 
 impl Failure {
-    /// Exit 1.
+    /// Creates a failure with exit code 1.
     pub(crate) fn failed(code: impl Into<Cow<'static, str>>, message: impl fmt::Display) -> Self {
         Self { exit: Exit::Failed, code: code.into(), message: message.to_string(), hint: None }
     }
 
-    /// Exit 2.
+    /// Creates a failure with exit code 2.
     pub(crate) fn usage(code: impl Into<Cow<'static, str>>, message: impl fmt::Display) -> Self {
         Self { exit: Exit::Usage, ..Self::failed(code, message) }
     }
 
-    /// Exit 3.
+    /// Creates a failure with exit code 3.
     pub(crate) fn not_verified(
         code: impl Into<Cow<'static, str>>,
         message: impl fmt::Display,
@@ -58,22 +58,22 @@ impl Failure {
         Self { exit: Exit::NotVerified, ..Self::failed(code, message) }
     }
 
-    /// Says what to do about it.
+    /// Adds advice on what to do.
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
-    /// A replica's configuration cannot be used: exit 2.
+    /// Reports an unusable replica configuration, with exit code 2.
     pub(crate) fn config(path: &std::path::Path, error: &quorate_config::ConfigError) -> Self {
         match error {
-            // It names the file itself.
+            // This error already names the file.
             quorate_config::ConfigError::Unreadable { .. } => Self::usage(error.code(), error),
             _ => Self::usage(error.code(), format_args!("{}: {error}", path.display())),
         }
     }
 
-    /// Blames a setting, if one was changed, for a log that did not replay.
+    /// Attributes a failed replay of the log to a changed setting, if there is one.
     pub(crate) fn blame_setting(self, changed: Option<String>) -> Self {
         let is_replay = matches!(&*self.code, "halted" | "audit-state" | "config-data-differs");
         match changed.filter(|changed| is_replay && !self.message.contains(changed)) {
@@ -85,7 +85,7 @@ impl Failure {
         }
     }
 
-    /// A file could not be read or written: exit 1.
+    /// Reports a file that could not be read or written, with exit code 1.
     pub(crate) fn file(path: &std::path::Path, error: &std::io::Error) -> Self {
         let failure = Self::failed("file", format!("{}: {error}", path.display()));
         match path.starts_with("http:") || path.starts_with("https:") {

@@ -1,4 +1,4 @@
-//! Files that commands are given or write, and paths that are mistaken for URLs.
+//! Reads and writes the commands' files, and distinguishes mistyped paths from URLs.
 
 use crate::failure::Failure;
 use quorate_client::{Pins, Url};
@@ -13,10 +13,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long the programs of instances may still write to their folders.
+/// How long an exiting program may still write to its folder.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The text of a file, however an editor saved it.
+/// Reads a text file. Accepts a BOM, UTF-16 and CRLF, as editors write them.
 pub(crate) fn read_text(path: &Path) -> Result<String, Failure> {
     let bytes = fs::read(path).map_err(|error| Failure::file(path, &error))?;
     plain_text(&bytes).map_err(|error| {
@@ -24,17 +24,17 @@ pub(crate) fn read_text(path: &Path) -> Result<String, Failure> {
     })
 }
 
-/// Writes a file. After a failure, a file that was there is unchanged.
+/// Writes a file. After a failure, an existing file is unchanged.
 pub(crate) fn write(path: &Path, bytes: impl AsRef<[u8]>) -> Result<(), Failure> {
     write_all(&[(path, bytes.as_ref())])
 }
 
-/// Writes files that belong together. After a failure, files that were there are unchanged.
+/// Writes files that belong together. After a failure, existing files are unchanged.
 pub(crate) fn write_all(contents: &[(&Path, &[u8])]) -> Result<(), Failure> {
     files::replace(contents).map_err(|(path, error)| Failure::file(path, &error))
 }
 
-/// Has `make` write into a hidden folder, and moves the result into `dir` if it succeeds.
+/// Calls `write_into` with a hidden folder, and moves the result into `dir` if it succeeds.
 pub(crate) fn create<T>(
     dir: &Path,
     label: &str,
@@ -47,7 +47,8 @@ pub(crate) fn create<T>(
     Ok(value)
 }
 
-/// As [`create`], for one file or folder in a folder that exists. `make` gets the path to write.
+/// Like [`create`], for one file or folder whose parent exists. `write_into` gets the path to
+/// write.
 pub(crate) fn create_one<T>(
     path: &Path,
     write_into: impl FnOnce(&Path) -> Result<T, Failure>,
@@ -60,26 +61,26 @@ pub(crate) fn create_one<T>(
     create(parent, &name.to_string_lossy(), |folder| write_into(&folder.join(name)))
 }
 
-/// Makes a folder, and checks that files can be written to it.
+/// Creates a folder, and checks that it is writable.
 pub(crate) fn prepare_folder(dir: &Path) -> Result<(), Failure> {
     let failed = |error| Failure::file(dir, &error);
     fs::create_dir_all(dir).map_err(failed)?;
     Staging::begin(dir, &format!("probe-{}", std::process::id())).map(drop).map_err(failed)
 }
 
-/// Names a path that does not exist as such, before anything is said about what it holds.
+/// Fails if the path does not exist, which is clearer than a later error about its contents.
 pub(crate) fn check_exists(path: &Path) -> Result<(), Failure> {
     path.metadata().map(drop).map_err(|error| Failure::file(path, &error))
 }
 
-/// Whether an argument that must be a URL is a path. A URL may lack its scheme.
+/// Returns whether an argument that must be a URL is a path instead. A URL may lack its scheme.
 pub(crate) fn is_path(text: &str) -> bool {
     let Some((first, _)) = possible_host(text) else { return false };
     let exists = Path::new(text).exists() || Path::new(first).is_dir();
     cannot_be_host(first) || Path::new(text).is_file() || exists && !has_known_host(text)
 }
 
-/// Refuses an argument that may be a path or a URL, and looks like a mistyped path.
+/// Fails if an argument that may be a path or a URL looks like a mistyped path.
 pub(crate) fn check_is_url(text: &str) -> Result<(), Failure> {
     if !is_meant_as_path(text, has_known_host) {
         return Ok(());
@@ -92,7 +93,7 @@ pub(crate) fn check_is_url(text: &str) -> Result<(), Failure> {
     Err(Failure::file(Path::new(text), &error).hint(hint))
 }
 
-/// Adds the other reading to the failure of a URL that may have been a mistyped path.
+/// Adds to a failure that its URL may have been a mistyped path.
 pub(crate) fn or_missing_path(text: &str, mut failure: Failure) -> Failure {
     if failure.code != "file" && is_ambiguous(text) && !Path::new(text).exists() {
         failure.message += &format!("; `{text}` was read as a URL, because no such file exists");
@@ -100,7 +101,8 @@ pub(crate) fn or_missing_path(text: &str, mut failure: Failure) -> Failure {
     failure
 }
 
-/// A text without a scheme is a URL if its host is known, unless it leads into a local folder.
+/// Text without a scheme counts as a URL if its host is known, unless it points into a local
+/// folder.
 fn is_meant_as_path(text: &str, has_known_host: impl Fn(&str) -> bool) -> bool {
     possible_host(text).is_some_and(|(first, rest)| {
         let is_local = Path::new(text).is_file() || !rest.is_empty() && Path::new(first).is_dir();
@@ -112,7 +114,7 @@ fn is_ambiguous(text: &str) -> bool {
     possible_host(text).is_some_and(|(first, _)| !cannot_be_host(first))
 }
 
-/// Whether a policy is pinned for the URL's host, or its name resolves.
+/// Returns whether a policy is pinned for the URL's host, or its name resolves.
 fn has_known_host(text: &str) -> bool {
     Url::parse(text).is_ok_and(|Url { endpoint, .. }| {
         Pins::of_user().is_ok_and(|pins| pins.path(&endpoint).exists())
@@ -120,7 +122,7 @@ fn has_known_host(text: &str) -> bool {
     })
 }
 
-/// The part before the first slash and the rest, unless the text is plainly a URL: one with a
+/// Splits the text at the first slash. Returns `None` if it is clearly a URL, because it has a
 /// scheme, a port, an IP address or `localhost`.
 fn possible_host(text: &str) -> Option<(&str, &str)> {
     let (first, rest) = text.split_once('/').unwrap_or((text, ""));

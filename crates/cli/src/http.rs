@@ -1,4 +1,4 @@
-//! Plain requests to gateways and operations listeners, whose answers nobody proves.
+//! Sends plain requests to gateways and operations listeners. Their responses have no proof.
 
 use crate::{failure::Failure, trust::way_out};
 use bytes::Bytes;
@@ -6,11 +6,11 @@ use quorate_client::{Authorities, Call, Endpoint, plain_with};
 use quorate_proof::ReceivedResponse;
 use std::time::Duration;
 
-/// How much longer a gateway may take for each MiB of content: a second on the wire, and the second
-/// that it waits for its quorum.
+/// The extra time that a gateway gets per MiB of body: one second for the transfer, and one that it
+/// waits for its quorum.
 pub(crate) const PER_MEBIBYTE: Duration = Duration::from_secs(2);
 
-/// Sends a request as it is, once.
+/// Sends a request unchanged, without retries.
 pub(crate) async fn request(
     authorities: &Authorities,
     endpoint: &Endpoint,
@@ -21,12 +21,12 @@ pub(crate) async fn request(
     })
 }
 
-/// Reads a path of a listener that this command started, which has no certificate.
+/// Fetches a path from a listener that this command started, which does not use TLS.
 pub(crate) async fn get(endpoint: &Endpoint, path: &str) -> Result<ReceivedResponse, Failure> {
     fetch_with(&Authorities::of_system(), endpoint, path).await
 }
 
-/// Reads a path of a listener that the caller named.
+/// Fetches a path from a listener that the user named.
 pub(crate) async fn fetch_with(
     authorities: &Authorities,
     endpoint: &Endpoint,
@@ -35,7 +35,7 @@ pub(crate) async fn fetch_with(
     request(authorities, endpoint, Call::get(path, "?")).await
 }
 
-/// A request with JSON content.
+/// Builds a request with a JSON body.
 pub(crate) fn json_call(method: &str, path: &str, body: Vec<u8>) -> Call {
     Call {
         method: method.to_owned(),
@@ -46,7 +46,7 @@ pub(crate) fn json_call(method: &str, path: &str, body: Vec<u8>) -> Call {
     }
 }
 
-/// What an unexpected answer says of itself.
+/// Turns an unexpected response into a failure, with the response's own code and detail if present.
 pub(crate) fn unexpected(endpoint: &Endpoint, response: &ReceivedResponse) -> Failure {
     let problem: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
     let member = |name: &str| problem.get(name).and_then(|value| value.as_str()).map(str::to_owned);

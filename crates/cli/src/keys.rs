@@ -1,22 +1,22 @@
-//! A client's signing key.
+//! Loads a client's signing key.
 
 use crate::failure::{Exit, Failure};
 use quorate_client::RequestSigner;
 use quorate_crypto::{KeyError, Role, SecretKey};
 use std::path::Path;
 
-/// The signer of a key file made by `quorate keygen`.
+/// Returns the signer for a key file that `quorate keygen` created.
 pub(crate) fn request_signer(path: &Path) -> Result<RequestSigner, Failure> {
     let key = SecretKey::read(path, Role::Client).map_err(key_failure)?;
     Ok(signer_of(key))
 }
 
-/// The signer of a key.
+/// Returns a signer that uses this key.
 pub(crate) fn signer_of(key: SecretKey) -> RequestSigner {
     RequestSigner::new(key.public(), move |message| key.sign(message))
 }
 
-/// A key file that cannot be used: exit 2, or 1 where the operating system is to blame.
+/// Turns a key error into a failure: exit code 1 for an operating system error, otherwise 2.
 pub(crate) fn key_failure(error: KeyError) -> Failure {
     let exit = match error {
         KeyError::Io { .. } | KeyError::Randomness(_) | KeyError::Lock { .. } => Exit::Failed,

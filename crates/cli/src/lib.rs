@@ -1,5 +1,5 @@
-//! The command line of Quorate, for every program that wants it: the binary `quorate`, and programs
-//! that bring a service in Rust.
+//! Quorate's command line as a library. The `quorate` binary uses it, and so does any program that
+//! provides a service in Rust.
 //!
 //! | module | job |
 //! |---|---|
@@ -11,15 +11,15 @@
 //! | `failure` | defines exit codes, and errors with a code and a hint |
 //! | `files`, `keys` | read and write files and clients' keys |
 //! | `trust`, `verdict` | choose the policy to trust, and describe a verified exchange |
-//! | `http`, `status`, `operations` | send unproven requests, fetch a status, send an operator's orders |
+//! | `http`, `status`, `operations` | send unproven requests, fetch a status, send operator requests |
 //! | `audit`, `backup` | check a whole log, and a backup's manifest |
 //! | `sequencer_file` | reads `sequencer.toml` |
 //! | `session` | holds what the commands of the session tier share |
 //!
-//! A command is a struct of arguments with `run(self, &Console) -> Result<Exit, Failure>`; one that
-//! needs the program's services gets the [`Program`] before. Results go to standard output,
-//! everything said about them to standard error. `print!` and its like are forbidden: they panic
-//! where nobody reads any more.
+//! A command is a struct of arguments with `run(self, &Console) -> Result<Exit, Failure>`. One that
+//! needs the program's services also takes the [`Program`]. Results go to standard output, and
+//! notes and errors to standard error. `print!` and similar macros are forbidden, because they
+//! panic on a closed pipe.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 

@@ -1,7 +1,7 @@
-//! Where the events of a replica or a proxy go: to standard error, or into a file.
+//! Writes a server's log events to standard error or to a file.
 //!
-//! A thread of its own writes them. So neither a full disk, nor one that hangs, nor a reader that
-//! stopped reading holds up whoever logs: what cannot be written in time is lost, and counted.
+//! A separate thread writes them, so a full disk, a hanging disk or a stalled reader never blocks
+//! the code that logs. Lines that cannot be written in time are dropped and counted.
 
 use crate::failure::Failure;
 use std::{
@@ -27,10 +27,10 @@ use tracing_subscriber::EnvFilter;
 /// How many lines may wait to be written.
 const LINES_MAX: usize = 4_096;
 
-/// How long the lines that wait at the end may take.
+/// How long the process waits at exit for queued lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The argument of commands that run on and log.
+/// The logging option of long-running commands.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct LogArgument {
     /// Append events to this file instead of writing them to standard error; SIGHUP opens it
@@ -39,19 +39,19 @@ pub(crate) struct LogArgument {
     log: Option<PathBuf>,
 }
 
-/// A log that is written to; dropped, it writes what waits.
+/// Flushes the log when it is dropped.
 pub(crate) struct LogGuard(SyncSender<Message>);
 
-/// What the writing thread is told.
+/// A message to the writer thread.
 enum Message {
     Line(Vec<u8>),
     Reopen,
-    /// Answered once everything before it was written.
+    /// Asks for a reply once all earlier messages are handled.
     Flush(SyncSender<()>),
 }
 
 impl LogArgument {
-    /// Logs as many events as `QUORATE_LOG` asks for, from now on. SIGHUP ends the process no more.
+    /// Starts logging at the level that `QUORATE_LOG` sets. SIGHUP no longer ends the process.
     pub(crate) fn start(&self, json: bool) -> Result<LogGuard, Failure> {
         let failed = |error| Failure::failed("runtime", format!("no log can be written: {error}"));
         let sink = match &self.log {
@@ -70,11 +70,11 @@ impl LogArgument {
         let filter = EnvFilter::try_from_env("QUORATE_LOG");
         let builder = tracing_subscriber::fmt()
             .with_env_filter(filter.unwrap_or_else(|_| EnvFilter::new("info")))
-            // The subscriber would print a failed write with `eprintln!`, which panics in its turn.
+            // The subscriber would report a failed write with `eprintln!`, which can panic.
             .log_internal_errors(false)
             .with_writer(Arc::new(LineSender { queue: queue.clone(), lost }))
             .with_ansi(self.log.is_none() && io::stderr().is_terminal());
-        // A second subscriber in one process would be refused; there is only this one.
+        // This fails only for a second subscriber, and the process has only one.
         let _ = if json { builder.json().try_init() } else { builder.try_init() };
         if self.log.is_some() {
             log_panics();
@@ -82,7 +82,7 @@ impl LogArgument {
         Ok(LogGuard(queue))
     }
 
-    /// Logs why the process ends, where standard error, which is told too, may be nobody's.
+    /// Logs why the process exits. Standard error gets it too, but may be discarded.
     pub(crate) fn record_failure(&self, failure: &Failure) {
         if self.log.is_some() {
             error!(code = %failure.code, "{}", failure.message);
@@ -90,7 +90,7 @@ impl LogArgument {
     }
 }
 
-/// Who runs with a log of its own may have standard error lead nowhere.
+/// Copies panics to the log, because standard error may be discarded when there is a log file.
 fn log_panics() {
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
@@ -103,7 +103,7 @@ fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).open(path)
 }
 
-/// On a thread of its own, so that it works whatever the process is busy with.
+/// Handles SIGHUP on a separate thread, so that it works even while the process is busy.
 fn reopen_on_sighup(queue: SyncSender<Message>) -> io::Result<()> {
     let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
     let mut hangups = {
@@ -135,7 +135,7 @@ impl Drop for LogGuard {
     }
 }
 
-/// Takes lines from the subscriber. Never waits and never fails.
+/// Queues the subscriber's lines. Never blocks and never fails.
 struct LineSender {
     queue: SyncSender<Message>,
     lost: Arc<AtomicU64>,
@@ -154,7 +154,7 @@ impl Write for &LineSender {
     }
 }
 
-/// Where lines are written to.
+/// The destination of log lines.
 enum Sink {
     StandardError,
     File { file: File, path: PathBuf },
@@ -168,7 +168,7 @@ impl Sink {
         }
     }
 
-    /// Opens the file under its name again; the old one stays in use where that fails.
+    /// Reopens the file by its path. If that fails, the old file stays in use.
     fn reopen(&mut self) {
         let Self::File { file, path } = self else { return };
         match open(path) {
@@ -184,10 +184,10 @@ impl Sink {
     }
 }
 
-/// The thread that writes.
+/// The state of the writer thread.
 struct LogWriter {
     sink: Sink,
-    /// Whether a line was cut off, so that the next one begins with a line end.
+    /// Whether the last line may be incomplete, so that the next one must start with a newline.
     is_torn: bool,
     lost: Arc<AtomicU64>,
 }

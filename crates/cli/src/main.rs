@@ -1,9 +1,9 @@
-//! The `quorate` binary: the command line of the library, with the services that are built in.
+//! The `quorate` binary: the library's command line with the built-in services.
 
 use std::process::ExitCode;
 
-/// A replica and a simulated seed alike make many small things; the system's allocator takes a
-/// fifth of a seed's time.
+/// Replicas and simulations make many small allocations. The system allocator takes a fifth of a
+/// simulation's time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

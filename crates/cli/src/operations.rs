@@ -1,4 +1,4 @@
-//! Sends an operator's orders to the operations listeners of replicas.
+//! Sends an operator's requests to the operations listeners of replicas.
 
 use crate::{arguments::parse_url, failure::Failure, http, status, trust::way_out};
 use quorate_client::{Authorities, Endpoint, plain};
@@ -10,14 +10,14 @@ use std::{
     time::Duration,
 };
 
-/// How long a replica may take to copy files, or to have an acceptance ordered.
+/// How long a replica may take to copy files, or to get an acceptance ordered.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The replicas that get an order.
+/// The replicas that receive an operator's request.
 pub(crate) struct TargetReplicas {
     /// Their operations listeners.
     pub(crate) operations: Vec<Endpoint>,
-    /// The folder of the keys, and the chain's origin, if orders must be signed.
+    /// The key folder and the chain's origin, if requests must be signed.
     pub(crate) keys: Option<(PathBuf, String)>,
     /// How many replicas must accept.
     pub(crate) needed: usize,
@@ -62,7 +62,7 @@ impl TargetReplicas {
     }
 }
 
-/// Sends an order to a replica's operations listener, and returns its answer.
+/// Posts a request to a replica's operations listener, and returns the parsed response.
 pub(crate) async fn post<T: DeserializeOwned>(
     endpoint: &Endpoint,
     path: &str,

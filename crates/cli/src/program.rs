@@ -1,4 +1,4 @@
-//! A program with Quorate's command line, and the services that it brings.
+//! A program with Quorate's command line and its own services.
 
 use crate::{
     command::Command,
@@ -28,7 +28,7 @@ struct Arguments {
     command: Command,
 }
 
-/// A program that is a whole `quorate`, with services of its own beside `kv` and `cart`.
+/// The complete `quorate` command line, with additional services besides `kv` and `cart`.
 ///
 /// ```no_run
 /// # use quorate_service::Kv as Counter;
@@ -37,24 +37,24 @@ struct Arguments {
 /// }
 /// ```
 ///
-/// The first service is the one that `dev` and `init` take where none is named. `dev` starts the
-/// replicas by this very program.
+/// `dev` and `init` use the first service by default. `dev` starts the replicas with this same
+/// executable.
 #[derive(Clone, Debug, Default)]
 pub struct Program {
     services: Services,
-    /// The first name that no service can have.
+    /// The error for the first invalid service name.
     name_error: Option<ServiceNameError>,
 }
 
 impl Program {
-    /// `quorate` itself.
+    /// Creates the plain `quorate` program.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds a service, by the name that `--service` and `quorate.toml` have for it. `make` gives a
-    /// fresh one each time. A name that is wrong or taken ends [`Self::run`] with an error.
+    /// Adds a service under the name that `--service` and `quorate.toml` use. `factory` must return
+    /// a fresh service on each call. An invalid or duplicate name makes [`Self::run`] fail.
     #[must_use]
     pub fn service<S: Service + 'static>(
         mut self,
@@ -67,7 +67,7 @@ impl Program {
         self
     }
 
-    /// Does what the process's arguments ask for; tells how the process is to end.
+    /// Runs the command that the process's arguments select, and returns its exit code.
     #[must_use]
     pub fn run(self) -> ExitCode {
         let matches = self.arguments().try_get_matches();
@@ -86,23 +86,22 @@ impl Program {
         let exit = result.unwrap_or_else(|failure| failure.exit);
         let Err(write_failure) = console.finish() else { return exit.into() };
         console.failure(&write_failure);
-        // What was found out outweighs that it could not be told.
+        // The command's own failure takes precedence over the failure to print.
         if exit == Exit::Done { write_failure.exit.into() } else { exit.into() }
     }
 
-    /// The services that it has.
     pub(crate) fn services(&self) -> &Services {
         &self.services
     }
 
-    /// The name by which it was called, for commands that people copy.
+    /// Returns the name that the program was called by, for commands that users copy.
     pub(crate) fn name(&self) -> String {
         let argv0 = std::env::args_os().next();
         let name = argv0.as_deref().and_then(|path| Path::new(path).file_name());
         name.map_or_else(|| "quorate".to_owned(), |name| name.to_string_lossy().into_owned())
     }
 
-    /// The commands with their arguments; help names the services that this program brings.
+    /// Returns the clap definition. Its help lists this program's services.
     pub(crate) fn arguments(&self) -> clap::Command {
         let arguments = Arguments::command();
         let first = self.services.first();
@@ -122,7 +121,8 @@ impl Program {
     }
 }
 
-/// Prints help or the version, which are results too, or what is wrong with the command line.
+/// Prints a usage error, or the help or version. The latter two are results, so they must not be
+/// lost.
 fn print_parse_error(parse_error: &clap::Error) -> ExitCode {
     match parse_error.print() {
         Err(error) if !parse_error.use_stderr() => {

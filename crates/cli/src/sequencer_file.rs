@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The text of `sequencer.toml`. Paths are relative to the file.
+/// The contents of `sequencer.toml`. Paths are relative to the file.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SequencerFile {
@@ -16,28 +16,28 @@ pub(crate) struct SequencerFile {
     pub(crate) member: u8,
     /// The chain's policy.
     pub(crate) policy: PathBuf,
-    /// Its key, a client's key file.
+    /// Its key file, which has the format of a client's key.
     pub(crate) key: PathBuf,
     /// The folder of its records.
     pub(crate) data: PathBuf,
-    /// The service, the same as the replicas'.
+    /// The service, which must match the replicas'.
     pub(crate) service: String,
     /// With `service = "program"`: the `quorate.toml` of a replica on this machine. The sequencer
     /// runs an instance of that replica's program, with the secret that all instances share.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) program_of: Option<PathBuf>,
-    /// Where clients connect.
+    /// The address for clients.
     pub(crate) gateway: SocketAddr,
-    /// Where the other sequencer connects.
+    /// The address at which it listens for the other sequencer.
     pub(crate) link: SocketAddr,
-    /// Where the other sequencer listens.
+    /// The other sequencer's `link` address.
     pub(crate) peer: SocketAddr,
     /// The replicas' gateways.
     pub(crate) replicas: Vec<String>,
-    /// Whether answers wait until both sequencers have synced their disks. Otherwise both have
+    /// Whether responses wait until both sequencers have synced their disks. Otherwise both have
     /// only written the request, which survives a crash but not a power failure at both.
     pub(crate) synced: bool,
-    /// Smaller sizes than the defaults.
+    /// Size limits that are smaller than the defaults.
     #[serde(default, skip_serializing_if = "Thresholds::is_default")]
     pub(crate) thresholds: Thresholds,
 }

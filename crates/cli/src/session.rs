@@ -19,18 +19,18 @@ use std::{
 };
 use tokio::net::TcpListener;
 
-/// The largest body of a request or a reply, in bytes.
+/// The largest body of a request or a response, in bytes.
 pub(crate) const BODY_BYTES_MAX: usize = 16 << 20;
 
-/// Where to look for a free port at which a program reaches its database. Its sandbox closes the
-/// ports that the system hands out.
+/// The host and ports that are tried for a program's database address. The sandbox blocks the
+/// ephemeral ports.
 pub(crate) const DATABASE_HOST: [u8; 4] = [127, 0, 0, 2];
 pub(crate) const DATABASE_PORTS: std::ops::Range<u16> = 6500..6600;
 
 /// How often the files of a certificate are checked for a renewal.
 const CERTIFICATE_PERIOD: Duration = Duration::from_secs(2);
 
-/// The certificate of a listener.
+/// The TLS certificate of a listener.
 #[derive(clap::Args)]
 #[group(id = "session-certificate")]
 pub(crate) struct TlsArguments {
@@ -139,7 +139,7 @@ pub(crate) fn read_client_keys(path: &Path) -> Result<Vec<ClientKey>, Failure> {
     ClientKey::read(path).map_err(|error| keys_failure(&error))
 }
 
-/// Reads the middle tiers' public keys.
+/// Reads the instances' public keys.
 pub(crate) fn read_public_keys(path: &Path) -> Result<Vec<PublicKey>, Failure> {
     PublicKey::read(path).map_err(|error| keys_failure(&error))
 }
@@ -151,7 +151,7 @@ pub(crate) fn parse_database(url: &str) -> Result<Database, Failure> {
     })
 }
 
-/// Reports a middle tier that differed from the others.
+/// Reports an instance that differed from the others, or a vote without agreement.
 pub(crate) fn print_incident(console: &Console, incident: &Incident) {
     let Incident { replica, request, about, reason } = incident;
     if console.is_json() {

@@ -35,7 +35,7 @@ pub(crate) struct ProgramArguments {
 }
 
 impl ProgramArguments {
-    /// The options that delay a replay, and whether each is given.
+    /// Returns the options that delay a replay, and whether each is given.
     pub(crate) fn replay_options(&self) -> [(&'static str, bool); 2] {
         [
             ("--ready-output", self.ready_output.is_some()),
@@ -43,7 +43,7 @@ impl ProgramArguments {
         ]
     }
 
-    /// Whether a cluster was created with a different program than these arguments name.
+    /// Returns whether a cluster was created with a different program than these arguments name.
     pub(crate) fn differs(&self, table: &InstanceTable) -> bool {
         let files = self.files.as_ref().map(|path| path.canonicalize().unwrap_or_default());
         self.run.is_some() && self.run != table.run
@@ -54,8 +54,8 @@ impl ProgramArguments {
             || self.start_wait_ms.is_some() && self.start_wait_ms != table.start_wait_ms
     }
 
-    /// Returns the program. With `here`, replicas use the files in place, by default those in
-    /// `here`. Without it, each replica gets a copy.
+    /// Returns the program. With `in_place`, replicas use the files where they are, by default in
+    /// that folder. Without it, each replica gets a copy.
     pub(crate) fn choice(&self, in_place: Option<&Path>) -> Result<Option<ProgramChoice>, Failure> {
         let Some(run) = &self.run else { return Ok(None) };
         let files = self.files.as_deref().or(in_place);
@@ -78,7 +78,8 @@ impl ProgramArguments {
     }
 }
 
-/// Which parts of the answers of an HTTP program the proofs cover. The policy fixes them.
+/// The options that choose which parts of an HTTP program's exchanges the proofs cover. The policy
+/// records them.
 #[derive(clap::Args)]
 pub(crate) struct AnswerArguments {
     /// Put JSON contents of instances into one spelling: members in the order of their names, no

@@ -19,7 +19,7 @@ pub(crate) fn parse(document: Value, endpoint: &Endpoint) -> Result<Status, Fail
 
 /// Fetches the status document of a gateway or an operations listener.
 ///
-/// The gateway's path comes first, because a gateway would order `/status` for the service.
+/// The gateway's path is tried first, because a gateway would pass `/status` to the service.
 pub(crate) async fn fetch_document(
     authorities: &Authorities,
     endpoint: &Endpoint,
@@ -52,7 +52,7 @@ pub(crate) fn lanes_text(lanes: &[Lane]) -> Option<String> {
     (!lanes.is_empty()).then(|| parts.collect::<Vec<_>>().join("; "))
 }
 
-/// Says which sequencer leads layer 2, and which one stands by.
+/// Describes which sequencer leads layer 2, and which one is the standby.
 pub(crate) fn leader_text(layer2: &Layer2Status) -> String {
     let role = |it: &SequencerStatus| it.role.clone().unwrap_or_else(|| "SILENT".to_owned());
     let Some(leader) = &layer2.leader else {
@@ -79,7 +79,7 @@ pub(crate) fn heights_text(layer2: &Layer2Status) -> String {
     format!("soft height {soft}, final height {settled}, {unposted}")
 }
 
-/// Says in one line which replica accepts which version.
+/// Describes in one line which replicas accept which version.
 pub(crate) fn acceptances_text(status: &DeploymentStatus) -> String {
     let mut versions: Vec<_> = status.accepted.iter().map(|it| &it.version).collect();
     versions.sort();
@@ -95,7 +95,7 @@ pub(crate) fn acceptances_text(status: &DeploymentStatus) -> String {
     out
 }
 
-/// Whether an entry of `divergent` only says that a replica's instance gave no answer.
+/// Returns whether an item of `divergent` only says that a replica's instance did not answer.
 pub(crate) fn is_silence(evidence: &Value) -> bool {
     evidence["copy"] == "silent"
 }

@@ -1,5 +1,5 @@
-//! Whom a command believes: the policy of `--policy`, `$QUORATE_POLICY`, the pin, or the first use;
-//! and the authorities of `--cacert`, `$SSL_CERT_FILE`, or the system.
+//! Chooses what a command trusts. The policy comes from `--policy`, `$QUORATE_POLICY`, a pin, or
+//! first use. Certificate authorities come from `--cacert`, `$SSL_CERT_FILE`, or the system.
 
 use crate::{
     console::Console,
@@ -12,7 +12,7 @@ use quorate_client::{
 use quorate_proof::{Policy, digest_value};
 use std::path::{Path, PathBuf};
 
-/// The arguments of commands that verify, on whom they believe.
+/// The trust options of commands that verify proofs.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct PolicyArgument {
     /// The policy to believe; else $QUORATE_POLICY, else the one pinned for the URL's authority,
@@ -25,7 +25,7 @@ pub(crate) struct PolicyArgument {
     pub(crate) cacert: Option<PathBuf>,
 }
 
-/// The argument of commands that reach gateways and verify no proof.
+/// The trust option of commands that contact gateways but verify no proof.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct CacertArgument {
     /// The certificate authorities to trust for https URLs, in PEM; else those of $SSL_CERT_FILE,
@@ -35,25 +35,25 @@ pub(crate) struct CacertArgument {
 }
 
 impl CacertArgument {
-    /// The certificate authorities to trust.
+    /// Returns the certificate authorities to trust.
     pub(crate) fn authorities(&self) -> Authorities {
         self.cacert.as_ref().map_or_else(Authorities::of_system, Authorities::of_file)
     }
 }
 
 impl PolicyArgument {
-    /// The file that the caller named, by argument or environment.
+    /// Returns the policy file that the user named, by option or environment variable.
     pub(crate) fn given(&self) -> Option<PathBuf> {
         let environment = std::env::var_os("QUORATE_POLICY").filter(|path| !path.is_empty());
         self.policy.clone().or(environment.map(PathBuf::from))
     }
 
-    /// The authorities that are believed about certificates.
+    /// Returns the certificate authorities to trust.
     pub(crate) fn authorities(&self) -> Authorities {
         self.cacert.as_ref().map_or_else(Authorities::of_system, Authorities::of_file)
     }
 
-    /// The policy for an endpoint.
+    /// Returns the policy to trust for an endpoint.
     pub(crate) async fn find(&self, endpoint: &Endpoint) -> Result<Trusted, Failure> {
         let given = self.given();
         let pins = match &given {
@@ -67,12 +67,12 @@ impl PolicyArgument {
     }
 }
 
-/// Reads the policy of a file that the caller named.
+/// Reads a policy file that the user named.
 pub(crate) fn read_policy(path: &Path) -> Result<Policy, Failure> {
     quorate_client::read_policy(path).map_err(pin_failure)
 }
 
-/// Pins what was believed on first use, and says so.
+/// Pins a policy that was trusted on first use, and tells the user.
 pub(crate) fn keep(
     trusted: &Trusted,
     endpoint: &Endpoint,
@@ -92,7 +92,7 @@ pub(crate) fn keep(
     Ok(())
 }
 
-/// A pin or policy file that cannot be used. One that is wrong in itself is exit 3.
+/// Turns an error in a pin or policy file into a failure. An invalid policy gives exit code 3.
 pub(crate) fn pin_failure(error: PinError) -> Failure {
     let failure = match error {
         PinError::NoText { .. } | PinError::Malformed { .. } | PinError::Changed { .. } => {
@@ -108,7 +108,7 @@ pub(crate) fn pin_failure(error: PinError) -> Failure {
     }
 }
 
-/// A policy that cannot be had, or is wrong.
+/// Turns an unavailable or invalid policy into a failure.
 pub(crate) fn trust_failure(error: TrustError) -> Failure {
     match error {
         TrustError::Pin(error) => pin_failure(error),
@@ -123,8 +123,7 @@ pub(crate) fn trust_failure(error: TrustError) -> Failure {
     }
 }
 
-/// What a person can do about a gateway that is out of reach. Every command that says this has
-/// `--cacert`.
+/// Returns the hint for an unreachable gateway. Every command that prints it has `--cacert`.
 pub(crate) fn way_out(error: &TransportError) -> &'static str {
     match error {
         TransportError::Untrusted(_) => {

@@ -1,4 +1,4 @@
-//! What is said of a verified exchange.
+//! Describes a verified exchange, as text or JSON.
 
 use crate::failure::Failure;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -11,10 +11,10 @@ use quorate_types::FaultModel;
 use serde::Serialize;
 use std::time::Duration;
 
-/// A verdict in JSON, and as one line.
+/// A verdict, which is printed as JSON or as one line.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Report {
-    /// Always true: what is not verified is not a verdict.
+    /// Always true, because a failed verification has no verdict.
     verified: bool,
     /// `verified`, `verified, not fresh` or `first use`.
     verdict: &'static str,
@@ -29,7 +29,7 @@ pub(crate) struct Report {
     state: String,
     head: Head,
     origin: String,
-    /// What the proof rests on beside the quorum, where that is anything: `hybrid`.
+    /// `hybrid` if the proof also relies on trusted counters.
     #[serde(skip_serializing_if = "Option::is_none")]
     fault_model: Option<&'static str>,
     development: bool,
@@ -44,8 +44,8 @@ struct Head {
 }
 
 impl Report {
-    /// What a verdict under a policy of this origin says. `first_use`: nobody vouched for the
-    /// policy.
+    /// Describes a verdict under the policy of `origin`. `first_use` means that the policy came
+    /// from the gateway itself.
     pub(crate) fn new(verdict: &Verdict, origin: &str, first_use: bool) -> Self {
         let facts = &verdict.facts;
         Self {
@@ -76,13 +76,13 @@ impl Report {
         }
     }
 
-    /// Adds how long it took.
+    /// Adds the request's duration.
     pub(crate) fn after(mut self, elapsed: Duration) -> Self {
         self.elapsed_ms = Some((elapsed.as_secs_f64() * 10_000.0).round() / 10.0);
         self
     }
 
-    /// `verified: 3 of 4 replicas, entry 17, 6.1 ms (development keys)`.
+    /// Returns a line like `verified: 3 of 4 replicas, entry 17, 6.1 ms (development keys)`.
     pub(crate) fn line(&self) -> String {
         let Self { verdict, signers, replicas, index, .. } = self;
         let elapsed = self.elapsed_ms.map_or_else(String::new, |ms| format!(", {ms:.1} ms"));
@@ -95,10 +95,10 @@ impl Report {
     }
 }
 
-/// What a sequencer promises, in JSON, and as one line.
+/// A sequencer's soft receipt, which is printed as JSON or as one line.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct SoftReport {
-    /// Always false: no quorum stands behind it yet.
+    /// Always false, because no quorum has confirmed it yet.
     verified: bool,
     /// `soft` or `soft, not fresh`.
     verdict: &'static str,
@@ -118,30 +118,30 @@ pub(crate) struct SoftReport {
     elapsed_ms: Option<f64>,
 }
 
-/// What is said of an answer, whoever stands behind it.
+/// The report for any kind of proof or receipt.
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
 pub(crate) enum AnyReport {
-    /// A quorum, for this very exchange.
+    /// A quorum signed this exchange.
     Proven(Report),
-    /// A quorum, for a batch that holds the exchange.
+    /// A quorum signed a batch that contains the exchange.
     Settled {
         #[serde(flatten)]
         report: Report,
         place: u64,
     },
-    /// A sequencer.
+    /// Only sequencers signed it.
     Soft(SoftReport),
 }
 
 impl AnyReport {
-    /// A final receipt.
+    /// Describes a final receipt.
     pub(crate) fn settled(verdict: &FinalVerdict, origin: &str, first_use: bool) -> Self {
         let report = Report::new(&verdict.verdict, origin, first_use);
         Self::Settled { report, place: verdict.place }
     }
 
-    /// A soft receipt.
+    /// Describes a soft receipt.
     pub(crate) fn soft(verdict: &SoftVerdict, origin: &str) -> Self {
         let receipt = &verdict.receipt;
         Self::Soft(SoftReport {
@@ -162,7 +162,7 @@ impl AnyReport {
         })
     }
 
-    /// Adds how long it took.
+    /// Adds the request's duration.
     pub(crate) fn after(self, elapsed: Duration) -> Self {
         match self {
             Self::Proven(report) => Self::Proven(report.after(elapsed)),
@@ -176,7 +176,7 @@ impl AnyReport {
         }
     }
 
-    /// `soft: sequencer s0, final by 12:00:05 UTC, 1.1 ms, receipt ID`, or as [`Report::line`].
+    /// Returns one line, such as `soft: sequencer s0, final by 12:00:05 UTC, 1.1 ms, receipt ID`.
     pub(crate) fn line(&self) -> String {
         match self {
             Self::Proven(report) | Self::Settled { report, .. } => report.line(),
@@ -210,7 +210,7 @@ pub(crate) fn unverified(failure: &Failure) -> serde_json::Value {
     })
 }
 
-/// Refuses an answer that was agreed more than `max_age_s` seconds ago.
+/// Rejects a response that was agreed more than `max_age_s` seconds ago.
 pub(crate) fn check_age(verdict: &Verdict, max_age_s: Option<u64>) -> Result<(), Failure> {
     let Some(limit_s) = max_age_s else { return Ok(()) };
     let age_s = since_epoch().as_secs().saturating_sub(verdict.facts.time.seconds());

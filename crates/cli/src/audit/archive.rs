@@ -1,5 +1,4 @@
-//! An archive, as an audit reads it: files that `quorate archive` or a replica wrote, each of which
-//! proves itself.
+//! Audits an archive: the self-verifying files that `quorate archive` or a replica wrote.
 
 use super::{AuditError, Finding, Replayer, report, walk::LogWalk};
 use crate::{console::Console, failure::Failure};
@@ -16,7 +15,7 @@ use std::{
     time::Instant,
 };
 
-/// Files of an archive that follow each other.
+/// Consecutive files of an archive.
 pub(crate) struct Files {
     folder: PathBuf,
     disk: FileDisk,
@@ -24,7 +23,8 @@ pub(crate) struct Files {
 }
 
 impl Files {
-    /// Those of a folder, or one of them by its path; `None` where nothing there is an archive.
+    /// Finds the archive files in a folder, or the one file at `path`. Returns `None` if there is
+    /// none.
     pub(crate) fn find(path: &Path) -> Result<Option<Self>, Failure> {
         let part_in_name = path.file_name().and_then(|name| name.to_str()).and_then(Part::parse);
         let (folder, single_part) = match part_in_name.filter(|_| path.is_file()) {
@@ -46,7 +46,7 @@ impl Files {
         Ok(Some(Self { folder: folder.to_owned(), disk, parts }))
     }
 
-    /// The files in order. There is at least one.
+    /// Returns the files in order. There is at least one.
     pub(crate) fn parts(&self) -> &[Part] {
         &self.parts
     }
@@ -57,13 +57,13 @@ impl Files {
         archived.map_err(|error| self.failure(&error))
     }
 
-    /// What is wrong, with the folder where it is.
+    /// Converts an error into a failure that names the folder.
     pub(crate) fn failure(&self, error: &ArchiveError) -> Failure {
         failure(&self.folder, error)
     }
 }
 
-/// What is wrong inside an archive is exit 3, what the system refuses exit 1.
+/// Converts an error into a failure: exit code 3 for damage, 1 for an I/O error.
 pub(crate) fn failure(folder: &Path, error: &ArchiveError) -> Failure {
     let folder = folder.display();
     match error {
@@ -76,7 +76,7 @@ pub(crate) fn failure(folder: &Path, error: &ArchiveError) -> Failure {
     }
 }
 
-/// Damage is a finding; what the operating system refuses is a failure.
+/// Turns damage into a finding. An I/O error remains a failure.
 pub(crate) fn to_audit_error(failure: Failure) -> AuditError {
     match failure.exit {
         crate::failure::Exit::NotVerified => {
@@ -86,7 +86,7 @@ pub(crate) fn to_audit_error(failure: Failure) -> AuditError {
     }
 }
 
-/// The code again, as findings have it.
+/// Returns the failure's code with the static lifetime that a finding needs.
 fn code_of(failure: &Failure) -> &'static str {
     match &failure.code {
         std::borrow::Cow::Borrowed(code) => code,
@@ -94,7 +94,7 @@ fn code_of(failure: &Failure) -> &'static str {
     }
 }
 
-/// Who vouches for a head.
+/// Returns a certificate's head with the names of its signers.
 pub(super) fn witnessed(policy: &Policy, certificate: &StableCertificate) -> Witnessed {
     let witness_key = |replica: ReplicaId| policy.witnesses().get(replica.position());
     let signers =
@@ -108,7 +108,7 @@ pub(super) fn witnessed(policy: &Policy, certificate: &StableCertificate) -> Wit
     }
 }
 
-/// Audits an archive, from an entry on.
+/// Audits an archive, starting at entry `from`.
 pub(crate) async fn audit(
     policy: &Policy,
     files: &Files,
@@ -152,7 +152,7 @@ pub(crate) async fn audit(
             in_slot = true;
             engine = item.opening.map(|opening| opening.engine);
             if lacks_exchange(&item) {
-                // Whoever wrote the file had fetched it without.
+                // The replica that wrote the file had fetched this entry without its exchange.
                 walk.skip_exchanges(index + 1);
             }
             let executed = (instance.as_mut(), item.exchange.clone(), Entry::parse(&item.entry));

@@ -1,4 +1,5 @@
-//! The differences that an audit's instance shows, until the log says that they are accepted.
+//! Collects the responses of an audit's instance that differ from the log, until the log shows that
+//! operators accepted them.
 
 use super::{AuditError, Finding};
 use crate::failure::Failure;
@@ -15,10 +16,11 @@ const PENDING_MAX: usize = 250_000;
 /// How many acceptances a report lists.
 const LISTED_MAX: usize = 20;
 
-/// An acceptance follows the entries that it covers, so the verdict waits for the log's end.
+/// The differences found so far. An acceptance follows the entries that it covers, so the verdict
+/// must wait for the end of the log.
 pub(super) struct Differences {
     acceptances: Acceptances,
-    /// The differences that are not accepted so far, with their requests' methods and paths.
+    /// The differences that are not accepted yet, with their requests' methods and paths.
     pending: Vec<(Difference, Request)>,
     accepted: u64,
 }
@@ -28,7 +30,7 @@ impl Differences {
         Self { acceptances: Acceptances::new(policy.clone()), pending: Vec::new(), accepted: 0 }
     }
 
-    /// How many differences a quorum has accepted.
+    /// Returns how many differences a quorum has accepted.
     pub(super) fn accepted(&self) -> u64 {
         self.accepted
     }
@@ -37,7 +39,7 @@ impl Differences {
         self.pending.is_empty()
     }
 
-    /// Notes a difference.
+    /// Records a difference. Fails if too many are pending.
     pub(super) fn add(
         &mut self,
         difference: Difference,
@@ -48,7 +50,7 @@ impl Differences {
         if self.pending.len() > PENDING_MAX { self.check_all_accepted() } else { Ok(()) }
     }
 
-    /// Reads an entry, which may be an acceptance.
+    /// Drops the differences that this entry accepts, if it is an acceptance.
     pub(super) fn observe(&mut self, entry: Index, exchange: &Exchange) {
         if self.acceptances.read(entry, exchange) {
             let (before, acceptances) = (self.pending.len(), &self.acceptances);
@@ -63,7 +65,7 @@ impl Differences {
         let Some((Difference { entry, parts, detail, .. }, _)) = self.pending.first() else {
             return Ok(());
         };
-        // An instance that fails says nothing about the log.
+        // A failed instance says nothing about the log.
         if *parts == Parts::NO_ANSWER {
             let message = format!("entry {entry}: {detail}");
             return Err(Failure::failed("audit-upstream", message).into());
@@ -73,7 +75,7 @@ impl Differences {
     }
 }
 
-/// The acceptances of a log, as notes of a report.
+/// Describes the acceptances in a log, as notes for the report.
 pub(super) fn notes(acceptances: &Acceptances) -> Vec<String> {
     let mut all: Vec<_> = acceptances.all().collect();
     all.sort_by_key(|(_, entry, _)| *entry);

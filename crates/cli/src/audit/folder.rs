@@ -1,4 +1,4 @@
-//! A replica's data folder, as an audit reads it.
+//! Reads a replica's data folder for an audit.
 
 use super::{
     AuditError, Finding,
@@ -18,14 +18,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A folder's log and newest snapshot. Nothing in the folder is changed.
+/// A folder's log and newest snapshot. The folder is never modified.
 pub(crate) struct DataFolder {
     disk: FileDisk,
     reader: LogReader<Overlay>,
-    /// Where snapshots lie, if the folder holds any.
+    /// The snapshots, if the folder has any.
     snapshots: Option<Snapshots<Overlay>>,
     torn_bytes: u64,
-    /// What was pruned since the folder was opened, as far as it was noticed.
+    /// The first entry with an exchange, if pruning was noticed after the folder was opened.
     pruned: u64,
     uncertified: u64,
     /// The slot of the snapshot that was checked.
@@ -33,8 +33,8 @@ pub(crate) struct DataFolder {
     service: Option<String>,
 }
 
-/// What the configuration says that lies beside the data folder of this log. An HTTP program would
-/// else be taken for a service of this one, and a sound log for a wrong one.
+/// Reads `service` from the configuration next to this log's data folder. Without it, the audit
+/// would mistake an HTTP program for a built-in service, and reject a valid log.
 fn configured_service(log: &Path) -> Option<String> {
     let log = log.canonicalize().ok()?;
     let text = read_text(&log.parent()?.parent()?.join("quorate.toml")).ok()?;
@@ -84,17 +84,17 @@ impl DataFolder {
         Err(Finding { index: None, code: "foreign-data", reason }.into())
     }
 
-    /// Takes the service that a backup's manifest names.
+    /// Sets the service, which a backup's manifest names.
     pub(crate) fn set_service(&mut self, service: String) {
         self.service = Some(service);
     }
 
-    /// The service, where the folder is a backup or lies in that of its replica.
+    /// Returns the service, if the folder is a backup or is next to its replica's configuration.
     pub(super) fn service(&self) -> Option<String> {
         self.service.clone()
     }
 
-    /// The newest certified head.
+    /// Returns the newest certified head.
     pub(super) fn head(&mut self, policy: &Policy) -> Result<Witnessed, AuditError> {
         let newest = self.reader.newest_certificate().map_err(log_error)?;
         let Some(certificate) = newest else {
@@ -118,7 +118,7 @@ impl DataFolder {
         Ok(witnessed(policy, &certificate))
     }
 
-    /// The head of the newest snapshot, whose maps are those that its certificate names.
+    /// Checks the newest snapshot's state against its certificate, and returns its head.
     pub(super) fn snapshot_head(&mut self, policy: &Policy) -> Result<Option<Head>, AuditError> {
         let Some(snapshots) = &mut self.snapshots else { return Ok(None) };
         let loaded = snapshots.newest().map_err(snapshot_error)?;
@@ -148,8 +148,8 @@ impl DataFolder {
         Ok(Some(certificate.head))
     }
 
-    /// The first hashes or entries of a tile. Hashes are read from the files themselves: what
-    /// opening the log made again would tell nothing of them.
+    /// Returns the first `width` hashes or entries of a tile. Hashes come straight from the files,
+    /// because opening the log rebuilds them, which would hide damage.
     pub(super) fn tile(&self, kind: TileKind, n: u64, width: u16) -> Result<Vec<u8>, AuditError> {
         let first = n.saturating_mul(256);
         match kind {
@@ -170,12 +170,12 @@ impl DataFolder {
         }
     }
 
-    /// The first entry whose exchange is kept.
+    /// Returns the first entry whose exchange is kept.
     pub(super) fn pruned(&self) -> u64 {
         self.pruned.max(self.reader.pruned())
     }
 
-    /// The exchanges of a run of entries.
+    /// Reads the wanted exchanges of a range of entries.
     pub(super) fn exchanges(
         &mut self,
         indices: Range<u64>,
@@ -190,7 +190,7 @@ impl DataFolder {
 
     fn exchange(&mut self, index: u64) -> Result<Option<Exchange>, AuditError> {
         match self.reader.exchange(Index(index)) {
-            // A replica that runs may have pruned it since the folder was opened.
+            // A running replica may have pruned it since the folder was opened.
             Err(error @ LogError::Corrupt { .. }) => {
                 let disk = FileDisk::open(self.disk.path()).and_then(Overlay::new);
                 let reopened = disk.ok().and_then(|disk| Log::open(disk, self.reader.owner()).ok());
@@ -201,13 +201,13 @@ impl DataFolder {
         }
     }
 
-    /// The hash of the engine's own state after the slot that ends with this entry.
+    /// Returns the digest of the engine's state after the slot that ends with entry `last`.
     pub(super) fn engine_digest(&self, last: u64) -> Result<Option<Digest>, AuditError> {
         let item = self.reader.item(Index(last)).map_err(log_error)?;
         Ok(item.and_then(|item| item.opening).map(|opening| opening.engine))
     }
 
-    /// The head by which the slot that ends with this entry is certified.
+    /// Returns the certified head that covers the slot that ends with entry `last`.
     pub(super) fn proof(&self, policy: &Policy, last: u64) -> Result<SlotProof, AuditError> {
         let certificate = self.reader.certificate_covering(Index(last)).map_err(log_error)?;
         let certificate = certificate
@@ -216,7 +216,7 @@ impl DataFolder {
         Ok(SlotProof::Head(certificate.head))
     }
 
-    /// What else is to be said of the folder.
+    /// Returns remarks about the folder for the report.
     pub(super) fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
         if let Some(slot) = self.snapshot {
@@ -237,7 +237,7 @@ impl DataFolder {
     }
 }
 
-/// The folder of snapshots beside that of the log.
+/// Opens the snapshot folder next to the log's folder.
 fn open_snapshots(log: &Path, owner: Owner) -> Result<Option<Snapshots<Overlay>>, AuditError> {
     let Some(dir) = log.parent().map(|data| data.join("snapshots")).filter(|dir| dir.is_dir())
     else {
@@ -266,7 +266,7 @@ fn check_certificate(
         .map_err(|error| Finding::at(index, error.code(), &error).into())
 }
 
-/// Damage is a finding; what the operating system refuses is a failure.
+/// Turns damage into a finding, and an I/O error into a failure.
 fn log_error(error: LogError) -> AuditError {
     match &error {
         LogError::Corrupt { file, record, .. } => {

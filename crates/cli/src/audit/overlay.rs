@@ -1,8 +1,8 @@
-//! A folder that can be opened like any other, and of which no byte is ever changed.
+//! A disk that reads from a folder, and never modifies it.
 //!
-//! Opening a log cuts torn tails and makes derived files again. An audit must do that to nobody's
-//! disk, least of all to that of a replica that runs: here the files keep the length that they had
-//! when they were first seen, and whatever is written is kept in memory.
+//! Opening a log truncates torn tails and rebuilds derived files. An audit must not do that on
+//! disk, least of all under a running replica. So each file keeps the length that it had when the
+//! overlay was created, and all writes stay in memory.
 
 use quorate_ledger::{Disk, DiskError, FileDisk};
 use std::{
@@ -11,24 +11,24 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// A folder below, and what was written over it.
+/// An underlying folder, plus the writes that are kept in memory.
 #[derive(Clone, Debug)]
 pub(crate) struct Overlay {
     base: FileDisk,
     files: Arc<Mutex<BTreeMap<String, OverlayFile>>>,
 }
 
-/// The first bytes of a file below, and what follows them.
+/// A prefix of an underlying file, followed by bytes in memory.
 #[derive(Clone, Debug, Default)]
 struct OverlayFile {
-    /// Its name below.
+    /// The name of the underlying file.
     name: String,
     base_length: u64,
     tail: Vec<u8>,
 }
 
 impl Overlay {
-    /// Over a folder, with the files as long as they are now.
+    /// Creates an overlay in which the folder's files keep their current lengths.
     pub(super) fn new(base: FileDisk) -> Result<Self, DiskError> {
         let files = base
             .list()?
@@ -100,7 +100,7 @@ impl Disk for Overlay {
         })
     }
 
-    /// Nothing is written, so there is no room to give back.
+    /// Does nothing, because the overlay uses no disk space.
     fn free(&self, _file: &str, _from: u64, _to: u64) -> Result<(), DiskError> {
         Ok(())
     }

@@ -6,7 +6,7 @@ use quorate_proof::{Policy, Witnessed, digest_value};
 use serde::Serialize;
 use std::{collections::BTreeMap, time::Duration};
 
-/// In JSON, and as text.
+/// The report, which is printed as JSON or as text.
 #[derive(Serialize)]
 pub(crate) struct AuditReport {
     verified: bool,
@@ -24,10 +24,10 @@ pub(crate) struct AuditReport {
     entries: BTreeMap<&'static str, u64>,
     state: Option<String>,
     re_executed: bool,
-    /// A fresh instance of a service that runs outside.
+    /// The fresh service instance that executed the requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     re_executed_by: Option<String>,
-    /// How many of that instance's answers differ as a quorum of operators has accepted.
+    /// How many of that instance's responses have a difference that a quorum of operators accepted.
     #[serde(skip_serializing_if = "Option::is_none")]
     accepted_differences: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -38,7 +38,7 @@ pub(crate) struct AuditReport {
 }
 
 impl AuditReport {
-    /// What was found of a log with this head.
+    /// Builds the report for a log with this certified head.
     pub(super) fn new(
         policy: &Policy,
         certified: &Witnessed,
@@ -70,7 +70,7 @@ impl AuditReport {
         }
     }
 
-    /// `audited: 617 entries, ..`, and what was not done.
+    /// Returns the text form: `audited: 617 entries, ..`, followed by the notes.
     pub(crate) fn text(&self) -> String {
         let executed = match (&self.not_re_executed, &self.re_executed_by) {
             (Some(reason), _) => format!("not re-executed: {reason}"),

@@ -1,4 +1,4 @@
-//! Where an audited log is read from.
+//! Reads an audited log from a gateway or a folder.
 
 use super::{AuditError, Finding, folder::DataFolder};
 use crate::{failure::Failure, http::PER_MEBIBYTE};
@@ -13,30 +13,29 @@ use serde::Deserialize;
 use std::{ops::Range, sync::Arc, time::Duration};
 use tokio::task::JoinSet;
 
-/// A gateway or a folder.
 pub(crate) enum LogSource {
     Gateway(Box<GatewaySource>),
     Folder(Box<DataFolder>),
 }
 
-/// What vouches for the end of a slot.
+/// The proof for the end of a slot.
 pub(super) enum SlotProof {
     /// A tlog-proof text of the slot's last entry.
     Text(String),
-    /// A head, by a certificate that was verified.
+    /// The head of a verified certificate.
     Head(Head),
 }
 
-/// Exchanges of a run of entries.
+/// The exchanges of a range of entries.
 pub(super) enum Exchanges {
-    /// One for each entry, where it has one and was asked for.
+    /// One item per entry: its exchange, if it has one and it was wanted.
     Available(Vec<Option<Exchange>>),
-    /// The operator does not show them; why.
+    /// The operator does not publish exchanges, for this reason.
     Withheld(String),
 }
 
 impl Exchanges {
-    /// The exchange of the entry at this place of the run.
+    /// Returns the exchange at this position in the range.
     pub(super) fn get(&self, position: usize) -> Option<Exchange> {
         match self {
             Self::Available(exchanges) => exchanges.get(position).cloned().flatten(),
@@ -46,7 +45,7 @@ impl Exchanges {
 }
 
 impl LogSource {
-    /// A gateway.
+    /// Creates a source that reads from a gateway.
     pub(crate) fn gateway(endpoint: Endpoint, policy: &Policy, authorities: Authorities) -> Self {
         let answer_bytes_max = 128 << 20;
         let options = Options { answer_bytes_max, authorities, ..Options::default() };
@@ -55,7 +54,7 @@ impl LogSource {
         Self::Gateway(Box::new(GatewaySource { client, endpoint, withheld: None, pruned: 0 }))
     }
 
-    /// The newest certified head.
+    /// Returns the newest certified head.
     pub(super) async fn head(&mut self, policy: &Policy) -> Result<Witnessed, AuditError> {
         match self {
             Self::Gateway(gateway) => gateway.head(policy).await,
@@ -63,7 +62,7 @@ impl LogSource {
         }
     }
 
-    /// The head of a saved state, where the source holds one; the state was compared with it.
+    /// Checks the source's newest snapshot, if it has one, and returns that snapshot's head.
     pub(super) fn snapshot_head(&mut self, policy: &Policy) -> Result<Option<Head>, AuditError> {
         match self {
             Self::Gateway(_) => Ok(None),
@@ -71,7 +70,7 @@ impl LogSource {
         }
     }
 
-    /// The service's name, where the source knows it.
+    /// Returns the service's name, if the source knows it.
     pub(super) async fn service(&mut self) -> Option<String> {
         match self {
             Self::Gateway(gateway) => {
@@ -83,13 +82,13 @@ impl LogSource {
         }
     }
 
-    /// The first `width` entries of a bundle.
+    /// Returns the first `width` entries of bundle `n`.
     pub(super) async fn entries(&mut self, n: u64, width: u64) -> Result<Vec<String>, AuditError> {
         let bytes = self.tile(TileKind::Entries, n, width).await?;
         split_bundle(&bytes, n * 256, width)
     }
 
-    /// The first `width` hashes or entries of a tile, as bytes.
+    /// Returns the first `width` hashes or entries of a tile, as bytes.
     pub(super) async fn tile(
         &mut self,
         kind: TileKind,
@@ -107,7 +106,7 @@ impl LogSource {
         }
     }
 
-    /// Exchanges of a run of entries, those that are asked for.
+    /// Returns the wanted exchanges of a range of entries.
     pub(super) async fn exchanges(
         &mut self,
         indices: Range<u64>,
@@ -119,7 +118,7 @@ impl LogSource {
         }
     }
 
-    /// The first entry whose exchange is kept, as far as it is known.
+    /// Returns the first entry whose exchange is kept, as far as is known so far.
     pub(super) fn pruned(&self) -> u64 {
         match self {
             Self::Gateway(gateway) => gateway.pruned,
@@ -127,7 +126,7 @@ impl LogSource {
         }
     }
 
-    /// What vouches for the slot that ends with this entry.
+    /// Returns the proof for the slot that ends with entry `last`.
     pub(super) async fn proof(
         &mut self,
         policy: &Policy,
@@ -142,8 +141,8 @@ impl LogSource {
         }
     }
 
-    /// The hash of the engine's own state after the slot that ends with this entry; `None` where it
-    /// has none.
+    /// Returns the digest of the engine's state after the slot that ends with entry `last`, or
+    /// `None` if the engine has no state.
     pub(super) async fn engine_digest(&mut self, last: u64) -> Result<Option<Digest>, AuditError> {
         match self {
             Self::Gateway(gateway) => gateway.engine_digest(last).await,
@@ -151,7 +150,7 @@ impl LogSource {
         }
     }
 
-    /// What else is to be said of the source.
+    /// Returns remarks about the source for the report.
     pub(super) fn notes(&self) -> Vec<String> {
         match self {
             Self::Gateway(_) => Vec::new(),
@@ -160,18 +159,18 @@ impl LogSource {
     }
 }
 
-/// What a gateway tells of the engine's state.
+/// A gateway's page `engine/N`.
 #[derive(Deserialize)]
 struct EngineJson {
     engine: String,
 }
 
-/// A gateway's log.
+/// The log that a gateway publishes.
 pub(crate) struct GatewaySource {
     client: Client,
     endpoint: Endpoint,
     withheld: Option<String>,
-    /// One behind the last entry whose exchange was pruned.
+    /// The entry after the last one whose exchange is known to be pruned.
     pruned: u64,
 }
 
@@ -189,8 +188,7 @@ impl GatewaySource {
             .map_err(|error| invalid(error.code(), &error).into())
     }
 
-    /// Something published, by its place below the reserved prefix. `index` is what is named if it
-    /// is withheld.
+    /// Fetches `path` below the reserved prefix. If it is missing, the finding names entry `index`.
     async fn fetch_published(&self, path: &str, index: u64) -> Result<Vec<u8>, AuditError> {
         let response = fetch_with_retries(&self.client, &self.endpoint, path).await?;
         match response.status {
@@ -272,7 +270,7 @@ impl GatewaySource {
     }
 }
 
-/// Fetches, and is patient with a gateway that is busy or starts anew.
+/// Fetches a page, and retries while the gateway is busy or restarting.
 async fn fetch_with_retries(
     client: &Client,
     endpoint: &Endpoint,
@@ -301,7 +299,7 @@ fn parse_utf8(bytes: Vec<u8>, index: u64) -> Result<String, AuditError> {
         .map_err(|_| Finding::at(index, "entry-malformed", "it is not text").into())
 }
 
-/// The entries of a C2SP bundle: each behind its length in two bytes.
+/// Splits a C2SP entry bundle, in which each entry has a two-byte length prefix.
 fn split_bundle(mut bytes: &[u8], first: u64, width: u64) -> Result<Vec<String>, AuditError> {
     let mut entries = Vec::new();
     for index in first..first + width {
@@ -319,7 +317,7 @@ fn split_bundle(mut bytes: &[u8], first: u64, width: u64) -> Result<Vec<String>,
     Err(Finding::at(first + width, "entry-malformed", reason).into())
 }
 
-/// `exchange/N`, as gateways write it.
+/// A gateway's page `exchange/N`.
 #[derive(Deserialize)]
 struct ExchangeJson {
     salt: String,

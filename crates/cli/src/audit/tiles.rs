@@ -1,11 +1,11 @@
-//! The Merkle tree as tiles, made again from the entries.
+//! Rebuilds the Merkle tree's tiles from the entries, and compares them with the published ones.
 
 use super::{AuditError, Finding, source::LogSource};
 use quorate_ledger::TileKind;
 use quorate_proof::{node_hash, tree::Frontier};
 use quorate_types::Digest;
 
-/// Hashes of the tile of each level that is not full yet, and how many tiles were before it.
+/// The partial tile of each level, and the full tiles that have not been compared yet.
 #[derive(Default)]
 pub(super) struct TileChecker {
     levels: Vec<Level>,
@@ -25,7 +25,7 @@ struct Tile {
     hashes: Vec<Digest>,
 }
 
-/// Entries below one hash of a level.
+/// Returns how many entries one hash at this level covers.
 fn entries_per_hash(level: u8) -> u64 {
     1_u64.checked_shl(8 * u32::from(level)).unwrap_or(u64::MAX)
 }
@@ -51,8 +51,8 @@ impl TileChecker {
         }
     }
 
-    /// Compares all tiles that became full with those that the source publishes; and at the end of
-    /// the log the partial ones too.
+    /// Compares the full tiles with those that the source publishes. At the end of the log, also
+    /// compares the partial tiles.
     pub(super) async fn compare(
         &mut self,
         source: &mut LogSource,
@@ -73,7 +73,7 @@ impl TileChecker {
         Ok(())
     }
 
-    /// How many tiles were compared.
+    /// Returns how many tiles were compared.
     pub(super) fn compared(&self) -> u64 {
         self.compared
     }
@@ -103,7 +103,7 @@ impl TileChecker {
     }
 }
 
-/// The root over 256 hashes.
+/// Returns the Merkle root of 256 hashes.
 fn subtree_root(hashes: &[Digest]) -> Digest {
     let mut row = hashes.to_vec();
     while row.len() > 1 {

@@ -1,4 +1,4 @@
-//! A fresh instance of a service that runs outside, which executes what the log holds again.
+//! Replays the log on a fresh instance of an HTTP program.
 
 use super::{AuditError, differences::Differences};
 use crate::{
@@ -23,28 +23,28 @@ use std::{
     time::Duration,
 };
 
-/// How long the instance may take for one request. Nobody waits for it but the audit.
+/// The timeout for one request. It is generous, because only the audit waits.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// See the module.
+/// A service instance that replays the log, and its differences from the logged responses.
 pub(crate) struct FreshInstance {
     url: String,
     policy: Policy,
     rules: Rules,
     instance: ServiceInstance,
     layer2: Option<Unbatcher>,
-    /// The entry that decided on another version of the program, and the time of its slot.
+    /// The entry that decided on a new version of the program, and the time of its slot.
     next_version: Option<(Index, UnixMillis)>,
     differences: Differences,
-    /// The entry that the instance gave no answer to. It executes nothing after that.
+    /// The entry that the instance did not answer. It executes nothing after that.
     unanswered: Option<Index>,
-    /// The attempts at the first request, where the audit can start the program again.
+    /// The attempts at the first request, if the audit can restart the program.
     retries: Option<Retries>,
-    /// What the audit started itself.
+    /// The program, if the audit started it.
     owned: Option<OwnedProgram>,
 }
 
-/// A program in a folder of its own, which both go with this value.
+/// A program and its temporary folder. Dropping this stops the program and removes the folder.
 struct OwnedProgram {
     program: Option<Program>,
     folder: PathBuf,
@@ -58,8 +58,8 @@ impl Drop for OwnedProgram {
 }
 
 impl FreshInstance {
-    /// The instance at a URL, which nobody called yet. The policy tells what is covered of its
-    /// answers, a replica's configuration how long they may be.
+    /// Uses the instance at `url`, which must not have received any request. The policy defines
+    /// which parts of a response are covered, and a replica's configuration limits its size.
     pub(crate) fn new(url: &str, config: Option<&Path>, policy: &Policy) -> Result<Self, Failure> {
         let parsed = parse_instance(url)?;
         if parsed.path != "/" || parsed.query != "?" {
@@ -70,7 +70,7 @@ impl FreshInstance {
         Self::connect(parsed.endpoint, url.to_owned(), config.as_ref(), policy)
     }
 
-    /// An instance of the program that a replica runs, started as the replica does.
+    /// Starts an instance of a replica's program, in the same way as that replica does.
     pub(crate) async fn start(path: &Path, policy: &Policy) -> Result<Self, Failure> {
         let config = load_cluster_config(path, policy)?;
         let folder = fresh_folder("quorate-audit")?;
@@ -127,18 +127,17 @@ impl FreshInstance {
         })
     }
 
-    /// Whether the operator started the instance, and not the audit.
+    /// Returns whether the operator started the instance, rather than the audit.
     pub(crate) fn is_external(&self) -> bool {
         self.owned.is_none()
     }
 
-    /// Where the instance is.
     pub(super) fn url(&self) -> &str {
         &self.url
     }
 
-    /// What it executed, and how many of its answers differ as operators have accepted. Fails with
-    /// the first difference that they have not accepted.
+    /// Returns a description of the instance and how far it got, and the number of accepted
+    /// differences. Fails with the first difference that operators have not accepted.
     pub(super) fn finish(&self) -> Result<(String, u64), AuditError> {
         self.differences.check_all_accepted()?;
         let url = &self.url;
@@ -150,8 +149,8 @@ impl FreshInstance {
         Ok((executed, self.differences.accepted()))
     }
 
-    /// Has the instance execute an entry's request, if the instances of the service did so with the
-    /// same version of the program, and compares.
+    /// Replays an entry's request and compares the response. Skips requests that the cluster's
+    /// instances did not execute with this version of the program.
     pub(super) async fn replay(
         &mut self,
         entry: &Entry,
@@ -168,7 +167,7 @@ impl FreshInstance {
             return Ok(());
         }
         let mut result = self.compare(entry, exchange).await?;
-        // A program may listen before it is ready. Its first answer then has another status.
+        // A program may listen before it is ready. Its first response then has a different status.
         let may_be_unready =
             |it: &Difference| it.parts.contains(Parts::STATUS) || it.parts == Parts::NO_ANSWER;
         while result.as_ref().is_some_and(may_be_unready) && self.restart().await? {
@@ -180,7 +179,7 @@ impl FreshInstance {
         self.differences.add(difference, &exchange.request)
     }
 
-    /// Starts the program again and gives it more time. `false` if no attempt is left.
+    /// Restarts the program and gives it more time. Returns `false` if no attempt is left.
     async fn restart(&mut self) -> Result<bool, Failure> {
         let program = self.owned.as_mut().and_then(|it| it.program.as_mut());
         let (Some(retries), Some(program)) = (&mut self.retries, program) else { return Ok(false) };
@@ -231,7 +230,7 @@ impl FreshInstance {
     }
 }
 
-/// A replica's configuration, which must be of the cluster that is audited.
+/// Loads a replica's configuration, which must belong to the audited cluster.
 fn load_cluster_config(path: &Path, policy: &Policy) -> Result<Config, Failure> {
     let config = Config::load(path).map_err(|error| Failure::config(path, &error))?;
     if config.policy().digest() != policy.digest() {

@@ -1,4 +1,4 @@
-//! The checks, entry by entry.
+//! Checks a log entry by entry.
 
 use super::{
     AuditError, Finding, differences,
@@ -17,14 +17,14 @@ use quorate_service::{Elsewhere, Service, Services};
 use quorate_types::{Digest, Epoch, Exchange, Head, Index, LogItem};
 use std::collections::BTreeMap;
 
-/// How the reason begins why a pruned log is not executed again.
+/// The start of the report's reason for not executing a pruned log.
 const PRUNED_PREFIX: &str = "requests and answers before entry";
 
-/// Why the log of an HTTP program is not executed again without an instance.
+/// The report's reason for not executing the log of an HTTP program without an instance.
 const NEEDS_INSTANCE: &str =
     "the service is an HTTP program; --config or --upstream executes it again";
 
-/// The service as the replicas execute it: where the policy names sequencers, by what they ordered.
+/// Wraps the service in layer 2 if the policy names sequencers, as the replicas do.
 fn with_layer2(service: Box<dyn Service>, policy: &Policy) -> Result<Box<dyn Service>, Failure> {
     let sequencers = layer_members(policy.text())
         .map_err(|error| Failure::not_verified(error.code(), &error))?;
@@ -34,23 +34,23 @@ fn with_layer2(service: Box<dyn Service>, policy: &Policy) -> Result<Box<dyn Ser
     })
 }
 
-/// An audit under way: everything before [`Self::next_index`] went through it.
+/// An audit in progress. All entries before [`Self::next_index`] have been checked.
 pub(super) struct LogWalk<'a> {
     policy: &'a Policy,
     head: Head,
-    /// Executes again, from the first slot on.
+    /// The service, until the first entry starts the execution.
     service: Option<Box<dyn Service>>,
     frontier: Frontier,
     tiles: TileChecker,
-    /// Roots that heads state for sizes not reached yet, with the entry whose proof says so.
+    /// The roots that heads claim for sizes not reached yet, each with the entry that it proves.
     expected_roots: BTreeMap<u64, (Digest, u64)>,
-    /// The last entry, and with it the slot that is not closed yet.
+    /// The last checked entry, which belongs to the open slot.
     last: Option<Entry>,
     slot: Vec<LogItem>,
     execution: Option<Execution>,
     /// The name of the service, if it is only a guess.
     guessed_service: Option<String>,
-    /// With a guess: the log executed as that of an HTTP program, while it can be one.
+    /// If the service is a guess: the execution as an HTTP program, for as long as the log fits.
     as_program: Option<Execution>,
     acceptances: Acceptances,
     /// The first entry whose exchange the source keeps.
@@ -60,10 +60,10 @@ pub(super) struct LogWalk<'a> {
     summary: WalkSummary,
 }
 
-/// What was checked.
+/// The counts and results of a walk.
 #[derive(Clone, Debug, Default)]
 pub(super) struct WalkSummary {
-    /// The first entry that was.
+    /// The first entry that was checked.
     pub(super) from: u64,
     pub(super) slots: u64,
     pub(super) heads: u64,
@@ -71,20 +71,20 @@ pub(super) struct WalkSummary {
     pub(super) exchanges: u64,
     pub(super) kinds: BTreeMap<&'static str, u64>,
     pub(super) state: Option<Digest>,
-    /// Why exchanges were not checked against their entries.
+    /// The reason why exchanges were not checked against their entries.
     pub(super) withheld: Option<String>,
-    /// Why nothing was executed again.
+    /// The reason why the requests were not executed again.
     pub(super) not_executed: Option<String>,
-    /// The fresh instance that executed everything again, of a service that runs outside.
+    /// The fresh service instance that executed the requests again.
     pub(super) executed_by: Option<String>,
-    /// How many of its answers differ as a quorum of operators has accepted.
+    /// How many of its responses have a difference that a quorum of operators accepted.
     pub(super) accepted_differences: u64,
     /// The operators' acceptances, as notes.
     pub(super) acceptances: Vec<String>,
 }
 
 impl<'a> LogWalk<'a> {
-    /// An audit, from an entry on, of a log with a verified head.
+    /// Starts to audit a log with a verified head, at entry `from`.
     pub(super) fn new(
         policy: &'a Policy,
         head: Head,
@@ -128,17 +128,17 @@ impl<'a> LogWalk<'a> {
         })
     }
 
-    /// Begins where another log ends, and not with the first entry.
+    /// Starts after the entries that `frontier` covers, instead of at the first entry.
     pub(super) fn start_after(&mut self, frontier: Frontier) {
         self.frontier = frontier;
     }
 
-    /// Exchanges before this entry were pruned. Nothing can be executed then, since everything
-    /// follows from them.
+    /// Notes that the exchanges before entry `below` were pruned. Nothing can be executed then,
+    /// because all later state depends on them.
     pub(super) fn skip_exchanges(&mut self, below: u64) {
         if below > self.exchanges_from.max(self.summary.from) {
             self.exchanges_from = below;
-            // Of a gateway it is found out bit by bit.
+            // A gateway reveals the pruned range gradually, so this reason may replace itself.
             let is_known = |reason: &String| !reason.starts_with(PRUNED_PREFIX);
             if self.summary.not_executed.as_ref().is_none_or(|reason| !is_known(reason)) {
                 let reason =
@@ -150,47 +150,46 @@ impl<'a> LogWalk<'a> {
         }
     }
 
-    /// The source publishes no tiles.
+    /// Discards the collected tiles, for a source that publishes none.
     pub(super) fn discard_tiles(&mut self) {
         self.tiles = TileChecker::default();
     }
 
-    /// The index of the next entry.
     pub(super) fn next_index(&self) -> u64 {
         self.frontier.size()
     }
 
-    /// Whether the exchange of this entry is needed.
+    /// Returns whether the walk needs the exchange of this entry.
     pub(super) fn wants_exchange(&self, index: u64, entry: &str) -> bool {
         index >= self.summary.from.max(self.exchanges_from)
             && entry.starts_with("quorate-exchange/1\n")
     }
 
-    /// The source does not show exchanges.
+    /// Notes that the source does not publish exchanges.
     pub(super) fn mark_exchanges_withheld(&mut self, reason: &str) {
         self.summary.withheld = Some(reason.to_owned());
         self.summary.not_executed.get_or_insert_with(|| reason.to_owned());
         self.execution = None;
     }
 
-    /// Whether the open slot ends before this entry: entries of one slot share their time.
+    /// Returns whether the open slot ends before this entry. The entries of a slot share one time.
     pub(super) fn slot_ends_before(&self, entry: &str) -> bool {
         let time = Entry::parse(entry).ok().map(|entry| entry.time);
         self.last.is_some_and(|last| time.is_some_and(|time| time != last.time))
     }
 
-    /// The last entry of the open slot, if its head is to be checked.
+    /// Returns the last entry of the open slot, if its head must be checked.
     pub(super) fn wants_proof(&self) -> Option<u64> {
         self.last.map(|last| last.index.0).filter(|last| *last >= self.summary.from)
     }
 
-    /// The last entry of the open slot, if what the engine adds to its state is to be asked for.
+    /// Returns the last entry of the open slot, if executing the slot needs the engine's digest.
     pub(super) fn wants_engine_digest(&self) -> Option<u64> {
         let executes = self.execution.is_some() && self.summary.not_executed.is_none();
         self.last.map(|last| last.index.0).filter(|_| executes && !self.is_stateless)
     }
 
-    /// Checks the next entry, and its exchange where it is shown.
+    /// Checks the next entry, and its exchange if that is available.
     pub(super) fn check_entry(
         &mut self,
         text: String,
@@ -218,7 +217,7 @@ impl<'a> LogWalk<'a> {
         Ok(())
     }
 
-    /// The entry's own claims: its place, its time, and that a slot has one state.
+    /// Checks an entry's index, epoch, kind and time, and that its slot has only one state.
     fn check_order(&self, entry: &Entry) -> Result<(), Finding> {
         let index = self.next_index();
         let invalid = |reason: &str| Err(Finding::at(index, "audit-entry", reason));
@@ -260,15 +259,15 @@ impl<'a> LogWalk<'a> {
         Ok(())
     }
 
-    /// Ends the open slot: executes it again, and checks its head. `engine` is the hash of the
-    /// engine's own state, where it has one.
+    /// Closes the open slot: executes it again, and checks its head. `engine` is the digest of the
+    /// engine's state, if it has one.
     pub(super) fn close_slot(
         &mut self,
         proof: Option<SlotProof>,
         engine: Option<Digest>,
     ) -> Result<(), Finding> {
         let Some(last) = self.last else { return Ok(()) };
-        // What has none never gets one.
+        // An engine without state never gains one.
         let stateless = engine_digest(&self.policy.digest(), "");
         let has_state = engine.filter(|engine| *engine != stateless).is_some();
         self.is_stateless |= self.wants_engine_digest().is_some() && !has_state;
@@ -291,13 +290,13 @@ impl<'a> LogWalk<'a> {
         Ok(())
     }
 
-    /// Notes the root that a head states for its size.
+    /// Records the root that a head claims for its size.
     pub(super) fn expect_head(&mut self, head: &Head, entry: u64) -> Result<(), Finding> {
         if head.size <= entry {
             let reason = "the head that should prove it is smaller than the log up to it";
             return Err(Finding::at(entry, "audit-head", reason));
         }
-        // Beyond the newest head the roots cannot be made again: the log grew meanwhile.
+        // The log has grown since the audit began. Roots beyond its head cannot be recomputed.
         if head.size > self.head.size {
             return Ok(());
         }
@@ -310,7 +309,7 @@ impl<'a> LogWalk<'a> {
         Err(Finding::at(entry, "audit-fork", reason))
     }
 
-    /// Compares the root so far with what a head says of this size.
+    /// Compares the current root with the one that a head claims for this size.
     fn check_root(&mut self) -> Result<(), Finding> {
         let size = self.frontier.size();
         let Some((root, entry)) = self.expected_roots.remove(&size) else { return Ok(()) };
@@ -345,7 +344,7 @@ impl<'a> LogWalk<'a> {
         Err(Finding::at(diverged.index.0, "audit-state", reason))
     }
 
-    /// Makes the state before the first slot, and compares the first entry with it.
+    /// Creates the state before the first slot, and compares the first entry with it.
     fn check_genesis(&mut self, genesis: &Entry) -> Result<(), Finding> {
         let Some(service) = self.service.take() else { return Ok(()) };
         let (request, response) = service.coverage();
@@ -374,23 +373,22 @@ impl<'a> LogWalk<'a> {
         Ok(())
     }
 
-    /// Compares the tiles that the entries fill with those that the source publishes.
+    /// Compares the rebuilt tiles with those that the source publishes.
     pub(super) async fn compare_tiles(&mut self, source: &mut LogSource) -> Result<(), AuditError> {
         let at_end = self.next_index() == self.head.size;
         self.tiles.compare(source, at_end).await
     }
 
-    /// What was checked.
     pub(super) fn finish(self) -> WalkSummary {
         let acceptances = differences::notes(&self.acceptances);
         WalkSummary { tiles: self.tiles.compared(), acceptances, ..self.summary }
     }
 }
 
-/// Checks that an entry of that digest was made from an exchange.
+/// Checks that `digest` is the digest of this exchange.
 ///
 /// # Errors
-/// One sentence.
+/// The mismatch, in one sentence.
 pub(crate) fn check_exchange(
     policy: &Policy,
     digest: &Digest,

@@ -25,7 +25,6 @@ const REPLAY_TIMEOUT: Duration = Duration::from_secs(90);
 /// How often the replicas are asked about that replay.
 const POLL_PERIOD: Duration = Duration::from_millis(250);
 
-/// Arguments.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate accept-difference --entry 7 --differs body\n  \
@@ -66,15 +65,15 @@ struct Acceptance {
     replica: u16,
     /// The entry that holds the acceptance.
     entry: u64,
-    /// The difference that its instance had before.
+    /// The difference that its instance reported before the acceptance.
     before: Option<DifferenceStatus>,
 }
 
-/// What has come of the acceptances.
+/// The effect of the acceptances so far.
 enum Progress {
     /// The instances are in step.
     Serving,
-    /// The replay goes on.
+    /// The replay is still running.
     Replaying,
     /// More operators must accept.
     AwaitingQuorum(Box<DifferenceStatus>),
@@ -127,7 +126,7 @@ impl AcceptDifference {
     }
 }
 
-/// The replicas to tell, each with its status.
+/// Returns the target replicas that respond, each with its status.
 async fn reachable_replicas(
     target: &TargetReplicas,
     console: &Console,
@@ -180,7 +179,7 @@ async fn wait_for_replay(recorded: &[Acceptance]) -> Result<Progress, Failure> {
     }
 }
 
-/// How one replica's instance stands, where entry `last` holds the last acceptance.
+/// Returns the progress of one replica's instance. Entry `last` holds the last acceptance.
 fn progress(
     acceptance: &Acceptance,
     status: Status,

@@ -1,4 +1,4 @@
-//! `quorate archive`: the certified log in files that can be verified without the cluster.
+//! `quorate archive`: writes the certified log to files that can be verified without the cluster.
 
 use crate::{
     audit::{self, archive::failure},
@@ -17,13 +17,12 @@ use std::{
     time::Duration,
 };
 
-/// How often a log that changes meanwhile is opened.
+/// How many attempts are made to open a log that is changing.
 const ATTEMPTS_MAX: u32 = 3;
 
-/// Who writes, beside a replica that may write into the same folder.
+/// This command's name as a writer. A replica may write to the same folder.
 const WRITER: &str = "command";
 
-/// Arguments.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate archive --config cluster/r3/quorate.toml --out archive\n  \
@@ -41,29 +40,28 @@ pub(crate) struct Archive {
     out: PathBuf,
 }
 
-/// What was written.
+/// The command's result.
 #[derive(Serialize)]
 struct ArchiveReport<'a> {
     archive: &'a Path,
-    /// The first entry that was written, and the one after the last.
+    /// The first entry written. `end` is the entry after the last one.
     first: u64,
     end: u64,
     files: Vec<String>,
 }
 
 impl Archive {
-    /// Writes it.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let config =
             Config::load(&self.config).map_err(|error| Failure::config(&self.config, &error))?;
         crate::files::check_exists(&config.data())?;
         let to_failure = |error: ArchiveError| failure(&self.out, &error);
         let log = open_log(&config).map_err(to_failure)?;
-        // What the replica has pruned went to its own archive, if it has one.
+        // Pruned exchanges are in the replica's own archive, if it has one.
         let first = self.archived_end(&config)?.max(log.pruned());
         let (mut end, mut files) = (first, Vec::new());
         loop {
-            // A disk keeps its files open, of which there may be many here.
+            // A disk keeps its files open, and an archive may have many.
             let disk = FileDisk::open(&self.out).map_err(|error| to_failure(error.into()))?;
             match archive::write(&log, end, log.size(), (&disk, WRITER)).map_err(to_failure)? {
                 Some(part) => {
@@ -85,7 +83,7 @@ impl Archive {
         Ok(Exit::Done)
     }
 
-    /// Where the files of the folder end. One of another cluster is refused.
+    /// Returns the entry after the last archived one. Rejects another cluster's archive.
     fn archived_end(&self, config: &Config) -> Result<u64, Failure> {
         let to_failure = |error: ArchiveError| failure(&self.out, &error);
         let disk = FileDisk::open(&self.out).map_err(|error| to_failure(error.into()))?;
@@ -96,13 +94,13 @@ impl Archive {
     }
 }
 
-/// Opens the log of a replica that may run, of which no byte is changed.
+/// Opens the log read-only. The replica may be running.
 fn open_log(config: &Config) -> Result<LogReader<audit::Overlay>, ArchiveError> {
     let mut attempts = 1;
     loop {
         let folders = audit::open_read_only(&config.data(), config.owner())?;
         match Log::open(folders.log, folders.owner) {
-            // A running replica replaces its mark.
+            // A running replica may be replacing the log's mark file.
             Err(LogError::Corrupt { .. }) if attempts < ATTEMPTS_MAX => {
                 attempts += 1;
                 thread::sleep(Duration::from_millis(300));

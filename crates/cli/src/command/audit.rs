@@ -1,4 +1,4 @@
-//! `quorate audit`.
+//! `quorate audit`: checks a whole log.
 
 use crate::{
     arguments::parse_url,
@@ -18,7 +18,6 @@ use crate::{
 use quorate_proof::Policy;
 use std::path::{Path, PathBuf};
 
-/// Arguments.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate audit --policy policy.txt http://127.0.0.1:7400\n  \
@@ -55,7 +54,6 @@ pub(crate) struct Audit {
 }
 
 impl Audit {
-    /// Audits.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         match block_on(self.audit(program, console))? {
             Ok(report) => {
@@ -102,7 +100,7 @@ impl Audit {
         audit(&policy, &mut source, self.from, services, replayer, console).await
     }
 
-    /// What is to execute again.
+    /// Chooses the service or instance that executes the requests again.
     async fn replayer(&self, policy: &Policy) -> Result<Replayer, Failure> {
         let upstream = match (&self.upstream, &self.config) {
             (None, None) => return Ok(Replayer::Service(self.service.clone())),

@@ -1,4 +1,4 @@
-//! `quorate completions SHELL`.
+//! `quorate completions SHELL`: prints a completion script.
 
 use crate::{
     console::Console,
@@ -6,7 +6,6 @@ use crate::{
     program::Program,
 };
 
-/// Arguments.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate completions bash > /etc/bash_completion.d/quorate\n  \
@@ -18,7 +17,6 @@ pub(crate) struct Completions {
 }
 
 impl Completions {
-    /// Prints the script.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let mut script = Vec::new();
         let mut arguments = program.arguments();

@@ -1,5 +1,4 @@
-//! `quorate counter`: the trusted counter beside a replica. The replica starts it, or a service
-//! manager does.
+//! `quorate counter`: runs a replica's trusted counter. The replica or a service manager starts it.
 
 use crate::{
     console::Console,
@@ -8,7 +7,6 @@ use crate::{
 use quorate_node::counter::{serve, serve_alone};
 use std::path::PathBuf;
 
-/// Arguments.
 #[derive(clap::Args)]
 pub(crate) struct Counter {
     /// The chain's origin, where a replica starts the counter
@@ -23,7 +21,7 @@ pub(crate) struct Counter {
 }
 
 impl Counter {
-    /// Serves until nobody needs it any more.
+    /// Serves until the counter is no longer needed.
     pub(crate) fn run(self, _: &Console) -> Result<Exit, Failure> {
         let served = match self.socket.zip(self.replica_user) {
             Some((socket, user)) => serve_alone(&socket, &user),

@@ -1,4 +1,4 @@
-//! `quorate deploy`: a new version of the program that the replicas run.
+//! `quorate deploy`: deploys a new version of the program that the replicas run.
 
 use crate::{
     console::Console,
@@ -19,16 +19,15 @@ use std::{
 };
 use tokio::time::sleep;
 
-/// How long it is waited for the new version to run, beyond what its start may take.
+/// How long the command waits for the new version to run.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// How often the replicas are asked how it goes.
+/// How often the replicas are polled.
 const POLL_PERIOD: Duration = Duration::from_millis(250);
 
-/// The code of a program that listens, and has not printed that it is ready.
+/// The error code for a program that listens, but has not printed that it is ready.
 const NOT_READY: &str = "program-not-ready";
 
-/// Arguments.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate deploy --run 'flask --app shop run --port {port}' --files shop\n  \
@@ -63,13 +62,13 @@ pub(crate) struct Deploy {
     url: String,
 }
 
-/// How a deployment stands.
+/// The state of a deployment.
 enum Progress {
-    /// Others have to accept.
+    /// More operators must accept.
     AwaitingQuorum(DeploymentStatus),
-    /// All that were told run it, from this entry on.
+    /// All replicas that were reached run the version, which this entry decided.
     Running(u64),
-    /// The replica lacked it, to execute the log again.
+    /// The replica lacked this old version, and has stored it for replaying the log.
     StoredForReplay,
 }
 
@@ -111,7 +110,7 @@ fn folder(path: &Path) -> Result<PathBuf, Failure> {
     if found.is_dir() { Ok(found) } else { Err(wrong()) }
 }
 
-/// Has all take the version in, and then accept it: so all have it when it goes on.
+/// Stages the version at all replicas before any accepts it, so that all have it at the switch.
 async fn propose(
     target: &TargetReplicas,
     mut request: NewVersion,
@@ -125,7 +124,7 @@ async fn propose(
                 last = Some(staged);
                 reached.push(endpoint.clone());
             }
-            // One that is down does not keep the others from it.
+            // A replica that is down does not block the others.
             Err(failure) if target.needed > 1 && failure.code == "connect" => {
                 console.note(format_args!(
                     "{endpoint} cannot be reached; run the same command again when it can"
@@ -138,8 +137,8 @@ async fn propose(
         let message = format!("{} replicas have to accept, and too few answer", target.needed);
         return Err(Failure::failed("deploy-unanswered", message));
     };
-    // One organisation cannot know whether the others have already made the quorum, and any
-    // operator may correct when a deployed version is ready.
+    // One organisation cannot know whether the others already form a quorum, and any operator may
+    // correct the readiness settings of a deployed version.
     let may_repeat =
         target.keys.is_some() || request.ready_output.is_some() || request.start_wait_ms.is_some();
     if !(is_change || may_repeat && is_deployed(&reached, &staged.version).await?) {
@@ -157,7 +156,7 @@ async fn propose(
     Ok((staged, reached))
 }
 
-/// Whether the newest deployment that a quorum decided is of this version.
+/// Returns whether this version is the newest one that a quorum has decided.
 async fn is_deployed(replicas: &[Endpoint], version: &str) -> Result<bool, Failure> {
     let Some(replica) = replicas.first() else { return Ok(false) };
     let status = status::of(&Authorities::of_system(), replica).await?;
@@ -177,8 +176,8 @@ async fn send_version(
     post(endpoint, "/deploy", &request).await
 }
 
-/// Waits until the replicas that were told run the version; not for other organisations, nor for
-/// one that only old requests are for.
+/// Waits until the reached replicas run the version. Does not wait for other organisations, or for
+/// an old version that only the replay needs.
 async fn wait_for_rollout(
     reached: &[Endpoint],
     version: &str,
@@ -190,7 +189,7 @@ async fn wait_for_rollout(
         for endpoint in reached {
             let status = match status::of(&Authorities::of_system(), endpoint).await {
                 Ok(status) => status,
-                // It may be on its way back.
+                // The replica may be restarting.
                 Err(_) if Instant::now() < deadline => {
                     any_unreachable = true;
                     continue;
@@ -231,7 +230,7 @@ async fn wait_for_rollout(
                 let message = format!("the new version waits at r{}: {reason}", status.replica);
                 return Err(Failure::failed(code, message));
             }
-            // The failure may be that of a start before the readiness was corrected.
+            // The failure may date from before the readiness settings were corrected.
             Some((code, _)) if is_old && !timed_out && code == NOT_READY => {
                 sleep(POLL_PERIOD).await
             }

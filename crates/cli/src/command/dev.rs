@@ -2,13 +2,14 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | this | arguments, the folder, what is said |
-//! | [`cluster`] | the processes: started, watched, started again, stopped |
+//! | this | the arguments, the state folder and the output |
+//! | [`cluster`] | starts, watches, restarts and stops the replicas |
 //! | [`process`] | the command line of a replica or a sequencer |
-//! | [`instances`] | what becomes of the replicas' instances of the service |
-//! | [`layer2`] | a sequencer and its standby beside the cluster |
-//! | [`session`] | the session tier in place of a cluster |
-//! | [`probe`] | whether a replica is ready, and whether its ports are free |
+//! | [`instances`] | the state of the replicas' service instances |
+//! | [`layer2`] | a sequencer and its standby, in front of the cluster |
+//! | [`session`] | the session tier, instead of a cluster |
+//! | [`probe`] | checks whether a replica is ready, and whether its ports are free |
+//! | [`unused`] | discards a cluster that never started |
 
 mod cluster;
 mod instances;
@@ -44,7 +45,6 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// Arguments.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate dev\n  quorate dev --replicas 7 --port 8400\n  \
                         quorate dev --run 'flask --app shop run --port {port}'\n  \
@@ -92,12 +92,12 @@ pub(crate) struct Dev {
     session: session::SessionArguments,
 }
 
-/// Where the state lies.
+/// The folder that holds the cluster's state.
 struct StateFolder {
     path: PathBuf,
-    /// Removed at the end.
+    /// Whether the folder is removed on exit.
     temporary: bool,
-    /// Held by this process as long as it lives.
+    /// The lock, which this process holds until it exits.
     _lock: File,
 }
 
@@ -105,7 +105,7 @@ struct StateFolder {
 type Processes = (Vec<Replica>, Vec<layer2::LocalSequencer>);
 
 impl Dev {
-    /// Runs the cluster until it is told to stop.
+    /// Runs the cluster until a signal stops it.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         if self.session.is_enabled() {
             return session::run(&self, console);
@@ -130,7 +130,7 @@ impl Dev {
         }
         let cometbft = self.find_cometbft(&replicas)?;
         let policy = folder.path.join("policy.txt");
-        // Kept as long as the cluster runs.
+        // The pins last as long as the cluster runs.
         let _pins = pin_policy(&replicas, &sequencers, console);
         let restart = self.restart_policy(process::RESTART);
         block_on(async {
@@ -142,7 +142,7 @@ impl Dev {
                 ClusterEvent::Ready(replicas) => {
                     unused::unmark(&folder.path);
                     let report = ReadyReport::new(program, folder, &policy, &replicas, &reports);
-                    // Received as long as the cluster runs.
+                    // The receiver lives as long as the cluster runs.
                     let _ = ready_sender.send(report);
                 }
                 ClusterEvent::Died { id, pid, reason } => {
@@ -164,12 +164,12 @@ impl Dev {
         })?
     }
 
-    /// Returns the usual restart policy, unless `--no-restart` is given.
+    /// Returns `default`, unless `--no-restart` is given.
     fn restart_policy(&self, default: Restart) -> Restart {
         if self.no_restart { Restart::NEVER } else { default }
     }
 
-    /// The program of the engine, where it has one: better missed now than by each replica.
+    /// Finds the CometBFT binary if the engine needs it, so that a missing one is reported once.
     fn find_cometbft(&self, replicas: &[Replica]) -> Result<Option<PathBuf>, Failure> {
         let needed = replicas.iter().any(|it| it.config.engine() == EngineKind::CometBft);
         if !needed && self.cometbft.is_some() {
@@ -180,7 +180,7 @@ impl Dev {
         found.map_err(|error| Failure::failed(error.code(), &error))
     }
 
-    /// The replicas and sequencers of the folder, made now where there are none.
+    /// Resumes the cluster in `dir`, or creates one if there is none.
     fn open_cluster(&self, dir: &Path, program: &Program) -> Result<Processes, Failure> {
         Staging::settle(dir, STAGING).map_err(|error| Failure::file(dir, &error))?;
         if dir.join("policy.txt").exists() {
@@ -195,7 +195,7 @@ impl Dev {
         unused::discard(dir)?;
         files::create(dir, STAGING, |staged| {
             self.create(staged, program)?;
-            // Ports that are taken must not become the cluster's own.
+            // A new cluster must not be saved with ports that are in use.
             self.resume(staged, program)?;
             unused::mark(staged)
         })?;
@@ -219,7 +219,7 @@ impl Dev {
         created.map(drop).map_err(|error| setup::failure(&error))
     }
 
-    /// The processes of a cluster that is there, if its ports are free.
+    /// Loads an existing cluster, and checks that its ports are free.
     fn resume(&self, dir: &Path, program: &Program) -> Result<Processes, Failure> {
         let replicas = self.load_replicas(dir, program)?;
         for replica in &replicas {
@@ -249,18 +249,18 @@ impl Dev {
         Ok([first].into_iter().chain(others).collect())
     }
 
-    /// As many replicas as survive one fault.
+    /// Returns the smallest number of replicas that tolerates one fault.
     fn replicas_min(&self) -> u16 {
         let kind = self.engine.as_deref().and_then(EngineKind::named).unwrap_or_default();
         if kind.fault_model() == FaultModel::Hybrid { 3 } else { 4 }
     }
 
-    /// The service that is asked for, as one replica has it.
+    /// Returns `--service` with this replica's number filled in.
     fn service_of(&self, replica: u16) -> Option<String> {
         self.service.as_ref().map(|service| service.replace(NUMBER, &replica.to_string()))
     }
 
-    /// A cluster that is there keeps its settings; others asked for would be ignored in silence.
+    /// Rejects options that differ from an existing cluster's settings, rather than ignoring them.
     fn check_resumed(&self, config: &Config, n: u16, dir: &Path) -> Result<(), Failure> {
         let file = config.file();
         let (requested, defaults) = (self.answers.rules(), AnswerRules::default());
@@ -307,8 +307,8 @@ impl StateFolder {
     }
 }
 
-/// The policy is pinned for every gateway, so that `quorate curl` verifies without a word; the pins
-/// end with the cluster.
+/// Pins the policy for every gateway, so that `quorate curl` verifies without a notice. Dropping
+/// the result removes the pins.
 fn pin_policy(
     replicas: &[Replica],
     sequencers: &[layer2::LocalSequencer],
@@ -345,13 +345,13 @@ fn pin_policy(
     held
 }
 
-/// What is said of a cluster that answers.
+/// The output for a cluster that is ready.
 struct ReadyReport {
     json: serde_json::Value,
     text: String,
 }
 
-/// Says that everything is ready, layer 2 included, as long as somebody may tell.
+/// Prints each report once layer 2 is ready too. Returns when the channel closes.
 async fn print_ready(
     mut ready: mpsc::UnboundedReceiver<ReadyReport>,
     sequencers: &[layer2::LocalSequencer],

@@ -1,4 +1,4 @@
-//! `quorate explain CODE`.
+//! `quorate explain CODE`: explains an error code.
 
 mod codes;
 mod tiers;
@@ -8,7 +8,6 @@ use crate::{
     failure::{Exit, Failure},
 };
 
-/// Arguments.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate explain not-in-log\n  \
@@ -19,8 +18,8 @@ pub(crate) struct Explain {
     code: Option<String>,
 }
 
-/// What is known of a code: those of gateways and replicas have a table of their own, and a word
-/// that both sides use has two paragraphs.
+/// The explanation of a code. Gateways and replicas have their own tables, and a code that is in
+/// several tables has one paragraph from each.
 struct Explanation {
     name: &'static str,
     status: Option<u16>,
@@ -28,7 +27,6 @@ struct Explanation {
 }
 
 impl Explain {
-    /// Tells.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let all = explanations();
         let Some(code) = self.code else {
@@ -80,7 +78,7 @@ impl Explanation {
         })
     }
 
-    /// The first sentence.
+    /// Returns the first sentence.
     fn summary(&self) -> &'static str {
         let first = self.paragraphs.first().copied().unwrap_or_default();
         first.find(". ").map_or(first, |end| &first[..=end])
@@ -115,14 +113,14 @@ fn explanations() -> Vec<Explanation> {
     all
 }
 
-/// The known code with the fewest different letters, if it is near at all.
+/// Returns the known code with the smallest edit distance, if it is close.
 fn nearest(name: &str, all: &[Explanation]) -> Option<&'static str> {
     let near = |explanation: &&Explanation| distance(name, explanation.name);
     let best = all.iter().min_by_key(near)?;
     (distance(name, best.name) <= 3 || best.name.contains(name)).then_some(best.name)
 }
 
-/// Levenshtein's distance.
+/// Returns the Levenshtein distance.
 fn distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.bytes().enumerate() {
@@ -210,14 +208,14 @@ mod tests {
         }
     }
 
-    /// The words of `fn code(&self)` bodies, of failures made in the commands, and of refusals and
-    /// problems that replicas and services answer.
+    /// Collects the codes in `fn code(&self)` bodies, in the commands' failures, and in the
+    /// refusals and problems of replicas and services.
     fn collect_codes(text: &str, raised: &mut BTreeSet<String>) {
         let text = text.split("#[cfg(test)]").next().unwrap();
         for body in text.split("fn code(&self)").skip(1) {
             let body = body.split("\n    }\n").next().unwrap();
             let pieces: Vec<&str> = body.split('"').collect();
-            // The value of an arm, or of the whole function; other words are arguments.
+            // A code is the value of an arm or of the function. Other strings are arguments.
             let values = pieces.windows(2).step_by(2).filter(|pair| {
                 pair[0].trim_end().ends_with("=>") || pair[0].trim_end().ends_with('{')
             });
@@ -242,7 +240,7 @@ mod tests {
         }
     }
 
-    /// The words of `fail("..` and `wrong("..` in the JavaScript verifier.
+    /// Returns the codes in `fail("..` and `wrong("..` in the JavaScript verifier.
     fn javascript_codes(text: &str) -> BTreeSet<String> {
         let calls = ["fail(", "wrong("].into_iter().flat_map(|calls| text.split(calls).skip(1));
         let words = calls.filter_map(|call| call.trim_start().strip_prefix('"')?.split('"').next());

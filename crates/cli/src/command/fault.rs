@@ -1,4 +1,4 @@
-//! `quorate fault`: visible faults, in development clusters.
+//! `quorate fault`: injects faults into a development cluster.
 
 use crate::{
     arguments::{parse_url, replica},
@@ -11,7 +11,6 @@ use crate::{
 use quorate_client::{Call, Endpoint};
 use quorate_gateway::Fault;
 
-/// Arguments.
 #[derive(clap::Args)]
 pub(crate) struct FaultCommand {
     #[command(subcommand)]
@@ -77,7 +76,6 @@ struct FaultKind {
 }
 
 impl FaultCommand {
-    /// Sets or clears it.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         match self.action {
             Action::Set(Set { target, kind }) => {
@@ -119,7 +117,7 @@ impl Target {
         }
     }
 
-    /// The operations listener of the replica itself, learnt from the one that was named.
+    /// Returns the target replica's operations listener, which the listener at `--url` knows.
     async fn operations(&self) -> Result<Endpoint, Failure> {
         let contacted = parse_url(&self.url)?.endpoint;
         let status = status::of(&self.cacert.authorities(), &contacted).await?;
@@ -155,7 +153,7 @@ impl Target {
     }
 }
 
-/// What a faulty replica does, in words.
+/// Describes a faulty replica's behaviour.
 fn describe(fault: Fault) -> String {
     match fault {
         Fault::CorruptResponses => "it corrupts what it signs and serves".to_owned(),

@@ -1,4 +1,4 @@
-//! `quorate gate`: the voting gate before PostgreSQL.
+//! `quorate gate`: runs the voting gate in front of PostgreSQL.
 
 use crate::{
     console::Console,
@@ -16,7 +16,6 @@ use quorate_session::{
 use serde_json::json;
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
-/// Arguments.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate gate --upstream postgres://shop@127.0.0.1:5432/shop\n  \
@@ -72,7 +71,7 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
-    /// Serves until it is told to stop.
+    /// Serves until a signal stops it.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let files = self.earlier_keys.iter().chain(&self.keys);
         let mut keys = files.map(|it| read_public_keys(it)).collect::<Result<Vec<_>, _>>()?;

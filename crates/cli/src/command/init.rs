@@ -1,4 +1,4 @@
-//! `quorate init`.
+//! `quorate init`: creates the files of a new cluster.
 
 use crate::{
     console::Console,
@@ -10,7 +10,6 @@ use quorate_config::{Joined, Made, Plan};
 use serde_json::json;
 use std::path::PathBuf;
 
-/// Arguments.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate init --replicas 4 --dir cluster\n  \
                         quorate init --dir cluster --files shop \\\n    \
@@ -58,7 +57,6 @@ pub(crate) struct Init {
 }
 
 impl Init {
-    /// Makes the cluster's files.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let service = service_for(program, self.service)?;
         let plan = Plan {

@@ -1,4 +1,4 @@
-//! `quorate keygen FILE`.
+//! `quorate keygen FILE`: creates keys.
 
 use crate::{
     console::Console,
@@ -15,7 +15,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Arguments.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate keygen me.key\n  \
@@ -37,7 +36,6 @@ pub(crate) struct Keygen {
 }
 
 impl Keygen {
-    /// Makes the key.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         if self.replica {
             return self.create_replica_keys(console);
@@ -90,7 +88,7 @@ fn check_absent(path: &Path) -> Result<(), Failure> {
     }
 }
 
-/// A key that cannot be written has one code, whichever step failed.
+/// Reports every failure to write a key as `key-io`, whichever step failed.
 fn as_key_io(failure: Failure) -> Failure {
     if failure.code == "file" { Failure { code: "key-io".into(), ..failure } } else { failure }
 }

@@ -1,4 +1,4 @@
-//! `quorate man`.
+//! `quorate man`: prints or writes the manual pages.
 
 use crate::{
     console::Console,
@@ -12,7 +12,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Arguments.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate man | man -l -\n  \
@@ -27,10 +26,9 @@ pub(crate) struct Man {
 }
 
 impl Man {
-    /// Prints or writes them.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let mut quorate = program.arguments();
-        // Names of subcommands become `quorate-curl`, and what is global is known to each.
+        // This names subcommands like `quorate-curl`, and gives each the global options.
         quorate.build();
         let Some(dir) = self.dir else {
             console.bytes(&render(quorate)?);
@@ -55,7 +53,7 @@ fn write_pages(
     written: &mut Vec<String>,
 ) -> Result<(), Failure> {
     for subcommand in command.get_subcommands() {
-        // `help` has a page for each command again, and says the same.
+        // `help` would only repeat the page of each command.
         if !subcommand.is_hide_set() && subcommand.get_name() != "help" {
             write_pages(subcommand.clone(), dir, written)?;
         }

@@ -1,4 +1,4 @@
-//! `quorate member new`.
+//! `quorate member new`: creates one organisation's keys and public file.
 
 use crate::{
     console::Console,
@@ -10,14 +10,12 @@ use quorate_config::NewMember;
 use serde_json::json;
 use std::path::PathBuf;
 
-/// Arguments.
 #[derive(clap::Args)]
 pub(crate) struct MemberCommand {
     #[command(subcommand)]
     action: Action,
 }
 
-/// What is done.
 #[derive(clap::Subcommand)]
 enum Action {
     /// Make an organisation's keys, and the public file that the others need
@@ -53,7 +51,6 @@ struct New {
 }
 
 impl MemberCommand {
-    /// Does it.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let Action::New(New { name, host, port, gateway, address, dir }) = self.action;
         let member = NewMember { name, host, port, gateway, address, dir };

@@ -1,4 +1,4 @@
-//! `quorate restore`: a data folder, made of a backup.
+//! `quorate restore`: creates a data folder from a backup.
 
 use crate::{
     audit,
@@ -18,7 +18,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Arguments.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate restore --config cluster/r3/quorate.toml backup-r3\n  \
@@ -39,11 +38,10 @@ pub(crate) struct Restore {
 }
 
 impl Restore {
-    /// Restores it.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let config =
             Config::load(&self.config).map_err(|error| Failure::config(&self.config, &error))?;
-        // Before a long audit.
+        // Check this first, because the audit may take long.
         let data = config.data();
         backup::check_empty(&data).map_err(|error| failure(&error))?;
         files::check_exists(&self.backup)

@@ -1,4 +1,4 @@
-//! `quorate run-program`: how a replica starts the program of its instance. Nobody types it.
+//! `quorate run-program`: the hidden command through which a replica starts its instance's program.
 
 use crate::{
     console::Console,
@@ -6,7 +6,6 @@ use crate::{
 };
 use quorate_host::program::run_program;
 
-/// Arguments.
 #[derive(clap::Args)]
 pub(crate) struct RunProgram {
     /// What the replica asks for, as JSON
@@ -14,7 +13,7 @@ pub(crate) struct RunProgram {
 }
 
 impl RunProgram {
-    /// Runs the program; this process ends with it.
+    /// Runs the program. This process exits with it.
     pub(crate) fn run(self, _: &Console) -> Result<Exit, Failure> {
         match run_program(&self.order) {
             Ok(never) => match never {},

@@ -1,10 +1,9 @@
-//! `quorate sequencer`: one member of layer 2, in the foreground. `quorate dev --layer2` starts
-//! two.
+//! `quorate sequencer`: runs one sequencer in the foreground. `quorate dev --layer2` starts two.
 //!
 //! | file | holds |
 //! |---|---|
-//! | this | the configuration, and the process |
-//! | [`front`] | what clients see of it |
+//! | this | the configuration and the process |
+//! | [`front`] | the sequencer's HTTP interface |
 
 mod front;
 
@@ -44,7 +43,6 @@ use tokio::{
     sync::{mpsc, oneshot},
 };
 
-/// Arguments.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate sequencer --config cluster/s0/sequencer.toml")]
 pub(crate) struct Sequencer {
@@ -59,13 +57,13 @@ pub(crate) struct Sequencer {
 }
 
 impl Sequencer {
-    /// Runs until it is told to stop.
+    /// Runs until a signal stops it.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let file = SequencerFile::load(&self.config)?;
         let policy = Arc::new(trust::read_policy(&file.policy)?);
         let settings = settings(&file, &policy)?;
         let _log = self.log.start(console.is_json())?;
-        // One thread for clients and the member: an answer then waits for no other to wake up.
+        // Clients and the sequencer share one thread, so no response waits for a thread to wake up.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| Failure::failed("runtime", error))?;
         let result = runtime.block_on(self.serve(&file, settings, program));
@@ -110,8 +108,8 @@ impl Sequencer {
         }
     }
 
-    /// What executes requests, and the way to the instance where that is a program. The settings
-    /// then get that program's start timeout.
+    /// Returns the executor. If the service is a program, also returns the channel to its instance,
+    /// and copies its start timeout into `settings`.
     fn executor(
         &self,
         file: &SequencerFile,
@@ -146,7 +144,7 @@ impl Sequencer {
         Ok((executor, Some(instance)))
     }
 
-    /// Completes when the process is to end.
+    /// Returns a future that completes when the process should exit.
     fn shutdown_signal(&self) -> Result<impl Future<Output = ()> + use<>, Failure> {
         let end = end_signal()?;
         let parent = self.with_parent.then(|| {

@@ -2,8 +2,8 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | this | arguments, and the client side itself |
-//! | [`sealed`] | keys, a middle tier's door, exchanges that were saved |
+//! | this | the arguments and the client side |
+//! | [`sealed`] | keys, the sidecar and saved exchanges |
 
 mod sealed;
 
@@ -23,7 +23,6 @@ use quorate_session::front::Front;
 use serde_json::json;
 use std::{net::SocketAddr, path::PathBuf};
 
-/// Arguments.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate session --replica http://127.0.0.1:9000 --replica http://127.0.0.1:9001 \\\n    \
@@ -70,7 +69,7 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Serves until it is told to stop.
+    /// Serves until a signal stops it.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         if self.sealed.is_enabled() {
             let _log = self.log.start(console.is_json())?;

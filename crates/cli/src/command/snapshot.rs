@@ -1,13 +1,13 @@
-//! `quorate snapshot`: a backup of what a quorum certified.
+//! `quorate snapshot`: backs up the data that a quorum has certified.
 //!
 //! ```text
 //! BACKUP/log/           the log up to a certified head, and its certificates
 //! BACKUP/snapshots/     the newest snapshot, if there is one
 //! BACKUP/policy.txt     the policy of the cluster
-//! BACKUP/manifest.json  whose it is, and every file with its SHA-256; written last
+//! BACKUP/manifest.json  the replica, and every file with its SHA-256; written last
 //! ```
 //!
-//! `log` and `snapshots` have the form of a data folder, so `quorate audit` reads a backup.
+//! `log` and `snapshots` have the layout of a data folder, so `quorate audit` can read a backup.
 
 use crate::{
     audit,
@@ -33,10 +33,9 @@ use std::{
     time::Duration,
 };
 
-/// How often a copy of a folder that changes meanwhile is tried.
+/// How many attempts are made to copy a folder that is changing.
 const ATTEMPTS_MAX: u32 = 3;
 
-/// Arguments.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate snapshot --config cluster/r3/quorate.toml backup-r3\n  \
@@ -57,7 +56,7 @@ pub(crate) struct Snapshot {
     backup: PathBuf,
 }
 
-/// What was backed up.
+/// The command's result.
 #[derive(Serialize)]
 struct BackupReport<'a> {
     backup: &'a Path,
@@ -67,7 +66,6 @@ struct BackupReport<'a> {
 }
 
 impl Snapshot {
-    /// Makes it.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let config =
             Config::load(&self.config).map_err(|error| Failure::config(&self.config, &error))?;
@@ -98,7 +96,7 @@ impl Snapshot {
         program: &Program,
         console: &Console,
     ) -> Result<Manifest, Failure> {
-        // Requests and answers are nobody else's business.
+        // Requests and responses are private.
         let created = fs::DirBuilder::new().mode(0o700).create(dir);
         created.map_err(|error| Failure::file(&self.backup, &error))?;
         let copied = copy(config, dir)?;
@@ -128,8 +126,8 @@ impl Snapshot {
     }
 }
 
-/// Copies what is certified; once more where the folder was changed under the copy in a way that
-/// looks like damage: a running replica replaces its mark, and drops old snapshots.
+/// Copies the certified data. Retries after apparent damage, because a running replica replaces the
+/// log's mark file and deletes old snapshots.
 fn copy(config: &Config, dir: &Path) -> Result<backup::Copied, Failure> {
     let mut attempts = 1;
     loop {

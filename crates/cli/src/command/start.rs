@@ -1,4 +1,4 @@
-//! `quorate start`.
+//! `quorate start`: runs one replica.
 
 use crate::{
     console::Console,
@@ -10,7 +10,6 @@ use quorate_config::Config;
 use quorate_node::{RunOptions, changed_settings};
 use std::path::PathBuf;
 
-/// Arguments.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate start --config cluster/r0/quorate.toml\n  \
                         QUORATE_LOG=debug quorate start --config cluster/r0/quorate.toml\n  \
@@ -31,7 +30,7 @@ pub(crate) struct Start {
 }
 
 impl Start {
-    /// Runs the replica until it is told to stop.
+    /// Runs the replica until a signal stops it.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let config =
             Config::load(&self.config).map_err(|error| Failure::config(&self.config, &error))?;

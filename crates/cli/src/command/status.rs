@@ -1,4 +1,4 @@
-//! `quorate status URL`.
+//! `quorate status URL`: shows the status of a replica or a sequencer.
 
 mod sandbox;
 
@@ -19,10 +19,9 @@ use quorate_types::FaultModel;
 use serde_json::Value;
 use std::fmt::Write as _;
 
-/// From how much on it is said that the agreed time is ahead of a clock.
+/// The status mentions the agreed time only if it is further ahead of the clock than this.
 const AHEAD_MS_MIN: u64 = 5_000;
 
-/// Arguments.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate status http://127.0.0.1:7400\n  \
@@ -37,7 +36,6 @@ pub(crate) struct StatusCommand {
 }
 
 impl StatusCommand {
-    /// Shows it.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let endpoint = parse_url(&self.url)?.endpoint;
         let authorities = self.cacert.authorities();
@@ -53,7 +51,7 @@ impl StatusCommand {
     }
 }
 
-/// What the cluster trusts beside its quorum, if anything.
+/// Returns what the cluster trusts besides its quorum, if anything.
 fn trust_assumption(status: &Status) -> Option<&'static str> {
     let assumption = "a counter beside each replica, which never certifies two votes for one place";
     (status.fault_model == FaultModel::Hybrid.as_str()).then_some(assumption)
@@ -95,7 +93,7 @@ fn text(status: &Status) -> String {
     for replica in &status.acknowledged {
         line("acknowledged", format!("r{}: {}", replica.id, charge(&replica.evidence)));
     }
-    // Clocks differ a little, and the fastest ones lead.
+    // Clocks always differ a little, and the agreed time follows the fastest.
     if let Some(ahead) = status.agreed_time_ahead_ms.filter(|ahead| *ahead > AHEAD_MS_MIN) {
         line("agreed time", ahead_text(status.replica, ahead));
     }
@@ -125,7 +123,7 @@ fn text(status: &Status) -> String {
     out
 }
 
-/// The lines about replicas and instances that differ from the others, or that gave no answer.
+/// Returns the lines about replicas and instances that differ from the others, or did not answer.
 fn divergent_lines(all: &[Divergent], peers: &[Peer]) -> Vec<(&'static str, String)> {
     let (silent, differing): (Vec<_>, Vec<_>) = all.iter().partition(|it| is_silence(&it.evidence));
     let describe = |replica: &Divergent| format!("r{}: {}", replica.id, charge(&replica.evidence));
@@ -144,7 +142,7 @@ fn divergent_lines(all: &[Divergent], peers: &[Peer]) -> Vec<(&'static str, Stri
     lines
 }
 
-/// What a sequencer of layer 2 says of itself.
+/// Formats a sequencer's status.
 fn sequencer_text(status: &Value) -> String {
     let line = |(name, pointer): (&str, &str)| {
         let value = status.pointer(pointer)?;
@@ -171,7 +169,7 @@ fn ready_text(status: &Status) -> String {
     }
 }
 
-/// The version of the program that the service runs, and the one that is proposed.
+/// Returns the lines about the running version of the program, and about proposed versions.
 fn deployment_lines(status: &DeploymentStatus) -> Vec<(&'static str, String)> {
     let decided = status.version.as_ref().zip(status.decided);
     let runs = decided.map(|(version, entry)| format!("{version}, decided by entry {entry}"));
@@ -181,7 +179,7 @@ fn deployment_lines(status: &DeploymentStatus) -> Vec<(&'static str, String)> {
     lines.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
 }
 
-/// What is said of an agreed time that waits for the clocks.
+/// Describes an agreed time that is ahead of the replica's clock.
 fn ahead_text(replica: u16, ahead_ms: u64) -> String {
     let seconds = ahead_ms / 1000;
     format!(

@@ -1,4 +1,4 @@
-//! `quorate version`.
+//! `quorate version`: prints the version and build information.
 
 use crate::{
     console::Console,
@@ -8,7 +8,6 @@ use crate::{
 use quorate_protocol::EngineKind;
 use serde::Serialize;
 
-/// Arguments.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate version\n  quorate version --verbose --output json")]
 pub(crate) struct Version {
@@ -20,7 +19,7 @@ pub(crate) struct Version {
 #[derive(Serialize)]
 struct BuildInfo<'a> {
     version: &'static str,
-    /// And who says so; see `build.rs`.
+    /// The commit, and where that information comes from (see `build.rs`).
     commit: &'static str,
     target: String,
     profile: &'static str,
@@ -30,7 +29,6 @@ struct BuildInfo<'a> {
 }
 
 impl Version {
-    /// Prints it.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let build = BuildInfo {
             version: env!("CARGO_PKG_VERSION"),

@@ -1,4 +1,4 @@
-//! The program of one middle tier: started with the gate in its database's place, and kept running.
+//! Starts one instance of the session tier with the gate as its database, and keeps it running.
 
 use crate::{console::Console, failure::Failure};
 use quorate_client::Endpoint;
@@ -21,16 +21,16 @@ use tokio::{
 /// How long a program may take until it listens.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How a program that has exited restarts.
+/// The restart policy for a program that has exited.
 pub(crate) const RESTART: Restart = Restart::after(Duration::from_secs(1));
 
-/// What becomes of an instance.
+/// An event in the life of an instance.
 pub(crate) enum InstanceEvent {
     Started(u16, Endpoint),
     Ended(u16, ExitReason),
 }
 
-/// Why an instance does not run.
+/// The reason why an instance is not running.
 pub(crate) struct ExitReason {
     pub(crate) code: &'static str,
     pub(crate) reason: String,
@@ -39,11 +39,11 @@ pub(crate) struct ExitReason {
 /// A program that is about to be started.
 pub(crate) struct TierInstance {
     plan: ProgramPlan,
-    /// What stands before the typed command line, to load our modules.
+    /// The prefix that is added to the user's command line to load Quorate's modules.
     loader_prefix: String,
 }
 
-/// What an instance may not reach.
+/// The paths and ports that an instance may not reach.
 #[derive(Clone, Default)]
 pub(crate) struct Blocked {
     pub(crate) paths: Vec<PathBuf>,
@@ -51,8 +51,8 @@ pub(crate) struct Blocked {
 }
 
 impl TierInstance {
-    /// The instance whose database URL at the gate this is, with a folder of its own. `modules` is
-    /// where what it loads is written.
+    /// Plans the instance that uses the gate's database URL `url` and the private folder `home`.
+    /// The modules that it loads are written to `modules`.
     pub(crate) fn new(
         choice: &ProgramChoice,
         url: &str,
@@ -99,7 +99,7 @@ impl TierInstance {
         Ok(Self { plan, loader_prefix })
     }
 
-    /// Runs the program until `end` is set. Restarts it as the policy says.
+    /// Runs the program until `shutdown` is set, and restarts it according to `restart`.
     pub(crate) async fn supervise(
         self,
         mut restart: Restart,
@@ -135,7 +135,7 @@ impl TierInstance {
     }
 }
 
-/// User, password, host, port and name of a URL that a gate prints.
+/// Splits a URL that the gate printed into user, password, host, port and database name.
 fn split_url(url: &str) -> Option<[&str; 5]> {
     let (login, location) = url.strip_prefix("postgres://")?.split_once('@')?;
     let ((user, password), (address, name)) = (login.split_once(':')?, location.split_once('/')?);
@@ -143,7 +143,7 @@ fn split_url(url: &str) -> Option<[&str; 5]> {
     Some([user, password, host, port, name])
 }
 
-/// Tells what became of an instance.
+/// Reports that an instance started or exited.
 pub(crate) fn print_event(console: &Console, event: &InstanceEvent) {
     match event {
         _ if console.is_json() => console.json(&match event {

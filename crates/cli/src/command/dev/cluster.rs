@@ -1,4 +1,4 @@
-//! The processes of a local cluster.
+//! Supervises the replica processes of a local cluster.
 
 use super::{
     instances::{self, InstanceProblem},
@@ -25,27 +25,24 @@ use tokio::{
 /// How long a replica may take to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often replicas are asked whether they are ready, and whether they live.
+/// How often the replicas are checked for readiness and for having exited.
 const POLL_PERIOD: Duration = Duration::from_millis(50);
 
-/// How often replicas are asked how their instances of the service stand.
+/// How often the replicas are asked about their service instances.
 const INSTANCE_POLL_PERIOD: Duration = Duration::from_millis(500);
 
 /// One replica of the cluster.
 pub(super) struct Replica {
-    /// Its configuration's file.
+    /// The path of its `quorate.toml`.
     pub(super) path: PathBuf,
-    /// Its configuration.
     pub(super) config: Config,
 }
 
 impl Replica {
-    /// Its number.
     pub(super) fn id(&self) -> u16 {
         self.config.me().0
     }
 
-    /// Its folder.
     pub(super) fn dir(&self) -> &Path {
         self.path.parent().unwrap_or(Path::new("."))
     }
@@ -55,47 +52,30 @@ impl Replica {
     }
 }
 
-/// What happens to a cluster.
+/// An event in a running cluster.
 pub(super) enum ClusterEvent<'a> {
-    /// All replicas that live are ready, and they are a quorum.
+    /// All live replicas are ready, and they form a quorum.
     Ready(Vec<(&'a Replica, u32)>),
-    /// A replica ended.
-    Died {
-        /// Which.
-        id: u16,
-        /// The process that it was.
-        pid: u32,
-        /// How it ended.
-        reason: String,
-    },
-    /// A replica was started again.
-    Restarted {
-        /// Which.
-        id: u16,
-        /// The process that it is now.
-        pid: u32,
-    },
-    /// The instance of the service that a replica runs is out of step, or no longer.
-    Instance {
-        /// Whose.
-        id: u16,
-        /// Why; none where it is in step again.
-        problem: Option<&'a InstanceProblem>,
-    },
+    /// A replica exited.
+    Died { id: u16, pid: u32, reason: String },
+    /// A replica was restarted.
+    Restarted { id: u16, pid: u32 },
+    /// A replica's service instance fell out of step (`problem` says why), or is in step again.
+    Instance { id: u16, problem: Option<&'a InstanceProblem> },
 }
 
-/// What the runtime of a replica reads.
+/// The environment variable that sets the number of a replica's tokio threads.
 const WORKERS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
 
-/// The cluster.
+/// The replicas and their processes.
 pub(super) struct Cluster {
     replicas: Vec<Replica>,
     processes: Vec<Child>,
-    /// What is known to be wrong with each replica's instance of the service.
+    /// The known problem of each replica's service instance.
     problems: Vec<Option<InstanceProblem>>,
     /// How many threads of each replica serve sockets.
     workers: usize,
-    /// The program that orders, where the engine is one.
+    /// The CometBFT binary, if that is the engine.
     cometbft: Option<PathBuf>,
     stop: Pin<Box<dyn Future<Output = ()>>>,
 }
@@ -118,7 +98,8 @@ impl Cluster {
         Ok(Self { replicas, processes, problems, workers, cometbft, stop })
     }
 
-    /// Watches until a signal comes. Fails when no quorum lives before the cluster was ready.
+    /// Supervises the replicas until a signal arrives. Fails if fewer than a quorum are alive
+    /// before the cluster is ready.
     pub(super) async fn run(
         &mut self,
         mut on_event: impl FnMut(ClusterEvent<'_>),
@@ -145,8 +126,8 @@ impl Cluster {
         }
     }
 
-    /// Whether the start is over: the cluster is ready, or it waits for a person because a replay
-    /// differs from the log.
+    /// Returns whether start-up is over: the cluster is ready, or it waits for an operator because
+    /// a replay differs from the log.
     async fn has_started(&mut self) -> Result<bool, Failure> {
         let (mut settled, mut differs) = (true, false);
         for (replica, known) in self.replicas.iter().zip(&mut self.problems) {
@@ -158,7 +139,7 @@ impl Cluster {
             differs |= keeps_differing;
             if instances::runs_program(replica) {
                 settled &= keeps_differing || state.as_ref().is_some_and(|it| it.in_step);
-                // A difference is news after the start, so that it is reported then.
+                // A difference is not recorded here, so that the first poll reports it as new.
                 *known = state.filter(|_| !keeps_differing).and_then(|it| it.problem);
             }
         }
@@ -187,7 +168,7 @@ impl Cluster {
         }
     }
 
-    /// A program that starts at no replica is an error, and not a thing to wait for.
+    /// Fails if the program does not start at any replica, because waiting would not help.
     fn check_instances(&self) -> Result<(), Failure> {
         let fails = |it: &&InstanceProblem| it.code.starts_with("program-");
         let failing: Vec<_> = self.problems.iter().flatten().filter(fails).collect();
@@ -199,7 +180,7 @@ impl Cluster {
         }
     }
 
-    /// Stops every replica, in an orderly way while there is time.
+    /// Stops every replica, and kills those that do not exit in time.
     pub(super) async fn stop(&mut self) {
         Child::terminate(&mut self.processes, STOP_TIMEOUT).await;
     }
@@ -242,7 +223,7 @@ impl Cluster {
         true
     }
 
-    /// A cluster that never came up, and cannot, is an error and not a thing to wait for.
+    /// Fails if too few replicas are alive for the cluster to ever become ready.
     fn check_quorum(&self) -> Result<(), Failure> {
         let Some(first) = self.replicas.first() else { return Ok(()) };
         if self.alive().count() >= first.config.committee().quorum() {
@@ -259,8 +240,8 @@ impl Cluster {
     }
 }
 
-/// How many threads serve a replica's sockets: its part of the cores that all share here, one at
-/// least. More of them only wake each other.
+/// Returns how many threads serve a replica's sockets: its share of the cores, and at least one.
+/// More threads would only wake each other.
 fn worker_threads(replicas: usize) -> usize {
     let configured = std::env::var(WORKERS_VARIABLE).ok().and_then(|text| text.parse().ok());
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -293,7 +274,7 @@ fn describe_exit(status: ExitStatus, log: &Path) -> String {
     }
 }
 
-/// The last error that a replica reported.
+/// Returns the last error in a replica's log.
 fn last_error(log: &Path) -> Option<String> {
     let text = std::fs::read_to_string(log).ok()?;
     text.lines().rev().find(|line| line.starts_with("error[")).map(str::to_owned)

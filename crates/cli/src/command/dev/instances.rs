@@ -1,4 +1,4 @@
-//! What becomes of the replicas' instances of the service.
+//! Polls and describes the replicas' service instances.
 
 use super::cluster::Replica;
 use crate::{console::Console, http};
@@ -14,34 +14,33 @@ use std::{
 /// How long an instance on this machine may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// After this many attempts that differ from the log, the start no longer waits for an instance.
+/// After this many replays that differ from the log, start-up no longer waits for an instance.
 const ATTEMPTS_AWAITED: u32 = 4;
 
-/// Why an instance is out of step.
+/// The reason why an instance is out of step.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct InstanceProblem {
     /// A code that `quorate explain` knows.
     pub(super) code: String,
-    /// What happened.
     pub(super) reason: String,
 }
 
-/// How the instance of a replica stands, and why it is out of step.
+/// The state of a replica's instance.
 pub(super) struct InstanceState {
-    /// Whether it executes what is ordered.
+    /// Whether it executes requests as they are ordered.
     pub(super) in_step: bool,
-    /// Whether its replay has differed from the log again and again.
+    /// Whether its replay has repeatedly differed from the log.
     pub(super) keeps_differing: bool,
-    /// Why not, where that is known.
+    /// The reason why it is out of step, if known.
     pub(super) problem: Option<InstanceProblem>,
 }
 
-/// Whether a replica runs the program of its instance itself.
+/// Returns whether a replica runs its instance's program itself.
 pub(super) fn runs_program(replica: &Replica) -> bool {
     replica.config.file().service == PROGRAM
 }
 
-/// Asks a replica how its instance stands; `None` where it does not say.
+/// Fetches the state of a replica's instance. Returns `None` if the replica does not report one.
 pub(super) async fn fetch_state(operations: SocketAddr) -> Option<InstanceState> {
     let endpoint = Endpoint::parse(&operations.to_string()).ok()?;
     let response = http::get(&endpoint, "/status").await.ok()?;
@@ -54,7 +53,7 @@ pub(super) async fn fetch_state(operations: SocketAddr) -> Option<InstanceState>
     Some(InstanceState { in_step: status.standing == "in-step", keeps_differing, problem })
 }
 
-/// Instances that persons start themselves and that take no connection.
+/// Returns the URLs of the externally started instances that accept no connection.
 pub(super) fn unreachable(replicas: &[Replica]) -> Vec<String> {
     let services = replicas.iter().map(|replica| &replica.config.file().service);
     let urls = services.filter(|service| service.contains("://"));
@@ -67,7 +66,7 @@ pub(super) fn unreachable(replicas: &[Replica]) -> Vec<String> {
     .collect()
 }
 
-/// The service in a few words, and a line about its instances where it has some.
+/// Returns a short name for the service, and a line about its instances if it has any.
 pub(super) fn describe(replicas: &[(&Replica, u32)]) -> (String, String) {
     let Some((first, _)) = replicas.first() else { return Default::default() };
     let (service, run) = (&first.config.file().service, &first.config.file().instance.run);
@@ -83,7 +82,7 @@ pub(super) fn describe(replicas: &[(&Replica, u32)]) -> (String, String) {
     ("a service that runs outside".to_owned(), format!("copies     {}\n", all.join(" ")))
 }
 
-/// Tells that an instance is out of step, or no longer.
+/// Reports that an instance is out of step, or in step again.
 pub(super) fn print_change(console: &Console, id: u16, problem: Option<&InstanceProblem>) {
     if console.is_json() {
         let event = if problem.is_some() { "instance-lost" } else { "instance-restored" };

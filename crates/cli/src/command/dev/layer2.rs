@@ -1,4 +1,4 @@
-//! `quorate dev --layer2`: a sequencer and its standby beside the cluster.
+//! `quorate dev --layer2`: runs a sequencer and its standby in front of the cluster.
 
 use super::{
     cluster::Replica,
@@ -21,16 +21,15 @@ use std::{
 };
 use tokio::{process::Command, time::sleep};
 
-/// The members, by position.
+/// The sequencers' names, in the policy's order.
 const NAMES: [&str; 2] = ["s0", "s1"];
 
 /// How often the sequencers are polled.
 const POLL_PERIOD: Duration = Duration::from_millis(50);
 
-/// How long a member may take to stop before it is killed.
+/// How long a sequencer may take to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Arguments.
 #[derive(clap::Args)]
 pub(crate) struct Layer2Arguments {
     /// Put a sequencer and its standby before the replicas: it answers at once, and the quorum
@@ -43,7 +42,7 @@ pub(crate) struct Layer2Arguments {
     layer2_unsynced: bool,
 }
 
-/// A member of layer 2 that this command runs.
+/// A sequencer that this command runs.
 #[derive(Clone, Debug)]
 pub(super) struct LocalSequencer {
     pub(super) name: &'static str,
@@ -63,7 +62,7 @@ impl Layer2Arguments {
         self.layer2
     }
 
-    /// Makes the members' keys; gives them as `layer2` in `quorate.toml` has them.
+    /// Creates the sequencers' keys, and returns the values for `layer2` in `quorate.toml`.
     pub(super) fn create_keys(&self, dir: &Path) -> Result<Vec<String>, Failure> {
         if !self.layer2 {
             return Ok(Vec::new());
@@ -78,7 +77,8 @@ impl Layer2Arguments {
         NAMES.iter().map(create).collect()
     }
 
-    /// The members beside these replicas; none where their chain has no layer 2.
+    /// Writes the sequencers' configurations, and checks their ports. Returns no sequencers if the
+    /// chain has no layer 2.
     pub(super) fn sequencers(
         &self,
         dir: &Path,
@@ -105,7 +105,7 @@ impl Layer2Arguments {
         let sequencer = |(position, name): (u16, &'static str)| {
             let folder = dir.join(name);
             let config = folder.join("sequencer.toml");
-            // Only an operator writes this table, so it is kept, and a mistake in it is named.
+            // Only an operator writes this table, so keep it, and report any mistake in it.
             let thresholds = match fs::read_to_string(&config) {
                 Ok(text) if text.contains("thresholds") => SequencerFile::load(&config)?.thresholds,
                 _ => Thresholds::default(),
@@ -143,7 +143,7 @@ impl Layer2Arguments {
     }
 }
 
-/// What is said of a member.
+/// A sequencer's part of the `ready` output.
 #[derive(Debug, Serialize)]
 pub(super) struct SequencerReport {
     name: &'static str,
@@ -151,7 +151,7 @@ pub(super) struct SequencerReport {
     pub(super) pid: u32,
 }
 
-/// The line about the members; empty where there are none.
+/// Returns the `sequencers` line, or an empty string if there are none.
 pub(super) fn describe(sequencers: &[SequencerReport]) -> String {
     if sequencers.is_empty() {
         return String::new();
@@ -160,8 +160,7 @@ pub(super) fn describe(sequencers: &[SequencerReport]) -> String {
     format!("sequencers {}\n", gateways.join(" "))
 }
 
-/// Completes once one member orders requests and the other has them, too; at once where there are
-/// none.
+/// Waits until one sequencer leads and is paired with the other. Returns at once if there are none.
 pub(super) async fn wait_until_ready(sequencers: &[LocalSequencer]) {
     while !sequencers.is_empty() && !is_ready(sequencers).await {
         sleep(POLL_PERIOD).await;
@@ -182,7 +181,7 @@ async fn is_ready(sequencers: &[LocalSequencer]) -> bool {
     false
 }
 
-/// Runs the members until it is dropped or stopped. They are started again when they die.
+/// The sequencers' processes. They run, and restart, until this is stopped or dropped.
 pub(super) struct SequencerProcesses<'a> {
     sequencers: &'a [LocalSequencer],
     children: Vec<Child>,
@@ -217,12 +216,11 @@ impl<'a> SequencerProcesses<'a> {
         }
     }
 
-    /// Stops the sequencers, in an orderly way while there is time.
+    /// Stops the sequencers, and kills those that do not exit in time.
     pub(super) async fn stop(&mut self) {
         Child::terminate(&mut self.children, STOP_TIMEOUT).await;
     }
 
-    /// What is said of them.
     pub(super) fn reports(&self) -> Vec<SequencerReport> {
         let report = |(sequencer, child): (&LocalSequencer, &Child)| SequencerReport {
             name: sequencer.name,

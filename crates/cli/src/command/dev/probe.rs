@@ -1,4 +1,4 @@
-//! Small questions to the machine: is a port free, is a replica ready?
+//! Checks whether a port is free, and whether a replica is ready.
 
 use crate::failure::Failure;
 use std::{
@@ -12,16 +12,15 @@ use tokio::{
     time::timeout,
 };
 
-/// How long a port may still be in use: the processes of a killed cluster end by themselves.
+/// How long to wait for a port. The processes of a killed cluster take a moment to exit.
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a replica may take to say whether it is ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Refuses an address that somebody listens on, by name, before any process is started.
+/// Fails with a message that names the port if it is in use. Runs before any process starts.
 pub(super) fn check_port_is_free(address: SocketAddr) -> Result<(), Failure> {
     let deadline = Instant::now() + PORT_RELEASE_TIMEOUT;
-    // The standard library sets SO_REUSEADDR, so connections that linger are no obstacle.
+    // The standard library sets SO_REUSEADDR, so lingering connections do not block the port.
     let mut bound = TcpListener::bind(address);
     while bound.is_err() && Instant::now() < deadline {
         sleep(Duration::from_millis(50));
@@ -34,7 +33,7 @@ pub(super) fn check_port_is_free(address: SocketAddr) -> Result<(), Failure> {
     })
 }
 
-/// Whether `/readyz` of an operations listener answers 200.
+/// Returns whether an operations listener answers `/readyz` with 200.
 pub(super) async fn is_ready(operations: SocketAddr) -> bool {
     let probe = async {
         let mut stream = TcpStream::connect(operations).await.ok()?;

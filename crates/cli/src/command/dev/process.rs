@@ -11,7 +11,7 @@ use std::{
 };
 use tokio::process::Command;
 
-/// How a replica or a sequencer that has died restarts.
+/// The restart policy for replicas and sequencers.
 pub(super) const RESTART: Restart = Restart::after(Duration::from_secs(3));
 
 /// Returns the command that runs `subcommand` with a configuration, and appends to a log file.
@@ -29,7 +29,8 @@ pub(super) fn not_started(name: impl std::fmt::Display, error: &io::Error) -> Fa
     Failure::failed("dev-spawn", format_args!("{name} cannot be started: {error}"))
 }
 
-/// If a build has replaced or removed the binary's file, the kernel still has the old one.
+/// Returns this binary's path. If a build has replaced or removed the file, the kernel still has
+/// it.
 fn own_binary() -> PathBuf {
     let path = std::env::current_exe().ok().filter(|path| path.exists());
     path.unwrap_or_else(|| "/proc/self/exe".into())

@@ -1,4 +1,4 @@
-//! `quorate dev --session`: middle tiers, gate and client side on one machine.
+//! `quorate dev --session`: runs the instances, the gate and the client side on one machine.
 
 use super::{Dev, StateFolder};
 use crate::{
@@ -36,7 +36,6 @@ use tokio::{
     task::{AbortHandle, JoinSet},
 };
 
-/// Arguments.
 #[derive(clap::Args)]
 #[group(id = "session-arguments")]
 pub(crate) struct SessionArguments {
@@ -59,13 +58,12 @@ pub(crate) struct SessionArguments {
 }
 
 impl SessionArguments {
-    /// Whether it is asked for.
     pub(super) fn is_enabled(&self) -> bool {
         self.session
     }
 }
 
-/// Runs all of it until it is told to stop.
+/// Runs the session tier until a signal stops it.
 pub(super) fn run(dev: &Dev, console: &Console) -> Result<Exit, Failure> {
     let inapplicable = [
         ("--engine", dev.engine.is_some()),
@@ -93,7 +91,7 @@ pub(super) fn run(dev: &Dev, console: &Console) -> Result<Exit, Failure> {
     result.map(|()| Exit::Done)
 }
 
-/// Where the gate listens: at this port, unless the sandbox closes it to programs.
+/// Returns the gate's address. It has this port, unless the sandbox blocks that for programs.
 fn gate_address(port: u16) -> SocketAddr {
     let wanted = SocketAddr::from(([127, 0, 0, 1], port));
     let is_closed = quorate_host::program::port_range().contains(&port);
@@ -181,7 +179,7 @@ async fn serve(dev: &Dev, folder: &Path, console: &Console) -> Result<(), Failur
     result
 }
 
-/// The doors of instances, where requests are sealed.
+/// The instances' sidecars. They exist only if requests are sealed.
 struct Sidecars {
     keys: Option<PathBuf>,
     running: BTreeMap<u16, AbortHandle>,
@@ -199,7 +197,7 @@ impl Sidecars {
         Ok(Self { keys: is_sealed.then_some(keys), running: BTreeMap::new() })
     }
 
-    /// Where the client side finds an instance.
+    /// Starts or replaces an instance's sidecar, and returns the endpoint for the client side.
     async fn attach(&mut self, id: u16, instance: &Endpoint) -> Result<Endpoint, Failure> {
         let Some(keys) = &self.keys else { return Ok(instance.clone()) };
         let key = TierKey::read(&keys.join(format!("r{id}.key")));
@@ -215,7 +213,7 @@ impl Sidecars {
         endpoint.map_err(|error| Failure::failed(error.code(), &error))
     }
 
-    /// Has the client side use the keys.
+    /// Gives the client side its keys, if requests are sealed.
     fn add_client_keys(
         &self,
         options: &mut quorate_session::front::Options,
@@ -227,7 +225,7 @@ impl Sidecars {
     }
 }
 
-/// Waits until all instances listen. One that does not at the first start never will.
+/// Waits until all instances listen. An instance that fails its first start is not retried.
 async fn wait_until_started(
     n: u16,
     receiver: &mut mpsc::Receiver<InstanceEvent>,
@@ -245,8 +243,8 @@ async fn wait_until_started(
     Ok(started.into_iter().flatten().collect())
 }
 
-/// How each instance is started: with the gate in the database's place, and out of reach of the
-/// database and of what belongs to the others.
+/// Plans the instances. Each gets the gate as its database, and cannot reach the real database or
+/// the other instances' files.
 fn plan_instances(
     choice: &ProgramChoice,
     folder: &Path,

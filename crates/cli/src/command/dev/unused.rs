@@ -1,5 +1,5 @@
-//! A cluster that `dev --dir` made and that never came up, for example because its program does not
-//! start. It holds nothing, so a run with other options makes a new one instead of refusing.
+//! Tracks a cluster that `dev --dir` created but that never became ready, for example because its
+//! program does not start. It holds no data, so a run with other options replaces it.
 
 use crate::{audit, failure::Failure, files};
 use quorate_config::Config;
@@ -10,10 +10,10 @@ use std::{
     path::{Component, Path},
 };
 
-/// The file that marks such a cluster. It lists what was made, one name per line.
+/// The file that marks such a cluster. It lists the created files, one name per line.
 const MARKER: &str = "dev.unused";
 
-/// Marks the cluster that is all there is in a folder.
+/// Marks a new cluster. The folder must contain nothing else.
 pub(super) fn mark(dir: &Path) -> Result<(), Failure> {
     let mut names = String::new();
     for entry in fs::read_dir(dir).map_err(|error| Failure::file(dir, &error))? {
@@ -23,19 +23,18 @@ pub(super) fn mark(dir: &Path) -> Result<(), Failure> {
     files::write(&dir.join(MARKER), names)
 }
 
-/// Notes that the cluster came up.
+/// Removes the marker once the cluster is ready.
 pub(super) fn unmark(dir: &Path) {
-    // If the mark stays, the cluster's first entry protects it.
+    // If the marker stays, the cluster's first request still prevents its removal.
     let _ = fs::remove_file(dir.join(MARKER));
 }
 
-/// Whether a folder has such a cluster.
 pub(super) fn is_marked(dir: &Path) -> bool {
     dir.join(MARKER).exists()
 }
 
-/// Removes a marked cluster, unless a replica's log has an entry beyond the first. Returns whether
-/// it did.
+/// Removes a marked cluster, unless a replica's log has more than the first entry. Returns whether
+/// it was removed.
 pub(super) fn discard(dir: &Path) -> Result<bool, Failure> {
     let Ok(listed) = fs::read_to_string(dir.join(MARKER)) else { return Ok(false) };
     let is_name = |name: &&str| {
@@ -44,7 +43,7 @@ pub(super) fn discard(dir: &Path) -> Result<bool, Failure> {
     };
     let created: Vec<_> = listed.lines().filter(is_name).map(|name| dir.join(name)).collect();
     let policy = dir.join("policy.txt");
-    // Without a policy, an earlier run had begun to remove it.
+    // A missing policy means that an earlier run had begun the removal.
     if policy.exists() && !created.iter().all(|folder| has_no_requests(folder)) {
         return Ok(false);
     }
@@ -59,7 +58,7 @@ pub(super) fn discard(dir: &Path) -> Result<bool, Failure> {
     Ok(true)
 }
 
-/// Whether a folder is no replica's, or that of a replica that has surely logged no request.
+/// Returns `true` if the folder is not a replica's, or if its replica certainly logged no request.
 fn has_no_requests(folder: &Path) -> bool {
     let path = folder.join("quorate.toml");
     let log_size = || {

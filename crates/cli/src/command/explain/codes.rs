@@ -1,6 +1,6 @@
-//! The codes of everything but gateways, and what they mean.
+//! Explains the error codes that the tables of `gateway`, `node` and `tiers` do not cover.
 
-/// Name and explanation: what happened, and what to do about it.
+/// Each code with its explanation: what happened, why, and what to do.
 pub(super) const ALL: &[(&str, &str)] = &[
     (
         "agreed-time-ahead",
@@ -19,7 +19,7 @@ pub(super) const ALL: &[(&str, &str)] = &[
          does not reach the gateway (502, 503, 504). Nothing is proven, and nobody lied. Ask \
          another gateway (`--also URL`), or this one without what stands before it.",
     ),
-    // What a verifier finds wrong.
+    // Verifying a response.
     (
         "field-missing",
         "The answer lacks a field that every proven answer carries (Content-Digest, \
@@ -173,7 +173,7 @@ pub(super) const ALL: &[(&str, &str)] = &[
         "The answer verifies, but was agreed longer ago than --max-age accepts. A gateway may \
          replay old valid answers to requests without an Idempotency-Key; or this clock is ahead.",
     ),
-    // What is wrong with evidence against a replica.
+    // Evidence against a replica.
     (
         "evidence-none",
         "The replica's data folder holds no such evidence. Each replica keeps its own: what \
@@ -202,7 +202,7 @@ pub(super) const ALL: &[(&str, &str)] = &[
          or was changed.",
     ),
     ("arguments", "The command line names too little to do anything with."),
-    // What an audit finds wrong.
+    // Audits.
     (
         "audit-entry",
         "An entry of the log is out of its place: its index, time, epoch or kind does \
@@ -266,7 +266,7 @@ pub(super) const ALL: &[(&str, &str)] = &[
          after the first request.",
     ),
     ("audit-folder", "The folder is no data folder of a replica."),
-    // Policies and keys in them.
+    // Policies and their keys.
     (
         "policy-changed",
         "The gateway serves another policy than the one believed for it, and nothing leads from \
@@ -402,7 +402,7 @@ pub(super) const ALL: &[(&str, &str)] = &[
          @query, content-digest and idempotency-key; one of them is missing.",
     ),
     ("signature-component", "The signature covers something that the request does not have."),
-    // What the key-value service answers, ordered and proven.
+    // The built-in services' responses, which are ordered and proven.
     (
         "not-found",
         "The service has nothing there: no value under the key, or a path other than /kv/{key} \
@@ -439,7 +439,7 @@ pub(super) const ALL: &[(&str, &str)] = &[
         "The service runs in several instances beside the replicas, and something asked the \
          replica itself for an answer. This is a defect of Quorate.",
     ),
-    // The client's way to a gateway.
+    // Reaching a gateway, and the commands' own errors.
     (
         "url-scheme",
         "A gateway has an http:// or an https:// URL, and an instance of a service an http:// one, \
@@ -613,7 +613,7 @@ pub(super) const ALL: &[(&str, &str)] = &[
         "The replica that is watched does less than so many things in any course, so there is no \
          such place to crash at. `quorate sim crash-points` without --at says how many there are.",
     ),
-    // The doctor.
+    // `quorate doctor`.
     (
         "answers-differ",
         "Two instances of the service were asked the same and answered differently. Behind a \
@@ -639,7 +639,7 @@ pub(super) const ALL: &[(&str, &str)] = &[
          `headers` and `body`, nothing else. The message names the line.",
     ),
     ("stopped", "A signal ended the command before it was done."),
-    // Keys in files.
+    // Key files.
     (
         "key-missing",
         "A key file is not there. Replicas' keys are made by `quorate init`, clients' \
@@ -673,7 +673,7 @@ pub(super) const ALL: &[(&str, &str)] = &[
     ("keys-count", "There are not as many keys as replicas."),
     ("keys-weak", "A replica's vote key is no sound Ed25519 key."),
     ("keys-shared", "Two replicas have one vote key, and would count as one."),
-    // Why a replica refuses a message of another.
+    // Messages that a replica rejects.
     ("stranger", "A message claims to be by a replica that the committee does not have."),
     ("unsigned", "A message holds no signature where it needs one."),
     ("broken", "A message claims something that cannot be checked at all."),

@@ -1,6 +1,6 @@
-//! Codes of what stands beside or before the replicas, and of the figures of the simulator.
+//! Explains the error codes of layer 2, the session tier and the simulator's figures.
 
-/// Name and explanation, as in the other table.
+/// Each code with its explanation: what happened, why, and what to do.
 pub(super) const ALL: &[(&str, &str)] = &[
     // Layer 2.
     (

@@ -1,4 +1,4 @@
-//! What clients see of a sequencer: answers with receipts, and its pages.
+//! A sequencer's HTTP interface: responses with receipts, and status pages.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_gateway::{Promised, SequencerPage, codes};
@@ -14,13 +14,13 @@ use serde_json::json;
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
-/// How long a client waits for the quorum at most.
+/// How long a request waits for its final receipt.
 const FINAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 
-/// See the module.
+/// Connects the gateway to a running sequencer.
 #[derive(Clone, Debug)]
 pub(super) struct SequencerFront {
     handle: Handle,
@@ -134,7 +134,7 @@ impl quorate_gateway::Sequencer for SequencerFront {
             })?;
             let Fate::Final(receipt) = status else { return Err(unconfirmed()) };
             if (receipt.place, receipt.time) != (answer.receipt.place, answer.receipt.time) {
-                // The first answer became void, and the request was ordered again: this is another.
+                // The first response was rolled back, and the request was ordered again.
                 answer = self.handle.ask(request).await?;
             }
             headers.push(("quorate-final", format!(":{}:", STANDARD.encode(receipt.text()))));

@@ -1,4 +1,4 @@
-//! Keys between the client side and middle tiers, a middle tier's door, and what was saved.
+//! The sealed session tier: creates keys, runs an instance's sidecar, and checks saved exchanges.
 
 use crate::{
     arguments::parse_instance,
@@ -32,11 +32,10 @@ use std::{
 };
 use tokio::sync::{mpsc, watch};
 
-/// A middle tier's own key, and the time at which programs begin, in its folder.
+/// Two files in an instance's key folder: its key, and the time at which its clock starts.
 const TIER_KEY: &str = "tier.key";
 const START_TIME_FILE: &str = "made";
 
-/// Arguments.
 #[derive(clap::Args)]
 #[group(id = "session-sealed")]
 pub(super) struct SealedArguments {
@@ -72,7 +71,7 @@ pub(super) struct SealedArguments {
 }
 
 impl SealedArguments {
-    /// Whether one of these is to be done.
+    /// Returns whether the options select one of this module's actions.
     pub(super) fn is_enabled(&self) -> bool {
         self.make_keys.is_some()
             || self.door.is_some()
@@ -80,7 +79,6 @@ impl SealedArguments {
             || self.check.is_some()
     }
 
-    /// Does it.
     pub(super) fn run(
         &self,
         listen: SocketAddr,
@@ -164,7 +162,7 @@ impl SealedArguments {
         exit
     }
 
-    /// Starts the program's way to the gate, and gives its URL.
+    /// Starts the relay from the program to the gate, and returns its URL.
     async fn start_relay(&self, key: &TierKey) -> Result<Option<String>, Failure> {
         let Some(url) = &self.database else { return Ok(None) };
         let invalid = |reason: String| {
@@ -194,7 +192,7 @@ impl SealedArguments {
         Err(failure.hint("name another --database-listen"))
     }
 
-    /// The program, with time and randomness that it has in common with the other middle tiers.
+    /// Plans the program, which shares its time and randomness with the other instances.
     fn instance(
         &self,
         run: &str,
@@ -221,7 +219,7 @@ impl SealedArguments {
     }
 }
 
-/// A folder for each middle tier, with its own key and what all have in common.
+/// Creates a folder for each instance, with its own key and the shared secret and start time.
 fn create_key_folders(folder: &Path, replicas: u16) -> Result<(), Failure> {
     make_keys(folder, replicas).map_err(|error| keys_failure(&error))?;
     let secret = Share::generate().map(|share| CommonSecret::of([&share]));
@@ -239,7 +237,7 @@ fn create_key_folders(folder: &Path, replicas: u16) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Stands before a program until it is told to stop.
+/// Runs the sidecar in front of a program until a signal stops it.
 async fn serve_sidecar(
     listen: SocketAddr,
     certificate: &TlsArguments,

@@ -2,7 +2,7 @@
 
 use quorate_gateway::Status;
 
-/// Each line's name and text; none where the replica runs no program.
+/// Returns each line's label and text, or nothing if the replica runs no program.
 pub(super) fn lines(status: &Status) -> Vec<(&'static str, String)> {
     let Some(sandbox) = status.instance.as_ref().and_then(|it| it.sandbox.as_ref()) else {
         return Vec::new();
