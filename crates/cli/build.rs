@@ -24,7 +24,7 @@ fn describe_commit(package: &Path) -> String {
             return "not looked up in a debug build".to_owned();
         }
         return commit_from_repository(&root)
-            .unwrap_or_else(|| "unknown: git did not tell".to_owned());
+            .unwrap_or_else(|| "unknown: git gave no answer".to_owned());
     }
     match commit_from_archive(package) {
         Some(commit) => format!("{commit}, as the archive says"),

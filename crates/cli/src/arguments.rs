@@ -17,7 +17,7 @@ pub(crate) fn parse_url(text: &str) -> Result<Url, Failure> {
 pub(crate) fn parse_instance(text: &str) -> Result<Url, Failure> {
     let url = parse_url(text)?;
     if url.endpoint.is_by_tls() {
-        let message = format!("`{text}` is not an http:// URL: instances are asked without TLS");
+        let message = format!("`{text}` is not an http:// URL: instances are called without TLS");
         return Err(Failure::usage("url-scheme", message));
     }
     Ok(url)
@@ -39,8 +39,8 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
         "s" | "" => 1.0,
         "m" | "min" => 60.0,
         "h" => 3600.0,
-        _ => return Err(format!("`{unit}` is no unit of time; use us, ms, s, m or h")),
+        _ => return Err(format!("`{unit}` is not a unit of time; use us, ms, s, m or h")),
     };
-    let number: f64 = number.trim().parse().map_err(|_| format!("`{text}` is no duration"))?;
-    Duration::try_from_secs_f64(number * scale).map_err(|_| format!("`{text}` is no duration"))
+    let number: f64 = number.trim().parse().map_err(|_| format!("`{text}` is not a duration"))?;
+    Duration::try_from_secs_f64(number * scale).map_err(|_| format!("`{text}` is not a duration"))
 }

@@ -149,7 +149,8 @@ pub(crate) async fn audit(
     // `--upstream` the audit continues, and reports that nothing was executed.
     if let Some(instance) = instance.take_if(|_| pruned > 0).filter(|it| it.is_external()) {
         let url = instance.url();
-        let message = format!("{url} cannot begin at entry {pruned}: what lies before was pruned");
+        let message =
+            format!("{url} cannot start at entry {pruned}: the earlier requests were pruned");
         return Err(Failure::usage("audit-from", message).into());
     }
     walk.skip_exchanges(pruned);

@@ -103,7 +103,10 @@ impl Manifest {
                     )));
                 }
                 Some(file) => {
-                    return Err(damaged(format!("{} is not what was written", file.path)));
+                    return Err(damaged(format!(
+                        "{} does not match its hash in the manifest",
+                        file.path
+                    )));
                 }
                 None => return Err(damaged(format!("{} is missing", listed.path))),
             }
@@ -124,13 +127,13 @@ impl Manifest {
             .map_err(|error| match error.kind() {
                 io::ErrorKind::NotFound => Failure::usage(
                     "backup-format",
-                    format_args!("{} is no backup: it holds no {MANIFEST_NAME}", dir.display()),
+                    format_args!("{} is not a backup: it has no {MANIFEST_NAME}", dir.display()),
                 )
-                .hint("`quorate snapshot` makes one"),
+                .hint("`quorate snapshot` creates one"),
                 _ => Failure::file(&path, &error),
             })?;
         let value: serde_json::Value = serde_json::from_str(&text).map_err(|error| {
-            Failure::not_verified("backup-damaged", format!("{MANIFEST_NAME} is no JSON: {error}"))
+            Failure::not_verified("backup-damaged", format!("{MANIFEST_NAME} is not JSON: {error}"))
         })?;
         let format = value.get("format").and_then(serde_json::Value::as_str);
         if format != Some(FORMAT) {
@@ -231,12 +234,12 @@ mod tests {
     fn every_kind_of_damage_is_named() {
         type Change = fn(&Path);
         let changes: [(Change, &str); 7] = [
-            (|dir| fs::write(dir.join("log/log-entries"), b"abd").unwrap(), "is not what was"),
+            (|dir| fs::write(dir.join("log/log-entries"), b"abd").unwrap(), "does not match"),
             (|dir| fs::write(dir.join("log/log-entries"), b"ab").unwrap(), "has 2 bytes, not 3"),
             (|dir| fs::remove_file(dir.join("log/log-entries")).unwrap(), "is missing"),
             (|dir| fs::write(dir.join("log/more"), b"").unwrap(), "log/more does not belong"),
             (|dir| fs::create_dir_all(dir.join("log/deep")).unwrap(), "log/deep does not belong"),
-            (|dir| fs::write(dir.join(MANIFEST_NAME), b"{").unwrap(), "no JSON"),
+            (|dir| fs::write(dir.join(MANIFEST_NAME), b"{").unwrap(), "not JSON"),
             (
                 |dir| {
                     let text = fs::read_to_string(dir.join(MANIFEST_NAME)).unwrap();

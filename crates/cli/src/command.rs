@@ -43,61 +43,61 @@ use crate::{
 pub(crate) enum Command {
     /// Run a local cluster for development
     Dev(dev::Dev),
-    /// Make the keys, policy and configurations of a cluster
+    /// Create the keys, policy and configurations of a cluster
     Init(init::Init),
-    /// Make one organisation's keys, and the file that the others need of it
+    /// Create one organisation's keys, and the public file that the others need
     Member(member::MemberCommand),
-    /// Run one replica, in the foreground
+    /// Run one replica in the foreground
     Start(start::Start),
-    /// Have the replicas go on with a new version of the service's program
+    /// Deploy a new version of the service's program
     Deploy(deploy::Deploy),
     /// Accept a difference between an instance's replay and the log
     AcceptDifference(accept_difference::AcceptDifference),
-    /// Send a request, verify the answer, print its body
+    /// Send a request, verify the response, and print its body
     Curl(curl::Curl),
-    /// Check a saved exchange, offline
+    /// Verify a saved exchange offline
     Verify(verify::Verify),
-    /// Walk a log, check every head, execute every request again
+    /// Check a whole log, and execute every request again
     Audit(audit::Audit),
-    /// Stand before unchanged clients, and pass on verified answers only
+    /// Run a proxy that gives unmodified clients only verified responses
     Proxy(Box<proxy::Proxy>),
-    /// Fetch the final receipt of an earlier answer of a sequencer
+    /// Fetch the final receipt for an earlier response from a sequencer
     Receipt(receipt::Receipt),
-    /// Stand before PostgreSQL, and execute what enough middle tiers ask for
+    /// Run a gate in front of PostgreSQL that executes what f+1 instances ask for
     Gate(gate::Gate),
-    /// Stand before middle tiers, and give clients what enough of them answer
+    /// Run the client side of the session tier, which returns what f+1 instances answer
     Session(session::Session),
-    /// Show how a replica is
+    /// Show the status of a replica
     Status(status::StatusCommand),
-    /// Show how all replicas are, live
+    /// Show the live status of all replicas
     Top(top::Top),
-    /// Back up what a quorum certified of a replica's data
+    /// Back up a replica's certified data
     Snapshot(snapshot::Snapshot),
-    /// Write the log to files, which can be verified without the cluster
+    /// Write the log to files that can be verified without the cluster
     Archive(archive::Archive),
-    /// Make a data folder of a backup
+    /// Restore a replica's data folder from a backup
     Restore(restore::Restore),
-    /// Examine whether a service can stand behind a quorum
+    /// Check whether a service is deterministic enough to replicate
     Doctor(doctor::Doctor),
-    /// Show and acknowledge what a replica holds against others
+    /// Show and acknowledge a replica's evidence against other replicas
     Evidence(evidence::Evidence),
     /// Inject a fault into a replica of a development cluster
     Fault(fault::FaultCommand),
-    /// Put a service under load, and tell latency percentiles
+    /// Put a service under load, and report latency percentiles
     Bench(Box<bench::Bench>),
-    /// Run the cluster on virtual time, under faults that a seed draws
+    /// Simulate a cluster in virtual time, with faults chosen by a seed
     Sim(sim::SimCommand),
-    /// Show, pin or forget the policy that is believed for a gateway
+    /// Show, pin or forget the trusted policy of a gateway
     Policy(policy::PolicyCommand),
-    /// Make a key that signs requests
+    /// Create a key for signing requests
     Keygen(keygen::Keygen),
-    /// Tell more of an error's code
+    /// Explain an error code
     Explain(explain::Explain),
     /// Print a completion script for a shell
     Completions(completions::Completions),
     /// Write the manual pages
     Man(man::Man),
-    /// Run one member of layer 2, in the foreground
+    /// Run one layer 2 sequencer in the foreground
     #[command(hide = true)]
     Sequencer(sequencer::Sequencer),
     /// Run the trusted counter of a replica
@@ -106,7 +106,7 @@ pub(crate) enum Command {
     /// Run the program of a replica's instance
     #[command(hide = true)]
     RunProgram(run_program::RunProgram),
-    /// Print the version, and with --verbose what it was built from and speaks
+    /// Print the version, and with --verbose the build details
     Version(version::Version),
 }
 

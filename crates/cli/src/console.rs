@@ -10,9 +10,9 @@ use std::{
 /// The format of results.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
 pub(crate) enum OutputFormat {
-    /// For people.
+    /// Text for people.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -73,7 +73,7 @@ impl Console {
     pub(crate) fn json(&self, value: &impl Serialize) {
         match serde_json::to_string(value) {
             Ok(text) => self.line(text),
-            Err(error) => self.note(format_args!("the result has no JSON form: {error}")),
+            Err(error) => self.note(format_args!("the result cannot be written as JSON: {error}")),
         }
     }
 
@@ -105,5 +105,5 @@ pub(crate) fn check_write_error(error: &io::Error) -> Result<(), Failure> {
         return Ok(());
     }
     let message = format!("the result could not be written to standard output: {error}");
-    Err(Failure::failed("output", message).hint("what was written until then is not all of it"))
+    Err(Failure::failed("output", message).hint("the output is incomplete"))
 }

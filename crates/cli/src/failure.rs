@@ -79,7 +79,7 @@ impl Failure {
         match changed.filter(|changed| is_replay && !self.message.contains(changed)) {
             Some(changed) => {
                 Self::failed("config-data-differs", format!("{changed}: {}", self.message))
-                    .hint("put the setting back; the data need not be touched")
+                    .hint("restore the old setting; leave the data as it is")
             }
             None => self,
         }

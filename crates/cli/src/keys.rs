@@ -25,7 +25,7 @@ pub(crate) fn key_failure(error: KeyError) -> Failure {
     let failure = Failure { exit, ..Failure::failed(error.code(), &error) };
     match error {
         KeyError::Missing { role: Role::Client, .. } => {
-            failure.hint("`quorate keygen FILE` makes one")
+            failure.hint("`quorate keygen FILE` creates one")
         }
         _ => failure,
     }

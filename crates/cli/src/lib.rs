@@ -11,7 +11,7 @@
 //! | `failure` | defines exit codes, and errors with a code and a hint |
 //! | `files`, `keys` | read and write files and clients' keys |
 //! | `trust`, `verdict` | choose the policy to trust, and describe a verified exchange |
-//! | `http`, `status`, `operations` | send unproven requests, fetch a status, send operator requests |
+//! | `http`, `status`, `operations` | send plain and operator requests, and fetch a status |
 //! | `audit`, `backup` | check a whole log, and a backup's manifest |
 //! | `sequencer_file` | reads `sequencer.toml` |
 //! | `session` | holds what the commands of the session tier share |

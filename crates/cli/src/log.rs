@@ -33,8 +33,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The logging option of long-running commands.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct LogArgument {
-    /// Append events to this file instead of writing them to standard error; SIGHUP opens it
-    /// anew, after logrotate has moved it
+    /// Append log events to this file instead of standard error. SIGHUP reopens it, for logrotate
     #[arg(long, value_name = "FILE")]
     log: Option<PathBuf>,
 }
@@ -53,7 +52,7 @@ enum Message {
 impl LogArgument {
     /// Starts logging at the level that `QUORATE_LOG` sets. SIGHUP no longer ends the process.
     pub(crate) fn start(&self, json: bool) -> Result<LogGuard, Failure> {
-        let failed = |error| Failure::failed("runtime", format!("no log can be written: {error}"));
+        let failed = |error| Failure::failed("runtime", format!("cannot start logging: {error}"));
         let sink = match &self.log {
             None => Sink::StandardError,
             Some(path) => Sink::File {
@@ -174,11 +173,11 @@ impl Sink {
         match open(path) {
             Ok(opened) => {
                 *file = opened;
-                info!(file = %path.display(), "the log goes on in a file that was opened anew");
+                info!(file = %path.display(), "reopened the log file");
             }
             Err(error) => warn!(
                 file = %path.display(), %error, code = "file",
-                "the log could not be opened anew; it goes on in the old file"
+                "cannot reopen the log file; still writing to the old one"
             ),
         }
     }

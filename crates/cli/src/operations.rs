@@ -46,9 +46,10 @@ impl TargetReplicas {
         let others = status.peers.iter().map(|peer| peer.operations.as_ref());
         let all: Option<Vec<_>> = [status.operations.as_ref()].into_iter().chain(others).collect();
         let Some(all) = all.filter(|_| status.development) else {
-            let message = "this is no cluster for development, of which one command tells all";
+            let message =
+                "this is not a development cluster, so one command cannot act for all replicas";
             return Err(Failure::usage("deploy-config", message)
-                .hint("each organisation names its own replica: --config quorate.toml"));
+                .hint("each organisation runs it with --config and its own quorate.toml"));
         };
         let operations = all.into_iter().map(|url| parse_url(url).map(|url| url.endpoint));
         let model = match status.fault_model.as_str() {

@@ -9,7 +9,7 @@ use clap::{CommandFactory as _, FromArgMatches as _};
 use quorate_service::{Service, ServiceNameError, Services};
 use std::{path::Path, process::ExitCode};
 
-/// Puts an ordinary web service behind a quorum: every answer comes with a proof.
+/// Puts an ordinary web service behind a quorum, so that every response comes with a proof.
 #[derive(clap::Parser)]
 #[command(
     name = "quorate",
@@ -18,10 +18,10 @@ use std::{path::Path, process::ExitCode};
     subcommand_required = true,
     arg_required_else_help = true,
     after_help = "Exit codes: 0 done, 1 failed, 2 usage, 3 not verified.\n\
-                  `quorate explain CODE` tells more of an error's code."
+                  `quorate explain CODE` explains an error code."
 )]
 struct Arguments {
-    /// How results are written; `json` gives one object a line
+    /// The format of results; `json` prints one object per line
     #[arg(long, global = true, value_enum, default_value_t = OutputFormat::Text)]
     output: OutputFormat,
     #[command(subcommand)]
@@ -110,8 +110,8 @@ impl Program {
         }
         let names: Vec<_> = self.services.names().map(|name| format!("`{name}`")).collect();
         let help = format!(
-            "The service: {}, or `http://HOST:PORT` of an HTTP program, one instance beside each \
-             replica; `{{i}}` in it stands for the replica's number [default: {first}]",
+            "The service: {}, or the `http://HOST:PORT` of an HTTP program with one instance per \
+             replica; `{{i}}` in the URL is replaced by the replica's number [default: {first}]",
             names.join(", ")
         );
         ["dev", "init"].into_iter().fold(arguments, |arguments, name| {

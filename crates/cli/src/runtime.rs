@@ -8,10 +8,10 @@ pub(crate) fn block_on<F>(future: F) -> Result<F::Output, Failure>
 where
     F: Future,
 {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| Failure::failed("runtime", format!("no event loop: {error}")))?;
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| {
+            Failure::failed("runtime", format!("cannot start the event loop: {error}"))
+        })?;
     Ok(runtime.block_on(future))
 }
 

@@ -34,7 +34,7 @@ const CERTIFICATE_PERIOD: Duration = Duration::from_secs(2);
 #[derive(clap::Args)]
 #[group(id = "session-certificate")]
 pub(crate) struct TlsArguments {
-    /// Take only connections with TLS, and show this certificate (PEM); a renewal needs no restart
+    /// Accept only TLS connections, with this certificate (PEM). A renewal needs no restart
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
     /// The certificate's private key (PEM)
@@ -60,12 +60,12 @@ impl TlsArguments {
 #[derive(clap::Args)]
 #[group(id = "session-limits")]
 pub(crate) struct SessionLimits {
-    /// How many requests are in progress at once: no more than the smallest connection pool of a
-    /// middle tier, or requests could wait for each other
+    /// How many requests may be in progress at once. It must not exceed the smallest connection
+    /// pool of any instance, or requests could deadlock
     #[arg(long, value_name = "N", default_value_t = 4)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=10_000))]
     at_once: u16,
-    /// How many seconds middle tiers have for a request
+    /// How many seconds the instances have to answer a request
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
     max_time: u64,
@@ -97,7 +97,7 @@ pub(crate) async fn serve_metrics(
     if let Some(address) = address {
         let listener = TcpListener::bind(address).await.map_err(|error| {
             Failure::failed("session-listen", format!("{address}: {error}"))
-                .hint("name another --metrics")
+                .hint("choose another --metrics")
         })?;
         tokio::spawn(metrics::serve(listener, text));
     }
@@ -107,11 +107,12 @@ pub(crate) async fn serve_metrics(
 /// Explains why a client side did not start.
 pub(crate) fn front_failure(error: &FrontError) -> Failure {
     match error {
-        FrontError::Replicas(_) => Failure::usage(error.code(), error)
-            .hint("name each middle tier by a --replica of its own"),
+        FrontError::Replicas(_) => {
+            Failure::usage(error.code(), error).hint("pass one --replica for each instance")
+        }
         FrontError::Keys { .. } => Failure::usage(error.code(), error),
         FrontError::Listen { .. } => {
-            Failure::failed(error.code(), error).hint("name another --listen")
+            Failure::failed(error.code(), error).hint("choose another --listen")
         }
     }
 }
@@ -123,15 +124,17 @@ pub(crate) fn gate_failure(error: &GateError) -> Failure {
         _ => Failure::failed(error.code(), error),
     };
     match error {
-        GateError::Database { .. } => failure.hint("does the database run, and may this user in?"),
-        GateError::Listen { .. } => failure.hint("name another --listen"),
+        GateError::Database { .. } => {
+            failure.hint("is the database running, and may this user log in?")
+        }
+        GateError::Listen { .. } => failure.hint("choose another --listen"),
         _ => failure,
     }
 }
 
 /// Explains why keys could not be read or written.
 pub(crate) fn keys_failure(error: &KeysError) -> Failure {
-    Failure::usage(error.code(), error).hint("`quorate session --make-keys DIR` makes keys")
+    Failure::usage(error.code(), error).hint("`quorate session --make-keys DIR` creates keys")
 }
 
 /// Reads the client side's keys.
@@ -161,6 +164,7 @@ pub(crate) fn print_incident(console: &Console, incident: &Incident) {
         }));
         return;
     }
-    let summary = replica.map_or("no f+1 agree".to_owned(), |id| format!("r{id} differs"));
+    let summary =
+        replica.map_or("no f+1 instances agree".to_owned(), |id| format!("r{id} differs"));
     console.line(format_args!("{summary}: {reason}\n  in {about}\n  request {request}"));
 }

@@ -13,22 +13,23 @@ use std::path::{Path, PathBuf};
 /// A program that the replicas run themselves.
 #[derive(clap::Args)]
 pub(crate) struct ProgramArguments {
-    /// The service, as the command line that starts it: each replica runs an instance of its own,
-    /// watches and restores it. `{port}` is replaced by the port to listen at (also in PORT),
-    /// `{i}` by the replica's number, `{dir}` by the instance's private folder
+    /// The command line that starts the service. Each replica runs, watches and restores its own
+    /// instance. `{port}` is replaced by the port to listen on (also in PORT), `{i}` by the
+    /// replica's number, and `{dir}` by the instance's private folder
     #[arg(long, value_name = "COMMAND", conflicts_with = "service")]
     run: Option<String>,
-    /// The folder of the program's files. Each instance works in a copy of it
+    /// The folder with the program's files. Each instance works in a copy of it
     #[arg(long, value_name = "DIR", requires = "run")]
     files: Option<PathBuf>,
-    /// For a program that keeps its state in files alone: start it anew after every so many entries
-    /// of the log, with the files that it wrote. They replace the requests before
+    /// For a program that keeps all its state in files: restart it from those files after this many
+    /// log entries. The files then replace the earlier requests
     #[arg(long, value_name = "ENTRIES", requires = "run")]
     checkpoint_entries: Option<u64>,
-    /// For a program that listens before it is ready: a text that it prints once it is
+    /// For a program that listens before it is ready: the text that it prints once it is ready
     #[arg(long, value_name = "TEXT", requires = "run")]
     ready_output: Option<String>,
-    /// For such a program that prints nothing: how long to wait after each start
+    /// For a program that listens before it is ready and prints nothing: how long to wait after
+    /// each start
     #[arg(long, value_name = "MS", requires = "run")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
     start_wait_ms: Option<u64>,
@@ -82,17 +83,17 @@ impl ProgramArguments {
 /// records them.
 #[derive(clap::Args)]
 pub(crate) struct AnswerArguments {
-    /// Put JSON contents of instances into one spelling: members in the order of their names, no
-    /// blanks
+    /// Rewrite the instances' JSON bodies in canonical form: members sorted by name, no whitespace
     #[arg(long)]
     canonical_json: bool,
-    /// A response field to which instances give different values: dropped, so not covered by proofs
+    /// A response header whose value differs between instances. It is dropped, so proofs do not
+    /// cover it
     #[arg(long, value_name = "NAME")]
     volatile_field: Vec<String>,
-    /// A further request field that instances see and proofs cover, in lower case
+    /// An additional request header that instances see and proofs cover, in lower case
     #[arg(long, value_name = "NAME")]
     request_field: Vec<String>,
-    /// A further response field that clients see and proofs cover, in lower case
+    /// An additional response header that clients see and proofs cover, in lower case
     #[arg(long, value_name = "NAME")]
     response_field: Vec<String>,
 }

@@ -41,9 +41,11 @@ pub(crate) async fn fetch_document(
 /// Describes the lanes that have a problem. Returns `None` if the engine has no lanes.
 pub(crate) fn lanes_text(lanes: &[Lane]) -> Option<String> {
     let problem = |&Lane { owner, leader, probation, .. }: &Lane| match leader {
-        None => Some(format!("r{owner}'s changes its view")),
-        Some(leader) if leader != owner => Some(format!("r{owner}'s is led by r{leader}")),
-        _ if probation > 0 => Some(format!("r{owner}'s is on probation for {probation} batches")),
+        None => Some(format!("r{owner}'s lane is changing its view")),
+        Some(leader) if leader != owner => Some(format!("r{owner}'s lane is led by r{leader}")),
+        _ if probation > 0 => {
+            Some(format!("r{owner}'s lane is on probation for {probation} batches"))
+        }
         _ => None,
     };
     let led = lanes.iter().filter(|lane| lane.leader == Some(lane.owner)).count();
@@ -62,7 +64,7 @@ pub(crate) fn leader_text(layer2: &Layer2Status) -> String {
     let others = layer2.members.iter().filter(|it| it.name != *leader);
     let others = others.map(|it| format!(", {} {}", it.name, role(it))).collect::<String>();
     let alone = if layer2.paired { "" } else { ", alone" };
-    format!("{leader} leads in epoch {}{alone}{others}", layer2.epoch)
+    format!("{leader} leads in term {}{alone}{others}", layer2.epoch)
 }
 
 /// Describes the progress of both layers.
@@ -104,7 +106,7 @@ pub(crate) fn is_silence(evidence: &Value) -> bool {
 pub(crate) fn charge(evidence: &Value) -> String {
     if let Some(kind) = evidence.get("copy").and_then(Value::as_str) {
         let slot = evidence.get("slot").map_or("?".to_owned(), Value::to_string);
-        let kind = if kind == "silent" { "gave no answer" } else { "answered otherwise" };
+        let kind = if kind == "silent" { "gave no answer" } else { "answered differently" };
         return format!("its instance of the service {kind} in slot {slot}");
     }
     let charge = evidence.get("charge").and_then(Value::as_str);
@@ -137,11 +139,11 @@ mod tests {
             oldest_pending_ms: 40,
             members: vec![member("s0", Some("leading")), member("s1", Some("standby"))],
         };
-        assert_eq!(leader_text(&layer2), "s0 leads in epoch 2, s1 standby");
+        assert_eq!(leader_text(&layer2), "s0 leads in term 2, s1 standby");
         let heights = "soft height 120, final height 118, 2 not final: 900 bytes, the oldest 40 ms";
         assert_eq!(heights_text(&layer2), heights);
         (layer2.paired, layer2.settled, layer2.members[1].role) = (false, 120, None);
-        assert_eq!(leader_text(&layer2), "s0 leads in epoch 2, alone, s1 SILENT");
+        assert_eq!(leader_text(&layer2), "s0 leads in term 2, alone, s1 SILENT");
         assert_eq!(heights_text(&layer2), "soft height 120, final height 120, all of it final");
         layer2.leader = None;
         assert_eq!(leader_text(&layer2), "NOBODY LEADS: s0 leading, s1 SILENT");
@@ -153,8 +155,8 @@ mod tests {
             |owner, leader, probation| Lane { owner, view: 0, leader, batches: 9, probation };
         let lanes =
             [lane(0, Some(0), 0), lane(1, None, 0), lane(2, Some(3), 5), lane(3, Some(3), 7)];
-        let text = "2 of 4 led by their owners; r1's changes its view; r2's is led by r3; \
-                    r3's is on probation for 7 batches";
+        let text = "2 of 4 led by their owners; r1's lane is changing its view; r2's lane is led \
+                    by r3; r3's lane is on probation for 7 batches";
         assert_eq!((lanes_text(&lanes).as_deref(), lanes_text(&[])), (Some(text), None));
     }
 
@@ -163,7 +165,10 @@ mod tests {
         let evidence = json!({ "charge": "double-vote", "messages": ["", ""] });
         assert_eq!(charge(&evidence), "double-vote, proven by 2 messages (see --output json)");
         let instance = |kind: &str| charge(&json!({ "copy": kind, "slot": 7 }));
-        assert_eq!(instance("differs"), "its instance of the service answered otherwise in slot 7");
+        assert_eq!(
+            instance("differs"),
+            "its instance of the service answered differently in slot 7"
+        );
         assert_eq!(instance("silent"), "its instance of the service gave no answer in slot 7");
     }
 }

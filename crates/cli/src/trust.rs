@@ -15,12 +15,12 @@ use std::path::{Path, PathBuf};
 /// The trust options of commands that verify proofs.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct PolicyArgument {
-    /// The policy to believe; else $QUORATE_POLICY, else the one pinned for the URL's authority,
-    /// else the one that the gateway serves, which is then pinned
+    /// The policy to trust [default: $QUORATE_POLICY, or the policy pinned for the URL's host and
+    /// port, or the one that the gateway serves, which is then pinned]
     #[arg(long, value_name = "FILE")]
     pub(crate) policy: Option<PathBuf>,
-    /// The authorities to believe about the certificates of https gateways, in PEM; else those of
-    /// $SSL_CERT_FILE, else the system's
+    /// The certificate authorities to trust for https gateways, in PEM [default: $SSL_CERT_FILE, or
+    /// the system's]
     #[arg(long, value_name = "FILE")]
     pub(crate) cacert: Option<PathBuf>,
 }
@@ -28,8 +28,8 @@ pub(crate) struct PolicyArgument {
 /// The trust option of commands that contact gateways but verify no proof.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct CacertArgument {
-    /// The certificate authorities to trust for https URLs, in PEM; else those of $SSL_CERT_FILE,
-    /// else the system's
+    /// The certificate authorities to trust for https URLs, in PEM [default: $SSL_CERT_FILE, or the
+    /// system's]
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
 }
@@ -85,7 +85,7 @@ pub(crate) fn keep(
     pins.add(endpoint, &trusted.policy).map_err(pin_failure)?;
     console.note(format_args!(
         "note: the policy that {endpoint} serves is now pinned in {}; compare its digest {} with \
-         one that you have from elsewhere",
+         one from another source",
         pins.path(endpoint).display(),
         digest_value(&trusted.policy.digest()),
     ));
@@ -127,9 +127,9 @@ pub(crate) fn trust_failure(error: TrustError) -> Failure {
 pub(crate) fn way_out(error: &TransportError) -> &'static str {
     match error {
         TransportError::Untrusted(_) => {
-            "`--cacert FILE` names the authority that issued it; the URL's host must stand in it"
+            "pass its issuer with `--cacert FILE`; the certificate must name the URL's host"
         }
-        TransportError::Authorities(_) => "name the file by --cacert or $SSL_CERT_FILE",
+        TransportError::Authorities(_) => "pass the file with --cacert or $SSL_CERT_FILE",
         TransportError::Handshake(_) => "is it an http:// gateway?",
         TransportError::NoHttp => "a gateway with a certificate speaks TLS: write https:// instead",
         _ => "is the gateway running? `quorate dev` starts a cluster",

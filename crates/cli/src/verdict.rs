@@ -219,7 +219,7 @@ pub(crate) fn check_age(verdict: &Verdict, max_age_s: Option<u64>) -> Result<(),
     }
     let message = format!("the answer was agreed {age_s} s ago; at most {limit_s} s are accepted");
     Err(Failure::not_verified("too-old", message)
-        .hint("a gateway may replay old answers; ask another, and see whether the clock is right"))
+        .hint("a gateway may replay old answers; ask another one, and check this machine's clock"))
 }
 
 #[cfg(test)]

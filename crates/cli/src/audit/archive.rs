@@ -120,7 +120,7 @@ pub(crate) async fn audit(
     let started = Instant::now();
     ChainRules::of_policy(policy.text()).map_err(|error| Failure::usage(error.code(), error))?;
     let (Some(first), Some(last)) = (files.parts().first(), files.parts().last()) else {
-        return Err(Failure::usage("audit-folder", "the archive holds no file").into());
+        return Err(Failure::usage("audit-folder", "the archive has no files").into());
     };
     let open = |part| files.open(part, policy).map_err(to_audit_error);
     let certified = witnessed(policy, open(*last)?.certificate());
@@ -128,7 +128,7 @@ pub(crate) async fn audit(
     let (service, mut instance) = match replayer {
         Replayer::Service(service) => (service, None),
         Replayer::Instance(_) if from > 1 => {
-            let message = format!("an instance cannot begin at entry {from}");
+            let message = format!("an instance cannot start at entry {from}");
             return Err(Failure::usage("audit-from", message).into());
         }
         Replayer::Instance(instance) => (Some(instance.url().to_owned()), Some(instance)),
@@ -173,6 +173,6 @@ pub(crate) async fn audit(
         (summary.executed_by, summary.accepted_differences) = (Some(executed), accepted);
     }
     let count = files.parts().len();
-    let notes = vec![format!("{count} files of an archive, which publishes no tiles")];
+    let notes = vec![format!("{count} files of an archive; archives have no tiles to check")];
     Ok(report::AuditReport::new(policy, &certified, summary, notes, started.elapsed()))
 }

@@ -48,7 +48,7 @@ impl DataFolder {
         let log = [dir.join("log"), dir.join("data/log"), dir.clone()];
         let has_log = |path: &&PathBuf| path.join("log-entries").is_file();
         let log = log.iter().find(has_log).ok_or_else(|| {
-            let message = format!("{} is no data folder of a replica", dir.display());
+            let message = format!("{} is not a replica's data folder", dir.display());
             Failure::usage("audit-folder", message)
                 .hint("name the folder that holds `log`, such as cluster/r0/data")
         })?;
@@ -136,7 +136,7 @@ impl DataFolder {
         check_certificate(policy, &certificate, last)?;
         let record = &certificate.record;
         if (frontier.size(), frontier.root()) != (certificate.head.size, certificate.head.root) {
-            let reason = "the snapshot's frontier is not that of its head";
+            let reason = "the snapshot's frontier does not match its head";
             return Err(Finding::at(last, "audit-state", reason).into());
         }
         let sealed = signatures.seal(&replay.root());
@@ -224,11 +224,11 @@ impl DataFolder {
         }
         if self.uncertified > 0 {
             let count = self.uncertified;
-            notes.push(format!("{count} entries behind the newest certified head are not checked"));
+            notes.push(format!("{count} entries after the newest certified head are not checked"));
         }
         if self.torn_bytes > 0 {
             notes.push(format!(
-                "{} bytes behind the last whole entry or certificate are passed over, as after a \
+                "{} bytes after the last complete entry or certificate are ignored, as after a \
                  crash",
                 self.torn_bytes
             ));

@@ -76,7 +76,7 @@ impl AuditReport {
             (Some(reason), _) => format!("not re-executed: {reason}"),
             (None, Some(instance)) => match self.accepted_differences {
                 Some(count) => format!(
-                    "re-executed by {instance}, all answers equal but for {count} accepted \
+                    "re-executed by {instance}, all answers equal except for {count} accepted \
                      differences"
                 ),
                 None => format!("re-executed by {instance}, all answers equal"),

@@ -196,7 +196,7 @@ impl GatewaySource {
             404 => Err(Finding::at(
                 index,
                 "audit-withheld",
-                format!("the gateway certified it and does not give {path}"),
+                format!("it is certified, but the gateway does not serve {path}"),
             )
             .into()),
             _ => Err(crate::http::unexpected(&self.endpoint, &response).into()),
@@ -237,8 +237,9 @@ impl GatewaySource {
             });
         }
         while let Some(finished) = fetches.join_next().await {
-            let (position, index, result) = finished
-                .map_err(|error| Failure::failed("runtime", format!("a request ended: {error}")))?;
+            let (position, index, result) = finished.map_err(|error| {
+                Failure::failed("runtime", format!("a request's task failed: {error}"))
+            })?;
             let response = result?;
             match response.status {
                 200 => {}
@@ -247,20 +248,20 @@ impl GatewaySource {
                     continue;
                 }
                 403 => {
-                    let reason = "exchanges are shown to their operators alone, who \
-                                  audit a data folder or a backup"
+                    let reason = "the gateway does not publish exchanges; its operators can audit \
+                                  a data folder or a backup"
                         .to_owned();
                     self.withheld = Some(reason.clone());
                     return Ok(Exchanges::Withheld(reason));
                 }
                 404 => {
-                    let reason = "the gateway certified it and does not give its exchange";
+                    let reason = "it is certified, but the gateway does not serve its exchange";
                     return Err(Finding::at(index, "audit-withheld", reason).into());
                 }
                 _ => return Err(crate::http::unexpected(&self.endpoint, &response).into()),
             }
             let exchange = parse_exchange(&response.body).ok_or_else(|| {
-                Finding::at(index, "audit-exchange", "what the gateway gives is no exchange")
+                Finding::at(index, "audit-exchange", "the gateway's response is not an exchange")
             })?;
             if let Some(slot) = exchanges.get_mut(position) {
                 *slot = Some(exchange);
@@ -313,7 +314,7 @@ fn split_bundle(mut bytes: &[u8], first: u64, width: u64) -> Result<Vec<String>,
     if bytes.is_empty() {
         return Ok(entries);
     }
-    let reason = "the bundle holds more than its entries";
+    let reason = "the bundle has extra bytes after its entries";
     Err(Finding::at(first + width, "entry-malformed", reason).into())
 }
 

@@ -90,7 +90,7 @@ impl TileChecker {
         for (position, hash) in (0..).zip(hashes) {
             let offset = usize::try_from(position).unwrap_or(usize::MAX).saturating_mul(32);
             if published.get(offset..offset.saturating_add(32)) != Some(&hash.0[..]) {
-                let reason = format!("the tile of level {level} does not follow from the entries");
+                let reason = format!("the tile of level {level} does not match the entries");
                 return Err(Finding::at(entry(position), "audit-tile", reason).into());
             }
         }

@@ -63,7 +63,7 @@ impl FreshInstance {
     pub(crate) fn new(url: &str, config: Option<&Path>, policy: &Policy) -> Result<Self, Failure> {
         let parsed = parse_instance(url)?;
         if parsed.path != "/" || parsed.query != "?" {
-            let message = format!("`{url}` names more than a host and a port");
+            let message = format!("`{url}` must have only a host and a port");
             return Err(Failure::usage("audit-upstream", message));
         }
         let config = config.map(|path| load_cluster_config(path, policy)).transpose()?;
@@ -76,9 +76,10 @@ impl FreshInstance {
         let folder = fresh_folder("quorate-audit")?;
         let mut owned = OwnedProgram { program: None, folder: folder.clone() };
         let plan = config.program_in(folder).ok_or_else(|| {
-            let message = format!("{} names no program that its replica runs", path.display());
+            let message =
+                format!("{} does not configure a program for its replica to run", path.display());
             Failure::usage("audit-upstream", message)
-                .hint("start a fresh instance of the service, and name it by --upstream")
+                .hint("start a fresh instance of the service, and pass its URL with --upstream")
         })?;
         let retries = Retries::new(plan.start_timeout);
         let program = owned.program.insert(Program::new(plan));
@@ -142,8 +143,12 @@ impl FreshInstance {
         self.differences.check_all_accepted()?;
         let url = &self.url;
         let executed = match (self.unanswered, self.next_version) {
-            (Some(index), _) => format!("{url}, up to entry {index}, which operators left out"),
-            (_, Some((index, _))) => format!("{url}, up to a new version by entry {index}"),
+            (Some(index), _) => {
+                format!("{url}, up to entry {index}, which operators chose to skip")
+            }
+            (_, Some((index, _))) => {
+                format!("{url}, up to the new version decided by entry {index}")
+            }
             _ => url.clone(),
         };
         Ok((executed, self.differences.accepted()))
@@ -234,7 +239,8 @@ impl FreshInstance {
 fn load_cluster_config(path: &Path, policy: &Policy) -> Result<Config, Failure> {
     let config = Config::load(path).map_err(|error| Failure::config(path, &error))?;
     if config.policy().digest() != policy.digest() {
-        let message = format!("{} is not of the cluster whose policy is believed", path.display());
+        let message =
+            format!("{} belongs to a different cluster than the trusted policy", path.display());
         return Err(Failure::usage("config-policy-differs", message));
     }
     Ok(config)

@@ -97,7 +97,7 @@ impl<'a> LogWalk<'a> {
         let service =
             services.make(name).map(|service| with_layer2(service, policy)).transpose()?;
         if from >= head.size {
-            let message = format!("the log has {} entries, so none is {from}", head.size);
+            let message = format!("the log has {} entries, so there is no entry {from}", head.size);
             return Err(Failure::usage("audit-from", message));
         }
         let not_executed = if from > 1 {
@@ -225,22 +225,24 @@ impl<'a> LogWalk<'a> {
             return invalid(&format!("it says that it is entry {}", entry.index));
         }
         if entry.epoch != Epoch(0) {
-            return invalid("its epoch is not that of the policy");
+            return invalid("its epoch does not match the policy");
         }
         match (index, &entry.kind) {
             (0, EntryKind::Policy(digest)) if *digest == self.policy.digest() => {}
             (0, EntryKind::Policy(_)) => return invalid("the log begins with another policy"),
             (0, _) => return invalid("the log does not begin with its policy"),
-            (_, EntryKind::Policy(_)) => return invalid("a second policy, which nothing leads to"),
+            (_, EntryKind::Policy(_)) => {
+                return invalid("it is a second policy, which the log does not authorise");
+            }
             _ => {}
         }
         match &self.last {
-            Some(last) if entry.time < last.time => invalid("it is older than the entry before"),
+            Some(last) if entry.time < last.time => invalid("it is older than the previous entry"),
             Some(last) if entry.time == last.time && last.index.0 == 0 => {
-                invalid("it is no later than the beginning of the log")
+                invalid("it is not newer than the log's first entry")
             }
             Some(last) if entry.time == last.time && entry.state != last.state => {
-                invalid("the entries of one slot state different states")
+                invalid("the entries of one slot have different state roots")
             }
             _ => Ok(()),
         }
@@ -293,7 +295,7 @@ impl<'a> LogWalk<'a> {
     /// Records the root that a head claims for its size.
     pub(super) fn expect_head(&mut self, head: &Head, entry: u64) -> Result<(), Finding> {
         if head.size <= entry {
-            let reason = "the head that should prove it is smaller than the log up to it";
+            let reason = "the head that should prove it does not include it";
             return Err(Finding::at(entry, "audit-head", reason));
         }
         // The log has grown since the audit began. Roots beyond its head cannot be recomputed.
@@ -339,7 +341,7 @@ impl<'a> LogWalk<'a> {
         }
         let mut reason = diverged.reason;
         if let Some(name) = &self.guessed_service {
-            reason += &format!(" (assuming the service `{name}`; --service names another)");
+            reason += &format!(" (assuming the service `{name}`; use --service to choose another)");
         }
         Err(Finding::at(diverged.index.0, "audit-state", reason))
     }
@@ -404,6 +406,6 @@ pub(crate) fn check_exchange(
         .map_err(|error| invalid(&error))?;
     match exchange_digest(&request.salt, &base) == *digest {
         true => Ok(()),
-        false => Err(invalid(&"the exchange is not the one that its entry was made from")),
+        false => Err(invalid(&"the exchange does not match its entry's digest")),
     }
 }

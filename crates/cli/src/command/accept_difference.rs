@@ -30,23 +30,24 @@ const POLL_PERIOD: Duration = Duration::from_millis(250);
     quorate accept-difference --entry 7 --differs body\n  \
     quorate accept-difference --config replica/quorate.toml --entry 7 \\\n    \
     --differs headers,body --later GET,HEAD --path /clock\n\n\
-    An instance that answers a replayed request differently from the log does not serve.\n\
-    `quorate status` names the entry and prints this command; data/differences.txt shows both\n\
-    answers. Accept a difference only if it is harmless, such as a clock in a page: the service\n\
-    goes on from the replayed state, and an acceptance cannot be taken back.\n\n\
-    A cluster on this machine (`quorate dev`) accepts at once. Of several organisations each runs\n\
-    the command with --config. It takes effect once a quorum has, and the log records it.")]
+    An instance that answers a replayed request differently from the log does not serve\n\
+    requests. `quorate status` names the entry and prints this command; data/differences.txt\n\
+    shows both responses. Accept a difference only if it is harmless, such as a clock in a\n\
+    page: the service continues from the replayed state, and an acceptance cannot be undone.\n\n\
+    A local cluster (`quorate dev`) accepts at once. With several organisations, each runs the\n\
+    command with --config. The acceptance takes effect once a quorum has run it, and the log\n\
+    records it.")]
 pub(crate) struct AcceptDifference {
-    /// The entry of the log whose answer differs
+    /// The log entry whose response differs
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     entry: u64,
-    /// The parts that may differ: status, headers, body, or no-answer to leave the request out
+    /// The parts that may differ: status, headers, body; or no-answer to skip the request
     #[arg(long, value_name = "PARTS")]
     differs: Parts,
-    /// Also accept it for later requests with these methods, up to the log's present end
+    /// Also accept it for later requests with these methods, up to the current end of the log
     #[arg(long, value_name = "METHODS", value_delimiter = ',')]
     later: Vec<String>,
-    /// Limit --later to paths that begin with this
+    /// Limit --later to paths with this prefix
     #[arg(long, value_name = "PREFIX", requires = "later")]
     path: Option<String>,
     /// The quorate.toml of this organisation's replica, which runs on this machine
@@ -142,7 +143,7 @@ async fn reachable_replicas(
         }
     }
     if reached.len() < target.needed {
-        let message = format!("{} replicas have to accept, and too few answer", target.needed);
+        let message = format!("{} replicas must accept, but too few are reachable", target.needed);
         return Err(Failure::failed("difference-unanswered", message));
     }
     // One organisation may accept a difference that only the others' instances have, and the

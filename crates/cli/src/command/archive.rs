@@ -28,14 +28,15 @@ const WRITER: &str = "command";
     quorate archive --config cluster/r3/quorate.toml --out archive\n  \
     quorate audit --policy policy.txt archive\n  \
     quorate verify --policy policy.txt --archive archive --entry 4711\n\n\
-    Writes entries with their requests and answers up to the newest certified head, and goes on\n\
-    where the files in FOLDER end. The replica may run. Each file proves itself: copy, move or\n\
-    remove them as you like. They hold no keys and no votes.")]
+    Writes entries with their requests and responses, up to the newest certified head. It\n\
+    continues after the last file in FOLDER. The replica may be running. Each file can be\n\
+    verified on its own, so you can copy, move or delete files freely. They contain no keys and\n\
+    no votes.")]
 pub(crate) struct Archive {
     /// The replica's quorate.toml
     #[arg(long)]
     config: PathBuf,
-    /// The folder of the files; made where there is none
+    /// The archive folder; created if it does not exist
     #[arg(long, value_name = "FOLDER")]
     out: PathBuf,
 }
@@ -75,7 +76,7 @@ impl Archive {
         if console.is_json() {
             console.json(&report);
         } else if report.files.is_empty() {
-            console.line(format_args!("archived: nothing is certified behind entry {first}"));
+            console.line(format_args!("archived: nothing new is certified from entry {first} on"));
         } else {
             let (last, count) = (end - 1, report.files.len());
             console.line(format_args!("archived: entries {first} to {last}, files: {count}"));

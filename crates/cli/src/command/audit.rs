@@ -26,29 +26,30 @@ use std::path::{Path, PathBuf};
     quorate audit --policy policy.txt --upstream http://127.0.0.1:9004 http://127.0.0.1:7400\n  \
     quorate audit --policy policy.txt --config r0/quorate.toml r0/data\n  \
     quorate audit --policy policy.txt archive\n\n\
-    Checks the newest head, the head of every slot, every tile and every exchange against its\n\
-    entry, executes all requests again, and compares the state roots; in a folder, those of the\n\
-    newest snapshot too. Gateways show requests and answers in development alone: elsewhere only\n\
-    operators can have them executed again, from a data folder or a backup. The first thing found\n\
-    wrong ends the audit with exit 3 and is named. A folder is only read, and may be in use.")]
+    Checks the newest head, every slot's head, every tile, and every exchange against its\n\
+    entry. Executes all requests again and compares the state roots, in a folder also those of\n\
+    the newest snapshot. Only development gateways publish requests and responses; otherwise an\n\
+    operator must audit a data folder or a backup to execute them again. The audit stops at the\n\
+    first defect, names it, and exits with code 3. A folder is only read, and may be in use.")]
 pub(crate) struct Audit {
     #[command(flatten)]
     policy: trust::PolicyArgument,
-    /// The first entry to check; those before it only enter the Merkle root, and nothing is
-    /// executed again, since the state before it is not known
+    /// The first entry to check. Earlier entries only count towards the Merkle root, and no request
+    /// is executed again, because the state before this entry is unknown
     #[arg(long, value_name = "N", default_value_t = 0)]
     from: u64,
-    /// The service to execute again; else what the gateway says, or the one that `dev` would take
+    /// The service that executes the requests again [default: the one that the gateway or folder
+    /// names, or else the default of `dev`]
     #[arg(long, value_name = "S")]
     service: Option<String>,
-    /// A fresh instance of a service that runs outside, to execute everything again
+    /// A fresh instance of the HTTP program, which executes all requests again
     #[arg(long, value_name = "URL", conflicts_with = "service")]
     upstream: Option<String>,
-    /// A replica's quorate.toml, for its `[limits]` and public URLs; without --upstream, also for
-    /// the program that the replica runs, which is started once more to execute everything again
+    /// A replica's quorate.toml, for its `[limits]` and public URLs. Without --upstream, the audit
+    /// also starts a fresh instance of that replica's program to execute all requests again
     #[arg(long, value_name = "FILE", conflicts_with = "service")]
     config: Option<PathBuf>,
-    /// A gateway, a replica's data folder, a backup, or files of `quorate archive`
+    /// A gateway, a replica's data folder, a backup, or files from `quorate archive`
     #[arg(value_name = "URL or DIR")]
     source: String,
 }
@@ -74,10 +75,12 @@ impl Audit {
                     console.json(&json);
                 }
                 let advice = match code {
-                    "audit-state" => "check that --service or --config is what made this log; ",
+                    "audit-state" => {
+                        "check that --service or --config matches the service that wrote this log; "
+                    }
                     _ => "",
                 };
-                Err(failure.hint(format!("{advice}`quorate explain {code}` tells more")))
+                Err(failure.hint(format!("{advice}`quorate explain {code}` has details")))
             }
         }
     }
@@ -105,7 +108,7 @@ impl Audit {
         let upstream = match (&self.upstream, &self.config) {
             (None, None) => return Ok(Replayer::Service(self.service.clone())),
             _ if self.from > 1 => {
-                let message = format!("a fresh instance cannot begin at entry {}", self.from);
+                let message = format!("a fresh instance cannot start at entry {}", self.from);
                 return Err(Failure::usage("audit-from", message));
             }
             (Some(url), config) => FreshInstance::new(url, config.as_deref(), policy)?,
@@ -116,8 +119,8 @@ impl Audit {
 
     fn policy_for_files(&self) -> Result<Policy, Failure> {
         let file = self.policy.given().ok_or_else(|| {
-            Failure::usage("policy-needed", "a folder has no policy that could be believed")
-                .hint("name it by --policy or $QUORATE_POLICY")
+            Failure::usage("policy-needed", "auditing a folder needs a trusted policy")
+                .hint("pass it with --policy or $QUORATE_POLICY")
         })?;
         trust::read_policy(&file)
     }

@@ -12,7 +12,7 @@ use crate::{
     quorate completions zsh > \"${fpath[1]}/_quorate\"\n  \
     quorate completions fish > ~/.config/fish/completions/quorate.fish")]
 pub(crate) struct Completions {
-    /// Which shell
+    /// The shell to generate the script for
     shell: clap_complete::Shell,
 }
 

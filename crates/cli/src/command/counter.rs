@@ -9,13 +9,13 @@ use std::path::PathBuf;
 
 #[derive(clap::Args)]
 pub(crate) struct Counter {
-    /// The chain's origin, where a replica starts the counter
+    /// The chain's origin, if a replica starts the counter
     #[arg(long, required_unless_present = "socket", conflicts_with = "socket")]
     origin: Option<String>,
-    /// Run on its own, and listen here: `counter_socket` in the replica's quorate.toml
+    /// Run standalone and listen on this socket (`counter_socket` in the replica's quorate.toml)
     #[arg(long, value_name = "PATH", requires = "replica_user")]
     socket: Option<PathBuf>,
-    /// The user as which the replica runs, by name or id; no other may connect
+    /// The user that the replica runs as, by name or id. No other user may connect
     #[arg(long, value_name = "USER", requires = "socket")]
     replica_user: Option<String>,
 }

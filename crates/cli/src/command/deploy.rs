@@ -33,19 +33,19 @@ const NOT_READY: &str = "program-not-ready";
     quorate deploy --run 'flask --app shop run --port {port}' --files shop\n  \
     quorate deploy --config replica/quorate.toml --files shop-2 \\\n    \
     --run 'flask --app shop run --port {port}'\n\n\
-    A cluster on this machine (`quorate dev`) takes the version at once. Of several organisations\n\
-    each runs the command with --config, with the same command line and the same files; once a\n\
-    quorum did, all instances go on with the version, from the same request on. What the program\n\
-    wrote to its folder stays; what it kept in memory alone is gone.")]
+    A local cluster (`quorate dev`) switches to the version at once. With several\n\
+    organisations, each runs the command with --config, and with the same command line and\n\
+    files. Once a quorum has done so, all instances switch at the same request. Files that the\n\
+    program wrote to its folder are kept; state that it held only in memory is lost.")]
 pub(crate) struct Deploy {
     /// The command line that starts the new version, with `{port}`, `{i}` and `{dir}` as in `dev`
     #[arg(long, value_name = "COMMAND")]
     run: String,
-    /// The folder of its files. Without it, the current folder in a cluster of `quorate dev`, else
-    /// none
+    /// The folder with the version's files [default: the current folder for a `quorate dev`
+    /// cluster, otherwise none]
     #[arg(long, value_name = "DIR")]
     files: Option<PathBuf>,
-    /// A text that this version prints once it is ready; '' for none [default: as configured]
+    /// The text that this version prints once it is ready; '' for none [default: as configured]
     #[arg(long, value_name = "TEXT")]
     ready_output: Option<String>,
     /// How long to wait after each start of this version [default: as configured]
@@ -127,14 +127,14 @@ async fn propose(
             // A replica that is down does not block the others.
             Err(failure) if target.needed > 1 && failure.code == "connect" => {
                 console.note(format_args!(
-                    "{endpoint} cannot be reached; run the same command again when it can"
+                    "{endpoint} cannot be reached; run the same command again once it is back"
                 ));
             }
             Err(failure) => return Err(failure),
         }
     }
     let Some(staged) = last.filter(|_| reached.len() >= target.needed) else {
-        let message = format!("{} replicas have to accept, and too few answer", target.needed);
+        let message = format!("{} replicas must accept, but too few are reachable", target.needed);
         return Err(Failure::failed("deploy-unanswered", message));
     };
     // One organisation cannot know whether the others already form a quorum, and any operator may
@@ -142,9 +142,9 @@ async fn propose(
     let may_repeat =
         target.keys.is_some() || request.ready_output.is_some() || request.start_wait_ms.is_some();
     if !(is_change || may_repeat && is_deployed(&reached, &staged.version).await?) {
-        let message = format!("the service runs this very version, {}", staged.version);
+        let message = format!("the service already runs this version, {}", staged.version);
         return Err(Failure::failed("deploy-same-version", message)
-            .hint("the command line and the files are those that it was given last"));
+            .hint("the command line and the files are the same as in the last deployment"));
     }
     request.accept = true;
     for endpoint in &reached {
@@ -239,14 +239,14 @@ async fn wait_for_rollout(
                     format!("the new version does not run at r{}: {reason}", status.replica);
                 let hint = match code.as_str() {
                     NOT_READY => "repeat this command with --ready-output and the new text",
-                    _ => "the way back: deploy the old command line and files again",
+                    _ => "to roll back, deploy the old command line and files again",
                 };
                 return Err(Failure::failed(code, message).hint(hint));
             }
             _ if timed_out => {
                 let message = format!("r{} does not run the new version yet", status.replica);
                 return Err(Failure::failed("deploy-unanswered", message)
-                    .hint("`quorate status` tells how it goes on"));
+                    .hint("`quorate status` shows the progress"));
             }
             _ => sleep(POLL_PERIOD).await,
         }
@@ -272,15 +272,17 @@ fn print_progress(console: &Console, version: &str, progress: &Progress) {
         Progress::StoredForReplay if console.is_json() => {
             console.json(&json!({ "version": version, "running": false, "taken_in": true }));
         }
-        Progress::StoredForReplay => console.line("taken in, for the requests that it executed"),
+        Progress::StoredForReplay => {
+            console.line("stored, to replay the requests that this version executed")
+        }
         Progress::Running(decided) => {
             console.line(format_args!("running   decided by entry {decided}"));
         }
         Progress::AwaitingQuorum(status) => {
             console.line(format_args!("accepted  {}", acceptances_text(status)));
             console.note(
-                "the others run the same command; where the version that they are told differs, \
-                 the command line or the files do",
+                "the other operators must run the same command; if they get a different version, \
+                 their command line or files differ",
             );
         }
     }

@@ -54,36 +54,38 @@ use tokio::sync::mpsc;
                         quorate dev --engine cometbft    # ordered by CometBFT\n  \
                         quorate dev --layer2             # answers at once, proven a moment later")]
 pub(crate) struct Dev {
-    /// How many replicas; 3f+1 survive f faults, with trusted counters 2f+1 [default: 4, or 3]
+    /// The number of replicas. Tolerating f faults takes 3f+1, or 2f+1 with trusted counters
+    /// [default: 4, or 3 with trusted counters]
     #[arg(long)]
     replicas: Option<u16>,
-    /// The ordering engine: pbft; dqpbft, in which every replica proposes; or cometbft, a program
-    /// of its own beside each replica. With trusted counters, for 2f+1 replicas: hybster,
-    /// dqhybster; for many replicas: linear-hybster, destiny [default: pbft]
+    /// The ordering engine: pbft; dqpbft, in which every replica proposes; or cometbft, which runs
+    /// as a separate program next to each replica. With trusted counters and 2f+1 replicas:
+    /// hybster, dqhybster, and for many replicas linear-hybster, destiny [default: pbft]
     #[arg(long)]
     engine: Option<String>,
-    /// The program of the engine cometbft [default: the one on PATH, or where Go installs it]
+    /// The CometBFT binary for --engine cometbft [default: the one on PATH, or where Go installs
+    /// it]
     #[arg(long, value_name = "PROGRAM")]
     cometbft: Option<PathBuf>,
-    /// The service: `kv`, `cart`, or `http://HOST:PORT` of an HTTP program, one instance beside
-    /// each replica; `{i}` in it stands for the replica's number [default: kv]
+    /// The service: `kv`, `cart`, or the `http://HOST:PORT` of an HTTP program with one instance
+    /// per replica; `{i}` in the URL is replaced by the replica's number [default: kv]
     #[arg(long)]
     service: Option<String>,
     #[command(flatten)]
     program: setup::ProgramArguments,
-    /// Keep the state in this folder, and resume what is there; without it, a folder that is
-    /// removed at the end
+    /// Keep the state in this folder, and resume the cluster that is there [default: a temporary
+    /// folder, removed on exit]
     #[arg(long)]
     dir: Option<PathBuf>,
     /// The port of the first gateway [default: 7400]
     #[arg(long)]
     port: Option<u16>,
-    /// The public authority that all replicas serve [default: dev.localhost]
+    /// The public host name (authority) that all replicas serve [default: dev.localhost]
     #[arg(long)]
     name: Option<String>,
     #[command(flatten)]
     answers: setup::AnswerArguments,
-    /// Do not start a replica again that died
+    /// Do not restart a replica that has died
     #[arg(long)]
     no_restart: bool,
     #[command(flatten)]
@@ -173,7 +175,7 @@ impl Dev {
     fn find_cometbft(&self, replicas: &[Replica]) -> Result<Option<PathBuf>, Failure> {
         let needed = replicas.iter().any(|it| it.config.engine() == EngineKind::CometBft);
         if !needed && self.cometbft.is_some() {
-            let message = "--cometbft goes with --engine cometbft";
+            let message = "--cometbft needs --engine cometbft";
             return Err(Failure::usage("dev-other-settings", message));
         }
         let found = needed.then(|| cometbft::find(self.cometbft.as_deref())).transpose();
@@ -187,7 +189,8 @@ impl Dev {
             match self.resume(dir, program) {
                 Err(failure) if failure.code == "dev-other-settings" && unused::discard(dir)? => {}
                 Err(failure) if failure.code == "port-in-use" && !unused::is_marked(dir) => {
-                    return Err(failure.hint("a cluster keeps its ports; stop what listens there"));
+                    return Err(failure
+                        .hint("a cluster keeps its ports; stop the process that uses this one"));
                 }
                 resumed => return resumed,
             }
@@ -270,16 +273,22 @@ impl Dev {
             ("--service", self.service_of(file.replica).is_some_and(|it| it != file.service)),
             ("--run", self.program.differs(&file.instance)),
             ("--name", self.name.as_ref().is_some_and(|name| *name != file.name)),
-            ("rule about answers", requested != defaults && requested != file.instance.answers()),
+            (
+                "option for headers or canonical JSON",
+                requested != defaults && requested != file.instance.answers(),
+            ),
             ("--port", self.port.is_some_and(|port| port != file.listen.gateway.port())),
         ];
         match differs.iter().find(|(_, differs)| *differs) {
             None => Ok(()),
             Some((option, _)) => Err(Failure::usage(
                 "dev-other-settings",
-                format_args!("the cluster in {} was made with another {option}", dir.display()),
+                format_args!(
+                    "the cluster in {} was created with a different {option}",
+                    dir.display()
+                ),
             )
-            .hint("leave the option out, or name another --dir")),
+            .hint("omit the option, or choose another --dir")),
         }
     }
 }
@@ -300,8 +309,8 @@ impl StateFolder {
             .open(&lock)
             .map_err(|error| Failure::file(&lock, &error))?;
         flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|_| {
-            let message = format!("another quorate dev runs in {}", path.display());
-            Failure::failed("dev-running", message).hint("stop that one, or name another --dir")
+            let message = format!("another quorate dev is running in {}", path.display());
+            Failure::failed("dev-running", message).hint("stop that one, or choose another --dir")
         })?;
         Ok(Self { path, temporary, _lock: file })
     }
@@ -430,7 +439,7 @@ impl ReadyReport {
              page       {}/ui\n\
              processes  {}\n\
              policy     {}\n\
-             keys       for development only: anyone on this machine may hold them\n\n\
+             keys       for development only: anyone on this machine may have them\n\n\
              try        {} curl {}{}\n\
              stop       Ctrl-C{}",
             replicas.len(),

@@ -1,5 +1,10 @@
 //! `quorate explain CODE`: explains an error code.
 
+/// Builds a slice of `(code, explanation)` pairs.
+macro_rules! table {
+    ($($code:literal: $explanation:literal;)*) => { &[$(($code, $explanation)),*] };
+}
+
 mod codes;
 mod tiers;
 
@@ -14,7 +19,7 @@ use crate::{
     quorate explain --output json certify-timeout\n  \
     quorate explain            # all codes")]
 pub(crate) struct Explain {
-    /// The code, as it stands in `error[CODE]` or in a problem document; all codes without it
+    /// The code from `error[CODE]` or from a problem document. Without it, list all codes
     code: Option<String>,
 }
 
@@ -46,12 +51,13 @@ impl Explain {
         let name = code.trim().trim_start_matches("error[").trim_end_matches(']');
         let explanation =
             all.iter().find(|explanation| explanation.name == name).ok_or_else(|| {
-                let failure = Failure::usage("code-unknown", format!("no code is called `{name}`"));
+                let failure =
+                    Failure::usage("code-unknown", format!("there is no error code `{name}`"));
                 match nearest(name, &all) {
-                    Some(near) => {
-                        failure.hint(format!("`{near}` is one; `quorate explain` lists all"))
-                    }
-                    None => failure.hint("`quorate explain` lists all"),
+                    Some(near) => failure.hint(format!(
+                        "`{near}` is the closest match; `quorate explain` lists all codes"
+                    )),
+                    None => failure.hint("`quorate explain` lists all codes"),
                 }
             })?;
         if console.is_json() {

@@ -21,7 +21,7 @@ pub(crate) struct FaultCommand {
 enum Action {
     /// Make a replica faulty
     Set(Set),
-    /// Make it correct again
+    /// Make a replica correct again
     Clear(Clear),
 }
 
@@ -45,7 +45,7 @@ struct Clear {
 
 #[derive(clap::Args)]
 struct Target {
-    /// Which replica: r0, r1, ..
+    /// The replica: r0, r1, ..
     #[arg(value_parser = replica)]
     replica: u16,
     /// The operations listener of any replica of the cluster
@@ -58,19 +58,19 @@ struct Target {
 #[derive(clap::Args)]
 #[group(required = true, multiple = false)]
 struct FaultKind {
-    /// Corrupt what it signs and what it serves
+    /// Corrupt what the replica signs and serves
     #[arg(long)]
     corrupt_responses: bool,
     /// Send nothing to other replicas
     #[arg(long)]
     mute: bool,
-    /// Send everything so many milliseconds late
+    /// Delay everything that the replica sends by this many milliseconds
     #[arg(long, value_name = "MS")]
     delay: Option<u64>,
-    /// Propose and vote differently to different replicas
+    /// Send conflicting proposals and votes to different replicas
     #[arg(long)]
     equivocate: bool,
-    /// Answer requests with old valid answers
+    /// Answer requests with old but valid responses
     #[arg(long)]
     replay: bool,
 }
@@ -133,8 +133,9 @@ impl Target {
         let url = peer.operations.as_deref().ok_or_else(|| {
             let message =
                 format!("{contacted} does not know the operations listener of r{}", peer.id);
-            Failure::failed("operations-unknown", message)
-                .hint("faults can be injected in development clusters only; else name it by --url")
+            Failure::failed("operations-unknown", message).hint(
+                "only development clusters allow faults; pass that replica's listener with --url",
+            )
         })?;
         Ok(parse_url(url)?.endpoint)
     }
@@ -159,7 +160,7 @@ fn describe(fault: Fault) -> String {
         Fault::CorruptResponses => "it corrupts what it signs and serves".to_owned(),
         Fault::Mute => "it sends nothing to other replicas".to_owned(),
         Fault::Delay { ms } => format!("it sends everything {ms} ms late"),
-        Fault::Equivocate => "it tells different replicas different things".to_owned(),
-        Fault::Replay => "it answers with old valid answers".to_owned(),
+        Fault::Equivocate => "it sends conflicting messages to different replicas".to_owned(),
+        Fault::Replay => "it answers with old but valid responses".to_owned(),
     }
 }

@@ -21,49 +21,49 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
     quorate gate --upstream postgres://shop@127.0.0.1:5432/shop\n  \
     quorate gate --listen 10.0.0.5:6432 --upstream postgres://shop@db/shop --replicas 5\n  \
     quorate gate --check-log gate/audit.log\n\n\
-    Each middle tier gets a database URL of its own, which the gate prints. docs/session.md says\n\
-    what is voted on, and how programs name their requests.")]
+    Each instance gets its own database URL, which the gate prints. docs/guide/session.md\n\
+    explains what is voted on, and how programs identify their requests.")]
 pub(crate) struct Gate {
-    /// Where middle tiers connect, as to a database
+    /// The address that instances connect to as their database
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:6432")]
     listen: SocketAddr,
     /// The database, as postgres://USER:PASSWORD@HOST:PORT/NAME
     #[arg(long, value_name = "URL", required_unless_present = "check_log")]
     upstream: Option<String>,
-    /// The same database under a login that can only read, for reads without a vote
+    /// The same database with a read-only login, for reads that need no vote
     #[arg(long, value_name = "URL")]
     read_upstream: Option<String>,
-    /// The middle tiers' public keys (gate.keys): take only signed votes, and log the signatures.
-    /// With --check-log, check them
+    /// The instances' public keys (gate.keys): accept only signed votes, and log the signatures.
+    /// With --check-log, verify them
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
-    /// With --check-log: keys that the gate had before; as often as needed, from the oldest on
+    /// With --check-log: keys that the gate used earlier. Repeat the option, oldest first
     #[arg(long, value_name = "FILE", requires_all = ["keys", "check_log"])]
     earlier_keys: Vec<PathBuf>,
     #[command(flatten)]
     certificate: TlsArguments,
-    /// How many middle tiers there are; 2f+1 survive f faults
+    /// The number of instances. Tolerating f faults takes 2f+1
     #[arg(long, value_name = "N", default_value_t = 3)]
     replicas: u16,
-    /// The folder of the audit log and of the middle tiers' passwords
+    /// The folder for the audit log and the instances' passwords
     #[arg(long, value_name = "DIR", default_value = "gate")]
     dir: PathBuf,
-    /// How many connections to the database requests may own
+    /// The maximum number of database connections that requests may hold
     #[arg(long, value_name = "N", default_value_t = 20)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=1000))]
     connections: u16,
-    /// How many seconds an operation waits until f+1 middle tiers asked for it
+    /// How many seconds an operation waits for f+1 instances to request it
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
     vote_time: u64,
-    /// After how many seconds without a word an open transaction is ended
+    /// End an open transaction after this many idle seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=86_400))]
     idle_time: u64,
-    /// Tell Prometheus figures at this address
+    /// Serve Prometheus metrics at this address
     #[arg(long, value_name = "IP:PORT")]
     metrics: Option<SocketAddr>,
-    /// Check an audit log instead: that no line was changed or dropped
+    /// Instead of serving, check that no line of an audit log was changed or removed
     #[arg(long, value_name = "FILE")]
     check_log: Option<PathBuf>,
     #[command(flatten)]
@@ -125,7 +125,7 @@ impl Gate {
             return;
         }
         let n = urls.len();
-        console.line(format_args!("ready: a gate for {n} middle tiers before {upstream}"));
+        console.line(format_args!("ready: a gate for {n} instances in front of {upstream}"));
         for (id, url) in urls.iter().enumerate() {
             console.line(format_args!("r{id}        {url}"));
         }
@@ -157,7 +157,7 @@ fn check_log(
         }));
     } else {
         console.line(format_args!(
-            "whole: {lines} lines, {operations} operations, {committed} commits, \
+            "intact: {lines} lines, {operations} operations, {committed} commits, \
              {deviations} deviations\nhead   {head}"
         ));
         if !keys.is_empty() {

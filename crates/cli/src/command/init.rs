@@ -22,19 +22,19 @@ use std::path::PathBuf;
                         --member b.toml --member c.toml --member d.toml\n\n\
                         With --member: see `quorate member new`")]
 pub(crate) struct Init {
-    /// How many replicas; 3f+1 survive f faults, with trusted counters 2f+1
+    /// The number of replicas. Tolerating f faults takes 3f+1, or 2f+1 with trusted counters
     #[arg(long, default_value_t = 4)]
     replicas: u16,
-    /// The folder to make the cluster in
+    /// The folder to create the cluster in
     #[arg(long)]
     dir: PathBuf,
-    /// The ordering engine: pbft; dqpbft, in which every replica proposes; or cometbft, a program
-    /// of its own beside each replica. With trusted counters, for 2f+1 replicas: hybster,
-    /// dqhybster; for many replicas: linear-hybster, destiny
+    /// The ordering engine: pbft; dqpbft, in which every replica proposes; or cometbft, which runs
+    /// as a separate program next to each replica. With trusted counters and 2f+1 replicas:
+    /// hybster, dqhybster, and for many replicas linear-hybster, destiny
     #[arg(long, default_value = "pbft")]
     engine: String,
-    /// The service: `kv`, `cart`, or `http://HOST:PORT` of an HTTP program, one instance beside
-    /// each replica; `{i}` in it stands for the replica's number [default: kv]
+    /// The service: `kv`, `cart`, or the `http://HOST:PORT` of an HTTP program with one instance
+    /// per replica; `{i}` in the URL is replaced by the replica's number [default: kv]
     #[arg(long)]
     service: Option<String>,
     #[command(flatten)]
@@ -42,14 +42,14 @@ pub(crate) struct Init {
     /// The port of the first gateway
     #[arg(long, default_value_t = 7400)]
     port: u16,
-    /// The host of each replica, or one for all; without it, 127.0.0.1
+    /// The host of each replica, or one host for all [default: 127.0.0.1]
     #[arg(long)]
     host: Vec<String>,
-    /// The public authority that all replicas serve
+    /// The public host name (authority) that all replicas serve
     #[arg(long, default_value = "dev.localhost")]
     name: String,
-    /// The public file of each member, this one's included: makes this organisation's part of a
-    /// cluster that all set up together, each by this command with its own folder
+    /// The public file of each member, including this one. Creates only this organisation's part of
+    /// the cluster: every organisation runs this command with its own folder
     #[arg(long, value_name = "FILE", conflicts_with_all = ["replicas", "host", "port"])]
     member: Vec<PathBuf>,
     #[command(flatten)]
@@ -118,8 +118,8 @@ fn print_joined(program: &Program, console: &Console, joined: &Joined) {
     }
     console.line(format_args!("fingerprint {fingerprint}"));
     console.note(format_args!(
-        "read the fingerprint to each other, by telephone: where one differs, the files or the\n\
-         settings do. Then start, all of you, since the first start needs all replicas:\n  \
+        "compare the fingerprint with the others, by telephone. If it differs, the files or\n\
+         settings differ. Then start all replicas, because the first start needs all of them:\n  \
          {} start --config {}",
         program.name(),
         config.display()
@@ -132,9 +132,9 @@ fn print_joined(program: &Program, console: &Console, joined: &Joined) {
 fn print_tls_advice(program: &Program, console: &Console) {
     let name = program.name();
     console.note(format_args!(
-        "gateways that others reach speak TLS. Before it starts, each organisation gets a \
-         certificate\nfor its host, from any authority, and names it in its quorate.toml:\n  \
+        "gateways that other machines reach must use TLS. Before starting, each organisation gets\n\
+         a certificate for its host, from any authority, and adds it to its quorate.toml:\n  \
          [tls]\n  certificate = \"fullchain.pem\"\n  key = \"privkey.pem\"\n\
-         Where a front end does TLS, or the network is trusted: {name} start --insecure-http",
+         If a front end terminates TLS, or the network is trusted: {name} start --insecure-http",
     ));
 }

@@ -20,15 +20,15 @@ use std::{
     quorate keygen me.key\n  \
     quorate keygen --replica r0/keys          # the four keys of a replica\n  \
     quorate curl --sign me.key -X PUT -d hello http://127.0.0.1:7400/kv/greeting\n\n\
-    The file has mode 0600 and is never overwritten. Its public half names the client to the\n\
-    service: signed requests cannot be altered by a gateway.")]
+    The file has mode 0600 and is never overwritten. Its public key identifies the client to\n\
+    the service. A gateway cannot alter a signed request.")]
 pub(crate) struct Keygen {
-    /// Make the four keys of a replica (vote, cosign, log, tls) in a new folder instead, and print
-    /// their public halves, as a member of `quorate.toml` holds them
+    /// Instead, create the four keys of a replica (vote, cosign, log, tls) in a new folder, and
+    /// print the public keys in the form that a member has in `quorate.toml`
     #[arg(long)]
     replica: bool,
-    /// Make the identity of a trusted counter instead, and print its public half for
-    /// `counter_identities`. Run it as the counter's user
+    /// Instead, create the identity of a trusted counter, and print its public key for
+    /// `counter_identities`. Run this as the counter's user
     #[arg(long, conflicts_with = "replica")]
     counter: bool,
     /// The file to write; with --replica, the folder

@@ -16,11 +16,11 @@ use std::{
 #[command(after_help = "Examples:\n  \
     quorate man | man -l -\n  \
     quorate man --dir /usr/local/share/man/man1\n\n\
-    Without --dir the page of `quorate` itself goes to standard output; with it, a page for each\n\
-    command is written: quorate.1, quorate-curl.1, quorate-fault-set.1 and so on.")]
+    Without --dir, prints the page for `quorate` itself. With it, writes a page for each\n\
+    command: quorate.1, quorate-curl.1, quorate-fault-set.1 and so on.")]
 pub(crate) struct Man {
-    /// Write a page for each command into this folder, made if it is not there; pages that are
-    /// there are replaced
+    /// Write a page for each command into this folder, which is created if needed. Existing pages
+    /// are replaced
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }

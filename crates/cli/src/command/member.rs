@@ -18,7 +18,7 @@ pub(crate) struct MemberCommand {
 
 #[derive(clap::Subcommand)]
 enum Action {
-    /// Make an organisation's keys, and the public file that the others need
+    /// Create an organisation's keys, and the public file that the others need
     New(New),
 }
 
@@ -27,22 +27,22 @@ enum Action {
     quorate member new --name org-a.example/r0 --host a.example --dir replica\n  \
     quorate init --name shop.example --dir replica --member replica/member.toml \\\n    \
     --member b.toml --member c.toml --member d.toml\n\n\
-    The keys stay in DIR/keys. DIR/member.toml holds nothing secret: give it to the others. It\n\
-    serves one cluster.")]
+    The keys stay in DIR/keys. DIR/member.toml contains nothing secret: give it to the other\n\
+    organisations. Use it for only one cluster.")]
 struct New {
-    /// Who it is: the name under which its signatures stand in every proof
+    /// The member's name, which appears with its signatures in every proof
     #[arg(long)]
     name: String,
-    /// The host under which clients and the other replicas reach it
+    /// The host at which clients and the other replicas reach it
     #[arg(long)]
     host: String,
-    /// The port of its gateway; operations 100 above it, replica links 200
+    /// The port of its gateway. Operations use this port + 100, and replica links this port + 200
     #[arg(long, default_value_t = 7400)]
     port: u16,
-    /// The URL of its gateway, where a front end gives it another one
+    /// The public URL of its gateway, if a front end gives it a different one
     #[arg(long, value_name = "URL")]
     gateway: Option<String>,
-    /// HOST:PORT of its replica links, where the others reach them elsewhere
+    /// The address of its replica links, if the other replicas must use a different one
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<String>,
     /// The folder of this organisation's replica

@@ -22,17 +22,17 @@ use std::{
 #[command(after_help = "Examples:\n  \
     quorate restore --config cluster/r3/quorate.toml backup-r3\n  \
     quorate start --config cluster/r3/quorate.toml\n\n\
-    The data folder must be empty or missing, and the replica stopped. The backup is audited\n\
-    first, by the policy in the replica's own configuration. It may be one of any replica of the\n\
-    cluster.\n\n\
-    No backup holds votes, so a restored replica is one that lost its disk: it does not vote\n\
-    before it has rejoined, for which a quorum of the others must run. What the backup spares it\n\
-    is to fetch what it holds. Never restore more than f replicas at once.")]
+    The data folder must be empty or missing, and the replica must be stopped. The backup is\n\
+    audited first, against the policy in the replica's own configuration. It may come from any\n\
+    replica of the cluster.\n\n\
+    Backups contain no votes, so a restored replica behaves like one that lost its disk: it\n\
+    does not vote until it has rejoined, which needs a quorum of the others. The backup only\n\
+    saves it from fetching the data. Never restore more than f replicas at once.")]
 pub(crate) struct Restore {
     /// The replica's quorate.toml
     #[arg(long)]
     config: PathBuf,
-    /// The folder that `quorate snapshot` made
+    /// The folder that `quorate snapshot` created
     #[arg(value_name = "BACKUP")]
     backup: PathBuf,
 }
@@ -49,7 +49,7 @@ impl Restore {
         let manifest = Manifest::read_and_check(&self.backup)?;
         let origin = config.policy().origin_text();
         if manifest.origin != origin {
-            let message = format!("the backup is of {}, not of {origin}", manifest.origin);
+            let message = format!("the backup belongs to {}, not to {origin}", manifest.origin);
             return Err(Failure::usage("backup-other-cluster", message));
         }
         let (services, service) = (program.services(), Some(config.file().service.as_str()));
@@ -70,7 +70,7 @@ impl Restore {
         {
             let data = data.display();
             console.note(format_args!(
-                "root owns the files; before the start: chown -R {user} {data}"
+                "root owns the files; before you start the replica, run: chown -R {user} {data}"
             ));
         }
         let (size, replica) = (copied.certificate.head.size, config.me());
@@ -86,7 +86,7 @@ impl Restore {
         } else {
             console.line(format_args!(
                 "restored: {size} entries for {replica}, in {}\n\
-                 Start it: it rejoins as after a lost disk, and fetches what came after.",
+                 Start the replica. It rejoins as after a lost disk, and fetches newer entries.",
                 data.display()
             ));
         }

@@ -8,7 +8,7 @@ use quorate_host::program::run_program;
 
 #[derive(clap::Args)]
 pub(crate) struct RunProgram {
-    /// What the replica asks for, as JSON
+    /// The replica's instructions, as JSON
     order: String,
 }
 

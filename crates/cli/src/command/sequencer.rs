@@ -46,12 +46,12 @@ use tokio::{
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate sequencer --config cluster/s0/sequencer.toml")]
 pub(crate) struct Sequencer {
-    /// The member's sequencer.toml, as `quorate dev --layer2 --dir DIR` writes it
+    /// The sequencer's sequencer.toml, as `quorate dev --layer2 --dir DIR` writes it
     #[arg(long)]
     config: PathBuf,
     #[command(flatten)]
     log: LogArgument,
-    /// End when standard input ends
+    /// Exit when standard input closes
     #[arg(long, hide = true)]
     with_parent: bool,
 }
@@ -131,7 +131,8 @@ impl Sequencer {
         let found = config.program_in(home).zip(config.instance_rules());
         let (mut plan, rules) =
             found.filter(|_| config.policy().text() == policy.text()).ok_or_else(|| {
-                let message = format!("{} names no program of this chain", path.display());
+                let message =
+                    format!("{} does not configure a program for this chain", path.display());
                 Failure::usage("sequencer-config", message)
             })?;
         let number = config.committee().n() + usize::from(file.member);
@@ -177,14 +178,17 @@ fn settings(file: &SequencerFile, policy: &Arc<Policy>) -> Result<Settings, Fail
     let expected_key = sequencers.get(usize::from(file.member)).map(|member| member.key);
     if expected_key != Some(key.public()) {
         let message = format!(
-            "the policy does not name the key {} as member {} of layer 2",
+            "the policy does not name the key {} as sequencer {}",
             file.key.display(),
             file.member
         );
         return Err(Failure::usage("sequencer-key", message));
     }
     if sequencers.len() != 2 {
-        let message = format!("{} members of layer 2; this build runs two", sequencers.len());
+        let message = format!(
+            "the policy names {} sequencers; this build supports exactly two",
+            sequencers.len()
+        );
         return Err(Failure::usage("sequencer-config", message));
     }
     if !file.data.is_dir() {

@@ -28,8 +28,8 @@ use std::{net::SocketAddr, path::PathBuf};
     quorate session --replica http://127.0.0.1:9000 --replica http://127.0.0.1:9001 \\\n    \
     --replica http://127.0.0.1:9002 --listen 127.0.0.1:8400\n  \
     curl http://127.0.0.1:8400/items\n\n\
-    Clients use its URL in place of the service's, and get what f+1 middle tiers answered alike.\n\
-    The middle tiers have their database behind `quorate gate`. On several hosts, seal what goes\n\
+    Clients use this URL instead of the service's, and get the response that f+1 instances gave.\n\
+    The instances reach their database through `quorate gate`. On several hosts, seal the traffic\n\
     between them:\n\n  \
     quorate session --make-keys keys\n  \
     quorate session --run 'flask --app shop run --port {port}' --key r0 \\\n    \
@@ -37,29 +37,30 @@ use std::{net::SocketAddr, path::PathBuf};
     quorate session --replica http://10.0.0.10:9100 .. --keys keys/client.keys --save saved\n  \
     quorate session --check saved/NAME.json --keys keys/client.keys")]
 pub(crate) struct Session {
-    /// A middle tier; as often as there are some, in the order of their numbers at the gate
+    /// An instance's URL. Repeat the option for each instance, in the order of their numbers at the
+    /// gate
     #[arg(long, value_name = "URL")]
     #[arg(required_unless_present_any = ["make_keys", "door", "run", "check"])]
     replica: Vec<String>,
-    /// Where clients connect
+    /// The address that clients connect to
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8400")]
     listen: SocketAddr,
     #[command(flatten)]
     limits: SessionLimits,
-    /// Tell Prometheus figures at this address
+    /// Serve Prometheus metrics at this address
     #[arg(long, value_name = "IP:PORT")]
     metrics: Option<SocketAddr>,
-    /// The keys of the middle tiers, each of which has a --door
+    /// The client side's keys (client.keys). Each instance then needs a sidecar (--door or --run)
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
-    /// Save each exchange in this folder, signed by f+1 middle tiers
+    /// Save each exchange in this folder, signed by f+1 instances
     #[arg(long, value_name = "DIR", requires = "keys")]
     save: Option<PathBuf>,
     #[command(flatten)]
     certificate: TlsArguments,
     #[command(flatten)]
     cacert: CacertArgument,
-    /// Give the first reply, for measuring what the vote costs
+    /// Return the first response, to measure the cost of voting
     #[arg(long, hide = true)]
     without_votes: bool,
     #[command(flatten)]
@@ -78,7 +79,8 @@ impl Session {
         let endpoints = self.replica.iter().map(|url| {
             let url = parse_url(url)?;
             if url.path != "/" {
-                let message = format!("{} names more than a host and a port", url.path);
+                let message =
+                    format!("an instance's URL must have only a host and a port, not {}", url.path);
                 return Err(Failure::usage("session-replica", message));
             }
             Ok(url.endpoint)
@@ -110,7 +112,7 @@ impl Session {
                 console.json(&json!({ "event": "ready", "listen": front.address() }));
             } else {
                 let address = front.address();
-                console.line(format_args!("ready: {scheme}://{address} asks {n} middle tiers"));
+                console.line(format_args!("ready: {scheme}://{address} in front of {n} instances"));
             }
             let counters = front.counters();
             serve_metrics(self.metrics, move || counters.text()).await?;

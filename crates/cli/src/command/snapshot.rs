@@ -41,17 +41,17 @@ const ATTEMPTS_MAX: u32 = 3;
     quorate snapshot --config cluster/r3/quorate.toml backup-r3\n  \
     quorate audit --policy policy.txt backup-r3\n  \
     quorate restore --config cluster/r3/quorate.toml backup-r3\n\n\
-    Copies the log up to its newest certified head, its certificates, the newest snapshot and the\n\
-    policy; no keys, no votes. The replica may run. The backup is then audited, with all requests\n\
-    executed again, before it gets its name.")]
+    Copies the log up to its newest certified head, its certificates, the newest snapshot and\n\
+    the policy, but no keys or votes. The replica may be running. The backup gets its final\n\
+    name only after an audit that executes all requests again.")]
 pub(crate) struct Snapshot {
     /// The replica's quorate.toml
     #[arg(long)]
     config: PathBuf,
-    /// Do not execute everything again: check the form and the newest head only
+    /// Do not execute the requests again; check only the format and the newest head
     #[arg(long)]
     no_audit: bool,
-    /// The folder to make; it must not be there
+    /// The folder to create. It must not exist
     #[arg(value_name = "BACKUP")]
     backup: PathBuf,
 }
@@ -70,7 +70,7 @@ impl Snapshot {
         let config =
             Config::load(&self.config).map_err(|error| Failure::config(&self.config, &error))?;
         if self.backup.symlink_metadata().is_ok() {
-            let message = format!("{} is there already", self.backup.display());
+            let message = format!("{} already exists", self.backup.display());
             return Err(
                 Failure::usage("backup-exists", message).hint("a backup is never overwritten")
             );

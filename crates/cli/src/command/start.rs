@@ -18,13 +18,13 @@ pub(crate) struct Start {
     /// The replica's quorate.toml
     #[arg(long)]
     config: PathBuf,
-    /// Serve clients from elsewhere by plain HTTP: for a gateway behind a front end that does TLS,
-    /// or on a network that is trusted
+    /// Serve other machines over plain HTTP: for a gateway behind a front end that terminates TLS,
+    /// or on a trusted network
     #[arg(long)]
     insecure_http: bool,
     #[command(flatten)]
     log: LogArgument,
-    /// End when standard input ends, and with the process that started this one
+    /// Exit when standard input closes, or when the parent process exits
     #[arg(long, hide = true)]
     with_parent: bool,
 }
@@ -39,12 +39,12 @@ impl Start {
             .map_err(|error| Failure::config(&self.config, &error))?;
         if config.is_exposed() && !self.insecure_http {
             let message = format!(
-                "the gateway of {} can be reached from elsewhere, without TLS",
+                "the gateway of {} can be reached from other machines without TLS",
                 self.config.display()
             );
             return Err(Failure::usage("insecure-http", message).hint(
-                "name a certificate in [tls], listen on the loopback, or say --insecure-http where \
-                 something else protects the way",
+                "set a certificate in [tls], listen on loopback, or pass --insecure-http if \
+                 something else protects the connection",
             ));
         }
         let _log = self.log.start(console.is_json())?;

@@ -26,7 +26,7 @@ const AHEAD_MS_MIN: u64 = 5_000;
 #[command(after_help = "Examples:\n  \
     quorate status http://127.0.0.1:7400\n  \
     quorate status --output json http://127.0.0.1:7500\n\n\
-    A status is one replica's word about itself and the others; nothing proves it.")]
+    A status is one replica's own view of itself and the others. It carries no proof.")]
 pub(crate) struct StatusCommand {
     #[command(flatten)]
     cacert: CacertArgument,
@@ -53,7 +53,8 @@ impl StatusCommand {
 
 /// Returns what the cluster trusts besides its quorum, if anything.
 fn trust_assumption(status: &Status) -> Option<&'static str> {
-    let assumption = "a counter beside each replica, which never certifies two votes for one place";
+    let assumption =
+        "a counter beside each replica, which never certifies two votes with one counter value";
     (status.fault_model == FaultModel::Hybrid.as_str()).then_some(assumption)
 }
 
@@ -184,7 +185,7 @@ fn ahead_text(replica: u16, ahead_ms: u64) -> String {
     let seconds = ahead_ms / 1000;
     format!(
         "{} min {} s ahead of r{replica}'s clock: that clock is wrong, or most clocks were ahead \
-         once (`quorate explain agreed-time-ahead`)",
+         earlier (`quorate explain agreed-time-ahead`)",
         seconds / 60,
         seconds % 60,
     )

@@ -11,7 +11,7 @@ use serde::Serialize;
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate version\n  quorate version --verbose --output json")]
 pub(crate) struct Version {
-    /// Tell also the commit, the target, the profile, and the formats and engines that it knows
+    /// Also print the commit, target, profile, engines, services and formats
     #[arg(long, short)]
     verbose: bool,
 }
@@ -50,7 +50,8 @@ impl Version {
             (true, false) => console.json(&serde_json::json!({ "version": build.version })),
             (false, false) => console.line(format_args!("quorate {}", build.version)),
             (false, true) => console.line(format_args!(
-                "quorate {}\ncommit:   {}\ntarget:   {} ({})\nengines:  {}\nservices: {}\nformats:  {}",
+                "quorate {}\ncommit:   {}\ntarget:   {} ({})\nengines:  {}\nservices: {}\n\
+                 formats:  {}",
                 build.version,
                 build.commit,
                 build.target,

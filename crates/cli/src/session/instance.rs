@@ -62,7 +62,7 @@ impl TierInstance {
         blocked: Blocked,
     ) -> Result<Self, Failure> {
         let parts = split_url(url).ok_or_else(|| {
-            Failure::usage("session-database", "the URL is none that a gate prints")
+            Failure::usage("session-database", "this is not a URL that the gate printed")
                 .hint("postgres://r0:PASSWORD@HOST:PORT/NAME")
         })?;
         let [user, password, host, port, name] = parts;

@@ -192,7 +192,10 @@ impl Cluster {
     fn reap_exited(&mut self, on_event: &mut impl FnMut(ClusterEvent<'_>)) -> Result<(), Failure> {
         for (replica, child) in self.replicas.iter().zip(&mut self.processes) {
             let exited = child.reap().map_err(|error| {
-                Failure::failed("dev-wait", format_args!("r{} is lost: {error}", replica.id()))
+                Failure::failed(
+                    "dev-wait",
+                    format_args!("cannot check the process of r{}: {error}", replica.id()),
+                )
             })?;
             if let Some((pid, status)) = exited {
                 let reason = describe_exit(status, &replica.log());

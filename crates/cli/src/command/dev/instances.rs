@@ -79,7 +79,7 @@ pub(super) fn describe(replicas: &[(&Replica, u32)]) -> (String, String) {
         return (service.clone(), String::new());
     }
     let all: Vec<_> = replicas.iter().map(|(it, _)| it.config.file().service.as_str()).collect();
-    ("a service that runs outside".to_owned(), format!("copies     {}\n", all.join(" ")))
+    ("an external service".to_owned(), format!("copies     {}\n", all.join(" ")))
 }
 
 /// Reports that an instance is out of step, or in step again.
@@ -95,7 +95,7 @@ pub(super) fn print_change(console: &Console, id: u16, problem: Option<&Instance
             console.line(format_args!("r{id}: {reason}"));
         }
         Some(InstanceProblem { reason, .. }) => {
-            console.line(format_args!("r{id}'s instance is restored: {reason}"));
+            console.line(format_args!("r{id}'s instance is being restored: {reason}"));
         }
         None => console.line(format_args!("r{id}'s instance is in step again")),
     }

@@ -32,12 +32,12 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(clap::Args)]
 pub(crate) struct Layer2Arguments {
-    /// Put a sequencer and its standby before the replicas: it answers at once, and the quorum
-    /// proves the answer a moment later
+    /// Run a sequencer and its standby in front of the replicas. It answers at once, and the quorum
+    /// proves the response a moment later
     #[arg(long)]
     layer2: bool,
-    /// Answer once both members of layer 2 have written a request to their files, and sync these
-    /// afterwards: faster, and lost when power fails at both
+    /// Answer once both sequencers have written a request, and sync their files afterwards. This is
+    /// faster, but requests are lost if both lose power
     #[arg(long, requires = "layer2")]
     layer2_unsynced: bool,
 }
@@ -89,9 +89,10 @@ impl Layer2Arguments {
             (_, false) => {}
             (false, true) => return Ok(Vec::new()),
             (true, true) => {
-                let message = format!("the cluster in {} was made without --layer2", dir.display());
+                let message =
+                    format!("the cluster in {} was created without --layer2", dir.display());
                 return Err(Failure::usage("dev-other-settings", message)
-                    .hint("a chain has a layer 2 from its beginning; name another --dir"));
+                    .hint("layer 2 cannot be added to an existing chain; choose another --dir"));
             }
         }
         let count = u16::try_from(replicas.len()).unwrap_or(u16::MAX);

@@ -29,7 +29,7 @@ pub(super) fn check_port_is_free(address: SocketAddr) -> Result<(), Failure> {
     bound.map(drop).map_err(|error| {
         let message =
             format!("port {} on {} cannot be used: {error}", address.port(), address.ip());
-        Failure::failed("port-in-use", message).hint("choose others with --port BASE")
+        Failure::failed("port-in-use", message).hint("choose other ports with --port BASE")
     })
 }
 

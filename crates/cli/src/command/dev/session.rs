@@ -40,14 +40,15 @@ use tokio::{
 #[group(id = "session-arguments")]
 pub(crate) struct SessionArguments {
     /// Run a web application whose instances share state only through a database: three instances,
-    /// a voting gate before the database, and a client side that votes on replies
+    /// a voting gate in front of the database, and a client side that votes on responses
     #[arg(long, requires = "run", requires = "database")]
     session: bool,
-    /// The application's PostgreSQL database. Instances find the gate in its place, in DATABASE_URL
-    /// and PGHOST, PGPORT, PGUSER, PGPASSWORD, PGDATABASE; `{database}` in --run is its URL
+    /// The application's PostgreSQL database. Instances get the gate's address instead, in
+    /// DATABASE_URL and PGHOST, PGPORT, PGUSER, PGPASSWORD, PGDATABASE, and as `{database}` in
+    /// --run
     #[arg(long, value_name = "URL", requires = "session")]
     database: Option<String>,
-    /// Seal requests and replies with keys, as between hosts
+    /// Seal requests and responses with keys, as a deployment on several hosts does
     #[arg(long, requires = "session")]
     sealed: bool,
     /// Save each exchange in this folder, signed by f+1 instances
@@ -74,8 +75,8 @@ pub(super) fn run(dev: &Dev, console: &Console) -> Result<Exit, Failure> {
     if let Some((option, _)) =
         inapplicable.into_iter().chain(dev.program.replay_options()).find(|it| it.1)
     {
-        let message = format!("{option} belongs to a cluster that orders requests");
-        return Err(Failure::usage("dev-session", message).hint("leave it out with --session"));
+        let message = format!("{option} applies only to a cluster that orders requests");
+        return Err(Failure::usage("dev-session", message).hint("omit it with --session"));
     }
     let folder = StateFolder::open(dev.dir.as_deref())?;
     // The instances need most of this machine, and idle threads would only wake each other.

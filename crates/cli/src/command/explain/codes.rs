@@ -1,742 +1,634 @@
 //! Explains the error codes that the tables of `gateway`, `node` and `tiers` do not cover.
 
 /// Each code with its explanation: what happened, why, and what to do.
-pub(super) const ALL: &[(&str, &str)] = &[
-    (
-        "agreed-time-ahead",
-        "The time that the replicas agreed on is ahead of a replica's clock. Either that clock is \
-         behind, or most clocks were ahead for a moment: agreed time never goes back, so it stands \
-         still (a millisecond a slot) until the clocks have caught up. Meanwhile services see that \
-         time, and a client's signature must have been created within 300 s of it. `quorate curl \
-         --sign` and the client library sign again by the agreed time when a quorum tells it; \
-         other clients take it from `Quorate-Time` (milliseconds) of any verified answer. Mend the \
-         time servers; nothing else needs doing.",
-    ),
-    (
-        "front-end",
-        "An error came in words that are none of Quorate's, and with no proof: a load balancer, a \
-         reverse proxy or a firewall in front of the gateway answered by itself. Most often it \
-         does not reach the gateway (502, 503, 504). Nothing is proven, and nobody lied. Ask \
-         another gateway (`--also URL`), or this one without what stands before it.",
-    ),
+pub(super) const ALL: &[(&str, &str)] = table! {
+    "agreed-time-ahead":
+        "The replicas' agreed time is ahead of one replica's clock. Either that clock is slow, or \
+         most clocks were briefly ahead. Agreed time never goes back, so it advances only 1 ms per \
+         slot until the clocks catch up. Meanwhile services see that time, and a client's \
+         signature must be dated within 300 s of it. `quorate curl --sign` and the client library \
+         sign again with the agreed time once a quorum reports it. Other clients can read it from \
+         `Quorate-Time` (in milliseconds) in any verified response. Fix the time servers; nothing \
+         else is needed.";
+    "front-end":
+        "An error response came without a proof, and not in Quorate's format. A load balancer, \
+         reverse proxy or firewall in front of the gateway sent it, usually because it cannot \
+         reach the gateway (502, 503, 504). It is not a sign of a Byzantine replica. Ask another \
+         gateway (`--also URL`), or bypass the front end.";
     // Verifying a response.
-    (
-        "field-missing",
-        "The answer lacks a field that every proven answer carries (Content-Digest, \
-         Quorate-Index, -Epoch, -Time, -State, -Salt, or the proof). It was made by something \
-         that no quorum stands behind, or a proxy took the field away.",
-    ),
-    (
-        "field-repeated",
-        "A covered field, or one of Quorate's own, stands more than once, so that readers could \
-         take different values. Such an exchange is never believed.",
-    ),
-    (
-        "field-malformed",
-        "One of Quorate's own fields is not in its one canonical form: a number with leading \
-         zeros, base64 with stray bits, a parameter. Somebody rewrote it.",
-    ),
-    (
-        "field-value",
-        "A covered value holds something other than trimmed ASCII, and cannot be what a replica \
-         executed or answered.",
-    ),
-    (
-        "content-coded",
-        "The answer or the request has a Content-Encoding. Proofs cover the plain content: a proxy \
-         that compresses must not stand between a replica and who verifies.",
-    ),
-    (
-        "content-partial",
-        "The answer is a part of a content (Content-Range) that the service does not have covered. \
-         No proof is about a part.",
-    ),
-    (
-        "content-unexpected",
-        "There is content in an answer to HEAD, or in a 204 or 304, which have none. Nothing \
-         covers it.",
-    ),
-    (
-        "content-digest-wrong",
-        "The Content-Digest is not that of the content. The content was changed after it was \
-         agreed on.",
-    ),
-    (
-        "field-unbound",
-        "A request field that was sent did not reach the service, or reached it with another \
-         value: the answer's Bound-Request-Fields does not hold it. A gateway or a proxy on the \
-         way changed it, or this is the first answer to a key that stood on a request with other \
-         fields.",
-    ),
-    (
-        "covers-name",
-        "Quorate-Covers names something that is not a field name in lower case. It is covered by \
-         the proof itself, so a service's configuration, or who rewrote the field, is wrong.",
-    ),
-    (
-        "covers-reserved",
-        "Quorate-Covers names a field that every exchange covers anyway, or one of Quorate's own.",
-    ),
-    ("covers-twice", "Quorate-Covers names a field twice on one side, so it has no one meaning."),
-    (
-        "covers-order",
-        "Quorate-Covers names a request field after a response field; request fields come first, \
-         so that there is one spelling.",
-    ),
-    (
-        "covers-wrong",
-        "The answer announces other covered fields than the service's configuration has, so no \
-         replica made it.",
-    ),
-    (
-        "response-status",
-        "The status is not that of a final response (200 to 599), so no service answered it.",
-    ),
-    (
-        "exchange-too-long",
-        "Request and response together are longer than an exchange may be (65,535 bytes beside \
-         the contents). No replica answers such a request.",
-    ),
-    (
-        "proof-malformed",
-        "The proof is not a c2sp.org/tlog-proof@v1 text of the form used here: an index, at most \
-         63 hashes, an empty line, a checkpoint, one newline at the end.",
-    ),
-    ("proof-too-long", "The proof has more than 64 KiB, more than any head and path need."),
-    (
-        "proof-unavailable",
-        "The answer links to its proof instead of carrying it, and the gateway does not give the \
-         proof. Without it the answer is anybody's claim. Ask another gateway with the same \
-         Idempotency-Key.",
-    ),
-    (
-        "checkpoint-malformed",
-        "The signed head is not a C2SP checkpoint of three lines, an empty line and signature \
-         lines.",
-    ),
-    (
-        "entry-malformed",
-        "The text is not an entry of a log: six lines in one canonical form. In an audit, the log \
-         holds something that no replica wrote.",
-    ),
-    ("index-beyond-head", "The proof speaks of an entry that its own head does not have yet."),
-    (
-        "index-differs",
-        "The answer's Quorate-Index and its proof name different entries: a valid proof of \
-         something else was put beside this answer.",
-    ),
-    (
-        "origin-differs",
-        "The head is that of another log: another cluster, another service, or a cluster that was \
-         set up anew. Use that cluster's policy.",
-    ),
-    (
-        "not-in-log",
-        "The exchange, written down as it arrived, is not the entry that the replicas agreed on. \
-         The answer, a covered field, or the request that was executed was changed on its way. \
-         This is what a corrupt gateway looks like: `quorate status` at another replica may name \
-         it, and another gateway gives the right answer.",
-    ),
-    (
-        "signature-wrong",
-        "A line of a replica that the policy knows does not verify. The head was changed after it \
-         was signed, or somebody signs with another key under that replica's name.",
-    ),
-    ("log-signature-missing", "No log key of the policy signed the head, as C2SP texts ask for."),
-    (
-        "quorum-missing",
-        "Too few replicas of the policy cosigned the head. Fewer than a quorum may be wrong, or \
-         may know only one of two histories: do not believe the answer.",
-    ),
-    (
-        "certificate-inconsistent",
-        "The parts of a stable certificate do not belong together: its last entry, path, state \
-         record or signers. No correct replica made it.",
-    ),
-    (
-        "webcrypto-unavailable",
-        "The JavaScript module found no WebCrypto, without which it verifies nothing. Browsers \
-         give it to pages that came over https, or from localhost or 127.0.0.1.",
-    ),
-    (
-        "ed25519-unavailable",
-        "The browser's WebCrypto has no Ed25519 (Chrome before 137, Firefox before 129, Safari \
-         before 17), so the JavaScript module can verify nothing there, and accepts nothing.",
-    ),
-    (
-        "redirect-hidden",
-        "The answer redirects, and browsers hide such answers from the page that asked. Another \
-         client, or Node, can verify it.",
-    ),
-    (
-        "too-old",
-        "The answer verifies, but was agreed longer ago than --max-age accepts. A gateway may \
-         replay old valid answers to requests without an Idempotency-Key; or this clock is ahead.",
-    ),
+    "field-missing":
+        "The response lacks a header that every proven response has (Content-Digest, \
+         Quorate-Index, -Epoch, -Time, -State, -Salt, or the proof). Either no quorum produced it, \
+         or a proxy removed the header. Do not trust it; ask another gateway.";
+    "field-repeated":
+        "A covered header, or one of Quorate's own, appears more than once. Readers could pick \
+         different values, so verifiers reject the exchange. Send each header once, and check that \
+         no proxy adds it again.";
+    "field-malformed":
+        "One of Quorate's own headers is not in canonical form. For example, a number has leading \
+         zeros, base64 has stray bits, or there is an extra parameter. Something rewrote it on the \
+         way; ask another gateway.";
+    "field-value":
+        "A covered header's value is not trimmed ASCII. No replica executes or returns such a \
+         value. Encode it if it is yours; otherwise ask another gateway.";
+    "content-coded":
+        "The request or the response has a Content-Encoding. Proofs cover the unencoded body. \
+         Turn off compression in any proxy between the replica and the verifier.";
+    "content-partial":
+        "The response is a partial body (Content-Range), and the service does not cover that \
+         header. A proof cannot verify part of a body. Request the whole resource.";
+    "content-unexpected":
+        "A response to HEAD, or a 204 or 304 response, has a body. No proof covers such a body. \
+         Do not trust it; ask another gateway.";
+    "content-digest-wrong":
+        "The Content-Digest does not match the body. The body was changed after the digest was \
+         computed. Do not trust it; ask another gateway.";
+    "field-unbound":
+        "A request header did not reach the service as it was sent. The response's \
+         Bound-Request-Fields lacks it, or has another value. Either a gateway or proxy changed \
+         it, or the Idempotency-Key was first used for a request with other headers. Use a new key \
+         for each new request, or ask another gateway.";
+    "covers-name":
+        "Quorate-Covers lists something that is not a lower-case header name. Either the \
+         service's configuration is wrong, or something rewrote the header. Correct the \
+         configuration, or ask another gateway.";
+    "covers-reserved":
+        "Quorate-Covers lists a header that is always covered, or one of Quorate's own. Remove it \
+         from the service's list of covered headers.";
+    "covers-twice":
+        "Quorate-Covers lists a request header or a response header twice. List each one once.";
+    "covers-order":
+        "Quorate-Covers lists a request header after a response header. Request headers must come \
+         first, so that the list has only one form. No replica writes this; ask another gateway.";
+    "covers-wrong":
+        "The response announces different covered headers than the service's configuration. No \
+         correct replica produced it; ask another gateway.";
+    "response-status":
+        "The status is not a final one (200 to 599). A service's response never has such a \
+         status; ask another gateway.";
+    "exchange-too-long":
+        "The request and the response together exceed 65,535 bytes, not counting their bodies. No \
+         replica proves such an exchange. Shorten the target or the covered headers.";
+    "proof-malformed":
+        "The proof is not a c2sp.org/tlog-proof@v1 text in the form that Quorate uses. It must \
+         have an index, at most 63 hashes, an empty line, a checkpoint, and one final newline. \
+         Fetch it again, or ask another gateway.";
+    "proof-too-long":
+        "The proof is larger than 64 KiB, which no valid proof needs. Ask another gateway.";
+    "proof-unavailable":
+        "The response links to its proof, but the gateway does not serve that proof. Without it \
+         the response is unverified. Ask another gateway, with the same Idempotency-Key.";
+    "checkpoint-malformed":
+        "The signed head is not a valid C2SP checkpoint. It must have three lines, an empty line, \
+         and signature lines. Fetch it again, or ask another gateway.";
+    "entry-malformed":
+        "The text is not a log entry, which has six lines in canonical form. In an audit, this \
+         means that the log contains something that no correct replica wrote. Audit another \
+         replica's log.";
+    "index-beyond-head":
+        "The proof is for an entry that its own head does not include. It proves nothing; ask \
+         another gateway.";
+    "index-differs":
+        "The response's Quorate-Index and its proof name different entries. The proof belongs to \
+         another response. Do not trust this one; ask another gateway.";
+    "origin-differs":
+        "The head belongs to a different log than the policy. This is another cluster or service, \
+         or the cluster was set up again. Use that cluster's policy.";
+    "not-in-log":
+        "The exchange that you received is not the one that the replicas agreed on. The response, \
+         a covered header or the executed request was changed on the way. This is what a corrupt \
+         gateway looks like. Ask another gateway for the correct response; `quorate status` at \
+         another replica may name the faulty one.";
+    "signature-wrong":
+        "A signature under the name of a replica in the policy does not verify. Either the head \
+         was changed after signing, or another key signed it. Do not trust the response; ask \
+         another gateway. With status 401 from layer 2, the client's signature does not match the \
+         request; sign it again.";
+    "log-signature-missing":
+        "None of the policy's log keys signed the head, which C2SP requires. Check that the \
+         policy is this cluster's, or ask another gateway.";
+    "quorum-missing":
+        "Too few of the policy's replicas cosigned the head. Fewer than a quorum may be faulty, \
+         or may have seen only one of two histories. Do not trust the response; ask another \
+         gateway.";
+    "certificate-inconsistent":
+        "The parts of a stable certificate do not match each other: its last entry, path, state \
+         record or signers. No correct replica produced it. Get the data from another replica.";
+    "webcrypto-unavailable":
+        "The JavaScript module found no WebCrypto, so it cannot verify anything. Browsers provide \
+         it only to pages from https, localhost or 127.0.0.1. Serve the page from one of those.";
+    "ed25519-unavailable":
+        "The browser's WebCrypto lacks Ed25519, so the JavaScript module rejects every response. \
+         Use at least Chrome 137, Firefox 129 or Safari 17.";
+    "redirect-hidden":
+        "The response is a redirect, which browsers hide from the page that made the request. \
+         Verify it with Node or another client.";
+    "too-old":
+        "The response verifies, but is older than --max-age allows. Either the gateway replayed \
+         an old response to a request without an Idempotency-Key, or this machine's clock is \
+         ahead. Check the clock, and ask another gateway.";
     // Evidence against a replica.
-    (
-        "evidence-none",
-        "The replica's data folder holds no such evidence. Each replica keeps its own: what \
-         `quorate status` told may be another one's.",
-    ),
-    (
-        "evidence-malformed",
-        "The file holds no evidence of the form that `quorate status --output json` prints in \
-         `divergent`: the accused, a charge, and two messages in base64.",
-    ),
-    (
-        "evidence-wrong",
-        "The evidence convicts nobody: a signature in it is not the accused's, the certificate is \
-         no quorum's, or what was signed is no contradiction. Somebody changed it, made it up, or \
-         holds it against the wrong policy.",
-    ),
-    (
-        "evidence-needs-config",
-        "The evidence consists of votes, and vote keys stand in the replicas' configurations \
-         only. Name one by --config. Nothing proves the vote keys in it, so have it from \
-         somebody whom you trust as much as the source of the policy.",
-    ),
-    (
-        "evidence-config-differs",
-        "The configuration leads to another policy than the one given: it is another cluster's, \
-         or was changed.",
-    ),
-    ("arguments", "The command line names too little to do anything with."),
+    "evidence-none":
+        "There is no such evidence. Each replica keeps its own, so `quorate status` may have \
+         shown another replica's. `quorate evidence list` shows what this one has. When you accuse \
+         a sequencer, this code means that the given receipts prove no misbehaviour.";
+    "evidence-malformed":
+        "The file does not contain evidence in the expected format. It needs the accused, a \
+         charge, and two messages in base64. Copy it from `divergent` in `quorate status --output \
+         json`.";
+    "evidence-wrong":
+        "The evidence proves nothing. A signature is not the accused's, the certificate lacks a \
+         quorum, or the signed messages do not conflict. Check that you use the right policy; if \
+         you do, the evidence was changed or forged.";
+    "evidence-needs-config":
+        "The evidence consists of votes, and only the replicas' configurations have the vote \
+         keys. Pass one with --config. Nothing proves those keys, so get it from a source that you \
+         trust as much as the policy's.";
+    "evidence-config-differs":
+        "The configuration does not match the given policy. It belongs to another cluster, or was \
+         changed. Use a configuration of the policy's cluster.";
+    "arguments":
+        "The command line does not say what to work on. `--help` lists the arguments.";
     // Audits.
-    (
-        "audit-entry",
-        "An entry of the log is out of its place: its index, time, epoch or kind does \
-         not follow from the entries before, or the entries of one slot state different states.",
-    ),
-    (
-        "audit-exchange",
-        "The request and response that are shown for an entry are not those that \
-         the entry was made from. Somebody changed the exchange after it was agreed on, or the \
-         disk did.",
-    ),
-    (
-        "audit-state",
-        "Executing the requests again leads to another state root, or to another \
-         response, than the log states. Either a quorum executed something else than the service \
-         does (another version, say), or the log is forged.",
-    ),
-    ("audit-head", "The head that should vouch for a slot does not cover it, or is not there."),
-    (
-        "audit-root",
-        "The Merkle root over the entries is not the one that a quorum signed. One of \
-         the entries up to the one that is named was changed, removed or added.",
-    ),
-    (
-        "audit-fork",
-        "Two signed heads of one size have different roots: a quorum vouched for two \
-         histories. Keep both heads; together they prove it to anybody.",
-    ),
-    (
-        "audit-tile",
-        "A published tile does not follow from the published entries. Monitors that \
-         read tiles see another log than readers of entries.",
-    ),
-    (
-        "audit-withheld",
-        "A gateway certified something and does not give it. Ask another one; if \
-         none gives it, the log is not public any more.",
-    ),
-    (
-        "audit-truncated",
-        "The folder holds fewer entries than are certified. After a crash the \
-         replica makes them again from its write-ahead log at the next start; else entries were \
-         lost, or are damaged from the one that is named on.",
-    ),
-    (
-        "audit-upstream",
-        "The fresh instance that is to execute everything again cannot be asked: --upstream names \
-         more than http://HOST:PORT, nobody listens there, or the instance broke off. The audit \
-         says nothing about the log then. Start the instance anew, empty, and try again.",
-    ),
-    (
-        "audit-upstream-differs",
-        "A fresh instance of the service answers otherwise than the log says that the instances \
-         did. Either it was not fresh, or is of another version, or is called otherwise (--config \
-         names the `[copy]` of a replica); or the service is not deterministic; or enough \
-         instances lied together.",
-    ),
-    (
-        "audit-from",
-        "The log has fewer entries than --from asks for, or a fresh instance would have to begin \
-         after the first request.",
-    ),
-    ("audit-folder", "The folder is no data folder of a replica."),
+    "audit-entry":
+        "A log entry is missing or out of order. Its index, time, epoch or kind does not follow \
+         from the earlier entries, or the entries of one slot have different state roots. Keep \
+         this log as evidence, and audit another replica's.";
+    "audit-exchange":
+        "An entry's request and response are missing, or do not match the entry. They were \
+         changed after agreement, on purpose or by a disk fault. Audit another replica's log.";
+    "audit-state":
+        "Executing the requests again gives a different state root or response than the log has. \
+         Check that the audit uses the same service and version as the cluster did. If it does, a \
+         quorum executed something else, or the log is forged.";
+    "audit-head":
+        "The head that should prove a slot is missing, or does not include the slot. Audit \
+         another replica's log.";
+    "audit-root":
+        "The Merkle root of the entries differs from the one that a quorum signed. An entry up to \
+         the named one was changed, removed or added. Keep this log as evidence, and audit another \
+         replica's.";
+    "audit-fork":
+        "Two signed heads of the same size have different roots. A quorum signed two histories. \
+         Keep both heads: together they prove the fork to anyone.";
+    "audit-tile":
+        "A published tile does not match the published entries. Monitors that read tiles see a \
+         different log than those that read entries. Tell the replica's operator, and audit \
+         another replica's log.";
+    "audit-withheld":
+        "A gateway does not serve something that is certified. Ask another gateway. If none \
+         serves it, the log is no longer public.";
+    "audit-truncated":
+        "The folder has fewer entries than are certified. After a crash, start the replica, which \
+         rebuilds them from its write-ahead log. Otherwise the entries from the named one on are \
+         lost or damaged.";
+    "audit-upstream":
+        "The audit cannot use the fresh instance that should execute the requests. --upstream is \
+         more than http://HOST:PORT, --config has no program to start, nothing listens there, or \
+         the instance stopped answering. This says nothing about the log. Start a new, empty \
+         instance and try again.";
+    "audit-upstream-differs":
+        "A fresh instance of the service gave a different response than the log has. Check that \
+         it was empty, has the same version, and uses the same settings (--config reads a \
+         replica's `[copy]`). If so, either the service is not deterministic, or enough instances \
+         were Byzantine together.";
+    "audit-from":
+        "The audit cannot start at this entry. Either --from is beyond the end of the log, or a \
+         fresh instance would have to start after the first request. Lower --from, or audit a log \
+         or archive that has all requests.";
+    "audit-folder":
+        "The path is not a replica's data folder or an archive. Pass the folder that contains \
+         `log`, a backup, or the files from `quorate archive`.";
     // Policies and their keys.
-    (
-        "policy-changed",
-        "The gateway serves another policy than the one believed for it, and nothing leads from \
-         the old one to it. Either this is another cluster at the same address, or somebody wants \
-         to be believed in its place. If you know that the cluster was set up anew: `quorate \
-         policy forget URL`.",
-    ),
-    (
-        "proxy-url",
-        "A gateway of `quorate proxy` is named by scheme, host and port alone: what a client asks \
-         for is passed on as it is.",
-    ),
-    (
-        "proxy-setting",
-        "A setting of `quorate proxy` cannot work, an alias that is no authority for example. The \
-         message names the value.",
-    ),
-    (
-        "insecure-http",
-        "The address can be reached from other machines, and what is said there in plain HTTP can \
-         be read and changed on the way. Listen on the loopback, use TLS, or say --insecure-http \
-         where something else protects the way.",
-    ),
-    (
-        "policy-needed",
-        "The command checks proofs and was given no policy to check them by. Name it by --policy \
-         or $QUORATE_POLICY.",
-    ),
-    (
-        "policy-unserved",
-        "The URL gives no policy under /.well-known/quorate/policy. It is no gateway of Quorate, \
-         or one behind a proxy that hides the path. Name the policy by --policy.",
-    ),
-    (
-        "policy-file",
-        "The policy file, or the folder of pinned policies, cannot be read or written.",
-    ),
-    ("policy-too-long", "The policy has more than 1 MiB, more than 1,024 replicas need."),
-    (
-        "policy-malformed",
-        "A line of the policy is none of log, witness, group and quorum in their C2SP forms, or \
-         the text does not end in a newline.",
-    ),
-    (
-        "policy-origin",
-        "A log line names no origin NAME/quorate/CHAIN/MODEL, or not the one of the \
-         other log lines. A policy is about one log.",
-    ),
-    ("policy-name", "A name in the policy is used twice, or is the reserved word none."),
-    ("policy-unknown-name", "A group or the quorum refers to a name that no line before it gives."),
-    ("policy-member-twice", "A witness or group belongs to two groups, and would count twice."),
-    ("policy-threshold", "A group asks for none of its members, or for more than it has."),
-    ("policy-nesting", "Groups nest more than 32 deep."),
-    ("policy-too-many", "The policy has more than 1,024 lines of one kind."),
-    ("policy-quorum", "A policy has exactly one quorum line, and it is not `quorum none`."),
-    ("policy-no-log", "The policy has no log line, so it is about no log."),
-    (
-        "key-type",
-        "A verifier key has another type than its line asks for: 0x01 for logs, 0x04 for \
-         witnesses.",
-    ),
-    (
-        "key-weak",
-        "A public key is of small order or not canonically encoded. Anybody could sign \
-         under such a key, so a policy that holds one is refused even where it is not used.",
-    ),
-    ("key-twice", "One public key stands twice in the policy, and would count twice."),
-    ("vkey-malformed", "A verifier key is not NAME+ID+BASE64 with the id that its parts give."),
-    ("key-id", "The id in a verifier key is not the one that its name and bytes give."),
-    (
-        "origin-malformed",
-        "The log's name is not NAME/quorate/CHAIN/MODEL, CHAIN sixteen lower-case \
-         hex digits, MODEL bft or hybrid.",
-    ),
+    "policy-changed":
+        "The gateway serves a different policy than the one that is trusted for it. Either \
+         another cluster now has this address, or someone is impersonating the cluster. Only if \
+         you know that the cluster was set up again, run `quorate policy forget URL`.";
+    "proxy-url":
+        "A gateway URL for `quorate proxy` has a path or a query. The proxy forwards the client's \
+         own, so give only the scheme, host and port.";
+    "proxy-setting":
+        "A setting of `quorate proxy` is invalid, such as an alias that is not a host and port. \
+         Correct the value that the message names.";
+    "insecure-http":
+        "Other machines can reach this address, and plain HTTP can be read and changed on the \
+         way. Listen on loopback, use TLS, or pass --insecure-http if something else protects the \
+         connection.";
+    "policy-needed":
+        "The command needs a policy to check proofs against. Pass it with --policy or \
+         $QUORATE_POLICY.";
+    "policy-unserved":
+        "The URL serves no policy at /.well-known/quorate/policy. Either it is not a Quorate \
+         gateway, or a proxy hides that path. Check the URL, or pass the policy with --policy.";
+    "policy-file":
+        "The policy file, or the folder of pinned policies, cannot be read or written. Check the \
+         path and its permissions.";
+    "policy-too-long":
+        "The policy is larger than 1 MiB, which is enough for 1,024 replicas. Check that this is \
+         the right file.";
+    "policy-malformed":
+        "A line of the policy is not a valid C2SP log, witness, group or quorum line, or the \
+         final newline is missing. Get an unmodified copy of the policy.";
+    "policy-origin":
+        "A log line's origin is not NAME/quorate/CHAIN/MODEL, or differs from another log line's. \
+         A policy describes exactly one log. Correct the named line.";
+    "policy-name":
+        "A name in the policy is defined twice, or is the reserved word `none`. Rename it.";
+    "policy-unknown-name":
+        "A group or the quorum refers to a name that no earlier line defines. Define the name \
+         first.";
+    "policy-member-twice":
+        "A witness or group belongs to two groups, and would count twice. Remove it from one.";
+    "policy-threshold":
+        "A group's threshold is zero, or larger than the number of its members. Correct the named \
+         line.";
+    "policy-nesting":
+        "The policy's groups are nested more than 32 levels deep. Flatten them.";
+    "policy-too-many":
+        "The policy has more than 1,024 lines of one kind. Check that this is the right file.";
+    "policy-quorum":
+        "The policy has no quorum line, or more than one. It needs exactly one, and `quorum none` \
+         is not allowed.";
+    "policy-no-log":
+        "The policy has no log line, so it describes no log. Get a complete copy of the policy.";
+    "key-type":
+        "A verifier key has the wrong type for its line. Logs need type 0x01, and witnesses 0x04.";
+    "key-weak":
+        "A public key has small order, or is not canonically encoded. Anyone could sign with such \
+         a key, so the policy is rejected even if the key is unused. Replace the key.";
+    "key-twice":
+        "A public key appears twice in the policy, and would count twice. Give each signer its \
+         own key.";
+    "vkey-malformed":
+        "A verifier key is not NAME+ID+BASE64, or its id does not match. Copy the key again.";
+    "key-id":
+        "A verifier key's id does not match its name and bytes. Copy the key again, without \
+         changing its name.";
+    "origin-malformed":
+        "The log's name is not NAME/quorate/CHAIN/MODEL. CHAIN must be 16 lower-case hex digits, \
+         and MODEL `bft` or `hybrid`.";
     // Files of saved exchanges.
-    (
-        "file-truncated",
-        "A saved request or response has no empty line at the end of its header \
-         section.",
-    ),
-    (
-        "file-start-line",
-        "The first line of a saved file is not `METHOD TARGET HTTP/1.1` or \
-         `HTTP/1.1 STATUS REASON`, lines ended by CRLF.",
-    ),
-    ("file-interim", "The saved response is an interim one (1xx). Save the final one."),
-    ("file-header-line", "A line of a saved header section is not `Name: value`, or is folded."),
-    ("file-host", "A saved request has exactly one Host line."),
-    (
-        "file-transfer-encoding",
-        "A saved file holds the plain content; a Transfer-Encoding has no \
-         place in it.",
-    ),
-    (
-        "file-content-length",
-        "The Content-Length of a saved file is missing, repeated, or not the \
-         content's.",
-    ),
+    "file-truncated":
+        "A saved request or response lacks the empty line after its headers. The file was cut \
+         off; save the exchange again.";
+    "file-start-line":
+        "The first line of a saved file is not `METHOD TARGET HTTP/1.1` or `HTTP/1.1 STATUS \
+         REASON`. Lines must end in CRLF, so check that no editor or transfer converted them.";
+    "file-interim":
+        "The saved response is an interim one (1xx). Save the final one.";
+    "file-header-line":
+        "A header line in a saved file is not `Name: value`, or is folded. Save the exchange \
+         again.";
+    "file-host":
+        "A saved request has no Host line, or more than one. It needs exactly one.";
+    "file-transfer-encoding":
+        "A saved file has a Transfer-Encoding header. Save the decoded body without that header.";
+    "file-content-length":
+        "A saved file's Content-Length is missing, repeated, or does not match the body. The file \
+         was changed or cut off; save the exchange again.";
     // Clients' requests and signatures.
-    (
-        "request-method",
-        "The method of the request is not an RFC 9110 token, and was never ordered.",
-    ),
-    ("request-path", "The path is not raw printable ASCII that begins with a slash."),
-    ("request-query", "The query is not raw printable ASCII."),
-    ("field-uncovered", "A request holds a field that this service's exchanges do not cover."),
-    ("key-form", "The Idempotency-Key is malformed, or needs quotes. Write it in double quotes."),
-    ("key-too-long", "The Idempotency-Key has more than 255 bytes."),
-    (
-        "key-too-short",
-        "An anonymous client's Idempotency-Key needs at least 22 characters, so that \
-         nobody guesses it.",
-    ),
-    ("target-too-long", "The request target does not fit an exchange."),
-    ("fields-too-long", "The covered request fields do not fit an exchange."),
-    (
-        "signature-fields",
-        "Signature-Input and Signature do not hold one signature under one label.",
-    ),
-    (
-        "signature-parameters",
-        "The parameters behind the components in Signature-Input are created and keyid, and may be \
-         alg, expires, nonce and tag: each once, without blanks, as in \
-         ;created=1760000000;keyid=\"BASE64\";alg=\"ed25519\". The message names the one that is \
-         wrong. Older chains (rules 1) need alg and know no expires. docs/proof.md has the whole \
-         profile.",
-    ),
-    ("signature-algorithm", "A client's signature is Ed25519; another algorithm was named."),
-    ("signature-keyid", "The signature's keyid is not the base64 of a 32-byte public key."),
-    (
-        "signature-uncovered",
-        "A client's signature covers at least @method, @authority, @path, \
-         @query, content-digest and idempotency-key; one of them is missing.",
-    ),
-    ("signature-component", "The signature covers something that the request does not have."),
+    "request-method":
+        "The request's method is not an RFC 9110 token, so the request was not ordered. Correct \
+         the method.";
+    "request-path":
+        "The path must start with a slash, and contain only printable ASCII. Percent-encode the \
+         rest.";
+    "request-query":
+        "The query must contain only printable ASCII. Percent-encode the rest.";
+    "field-uncovered":
+        "The request has a header that this service's exchanges do not cover. Remove the header.";
+    "key-form":
+        "The Idempotency-Key is malformed, or needs quotes. Write it in double quotes.";
+    "key-too-long":
+        "The Idempotency-Key is longer than 255 bytes. Use a shorter one.";
+    "key-too-short":
+        "An anonymous client's Idempotency-Key needs at least 22 characters, so that nobody can \
+         guess it. Use a random UUID.";
+    "target-too-long":
+        "The request target is too long for an exchange. Shorten the path or the query.";
+    "fields-too-long":
+        "The covered request headers are too long for an exchange. Shorten them.";
+    "signature-fields":
+        "Signature-Input and Signature must contain exactly one signature, under the same label. \
+         Correct the client's signing code.";
+    "signature-parameters":
+        "A parameter after the components in Signature-Input is missing or invalid. `created` and \
+         `keyid` are required; `alg`, `expires`, `nonce` and `tag` are optional. Write each once \
+         and without spaces, as in ;created=1760000000;keyid=\"BASE64\";alg=\"ed25519\". The \
+         message names the wrong one. Older chains (rules 1) require `alg` and do not support \
+         `expires`. docs/reference/proof.md has the full profile.";
+    "signature-algorithm":
+        "The client's signature names an unsupported algorithm. Sign with Ed25519.";
+    "signature-keyid":
+        "The signature's keyid is invalid. It must be the 32-byte public key in base64.";
+    "signature-uncovered":
+        "The client's signature omits a required component. It must cover at least @method, \
+         @authority, @path, @query, content-digest and idempotency-key.";
+    "signature-component":
+        "The signature covers a component that the request does not have. Send that header, or \
+         remove it from Signature-Input.";
     // The built-in services' responses, which are ordered and proven.
-    (
-        "not-found",
-        "The service has nothing there: no value under the key, or a path other than /kv/{key} \
-         and /kv/{key}/cas.",
-    ),
-    ("method-not-allowed", "The service does not take this method for this path."),
-    ("precondition-failed", "If-Match or If-None-Match names another value than the one held."),
-    ("key-encoding", "A percent sign in a key of the store is not followed by two hex digits."),
-    ("kv-key-too-long", "A key of the store has more than 1,024 bytes once it is decoded."),
-    (
-        "cas-malformed",
-        "The content of a compare-and-set is not {\"expect\": .., \"set\": ..}, each a text or \
-         null, and nothing else.",
-    ),
-    (
-        "no-session",
-        "No open session of the shopping cart has this id: it was closed, or never opened.",
-    ),
-    ("no-item", "The shop has no item of this name; `GET /cart/items` lists what there is."),
-    (
-        "cart-malformed",
-        "The content of a request to add something is not {\"item\": NAME, \"quantity\": N}, with \
-         N from 1 to 1000000, and nothing else.",
-    ),
-    ("cart-empty", "There is nothing in the cart that could be ordered."),
-    ("cart-full", "A cart holds at most 1000000 of an item."),
-    (
-        "out-of-stock",
-        "There is less left of an item than the cart holds. Nothing was ordered, and the cart is \
-         as it was.",
-    ),
-    (
-        "runs-elsewhere",
-        "The service runs in several instances beside the replicas, and something asked the \
-         replica itself for an answer. This is a defect of Quorate.",
-    ),
+    "not-found":
+        "The service has nothing at this path. For `kv`, the key has no value, or the path is not \
+         /kv/{key} or /kv/{key}/cas.";
+    "method-not-allowed":
+        "The service does not support this method for this path. The Allow header lists those \
+         that it does.";
+    "precondition-failed":
+        "The stored value does not satisfy If-Match or If-None-Match. Read the current value, and \
+         try again.";
+    "key-encoding":
+        "A percent sign in a `kv` key is not followed by two hex digits. Write a literal one as \
+         %25.";
+    "kv-key-too-long":
+        "A `kv` key is longer than 1,024 bytes after decoding. Use a shorter one.";
+    "cas-malformed":
+        "The body of a compare-and-set is invalid. It must be exactly {\"expect\": .., \"set\": \
+         ..}, where each value is a string or null.";
+    "no-session":
+        "The shopping cart has no open session with this id. It was closed, or never opened. Open \
+         a new one.";
+    "no-item":
+        "The shop has no item with this name. `GET /cart/items` lists the items.";
+    "cart-malformed":
+        "The body of a request to add an item is invalid. It must be exactly {\"item\": NAME, \
+         \"quantity\": N}, with N from 1 to 1000000.";
+    "cart-empty":
+        "The cart is empty, so there is nothing to order. Add an item first.";
+    "cart-full":
+        "A cart can hold at most 1000000 of one item. Add fewer.";
+    "out-of-stock":
+        "The cart has more of an item than is in stock. Nothing was ordered, and the cart is \
+         unchanged.";
+    "runs-elsewhere":
+        "A replica was asked to execute a request that only its service instance can execute. \
+         This is a bug in Quorate; please report it.";
     // Reaching a gateway, and the commands' own errors.
-    (
-        "url-scheme",
-        "A gateway has an http:// or an https:// URL, and an instance of a service an http:// one, \
-         since it listens for its own replica alone.",
-    ),
-    (
-        "doctor-config",
-        "The configuration that --config names is of a service that runs inside the replicas, so \
-         that it says nothing about instances.",
-    ),
-    (
-        "tls-authorities",
-        "A gateway is to be reached by TLS, and there is no file of certificate authorities that \
-         are believed, or none in it can be read. Name one by --cacert or $SSL_CERT_FILE, or \
-         install the system's (ca-certificates).",
-    ),
-    (
-        "tls-untrusted",
-        "The gateway's certificate is expired, names other hosts than the URL, or comes from an \
-         authority that is not believed. Nothing was sent. For an authority of your own there is \
-         --cacert. An answer would have been checked by its proof all the same: TLS keeps requests \
-         from other eyes.",
-    ),
-    (
-        "tls-handshake",
-        "No TLS connection to the gateway came about: it speaks plain HTTP there, or another \
-         version of TLS, or broke off. Nothing was sent.",
-    ),
-    ("url-authority", "The URL names no host, or a user, or a port that is none."),
-    (
-        "url-character",
-        "The URL holds a blank, a control or a non-ASCII character. Requests are \
-         ordered byte for byte, so encode it yourself (%20).",
-    ),
-    ("header-form", "A header field is written `Name: value`."),
-    (
-        "connect",
-        "No connection to the gateway. It does not run, listens elsewhere, or is out of \
-         reach. Nothing was sent.",
-    ),
-    (
-        "connection-broken",
-        "The connection broke before the answer was there. The request may have \
-         been ordered; the same Idempotency-Key makes a retry safe.",
-    ),
-    (
-        "timed-out",
-        "No answer in time. The request may have been ordered; the same Idempotency-Key \
-         makes a retry safe.",
-    ),
-    ("answer-too-large", "The answer is larger than this client reads."),
-    ("request-unwritable", "HTTP cannot carry the method or a header field as it is written."),
-    ("no-randomness", "The operating system gave no random bytes for the Idempotency-Key."),
-    ("no-gateway", "No gateway was named."),
-    ("no-home", "Neither $XDG_CONFIG_HOME nor $HOME names a folder for pinned policies."),
-    ("answer-unexpected", "A listener answered with a status that the command has no use for."),
-    (
-        "status-malformed",
-        "What the URL gives is no status document. Name a gateway or an operations listener of \
-         Quorate.",
-    ),
-    ("replica-unknown", "The cluster has no replica of that number."),
-    (
-        "operations-unknown",
-        "The replica that was asked does not know the operations listener of the \
-         other. Only development clusters tell them.",
-    ),
-    (
-        "fault-malformed",
-        "The fault cannot be written down for the operations listener, or is none.",
-    ),
-    (
-        "service-name",
-        "The program brings a service under a name that no service can have, or that another one \
-         has. The name stands in `Program::service`.",
-    ),
-    ("code-unknown", "There is no such code. `quorate explain` lists all."),
-    (
-        "runtime",
-        "The operating system gave no event loop (epoll) to this process, usually for want \
-         of file descriptors.",
-    ),
-    ("terminal", "The terminal could not be set to give single keys, or the system did not say."),
-    (
-        "no-answer",
-        "Something accepts connections there, and did not answer in time: a replica that hangs or \
-         is stopped, perhaps.",
-    ),
-    (
-        "cluster-other",
-        "A URL leads to a replica of another cluster than the one that answered first.",
-    ),
-    (
-        "backup-exists",
-        "The folder of the new backup is there already, or that of one under way. A backup is \
-         never overwritten: name another folder, or remove what was broken off.",
-    ),
-    (
-        "backup-damaged",
-        "A file of the backup is missing, has other content than its manifest says, or does not \
-         belong there. Use another backup; nothing was restored.",
-    ),
-    (
-        "backup-format",
-        "The folder is no backup of `quorate snapshot`, or one that another version wrote.",
-    ),
-    (
-        "backup-other-cluster",
-        "The backup is of another cluster than the configuration, or of an earlier one of the same \
-         name. Nothing was restored.",
-    ),
-    (
-        "archive-damaged",
-        "A file of an archive is not as it was written: it rotted, or was cut off or changed. The \
-         others do not depend on it. Take the file from another copy, or the same entries from an \
-         archive of another replica.",
-    ),
-    (
-        "archive-foreign",
-        "A file in the archive's folder belongs to another cluster, or to an earlier one of the \
-         same name. Keep one folder for each.",
-    ),
-    (
-        "archive-not-certified",
-        "The entries in a file of an archive are not those that a quorum signed, or the policy is \
-         that of another cluster. Somebody changed the file: take another copy.",
-    ),
-    (
-        "archive-incomplete",
-        "A file of the archive is missing: the others do not hold all entries between the first \
-         and the last. Put it back, or take the same entries from an archive of another replica. \
-         Without it, audit the files on each side of the gap by themselves.",
-    ),
-    ("signals", "The system gave no signal handler, so the command could not be ended in order."),
-    ("file", "A file or folder that the command line names cannot be read or written."),
-    (
-        "file-encoding",
-        "A file that should hold text is in another encoding than UTF-8, or in none. Byte-order \
-         marks, UTF-16 with one, and the line ends of Windows are read as they are meant.",
-    ),
-    (
-        "output",
-        "The result could not be written to standard output, most likely because the disk under it \
-         is full. What was written is not all of it: make room and run the command again. A reader \
-         that went away, as in `quorate audit URL | head`, is no error.",
-    ),
-    (
-        "log-lost",
-        "So many lines of the log are missing before this one: the disk was full, or whoever reads \
-         the log was too slow. The replica goes on in such a case, and waits for no log.",
-    ),
-    (
-        "bench-not-verified",
-        "Under load, some answers carried a wrong proof or none. The errors name \
-         what was wrong with them; `quorate curl` shows one such answer at a time.",
-    ),
-    ("bench-no-answers", "Not one request of a load was answered while it was measured."),
+    "url-scheme":
+        "The URL's scheme is not supported. Use http:// or https:// for a gateway. Use http:// \
+         for a service instance, which serves only its own replica.";
+    "doctor-config":
+        "The configuration from --config is for a service that runs inside the replicas, so it \
+         has no settings for instances. Pass the configuration of a replica with an HTTP program.";
+    "tls-authorities":
+        "No trusted certificate authorities were found for a TLS connection. The file is missing, \
+         or has no readable certificate. Pass one with --cacert or $SSL_CERT_FILE, or install the \
+         system's (ca-certificates).";
+    "tls-untrusted":
+        "The gateway's certificate is expired, is for another host, or comes from an untrusted \
+         authority. Nothing was sent. For a private authority, use --cacert. TLS only protects the \
+         connection; the proof authenticates the response.";
+    "tls-handshake":
+        "The TLS handshake with the gateway failed. The gateway uses plain HTTP or another TLS \
+         version, or it closed the connection. Nothing was sent. Check whether the URL should \
+         begin with http://.";
+    "url-authority":
+        "The URL has no host, has a user name, or has an invalid port. Write it like \
+         http://127.0.0.1:7400.";
+    "url-character":
+        "The URL contains a space, a control character or a non-ASCII character. Requests are \
+         ordered byte for byte, so percent-encode it yourself (%20).";
+    "header-form":
+        "The header argument has no colon. Write it as `Name: value`.";
+    "connect":
+        "The connection to the gateway failed, so nothing was sent. Check that the gateway is \
+         running, listens at this address, and is reachable.";
+    "connection-broken":
+        "The connection broke before the response arrived. The request may have been ordered. \
+         Retry with the same Idempotency-Key, which is safe.";
+    "timed-out":
+        "No response arrived in time. The request may have been ordered. Retry with the same \
+         Idempotency-Key, which is safe.";
+    "answer-too-large":
+        "The response exceeds this client's size limit. The request may have been executed. \
+         Request less data.";
+    "request-unwritable":
+        "The method or a header contains characters that HTTP does not allow. Nothing was sent. \
+         Correct the request.";
+    "no-randomness":
+        "The operating system provided no random bytes for the Idempotency-Key. Check that the \
+         process may call getrandom.";
+    "no-gateway":
+        "The client was given no gateway. Pass at least one URL.";
+    "no-home":
+        "There is no folder for pinned policies. Set $XDG_CONFIG_HOME or $HOME, or pass a policy \
+         with --policy.";
+    "answer-unexpected":
+        "A listener's response has a status or a body that the command did not expect. Check that \
+         the URL is a Quorate gateway or operations listener.";
+    "status-malformed":
+        "The URL did not return a status document. Pass the URL of a Quorate gateway or \
+         operations listener.";
+    "replica-unknown":
+        "The cluster has no replica with that number. `quorate status` lists the replicas.";
+    "operations-unknown":
+        "The replica at --url does not know the target's operations listener. Only development \
+         clusters share those addresses. Pass the target's own listener with --url.";
+    "fault-malformed":
+        "The fault could not be encoded, or is not a known one. `quorate fault set --help` lists \
+         the faults.";
+    "service-name":
+        "The program registers a service under an invalid or duplicate name. Change the name that \
+         it passes to `Program::service`.";
+    "code-unknown":
+        "There is no such error code. `quorate explain` lists all codes.";
+    "runtime":
+        "The operating system could not provide an event loop (epoll), a thread or a signal \
+         handler. Usually the process has run out of file descriptors; raise the limit (`ulimit \
+         -n`).";
+    "terminal":
+        "The terminal could not be set up to read single keys. Run the command in an ordinary \
+         terminal.";
+    "no-answer":
+        "The address did not answer in time. The replica may be hanging or suspended; check its \
+         process and its log.";
+    "cluster-other":
+        "A URL points to a replica of a different cluster than the one that answered first. Pass \
+         URLs of only one cluster.";
+    "backup-exists":
+        "The backup's folder already exists, or another backup to it is in progress. A backup is \
+         never overwritten. Choose another folder, or remove the unfinished one.";
+    "backup-damaged":
+        "A file of the backup is missing, does not match the manifest, or does not belong there. \
+         Nothing was restored. Use another backup.";
+    "backup-format":
+        "The folder is not a backup from `quorate snapshot`, or has a format that this version \
+         cannot read. Check the path, or use the version that wrote it.";
+    "backup-other-cluster":
+        "The backup belongs to a different cluster than the configuration, or to an earlier one \
+         with the same name. Nothing was restored. Use a backup of this cluster.";
+    "archive-damaged":
+        "An archive file was corrupted, cut off or changed. The other files do not depend on it. \
+         Replace it from another copy, or get the same entries from another replica's archive.";
+    "archive-foreign":
+        "A file in the archive folder belongs to another cluster, or to an earlier one with the \
+         same name. Use a separate folder for each cluster.";
+    "archive-not-certified":
+        "The entries in an archive file are not those that a quorum signed. Check that the policy \
+         is this cluster's. If it is, the file was changed; use another copy.";
+    "archive-incomplete":
+        "The archive lacks some entries, because a file is missing. Put the file back, or get the \
+         same entries from another replica's archive. Otherwise, audit the files on each side of \
+         the gap separately.";
+    "signals":
+        "The command could not install a signal handler, which it needs to shut down cleanly. \
+         Check the limit on file descriptors (`ulimit -n`).";
+    "file":
+        "A file or folder cannot be read or written. Check the path in the message, and its \
+         permissions.";
+    "file-encoding":
+        "A text file is not valid UTF-8. Save it as UTF-8. A byte-order mark (BOM), UTF-16 with a \
+         BOM, and CRLF line endings are also accepted.";
+    "output":
+        "The result could not be written to standard output, most likely because the disk is \
+         full. The output is incomplete: free some space, and run the command again. A closed \
+         pipe, as in `quorate audit URL | head`, is not an error.";
+    "log-lost":
+        "Some log lines before this one were dropped; `lines` says how many. The disk was full, \
+         or the log's reader was too slow. The replica keeps running, because it never waits for \
+         its log.";
+    "bench-not-verified":
+        "Some responses under load had an invalid proof, or none. The listed errors say what was \
+         wrong. Use `quorate curl` to examine a single response.";
+    "bench-no-answers":
+        "No request was answered with a proof during the measurement. Check the cluster with \
+         `quorate status`. To measure a sequencer, pass --unproven.";
     // The simulator.
-    (
-        "scenario-unknown",
-        "The simulator has no scenario of that name; `quorate sim run --help` lists them.",
-    ),
-    (
-        "plan-malformed",
-        "The file is no plan of the simulator. `quorate sim run SCENARIO --save-plan FILE` writes \
-         one that can be edited; times are such as 12.5ms, replicas r0, seats numbers.",
-    ),
-    ("plan-unwritable", "The plan holds a number that its text form cannot, from 2^63 on."),
-    (
-        "place-unknown",
-        "The replica that is watched does less than so many things in any course, so there is no \
-         such place to crash at. `quorate sim crash-points` without --at says how many there are.",
-    ),
+    "scenario-unknown":
+        "The simulator has no scenario with that name, or none for this engine. `quorate sim run \
+         --help` lists the scenarios.";
+    "plan-malformed":
+        "The file is not a valid simulator plan. `quorate sim run SCENARIO --save-plan FILE` \
+         writes one that you can edit. Write times like 12.5ms, replicas like r0, and machines \
+         (seats) as numbers.";
+    "plan-unwritable":
+        "The plan contains a number of 2^63 or more, which its text format cannot represent. Use \
+         a smaller one.";
+    "place-unknown":
+        "The crash point from --at does not exist, because the watched replica takes fewer steps \
+         in every run. `quorate sim crash-points` without --at shows how many there are.";
     // `quorate doctor`.
-    (
-        "answers-differ",
-        "Two instances of the service were asked the same and answered differently. Behind a \
-         quorum the instances would disagree: where no f + 1 of them agree, clients get a proven \
-         502. What stands above says where they differ, why it seems so, and what cures it; \
-         docs/determinism.md tells more.",
-    ),
-    (
-        "doctor-service",
-        "`--service` must name two instances: a command line with {port} in it, which is started \
-         twice, or a URL with {i} in it, for instances 0 and 1 that run; of a host and a port, \
-         without a path.",
-    ),
-    (
-        "doctor-start",
-        "An instance of the service cannot be asked: its program ended or did not begin to listen \
-         in time (`--start-time`), or nothing listens where the URL says. A program must listen on \
-         127.0.0.1 at the port that {port} stands for.",
-    ),
-    (
-        "replay-malformed",
-        "The file of requests is not a JSON object a line: `path`, and if need be `method`, \
-         `headers` and `body`, nothing else. The message names the line.",
-    ),
-    ("stopped", "A signal ended the command before it was done."),
+    "answers-differ":
+        "Two instances of the service gave different responses to the same request. In a cluster \
+         they would disagree, and clients get a proven 502 unless f + 1 instances agree. The \
+         report above the error shows the differences, their likely causes and the fixes. See \
+         docs/guide/determinism.md.";
+    "doctor-service":
+        "`--service` does not describe two instances. Pass a command line with {port}, which is \
+         started twice. Or pass a URL with {i} for running instances 0 and 1, with only a host and \
+         a port.";
+    "doctor-start":
+        "An instance of the service is unreachable. Its program exited or did not listen within \
+         `--start-time`, or nothing listens at the URL. A program must listen on 127.0.0.1, at the \
+         port that replaces {port}.";
+    "replay-malformed":
+        "The file of requests is malformed, empty or too large. Each line must be a JSON object \
+         with `path`, and optionally `method`, `headers` and `body`. The message names any wrong \
+         line.";
+    "stopped":
+        "A signal stopped the command before it finished. Run it again.";
     // Key files.
-    (
-        "key-missing",
-        "A key file is not there. Replicas' keys are made by `quorate init`, clients' \
-         by `quorate keygen`.",
-    ),
-    (
-        "key-mode",
-        "A key file may be read by others than its owner, or is executable. chmod 600 it, \
-         and consider whether it was read.",
-    ),
-    (
-        "key-malformed",
-        "A verifier key is not NAME+ID+BASE64 in canonical form; or a key file is not \
-         one, was cut off, or is a folder.",
-    ),
-    (
-        "key-mismatch",
-        "The key file is for another role, or its public key is not that of its \
-         secret.",
-    ),
-    ("key-exists", "A file stands where the key should be written. Keys are never overwritten."),
-    (
-        "key-in-use",
-        "Another process on this host uses the key. Two processes with one key would \
-         sign against each other and be accused; stop the other one, or do not copy data folders. \
-         `ss -xlp` names the process beside the lock that the message names.",
-    ),
-    ("key-lock", "The lock that keeps one key from being used twice cannot be made."),
-    ("key-io", "The operating system refused to read or write a key file."),
-    ("key-randomness", "The operating system gave no random bytes for a key."),
-    ("keys-count", "There are not as many keys as replicas."),
-    ("keys-weak", "A replica's vote key is no sound Ed25519 key."),
-    ("keys-shared", "Two replicas have one vote key, and would count as one."),
+    "key-missing":
+        "A key file does not exist. `quorate init` creates replicas' keys, and `quorate keygen` \
+         creates clients' keys.";
+    "key-mode":
+        "A key file's permissions are too open: others can read it, or it is executable. Run \
+         `chmod 600` on it, and replace the key if someone may have read it.";
+    "key-malformed":
+        "A verifier key is not a canonical NAME+ID+BASE64, or a key file is invalid, cut off or a \
+         folder. Check the path, or copy the key again.";
+    "key-mismatch":
+        "The key file is for another role, or its public key does not match its secret key. Use \
+         the right file.";
+    "key-exists":
+        "A file already exists where the key should be written. Keys are never overwritten; \
+         choose another path.";
+    "key-in-use":
+        "Another process on this host is using the key. Two processes with one key would sign \
+         conflicting votes, and the replica would be accused. Stop the other process, and do not \
+         run copies of a data folder. `ss -xlp` shows which process holds the lock that the \
+         message names.";
+    "key-lock":
+        "The lock that prevents two processes from using one key could not be created. The \
+         message gives the operating system's reason.";
+    "key-io":
+        "A key file could not be read or written. Check the path in the message, and its \
+         permissions.";
+    "key-randomness":
+        "The operating system provided no random bytes. Check that the process may call getrandom.";
+    "keys-count":
+        "The number of keys differs from the number of replicas. Check the members in the \
+         configuration.";
+    "keys-weak":
+        "A replica's vote key is not a valid Ed25519 key. Check that member in the configuration.";
+    "keys-shared":
+        "Two replicas have the same vote key, and would count as one. Give each replica its own \
+         keys.";
     // Messages that a replica rejects.
-    ("stranger", "A message claims to be by a replica that the committee does not have."),
-    ("unsigned", "A message holds no signature where it needs one."),
-    ("broken", "A message claims something that cannot be checked at all."),
-    ("vote", "A vote's signature does not verify."),
-    (
-        "client",
-        "The client's signature inside a proposal does not verify. A correct replica never \
-         proposes such a request.",
-    ),
-    ("certificate", "A certificate inside a message does not verify."),
+    "stranger":
+        "A message was rejected because its sender or author is not in the committee. Check that \
+         all replicas have the same members.";
+    "unsigned":
+        "A message was rejected because it lacks its author's signature. A correct replica never \
+         sends one.";
+    "broken":
+        "A message was rejected because it is too malformed to check. A correct replica never \
+         sends one.";
+    "vote":
+        "A message was rejected because a vote's signature does not verify. Either the sender is \
+         faulty, or the configurations have different vote keys.";
+    "client":
+        "A proposal was rejected because a client's signature in it does not verify. A correct \
+         replica never proposes such a request.";
+    "certificate":
+        "A message was rejected because a certificate in it does not verify. A correct replica \
+         never sends one.";
     // Disks.
-    (
-        "disk-full",
-        "The disk is full (ENOSPC). A replica that runs waits, so that it never answers what it \
-         could not keep, and goes on by itself once there is room; one that starts does not. \
-         Nothing that was answered is lost.",
-    ),
-    (
-        "descriptors-none",
-        "The process, or the whole system, has as many files open as it may. A replica that runs \
-         waits until some are closed. It keeps enough for itself (see `descriptors-few`), so look \
-         at what else runs on the machine, and at `fs.file-max`.",
-    ),
-    (
-        "read-only",
-        "The file system is read-only (EROFS), most often because the system found it damaged. \
-         Mount it writable and start again; nothing that was answered is lost.",
-    ),
-    (
-        "file-missing",
-        "A file of the data folder is not there. If the whole folder was lost, start \
-         with an empty one: the replica rejoins.",
-    ),
-    (
-        "file-denied",
-        "This user may not use a file of the data folder, most often because root made it. Nothing \
-         is lost: give the folder to the replica's user (`chown -R`), and start again.",
-    ),
-    (
-        "disk-failed",
-        "The disk failed to read or write (EIO, for example). The replica stops; the \
-         others go on. Replace the disk and start with an empty data folder.",
-    ),
-    (
-        "fsync-failed",
-        "An fsync failed. What was written may or may not be on the disk, and trying \
-         again would not tell, so the process ends. Start it again: it recovers from what the disk \
-         really holds.",
-    ),
-    ("foreign-data", "The data folder is that of another cluster or replica."),
-    ("unknown-format", "The data folder was written by a version of another format."),
-    (
-        "corrupt-log",
-        "The log on this disk is damaged somewhere else than at its end. It is never \
-         repaired by guessing: start with an empty data folder, and the replica rejoins.",
-    ),
-    (
-        "corrupt-snapshot",
-        "A snapshot on this disk is damaged. An older one, or the others, serve \
-         instead.",
-    ),
-    ("item-too-large", "An item is larger than the log takes."),
-    ("record-too-large", "A record is larger than the write-ahead log takes."),
-    ("snapshot-too-large", "A snapshot is larger than its file format holds."),
-    ("log-exists", "A write-ahead log is there already; it is never made anew over an old one."),
-];
+    "disk-full":
+        "The disk is full (ENOSPC). A running replica waits, so that it never answers a request \
+         that it could not store, and continues once there is space. A starting replica exits. \
+         Free some space; no answered request is lost.";
+    "descriptors-none":
+        "The process or the system has reached its limit of open files. A running replica waits \
+         until some are closed. It reserves enough for itself (see `descriptors-few`), so check \
+         the other processes on the machine, and `fs.file-max`.";
+    "read-only":
+        "The file system is read-only (EROFS), usually because the system found it damaged. Mount \
+         it writable, and restart the replica. No answered request is lost.";
+    "file-missing":
+        "A file is missing from the data folder. If the whole folder was lost, start with an \
+         empty one, and the replica rejoins.";
+    "file-denied":
+        "This user may not access a file in the data folder, usually because root created it. \
+         Nothing is lost. Give the folder to the replica's user (`chown -R`), and restart the \
+         replica.";
+    "disk-failed":
+        "A disk read or write failed (EIO, for example). This replica stops, and the others \
+         continue. Replace the disk, and start with an empty data folder.";
+    "fsync-failed":
+        "An fsync failed, so the process exits. The data may or may not be on the disk, and a \
+         retry would not show which. Restart the replica, which recovers from what is really on \
+         the disk.";
+    "foreign-data":
+        "The data folder belongs to another cluster or replica. Check that the folder matches the \
+         configuration or the policy.";
+    "unknown-format":
+        "A file has a format version that this version of Quorate does not know. Use the version \
+         that wrote it, or a newer one.";
+    "corrupt-log":
+        "The log on this disk is damaged before its end. Quorate never repairs it by guessing. \
+         Start with an empty data folder, and the replica rejoins.";
+    "corrupt-snapshot":
+        "A snapshot on this disk is damaged. A replica uses an older snapshot or gets the state \
+         from the other replicas instead. Check the disk.";
+    "item-too-large":
+        "An item exceeds the log's size limit, and was not stored. The message gives its size.";
+    "record-too-large":
+        "A record exceeds the write-ahead log's size limit, and was not stored. The message gives \
+         both sizes.";
+    "snapshot-too-large":
+        "A snapshot has more or larger chunks than its file format allows, and was not saved.";
+    "log-exists":
+        "A write-ahead log already exists, and is never overwritten by a new one. Use an empty \
+         data folder.";
+};

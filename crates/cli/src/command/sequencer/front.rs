@@ -34,7 +34,8 @@ impl SequencerFront {
     }
 
     async fn receipt(&self, id: &str) -> Result<SequencerPage, Refusal> {
-        let unknown = || codes::NOT_FOUND.refusal("no request of this name was answered here");
+        let unknown =
+            || codes::NOT_FOUND.refusal("this sequencer answered no request with this id");
         let id = RequestId::parse(id).ok_or_else(unknown)?;
         match self.handle.fate(id).await {
             Fate::Unknown => Err(unknown()),
@@ -48,7 +49,7 @@ impl SequencerFront {
     }
 
     async fn outcome(&self, position: &str) -> Result<SequencerPage, Refusal> {
-        let unknown = || codes::NOT_FOUND.refusal("no proof of that place is known here");
+        let unknown = || codes::NOT_FOUND.refusal("this sequencer has no proof for that position");
         let computed = self.handle.computed(position.parse().map_err(|_| unknown())?).await;
         let body = computed.ok_or_else(unknown)?.to_wire().into();
         Ok(SequencerPage { status: 200, content_type: "application/octet-stream", body })
@@ -64,7 +65,7 @@ impl SequencerFront {
         match (role, difference) {
             (_, Some(difference)) => Err(codes::NOT_READY.refusal(difference.reason())),
             (Role::Leading, _) => Ok(page(200, TEXT, "ready\n".to_owned())),
-            _ => Err(codes::NOT_READY.refusal(format!("it is {}", role_name(role)))),
+            _ => Err(codes::NOT_READY.refusal(format!("the sequencer is {}", role_name(role)))),
         }
     }
 
@@ -96,13 +97,13 @@ impl SequencerFront {
         let MemberStatus { role, epoch, paired, soft, settled, unposted_bytes, age_ms, .. } =
             self.status().await?;
         let gauges = [
-            ("leading", "Whether it orders requests", u64::from(role == Role::Leading)),
-            ("paired", "Whether a standby has every answer, too", u64::from(paired)),
-            ("epoch", "The leader's run", epoch),
-            ("soft_height", "Places that are filled", soft),
-            ("final_height", "Places that a quorum executed", settled),
-            ("unposted_bytes", "Bytes of records that no quorum executed yet", unposted_bytes),
-            ("oldest_pending_milliseconds", "How long the oldest place waits", age_ms),
+            ("leading", "Whether this sequencer orders requests", u64::from(role == Role::Leading)),
+            ("paired", "Whether a standby also has every answered request", u64::from(paired)),
+            ("epoch", "The leader's term", epoch),
+            ("soft_height", "Positions that are ordered", soft),
+            ("final_height", "Positions that a quorum has executed", settled),
+            ("unposted_bytes", "Bytes of records that no quorum has executed yet", unposted_bytes),
+            ("oldest_pending_milliseconds", "Age of the oldest position that is not final", age_ms),
         ];
         let mut text = String::new();
         for (name, help, value) in gauges {

@@ -39,33 +39,34 @@ const START_TIME_FILE: &str = "made";
 #[derive(clap::Args)]
 #[group(id = "session-sealed")]
 pub(super) struct SealedArguments {
-    /// Make the keys of the middle tiers and of the client side in this folder
+    /// Create the keys of the instances and of the client side in this folder
     #[arg(long, value_name = "DIR", conflicts_with = "replica")]
     make_keys: Option<PathBuf>,
-    /// For how many middle tiers
+    /// The number of instances to create keys for
     #[arg(long, value_name = "N", default_value_t = 3, requires = "make_keys")]
     replicas: u16,
-    /// Stand before one middle tier: take sealed requests alone, and seal its replies
+    /// Run a sidecar in front of the instance at this URL: accept only sealed requests, and seal
+    /// its responses
     #[arg(long, value_name = "URL", conflicts_with_all = ["replica", "run"], requires = "key")]
     door: Option<String>,
-    /// The same, and run the middle tier's program; `{port}` is where it has to listen
+    /// Like --door, but also run the instance's program, which must listen on `{port}`
     #[arg(long, value_name = "COMMAND", conflicts_with = "replica")]
     #[arg(requires_all = ["key", "database"])]
     run: Option<String>,
-    /// The folder of the program's files, of which it gets a copy [default: this one]
+    /// The folder with the program's files. The program gets a copy [default: the current folder]
     #[arg(long, value_name = "DIR", requires = "run")]
     files: Option<PathBuf>,
-    /// The database URL that the gate printed for this middle tier
+    /// The database URL that the gate printed for this instance
     #[arg(long, value_name = "URL", requires = "key")]
     database: Option<String>,
-    /// Where the program reaches the gate, through a relay that adds TLS and signs its votes
-    /// [default: a free port of 127.0.0.2]
+    /// The address at which the program reaches the gate, through a relay that adds TLS and signs
+    /// its votes [default: a free port of 127.0.0.2]
     #[arg(long, value_name = "IP:PORT", requires = "database")]
     database_listen: Option<SocketAddr>,
-    /// The folder of the middle tier's own keys
+    /// The folder with this instance's keys
     #[arg(long, value_name = "DIR")]
     key: Option<PathBuf>,
-    /// Check a saved exchange: that f+1 middle tiers signed it
+    /// Check that f+1 instances signed a saved exchange
     #[arg(long, value_name = "FILE", conflicts_with = "replica", requires = "keys")]
     check: Option<PathBuf>,
 }
@@ -100,7 +101,7 @@ impl SealedArguments {
                 create_key_folders(staged, self.replicas)
             })?;
             console.line(format_args!(
-                "{0}/r0 and so on: a folder for each middle tier\n\
+                "{0}/r0 and so on: a folder for each instance\n\
                  {0}/{CLIENT_KEYS}: for the client side\n\
                  {0}/{GATE_KEYS}: for the gate and for auditors",
                 folder.display()
@@ -189,7 +190,7 @@ impl SealedArguments {
         }
         let failure =
             Failure::failed("session-listen", "the relay to the gate has no free address");
-        Err(failure.hint("name another --database-listen"))
+        Err(failure.hint("choose another --database-listen"))
     }
 
     /// Plans the program, which shares its time and randomness with the other instances.
@@ -252,12 +253,12 @@ async fn serve_sidecar(
     let opened = Door::open(listen, program.clone(), key, BODY_BYTES_MAX).await;
     let sidecar = opened.map(|sidecar| sidecar.with_tls(tls)).map_err(|error| {
         Failure::failed("session-listen", format!("{listen}: {error}"))
-            .hint("name another --listen")
+            .hint("choose another --listen")
     })?;
     if console.is_json() {
         console.json(&json!({ "event": "ready", "listen": sidecar.address() }));
     } else {
-        console.line(format_args!("ready: {scheme}://{} before {program}", sidecar.address()));
+        console.line(format_args!("ready: {scheme}://{} in front of {program}", sidecar.address()));
     }
     let set_endpoint = sidecar.mover();
     let (mut serving, mut stop) = (std::pin::pin!(sidecar.run()), std::pin::pin!(stop));
@@ -282,7 +283,7 @@ fn check_saved(path: &Path, keys: &[ClientKey], console: &Console) -> Result<Exi
             .hint("`quorate session --save DIR` writes such files")
     })?;
     let Some(signers) = saved.check(keys) else {
-        let message = format!("{}: fewer than f + 1 signatures hold", path.display());
+        let message = format!("{}: fewer than f + 1 signatures are valid", path.display());
         return Err(Failure::not_verified("session-unsigned", message));
     };
     let signers: Vec<String> = signers.into_iter().map(|it| format!("r{it}")).collect();
