@@ -157,12 +157,11 @@ pub(crate) fn list_files(dir: &Path) -> Result<Vec<ManifestFile>, Failure> {
 }
 
 fn collect(dir: &Path, prefix: &str, files: &mut Vec<ManifestFile>) -> Result<(), Failure> {
-    let failed = |path: &Path, error: &io::Error| Failure::file(path, error);
-    for entry in fs::read_dir(dir).map_err(|error| failed(dir, &error))? {
-        let entry = entry.map_err(|error| failed(dir, &error))?;
+    for entry in fs::read_dir(dir).map_err(|error| Failure::file(dir, &error))? {
+        let entry = entry.map_err(|error| Failure::file(dir, &error))?;
         let path = entry.path();
         let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
-        let kind = entry.file_type().map_err(|error| failed(&path, &error))?;
+        let kind = entry.file_type().map_err(|error| Failure::file(&path, &error))?;
         // A backup has only one level of folders.
         if kind.is_dir() && prefix.is_empty() {
             collect(&path, &format!("{name}/"), files)?;

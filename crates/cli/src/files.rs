@@ -2,6 +2,7 @@
 
 use crate::failure::Failure;
 use quorate_client::{Pins, Url};
+use quorate_config::Config;
 use quorate_proof::{ReceivedResponse, SentRequest, parse_request, parse_response};
 use quorate_system::files::{self, Staging};
 use quorate_types::plain_text;
@@ -22,6 +23,17 @@ pub(crate) fn read_text(path: &Path) -> Result<String, Failure> {
     plain_text(&bytes).map_err(|error| {
         Failure::usage("file-encoding", format_args!("{} is {error}", path.display()))
     })
+}
+
+/// Loads a replica's `quorate.toml`.
+pub(crate) fn load_config(path: &Path) -> Result<Config, Failure> {
+    Config::load(path).map_err(|error| Failure::config(path, &error))
+}
+
+/// Returns the canonical form of a path that must be a folder.
+pub(crate) fn canonical_folder(path: &Path) -> Result<PathBuf, Failure> {
+    let found = path.canonicalize().map_err(|error| Failure::file(path, &error))?;
+    found.is_dir().then_some(found).ok_or(Failure::file(path, &io::ErrorKind::NotADirectory.into()))
 }
 
 /// Writes a file. After a failure, an existing file is unchanged.

@@ -7,8 +7,7 @@ use std::path::Path;
 
 /// Returns the signer for a key file that `quorate keygen` created.
 pub(crate) fn request_signer(path: &Path) -> Result<RequestSigner, Failure> {
-    let key = SecretKey::read(path, Role::Client).map_err(key_failure)?;
-    Ok(signer_of(key))
+    SecretKey::read(path, Role::Client).map(signer_of).map_err(key_failure)
 }
 
 /// Returns a signer that uses this key.

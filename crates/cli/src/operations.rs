@@ -1,8 +1,7 @@
 //! Sends an operator's requests to the operations listeners of replicas.
 
-use crate::{arguments::parse_url, failure::Failure, http, status, trust::way_out};
+use crate::{arguments::parse_url, failure::Failure, files, http, status, trust::way_out};
 use quorate_client::{Authorities, Endpoint, plain};
-use quorate_config::Config;
 use quorate_types::{Committee, FaultModel};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
@@ -26,7 +25,7 @@ pub(crate) struct TargetReplicas {
 impl TargetReplicas {
     /// Returns the replica of a `quorate.toml`.
     pub(crate) fn from_config(path: &Path) -> Result<Self, Failure> {
-        let config = Config::load(path).map_err(|error| Failure::config(path, &error))?;
+        let config = files::load_config(path)?;
         let operations = config.file().listen.operations.to_string();
         let endpoint = Endpoint::parse(&operations)
             .map_err(|error| Failure::usage("config-value", format!("{operations}: {error}")))?;

@@ -4,10 +4,7 @@ use crate::failure::Failure;
 use quorate_system::signals;
 
 /// Runs a command's asynchronous part on this thread.
-pub(crate) fn block_on<F>(future: F) -> Result<F::Output, Failure>
-where
-    F: Future,
-{
+pub(crate) fn block_on<F: Future>(future: F) -> Result<F::Output, Failure> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| {
             Failure::failed("runtime", format!("cannot start the event loop: {error}"))

@@ -2,6 +2,7 @@
 
 use crate::{
     failure::{Exit, Failure},
+    files::canonical_folder,
     program::Program,
 };
 use quorate_config::{
@@ -59,14 +60,8 @@ impl ProgramArguments {
     /// that folder. Without it, each replica gets a copy.
     pub(crate) fn choice(&self, in_place: Option<&Path>) -> Result<Option<ProgramChoice>, Failure> {
         let Some(run) = &self.run else { return Ok(None) };
-        let files = self.files.as_deref().or(in_place);
-        let files = files.map(|path| {
-            let found = path.canonicalize().map_err(|error| Failure::file(path, &error))?;
-            let wrong = || Failure::file(path, &std::io::ErrorKind::NotADirectory.into());
-            if found.is_dir() { Ok(found) } else { Err(wrong()) }
-        });
-        let with_files = in_place.is_none();
-        let (files, checkpoint_entries) = (files.transpose()?, self.checkpoint_entries);
+        let files = self.files.as_deref().or(in_place).map(canonical_folder).transpose()?;
+        let (with_files, checkpoint_entries) = (in_place.is_none(), self.checkpoint_entries);
         let wait = std::time::Duration::from_millis(self.start_wait_ms.unwrap_or(0));
         let readiness = Readiness { output: self.ready_output.clone(), wait };
         Ok(Some(ProgramChoice {

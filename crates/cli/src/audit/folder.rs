@@ -61,19 +61,15 @@ impl DataFolder {
             let owner = Owner { chain: policy.origin().chain, replica };
             match Log::open(overlay.clone(), owner) {
                 Ok(opened) => {
-                    let snapshots = open_snapshots(log, owner)?;
-                    let (reader, torn_bytes) = (opened.log.reader(), opened.cut);
-                    let (uncertified, snapshot) = (0, None);
-                    let (pruned, service) = (0, configured_service(log));
                     return Ok(Self {
                         disk,
-                        reader,
-                        snapshots,
-                        torn_bytes,
-                        pruned,
-                        uncertified,
-                        snapshot,
-                        service,
+                        reader: opened.log.reader(),
+                        snapshots: open_snapshots(log, owner)?,
+                        torn_bytes: opened.cut,
+                        pruned: 0,
+                        uncertified: 0,
+                        snapshot: None,
+                        service: configured_service(log),
                     });
                 }
                 Err(error @ LogError::Foreign { .. }) => foreign = Some(error),
@@ -98,12 +94,8 @@ impl DataFolder {
     pub(super) fn head(&mut self, policy: &Policy) -> Result<Witnessed, AuditError> {
         let newest = self.reader.newest_certificate().map_err(log_error)?;
         let Some(certificate) = newest else {
-            return Err(Finding {
-                index: None,
-                code: "audit-head",
-                reason: "the folder holds no certified head".to_owned(),
-            }
-            .into());
+            let reason = "the folder holds no certified head".to_owned();
+            return Err(Finding { index: None, code: "audit-head", reason }.into());
         };
         let size = self.reader.size();
         check_certificate(policy, &certificate, certificate.head.size.saturating_sub(1))?;

@@ -193,12 +193,10 @@ impl GatewaySource {
         let response = fetch_with_retries(&self.client, &self.endpoint, path).await?;
         match response.status {
             200 => Ok(response.body.to_vec()),
-            404 => Err(Finding::at(
-                index,
-                "audit-withheld",
-                format!("it is certified, but the gateway does not serve {path}"),
-            )
-            .into()),
+            404 => {
+                let reason = format!("it is certified, but the gateway does not serve {path}");
+                Err(Finding::at(index, "audit-withheld", reason).into())
+            }
             _ => Err(crate::http::unexpected(&self.endpoint, &response).into()),
         }
     }

@@ -4,7 +4,7 @@ use super::{AuditError, differences::Differences};
 use crate::{
     arguments::parse_instance,
     failure::Failure,
-    files::{fresh_folder, remove_folder},
+    files::{fresh_folder, load_config, remove_folder},
 };
 use quorate_client::Endpoint;
 use quorate_config::{AnswerRules, Config};
@@ -237,7 +237,7 @@ impl FreshInstance {
 
 /// Loads a replica's configuration, which must belong to the audited cluster.
 fn load_cluster_config(path: &Path, policy: &Policy) -> Result<Config, Failure> {
-    let config = Config::load(path).map_err(|error| Failure::config(path, &error))?;
+    let config = load_config(path)?;
     if config.policy().digest() != policy.digest() {
         let message =
             format!("{} belongs to a different cluster than the trusted policy", path.display());

@@ -4,6 +4,7 @@ use crate::{
     audit::{self, archive::failure},
     console::Console,
     failure::{Exit, Failure},
+    files,
 };
 use quorate_config::Config;
 use quorate_ledger::{
@@ -53,9 +54,8 @@ struct ArchiveReport<'a> {
 
 impl Archive {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        let config =
-            Config::load(&self.config).map_err(|error| Failure::config(&self.config, &error))?;
-        crate::files::check_exists(&config.data())?;
+        let config = files::load_config(&self.config)?;
+        files::check_exists(&config.data())?;
         let to_failure = |error: ArchiveError| failure(&self.out, &error);
         let log = open_log(&config).map_err(to_failure)?;
         // Pruned exchanges are in the replica's own archive, if it has one.

@@ -3,6 +3,7 @@
 use crate::{
     console::Console,
     failure::{Exit, Failure},
+    files::canonical_folder,
     operations::{TargetReplicas, post},
     runtime::block_on,
     status::{self, acceptances_text},
@@ -83,7 +84,7 @@ impl Deploy {
             let default_files = target.keys.is_none().then_some(Path::new("."));
             let request = NewVersion {
                 run: self.run.clone(),
-                files: self.files.as_deref().or(default_files).map(folder).transpose()?,
+                files: self.files.as_deref().or(default_files).map(canonical_folder).transpose()?,
                 ready_output: self.ready_output.clone(),
                 start_wait_ms: self.start_wait_ms,
                 accept: false,
@@ -102,12 +103,6 @@ impl Deploy {
             Ok(Exit::Done)
         })?
     }
-}
-
-fn folder(path: &Path) -> Result<PathBuf, Failure> {
-    let found = path.canonicalize().map_err(|error| Failure::file(path, &error))?;
-    let wrong = || Failure::file(path, &std::io::ErrorKind::NotADirectory.into());
-    if found.is_dir() { Ok(found) } else { Err(wrong()) }
 }
 
 /// Stages the version at all replicas before any accepts it, so that all have it at the switch.

@@ -238,7 +238,7 @@ impl Dev {
     fn load_replicas(&self, dir: &Path, program: &Program) -> Result<Vec<Replica>, Failure> {
         let load = |id: u16| {
             let path = dir.join(format!("r{id}")).join("quorate.toml");
-            let config = Config::load(&path).map_err(|error| Failure::config(&path, &error))?;
+            let config = files::load_config(&path)?;
             Ok(Replica { path, config })
         };
         let first = load(0)?;
@@ -323,27 +323,19 @@ fn pin_policy(
     sequencers: &[layer2::LocalSequencer],
     console: &Console,
 ) -> Vec<HeldPin> {
+    let of_replicas = replicas.iter().map(|Replica { config, .. }| {
+        let url = config.members()[config.me().position()].gateway.clone();
+        (url, config.file().listen.gateway.port())
+    });
+    let of_sequencers = sequencers.iter().map(|it| (it.gateway.to_string(), it.gateway.port()));
+    let gateways = of_replicas.zip(replicas).chain(of_sequencers.zip(replicas));
     let mut held = Vec::new();
-    let mut hold = || -> Result<(), String> {
-        let pins = Pins::of_user().map_err(|error| error.to_string())?;
-        for replica in replicas {
-            let config = &replica.config;
-            let member = &config.members()[config.me().position()];
-            let (port, name) = (config.file().listen.gateway.port(), &config.file().name);
-            let names = [format!("localhost:{port}"), format!("{name}:{port}")];
-            for url in [&member.gateway, &names[0], &names[1]] {
-                let url = Url::parse(url).map_err(|error| error.to_string())?;
-                let pin = pins.hold(&url.endpoint, config.policy());
-                held.push(pin.map_err(|error| error.to_string())?);
-            }
-        }
-        for (sequencer, replica) in sequencers.iter().zip(replicas) {
-            let (port, name) = (sequencer.gateway.port(), &replica.config.file().name);
-            let names = [sequencer.gateway.to_string(), format!("localhost:{port}")];
-            for url in names.into_iter().chain([format!("{name}:{port}")]) {
-                let url = Url::parse(&url).map_err(|error| error.to_string())?;
-                let pin = pins.hold(&url.endpoint, replica.config.policy());
-                held.push(pin.map_err(|error| error.to_string())?);
+    let hold = || -> Result<(), Box<dyn std::error::Error>> {
+        let pins = Pins::of_user()?;
+        for ((url, port), Replica { config, .. }) in gateways {
+            for url in [url, format!("localhost:{port}"), format!("{}:{port}", config.file().name)]
+            {
+                held.push(pins.hold(&Url::parse(&url)?.endpoint, config.policy())?);
             }
         }
         Ok(())

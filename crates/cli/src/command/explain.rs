@@ -12,6 +12,7 @@ use crate::{
     console::Console,
     failure::{Exit, Failure},
 };
+use std::collections::BTreeMap;
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
@@ -92,31 +93,19 @@ impl Explanation {
 }
 
 fn explanations() -> Vec<Explanation> {
-    let mut all: Vec<Explanation> = codes::ALL
-        .iter()
-        .chain(tiers::ALL)
-        .map(|&(name, text)| Explanation { name, status: None, paragraphs: vec![text] })
-        .collect();
-    for &(name, text) in quorate_node::codes::EXPLANATIONS {
-        match all.iter_mut().find(|explanation| explanation.name == name) {
-            Some(explanation) => explanation.paragraphs.push(text),
-            None => all.push(Explanation { name, status: None, paragraphs: vec![text] }),
-        }
-    }
+    let mut all = BTreeMap::new();
+    let empty = |name| Explanation { name, status: None, paragraphs: Vec::new() };
     for code in quorate_gateway::codes::ALL {
-        let name = code.name;
-        let position =
-            all.iter().position(|explanation| explanation.name == name).unwrap_or_else(|| {
-                all.push(Explanation { name, status: None, paragraphs: Vec::new() });
-                all.len() - 1
-            });
-        if let Some(explanation) = all.get_mut(position) {
-            explanation.status = Some(code.status);
-            explanation.paragraphs.insert(0, code.explanation);
-        }
+        let explanation = all.entry(code.name).or_insert(empty(code.name));
+        explanation.status = Some(code.status);
+        explanation.paragraphs.push(code.explanation);
     }
-    all.sort_by_key(|explanation| explanation.name);
-    all
+    for &(name, text) in
+        [codes::ALL, tiers::ALL, quorate_node::codes::EXPLANATIONS].into_iter().flatten()
+    {
+        all.entry(name).or_insert(empty(name)).paragraphs.push(text);
+    }
+    all.into_values().collect()
 }
 
 /// Returns the known code with the smallest edit distance, if it is close.

@@ -70,15 +70,12 @@ impl Init {
             name: self.name,
             answers: self.answers.rules(),
         };
-        if !self.member.is_empty() {
-            let joined =
-                quorate_config::join(&plan, &self.member).map_err(|error| failure(&error))?;
-            print_joined(program, console, &joined);
-            return Ok(Exit::Done);
-        }
-        let created = quorate_config::init(&plan).map_err(|error| failure(&error))?;
-        print_created(program, console, &created);
-        Ok(Exit::Done)
+        let printed = if self.member.is_empty() {
+            quorate_config::init(&plan).map(|created| print_created(program, console, &created))
+        } else {
+            quorate_config::join(&plan, &self.member).map(|it| print_joined(program, console, &it))
+        };
+        printed.map(|()| Exit::Done).map_err(|error| failure(&error))
     }
 }
 

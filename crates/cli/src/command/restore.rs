@@ -9,7 +9,6 @@ use crate::{
     program::Program,
     runtime::block_on,
 };
-use quorate_config::Config;
 use quorate_ledger::Owner;
 use quorate_node::backup;
 use quorate_types::ReplicaId;
@@ -39,8 +38,7 @@ pub(crate) struct Restore {
 
 impl Restore {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
-        let config =
-            Config::load(&self.config).map_err(|error| Failure::config(&self.config, &error))?;
+        let config = files::load_config(&self.config)?;
         // Check this first, because the audit may take long.
         let data = config.data();
         backup::check_empty(&data).map_err(|error| failure(&error))?;

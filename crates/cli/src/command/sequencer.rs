@@ -147,25 +147,18 @@ impl Sequencer {
 
     /// Returns a future that completes when the process should exit.
     fn shutdown_signal(&self) -> Result<impl Future<Output = ()> + use<>, Failure> {
-        let end = end_signal()?;
-        let parent = self.with_parent.then(|| {
-            let (sender, parent) = oneshot::channel::<()>();
+        let (end, with_parent) = (end_signal()?, self.with_parent);
+        let (sender, stdin_closed) = oneshot::channel();
+        if with_parent {
             std::thread::spawn(move || {
                 let _ = std::io::stdin().lock().read_to_end(&mut Vec::new());
                 let _ = sender.send(());
             });
-            parent
-        });
-        let parent = async {
-            match parent {
-                Some(parent) => _ = parent.await,
-                None => std::future::pending().await,
-            }
-        };
+        }
         Ok(async move {
             tokio::select! {
                 () = end => {}
-                () = parent => {}
+                _ = stdin_closed, if with_parent => {}
             }
         })
     }

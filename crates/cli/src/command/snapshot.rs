@@ -67,8 +67,7 @@ struct BackupReport<'a> {
 
 impl Snapshot {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
-        let config =
-            Config::load(&self.config).map_err(|error| Failure::config(&self.config, &error))?;
+        let config = files::load_config(&self.config)?;
         if self.backup.symlink_metadata().is_ok() {
             let message = format!("{} already exists", self.backup.display());
             return Err(

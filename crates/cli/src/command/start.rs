@@ -3,10 +3,10 @@
 use crate::{
     console::Console,
     failure::{Exit, Failure},
+    files,
     log::LogArgument,
     program::Program,
 };
-use quorate_config::Config;
 use quorate_node::{RunOptions, changed_settings};
 use std::path::PathBuf;
 
@@ -32,8 +32,7 @@ pub(crate) struct Start {
 impl Start {
     /// Runs the replica until a signal stops it.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
-        let config =
-            Config::load(&self.config).map_err(|error| Failure::config(&self.config, &error))?;
+        let config = files::load_config(&self.config)?;
         let service = config
             .service(program.services())
             .map_err(|error| Failure::config(&self.config, &error))?;

@@ -1,15 +1,11 @@
 //! Checks whether a port is free, and whether a replica is ready.
 
 use crate::failure::Failure;
+use quorate_client::{Call, Endpoint, plain};
 use std::{
     net::{SocketAddr, TcpListener},
     thread::sleep,
     time::{Duration, Instant},
-};
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-    time::timeout,
 };
 
 /// How long to wait for a port. The processes of a killed cluster take a moment to exit.
@@ -35,14 +31,7 @@ pub(super) fn check_port_is_free(address: SocketAddr) -> Result<(), Failure> {
 
 /// Returns whether an operations listener answers `/readyz` with 200.
 pub(super) async fn is_ready(operations: SocketAddr) -> bool {
-    let probe = async {
-        let mut stream = TcpStream::connect(operations).await.ok()?;
-        let request =
-            format!("GET /readyz HTTP/1.1\r\nHost: {operations}\r\nConnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).await.ok()?;
-        let mut head = [0; 12];
-        stream.read_exact(&mut head).await.ok()?;
-        Some(head == *b"HTTP/1.1 200")
-    };
-    matches!(timeout(READY_TIMEOUT, probe).await, Ok(Some(true)))
+    let Ok(endpoint) = Endpoint::parse(&operations.to_string()) else { return false };
+    let response = plain(&endpoint, Call::get("/readyz", "?"), READY_TIMEOUT).await;
+    response.is_ok_and(|response| response.status == 200)
 }

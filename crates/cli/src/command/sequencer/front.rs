@@ -107,13 +107,8 @@ impl SequencerFront {
         ];
         let mut text = String::new();
         for (name, help, value) in gauges {
-            single(
-                &mut text,
-                &format!("quorate_layer2_{name}"),
-                Kind::Gauge,
-                &format!("{help}."),
-                value,
-            );
+            let name = format!("quorate_layer2_{name}");
+            single(&mut text, &name, Kind::Gauge, &format!("{help}."), value);
         }
         Ok(page(200, "text/plain; version=0.0.4; charset=utf-8", text))
     }
