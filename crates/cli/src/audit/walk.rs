@@ -138,9 +138,10 @@ impl<'a> LogWalk<'a> {
     pub(super) fn skip_exchanges(&mut self, below: u64) {
         if below > self.exchanges_from.max(self.summary.from) {
             self.exchanges_from = below;
-            // A gateway reveals the pruned range gradually, so this reason may replace itself.
-            let is_known = |reason: &String| !reason.starts_with(PRUNED_PREFIX);
-            if self.summary.not_executed.as_ref().is_none_or(|reason| !is_known(reason)) {
+            // A gateway reveals the pruned range gradually, so this reason may replace itself. It
+            // also replaces the advice to use an instance, which cannot replay a pruned log either.
+            let is_outdated = |it: &str| it.starts_with(PRUNED_PREFIX) || it == NEEDS_INSTANCE;
+            if self.summary.not_executed.as_deref().is_none_or(is_outdated) {
                 let reason =
                     format!("{PRUNED_PREFIX} {below} were pruned; an archive may have them");
                 self.summary.not_executed = Some(reason);
@@ -407,5 +408,30 @@ pub(crate) fn check_exchange(
     match exchange_digest(&request.salt, &base) == *digest {
         true => Ok(()),
         false => Err(invalid(&"the exchange does not match its entry's digest")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pruned_log_of_a_program_is_reported_as_pruned_without_advice_to_use_an_instance() {
+        let policy = Policy::parse(include_str!("../../testdata/example/policy.txt")).unwrap();
+        let reason = |service, from, pruned| {
+            let (head, services) = (Head { size: 100, root: Digest::ZERO }, Services::default());
+            let mut walk = LogWalk::new(&policy, head, from, &services, Some(service)).unwrap();
+            walk.skip_exchanges(pruned);
+            walk.finish().not_executed.unwrap()
+        };
+        // With `--config`, the service is the URL of the instance that the audit started.
+        for service in [quorate_config::PROGRAM, "http://127.0.0.1:9000"] {
+            assert_eq!(reason(service, 0, 0), NEEDS_INSTANCE);
+            assert_eq!(
+                reason(service, 0, 40),
+                "requests and answers before entry 40 were pruned; an archive may have them"
+            );
+            assert_eq!(reason(service, 5, 40), "the state before entry 5 is not known");
+        }
     }
 }
