@@ -57,6 +57,8 @@ pub(crate) enum AuditError {
     Failed(Failure),
 }
 
+pub(crate) type AuditResult<T> = Result<T, AuditError>;
+
 impl Finding {
     fn at(index: u64, code: &'static str, reason: impl std::fmt::Display) -> Self {
         Self { index: Some(Index(index)), code, reason: reason.to_string() }
@@ -130,7 +132,7 @@ pub(crate) async fn audit(
     services: &Services,
     replayer: Replayer,
     console: &Console,
-) -> Result<report::AuditReport, AuditError> {
+) -> AuditResult<report::AuditReport> {
     let started = Instant::now();
     ChainRules::of_policy(policy.text()).map_err(|error| Failure::usage(error.code(), error))?;
     let certified = source.head(policy).await?;
@@ -175,7 +177,7 @@ async fn check_bundle(
     size: u64,
     mut instance: Option<&mut FreshInstance>,
     bar: &ProgressBar,
-) -> Result<(), AuditError> {
+) -> AuditResult<()> {
     /// How many exchanges are in memory at once.
     const EXCHANGES_MAX: usize = 32;
     let first = walk.next_index();
@@ -235,7 +237,7 @@ async fn close_slot(
     source: &mut LogSource,
     walk: &mut LogWalk<'_>,
     policy: &Policy,
-) -> Result<(), AuditError> {
+) -> AuditResult<()> {
     let proof = match walk.wants_proof() {
         Some(last) => Some(source.proof(policy, last).await?),
         None => None,

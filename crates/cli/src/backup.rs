@@ -96,11 +96,8 @@ impl Manifest {
             match found.iter().find(|file| file.path == listed.path) {
                 Some(file) if file == listed => {}
                 Some(file) if file.bytes != listed.bytes => {
-                    let (actual, expected) = (file.bytes, listed.bytes);
-                    return Err(damaged(format!(
-                        "{} has {actual} bytes, not {expected}",
-                        file.path
-                    )));
+                    let (path, actual, expected) = (&file.path, file.bytes, listed.bytes);
+                    return Err(damaged(format!("{path} has {actual} bytes, not {expected}")));
                 }
                 Some(file) => {
                     return Err(damaged(format!(

@@ -78,7 +78,7 @@ impl Report {
 
     /// Adds the request's duration.
     pub(crate) fn after(mut self, elapsed: Duration) -> Self {
-        self.elapsed_ms = Some((elapsed.as_secs_f64() * 10_000.0).round() / 10.0);
+        self.elapsed_ms = Some(rounded_ms(elapsed));
         self
     }
 
@@ -170,8 +170,7 @@ impl AnyReport {
                 Self::Settled { report: report.after(elapsed), place }
             }
             Self::Soft(report) => {
-                let elapsed_ms = Some((elapsed.as_secs_f64() * 10_000.0).round() / 10.0);
-                Self::Soft(SoftReport { elapsed_ms, ..report })
+                Self::Soft(SoftReport { elapsed_ms: Some(rounded_ms(elapsed)), ..report })
             }
         }
     }
@@ -199,6 +198,10 @@ impl SoftReport {
              {development}"
         )
     }
+}
+
+fn rounded_ms(elapsed: Duration) -> f64 {
+    (elapsed.as_secs_f64() * 10_000.0).round() / 10.0
 }
 
 /// Returns the JSON output for a failed verification.

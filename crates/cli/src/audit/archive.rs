@@ -1,6 +1,6 @@
 //! Audits an archive: the self-verifying files that `quorate archive` or a replica wrote.
 
-use super::{AuditError, Finding, Replayer, report, walk::LogWalk};
+use super::{AuditError, AuditResult, Finding, Replayer, report, walk::LogWalk};
 use crate::{console::Console, failure::Failure};
 use quorate_ledger::{
     FileDisk,
@@ -116,7 +116,7 @@ pub(crate) async fn audit(
     services: &Services,
     replayer: Replayer,
     console: &Console,
-) -> Result<report::AuditReport, AuditError> {
+) -> AuditResult<report::AuditReport> {
     let started = Instant::now();
     ChainRules::of_policy(policy.text()).map_err(|error| Failure::usage(error.code(), error))?;
     let (Some(first), Some(last)) = (files.parts().first(), files.parts().last()) else {

@@ -1,7 +1,7 @@
 //! Collects the responses of an audit's instance that differ from the log, until the log shows that
 //! operators accepted them.
 
-use super::{AuditError, Finding};
+use super::{AuditResult, Finding};
 use crate::failure::Failure;
 use quorate_proof::Policy;
 use quorate_replica::{
@@ -40,11 +40,7 @@ impl Differences {
     }
 
     /// Records a difference. Fails if too many are pending.
-    pub(super) fn add(
-        &mut self,
-        difference: Difference,
-        request: &Request,
-    ) -> Result<(), AuditError> {
+    pub(super) fn add(&mut self, difference: Difference, request: &Request) -> AuditResult<()> {
         let request = Request { body: Default::default(), fields: Vec::new(), ..request.clone() };
         self.pending.push((difference, request));
         if self.pending.len() > PENDING_MAX { self.check_all_accepted() } else { Ok(()) }
@@ -61,7 +57,7 @@ impl Differences {
     }
 
     /// Fails with the first difference that is not accepted.
-    pub(super) fn check_all_accepted(&self) -> Result<(), AuditError> {
+    pub(super) fn check_all_accepted(&self) -> AuditResult<()> {
         let Some((Difference { entry, parts, detail, .. }, _)) = self.pending.first() else {
             return Ok(());
         };

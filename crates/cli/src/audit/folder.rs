@@ -1,7 +1,7 @@
 //! Reads a replica's data folder for an audit.
 
 use super::{
-    AuditError, Finding,
+    AuditError, AuditResult, Finding,
     archive::witnessed,
     overlay::Overlay,
     source::{Exchanges, SlotProof},
@@ -44,7 +44,7 @@ fn configured_service(log: &Path) -> Option<String> {
 
 impl DataFolder {
     /// Opens `DIR/log`, or `DIR/data/log` of a replica's folder.
-    pub(crate) fn open(dir: PathBuf, policy: &Policy) -> Result<Self, AuditError> {
+    pub(crate) fn open(dir: PathBuf, policy: &Policy) -> AuditResult<Self> {
         let log = [dir.join("log"), dir.join("data/log"), dir.clone()];
         let has_log = |path: &&PathBuf| path.join("log-entries").is_file();
         let log = log.iter().find(has_log).ok_or_else(|| {
@@ -91,7 +91,7 @@ impl DataFolder {
     }
 
     /// Returns the newest certified head.
-    pub(super) fn head(&mut self, policy: &Policy) -> Result<Witnessed, AuditError> {
+    pub(super) fn head(&mut self, policy: &Policy) -> AuditResult<Witnessed> {
         let newest = self.reader.newest_certificate().map_err(log_error)?;
         let Some(certificate) = newest else {
             let reason = "the folder holds no certified head".to_owned();
@@ -111,7 +111,7 @@ impl DataFolder {
     }
 
     /// Checks the newest snapshot's state against its certificate, and returns its head.
-    pub(super) fn snapshot_head(&mut self, policy: &Policy) -> Result<Option<Head>, AuditError> {
+    pub(super) fn snapshot_head(&mut self, policy: &Policy) -> AuditResult<Option<Head>> {
         let Some(snapshots) = &mut self.snapshots else { return Ok(None) };
         let loaded = snapshots.newest().map_err(snapshot_error)?;
         if let Some(damage) = loaded.warnings.first() {
@@ -142,7 +142,7 @@ impl DataFolder {
 
     /// Returns the first `width` hashes or entries of a tile. Hashes come straight from the files,
     /// because opening the log rebuilds them, which would hide damage.
-    pub(super) fn tile(&self, kind: TileKind, n: u64, width: u16) -> Result<Vec<u8>, AuditError> {
+    pub(super) fn tile(&self, kind: TileKind, n: u64, width: u16) -> AuditResult<Vec<u8>> {
         let first = n.saturating_mul(256);
         match kind {
             TileKind::Entries => {
@@ -172,7 +172,7 @@ impl DataFolder {
         &mut self,
         indices: Range<u64>,
         wanted: &[bool],
-    ) -> Result<Exchanges, AuditError> {
+    ) -> AuditResult<Exchanges> {
         let mut exchanges = Vec::with_capacity(wanted.len());
         for (index, wanted) in indices.zip(wanted) {
             exchanges.push(if *wanted { self.exchange(index)? } else { None });
@@ -180,7 +180,7 @@ impl DataFolder {
         Ok(Exchanges::Available(exchanges))
     }
 
-    fn exchange(&mut self, index: u64) -> Result<Option<Exchange>, AuditError> {
+    fn exchange(&mut self, index: u64) -> AuditResult<Option<Exchange>> {
         match self.reader.exchange(Index(index)) {
             // A running replica may have pruned it since the folder was opened.
             Err(error @ LogError::Corrupt { .. }) => {
@@ -194,13 +194,13 @@ impl DataFolder {
     }
 
     /// Returns the digest of the engine's state after the slot that ends with entry `last`.
-    pub(super) fn engine_digest(&self, last: u64) -> Result<Option<Digest>, AuditError> {
+    pub(super) fn engine_digest(&self, last: u64) -> AuditResult<Option<Digest>> {
         let item = self.reader.item(Index(last)).map_err(log_error)?;
         Ok(item.and_then(|item| item.opening).map(|opening| opening.engine))
     }
 
     /// Returns the certified head that covers the slot that ends with entry `last`.
-    pub(super) fn proof(&self, policy: &Policy, last: u64) -> Result<SlotProof, AuditError> {
+    pub(super) fn proof(&self, policy: &Policy, last: u64) -> AuditResult<SlotProof> {
         let certificate = self.reader.certificate_covering(Index(last)).map_err(log_error)?;
         let certificate = certificate
             .ok_or_else(|| Finding::at(last, "audit-head", "no certified head covers it"))?;
@@ -230,7 +230,7 @@ impl DataFolder {
 }
 
 /// Opens the snapshot folder next to the log's folder.
-fn open_snapshots(log: &Path, owner: Owner) -> Result<Option<Snapshots<Overlay>>, AuditError> {
+fn open_snapshots(log: &Path, owner: Owner) -> AuditResult<Option<Snapshots<Overlay>>> {
     let Some(dir) = log.parent().map(|data| data.join("snapshots")).filter(|dir| dir.is_dir())
     else {
         return Ok(None);
@@ -253,7 +253,7 @@ fn check_certificate(
     policy: &Policy,
     certificate: &StableCertificate,
     index: u64,
-) -> Result<(), AuditError> {
+) -> AuditResult<()> {
     verify_stable(policy, &Strict, certificate)
         .map_err(|error| Finding::at(index, error.code(), &error).into())
 }

@@ -83,9 +83,7 @@ impl Disk for Overlay {
         }
         let rest = out.get_mut(read..).unwrap_or_default();
         let length = rest.len().min(from_tail.len());
-        for (to, from) in rest.iter_mut().zip(&from_tail) {
-            *to = *from;
-        }
+        rest[..length].copy_from_slice(&from_tail[..length]);
         Ok(read + length)
     }
 

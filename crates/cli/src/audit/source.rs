@@ -1,6 +1,6 @@
 //! Reads an audited log from a gateway or a folder.
 
-use super::{AuditError, Finding, folder::DataFolder};
+use super::{AuditResult, Finding, folder::DataFolder};
 use crate::{failure::Failure, http::PER_MEBIBYTE};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{Authorities, Client, Endpoint, Options};
@@ -55,7 +55,7 @@ impl LogSource {
     }
 
     /// Returns the newest certified head.
-    pub(super) async fn head(&mut self, policy: &Policy) -> Result<Witnessed, AuditError> {
+    pub(super) async fn head(&mut self, policy: &Policy) -> AuditResult<Witnessed> {
         match self {
             Self::Gateway(gateway) => gateway.head(policy).await,
             Self::Folder(folder) => folder.head(policy),
@@ -63,7 +63,7 @@ impl LogSource {
     }
 
     /// Checks the source's newest snapshot, if it has one, and returns that snapshot's head.
-    pub(super) fn snapshot_head(&mut self, policy: &Policy) -> Result<Option<Head>, AuditError> {
+    pub(super) fn snapshot_head(&mut self, policy: &Policy) -> AuditResult<Option<Head>> {
         match self {
             Self::Gateway(_) => Ok(None),
             Self::Folder(folder) => folder.snapshot_head(policy),
@@ -83,7 +83,7 @@ impl LogSource {
     }
 
     /// Returns the first `width` entries of bundle `n`.
-    pub(super) async fn entries(&mut self, n: u64, width: u64) -> Result<Vec<String>, AuditError> {
+    pub(super) async fn entries(&mut self, n: u64, width: u64) -> AuditResult<Vec<String>> {
         let bytes = self.tile(TileKind::Entries, n, width).await?;
         split_bundle(&bytes, n * 256, width)
     }
@@ -94,7 +94,7 @@ impl LogSource {
         kind: TileKind,
         n: u64,
         width: u64,
-    ) -> Result<Vec<u8>, AuditError> {
+    ) -> AuditResult<Vec<u8>> {
         let width = u16::try_from(width).unwrap_or(256);
         match self {
             Self::Gateway(gateway) => {
@@ -111,7 +111,7 @@ impl LogSource {
         &mut self,
         indices: Range<u64>,
         wanted: &[bool],
-    ) -> Result<Exchanges, AuditError> {
+    ) -> AuditResult<Exchanges> {
         match self {
             Self::Gateway(gateway) => gateway.exchanges(indices, wanted).await,
             Self::Folder(folder) => folder.exchanges(indices, wanted),
@@ -127,11 +127,7 @@ impl LogSource {
     }
 
     /// Returns the proof for the slot that ends with entry `last`.
-    pub(super) async fn proof(
-        &mut self,
-        policy: &Policy,
-        last: u64,
-    ) -> Result<SlotProof, AuditError> {
+    pub(super) async fn proof(&mut self, policy: &Policy, last: u64) -> AuditResult<SlotProof> {
         match self {
             Self::Gateway(gateway) => {
                 let bytes = gateway.fetch_published(&format!("proof/{last}"), last).await?;
@@ -143,7 +139,7 @@ impl LogSource {
 
     /// Returns the digest of the engine's state after the slot that ends with entry `last`, or
     /// `None` if the engine has no state.
-    pub(super) async fn engine_digest(&mut self, last: u64) -> Result<Option<Digest>, AuditError> {
+    pub(super) async fn engine_digest(&mut self, last: u64) -> AuditResult<Option<Digest>> {
         match self {
             Self::Gateway(gateway) => gateway.engine_digest(last).await,
             Self::Folder(folder) => folder.engine_digest(last),
@@ -175,7 +171,7 @@ pub(crate) struct GatewaySource {
 }
 
 impl GatewaySource {
-    async fn head(&self, policy: &Policy) -> Result<Witnessed, AuditError> {
+    async fn head(&self, policy: &Policy) -> AuditResult<Witnessed> {
         let bytes = self.fetch_published("log/checkpoint", 0).await?;
         let invalid = |code, reason: &dyn std::fmt::Display| Finding {
             index: None,
@@ -189,7 +185,7 @@ impl GatewaySource {
     }
 
     /// Fetches `path` below the reserved prefix. If it is missing, the finding names entry `index`.
-    async fn fetch_published(&self, path: &str, index: u64) -> Result<Vec<u8>, AuditError> {
+    async fn fetch_published(&self, path: &str, index: u64) -> AuditResult<Vec<u8>> {
         let response = fetch_with_retries(&self.client, &self.endpoint, path).await?;
         match response.status {
             200 => Ok(response.body.to_vec()),
@@ -201,7 +197,7 @@ impl GatewaySource {
         }
     }
 
-    async fn engine_digest(&self, last: u64) -> Result<Option<Digest>, AuditError> {
+    async fn engine_digest(&self, last: u64) -> AuditResult<Option<Digest>> {
         let response =
             fetch_with_retries(&self.client, &self.endpoint, &format!("engine/{last}")).await?;
         // Earlier releases have no such page, and no engine with a state.
@@ -215,11 +211,7 @@ impl GatewaySource {
         Ok(Some(digest.ok_or_else(unexpected)?))
     }
 
-    async fn exchanges(
-        &mut self,
-        indices: Range<u64>,
-        wanted: &[bool],
-    ) -> Result<Exchanges, AuditError> {
+    async fn exchanges(&mut self, indices: Range<u64>, wanted: &[bool]) -> AuditResult<Exchanges> {
         if let Some(reason) = &self.withheld {
             return Ok(Exchanges::Withheld(reason.clone()));
         }
@@ -293,13 +285,13 @@ async fn fetch_with_retries(
     }
 }
 
-fn parse_utf8(bytes: Vec<u8>, index: u64) -> Result<String, AuditError> {
+fn parse_utf8(bytes: Vec<u8>, index: u64) -> AuditResult<String> {
     String::from_utf8(bytes)
         .map_err(|_| Finding::at(index, "entry-malformed", "it is not text").into())
 }
 
 /// Splits a C2SP entry bundle, in which each entry has a two-byte length prefix.
-fn split_bundle(mut bytes: &[u8], first: u64, width: u64) -> Result<Vec<String>, AuditError> {
+fn split_bundle(mut bytes: &[u8], first: u64, width: u64) -> AuditResult<Vec<String>> {
     let mut entries = Vec::new();
     for index in first..first + width {
         let truncated = || Finding::at(index, "entry-malformed", "the bundle ends before it");
@@ -388,7 +380,7 @@ mod tests {
         for (malformed, width, index) in
             [(&b"\0\x02ab"[..], 2, 257), (b"\0\x02a", 1, 256), (b"\0\x01ab", 1, 257)]
         {
-            let Err(AuditError::Finding(finding)) = split(malformed, width) else {
+            let Err(crate::audit::AuditError::Finding(finding)) = split(malformed, width) else {
                 panic!("{malformed:?}")
             };
             assert_eq!(finding.index.map(|index| index.0), Some(index));

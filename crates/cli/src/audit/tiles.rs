@@ -1,6 +1,6 @@
 //! Rebuilds the Merkle tree's tiles from the entries, and compares them with the published ones.
 
-use super::{AuditError, Finding, source::LogSource};
+use super::{AuditResult, Finding, source::LogSource};
 use quorate_ledger::TileKind;
 use quorate_proof::{node_hash, tree::Frontier};
 use quorate_types::Digest;
@@ -57,7 +57,7 @@ impl TileChecker {
         &mut self,
         source: &mut LogSource,
         at_end: bool,
-    ) -> Result<(), AuditError> {
+    ) -> AuditResult<()> {
         for tile in std::mem::take(&mut self.full) {
             self.compare_tile(source, &tile).await?;
         }
@@ -78,11 +78,7 @@ impl TileChecker {
         self.compared
     }
 
-    async fn compare_tile(
-        &mut self,
-        source: &mut LogSource,
-        tile: &Tile,
-    ) -> Result<(), AuditError> {
+    async fn compare_tile(&mut self, source: &mut LogSource, tile: &Tile) -> AuditResult<()> {
         let Tile { level, n, hashes } = tile;
         let published = source.tile(TileKind::Hashes(*level), *n, hashes.len() as u64).await?;
         let first = n * 256;

@@ -1,6 +1,6 @@
 //! Replays the log on a fresh instance of an HTTP program.
 
-use super::{AuditError, differences::Differences};
+use super::{AuditResult, differences::Differences};
 use crate::{
     arguments::parse_instance,
     failure::Failure,
@@ -139,7 +139,7 @@ impl FreshInstance {
 
     /// Returns a description of the instance and how far it got, and the number of accepted
     /// differences. Fails with the first difference that operators have not accepted.
-    pub(super) fn finish(&self) -> Result<(String, u64), AuditError> {
+    pub(super) fn finish(&self) -> AuditResult<(String, u64)> {
         self.differences.check_all_accepted()?;
         let url = &self.url;
         let executed = match (self.unanswered, self.next_version) {
@@ -156,11 +156,7 @@ impl FreshInstance {
 
     /// Replays an entry's request and compares the response. Skips requests that the cluster's
     /// instances did not execute with this version of the program.
-    pub(super) async fn replay(
-        &mut self,
-        entry: &Entry,
-        exchange: &Exchange,
-    ) -> Result<(), AuditError> {
+    pub(super) async fn replay(&mut self, entry: &Entry, exchange: &Exchange) -> AuditResult<()> {
         self.differences.observe(entry.index, exchange);
         if self.next_version.is_none() && deploy::decided(self.rules.chain, exchange).is_some() {
             self.next_version = Some((entry.index, entry.time));

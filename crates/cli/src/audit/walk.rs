@@ -1,7 +1,7 @@
 //! Checks a log entry by entry.
 
 use super::{
-    AuditError, Finding, differences,
+    AuditResult, Finding, differences,
     source::{LogSource, SlotProof},
     tiles::TileChecker,
 };
@@ -377,7 +377,7 @@ impl<'a> LogWalk<'a> {
     }
 
     /// Compares the rebuilt tiles with those that the source publishes.
-    pub(super) async fn compare_tiles(&mut self, source: &mut LogSource) -> Result<(), AuditError> {
+    pub(super) async fn compare_tiles(&mut self, source: &mut LogSource) -> AuditResult<()> {
         let at_end = self.next_index() == self.head.size;
         self.tiles.compare(source, at_end).await
     }

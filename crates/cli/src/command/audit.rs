@@ -3,8 +3,8 @@
 use crate::{
     arguments::parse_url,
     audit::{
-        AuditError, Replayer, archive, audit, folder::DataFolder, report, source::LogSource,
-        upstream::FreshInstance,
+        AuditError, AuditResult, Replayer, archive, audit, folder::DataFolder, report,
+        source::LogSource, upstream::FreshInstance,
     },
     backup::Manifest,
     console::Console,
@@ -89,7 +89,7 @@ impl Audit {
         &self,
         program: &Program,
         console: &Console,
-    ) -> Result<report::AuditReport, AuditError> {
+    ) -> AuditResult<report::AuditReport> {
         let services = program.services();
         if let Some(files) =
             archive::Files::find(Path::new(&self.source)).map_err(archive::to_audit_error)?
@@ -125,7 +125,7 @@ impl Audit {
         trust::read_policy(&file)
     }
 
-    async fn open_source(&self) -> Result<(Policy, LogSource), AuditError> {
+    async fn open_source(&self) -> AuditResult<(Policy, LogSource)> {
         let path = Path::new(&self.source);
         if path.is_dir() {
             let policy = self.policy_for_files()?;

@@ -151,8 +151,8 @@ impl Dev {
                     print_died(console, id, pid, &reason, !self.no_restart)
                 }
                 ClusterEvent::Restarted { id, pid } => print_restarted(console, id, pid),
-                ClusterEvent::Instance { id, problem: trouble } => {
-                    instances::print_change(console, id, trouble)
+                ClusterEvent::Instance { id, problem } => {
+                    instances::print_change(console, id, problem)
                 }
             });
             let result = tokio::select! {

@@ -36,31 +36,22 @@ impl Explain {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let all = explanations();
         let Some(code) = self.code else {
-            for explanation in &all {
+            for entry in &all {
                 if console.is_json() {
-                    console.json(&explanation.json());
+                    console.json(&entry.json());
                 } else {
-                    console.line(format_args!(
-                        "{:<28} {}",
-                        explanation.name,
-                        explanation.summary()
-                    ));
+                    console.line(format_args!("{:<28} {}", entry.name, entry.summary()));
                 }
             }
             return Ok(Exit::Done);
         };
         let name = code.trim().trim_start_matches("error[").trim_end_matches(']');
-        let explanation =
-            all.iter().find(|explanation| explanation.name == name).ok_or_else(|| {
-                let failure =
-                    Failure::usage("code-unknown", format!("there is no error code `{name}`"));
-                match nearest(name, &all) {
-                    Some(near) => failure.hint(format!(
-                        "`{near}` is the closest match; `quorate explain` lists all codes"
-                    )),
-                    None => failure.hint("`quorate explain` lists all codes"),
-                }
-            })?;
+        let Some(explanation) = all.iter().find(|it| it.name == name) else {
+            let closest = nearest(name, &all).map(|it| format!("`{it}` is the closest match; "));
+            let hint = closest.unwrap_or_default() + "`quorate explain` lists all codes";
+            let message = format!("there is no error code `{name}`");
+            return Err(Failure::usage("code-unknown", message).hint(hint));
+        };
         if console.is_json() {
             console.json(&explanation.json());
         } else {

@@ -68,29 +68,24 @@ fn text(status: &Status) -> String {
     line("replica", format!("r{} of {}", status.replica, status.replicas));
     line("origin", format!("{}{development}", status.origin));
     line("engine", format!("{} ({})", status.engine, status.fault_model));
-    trust_assumption(status)
-        .into_iter()
-        .for_each(|assumption| line("trusts", assumption.to_owned()));
+    if let Some(assumption) = trust_assumption(status) {
+        line("trusts", assumption.to_owned());
+    }
     line("service", status.service.clone());
     line("ready", ready_text(status));
     line("view", format!("{} (primary r{})", status.view, status.primary));
     lanes_text(&status.lanes).into_iter().for_each(|lanes| line("lanes", lanes));
     line("height", format!("{} (lag {})", status.height, status.lag));
-    line(
-        "last head",
-        status
-            .last_head
-            .as_ref()
-            .map_or("none".to_owned(), |head| format!("{} entries, root {}", head.size, head.root)),
-    );
+    let head = status.last_head.as_ref().map(|it| format!("{} entries, root {}", it.size, it.root));
+    line("last head", head.unwrap_or_else(|| "none".to_owned()));
     let peers = status
         .peers
         .iter()
         .map(|peer| format!("r{} {}", peer.id, if peer.connected { "up" } else { "DOWN" }));
     line("peers", peers.collect::<Vec<_>>().join(", "));
-    divergent_lines(&status.divergent, &status.peers)
-        .into_iter()
-        .for_each(|(name, it)| line(name, it));
+    for (name, value) in divergent_lines(&status.divergent, &status.peers) {
+        line(name, value);
+    }
     for replica in &status.acknowledged {
         line("acknowledged", format!("r{}: {}", replica.id, charge(&replica.evidence)));
     }

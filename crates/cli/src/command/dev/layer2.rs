@@ -133,12 +133,8 @@ impl Layer2Arguments {
             crate::files::write(&config, text)?;
             super::probe::check_port_is_free(file.gateway)?;
             super::probe::check_port_is_free(file.link)?;
-            Ok(LocalSequencer {
-                name,
-                gateway: file.gateway,
-                config,
-                log: folder.join("sequencer.log"),
-            })
+            let log = folder.join("sequencer.log");
+            Ok(LocalSequencer { name, gateway: file.gateway, config, log })
         };
         (0..).zip(NAMES).map(sequencer).collect()
     }

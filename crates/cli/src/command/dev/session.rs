@@ -131,11 +131,8 @@ async fn serve(dev: &Dev, folder: &Path, console: &Console) -> Result<(), Failur
     let (shutdown, shutdown_receiver) = watch::channel(false);
     let mut running = JoinSet::new();
     for instance in planned {
-        running.spawn(instance.supervise(
-            dev.restart_policy(RESTART),
-            events.clone(),
-            shutdown_receiver.clone(),
-        ));
+        let restart = dev.restart_policy(RESTART);
+        running.spawn(instance.supervise(restart, events.clone(), shutdown_receiver.clone()));
     }
     let mut gate_incidents = gate.incidents();
     tokio::spawn(gate.run());

@@ -131,20 +131,14 @@ impl SealedArguments {
             }
             let program = parse_instance(self.door.as_deref().unwrap_or_default())?.endpoint;
             let (_events, receiver) = mpsc::channel(1);
-            return runtime.block_on(serve_sidecar(
-                listen,
-                certificate,
-                program,
-                key,
-                receiver,
-                console,
-            ));
+            let sidecar = serve_sidecar(listen, certificate, program, key, receiver, console);
+            return runtime.block_on(sidecar);
         };
         let home = fresh_folder("quorate-session")?;
         let instance = self.instance(run, &url.unwrap_or_default(), keys, &home)?;
         let exit = runtime.block_on(async {
-            let ((events, mut receiver), (shutdown, shutdown_receiver)) =
-                (mpsc::channel(16), watch::channel(false));
+            let (events, mut receiver) = mpsc::channel(16);
+            let (shutdown, shutdown_receiver) = watch::channel(false);
             let running = tokio::spawn(instance.supervise(RESTART, events, shutdown_receiver));
             let result = match receiver.recv().await {
                 Some(InstanceEvent::Started(_, endpoint)) => {
