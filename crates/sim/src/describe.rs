@@ -326,6 +326,7 @@ pub fn timer(timer: &TimerName) -> &'static str {
         Timer::Engine(dqbft::Timer::Of(_, ordering::Timer::Status) | dqbft::Timer::Status) => {
             "status timer"
         }
+        Timer::Engine(dqbft::Timer::Of(_, ordering::Timer::Voting(_))) => "voting timer",
         Timer::Engine(dqbft::Timer::Gather) => "reference batching timer",
         Timer::Engine(dqbft::Timer::Watch) => "lane watchdog timer",
         Timer::Request => "request timeout",
