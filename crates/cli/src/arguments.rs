@@ -14,7 +14,7 @@ pub(crate) fn parse_url(text: &str) -> Result<Url, Failure> {
 }
 
 /// Parses the URL of a service instance, which must not use TLS.
-pub(crate) fn parse_instance(text: &str) -> Result<Url, Failure> {
+pub(crate) fn parse_instance_url(text: &str) -> Result<Url, Failure> {
     let url = parse_url(text)?;
     if url.endpoint.is_by_tls() {
         let message = format!("`{text}` is not an http:// URL: instances are called without TLS");
@@ -24,13 +24,13 @@ pub(crate) fn parse_instance(text: &str) -> Result<Url, Failure> {
 }
 
 /// Parses a replica's name, such as `r0`.
-pub(crate) fn replica(text: &str) -> Result<u16, String> {
+pub(crate) fn parse_replica(text: &str) -> Result<u16, String> {
     let number = text.strip_prefix('r').unwrap_or(text).parse();
     number.map_err(|_| "a replica is named r0, r1 and so on".to_owned())
 }
 
 /// Parses `10s`, `500ms`, `2m`, or a number of seconds.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let end = text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
     let scale = match unit {

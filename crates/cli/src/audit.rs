@@ -29,7 +29,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use quorate_ledger::{DiskError, FileDisk, Owner};
 use quorate_node::backup::Folders;
 use quorate_proof::{ChainRules, Coverage, Entry, Policy};
-use quorate_replica::Rules;
+use quorate_replica::ExecutionRules;
 use quorate_service::Services;
 use quorate_types::{Index, UnixMillis};
 use source::{Exchanges, LogSource};
@@ -213,11 +213,11 @@ async fn check_bundle(
 }
 
 /// Returns the rules for executing requests, as far as the policy defines them.
-fn execution_rules(policy: &Policy, genesis: UnixMillis, coverage: Coverage) -> Rules {
+fn execution_rules(policy: &Policy, genesis: UnixMillis, coverage: Coverage) -> ExecutionRules {
     // Unknown rules were rejected when the audit began.
     let version = ChainRules::of_policy(policy.text()).unwrap_or_default();
     let limits = quorate_config::chain_limits(policy, version);
-    Rules {
+    ExecutionRules {
         authority: policy.origin().name.clone(),
         chain: policy.origin().chain,
         version,
@@ -227,7 +227,7 @@ fn execution_rules(policy: &Policy, genesis: UnixMillis, coverage: Coverage) -> 
         body_max: limits.body_max,
         replay_window: limits.replay_window,
         replay_signed_max: limits.replay_signed_max,
-        instances: false,
+        has_instances: false,
         // Without instances there are no deployments.
         quorum: policy.witnesses().len(),
     }

@@ -45,7 +45,7 @@ impl Console {
 
     /// Writes raw bytes to standard output.
     pub(crate) fn bytes(&self, bytes: &[u8]) {
-        if self.is_lost() {
+        if self.is_closed() {
             return;
         }
         let mut out = io::stdout().lock();
@@ -55,7 +55,7 @@ impl Console {
     }
 
     /// Returns whether a write to standard output has failed.
-    pub(crate) fn is_lost(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.write_error.get().is_some()
     }
 

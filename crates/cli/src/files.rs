@@ -106,7 +106,7 @@ pub(crate) fn check_is_url(text: &str) -> Result<(), Failure> {
 }
 
 /// Adds to a failure that its URL may have been a mistyped path.
-pub(crate) fn or_missing_path(text: &str, mut failure: Failure) -> Failure {
+pub(crate) fn note_missing_path(text: &str, mut failure: Failure) -> Failure {
     if failure.code != "file" && is_ambiguous(text) && !Path::new(text).exists() {
         failure.message += &format!("; `{text}` was read as a URL, because no such file exists");
     }
@@ -163,7 +163,7 @@ pub(crate) fn read_saved(dir: &Path) -> Result<(SentRequest, ReceivedResponse), 
 }
 
 /// Creates a temporary folder whose name begins with `prefix`.
-pub(crate) fn fresh_folder(prefix: &str) -> Result<PathBuf, Failure> {
+pub(crate) fn create_temp_folder(prefix: &str) -> Result<PathBuf, Failure> {
     let mut random = [0; 8];
     getrandom::fill(&mut random).map_err(|error| {
         Failure::failed("key-randomness", format_args!("no randomness: {error}"))
@@ -198,7 +198,7 @@ mod tests {
         }
         assert!(!is_path("shop.example/kv/a") && !is_path("a:7400/kv/a"));
         assert!(is_meant_as_path("src/missing", |_| true), "a local folder beats a host");
-        let failed = |text| or_missing_path(text, Failure::failed("connect", "refused")).message;
+        let failed = |text| note_missing_path(text, Failure::failed("connect", "refused")).message;
         assert!(failed("backup.zip").ends_with("was read as a URL, because no such file exists"));
         assert_eq!([failed("a:7400/b"), failed("http://a")], ["refused"; 2]);
     }

@@ -1,6 +1,6 @@
 //! Sends plain requests to gateways and operations listeners. Their responses have no proof.
 
-use crate::{failure::Failure, trust::way_out};
+use crate::{failure::Failure, trust::transport_hint};
 use bytes::Bytes;
 use quorate_client::{Authorities, Call, Endpoint, plain_with};
 use quorate_proof::ReceivedResponse;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// The extra time that a gateway gets per MiB of body: one second for the transfer, and one that it
 /// waits for its quorum.
-pub(crate) const PER_MEBIBYTE: Duration = Duration::from_secs(2);
+pub(crate) const TIMEOUT_PER_MEBIBYTE: Duration = Duration::from_secs(2);
 
 /// Sends a request unchanged, without retries.
 pub(crate) async fn request(
@@ -17,7 +17,7 @@ pub(crate) async fn request(
     call: Call,
 ) -> Result<ReceivedResponse, Failure> {
     plain_with(authorities, endpoint, call, Duration::from_secs(10)).await.map_err(|error| {
-        Failure::failed(error.code(), format!("{endpoint}: {error}")).hint(way_out(&error))
+        Failure::failed(error.code(), format!("{endpoint}: {error}")).hint(transport_hint(&error))
     })
 }
 

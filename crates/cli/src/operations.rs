@@ -1,6 +1,6 @@
 //! Sends an operator's requests to the operations listeners of replicas.
 
-use crate::{arguments::parse_url, failure::Failure, files, http, status, trust::way_out};
+use crate::{arguments::parse_url, failure::Failure, files, http, status, trust::transport_hint};
 use quorate_client::{Authorities, Endpoint, plain};
 use quorate_types::{Committee, FaultModel};
 use serde::{Serialize, de::DeserializeOwned};
@@ -41,7 +41,7 @@ impl TargetReplicas {
         authorities: &Authorities,
         url: &str,
     ) -> Result<Self, Failure> {
-        let status = status::of(authorities, &parse_url(url)?.endpoint).await?;
+        let status = status::fetch(authorities, &parse_url(url)?.endpoint).await?;
         let others = status.peers.iter().map(|peer| peer.operations.as_ref());
         let all: Option<Vec<_>> = [status.operations.as_ref()].into_iter().chain(others).collect();
         let Some(all) = all.filter(|_| status.development) else {
@@ -73,7 +73,8 @@ pub(crate) async fn post<T: DeserializeOwned>(
     let response = plain(endpoint, http::json_call("POST", path, body), REQUEST_TIMEOUT)
         .await
         .map_err(|error| {
-            Failure::failed(error.code(), format!("{endpoint}: {error}")).hint(way_out(&error))
+            Failure::failed(error.code(), format!("{endpoint}: {error}"))
+                .hint(transport_hint(&error))
         })?;
     if response.status != 200 {
         return Err(http::unexpected(endpoint, &response));

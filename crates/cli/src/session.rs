@@ -6,10 +6,10 @@ use crate::{console::Console, failure::Failure};
 use quorate_client::{Authorities, Endpoint};
 use quorate_session::{
     Incident, Tls,
-    front::{FrontError, Options},
+    auth::{ClientKey, KeysError, PublicKey},
+    client_side::{ClientSideError, ClientSideOptions},
     gate::{Database, GateError},
     metrics,
-    seal::{ClientKey, KeysError, PublicKey},
 };
 use serde_json::json;
 use std::{
@@ -73,11 +73,11 @@ pub(crate) struct SessionLimits {
 
 impl SessionLimits {
     /// Returns the options of a client side that listens on `listen` and calls `replicas`.
-    pub(crate) fn options(&self, listen: SocketAddr, replicas: Vec<Endpoint>) -> Options {
-        Options {
+    pub(crate) fn options(&self, listen: SocketAddr, replicas: Vec<Endpoint>) -> ClientSideOptions {
+        ClientSideOptions {
             listen,
             replicas,
-            at_once: usize::from(self.at_once),
+            concurrency: usize::from(self.at_once),
             timeout: Duration::from_secs(self.max_time),
             body_bytes_max: BODY_BYTES_MAX,
             keys: Vec::new(),
@@ -105,13 +105,13 @@ pub(crate) async fn serve_metrics(
 }
 
 /// Explains why a client side did not start.
-pub(crate) fn front_failure(error: &FrontError) -> Failure {
+pub(crate) fn front_failure(error: &ClientSideError) -> Failure {
     match error {
-        FrontError::Replicas(_) => {
+        ClientSideError::Replicas(_) => {
             Failure::usage(error.code(), error).hint("pass one --replica for each instance")
         }
-        FrontError::Keys { .. } => Failure::usage(error.code(), error),
-        FrontError::Listen { .. } => {
+        ClientSideError::Keys { .. } => Failure::usage(error.code(), error),
+        ClientSideError::Listen { .. } => {
             Failure::failed(error.code(), error).hint("choose another --listen")
         }
     }

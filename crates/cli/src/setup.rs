@@ -6,7 +6,7 @@ use crate::{
     program::Program,
 };
 use quorate_config::{
-    AnswerRules, InitError, InstanceTable, init::ProgramChoice, is_outside, service_named,
+    AnswerRules, InitError, InstanceTable, create_service, init::ProgramSpec, is_external,
 };
 use quorate_host::program::Readiness;
 use std::path::{Path, PathBuf};
@@ -58,16 +58,16 @@ impl ProgramArguments {
 
     /// Returns the program. With `in_place`, replicas use the files where they are, by default in
     /// that folder. Without it, each replica gets a copy.
-    pub(crate) fn choice(&self, in_place: Option<&Path>) -> Result<Option<ProgramChoice>, Failure> {
+    pub(crate) fn choice(&self, in_place: Option<&Path>) -> Result<Option<ProgramSpec>, Failure> {
         let Some(run) = &self.run else { return Ok(None) };
         let files = self.files.as_deref().or(in_place).map(canonical_folder).transpose()?;
         let (with_files, checkpoint_entries) = (in_place.is_none(), self.checkpoint_entries);
         let wait = std::time::Duration::from_millis(self.start_wait_ms.unwrap_or(0));
         let readiness = Readiness { output: self.ready_output.clone(), wait };
-        Ok(Some(ProgramChoice {
+        Ok(Some(ProgramSpec {
             run: run.clone(),
             files,
-            with_files,
+            copies_files: with_files,
             checkpoint_entries,
             readiness,
         }))
@@ -109,8 +109,8 @@ impl AnswerArguments {
 pub(crate) fn service_for(program: &Program, requested: Option<String>) -> Result<String, Failure> {
     let services = program.services();
     let service = requested.unwrap_or_else(|| services.first().to_owned());
-    if !is_outside(&service) {
-        service_named(&service, services).map_err(|error| Failure::usage(error.code(), error))?;
+    if !is_external(&service) {
+        create_service(&service, services).map_err(|error| Failure::usage(error.code(), error))?;
     }
     Ok(service)
 }
@@ -120,7 +120,7 @@ pub(crate) fn failure(error: &InitError) -> Failure {
     let exit = match error {
         InitError::Ports { .. }
         | InitError::Hosts { .. }
-        | InitError::OneInstance(_)
+        | InitError::SharedInstance(_)
         | InitError::Joint(_)
         | InitError::Config(_) => Exit::Usage,
         InitError::Exists(_)

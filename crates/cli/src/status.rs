@@ -2,12 +2,15 @@
 
 use crate::{failure::Failure, http};
 use quorate_client::{Authorities, Endpoint};
-use quorate_gateway::{DeploymentStatus, Lane, Layer2Status, SequencerStatus, Status};
+use quorate_gateway::{DeploymentStatus, LaneSummary, Layer2Status, SequencerStatus, Status};
 use serde_json::Value;
 use std::fmt::Write as _;
 
 /// Fetches the status from a gateway or an operations listener.
-pub(crate) async fn of(authorities: &Authorities, endpoint: &Endpoint) -> Result<Status, Failure> {
+pub(crate) async fn fetch(
+    authorities: &Authorities,
+    endpoint: &Endpoint,
+) -> Result<Status, Failure> {
     parse(fetch_document(authorities, endpoint).await?, endpoint)
 }
 
@@ -39,8 +42,8 @@ pub(crate) async fn fetch_document(
 }
 
 /// Describes the lanes that have a problem. Returns `None` if the engine has no lanes.
-pub(crate) fn lanes_text(lanes: &[Lane]) -> Option<String> {
-    let problem = |&Lane { owner, leader, probation, .. }: &Lane| match leader {
+pub(crate) fn lanes_text(lanes: &[LaneSummary]) -> Option<String> {
+    let problem = |&LaneSummary { owner, leader, probation, .. }: &LaneSummary| match leader {
         None => Some(format!("r{owner}'s lane is changing its view")),
         Some(leader) if leader != owner => Some(format!("r{owner}'s lane is led by r{leader}")),
         _ if probation > 0 => {
@@ -58,13 +61,13 @@ pub(crate) fn lanes_text(lanes: &[Lane]) -> Option<String> {
 pub(crate) fn leader_text(layer2: &Layer2Status) -> String {
     let role = |it: &SequencerStatus| it.role.clone().unwrap_or_else(|| "SILENT".to_owned());
     let Some(leader) = &layer2.leader else {
-        let members = layer2.members.iter().map(|it| format!("{} {}", it.name, role(it)));
+        let members = layer2.sequencers.iter().map(|it| format!("{} {}", it.name, role(it)));
         return format!("NOBODY LEADS: {}", members.collect::<Vec<_>>().join(", "));
     };
-    let others = layer2.members.iter().filter(|it| it.name != *leader);
+    let others = layer2.sequencers.iter().filter(|it| it.name != *leader);
     let others = others.map(|it| format!(", {} {}", it.name, role(it))).collect::<String>();
     let alone = if layer2.paired { "" } else { ", alone" };
-    format!("{leader} leads in term {}{alone}{others}", layer2.epoch)
+    format!("{leader} leads in term {}{alone}{others}", layer2.term)
 }
 
 /// Describes the progress of both layers.
@@ -98,12 +101,12 @@ pub(crate) fn acceptances_text(status: &DeploymentStatus) -> String {
 }
 
 /// Returns whether an item of `divergent` only says that a replica's instance did not answer.
-pub(crate) fn is_silence(evidence: &Value) -> bool {
+pub(crate) fn is_silent(evidence: &Value) -> bool {
     evidence["copy"] == "silent"
 }
 
 /// Summarises the evidence against a replica, or how its instance differed from the others.
-pub(crate) fn charge(evidence: &Value) -> String {
+pub(crate) fn evidence_text(evidence: &Value) -> String {
     if let Some(kind) = evidence.get("copy").and_then(Value::as_str) {
         let slot = evidence.get("slot").map_or("?".to_owned(), Value::to_string);
         let kind = if kind == "silent" { "gave no answer" } else { "answered differently" };
@@ -131,18 +134,18 @@ mod tests {
         };
         let mut layer2 = Layer2Status {
             leader: Some("s0".to_owned()),
-            epoch: 2,
+            term: 2,
             paired: true,
             soft: 120,
             settled: 118,
             unposted_bytes: 900,
             oldest_pending_ms: 40,
-            members: vec![member("s0", Some("leading")), member("s1", Some("standby"))],
+            sequencers: vec![member("s0", Some("leading")), member("s1", Some("standby"))],
         };
         assert_eq!(leader_text(&layer2), "s0 leads in term 2, s1 standby");
         let heights = "soft height 120, final height 118, 2 not final: 900 bytes, the oldest 40 ms";
         assert_eq!(heights_text(&layer2), heights);
-        (layer2.paired, layer2.settled, layer2.members[1].role) = (false, 120, None);
+        (layer2.paired, layer2.settled, layer2.sequencers[1].role) = (false, 120, None);
         assert_eq!(leader_text(&layer2), "s0 leads in term 2, alone, s1 SILENT");
         assert_eq!(heights_text(&layer2), "soft height 120, final height 120, all of it final");
         layer2.leader = None;
@@ -151,8 +154,13 @@ mod tests {
 
     #[test]
     fn only_lanes_with_a_problem_are_named() {
-        let lane =
-            |owner, leader, probation| Lane { owner, view: 0, leader, batches: 9, probation };
+        let lane = |owner, leader, probation| LaneSummary {
+            owner,
+            view: 0,
+            leader,
+            batches: 9,
+            probation,
+        };
         let lanes =
             [lane(0, Some(0), 0), lane(1, None, 0), lane(2, Some(3), 5), lane(3, Some(3), 7)];
         let text = "2 of 4 led by their owners; r1's lane is changing its view; r2's lane is led \
@@ -163,8 +171,11 @@ mod tests {
     #[test]
     fn evidence_is_distinguished_from_an_instance_that_differs() {
         let evidence = json!({ "charge": "double-vote", "messages": ["", ""] });
-        assert_eq!(charge(&evidence), "double-vote, proven by 2 messages (see --output json)");
-        let instance = |kind: &str| charge(&json!({ "copy": kind, "slot": 7 }));
+        assert_eq!(
+            evidence_text(&evidence),
+            "double-vote, proven by 2 messages (see --output json)"
+        );
+        let instance = |kind: &str| evidence_text(&json!({ "copy": kind, "slot": 7 }));
         assert_eq!(
             instance("differs"),
             "its instance of the service answered differently in slot 7"

@@ -73,7 +73,7 @@ pub(crate) fn read_policy(path: &Path) -> Result<Policy, Failure> {
 }
 
 /// Pins a policy that was trusted on first use, and tells the user.
-pub(crate) fn keep(
+pub(crate) fn pin_on_first_use(
     trusted: &Trusted,
     endpoint: &Endpoint,
     console: &Console,
@@ -116,7 +116,7 @@ pub(crate) fn trust_failure(error: TrustError) -> Failure {
             let exit = if error.is_about_policy() { Exit::NotVerified } else { Exit::Failed };
             let failure = Failure { exit, ..Failure::failed(error.code(), &error) };
             match &error {
-                TrustError::Transport { source, .. } => failure.hint(way_out(source)),
+                TrustError::Transport { source, .. } => failure.hint(transport_hint(source)),
                 _ => failure,
             }
         }
@@ -124,7 +124,7 @@ pub(crate) fn trust_failure(error: TrustError) -> Failure {
 }
 
 /// Returns the hint for an unreachable gateway. Every command that prints it has `--cacert`.
-pub(crate) fn way_out(error: &TransportError) -> &'static str {
+pub(crate) fn transport_hint(error: &TransportError) -> &'static str {
     match error {
         TransportError::Untrusted(_) => {
             "pass its issuer with `--cacert FILE`; the certificate must name the URL's host"

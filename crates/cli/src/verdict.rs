@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// A verdict, which is printed as JSON or as one line.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Report {
+pub(crate) struct VerdictReport {
     /// Always true, because a failed verification has no verdict.
     verified: bool,
     /// `verified`, `verified, not fresh` or `first use`.
@@ -43,7 +43,7 @@ struct Head {
     root: String,
 }
 
-impl Report {
+impl VerdictReport {
     /// Describes a verdict under the policy of `origin`. `first_use` means that the policy came
     /// from the gateway itself.
     pub(crate) fn new(verdict: &Verdict, origin: &str, first_use: bool) -> Self {
@@ -77,7 +77,7 @@ impl Report {
     }
 
     /// Adds the request's duration.
-    pub(crate) fn after(mut self, elapsed: Duration) -> Self {
+    pub(crate) fn with_elapsed(mut self, elapsed: Duration) -> Self {
         self.elapsed_ms = Some(rounded_ms(elapsed));
         self
     }
@@ -123,11 +123,11 @@ pub(crate) struct SoftReport {
 #[serde(untagged)]
 pub(crate) enum AnyReport {
     /// A quorum signed this exchange.
-    Proven(Report),
+    Proven(VerdictReport),
     /// A quorum signed a batch that contains the exchange.
     Settled {
         #[serde(flatten)]
-        report: Report,
+        report: VerdictReport,
         place: u64,
     },
     /// Only sequencers signed it.
@@ -137,7 +137,7 @@ pub(crate) enum AnyReport {
 impl AnyReport {
     /// Describes a final receipt.
     pub(crate) fn settled(verdict: &FinalVerdict, origin: &str, first_use: bool) -> Self {
-        let report = Report::new(&verdict.verdict, origin, first_use);
+        let report = VerdictReport::new(&verdict.verdict, origin, first_use);
         Self::Settled { report, place: verdict.place }
     }
 
@@ -163,11 +163,11 @@ impl AnyReport {
     }
 
     /// Adds the request's duration.
-    pub(crate) fn after(self, elapsed: Duration) -> Self {
+    pub(crate) fn with_elapsed(self, elapsed: Duration) -> Self {
         match self {
-            Self::Proven(report) => Self::Proven(report.after(elapsed)),
+            Self::Proven(report) => Self::Proven(report.with_elapsed(elapsed)),
             Self::Settled { report, place } => {
-                Self::Settled { report: report.after(elapsed), place }
+                Self::Settled { report: report.with_elapsed(elapsed), place }
             }
             Self::Soft(report) => {
                 Self::Soft(SoftReport { elapsed_ms: Some(rounded_ms(elapsed)), ..report })
@@ -251,8 +251,8 @@ mod tests {
     #[test]
     fn a_verdict_is_printed_as_one_line() {
         let line = |fresh, development, first_use| {
-            Report::new(&verdict(fresh, development), "o", first_use)
-                .after(Duration::from_micros(6_140))
+            VerdictReport::new(&verdict(fresh, development), "o", first_use)
+                .with_elapsed(Duration::from_micros(6_140))
                 .line()
         };
         assert_eq!(line(true, false, false), "verified: 3 of 4 replicas, entry 17, 6.1 ms");
@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn a_verdict_without_a_duration_prints_none() {
-        let report = Report::new(&verdict(true, false), "o", false);
+        let report = VerdictReport::new(&verdict(true, false), "o", false);
         assert_eq!(report.line(), "verified: 3 of 4 replicas, entry 17");
     }
 }

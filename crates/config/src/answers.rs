@@ -78,7 +78,7 @@ impl AnswerRules {
     /// # Errors
     /// [`AnswerRulesError`]. An unknown rule is an error, because ignoring it could turn a dropped
     /// header into a difference, or hide a real one.
-    pub fn of_policy(text: &str) -> Result<Self, AnswerRulesError> {
+    pub fn from_policy(text: &str) -> Result<Self, AnswerRulesError> {
         let mut rules = Self::default();
         for (number, line) in (1..).zip(text.lines()) {
             let Some(rest) = line.strip_prefix(LINE_PREFIX) else { continue };
@@ -210,8 +210,8 @@ mod tests {
                     # quorate-answers/1 covered response-field x-page\n";
         assert_eq!(rules().policy_lines(), text);
         let policy = format!("# another comment\n{text}# quorate answers nothing\nlog x\n");
-        assert_eq!(AnswerRules::of_policy(&policy), Ok(rules()));
-        assert_eq!(AnswerRules::of_policy("log x\n"), Ok(AnswerRules::default()));
+        assert_eq!(AnswerRules::from_policy(&policy), Ok(rules()));
+        assert_eq!(AnswerRules::from_policy("log x\n"), Ok(AnswerRules::default()));
         assert_eq!(AnswerRules::default().policy_lines(), "");
         assert_eq!(AnswerRules::default().to_string(), "nothing");
         assert_eq!(AnswerRules::from(&rules().status()), rules());
@@ -223,7 +223,7 @@ mod tests {
     fn an_unknown_or_invalid_rule_is_an_error() {
         let error = |rule: &str| {
             let text = format!("# a comment\n# quorate-answers/{rule}\n");
-            AnswerRules::of_policy(&text).unwrap_err()
+            AnswerRules::from_policy(&text).unwrap_err()
         };
         for rule in [
             "2 not-covered json-spelling",

@@ -14,12 +14,12 @@ mod public_urls;
 mod replay_table;
 mod service;
 
-pub use counter::counter_lock_beside;
+pub use counter::counter_lock_path;
 pub use error::ConfigError;
-pub use instance::{InstancePlan, InstanceTable, PROGRAM, RestoreMode, is_outside};
+pub use instance::{InstancePlan, InstanceTable, PROGRAM_SERVICE, RestoreMode, is_external};
 pub use log::LogTable;
 pub use replay_table::chain_limits;
-pub use service::service_named;
+pub use service::create_service;
 
 use crate::{
     answers::AnswerRules,
@@ -27,8 +27,8 @@ use crate::{
 };
 use quorate_gateway::{Limits, TlsFiles};
 use quorate_host::{
-    Reset, ReviewPlan, Rules,
-    program::{ProgramPlan, versions::Versions},
+    CallRules, ResetMethod, ReviewPlan,
+    program::{ProgramPlan, versions::ProgramVersions},
 };
 use quorate_ledger::Owner;
 use quorate_proof::{
@@ -328,7 +328,7 @@ impl Config {
         }
         ChainRules::of_policy(&text)
             .map_err(|error| ConfigError::PolicyRules { path: path.clone(), error })?;
-        let answers = AnswerRules::of_policy(&text)
+        let answers = AnswerRules::from_policy(&text)
             .map_err(|error| ConfigError::PolicyAnswers { path: path.clone(), error })?;
         let location = path.display().to_string();
         Err(self.mismatch_error(location, &sha256(text.as_bytes()), Some(&answers)))
@@ -410,7 +410,7 @@ impl Config {
         if file.development && !is_development_name(&file.name) {
             return Err(ConfigError::NotForDevelopment(file.name));
         }
-        let Some(engine) = EngineKind::named(&file.engine) else {
+        let Some(engine) = EngineKind::from_name(&file.engine) else {
             return Err(ConfigError::UnknownEngine(file.engine));
         };
         let instance = instance::instance_plan(&file, &folder)?;
@@ -526,10 +526,10 @@ impl Config {
     /// Returns the plan for running the first version of the replica's program in another folder,
     /// `home`. Returns `None` if the replica runs no program.
     #[must_use]
-    pub fn program_in(&self, home: PathBuf) -> Option<ProgramPlan> {
+    pub fn program_plan(&self, home: PathBuf) -> Option<ProgramPlan> {
         match &self.instance.as_ref()?.reset {
-            Some(Reset::Program(plan)) => {
-                let first = Versions::beside(&plan.home).first_known(plan);
+            Some(ResetMethod::Program(plan)) => {
+                let first = ProgramVersions::beside(&plan.home).first_plan(plan);
                 Some(ProgramPlan { home, ..first })
             }
             _ => None,
@@ -538,9 +538,9 @@ impl Config {
 
     /// Returns the rules for calling the service instance, if the service is an HTTP program.
     #[must_use]
-    pub fn instance_rules(&self) -> Option<Rules> {
+    pub fn instance_rules(&self) -> Option<CallRules> {
         let instance = self.instance.as_ref()?;
-        Some(Rules {
+        Some(CallRules {
             authority: self.file.name.clone(),
             public_urls: self.public_urls.clone(),
             chain: self.rules,
@@ -549,7 +549,7 @@ impl Config {
             canonical_json: instance.answers.canonical_json,
             body_max: self.file.limits.body_bytes_max,
             call_timeout: instance.call_timeout,
-            own_paths: instance.own_paths.clone(),
+            reserved_paths: instance.reserved_paths.clone(),
         })
     }
 
@@ -558,9 +558,9 @@ impl Config {
     pub fn review_plan(&self) -> ReviewPlan {
         ReviewPlan {
             policy: self.policy.clone(),
-            needed: self.committee.quorum(),
+            quorum: self.committee.quorum(),
             wait_max: Duration::from_millis(self.file.instance.start_timeout_ms),
-            data: self.data(),
+            data_dir: self.data(),
         }
     }
 
@@ -577,7 +577,7 @@ impl Config {
 
     /// Returns the path of the marker file that shows that the keys have voted. Only clusters with
     /// `bootstrap` use it.
-    pub fn voted_note(&self) -> Option<PathBuf> {
+    pub fn voted_marker(&self) -> Option<PathBuf> {
         self.file.bootstrap.then(|| self.keys().join(VOTED_FILE))
     }
 

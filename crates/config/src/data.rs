@@ -7,7 +7,7 @@ use quorate_system::files::Staging;
 use std::path::Path;
 
 /// The label under which a restore stages its folders.
-pub const RESTORE: &str = "restore";
+pub const RESTORE_LABEL: &str = "restore";
 
 /// The subfolders that every replica has, each opened as a disk.
 #[derive(Clone, Debug)]
@@ -38,7 +38,7 @@ impl DataFolder {
     /// [`DiskError`], for example if the disk is full or read-only.
     pub fn open(config: &Config) -> Result<Self, DiskError> {
         // Leftovers of a killed restore only waste space, so failing to remove them is not fatal.
-        let _ = Staging::settle(&config.data(), RESTORE);
+        let _ = Staging::recover(&config.data(), RESTORE_LABEL);
         let folder = Self::open_at(&config.data())?;
         for disk in [&folder.wal, &folder.log, &folder.snapshots] {
             check_writable(disk)?;
@@ -50,12 +50,12 @@ impl DataFolder {
     ///
     /// # Errors
     /// [`DiskError`].
-    pub fn of_instance(path: &Path) -> Result<FileDisk, DiskError> {
+    pub fn open_instance_snapshots(path: &Path) -> Result<FileDisk, DiskError> {
         FileDisk::open(path.join("copy"))
     }
 
     fn open_at(path: &Path) -> Result<Self, DiskError> {
-        let (log, snapshots) = Self::without_votes(path)?;
+        let (log, snapshots) = Self::open_without_wal(path)?;
         Ok(Self { wal: FileDisk::open(path.join("wal"))?, log, snapshots })
     }
 
@@ -64,7 +64,7 @@ impl DataFolder {
     ///
     /// # Errors
     /// [`DiskError`].
-    pub fn without_votes(path: &Path) -> Result<(FileDisk, FileDisk), DiskError> {
+    pub fn open_without_wal(path: &Path) -> Result<(FileDisk, FileDisk), DiskError> {
         Ok((FileDisk::open(path.join("log"))?, FileDisk::open(path.join("snapshots"))?))
     }
 }

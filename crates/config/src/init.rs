@@ -48,10 +48,10 @@ pub const PORT_STEP: u16 = 100;
 pub(crate) const POLICY_FILE: &str = "policy.txt";
 
 /// The label under which a cluster's files are staged.
-pub const STAGING: &str = "cluster";
+pub const STAGING_LABEL: &str = "cluster";
 
 /// The placeholder for the replica's id in the address of its service instance.
-pub const NUMBER: &str = "{i}";
+pub const REPLICA_PLACEHOLDER: &str = "{i}";
 
 /// The folder of the program's files, inside a replica's folder.
 pub(crate) const PROGRAM_DIR: &str = "program";
@@ -62,14 +62,14 @@ pub const PROGRAM_CALL_TIMEOUT_MS: u64 = 5_000;
 
 /// A program that each replica runs as its service instance.
 #[derive(Clone, Debug, Default)]
-pub struct ProgramChoice {
+pub struct ProgramSpec {
     /// The command that starts the program. It may contain `{port}`, `{i}` and `{dir}`.
     pub run: String,
     /// The folder of the program's files.
     pub files: Option<PathBuf>,
     /// Whether each replica's folder gets a copy of the files, which makes it self-contained.
     /// Otherwise the configuration points to the originals, and edits apply at the next start.
-    pub with_files: bool,
+    pub copies_files: bool,
     /// The number of log entries between checkpoints. It must be `None` for a program that keeps
     /// state in memory.
     pub checkpoint_entries: Option<u64>,
@@ -79,7 +79,7 @@ pub struct ProgramChoice {
 
 /// The description of a cluster to create.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct ClusterPlan {
     /// The number of replicas.
     pub replicas: u16,
     /// The cluster's folder, which is created if necessary.
@@ -89,7 +89,7 @@ pub struct Plan {
     /// The service's name or URL. In a URL, `{i}` is replaced by the replica's id.
     pub service: String,
     /// The program that the replicas run, if any. It overrides `service`.
-    pub program: Option<ProgramChoice>,
+    pub program: Option<ProgramSpec>,
     /// The first gateway's port. Replica i adds i for its gateway, 100 + i for its operations
     /// listener, and 200 + i for its links.
     pub port: u16,
@@ -101,7 +101,7 @@ pub struct Plan {
     pub answers: AnswerRules,
 }
 
-impl Plan {
+impl ClusterPlan {
     /// Returns a plan for four replicas of the key-value service, for tests.
     #[must_use]
     pub fn example(folder: &Path) -> Self {
@@ -121,7 +121,7 @@ impl Plan {
 
 /// The files of a new cluster.
 #[derive(Clone, Debug)]
-pub struct Made {
+pub struct CreatedCluster {
     /// The policy file.
     pub policy: PathBuf,
     /// The configuration file of each replica.
@@ -156,8 +156,10 @@ pub enum InitError {
         replicas: u16,
     },
     /// All replicas would share one service instance.
-    #[error("all replicas would share the instance at {0}: use {NUMBER} for the replica's id")]
-    OneInstance(String),
+    #[error(
+        "all replicas would share the instance at {0}: use {REPLICA_PLACEHOLDER} for the replica's id"
+    )]
+    SharedInstance(String),
     /// The program's files cannot be copied.
     #[error(transparent)]
     Files(#[from] FilesError),
@@ -191,7 +193,7 @@ impl InitError {
             Self::Exists(_) => "init-exists",
             Self::Ports { .. } => "init-ports",
             Self::Hosts { .. } => "init-hosts",
-            Self::OneInstance(_) => "init-one-copy",
+            Self::SharedInstance(_) => "init-one-copy",
             Self::Files(error) => error.code(),
             Self::Config(error) => error.code(),
             Self::Joint(error) => error.code(),
@@ -208,7 +210,7 @@ impl InitError {
 ///
 /// # Errors
 /// [`InitError`]. A failed call leaves no files behind.
-pub fn init(plan: &Plan) -> Result<Made, InitError> {
+pub fn init(plan: &ClusterPlan) -> Result<CreatedCluster, InitError> {
     init_with_layer2(plan, &[])
 }
 
@@ -217,7 +219,10 @@ pub fn init(plan: &Plan) -> Result<Made, InitError> {
 ///
 /// # Errors
 /// The same as [`init`].
-pub fn init_with_layer2(plan: &Plan, layer2: &[String]) -> Result<Made, InitError> {
+pub fn init_with_layer2(
+    plan: &ClusterPlan,
+    layer2: &[String],
+) -> Result<CreatedCluster, InitError> {
     let hosts = check_plan(plan)?;
     let secrets =
         (0..plan.replicas).map(|_| Secrets::generate()).collect::<Result<Vec<_>, KeyError>>()?;
@@ -235,7 +240,7 @@ pub fn init_with_layer2(plan: &Plan, layer2: &[String]) -> Result<Made, InitErro
         .map(|file| Config::check(file.clone(), folder(file.replica)))
         .collect::<Result<Vec<_>, _>>()?;
     // This process generated all shares, so the replicas need not exchange them later.
-    let secret = CommonSecret::of(secrets.iter().map(|secrets| &secrets.share));
+    let secret = CommonSecret::from_shares(secrets.iter().map(|secrets| &secrets.share));
     for ((config, file), secrets) in configs.iter().zip(&files).zip(&secrets) {
         make_folder(&folder(file.replica))?;
         secrets.save(&config.keys())?;
@@ -251,12 +256,12 @@ pub fn init_with_layer2(plan: &Plan, layer2: &[String]) -> Result<Made, InitErro
     let policy = plan.dir.join(POLICY_FILE);
     let path = |config: &Config| plan.dir.join(config.me().to_string()).join("quorate.toml");
     let exposed = configs.iter().filter(|config| config.is_exposed()).map(path).collect();
-    Ok(Made { policy, configs: configs.iter().map(path).collect(), exposed })
+    Ok(CreatedCluster { policy, configs: configs.iter().map(path).collect(), exposed })
 }
 
 /// Copies the program's files into a replica's folder, if the plan asks for it.
-pub(crate) fn copy_program(plan: &Plan, folder: &Path) -> Result<(), InitError> {
-    let program = plan.program.as_ref().filter(|program| program.with_files);
+pub(crate) fn copy_program(plan: &ClusterPlan, folder: &Path) -> Result<(), InitError> {
+    let program = plan.program.as_ref().filter(|program| program.copies_files);
     let Some(files) = program.and_then(|program| program.files.as_ref()) else { return Ok(()) };
     let destination = folder.join(PROGRAM_DIR);
     if let (Ok(dir), Ok(files)) = (plan.dir.canonicalize(), files.canonicalize())
@@ -272,7 +277,7 @@ pub(crate) fn copy_program(plan: &Plan, folder: &Path) -> Result<(), InitError> 
     Ok(copy_files(files, &destination)?)
 }
 
-fn check_plan(plan: &Plan) -> Result<Vec<String>, InitError> {
+fn check_plan(plan: &ClusterPlan) -> Result<Vec<String>, InitError> {
     // CometBFT needs one more port, above that of the links.
     let steps = if plan.engine == EngineKind::CometBft.name() { 3 } else { 2 };
     let last = u32::from(plan.port) + steps * u32::from(PORT_STEP) + u32::from(plan.replicas);
@@ -286,9 +291,9 @@ fn check_plan(plan: &Plan) -> Result<Vec<String>, InitError> {
         all if all.len() == n => all.to_vec(),
         all => return Err(InitError::Hosts { hosts: all.len(), replicas: plan.replicas }),
     };
-    let is_external = plan.program.is_none() && config::is_outside(&plan.service);
-    if plan.replicas > 1 && is_external && !plan.service.contains(NUMBER) {
-        return Err(InitError::OneInstance(plan.service.clone()));
+    let is_external = plan.program.is_none() && config::is_external(&plan.service);
+    if plan.replicas > 1 && is_external && !plan.service.contains(REPLICA_PLACEHOLDER) {
+        return Err(InitError::SharedInstance(plan.service.clone()));
     }
     let names = (0..plan.replicas).map(|i| ReplicaId(i).to_string());
     check_absent(&plan.dir, names.chain([POLICY_FILE.to_owned()]))?;
@@ -296,7 +301,7 @@ fn check_plan(plan: &Plan) -> Result<Vec<String>, InitError> {
 }
 
 fn config_files(
-    plan: &Plan,
+    plan: &ClusterPlan,
     hosts: &[String],
     secrets: &[Secrets],
 ) -> Result<Vec<ConfigFile>, InitError> {
@@ -329,7 +334,7 @@ pub(crate) struct NewCluster {
 
 /// Returns the configuration of the replica whose gateway is at `host` and `port`.
 pub(crate) fn config_file(
-    plan: &Plan,
+    plan: &ClusterPlan,
     cluster: &NewCluster,
     replica: u16,
     port: u16,
@@ -344,8 +349,8 @@ pub(crate) fn config_file(
         replica,
         engine: plan.engine.clone(),
         service: match plan.program {
-            Some(_) => config::PROGRAM.to_owned(),
-            None => plan.service.replace(NUMBER, &replica.to_string()),
+            Some(_) => config::PROGRAM_SERVICE.to_owned(),
+            None => plan.service.replace(REPLICA_PLACEHOLDER, &replica.to_string()),
         },
         development: config::is_development_name(&plan.name),
         bootstrap: cluster.bootstrap,
@@ -375,10 +380,10 @@ pub(crate) fn config_file(
     }
 }
 
-fn instance_table(plan: &Plan) -> InstanceTable {
+fn instance_table(plan: &ClusterPlan) -> InstanceTable {
     let table = InstanceTable::from_answer_rules(&plan.answers);
     let Some(program) = &plan.program else { return table };
-    let files = if program.with_files { Some(PROGRAM_DIR.into()) } else { program.files.clone() };
+    let files = if program.copies_files { Some(PROGRAM_DIR.into()) } else { program.files.clone() };
     let files = program.files.as_ref().and(files);
     InstanceTable {
         run: Some(program.run.clone()),
@@ -405,7 +410,7 @@ fn derive_chain(secrets: &[Secrets], random: &[u8; 32]) -> Chain {
 }
 
 fn member_entry(
-    plan: &Plan,
+    plan: &ClusterPlan,
     id: u16,
     host: &str,
     secrets: &Secrets,
@@ -430,7 +435,7 @@ fn member_entry(
 }
 
 /// Returns each gateway's address, and the public name with each gateway's port.
-fn aliases(plan: &Plan, hosts: &[String]) -> Vec<String> {
+fn aliases(plan: &ClusterPlan, hosts: &[String]) -> Vec<String> {
     let mut aliases = Vec::new();
     for (port, host) in (plan.port..).zip(hosts) {
         aliases.push(format!("{}:{port}", bracketed(host)));
@@ -484,7 +489,7 @@ pub(crate) fn config_text(file: &ConfigFile) -> String {
 }
 
 pub(crate) fn begin_staging(dir: &Path) -> Result<Staging, InitError> {
-    Staging::begin(dir, STAGING).map_err(unwritable(dir))
+    Staging::begin(dir, STAGING_LABEL).map_err(unwritable(dir))
 }
 
 /// Checks that `dir` has none of these files, after cleaning up any interrupted run.
@@ -492,7 +497,7 @@ pub(crate) fn check_absent(
     dir: &Path,
     names: impl IntoIterator<Item = impl AsRef<Path>>,
 ) -> Result<(), InitError> {
-    Staging::settle(dir, STAGING).map_err(unwritable(dir))?;
+    Staging::recover(dir, STAGING_LABEL).map_err(unwritable(dir))?;
     let mut paths = names.into_iter().map(|name| dir.join(name));
     match paths.find(|path| path.symlink_metadata().is_ok()) {
         Some(path) => Err(InitError::Exists(path)),

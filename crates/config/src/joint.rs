@@ -24,11 +24,11 @@ pub use public::PublicMember;
 use crate::{
     config::{Config, ConfigFile, VOTED_FILE},
     init::{
-        InitError, NewCluster, POLICY_FILE, PORT_STEP, PROGRAM_DIR, Plan, begin_staging,
+        ClusterPlan, InitError, NewCluster, POLICY_FILE, PORT_STEP, PROGRAM_DIR, begin_staging,
         check_absent, commit_staging, config_file, config_text, copy_program, write_new,
     },
     secrets::Secrets,
-    settings::{Difference, SharedSettings},
+    settings::{SettingDifference, SharedSettings},
 };
 use quorate_proof::sha256;
 use quorate_system::clock::since_epoch;
@@ -120,7 +120,7 @@ impl JointSetupError {
 
 /// One organisation's part of a cluster, as [`join`] created or found it.
 #[derive(Clone, Debug)]
-pub struct Joined {
+pub struct JoinedCluster {
     /// The fingerprint that all members compare: 166 bits of the agreed settings' hash, as ten
     /// groups of five digits.
     pub fingerprint: String,
@@ -162,7 +162,7 @@ pub fn new_member(member: &NewMember) -> Result<PathBuf, InitError> {
 ///
 /// # Errors
 /// [`InitError`].
-pub fn join(plan: &Plan, files: &[PathBuf]) -> Result<Joined, InitError> {
+pub fn join(plan: &ClusterPlan, files: &[PathBuf]) -> Result<JoinedCluster, InitError> {
     let mut members = files
         .iter()
         .map(|path| PublicMember::read(path, since_epoch() + CLOCK_SKEW_MAX))
@@ -190,7 +190,7 @@ pub fn join(plan: &Plan, files: &[PathBuf]) -> Result<Joined, InitError> {
     // This comes last, so that a run that fails does not bind the keys to its settings.
     bind_keys(plan, &keys, &agreement)?;
     commit_staging(staging, &plan.dir)?;
-    Ok(Joined {
+    Ok(JoinedCluster {
         fingerprint: fingerprint(&sha256(agreement.as_bytes())),
         replica: config.me(),
         members: members.iter().map(|member| member.name.clone()).collect(),
@@ -201,7 +201,11 @@ pub fn join(plan: &Plan, files: &[PathBuf]) -> Result<Joined, InitError> {
 }
 
 /// Returns this organisation's configuration, and the text of the settings that all members share.
-fn derive_config(plan: &Plan, members: &[PublicMember], own_index: usize) -> (ConfigFile, String) {
+fn derive_config(
+    plan: &ClusterPlan,
+    members: &[PublicMember],
+    own_index: usize,
+) -> (ConfigFile, String) {
     let numbered = || (0_u16..).zip(members);
     let mut cluster = NewCluster {
         chain: Chain::of(&Digest::ZERO),
@@ -212,7 +216,7 @@ fn derive_config(plan: &Plan, members: &[PublicMember], own_index: usize) -> (Co
     };
     let me = u16::try_from(own_index).unwrap_or(u16::MAX);
     let (port, host) = members.get(own_index).map(|own| (own.port, own.host())).unwrap_or_default();
-    let shared = SharedSettings::of(&config_file(plan, &cluster, me, port, &host));
+    let shared = SharedSettings::from_config(&config_file(plan, &cluster, me, port, &host));
     let run = plan.program.iter().map(|program| ("copy.run".to_owned(), program.run.clone()));
     let endpoints = numbered().flat_map(|(id, member)| member.setup_fields(id));
     let settings = shared.with(endpoints.chain(run));
@@ -222,7 +226,7 @@ fn derive_config(plan: &Plan, members: &[PublicMember], own_index: usize) -> (Co
 }
 
 /// Records which cluster the keys serve, or checks that they already serve this one.
-fn bind_keys(plan: &Plan, keys: &Path, agreement: &str) -> Result<(), InitError> {
+fn bind_keys(plan: &ClusterPlan, keys: &Path, agreement: &str) -> Result<(), InitError> {
     let path = keys.join(CLUSTER_FILE);
     let config = plan.dir.join("quorate.toml");
     let recorded = match fs::read_to_string(&path) {
@@ -238,7 +242,7 @@ fn bind_keys(plan: &Plan, keys: &Path, agreement: &str) -> Result<(), InitError>
     // A newer member file also changes `genesis_ms`, so another difference explains more.
     let differences = parse(&recorded).differences(&parse(agreement));
     let specific = differences.iter().find(|entry| entry.field != "genesis_ms");
-    let Some(Difference { field, ours, theirs }) = specific.or(differences.first()) else {
+    let Some(SettingDifference { field, ours, theirs }) = specific.or(differences.first()) else {
         return Ok(());
     };
     let display = |value: &Option<String>| value.clone().unwrap_or("not set".to_owned());
@@ -249,7 +253,7 @@ fn bind_keys(plan: &Plan, keys: &Path, agreement: &str) -> Result<(), InitError>
 
 /// Explains how to set up a different cluster. If the keys have never voted, it is enough to undo
 /// the earlier run.
-fn advice(plan: &Plan) -> String {
+fn advice(plan: &ClusterPlan) -> String {
     if plan.dir.join("keys").join(VOTED_FILE).exists() {
         return "they have already voted in it. To rejoin it, repeat the earlier command. For a new \
                 cluster, every member must run `quorate member new` in a new folder"

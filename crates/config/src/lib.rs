@@ -29,9 +29,9 @@ pub mod settings;
 pub use answers::{AnswerRules, AnswerRulesError};
 pub use config::{
     Config, ConfigError, ConfigFile, FRAME_BYTES_MAX, InstancePlan, InstanceTable, ListenTable,
-    LogTable, OrderingTable, PROGRAM, RestoreMode, START_WAIT_MS_MAX, SnapshotsTable, TlsTable,
-    chain_limits, counter_lock_beside, is_development_name, is_outside, service_named,
+    LogTable, OrderingTable, PROGRAM_SERVICE, RestoreMode, START_WAIT_MS_MAX, SnapshotsTable,
+    TlsTable, chain_limits, counter_lock_path, create_service, is_development_name, is_external,
 };
-pub use init::{InitError, Made, Plan, init, init_with_layer2};
-pub use joint::{Joined, JointSetupError, NewMember, join, new_member};
+pub use init::{ClusterPlan, CreatedCluster, InitError, init, init_with_layer2};
+pub use joint::{JoinedCluster, JointSetupError, NewMember, join, new_member};
 pub use member::{Member, MemberFile};

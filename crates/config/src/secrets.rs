@@ -1,6 +1,6 @@
 //! Writes and reads the private files in a replica's `keys/`.
 
-use quorate_crypto::{CommonSecret, KeyError, ReplicaKeys, Role, SecretKey, Share};
+use quorate_crypto::{CommonSecret, KeyError, ReplicaKeys, Role, SecretKey, SecretShare};
 use quorate_system::files::Staging;
 use std::{fs::File, path::Path};
 
@@ -16,12 +16,12 @@ pub fn save_common_secret(common: &CommonSecret, keys: &Path) -> Result<(), KeyE
 #[derive(Clone, Debug)]
 pub(crate) struct Secrets {
     pub(crate) keys: ReplicaKeys,
-    pub(crate) share: Share,
+    pub(crate) share: SecretShare,
 }
 
 impl Secrets {
     pub(crate) fn generate() -> Result<Self, KeyError> {
-        Ok(Self { keys: ReplicaKeys::generate()?, share: Share::generate()? })
+        Ok(Self { keys: ReplicaKeys::generate()?, share: SecretShare::generate()? })
     }
 
     /// Reads the secrets from `folder`, without disturbing a replica that is using them.
@@ -33,7 +33,7 @@ impl Secrets {
             log: key(Role::Log)?,
             tls: key(Role::Tls)?,
         };
-        Ok(Self { keys, share: Share::read(folder)? })
+        Ok(Self { keys, share: SecretShare::read(folder)? })
     }
 
     /// Writes the secrets into `folder`, which is created if necessary.

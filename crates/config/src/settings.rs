@@ -8,7 +8,7 @@
 //! A new setting must get a line only if its value is not the default, so that new builds can still
 //! connect to old ones.
 
-use crate::config::{ConfigFile, is_outside};
+use crate::config::{ConfigFile, is_external};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -36,7 +36,7 @@ pub struct SharedSettings(BTreeMap<String, String>);
 
 /// A field in which two members differ.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Difference {
+pub struct SettingDifference {
     /// The field's name in `quorate.toml`.
     pub field: String,
     /// The local value, if it is set.
@@ -45,7 +45,7 @@ pub struct Difference {
     pub theirs: Option<String>,
 }
 
-impl fmt::Display for Difference {
+impl fmt::Display for SettingDifference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The peer's text is untrusted, so it is truncated and escaped before it reaches a log.
         let escape =
@@ -58,9 +58,9 @@ impl fmt::Display for Difference {
     }
 }
 
-impl Difference {
+impl SettingDifference {
     /// Returns whether the field affects only performance, so that the members can still cooperate.
-    pub fn is_pace(&self) -> bool {
+    pub fn is_tuning(&self) -> bool {
         TUNING_FIELDS.contains(&self.field.as_str())
     }
 }
@@ -68,7 +68,7 @@ impl Difference {
 impl SharedSettings {
     /// Collects a configuration's shared settings. It omits the chain's id, which may be derived
     /// from them.
-    pub fn of(file: &ConfigFile) -> Self {
+    pub fn from_config(file: &ConfigFile) -> Self {
         let mut fields = BTreeMap::new();
         let mut add = |field: &str, value: toml::Value| {
             fields.insert(field.to_owned(), value.to_string());
@@ -80,7 +80,7 @@ impl SharedSettings {
         add("rules", number(file.rules.into()));
         add("engine", file.engine.clone().into());
         // Each replica's instance has its own address, so the address is not shared.
-        let service = if is_outside(&file.service) { "http" } else { &file.service };
+        let service = if is_external(&file.service) { "http" } else { &file.service };
         add("service", service.into());
         if file.bootstrap {
             add("bootstrap", true.into());
@@ -154,9 +154,9 @@ impl SharedSettings {
     }
 
     /// Returns the fields that differ, sorted by name.
-    pub fn differences(&self, theirs: &Self) -> Vec<Difference> {
+    pub fn differences(&self, theirs: &Self) -> Vec<SettingDifference> {
         let fields: BTreeSet<&String> = self.0.keys().chain(theirs.0.keys()).collect();
-        let difference = |field: &String| Difference {
+        let difference = |field: &String| SettingDifference {
             field: field.clone(),
             ours: self.0.get(field).cloned(),
             theirs: theirs.0.get(field).cloned(),
@@ -189,7 +189,7 @@ mod tests {
 
     fn file() -> ConfigFile {
         let folder = tempfile::tempdir().unwrap();
-        let plan = crate::Plan::example(folder.path());
+        let plan = crate::ClusterPlan::example(folder.path());
         let created = crate::init(&plan).unwrap();
         Config::load(&created.configs[0]).unwrap().file().clone()
     }
@@ -207,7 +207,7 @@ mod tests {
         file.layer2 = vec!["s0 key".to_owned()];
         file.sequencers = vec!["http://127.0.0.1:7404".to_owned()];
         file.public_urls = vec!["https://shop.example".to_owned()];
-        let shared = SharedSettings::of(&file);
+        let shared = SharedSettings::from_config(&file);
         let toml::Value::Table(table) = toml::Value::try_from(&file).unwrap() else { panic!() };
         for field in table.keys() {
             let is_shared = shared.0.keys().any(|name| name.starts_with(field.as_str()));
@@ -221,19 +221,19 @@ mod tests {
     #[test]
     fn a_difference_names_its_field() {
         let file = file();
-        let ours = SharedSettings::of(&file);
+        let ours = SharedSettings::from_config(&file);
         let read = |file: &ConfigFile| {
-            SharedSettings::parse(&SharedSettings::of(file).text()).expect("its own text")
+            SharedSettings::parse(&SharedSettings::from_config(file).text()).expect("its own text")
         };
         assert!(ours.differences(&read(&file)).is_empty());
         let later = ConfigFile { genesis_ms: file.genesis_ms + 1, ..file.clone() };
         let found = ours.differences(&read(&later));
         let fields: Vec<_> = found.iter().map(|entry| entry.field.as_str()).collect();
         assert_eq!(fields, ["genesis_ms"]);
-        assert!(!found[0].is_pace());
+        assert!(!found[0].is_tuning());
         let mut slower = file.clone();
         slower.ordering.view_timeout_ms += 1;
-        assert!(ours.differences(&read(&slower)).iter().all(Difference::is_pace));
+        assert!(ours.differences(&read(&slower)).iter().all(SettingDifference::is_tuning));
         let mut other = file;
         other.members[2].vote = "0".repeat(64);
         assert_eq!(ours.differences(&read(&other))[0].field, "members[2].vote");

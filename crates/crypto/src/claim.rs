@@ -40,7 +40,7 @@ pub enum Claim {
     /// A quorum of replicas cosigned a head, which proves that a slot is stable.
     Stable(Arc<StableCertificate>),
     /// A part of the message is malformed, so the whole message is refused.
-    Broken(&'static str),
+    Malformed(&'static str),
 }
 
 /// A message that can list its claims.

@@ -45,22 +45,22 @@ pub const ISSUED_MAX: usize = 8_192;
 #[derive(
     BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd,
 )]
-pub struct Value {
+pub struct CounterValue {
     /// Compared first.
     pub view: View,
     /// Compared if the views are equal.
     pub slot: Slot,
 }
 
-impl Value {
+impl CounterValue {
     /// Returns the counter's value in `view` before its first certificate there.
     #[must_use]
-    pub fn begin(view: View) -> Self {
+    pub fn start_of(view: View) -> Self {
         Self { view, slot: Slot(0) }
     }
 }
 
-impl fmt::Display for Value {
+impl fmt::Display for CounterValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "view {}, slot {}", self.view, self.slot)
     }
@@ -69,7 +69,7 @@ impl fmt::Display for Value {
 /// The kind of certificate that a replica requests.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 #[borsh(use_discriminant = true)]
-pub enum Operation {
+pub enum CounterOperation {
     /// Certifies a vote. All replicas' counters sign the same bytes for it.
     Share = 0,
     // Number 1 is reserved: earlier versions gave it to another operation.
@@ -79,22 +79,22 @@ pub enum Operation {
 
 /// A message to certify.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
-pub struct Request {
+pub struct CertifyRequest {
     /// The engine instance. Each has its own counter.
     pub instance: u32,
     /// The kind of certificate.
-    pub operation: Operation,
+    pub operation: CounterOperation,
     /// The value that the message gets.
-    pub new: Value,
+    pub new: CounterValue,
     /// The whole message, which the component hashes itself.
     pub message: Vec<u8>,
 }
 
 /// A certificate, without the fields that are already in the request.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Certified {
+pub struct CounterCertificate {
     /// The counter's previous value.
-    pub old: Value,
+    pub old: CounterValue,
     /// The signature over [`statement`].
     pub signature: Signature,
 }
@@ -106,7 +106,7 @@ pub enum CounterError {
     #[error("the counter is at {at}")]
     Refused {
         /// The counter's current value.
-        at: Value,
+        at: CounterValue,
     },
     /// The component no longer responds.
     #[error("the trusted counter is gone: {0}")]
@@ -114,29 +114,29 @@ pub enum CounterError {
 }
 
 /// The interface to the component, wherever it runs.
-pub trait Backend: Send {
+pub trait CounterBackend: Send {
     /// Returns the public key that the component currently signs with.
     ///
     /// # Errors
     /// [`CounterError::Gone`].
-    fn public(&mut self) -> Result<PublicKey, CounterError>;
+    fn public_key(&mut self) -> Result<PublicKey, CounterError>;
 
     /// Certifies a message.
     ///
     /// # Errors
     /// [`CounterError`].
-    fn certify(&mut self, request: &Request) -> Result<Certified, CounterError>;
+    fn certify(&mut self, request: &CertifyRequest) -> Result<CounterCertificate, CounterError>;
 }
 
 /// Returns the bytes that a counter signs for `request` on the chain `origin`.
 #[must_use]
-pub fn statement(origin: &str, request: &Request, old: Value) -> Vec<u8> {
+pub fn statement(origin: &str, request: &CertifyRequest, old: CounterValue) -> Vec<u8> {
     let kind = match request.operation {
-        Operation::Share => "quorate-counter-share/1",
-        Operation::Continuing => "quorate-counter-continuing/1",
+        CounterOperation::Share => "quorate-counter-share/1",
+        CounterOperation::Continuing => "quorate-counter-continuing/1",
     };
     // All signers of a vote must sign the same bytes, but their previous values may differ.
-    let old = (request.operation != Operation::Share).then_some(old);
+    let old = (request.operation != CounterOperation::Share).then_some(old);
     let length = u64::try_from(request.message.len()).unwrap_or(u64::MAX);
     let digest = Digest(Sha256::digest(&request.message).into());
     let mut bytes = Vec::with_capacity(192);
@@ -163,14 +163,14 @@ pub struct Counter {
 
 #[derive(Clone, Debug, Default)]
 struct CounterState {
-    current: Value,
+    current: CounterValue,
     /// The most recent certificates, kept for reissuing.
-    issued: BTreeMap<(Value, Operation), Issued>,
+    issued: BTreeMap<(CounterValue, CounterOperation), Issued>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Issued {
-    old: Value,
+    old: CounterValue,
     message: Digest,
 }
 
@@ -221,22 +221,22 @@ impl Counter {
         }
     }
 
-    fn sign(&self, request: &Request, old: Value) -> Certified {
+    fn sign(&self, request: &CertifyRequest, old: CounterValue) -> CounterCertificate {
         let bytes = statement(&self.origin, request, old);
         let signature = match &self.scheme {
             Scheme::Ed25519 => self.key.sign(&bytes),
             Scheme::Mac(keyring) => keyring.mac_by(&self.key(), &bytes),
         };
-        Certified { old, signature }
+        CounterCertificate { old, signature }
     }
 }
 
-impl Backend for Counter {
-    fn public(&mut self) -> Result<PublicKey, CounterError> {
+impl CounterBackend for Counter {
+    fn public_key(&mut self) -> Result<PublicKey, CounterError> {
         Ok(self.key())
     }
 
-    fn certify(&mut self, request: &Request) -> Result<Certified, CounterError> {
+    fn certify(&mut self, request: &CertifyRequest) -> Result<CounterCertificate, CounterError> {
         let message = Digest(Sha256::digest(&request.message).into());
         let state = self.counters.entry(request.instance).or_default();
         let (current, new) = (state.current, request.new);
@@ -248,12 +248,12 @@ impl Backend for Counter {
             };
         }
         let allowed = match request.operation {
-            Operation::Share => {
+            CounterOperation::Share => {
                 new.view == current.view
                     && new.slot > current.slot
                     && new.slot == current.slot.next()
             }
-            Operation::Continuing => new >= current,
+            CounterOperation::Continuing => new >= current,
         };
         if !allowed {
             return Err(CounterError::Refused { at: current });
@@ -275,7 +275,7 @@ mod tests {
     #[test]
     fn the_counter_passes_the_conformance_suite_with_both_schemes() {
         let mut seed = [0; 32];
-        conformance::passes("dev.localhost/quorate/0123456789abcdef/hybrid", |origin| {
+        conformance::run_suite("dev.localhost/quorate/0123456789abcdef/hybrid", |origin| {
             seed[0] += 1;
             Box::new(Counter::new(origin, &seed))
         });
@@ -284,10 +284,10 @@ mod tests {
 
     #[test]
     fn operations_keep_their_numbers() {
-        let numbers =
-            [Operation::Share, Operation::Continuing].map(|it| borsh::to_vec(&it).unwrap());
+        let numbers = [CounterOperation::Share, CounterOperation::Continuing]
+            .map(|it| borsh::to_vec(&it).unwrap());
         assert_eq!(numbers, [[0], [2]]);
-        assert!(borsh::from_slice::<Operation>(&[1]).is_err());
+        assert!(borsh::from_slice::<CounterOperation>(&[1]).is_err());
     }
 
     #[test]

@@ -27,7 +27,7 @@ impl Domain {
 
     /// Adds the table in which an engine keeps the keys of the trusted counters that sign votes.
     #[must_use]
-    pub fn trusting(self, counters: CounterKeys) -> Self {
+    pub fn with_counters(self, counters: CounterKeys) -> Self {
         Self { counters: Some(counters), ..self }
     }
 
@@ -39,7 +39,7 @@ impl Domain {
 
     /// Requires each counter key to be endorsed by its identity. `identities` is in replica order.
     #[must_use]
-    pub fn identifying(self, identities: &[PublicKey]) -> Self {
+    pub fn with_identities(self, identities: &[PublicKey]) -> Self {
         Self { identities: identities.into(), ..self }
     }
 
@@ -63,7 +63,7 @@ impl Domain {
             Some(signature) => {
                 Claim::Counter { signer, key: identity, bytes: self.endorsement(key), signature }
             }
-            None => Claim::Broken("a counter key is not endorsed by its identity"),
+            None => Claim::Malformed("a counter key is not endorsed by its identity"),
         })
     }
 

@@ -14,18 +14,18 @@ pub(crate) type Fingerprint = [u8; 32];
 /// When the young generation is full, it replaces the old one, so values are never evicted one by
 /// one. Order is not needed, and a hash lookup touches less memory than a tree lookup.
 #[derive(Clone, Debug)]
-pub struct Recent<M> {
+pub struct RecentSet<M> {
     young: HashSet<M>,
     old: HashSet<M>,
 }
 
-impl<M> Default for Recent<M> {
+impl<M> Default for RecentSet<M> {
     fn default() -> Self {
         Self { young: HashSet::new(), old: HashSet::new() }
     }
 }
 
-impl<M: Eq + Hash> Recent<M> {
+impl<M: Eq + Hash> RecentSet<M> {
     /// Enough for a full window of a medium-sized committee. With 32-byte values, the set takes at
     /// most 2.2 MB.
     pub const GENERATION_SIZE: usize = 16_384;
@@ -59,14 +59,15 @@ mod tests {
 
     #[test]
     fn the_set_keeps_at_least_one_generation_and_at_most_two() {
-        let mut recent = Recent::<Fingerprint>::default();
-        for n in 0..5 * Recent::<Fingerprint>::GENERATION_SIZE {
+        let mut recent = RecentSet::<Fingerprint>::default();
+        for n in 0..5 * RecentSet::<Fingerprint>::GENERATION_SIZE {
             recent.insert(fingerprint(n));
             assert!(
-                recent.young.len() + recent.old.len() <= 2 * Recent::<Fingerprint>::GENERATION_SIZE
+                recent.young.len() + recent.old.len()
+                    <= 2 * RecentSet::<Fingerprint>::GENERATION_SIZE
             );
             assert!(recent.contains(&fingerprint(
-                n.saturating_sub(Recent::<Fingerprint>::GENERATION_SIZE - 1)
+                n.saturating_sub(RecentSet::<Fingerprint>::GENERATION_SIZE - 1)
             )));
         }
         assert!(!recent.contains(&fingerprint(0)));

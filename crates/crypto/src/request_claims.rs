@@ -31,7 +31,7 @@ impl Claims for Request {
                 bytes: base.into_bytes(),
                 signature: signature.signature,
             },
-            Err(_) => Claim::Broken("a client signature does not cover its request"),
+            Err(_) => Claim::Malformed("a client signature does not cover its request"),
         });
     }
 }

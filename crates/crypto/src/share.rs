@@ -28,15 +28,15 @@ const COMMON: &str = "quorate-common/1\n";
 
 /// A replica's 32 random bytes for the common secret. They are wiped from memory when dropped.
 #[derive(Clone, Eq, PartialEq)]
-pub struct Share(Zeroizing<[u8; 32]>);
+pub struct SecretShare(Zeroizing<[u8; 32]>);
 
-impl fmt::Debug for Share {
+impl fmt::Debug for SecretShare {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Share({})", self.hash())
     }
 }
 
-impl Share {
+impl SecretShare {
     /// Generates a share from the operating system's randomness.
     ///
     /// # Errors
@@ -49,7 +49,7 @@ impl Share {
 
     /// Accepts a peer's share if it matches the hash that was known in advance.
     #[must_use]
-    pub fn received(bytes: &[u8], hash: &Digest) -> Option<Self> {
+    pub fn from_peer(bytes: &[u8], hash: &Digest) -> Option<Self> {
         let share = Self(Zeroizing::new(bytes.try_into().ok()?));
         (share.hash() == *hash).then_some(share)
     }
@@ -97,7 +97,7 @@ impl CommonSecret {
     /// Derives the secret from all replicas' shares, in replica order. A party that lacks any share
     /// learns nothing about it.
     #[must_use]
-    pub fn of<'a>(shares: impl IntoIterator<Item = &'a Share>) -> Self {
+    pub fn from_shares<'a>(shares: impl IntoIterator<Item = &'a SecretShare>) -> Self {
         let mut hash = Sha256::new_with_prefix(COMMON);
         for share in shares {
             hash.update(*share.0);
@@ -155,26 +155,26 @@ mod tests {
     #[test]
     fn a_share_round_trips_through_a_private_file_and_is_never_overwritten() {
         let folder = tempfile::tempdir().unwrap();
-        let share = Share::generate().unwrap();
+        let share = SecretShare::generate().unwrap();
         share.create(folder.path()).unwrap();
-        assert_eq!(Share::read(folder.path()).unwrap(), share);
+        assert_eq!(SecretShare::read(folder.path()).unwrap(), share);
         let file = folder.path().join("share.key");
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(
-            Share::generate().unwrap().create(folder.path()).unwrap_err().code(),
+            SecretShare::generate().unwrap().create(folder.path()).unwrap_err().code(),
             "key-exists"
         );
         std::fs::write(&file, "quorate-share/1\nsecret 00\n").unwrap();
-        assert_eq!(Share::read(folder.path()).unwrap_err().code(), "key-malformed");
+        assert_eq!(SecretShare::read(folder.path()).unwrap_err().code(), "key-malformed");
     }
 
     #[test]
     fn the_common_secret_depends_on_every_share_and_round_trips() {
-        let shares = [[1; 32], [2; 32], [3; 32]].map(|bytes| Share(Zeroizing::new(bytes)));
-        let secret = CommonSecret::of(&shares);
-        assert_eq!(secret, CommonSecret::of(&shares));
-        assert_ne!(secret, CommonSecret::of(&shares[..2]));
-        assert_ne!(secret, CommonSecret::of(shares.iter().rev()));
+        let shares = [[1; 32], [2; 32], [3; 32]].map(|bytes| SecretShare(Zeroizing::new(bytes)));
+        let secret = CommonSecret::from_shares(&shares);
+        assert_eq!(secret, CommonSecret::from_shares(&shares));
+        assert_ne!(secret, CommonSecret::from_shares(&shares[..2]));
+        assert_ne!(secret, CommonSecret::from_shares(shares.iter().rev()));
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(CommonSecret::read(folder.path()).unwrap_err().code(), "key-missing");
         secret.create(folder.path()).unwrap();
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn the_hash_is_the_plain_sha_256_of_the_share() {
-        let share = Share(Zeroizing::new([0; 32]));
+        let share = SecretShare(Zeroizing::new([0; 32]));
         let known = "66687aadf862bd776c8fc18b8e9f8e20089714856ee233b3902a591d0d5f2925";
         assert_eq!(share.hash().to_string(), known);
         assert!(!format!("{share:?}").contains("0000"), "debug output must hide the share");

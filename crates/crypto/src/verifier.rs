@@ -3,7 +3,7 @@
 use crate::{
     Claim, MacKeyring,
     batch::{BATCH_SIZE_MIN, SignedBytes, verify_all, verify_each, verify_parsed, verify_single},
-    recent::{Fingerprint, Recent},
+    recent::{Fingerprint, RecentSet},
 };
 use ed25519_zebra::VerificationKey;
 use quorate_proof::{Policy, SignatureCheck, SoundKey, Strict, is_sound_key, verify_stable};
@@ -99,7 +99,7 @@ enum Scheme {
         policy_keys: BTreeMap<[u8; 32], SoundKey>,
         /// Avoids repeated work: a view change nests votes that were already verified, and a
         /// proposal holds requests that were verified when they were forwarded.
-        recent: Mutex<Recent<Fingerprint>>,
+        recent: Mutex<RecentSet<Fingerprint>>,
     },
     Mac(MacKeyring),
 }
@@ -212,7 +212,7 @@ impl Verifier {
     /// Finds a fault that needs no signature check.
     fn structural_fault(&self, claims: &[Claim]) -> Option<MessageFault> {
         claims.iter().find_map(|claim| match claim {
-            Claim::Broken(reason) => Some(MessageFault::Malformed(reason)),
+            Claim::Malformed(reason) => Some(MessageFault::Malformed(reason)),
             Claim::Vote { signer, .. } | Claim::Counter { signer, .. }
                 if !self.committee.contains(*signer) =>
             {
@@ -263,12 +263,12 @@ fn mac_fault(keyring: &MacKeyring, claims: &[Claim]) -> Option<MessageFault> {
         Claim::Client { key, bytes, signature } => {
             (keyring.mac_by(key, bytes) != *signature).then_some(MessageFault::Client(*key))
         }
-        Claim::Stable(_) | Claim::Broken(_) => None,
+        Claim::Stable(_) | Claim::Malformed(_) => None,
     })
 }
 
 /// Locks the cache. Poisoning is harmless, because a panic cannot leave a wrong entry in it.
-fn lock_recent(recent: &Mutex<Recent<Fingerprint>>) -> MutexGuard<'_, Recent<Fingerprint>> {
+fn lock_recent(recent: &Mutex<RecentSet<Fingerprint>>) -> MutexGuard<'_, RecentSet<Fingerprint>> {
     recent.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -284,7 +284,7 @@ fn fingerprint(kind: &[u8], parts: &[&[u8]]) -> Fingerprint {
 /// Verifies the Ed25519 claims of many messages together.
 struct Ed25519Claims<'a> {
     vote_keys: &'a [VerificationKey],
-    recent: &'a Mutex<Recent<Fingerprint>>,
+    recent: &'a Mutex<RecentSet<Fingerprint>>,
 }
 
 /// The status of a signature that occurs in one or more messages.
@@ -330,7 +330,7 @@ impl<'a> Ed25519Claims<'a> {
             | Claim::Counter { key, bytes, signature, .. } => {
                 Some(SignedBytes { signature, key: *key, voter: None, bytes })
             }
-            Claim::Stable(_) | Claim::Broken(_) => None,
+            Claim::Stable(_) | Claim::Malformed(_) => None,
         }
     }
 
@@ -399,6 +399,6 @@ fn signature_fault(claim: &Claim) -> Option<MessageFault> {
             Some(MessageFault::Vote(*signer))
         }
         Claim::Client { key, .. } => Some(MessageFault::Client(*key)),
-        Claim::Stable(_) | Claim::Broken(_) => None,
+        Claim::Stable(_) | Claim::Malformed(_) => None,
     }
 }

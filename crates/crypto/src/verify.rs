@@ -55,7 +55,7 @@ pub struct Delivery<M> {
 /// A refused message. A correct replica verifies everything that it relays, so the sender is
 /// faulty.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Forged {
+pub struct ForgedMessage {
     /// The sender, which is to blame.
     pub via: ReplicaId,
     /// The claimed author.
@@ -75,7 +75,7 @@ pub fn verify_batch<M: Claims>(
     verifier: &Verifier,
     domain: &Domain,
     inbound: Vec<Inbound<M>>,
-) -> Vec<Result<Delivery<M>, Forged>> {
+) -> Vec<Result<Delivery<M>, ForgedMessage>> {
     let claims: Vec<Vec<Claim>> =
         inbound.iter().map(|inbound| claims_of(verifier, domain, inbound)).collect();
     let messages: Vec<(ReplicaId, &[Claim])> =
@@ -93,7 +93,7 @@ pub fn verify_one<M: Claims>(
     verifier: &Verifier,
     domain: &Domain,
     inbound: Inbound<M>,
-) -> Result<Delivery<M>, Forged> {
+) -> Result<Delivery<M>, ForgedMessage> {
     let claims = claims_of(verifier, domain, &inbound);
     let fault = verifier.fault(inbound.via, &claims);
     decide(verifier, inbound, &claims, fault)
@@ -117,7 +117,7 @@ fn decide<M: Claims>(
     Inbound { via, message }: Inbound<M>,
     claims: &[Claim],
     fault: Option<MessageFault>,
-) -> Result<Delivery<M>, Forged> {
+) -> Result<Delivery<M>, ForgedMessage> {
     let signer = message.signer();
     let fault = member_fault(verifier, via, &message)
         .or(fault)
@@ -125,7 +125,7 @@ fn decide<M: Claims>(
     let signer = signer.unwrap_or(via);
     match fault {
         None => Ok(Delivery { signer, via, message: Verified(message) }),
-        Some(fault) => Err(Forged { via, signer, fault }),
+        Some(fault) => Err(ForgedMessage { via, signer, fault }),
     }
 }
 

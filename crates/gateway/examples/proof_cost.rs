@@ -12,7 +12,7 @@
 //! response with the proof, and `bare` is that time without it.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use quorate_gateway::{GatewayConfig, Submitted, Timing, cost::Answers};
+use quorate_gateway::{GatewayConfig, TimedResponse, Timing, cost::BenchWriter};
 use quorate_proof::{
     Policy, ReceivedResponse, SentRequest, Strict, TlogProof, parse_request, parse_response, verify,
 };
@@ -69,15 +69,17 @@ impl Costs {
             return Err("formatting the parsed proof changes its text".into());
         }
         let text = median_us(|| (), |()| proof.text().len() == proven.proof.len());
-        let answers = Answers::new(&GatewayConfig::new(&policy.origin().name));
+        let answers = BenchWriter::new(&GatewayConfig::new(&policy.origin().name));
         let method = request.method.as_str();
         let timing = Timing { order_us: 12_345, exec_us: 67, sign_us: 8_901 };
         let answer = median_us(
-            || Submitted { proven: proven.clone(), timing },
+            || TimedResponse { proven: proven.clone(), timing },
             |submitted| answers.proven(submitted, method).is_ok(),
         );
-        let bare =
-            median_us(|| proven.response.clone(), |answer| answers.bare(answer, method).is_ok());
+        let bare = median_us(
+            || proven.response.clone(),
+            |answer| answers.without_proof(answer, method).is_ok(),
+        );
         Ok(Self { verify: verify?, text: text?, answer: answer?, bare: bare?, proof })
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     config::GatewayConfig,
     framing,
     integrity::{Digests, client_signature},
-    internal_paths::leads_to,
+    internal_paths::is_internal_path,
     well_known::{PREFIX, READY},
 };
 use bytes::Bytes;
@@ -98,7 +98,7 @@ impl Admission {
             public_urls: config.public_urls.clone(),
             chain: config.chain,
             coverage: config.coverage.clone(),
-            internal_paths: config.own_paths.clone(),
+            internal_paths: config.internal_paths.clone(),
             head_bytes_max: config.limits.head_bytes_max,
             header_lines_max: config.limits.header_lines_max,
         }
@@ -128,7 +128,7 @@ impl Admission {
         check_unsupported(headers)?;
         let (path, query) = split_target(target(head))
             .ok_or_else(|| codes::TARGET_FORM.refusal("the target is not a path"))?;
-        if leads_to(&self.internal_paths, path) {
+        if is_internal_path(&self.internal_paths, path) {
             let detail = "only replicas may call this path of the service";
             return Err(codes::COPY_OWN_PATH.refusal(detail));
         }

@@ -17,14 +17,20 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// A [`Refusal`] if the replica does not accept the request: it is overloaded or not ready
     /// (503), the client's signature is wrong (401), a request with the same key is in progress
     /// (409), or the request is malformed (400).
-    fn submit(&self, request: Request) -> impl Future<Output = Result<Submitted, Refusal>> + Send;
+    fn submit(
+        &self,
+        request: Request,
+    ) -> impl Future<Output = Result<TimedResponse, Refusal>> + Send;
 
     /// Reads a resource that the replica publishes under `/.well-known/quorate/`.
     ///
     /// # Errors
     /// A [`Refusal`]: 404 if the resource does not exist (yet), 403 for an exchange that the
     /// operator does not publish, 503 if it cannot be read now.
-    fn fetch(&self, resource: Fetch) -> impl Future<Output = Result<Fetched, Refusal>> + Send;
+    fn fetch(
+        &self,
+        resource: Resource,
+    ) -> impl Future<Output = Result<ResourceBody, Refusal>> + Send;
 
     /// Returns the replica's status.
     fn status(&self) -> impl Future<Output = Status> + Send;
@@ -38,7 +44,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
 /// A certified response, and how long it took.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Submitted {
+pub struct TimedResponse {
     /// The response with its proof.
     pub proven: Proven,
     /// The values for `Server-Timing`.
@@ -58,7 +64,7 @@ pub struct Timing {
 
 /// Identifies a resource that a replica publishes.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-pub enum Fetch {
+pub enum Resource {
     /// The text of the policy, which is the root of trust.
     Policy,
     /// The C2SP tlog-proof text of an entry, with a head that covers it.
@@ -89,7 +95,7 @@ pub enum Fetch {
 
 /// The body of a published resource.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Fetched {
+pub struct ResourceBody {
     /// The media type.
     pub content_type: &'static str,
     /// The bytes.
@@ -129,15 +135,15 @@ pub struct Status {
     /// The number of slots above `height` that are known to be certified elsewhere.
     pub lag: u64,
     /// The other replicas, in order.
-    pub peers: Vec<Peer>,
+    pub peers: Vec<PeerStatus>,
     /// The newest certified head.
     pub last_head: Option<LastHead>,
     /// The replicas that signed something wrong, and those whose service instances gave no response
     /// or one that differs from the agreed one.
-    pub divergent: Vec<Divergent>,
+    pub divergent: Vec<DivergentReplica>,
     /// The evidence that the operator has acknowledged, which stays on record.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub acknowledged: Vec<Divergent>,
+    pub acknowledged: Vec<DivergentReplica>,
     /// How far the agreed time is ahead of this replica's clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agreed_time_ahead_ms: Option<u64>,
@@ -155,7 +161,7 @@ pub struct Status {
     pub log: Option<LogStatus>,
     /// Each replica's lane, if the engine lets every replica propose.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub lanes: Vec<Lane>,
+    pub lanes: Vec<LaneSummary>,
     /// The status of layer 2, if the replica knows the sequencers' gateways.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layer2: Option<Layer2Status>,
@@ -167,7 +173,7 @@ pub struct Status {
 
 /// The status of the lane in which one replica proposes.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Lane {
+pub struct LaneSummary {
     /// The replica that owns the lane.
     pub owner: u16,
     /// The lane's current view, or the view that it is changing to.
@@ -187,7 +193,7 @@ pub struct Layer2Status {
     pub leader: Option<String>,
     /// The leader's term.
     #[serde(rename = "epoch")]
-    pub epoch: u64,
+    pub term: u64,
     /// Whether a standby also has every response.
     pub paired: bool,
     /// The number of filled positions.
@@ -201,7 +207,7 @@ pub struct Layer2Status {
     pub oldest_pending_ms: u64,
     /// The sequencers.
     #[serde(rename = "members")]
-    pub members: Vec<SequencerStatus>,
+    pub sequencers: Vec<SequencerStatus>,
 }
 
 /// The status of a sequencer of layer 2.
@@ -230,7 +236,7 @@ pub struct LogStatus {
 
 /// The status of another replica, as this one sees it.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Peer {
+pub struct PeerStatus {
     /// The peer's id.
     pub id: u16,
     /// Whether the link to the peer is up.
@@ -257,7 +263,7 @@ pub struct InstanceStatus {
     pub url: String,
     /// `in-step`, `restoring`, `stopped` or `fenced`.
     #[serde(rename = "standing")]
-    pub standing: String,
+    pub state: String,
     /// The log position of the next request to execute. It is absent if stopped or fenced.
     pub next: Option<u64>,
     /// The reason why the instance is not in step.
@@ -405,7 +411,7 @@ pub struct NewVersion {
 
 /// The result of a [`NewVersion`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct TakenVersion {
+pub struct StagedVersion {
     /// The version: a hash of the command line and the files, as 64 hex digits.
     pub version: String,
     /// Whether the replica did not have it before.
@@ -430,7 +436,7 @@ pub struct AnswerStatus {
 
 /// A replica that provably diverged, or whose service instance differed or was silent.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Divergent {
+pub struct DivergentReplica {
     /// The replica's id.
     pub id: u16,
     /// Evidence that a third party can check, or a pointer to it.

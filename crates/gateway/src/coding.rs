@@ -28,7 +28,7 @@ pub(crate) fn is_gzip(headers: &HeaderMap) -> Result<bool, Refusal> {
 ///
 /// # Errors
 /// The decoder's error, if the data is corrupt.
-pub fn unpack(decoder: impl Read, bytes_max: usize) -> io::Result<Option<Bytes>> {
+pub fn decompress(decoder: impl Read, bytes_max: usize) -> io::Result<Option<Bytes>> {
     let mut plain = Vec::new();
     let limit = u64::try_from(bytes_max).unwrap_or(u64::MAX).saturating_add(1);
     let length = decoder.take(limit).read_to_end(&mut plain)?;
@@ -40,7 +40,7 @@ pub(crate) fn gunzip(body: &[u8], bytes_max: usize) -> Result<Bytes, Refusal> {
     if body.is_empty() {
         return Ok(Bytes::new());
     }
-    let plain = unpack(MultiGzDecoder::new(body), bytes_max)
+    let plain = decompress(MultiGzDecoder::new(body), bytes_max)
         .map_err(|_| codes::BODY_MALFORMED.refusal("the body is not valid gzip data"))?;
     plain.ok_or_else(|| {
         let detail = format!("the decompressed body exceeds {bytes_max} bytes");

@@ -20,7 +20,7 @@ pub struct GatewayConfig {
     /// The additional headers that proofs cover for this service.
     pub coverage: Coverage,
     /// The paths of the service that only the replica may call. Clients get 403.
-    pub own_paths: Vec<String>,
+    pub internal_paths: Vec<String>,
     /// The web origins whose pages may read responses. The default `*` allows all: a page gets
     /// nothing that another client would not get, and its requests carry no cookies.
     pub cors_origins: Vec<String>,
@@ -43,7 +43,7 @@ impl GatewayConfig {
             public_urls: Vec::new(),
             chain: ChainRules::default(),
             coverage: Coverage::default(),
-            own_paths: Vec::new(),
+            internal_paths: Vec::new(),
             cors_origins: vec!["*".to_owned()],
             limits: Limits::default(),
         }

@@ -2,7 +2,7 @@
 //! on the production code.
 
 use crate::{
-    backend::Submitted,
+    backend::TimedResponse,
     config::GatewayConfig,
     response::{Reply, ResponseWriter, without_proof},
 };
@@ -10,9 +10,9 @@ use quorate_types::{self as types, Refusal};
 
 /// Builds responses with and without their proofs.
 #[derive(Debug)]
-pub struct Answers(ResponseWriter);
+pub struct BenchWriter(ResponseWriter);
 
-impl Answers {
+impl BenchWriter {
     /// Creates the writer that a gateway with this configuration uses.
     #[must_use]
     pub fn new(config: &GatewayConfig) -> Self {
@@ -23,7 +23,7 @@ impl Answers {
     ///
     /// # Errors
     /// A refusal if the response is not valid HTTP.
-    pub fn proven(&self, submitted: Submitted, method: &str) -> Result<Reply, Refusal> {
+    pub fn proven(&self, submitted: TimedResponse, method: &str) -> Result<Reply, Refusal> {
         self.0.certified(submitted.proven, Some(submitted.timing), method, None, None)
     }
 
@@ -31,7 +31,7 @@ impl Answers {
     ///
     /// # Errors
     /// As [`Self::proven`].
-    pub fn bare(&self, response: types::Response, method: &str) -> Result<Reply, Refusal> {
+    pub fn without_proof(&self, response: types::Response, method: &str) -> Result<Reply, Refusal> {
         without_proof(response, method)
     }
 }

@@ -59,11 +59,11 @@ impl Counters {
 
     /// Appends all counters in the Prometheus text format.
     pub fn write_metrics(&self, out: &mut String) {
-        self.write_metrics_of("quorate_gateway", out);
+        self.write_metrics_with_prefix("quorate_gateway", out);
     }
 
     /// Like [`Self::write_metrics`], but starts each name with `prefix`.
-    pub fn write_metrics_of(&self, prefix: &str, out: &mut String) {
+    pub fn write_metrics_with_prefix(&self, prefix: &str, out: &mut String) {
         let rejected = self.0.rejected_connections.load(Relaxed);
         for (name, kind, help, value) in [
             ("connections", Kind::Gauge, "Open connections.", self.connections() as u64),

@@ -3,7 +3,7 @@
 
 use crate::{
     admission::{self, Admission, HeaderFilter},
-    backend::Fetched,
+    backend::ResourceBody,
     codes, coding,
     config::{ConfigError, GatewayConfig},
     connection::{Connection, InFlightRequest, Responder},
@@ -82,7 +82,8 @@ impl Frontend {
             && matches!(head.method, Method::GET | Method::HEAD)
             && let Some(urls) = self.admission.public_urls()
         {
-            let page = Fetched { content_type: "text/plain; charset=utf-8", body: urls.into() };
+            let page =
+                ResourceBody { content_type: "text/plain; charset=utf-8", body: urls.into() };
             return Ok(Some(self.writer.resource(page, false, head.headers.get(ORIGIN))));
         }
         Ok(None)

@@ -1,7 +1,7 @@
 //! The gateway in front of a replica: submits each request, and responds with a proof.
 
 use crate::{
-    backend::{Backend, Fetched, Submitted},
+    backend::{Backend, ResourceBody, TimedResponse},
     codes,
     config::{ConfigError, GatewayConfig},
     frontend::Permits,
@@ -45,7 +45,7 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
             }
             Page::Status => {
                 let json = serde_json::to_vec(&self.backend.status().await).unwrap_or_default();
-                Fetched { content_type: "application/json", body: json.into() }
+                ResourceBody { content_type: "application/json", body: json.into() }
             }
             Page::Ready => ready(&self.backend).await?,
         };
@@ -57,7 +57,8 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
         let transfer_allowance = Duration::from_secs((request.body.len() >> 20) as u64);
         let limit = call.limits.certify_timeout() + transfer_allowance;
         let ordering = order(self.backend.clone(), limit, request);
-        let (Submitted { mut proven, timing }, in_flight) = permits.hold_during(ordering).await?;
+        let (TimedResponse { mut proven, timing }, in_flight) =
+            permits.hold_during(ordering).await?;
         let mut preference = ProofPreference::from_headers(&call.head.headers);
         if preference == Some(ProofPreference::Certificate) {
             match self.backend.policy().and_then(|policy| with_certificate(policy, &proven.proof)) {
@@ -71,10 +72,13 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
     }
 }
 
-async fn ready(backend: &impl Backend) -> Result<Fetched, Refusal> {
+async fn ready(backend: &impl Backend) -> Result<ResourceBody, Refusal> {
     let status = backend.status().await;
     if status.ready {
-        return Ok(Fetched { content_type: "text/plain; charset=utf-8", body: "ready\n".into() });
+        return Ok(ResourceBody {
+            content_type: "text/plain; charset=utf-8",
+            body: "ready\n".into(),
+        });
     }
     let reason = status.reason.unwrap_or_else(|| "the replica is not ready".to_owned());
     let code = status.reason_code.as_deref().and_then(codes::explain);
@@ -86,7 +90,7 @@ async fn order<B: Backend>(
     backend: B,
     limit: Duration,
     request: Request,
-) -> Result<Submitted, Refusal> {
+) -> Result<TimedResponse, Refusal> {
     timeout(limit, backend.submit(request)).await.map_err(|_| {
         let detail = format!("no certified response within {} ms", limit.as_millis());
         codes::CERTIFY_TIMEOUT.refusal(detail)

@@ -3,7 +3,7 @@
 /// Returns whether a server could resolve `path` to one of `internal_paths`. The comparison ignores
 /// percent-encoding, case, dot segments, and repeated or trailing slashes.
 #[must_use]
-pub fn leads_to(internal_paths: &[String], path: &str) -> bool {
+pub fn is_internal_path(internal_paths: &[String], path: &str) -> bool {
     !internal_paths.is_empty() && {
         let path = normalize(path);
         internal_paths.iter().any(|internal| normalize(internal) == path)
@@ -58,11 +58,11 @@ mod tests {
             "/admin/reset;a=1",
             "\\admin\\reset",
         ] {
-            assert!(leads_to(&internal_paths, same), "{same}");
+            assert!(is_internal_path(&internal_paths, same), "{same}");
         }
         for other in ["/", "/admin", "/admin/reset/x", "/admin/%zzreset", "/reset"] {
-            assert!(!leads_to(&internal_paths, other), "{other}");
+            assert!(!is_internal_path(&internal_paths, other), "{other}");
         }
-        assert!(!leads_to(&[], "/"));
+        assert!(!is_internal_path(&[], "/"));
     }
 }

@@ -62,21 +62,21 @@ mod ui;
 mod well_known;
 
 pub use backend::{
-    AcceptedVersion, AnswerStatus, Backend, DeploymentStatus, DifferenceStatus, Divergent, Fetch,
-    Fetched, InstanceStatus, Lane, LastHead, Layer2Status, LogStatus, NewAcceptance, NewVersion,
-    Peer, RecordedAcceptance, SandboxGap, SandboxStatus, SequencerStatus, Status, Submitted,
-    TakenVersion, Timing,
+    AcceptedVersion, AnswerStatus, Backend, DeploymentStatus, DifferenceStatus, DivergentReplica,
+    InstanceStatus, LaneSummary, LastHead, Layer2Status, LogStatus, NewAcceptance, NewVersion,
+    PeerStatus, RecordedAcceptance, Resource, ResourceBody, SandboxGap, SandboxStatus,
+    SequencerStatus, StagedVersion, Status, TimedResponse, Timing,
 };
 pub use codes::{Code, explain};
-pub use coding::unpack;
+pub use coding::decompress;
 pub use config::{ConfigError, GatewayConfig};
 pub use counters::Counters;
 pub use gateway::Gateway;
-pub use internal_paths::leads_to;
+pub use internal_paths::is_internal_path;
 pub use limits::Limits;
 pub use listener::Listener;
 pub use operations::{Fault, OperationsBackend, serve_operations};
 pub use relay::{Relay, Upstream};
-pub use sequenced::{Promised, Sequenced, Sequencer, SequencerPage};
+pub use sequenced::{Sequencer, SequencerGateway, SequencerPage, SequencerResponse};
 pub use tls::{Tls, TlsError, TlsFiles};
 pub use well_known::PUBLIC_URLS;

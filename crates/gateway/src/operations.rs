@@ -9,7 +9,8 @@
 
 use crate::{
     backend::{
-        Fetch, Fetched, NewAcceptance, NewVersion, RecordedAcceptance, Status, TakenVersion,
+        NewAcceptance, NewVersion, RecordedAcceptance, Resource, ResourceBody, StagedVersion,
+        Status,
     },
     codes,
     connection::{Connection, Responder},
@@ -55,7 +56,10 @@ pub trait OperationsBackend: Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// The same as [`Backend::fetch`](crate::Backend::fetch).
-    fn published(&self, resource: Fetch) -> impl Future<Output = Result<Fetched, Refusal>> + Send;
+    fn published(
+        &self,
+        resource: Resource,
+    ) -> impl Future<Output = Result<ResourceBody, Refusal>> + Send;
 
     /// Injects a fault. `None` clears it.
     ///
@@ -70,7 +74,7 @@ pub trait OperationsBackend: Clone + Send + Sync + 'static {
     fn deploy(
         &self,
         version: NewVersion,
-    ) -> impl Future<Output = Result<TakenVersion, Refusal>> + Send {
+    ) -> impl Future<Output = Result<StagedVersion, Refusal>> + Send {
         let run = version.run;
         async move { Err(codes::NOT_FOUND.refusal(format!("this node cannot deploy `{run}`"))) }
     }
@@ -214,12 +218,12 @@ async fn ui_file(Path(name): Path<String>) -> Response {
 /// Serves the policy and the log, for `/ui`.
 async fn published<B: OperationsBackend>(State(backend): State<B>, path: Path<String>) -> Routed {
     let resource = match Page::parse(&path)? {
-        Page::Resource(Fetch::Proof(_) | Fetch::Exchange(_) | Fetch::Engine(_))
+        Page::Resource(Resource::Proof(_) | Resource::Exchange(_) | Resource::Engine(_))
         | Page::Status
         | Page::Ready => return Ok(not_found()),
         Page::Resource(resource) => resource,
     };
-    let Fetched { content_type, body } = backend.published(resource).await?;
+    let ResourceBody { content_type, body } = backend.published(resource).await?;
     let headers = [
         (header::CONTENT_TYPE, content_type),
         (header::CACHE_CONTROL, "no-cache"),

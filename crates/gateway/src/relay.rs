@@ -12,7 +12,7 @@
 
 use crate::{
     admission::HeaderFilter,
-    backend::Fetched,
+    backend::ResourceBody,
     codes,
     config::{ConfigError, GatewayConfig},
     frontend::Permits,
@@ -40,7 +40,7 @@ pub trait Upstream: Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// A [`Refusal`] if the page does not exist.
-    fn page(&self, path: &str) -> Result<Fetched, Refusal>;
+    fn page(&self, path: &str) -> Result<ResourceBody, Refusal>;
 }
 
 /// A listener in front of other gateways, which forwards only verified responses.

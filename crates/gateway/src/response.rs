@@ -1,7 +1,7 @@
 //! Builds the HTTP response for a certified response or a refusal.
 
 use crate::{
-    backend::{Fetched, Timing},
+    backend::{ResourceBody, Timing},
     codes,
     config::GatewayConfig,
 };
@@ -201,7 +201,7 @@ impl ResponseWriter {
     /// must revalidate any other.
     pub(crate) fn resource(
         &self,
-        fetched: Fetched,
+        fetched: ResourceBody,
         is_immutable: bool,
         origin: Option<&HeaderValue>,
     ) -> Reply {

@@ -4,7 +4,7 @@
 //! final receipt if the client waits for one (`Prefer: proof=final`).
 
 use crate::{
-    backend::Fetched,
+    backend::ResourceBody,
     config::{ConfigError, GatewayConfig},
     frontend::Permits,
     listener::{Call, Forwarded, Handler, Listener},
@@ -25,7 +25,7 @@ pub trait Sequencer: Clone + Send + Sync + 'static {
         &self,
         request: Request,
         wait_for_final: bool,
-    ) -> impl Future<Output = Result<Promised, Refusal>> + Send;
+    ) -> impl Future<Output = Result<SequencerResponse, Refusal>> + Send;
 
     /// Returns the sequencer's own page at `path` under `/.well-known/quorate/`.
     ///
@@ -36,11 +36,11 @@ pub trait Sequencer: Clone + Send + Sync + 'static {
 
 /// A sequencer's response, with its receipts.
 #[derive(Clone, Debug)]
-pub struct Promised {
+pub struct SequencerResponse {
     /// The service's response.
     pub response: types::Response,
     /// The headers that carry the receipts, with lowercase names.
-    pub told: Vec<(&'static str, String)>,
+    pub receipt_headers: Vec<(&'static str, String)>,
 }
 
 /// A page that a sequencer serves itself.
@@ -55,14 +55,14 @@ pub struct SequencerPage {
 }
 
 /// A listener in front of a sequencer.
-pub type Sequenced<S> = Listener<SequencerHandler<S>>;
+pub type SequencerGateway<S> = Listener<SequencerHandler<S>>;
 
 /// Submits each request to a sequencer, and builds the response with its receipts.
 pub struct SequencerHandler<S> {
     sequencer: S,
 }
 
-impl<S: Sequencer> Sequenced<S> {
+impl<S: Sequencer> SequencerGateway<S> {
     /// Creates a listener in front of a sequencer.
     ///
     /// # Errors
@@ -76,7 +76,7 @@ impl<S: Sequencer> Handler for SequencerHandler<S> {
     async fn page(&self, call: Call<'_>, path: &str) -> Result<Reply, Refusal> {
         well_known::check_method(call.head)?;
         let SequencerPage { status, content_type, body } = self.sequencer.page(path).await?;
-        let page = Fetched { content_type, body };
+        let page = ResourceBody { content_type, body };
         let (mut response, body) = call.writer.resource(page, false, call.origin);
         *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::OK);
         Ok((response, body))
@@ -87,8 +87,12 @@ impl<S: Sequencer> Handler for SequencerHandler<S> {
         let sending = async move { sequencer.send(request, wait_for_final).await };
         let (sequenced, in_flight) = permits.hold_during(sending).await?;
         let method = call.head.method.as_str();
-        let reply =
-            call.writer.sequenced(sequenced.response, sequenced.told, method, call.origin)?;
+        let reply = call.writer.sequenced(
+            sequenced.response,
+            sequenced.receipt_headers,
+            method,
+            call.origin,
+        )?;
         Ok((reply, in_flight))
     }
 }

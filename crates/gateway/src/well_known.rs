@@ -12,7 +12,7 @@
 //! | `log/tile/L/K[.p/W]` | hashes, as C2SP tlog-tiles |
 //! | `log/tile/entries/K[.p/W]` | entries |
 
-use crate::{backend::Fetch, codes};
+use crate::{backend::Resource, codes};
 use http::{Method, request::Parts};
 use quorate_types::{Index, Refusal};
 
@@ -36,7 +36,7 @@ pub(crate) fn check_method(head: &Parts) -> Result<(), Refusal> {
 /// A page under [`PREFIX`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Page {
-    Resource(Fetch),
+    Resource(Resource),
     Status,
     Ready,
 }
@@ -46,17 +46,21 @@ impl Page {
     pub(crate) fn parse(path: &str) -> Result<Self, Refusal> {
         let page = match path.split_once('/') {
             None => match path {
-                "policy" => Some(Self::Resource(Fetch::Policy)),
+                "policy" => Some(Self::Resource(Resource::Policy)),
                 "status" => Some(Self::Status),
                 READY => Some(Self::Ready),
                 _ => None,
             },
-            Some(("proof", index)) => parse_index(index).map(|n| Self::Resource(Fetch::Proof(n))),
-            Some(("engine", index)) => parse_index(index).map(|n| Self::Resource(Fetch::Engine(n))),
-            Some(("exchange", index)) => {
-                parse_index(index).map(|n| Self::Resource(Fetch::Exchange(n)))
+            Some(("proof", index)) => {
+                parse_index(index).map(|n| Self::Resource(Resource::Proof(n)))
             }
-            Some(("log", "checkpoint")) => Some(Self::Resource(Fetch::Checkpoint)),
+            Some(("engine", index)) => {
+                parse_index(index).map(|n| Self::Resource(Resource::Engine(n)))
+            }
+            Some(("exchange", index)) => {
+                parse_index(index).map(|n| Self::Resource(Resource::Exchange(n)))
+            }
+            Some(("log", "checkpoint")) => Some(Self::Resource(Resource::Checkpoint)),
             Some(("log", rest)) => {
                 rest.strip_prefix("tile/").and_then(parse_tile).map(Self::Resource)
             }
@@ -69,7 +73,9 @@ impl Page {
     pub(crate) fn is_immutable(&self) -> bool {
         matches!(
             self,
-            Self::Resource(Fetch::Tile { width: 256, .. } | Fetch::Entries { width: 256, .. })
+            Self::Resource(
+                Resource::Tile { width: 256, .. } | Resource::Entries { width: 256, .. }
+            )
         )
     }
 }
@@ -87,7 +93,7 @@ fn parse_number(text: &str) -> Option<u64> {
 }
 
 /// Parses `L/K[.p/W]` or `entries/K[.p/W]`.
-fn parse_tile(path: &str) -> Option<Fetch> {
+fn parse_tile(path: &str) -> Option<Resource> {
     let (level, rest) = path.split_once('/')?;
     let (n, width) = match rest.split_once(".p/") {
         Some((n, width)) => (n, parse_number(width).filter(|width| (1..256).contains(width))?),
@@ -95,10 +101,10 @@ fn parse_tile(path: &str) -> Option<Fetch> {
     };
     let (n, width) = (parse_tile_number(n)?, u16::try_from(width).ok()?);
     if level == "entries" {
-        return Some(Fetch::Entries { n, width });
+        return Some(Resource::Entries { n, width });
     }
     let level = parse_number(level).filter(|&level| level < 64)?;
-    Some(Fetch::Tile { level: u8::try_from(level).ok()?, n, width })
+    Some(Resource::Tile { level: u8::try_from(level).ok()?, n, width })
 }
 
 /// Parses groups of three digits, where all but the last start with `x`: `x001/x234/067`.
@@ -127,20 +133,23 @@ mod tests {
     #[test]
     fn each_path_parses_to_its_page() {
         for (path, page) in [
-            ("policy", Page::Resource(Fetch::Policy)),
+            ("policy", Page::Resource(Resource::Policy)),
             ("status", Page::Status),
             ("readyz", Page::Ready),
-            ("proof/0", Page::Resource(Fetch::Proof(Index(0)))),
-            ("exchange/617", Page::Resource(Fetch::Exchange(Index(617)))),
-            ("engine/617", Page::Resource(Fetch::Engine(Index(617)))),
-            ("log/checkpoint", Page::Resource(Fetch::Checkpoint)),
-            ("log/tile/0/000", Page::Resource(Fetch::Tile { level: 0, n: 0, width: 256 })),
-            ("log/tile/63/067.p/1", Page::Resource(Fetch::Tile { level: 63, n: 67, width: 1 })),
+            ("proof/0", Page::Resource(Resource::Proof(Index(0)))),
+            ("exchange/617", Page::Resource(Resource::Exchange(Index(617)))),
+            ("engine/617", Page::Resource(Resource::Engine(Index(617)))),
+            ("log/checkpoint", Page::Resource(Resource::Checkpoint)),
+            ("log/tile/0/000", Page::Resource(Resource::Tile { level: 0, n: 0, width: 256 })),
+            ("log/tile/63/067.p/1", Page::Resource(Resource::Tile { level: 63, n: 67, width: 1 })),
             (
                 "log/tile/1/x001/x234/067.p/255",
-                Page::Resource(Fetch::Tile { level: 1, n: 1_234_067, width: 255 }),
+                Page::Resource(Resource::Tile { level: 1, n: 1_234_067, width: 255 }),
             ),
-            ("log/tile/entries/x001/000", Page::Resource(Fetch::Entries { n: 1000, width: 256 })),
+            (
+                "log/tile/entries/x001/000",
+                Page::Resource(Resource::Entries { n: 1000, width: 256 }),
+            ),
         ] {
             assert_eq!(Page::parse(path), Ok(page), "{path}");
         }

@@ -53,7 +53,7 @@ const MODULES: &[(&str, &str)] = embedded! {
 
 /// The values that all instances of the service have in common.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Agreed {
+pub struct AgreedValues {
     /// The replica's key folder, which holds the secret that all instances share.
     pub keys_dir: PathBuf,
     /// The seed for random values before the first request. It must differ for each start, unless
@@ -103,10 +103,10 @@ impl AgreedError {
     }
 }
 
-impl Agreed {
+impl AgreedValues {
     /// Returns the values for a program that starts before the first request of the log.
     #[must_use]
-    pub fn at_the_beginning(keys_dir: PathBuf, genesis_ms: u64) -> Self {
+    pub fn at_genesis(keys_dir: PathBuf, genesis_ms: u64) -> Self {
         Self { keys_dir, start_seed: "genesis".to_owned(), start_ms: genesis_ms }
     }
 
@@ -222,17 +222,23 @@ fn prepend_to_variable(command: &str, name: &str, value: &str, separator: &str) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_crypto::Share;
+    use quorate_crypto::SecretShare;
     use std::{os::unix::fs::PermissionsExt as _, process::Command};
 
     /// Creates a key folder with a secret, and values that refer to it.
-    fn agreed() -> (tempfile::TempDir, Agreed) {
+    fn agreed() -> (tempfile::TempDir, AgreedValues) {
         let keys_dir = tempfile::tempdir().unwrap();
-        CommonSecret::of([&Share::generate().unwrap()]).create(keys_dir.path()).unwrap();
+        CommonSecret::from_shares([&SecretShare::generate().unwrap()])
+            .create(keys_dir.path())
+            .unwrap();
         let path = keys_dir.path().to_owned();
         (
             keys_dir,
-            Agreed { keys_dir: path, start_seed: "chain".to_owned(), start_ms: 1_700_000_000_000 },
+            AgreedValues {
+                keys_dir: path,
+                start_seed: "chain".to_owned(),
+                start_ms: 1_700_000_000_000,
+            },
         )
     }
 

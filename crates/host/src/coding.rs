@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use flate2::read::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
 use http::{HeaderMap, StatusCode, header::CONTENT_ENCODING, response::Parts};
-use quorate_gateway::unpack;
+use quorate_gateway::decompress;
 use quorate_proof::ChainRules;
 use std::io;
 
@@ -44,10 +44,10 @@ impl ContentCoding {
         match self {
             _ if body.is_empty() => Ok(Some(body)),
             Self::Identity => Ok(Some(body)),
-            Self::Gzip => unpack(MultiGzDecoder::new(&body[..]), bytes_max),
+            Self::Gzip => decompress(MultiGzDecoder::new(&body[..]), bytes_max),
             // Some servers omit the zlib wrapper that `deflate` requires.
-            Self::Deflate => unpack(ZlibDecoder::new(&body[..]), bytes_max)
-                .or_else(|_| unpack(DeflateDecoder::new(&body[..]), bytes_max)),
+            Self::Deflate => decompress(ZlibDecoder::new(&body[..]), bytes_max)
+                .or_else(|_| decompress(DeflateDecoder::new(&body[..]), bytes_max)),
         }
     }
 }

@@ -3,20 +3,22 @@
 use super::state_loss::StateLoss;
 use quorate_ledger::{Disk, LogReader};
 use quorate_proof::Entry;
-use quorate_replica::{Rules, departure, entries::lacks_exchange, execute, was_called};
+use quorate_replica::{
+    ExecutionRules, differing_answer, entries::lacks_exchange, execute, was_called,
+};
 use quorate_types::{Call, Exchange, Index, LogItem, Request, Response};
 use std::sync::Arc;
 
 /// The calls that the instances have executed, read from the log.
 #[derive(Debug)]
-pub struct Past<D> {
+pub struct CallHistory<D> {
     /// The log.
     pub reader: LogReader<D>,
     /// The rules by which the replicas turn answers into entries.
-    pub rules: Rules,
+    pub rules: ExecutionRules,
 }
 
-impl<D: Disk> Past<D> {
+impl<D: Disk> CallHistory<D> {
     pub(super) fn end(&self) -> Index {
         Index(self.reader.size())
     }
@@ -54,7 +56,7 @@ impl<D: Disk> Past<D> {
     ) -> Result<(), StateLoss> {
         let recorded = self.reader.exchange(index).ok().flatten().flatten();
         let recorded = recorded.ok_or(StateLoss::Differs)?;
-        if departure(&self.rules, answer.clone(), &recorded).is_none() {
+        if differing_answer(&self.rules, answer.clone(), &recorded).is_none() {
             Ok(())
         } else if was_called(self.rules.version, &recorded) {
             Err(StateLoss::Differs)

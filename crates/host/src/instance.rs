@@ -20,7 +20,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, header, response::Parts};
 use http_body_util::Full;
 use quorate_client::Endpoint;
-use quorate_gateway::leads_to;
+use quorate_gateway::is_internal_path;
 use quorate_proof::{ChainRules, Coverage, PublicUrl, passing, public_url::FORWARDED};
 use quorate_types::{Call, Request, Response};
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub(super) const REPLAY_TIMEOUT_FACTOR: u32 = 10;
 
 /// The rules for calling an instance. Except for the timeout, they are equal at all replicas.
 #[derive(Clone, Debug)]
-pub struct Rules {
+pub struct CallRules {
     /// The service's name. The instance sees it as `Host`, unless a client used another public URL.
     pub authority: String,
     /// The URLs at which clients reach the service, the default first. If the list is empty, the
@@ -55,10 +55,10 @@ pub struct Rules {
     /// How long one call may take.
     pub call_timeout: Duration,
     /// The paths of the instance that only the replica may call.
-    pub own_paths: Vec<String>,
+    pub reserved_paths: Vec<String>,
 }
 
-impl Rules {
+impl CallRules {
     /// Returns the URL that the client used according to the ordered request, or the default URL if
     /// that is not one of the service's. Under rules V1, instances get only the service's name.
     fn client_url(&self, request: &Request) -> Option<PublicUrl> {
@@ -118,7 +118,7 @@ impl From<hyper::Error> for NoAnswer {
 #[derive(Debug)]
 pub struct ServiceInstance {
     endpoint: Endpoint,
-    rules: Rules,
+    rules: CallRules,
     /// A body that is one byte too long. It replaces every body that is too long.
     too_long: Bytes,
     connection: Option<Connection>,
@@ -128,7 +128,7 @@ pub struct ServiceInstance {
 impl ServiceInstance {
     /// Creates a client. It connects at the first call.
     #[must_use]
-    pub fn new(endpoint: Endpoint, rules: Rules) -> Self {
+    pub fn new(endpoint: Endpoint, rules: CallRules) -> Self {
         let too_long = vec![0; rules.body_max.saturating_add(1)].into();
         Self { endpoint, rules, too_long, connection: None, overdue: OverdueRequests::default() }
     }
@@ -159,7 +159,7 @@ impl ServiceInstance {
         factor: u32,
     ) -> Result<Response, NoAnswer> {
         let timeout = self.rules.call_timeout.saturating_mul(factor);
-        if leads_to(&self.rules.own_paths, &call.request.path) {
+        if is_internal_path(&self.rules.reserved_paths, &call.request.path) {
             let detail = "the path is the replica's own way to its instance of the service";
             return Ok(Response::problem(403, "copy-own-path", detail));
         }
@@ -270,7 +270,7 @@ impl ServiceInstance {
                 push_headers(&mut response, |name| is_kept(name) && passes(name), &head.headers);
             }
         }
-        if canonicalize && let Some(canonical) = json::canonical(&response.body) {
+        if canonicalize && let Some(canonical) = json::canonical_json(&response.body) {
             response.body = canonical;
         }
         response

@@ -14,7 +14,7 @@ const DEPTH_MAX: usize = 64;
 ///
 /// Returns `None` if the text is not JSON, has a duplicate member, or is nested too deeply.
 #[must_use]
-pub fn canonical(text: &[u8]) -> Option<Bytes> {
+pub fn canonical_json(text: &[u8]) -> Option<Bytes> {
     let text = std::str::from_utf8(text).ok()?;
     serde_json::from_str::<IgnoredAny>(text).ok()?;
     let mut out = Vec::with_capacity(text.len());
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     fn text(json: &str) -> Option<String> {
-        canonical(json.as_bytes()).map(|bytes| String::from_utf8(bytes.to_vec()).unwrap())
+        canonical_json(json.as_bytes()).map(|bytes| String::from_utf8(bytes.to_vec()).unwrap())
     }
 
     #[test]
@@ -160,6 +160,6 @@ mod tests {
         {
             assert_eq!(text(invalid), None, "{invalid}");
         }
-        assert_eq!(canonical(b"\"\xff\""), None);
+        assert_eq!(canonical_json(b"\"\xff\""), None);
     }
 }

@@ -2,16 +2,16 @@
 
 use super::{
     FIRST_INDEX,
-    instance::{NoAnswer, REPLAY_TIMEOUT_FACTOR, Rules, ServiceInstance},
+    instance::{CallRules, NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
     program::{Program, ProgramPlan},
     worker::{PAUSE_MAX, PAUSE_MIN},
 };
 use quorate_proof::{ChainRules, Coverage, Policy, receipt::layer_members};
 use quorate_replica::was_called;
 use quorate_rollup::{
-    derive::executed,
-    layered::Hosted,
-    record::{Asked, Record},
+    derive::executed_batch,
+    layered::ProgramLayer,
+    record::{Record, RecordRequest},
     run::InstanceJob,
 };
 use quorate_types::{Call, Exchange, Index, Response};
@@ -35,7 +35,7 @@ pub(super) const LAYER2_TIMEOUT_FACTOR: u32 = 3;
 /// Turns the call for a log entry into one call to the instance per layer 2 request in it.
 #[derive(Debug)]
 pub struct Unbatcher {
-    hosted: Hosted,
+    hosted: ProgramLayer,
     /// The entry after the last one that it was called for.
     next: Index,
     /// The number of entries since then that the instances did not answer.
@@ -47,7 +47,7 @@ impl Unbatcher {
     #[must_use]
     pub fn of(policy: &Policy, coverage: &Coverage) -> Option<Self> {
         let sequencers = layer_members(policy.text()).ok().filter(|it| !it.is_empty())?;
-        let hosted = Hosted::new(coverage.clone(), sequencers, policy.clone().into());
+        let hosted = ProgramLayer::new(coverage.clone(), sequencers, policy.clone().into());
         Some(Self { hosted, next: FIRST_INDEX, unanswered: 0 })
     }
 
@@ -63,7 +63,7 @@ impl Unbatcher {
     }
 
     /// Records an entry for which the unbatcher is not called.
-    pub fn pass(&mut self, exchange: &Exchange) {
+    pub fn observe(&mut self, exchange: &Exchange) {
         let response = &exchange.response;
         let is_first = response.field(quorate_proof::passing::FIRST_ANSWER).is_none();
         if response.status == 502 && is_first && !was_called(ChainRules::NEWEST, exchange) {
@@ -86,10 +86,10 @@ impl Unbatcher {
             self.hosted.begin(call, std::mem::take(&mut self.unanswered) >= UNANSWERED_MAX);
         while let Some(call) = execution.next_call() {
             if let Some(program) = &mut program {
-                program.begin(call.time);
+                program.begin_request(call.time);
             }
             let answer = instance.call_for_layer2(call, timeout_factor).await?;
-            execution.take(answer);
+            execution.add_answer(answer);
         }
         Ok(execution.finish())
     }
@@ -97,18 +97,18 @@ impl Unbatcher {
 
 /// Lists the clients' requests in an entry's batch, for an operator who judges a difference.
 pub(super) fn describe_batch(exchange: &Exchange) -> String {
-    let Some(batch) = executed(exchange) else { return String::new() };
+    let Some(batch) = executed_batch(exchange) else { return String::new() };
     let records = batch.records.iter().filter_map(|bytes| Record::decode_claimed(bytes));
-    let named = records.take(NAMED_MAX).map(|(record, _)| match record.asked {
-        Asked::Here(request) => format!("{} {:.120}", request.method, request.path),
-        Asked::Forced(entry) => format!("the request of entry {entry}"),
+    let named = records.take(NAMED_MAX).map(|(record, _)| match record.request {
+        RecordRequest::Inline(request) => format!("{} {:.120}", request.method, request.path),
+        RecordRequest::Forced(entry) => format!("the request of entry {entry}"),
     });
     let named = named.collect::<Vec<_>>().join(", ");
     format!("; a batch of {}, which begins with: {named}", batch.records.len())
 }
 
 /// Runs a sequencer's instance of a program, until the sequencer closes `jobs`.
-pub async fn serve_sequencer(plan: ProgramPlan, rules: Rules, mut jobs: Receiver<InstanceJob>) {
+pub async fn serve_sequencer(plan: ProgramPlan, rules: CallRules, mut jobs: Receiver<InstanceJob>) {
     /// Limits how often a program that crashes at once is restarted.
     const START_INTERVAL: Duration = Duration::from_secs(1);
     let (mut program, mut instance, mut next_start) = (Program::new(plan), None, Instant::now());
@@ -121,10 +121,10 @@ pub async fn serve_sequencer(plan: ProgramPlan, rules: Rules, mut jobs: Receiver
                 let _ = done.send(());
             }
             // If the program has exited, another process may own its port by now.
-            (InstanceJob::Call { call, is_first, reply }, Some(instance))
+            (InstanceJob::Call { call, is_ahead: is_first, reply }, Some(instance))
                 if program.try_wait().is_none() =>
             {
-                program.begin(call.time);
+                program.begin_request(call.time);
                 let timeout_factor = if is_first { 1 } else { REPLAY_TIMEOUT_FACTOR };
                 match instance.call_for_layer2(&call, timeout_factor).await {
                     Ok(answer) => _ = reply.send(answer),
@@ -138,13 +138,13 @@ pub async fn serve_sequencer(plan: ProgramPlan, rules: Rules, mut jobs: Receiver
             }
         }
     }
-    program.end().await;
+    program.stop().await;
 }
 
-async fn start(program: &mut Program, rules: &Rules) -> ServiceInstance {
+async fn start(program: &mut Program, rules: &CallRules) -> ServiceInstance {
     let mut pause = PAUSE_MIN;
     loop {
-        match program.start_anew().await {
+        match program.restart().await {
             Ok(endpoint) => return ServiceInstance::new(endpoint, rules.clone()),
             Err(reason) => {
                 warn!(%reason, code = reason.code(), "the service's program did not start")

@@ -66,16 +66,16 @@ mod state_loss;
 mod version_schedule;
 mod worker;
 
-pub use history::Past;
-pub use instance::{NoAnswer, Rules, ServiceInstance};
-pub use json::canonical;
+pub use history::CallHistory;
+pub use instance::{CallRules, NoAnswer, ServiceInstance};
+pub use json::canonical_json;
 pub use layer2::{Unbatcher, serve_sequencer};
-pub use metrics::{InstanceFigures, InstanceProblem, InstanceState, write_metrics};
-pub use reset::Reset;
+pub use metrics::{InstanceMetrics, InstanceProblem, InstanceState, write_metrics};
+pub use reset::ResetMethod;
 pub use review::ReviewPlan;
-pub use snapshots::{SavePlan, Saves};
+pub use snapshots::{InstanceSnapshotPlan, InstanceSnapshots};
 pub use state_loss::DEPLOY_MISSING;
-pub use worker::{AnswerCallback, Host, Parts};
+pub use worker::{AnswerCallback, Host, HostParts};
 
 use quorate_types::Index;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -36,7 +36,7 @@ impl Default for InstanceState {
 
 impl InstanceState {
     /// Returns the name that status pages show.
-    pub fn word(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::InStep { .. } => "in-step",
             Self::Restoring { .. } => "restoring",
@@ -57,7 +57,7 @@ pub struct InstanceProblem {
 
 /// The status and the counters that the host publishes to other threads.
 #[derive(Debug, Default)]
-pub struct InstanceFigures {
+pub struct InstanceMetrics {
     published: Mutex<Published>,
     /// The number of requests that were sent to the instance.
     pub calls: Counter,
@@ -81,14 +81,14 @@ struct Published {
     late_slot: Option<Slot>,
 }
 
-impl InstanceFigures {
+impl InstanceMetrics {
     /// Returns the instance's state.
-    pub fn standing(&self) -> InstanceState {
+    pub fn state(&self) -> InstanceState {
         lock(&self.published).state
     }
 
     /// Returns why the instance is out of step, if it is.
-    pub fn trouble(&self) -> Option<InstanceProblem> {
+    pub fn problem(&self) -> Option<InstanceProblem> {
         let problem = lock(&self.published).problem.clone();
         // Findings have more detail than the failed attempt, and an acceptance clears them.
         problem.filter(|it| it.code != REPLAY_DIFFERS).or_else(|| {
@@ -127,7 +127,7 @@ impl InstanceFigures {
 
     /// Returns the last slot in which a read timed out and the instance stayed in step. The request
     /// was at fault then, not the instance.
-    pub fn late(&self) -> Option<Slot> {
+    pub fn late_slot(&self) -> Option<Slot> {
         lock(&self.published).late_slot
     }
 
@@ -170,7 +170,7 @@ impl InstanceFigures {
     /// Publishes the instance's state. Returns whether the name of the state changed.
     pub(super) fn publish_state(&self, state: InstanceState) -> bool {
         let mut published = lock(&self.published);
-        let changed = published.state.word() != state.word();
+        let changed = published.state.name() != state.name();
         published.state = state;
         if matches!(state, InstanceState::InStep { .. }) {
             published.problem = None;
@@ -185,7 +185,7 @@ impl InstanceFigures {
 
     /// Returns the refusal that replaces a proven `copies-silent` while the instance's replay
     /// differs. The chain's rules fix the proven text, so that text cannot name the cause.
-    pub fn explain_silence(&self, response: &Response) -> Option<Refusal> {
+    pub fn explain_unanswered(&self, response: &Response) -> Option<Refusal> {
         let findings = is_unanswered(response).then(|| self.findings())??;
         let detail = format!(
             "too few instances answered, and the request counts as not executed \
@@ -195,7 +195,7 @@ impl InstanceFigures {
     }
 
     /// Returns why the replica is not ready, if its instance differs and no other one has answered.
-    pub fn unready(&self) -> Option<Refusal> {
+    pub fn readiness_refusal(&self) -> Option<Refusal> {
         let findings = self.findings().filter(|it| !it.others_answer)?;
         Some(codes::TOO_FEW_INSTANCES.refusal(format!(
             "no instance has answered since this replica started, and its own instance answers {} \
@@ -206,10 +206,10 @@ impl InstanceFigures {
 }
 
 /// Adds the metrics that alerts about the instance need.
-pub fn write_metrics(instance: Option<&InstanceFigures>, metrics: &mut Exposition) {
+pub fn write_metrics(instance: Option<&InstanceMetrics>, metrics: &mut Exposition) {
     let help = "1 if this replica has an instance of the service, running or not";
     metrics.gauge("has_instance", help, u8::from(instance.is_some()));
-    let findings = instance.and_then(InstanceFigures::findings);
+    let findings = instance.and_then(InstanceMetrics::findings);
     let (entry, parts) = findings.map(|it| (it.first.entry.0, it.first.parts)).unwrap_or_default();
     let help = "The first entry at which the instance's replay differs from the log, or 0";
     metrics.labelled_gauge("replay_differs_entry", help, ("differs", &parts.to_string()), entry);

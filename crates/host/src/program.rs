@@ -38,14 +38,14 @@ pub mod versions;
 pub use descendants::parent_of;
 pub(crate) use files::remove_all;
 pub use files::{FilesError, copy_files};
-pub use guard::{guarded, run_program};
-pub use output::Output;
+pub use guard::{guarded_command, run_program};
+pub use output::ProgramOutput;
 pub use port::Port;
 pub use readiness::Readiness;
-pub use sandbox::{Allowance, Exceptions, Kernel, POSTGRES_SOCKETS, port_range};
+pub use sandbox::{Allowance, KernelFeatures, POSTGRES_SOCKETS, SandboxExceptions, port_range};
 pub use versions::InheritedFiles;
 
-use super::agreed::{Agreed, AgreedError, PreparedCommand};
+use super::agreed::{AgreedError, AgreedValues, PreparedCommand};
 use file_times::FileTimes;
 use guard::{GuardedJob, ProcessRole};
 use quorate_client::Endpoint;
@@ -82,7 +82,7 @@ pub const GUARD_COMMAND: &str = "run-program";
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ProgramPlan {
     /// A command line for `sh`. `{port}`, `{i}` and `{dir}` in it are replaced.
-    pub line: String,
+    pub command: String,
     /// The value of `{i}`.
     pub number: u16,
     /// The folder of which the program gets a working copy. Without it, the folder starts empty.
@@ -96,11 +96,11 @@ pub struct ProgramPlan {
     /// The TCP ports that the program may not connect to.
     pub closed_ports: Vec<u16>,
     /// The operator's exceptions from the sandbox.
-    pub exceptions: Exceptions,
+    pub exceptions: SandboxExceptions,
     /// Additional environment variables. They override the default ones.
     pub variables: Vec<(String, String)>,
     /// The time and randomness that all instances share. `None` without a common secret.
-    pub agreed: Option<Agreed>,
+    pub agreed: Option<AgreedValues>,
     /// How long the program may take to listen and to report that it is ready.
     pub start_timeout: Duration,
     /// How to tell that the program is ready.
@@ -114,12 +114,12 @@ impl ProgramPlan {
     /// Recreates the program's folder, and returns how to start the program in it.
     fn prepare(&self) -> Result<PreparedCommand, ProgramError> {
         // The secret is checked first, because only it can be missing for long.
-        let _ = self.agreed.as_ref().map(Agreed::secret).transpose()?;
-        let time = self.agreed.as_ref().map(Agreed::start_time);
+        let _ = self.agreed.as_ref().map(AgreedValues::secret).transpose()?;
+        let time = self.agreed.as_ref().map(AgreedValues::start_time);
         self.create_folder(time)?;
         match &self.agreed {
-            Some(agreed) => Ok(agreed.prepare(&files::agreed(&self.home), &self.line)?),
-            None => Ok(PreparedCommand { command: self.line.clone(), variables: Vec::new() }),
+            Some(agreed) => Ok(agreed.prepare(&files::agreed(&self.home), &self.command)?),
+            None => Ok(PreparedCommand { command: self.command.clone(), variables: Vec::new() }),
         }
     }
 
@@ -244,7 +244,7 @@ struct RunningProgram {
     group: Option<Pid>,
     /// The guard's standard input. The guard stops the program when it is closed.
     lifeline: Option<ChildStdin>,
-    output: Output,
+    output: ProgramOutput,
     _port: Port,
     /// `None` if the system cannot report which files are written.
     file_times: Option<FileTimes>,
@@ -261,8 +261,8 @@ impl Program {
     ///
     /// # Errors
     /// [`ProgramError`], with the program's last output.
-    pub async fn start_anew(&mut self) -> Result<Endpoint, ProgramError> {
-        self.end().await;
+    pub async fn restart(&mut self) -> Result<Endpoint, ProgramError> {
+        self.stop().await;
         let plan = self.plan.clone();
         let prepared = tokio::task::spawn_blocking(move || plan.prepare()).await;
         let prepared = prepared.map_err(|error| self.start_error(&error))??;
@@ -278,7 +278,7 @@ impl Program {
     }
 
     /// Announces that a request with this agreed time begins.
-    pub fn begin(&mut self, time: UnixMillis) {
+    pub fn begin_request(&mut self, time: UnixMillis) {
         if let Some(file_times) = self.running.as_mut().and_then(|it| it.file_times.as_mut()) {
             file_times.begin_request(Duration::from_millis(time.0));
         }
@@ -293,7 +293,7 @@ impl Program {
     }
 
     /// Waits until the program exits by itself. Never returns if it is not running.
-    pub async fn wait_for_end(&mut self) -> ProgramError {
+    pub async fn wait(&mut self) -> ProgramError {
         match &mut self.running {
             Some(running) => {
                 let _ = running.guard.wait().await;
@@ -304,7 +304,7 @@ impl Program {
     }
 
     /// Stops the program and all its processes, first with `SIGTERM` and then with `SIGKILL`.
-    pub async fn end(&mut self) {
+    pub async fn stop(&mut self) {
         self.stop_within(STOP_TIMEOUT).await;
     }
 
@@ -328,7 +328,7 @@ impl Program {
     }
 
     fn start_error(&self, reason: &dyn std::fmt::Display) -> ProgramError {
-        ProgramError::Start { command: self.plan.line.clone(), reason: reason.to_string() }
+        ProgramError::Start { command: self.plan.command.clone(), reason: reason.to_string() }
     }
 
     fn spawn(&self, prepared: &PreparedCommand, claimed: Port) -> io::Result<RunningProgram> {
@@ -336,7 +336,7 @@ impl Program {
         let line = plan.expand(&prepared.command, port);
         let job = GuardedJob { line, lock: files::lock(&plan.home) };
         let role = ProcessRole::Guard(job, Sandbox::of(plan, port)?);
-        let start = plan.agreed.as_ref().map(Agreed::start_time);
+        let start = plan.agreed.as_ref().map(AgreedValues::start_time);
         let file_times = FileTimes::watch(&plan.home, start);
         let file_times = file_times
             .inspect_err(|error| info!(%error, "written files keep their real times"))
@@ -355,8 +355,8 @@ impl Program {
         let lifeline = guard.stdin.take();
         let group = guard.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         let text = plan.readiness.output.as_deref().unwrap_or_default();
-        let output = Output::follow_and_search(reader, files::log(&plan.home), text)?;
-        let command = plan.expand(&plan.line, port);
+        let output = ProgramOutput::follow_and_search(reader, files::log(&plan.home), text)?;
+        let command = plan.expand(&plan.command, port);
         Ok(RunningProgram { command, guard, group, lifeline, output, _port: claimed, file_times })
     }
 
@@ -397,20 +397,20 @@ impl Program {
             }
             sleep(POLL_PERIOD).await;
         }
-        timeout(self.plan.readiness.wait, self.wait_for_end()).await.map_or(Ok(()), Err)
+        timeout(self.plan.readiness.wait, self.wait()).await.map_or(Ok(()), Err)
     }
 
     /// Stops a program that took too long. Returns its command line, timeout and last output.
     async fn give_up(&mut self) -> (String, Duration, String) {
-        let output = self.running.as_ref().map(|it| it.output.last_words()).unwrap_or_default();
-        self.end().await;
-        (self.plan.line.clone(), self.plan.start_timeout, output)
+        let output = self.running.as_ref().map(|it| it.output.last_lines()).unwrap_or_default();
+        self.stop().await;
+        (self.plan.command.clone(), self.plan.start_timeout, output)
     }
 }
 
 impl RunningProgram {
     fn exit_error(&self) -> ProgramError {
-        ProgramError::Ended { command: self.command.clone(), output: self.output.all_last_words() }
+        ProgramError::Ended { command: self.command.clone(), output: self.output.final_lines() }
     }
 }
 

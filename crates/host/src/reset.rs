@@ -12,7 +12,7 @@ const RESET_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The way to reset an instance to its initial state.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Reset {
+pub enum ResetMethod {
     /// A `POST` to this URL, which must return 2xx.
     Url(Url),
     /// A command, which must exit with success.
@@ -26,7 +26,7 @@ pub enum Reset {
     Program(Box<ProgramPlan>),
 }
 
-impl Reset {
+impl ResetMethod {
     /// Resets an instance that this replica does not run itself.
     pub(super) async fn run(&self) -> Result<(), StateLoss> {
         timeout(RESET_TIMEOUT, run(self))
@@ -36,16 +36,16 @@ impl Reset {
     }
 }
 
-async fn run(reset: &Reset) -> Result<(), String> {
+async fn run(reset: &ResetMethod) -> Result<(), String> {
     match reset {
         // Starting the program resets it.
-        Reset::Program(_) => Ok(()),
-        Reset::Url(url) => {
+        ResetMethod::Program(_) => Ok(()),
+        ResetMethod::Url(url) => {
             let sent = send(Method::POST, url, "", Bytes::new()).await;
             let status = sent.map_err(|error| error.to_string())?.1.status();
             if status.is_success() { Ok(()) } else { Err(format!("{url} answered {status}")) }
         }
-        Reset::Command { argv, folder } => {
+        ResetMethod::Command { argv, folder } => {
             let (program, arguments) = argv.split_first().ok_or("the command is empty")?;
             let status = Command::new(program)
                 .args(arguments)

@@ -4,15 +4,15 @@
 use super::{
     FIRST_INDEX,
     crashing_requests::CrashingRequests,
-    history::{Past, is_read_only},
+    history::{CallHistory, is_read_only},
     holdback::Holdback,
     instance::{NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
     layer2::{LAYER2_TIMEOUT_FACTOR, Unbatcher, describe_batch},
-    metrics::{InstanceFigures, InstanceProblem, InstanceState},
+    metrics::{InstanceMetrics, InstanceProblem, InstanceState},
     program::{Program, ProgramPlan},
-    reset::Reset,
+    reset::ResetMethod,
     review::{ReplayReview, ReviewPlan},
-    snapshots::Saves,
+    snapshots::InstanceSnapshots,
     state_loss::StateLoss,
     version_schedule::VersionSchedule,
 };
@@ -20,8 +20,8 @@ use quorate_ledger::Disk;
 use quorate_replica::{
     acceptance,
     answers::slot_bytes_max,
-    departure,
     difference::{Difference, Parts},
+    differing_answer,
 };
 use quorate_types::{Call, Exchange, Index, Response, Slot, UnixMillis};
 use std::{sync::Arc, time::Duration};
@@ -36,14 +36,14 @@ pub(super) struct Restorer<D> {
     instance: ServiceInstance,
     /// With a layer 2, every request moves the clock, so even a read changes the state.
     layer2: Option<Unbatcher>,
-    history: Past<D>,
-    reset: Option<Reset>,
+    history: CallHistory<D>,
+    reset: Option<ResetMethod>,
     /// The program, if this replica runs it itself.
     program: Option<Program>,
     /// The versions of that program.
     schedule: Option<VersionSchedule>,
-    snapshots: Option<Saves<D>>,
-    metrics: Arc<InstanceFigures>,
+    snapshots: Option<InstanceSnapshots<D>>,
+    metrics: Arc<InstanceMetrics>,
     /// The instance has executed everything before this position, unless it is lost.
     next: Index,
     /// The origin of a replay that continues. After a start on an empty log, the requests that the
@@ -90,15 +90,15 @@ impl<D: Disk> Restorer<D> {
     pub(super) fn new(
         instance: ServiceInstance,
         layer2: Option<Unbatcher>,
-        history: Past<D>,
-        reset: Option<Reset>,
-        snapshots: Option<Saves<D>>,
+        history: CallHistory<D>,
+        reset: Option<ResetMethod>,
+        snapshots: Option<InstanceSnapshots<D>>,
         review: ReviewPlan,
-        metrics: Arc<InstanceFigures>,
+        metrics: Arc<InstanceMetrics>,
     ) -> Self {
         let review = ReplayReview::new(review, history.end(), Arc::clone(&metrics));
         let plan = match &reset {
-            Some(Reset::Program(plan)) => Some(ProgramPlan::clone(plan)),
+            Some(ResetMethod::Program(plan)) => Some(ProgramPlan::clone(plan)),
             _ => None,
         };
         Self {
@@ -125,7 +125,7 @@ impl<D: Disk> Restorer<D> {
 
     /// Returns whether the instance can be brought to a known state.
     pub(super) fn can_restore(&self) -> bool {
-        self.reset.is_some() || self.snapshots.as_ref().is_some_and(Saves::has_snapshot)
+        self.reset.is_some() || self.snapshots.as_ref().is_some_and(InstanceSnapshots::has_snapshot)
     }
 
     /// Starts on an empty log. Any snapshot belongs to another log, and is discarded.
@@ -155,7 +155,7 @@ impl<D: Disk> Restorer<D> {
         }
         match &mut self.program {
             Some(program) => {
-                let exit = program.wait_for_end().await;
+                let exit = program.wait().await;
                 self.mark_lost(&StateLoss::Program(exit));
             }
             None => std::future::pending().await,
@@ -165,7 +165,7 @@ impl<D: Disk> Restorer<D> {
     /// Stops the program, if this replica runs it.
     pub(super) async fn stop(&mut self) {
         if let Some(program) = &mut self.program {
-            program.end().await;
+            program.stop().await;
         }
     }
 
@@ -305,10 +305,10 @@ impl<D: Disk> Restorer<D> {
             self.metrics.publish_missing(*entry);
         }
         let problem = InstanceProblem { code, reason: reason.to_string() };
-        let is_known = self.metrics.trouble().as_ref() == Some(&problem);
+        let is_known = self.metrics.problem().as_ref() == Some(&problem);
         self.metrics.publish_problem(problem, !self.can_restore());
         if self.review.is_stopped() {
-            let reason = self.metrics.trouble().map(|it| it.reason).unwrap_or_default();
+            let reason = self.metrics.problem().map(|it| it.reason).unwrap_or_default();
             warn!(reason, code, "the instance of the service is stopped");
         } else if loss.is_waiting_for_secret() {
             if !is_known {
@@ -439,7 +439,7 @@ impl<D: Disk> Restorer<D> {
             }
         }
         let mut difference = match self.execute(call, REPLAY_TIMEOUT_FACTOR).await {
-            Ok(answer) => match departure(&self.history.rules, answer, logged) {
+            Ok(answer) => match differing_answer(&self.history.rules, answer, logged) {
                 Some(answer) => Difference::between(index, logged, &answer),
                 None => return Ok(None),
             },
@@ -554,11 +554,11 @@ impl<D: Disk> Restorer<D> {
         let mut next = FIRST_INDEX;
         self.layer2.iter_mut().for_each(Unbatcher::reset);
         if let (Some(program), Some(schedule)) = (&mut self.program, &mut self.schedule) {
-            program.end().await;
+            program.stop().await;
             let version = schedule.start(&self.history).await;
             self.metrics.publish_version(schedule.version());
             *program = version?;
-            let endpoint = program.start_anew().await?;
+            let endpoint = program.restart().await?;
             self.metrics.publish_address(&endpoint);
             self.instance.set_endpoint(endpoint);
             next = schedule.scanned();
@@ -670,14 +670,14 @@ impl<D: Disk> Restorer<D> {
         }
         self.metrics.calls.inc();
         if let Some(program) = self.program.as_mut().filter(|_| self.layer2.is_none()) {
-            program.begin(call.time);
+            program.begin_request(call.time);
         }
         let result = match &mut self.layer2 {
             None => self.instance.call_scaled(call, factor).await,
             Some(layer2) => {
                 self.has_executed = true;
                 for index in layer2.missed(call.index.min(self.history.end())) {
-                    self.history.item(index)?.exchange.iter().for_each(|it| layer2.pass(it));
+                    self.history.item(index)?.exchange.iter().for_each(|it| layer2.observe(it));
                 }
                 layer2.call(call, (&mut self.instance, self.program.as_mut()), factor).await
             }
@@ -693,7 +693,7 @@ impl<D: Disk> Restorer<D> {
                 // Connections break a moment before the process is gone.
                 if matches!(error, NoAnswer::Broken(_))
                     && let Some(program) = &mut self.program
-                    && let Ok(exit) = timeout(EXIT_TIMEOUT, program.wait_for_end()).await
+                    && let Ok(exit) = timeout(EXIT_TIMEOUT, program.wait()).await
                 {
                     return Err(StateLoss::Crashed { index, error: exit });
                 }

@@ -5,8 +5,8 @@
 
 use super::{
     findings::{DETAILS_FILE, LaterDifferences, ReplayFindings},
-    history::Past,
-    metrics::InstanceFigures,
+    history::CallHistory,
+    metrics::InstanceMetrics,
 };
 use quorate_ledger::Disk;
 use quorate_proof::Policy;
@@ -44,11 +44,11 @@ pub struct ReviewPlan {
     /// The chain's policy, which holds the operators' keys and the quorum.
     pub policy: Policy,
     /// The number of operators who must accept a difference.
-    pub needed: usize,
+    pub quorum: usize,
     /// The longest wait between an instance's start and its replay.
     pub wait_max: Duration,
     /// The replica's data folder.
-    pub data: PathBuf,
+    pub data_dir: PathBuf,
 }
 
 /// The state of the attempts to replay the log.
@@ -69,12 +69,12 @@ pub(super) struct ReplayReview {
     named_path: Option<String>,
     quorum: usize,
     details_path: PathBuf,
-    metrics: Arc<InstanceFigures>,
+    metrics: Arc<InstanceMetrics>,
 }
 
 impl ReplayReview {
-    pub(super) fn new(plan: ReviewPlan, started: Index, metrics: Arc<InstanceFigures>) -> Self {
-        let details_path = plan.data.join(DETAILS_FILE);
+    pub(super) fn new(plan: ReviewPlan, started: Index, metrics: Arc<InstanceMetrics>) -> Self {
+        let details_path = plan.data_dir.join(DETAILS_FILE);
         // The file may be left from before the restart.
         let _ = fs::remove_file(&details_path);
         Self {
@@ -87,7 +87,7 @@ impl ReplayReview {
             unaccepted: None,
             named_path: None,
             next_tick: Instant::now(),
-            quorum: plan.needed,
+            quorum: plan.quorum,
             details_path,
             metrics,
         }
@@ -115,14 +115,18 @@ impl ReplayReview {
     }
 
     /// Begins an attempt, just before the instance is started or reset.
-    pub(super) async fn begin_attempt<D: Disk>(&mut self, history: &Past<D>) {
+    pub(super) async fn begin_attempt<D: Disk>(&mut self, history: &CallHistory<D>) {
         self.refresh(history).await;
         self.must_wait = true;
     }
 
     /// Gives the instance time to get ready, once per attempt. A leading 503 in the log was
     /// answered by a program that was not ready either, so it is replayed at once.
-    pub(super) async fn wait_before<D: Disk>(&mut self, logged: &Exchange, history: &Past<D>) {
+    pub(super) async fn wait_before<D: Disk>(
+        &mut self,
+        logged: &Exchange,
+        history: &CallHistory<D>,
+    ) {
         if logged.response.status == 503 || !std::mem::take(&mut self.must_wait) {
             return;
         }
@@ -140,7 +144,7 @@ impl ReplayReview {
         entry: Index,
         logged: &Exchange,
         parts: Parts,
-        history: &Past<D>,
+        history: &CallHistory<D>,
     ) -> bool {
         if entry < self.searched.start {
             self.searched = entry..entry;
@@ -177,7 +181,7 @@ impl ReplayReview {
     }
 
     /// Ends a failed attempt, and writes its differences to the details file.
-    pub(super) async fn attempt_failed<D: Disk>(&mut self, history: &Past<D>) {
+    pub(super) async fn attempt_failed<D: Disk>(&mut self, history: &CallHistory<D>) {
         self.retries.fail();
         let details_path = self.unaccepted.as_ref().map(|(findings, _)| findings.details());
         // The file quotes requests and answers, so only the operator may read it.
@@ -193,7 +197,7 @@ impl ReplayReview {
     }
 
     /// Reads new acceptances of the unaccepted difference, and publishes the result.
-    pub(super) async fn refresh<D: Disk>(&mut self, history: &Past<D>) {
+    pub(super) async fn refresh<D: Disk>(&mut self, history: &CallHistory<D>) {
         if self.unaccepted.is_none() {
             return;
         }
@@ -238,10 +242,10 @@ impl ReplayReview {
     }
 
     /// Searches the log for acceptances, up to its current end.
-    async fn search<D: Disk>(&mut self, history: &Past<D>) {
+    async fn search<D: Disk>(&mut self, history: &CallHistory<D>) {
         let end = history.end();
         // State transfer may have cut the log.
-        self.searched.end = self.searched.end.min(end).max(Index(history.reader.pruned()));
+        self.searched.end = self.searched.end.min(end).max(Index(history.reader.pruned_below()));
         while self.searched.end < end {
             let entry = self.searched.end;
             match history.reader.exchange(entry) {

@@ -28,7 +28,7 @@ const ATTEMPTS_MAX: u32 = 3;
 
 /// Where and how often to save an instance's state, and where to load it.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct SavePlan {
+pub struct InstanceSnapshotPlan {
     /// The URL at which a `GET` returns 200 with the state.
     pub save: Url,
     /// The URL at which a `PUT` of a state returns 2xx.
@@ -41,8 +41,8 @@ pub struct SavePlan {
 
 /// The schedule and the storage of an instance's snapshots.
 #[derive(Debug)]
-pub struct Saves<D> {
-    plan: SavePlan,
+pub struct InstanceSnapshots<D> {
+    plan: InstanceSnapshotPlan,
     store: SnapshotStore<D>,
     /// Shifts the schedule, so that no two replicas pause their instances at the same time.
     offset: u64,
@@ -54,9 +54,9 @@ pub struct Saves<D> {
     attempts: u32,
 }
 
-impl<D: Disk> Saves<D> {
+impl<D: Disk> InstanceSnapshots<D> {
     /// Opens the snapshots of one of `n` replicas. `disk` must be a folder for them alone.
-    pub fn new(plan: SavePlan, disk: D, owner: Owner, n: usize) -> Self {
+    pub fn new(plan: InstanceSnapshotPlan, disk: D, owner: Owner, n: usize) -> Self {
         let replica = u64::from(owner.replica.0);
         let offset = replica.saturating_mul(plan.entries) / u64::try_from(n).unwrap_or(1).max(1);
         let store = SnapshotStore::new(disk, owner);

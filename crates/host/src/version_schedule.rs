@@ -10,10 +10,10 @@
 
 use super::{
     FIRST_INDEX,
-    history::Past,
+    history::CallHistory,
     program::{
         FilesError, Program, ProgramError, ProgramPlan,
-        versions::{StartPoint, Versions},
+        versions::{ProgramVersions, StartPoint},
     },
     state_loss::StateLoss,
 };
@@ -28,7 +28,7 @@ use tokio::task::spawn_blocking;
 pub(super) struct VersionSchedule {
     /// The program as it is configured.
     plan: ProgramPlan,
-    versions: Versions,
+    versions: ProgramVersions,
     /// The point from which the instance was started.
     start: Option<StartPoint>,
     /// Every entry before this one has been scanned.
@@ -41,7 +41,7 @@ pub(super) struct VersionSchedule {
 
 impl VersionSchedule {
     pub(super) fn new(plan: ProgramPlan) -> Self {
-        let versions = Versions::beside(&plan.home);
+        let versions = ProgramVersions::beside(&plan.home);
         versions.remove_unfinished();
         Self { plan, versions, start: None, scanned: FIRST_INDEX, decided: None, due: None }
     }
@@ -97,7 +97,10 @@ impl VersionSchedule {
     }
 
     /// Scans the entries that no instance executes, up to the next request or switch.
-    pub(super) fn scan_ahead<D: Disk>(&mut self, history: &Past<D>) -> Result<(), StateLoss> {
+    pub(super) fn scan_ahead<D: Disk>(
+        &mut self,
+        history: &CallHistory<D>,
+    ) -> Result<(), StateLoss> {
         let chain = history.rules.version;
         while !self.is_switch_due() && self.scanned < history.end() {
             let item = history.item(self.scanned)?;
@@ -111,7 +114,10 @@ impl VersionSchedule {
 
     /// Returns the program of the newest version that the log reaches. A version that was replaced
     /// before it executed anything is skipped, so a broken one cannot block the next.
-    pub(super) async fn start<D: Disk>(&mut self, history: &Past<D>) -> Result<Program, StateLoss> {
+    pub(super) async fn start<D: Disk>(
+        &mut self,
+        history: &CallHistory<D>,
+    ) -> Result<Program, StateLoss> {
         (self.decided, self.due) = (None, None);
         let (versions, plan) = (self.versions.clone(), self.plan.clone());
         let start = run_blocking(move || versions.start_point(&plan)).await?;

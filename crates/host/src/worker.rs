@@ -1,7 +1,8 @@
 //! The thread that owns the service instance, and the handle through which a replica calls it.
 
 use crate::{
-    InstanceFigures, Past, Reset, ReviewPlan, Saves, ServiceInstance, Unbatcher,
+    CallHistory, InstanceMetrics, InstanceSnapshots, ResetMethod, ReviewPlan, ServiceInstance,
+    Unbatcher,
     call_queue::{CallQueue, Work},
     restore::Restorer,
     state_loss::StateLoss,
@@ -34,49 +35,49 @@ const BACKOFF_WINDOW: Duration = Duration::from_secs(60);
 pub type AnswerCallback = Arc<dyn Fn(Slot, Vec<Option<Response>>) + Send + Sync>;
 
 /// The parts from which a host is built.
-pub struct Parts<D> {
+pub struct HostParts<D> {
     /// The client for the instance.
     pub instance: ServiceInstance,
     /// The unbatcher, on a chain with a layer 2.
     pub layer2: Option<Unbatcher>,
     /// The log.
-    pub past: Past<D>,
+    pub history: CallHistory<D>,
     /// The way to reset the instance, if there is one.
-    pub reset: Option<Reset>,
+    pub reset: Option<ResetMethod>,
     /// The snapshots of the instance's state, if they are configured.
-    pub saves: Option<Saves<D>>,
+    pub snapshots: Option<InstanceSnapshots<D>>,
     /// The settings for a replay that differs from the log.
     pub review: ReviewPlan,
     /// Whether nothing was ever executed, so that an instance in its initial state is in step.
-    pub fresh: bool,
+    pub is_at_genesis: bool,
     /// The callback for answers.
-    pub answered: AnswerCallback,
+    pub on_answers: AnswerCallback,
 }
 
 /// The driver's handle to the host. Dropping it stops the host.
 pub struct Host {
     work: Sender<Work>,
     on_answers: AnswerCallback,
-    metrics: Arc<InstanceFigures>,
+    metrics: Arc<InstanceMetrics>,
 }
 
 impl Host {
     /// Starts the host's thread.
-    pub fn start<D: Disk>(parts: Parts<D>) -> io::Result<Self> {
+    pub fn start<D: Disk>(parts: HostParts<D>) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (work, receiver) = mpsc::channel(WORK_MAX);
-        let metrics = Arc::new(InstanceFigures::default());
-        let queue = CallQueue::new(receiver, Arc::clone(&parts.answered));
+        let metrics = Arc::new(InstanceMetrics::default());
+        let queue = CallQueue::new(receiver, Arc::clone(&parts.on_answers));
         let mut restorer = Restorer::new(
             parts.instance,
             parts.layer2,
-            parts.past,
+            parts.history,
             parts.reset,
-            parts.saves,
+            parts.snapshots,
             parts.review,
             Arc::clone(&metrics),
         );
-        if parts.fresh {
+        if parts.is_at_genesis {
             restorer.begin_at_genesis();
         } else {
             restorer.mark_lost(&StateLoss::ReplicaRestarted);
@@ -84,7 +85,7 @@ impl Host {
         let backoff = RestoreBackoff::default();
         let worker = Worker { queue, restorer, backoff, metrics: Arc::clone(&metrics) };
         thread::Builder::new().name("copy".into()).spawn(move || runtime.block_on(worker.run()))?;
-        Ok(Self { work, on_answers: parts.answered, metrics })
+        Ok(Self { work, on_answers: parts.on_answers, metrics })
     }
 
     /// Queues a slot's calls for the instance. If the queue is full, they get no answers.
@@ -101,7 +102,7 @@ impl Host {
     }
 
     /// Reports that the replicas agreed on a slot, and whether the instance kept up.
-    pub fn agreed(&self, slot: Slot, kept_up: bool) {
+    pub fn on_agreed(&self, slot: Slot, kept_up: bool) {
         if self.work.try_send(Work::Agreed { slot, kept_up }).is_err() {
             // The host compares the answers with the log before the next call.
             warn!(%slot, code = "copy-busy", "the instance of the service lags far behind");
@@ -109,20 +110,20 @@ impl Host {
     }
 
     /// Reports that the replica lost its disk, so it no longer knows what the instance executed.
-    pub fn lose(&self) {
+    pub fn on_disk_lost(&self) {
         if self.work.try_send(Work::DiskLost).is_err() {
             warn!(code = "copy-busy", "the instance of the service lags far behind");
         }
     }
 
     /// Reports that the log has grown, by calls that the instance executed or missed.
-    pub fn grown(&self) {
+    pub fn on_log_grown(&self) {
         // If the queue is full, the host reads the log before the next call anyway.
         let _ = self.work.try_send(Work::LogGrew);
     }
 
     /// Returns the instance's status and counters.
-    pub fn sight(&self) -> &Arc<InstanceFigures> {
+    pub fn metrics(&self) -> &Arc<InstanceMetrics> {
         &self.metrics
     }
 }
@@ -132,7 +133,7 @@ struct Worker<D> {
     queue: CallQueue,
     restorer: Restorer<D>,
     backoff: RestoreBackoff,
-    metrics: Arc<InstanceFigures>,
+    metrics: Arc<InstanceMetrics>,
 }
 
 /// Delays the restores of an instance that keeps failing soon after it is restored.

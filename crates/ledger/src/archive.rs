@@ -38,14 +38,14 @@ const COUNT: &[u8] = b"count";
 
 /// The range of entries in one archive file, according to the file's name.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub struct Part {
+pub struct ArchivePart {
     /// The first entry.
     pub first: u64,
     /// The entry after the last.
     pub end: u64,
 }
 
-impl Part {
+impl ArchivePart {
     /// Parses a file name. Returns `None` unless it names an archive file.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
@@ -56,7 +56,7 @@ impl Part {
     }
 }
 
-impl fmt::Display for Part {
+impl fmt::Display for ArchivePart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{NAME_PREFIX}{:012}-{:012}{NAME_SUFFIX}", self.first, self.end)
     }
@@ -142,9 +142,9 @@ struct Description {
 ///
 /// # Errors
 /// [`DiskError`].
-pub fn parts<D: Disk>(disk: &D) -> Result<Vec<Part>, DiskError> {
-    let mut parts: Vec<Part> =
-        disk.list()?.iter().filter_map(|(name, _)| Part::parse(name)).collect();
+pub fn parts<D: Disk>(disk: &D) -> Result<Vec<ArchivePart>, DiskError> {
+    let mut parts: Vec<ArchivePart> =
+        disk.list()?.iter().filter_map(|(name, _)| ArchivePart::parse(name)).collect();
     parts.sort_unstable();
     Ok(parts)
 }
@@ -154,8 +154,8 @@ pub fn parts<D: Disk>(disk: &D) -> Result<Vec<Part>, DiskError> {
 ///
 /// # Errors
 /// [`ArchiveError::Missing`].
-pub fn in_order(parts: &[Part]) -> Result<Vec<Part>, ArchiveError> {
-    let mut chosen: Vec<Part> = Vec::new();
+pub fn covering_parts(parts: &[ArchivePart]) -> Result<Vec<ArchivePart>, ArchiveError> {
+    let mut chosen: Vec<ArchivePart> = Vec::new();
     let mut next = parts.iter().map(|part| part.first).min().unwrap_or(0);
     let end = parts.iter().map(|part| part.end).max().unwrap_or(0);
     while next < end {
@@ -182,9 +182,9 @@ pub fn write<S: Disk, T: Disk>(
     first: u64,
     size_max: u64,
     (to, writer): (&T, &str),
-) -> Result<Option<Part>, ArchiveError> {
+) -> Result<Option<ArchivePart>, ArchiveError> {
     let Some(certificate) = end_certificate(log, first, size_max)? else { return Ok(None) };
-    let part = Part { first, end: certificate.head.size };
+    let part = ArchivePart { first, end: certificate.head.size };
     let temporary = format!("{writer}.new");
     let written = write_items(log, part, certificate, to, &temporary);
     let result = written.and_then(|()| {
@@ -207,14 +207,14 @@ fn end_certificate<D: Disk>(
     let Some(newest) = log.certificate_up_to(size_max)?.filter(|it| it.head.size > first) else {
         return Ok(None);
     };
-    let full = log.reach(Index(first), PART_BYTES)?;
+    let full = log.index_reaching_bytes(Index(first), PART_BYTES)?;
     let earlier = log.certificate_covering(full)?.filter(|it| it.head.size < newest.head.size);
     Ok(Some(earlier.unwrap_or(newest)))
 }
 
 fn write_items<S: Disk, T: Disk>(
     log: &LogReader<S>,
-    part: Part,
+    part: ArchivePart,
     certificate: StableCertificate,
     to: &T,
     file: &str,
@@ -248,21 +248,21 @@ fn write_items<S: Disk, T: Disk>(
 
 /// An archive file that is open for reading.
 #[derive(Debug)]
-pub struct Archived<D> {
+pub struct ArchiveReader<D> {
     disk: D,
-    part: Part,
+    part: ArchivePart,
     file: String,
     /// The offset of the first item.
     offset: u64,
     description: Description,
 }
 
-impl<D: Disk> Archived<D> {
+impl<D: Disk> ArchiveReader<D> {
     /// Opens a file, and verifies that a quorum certified its end.
     ///
     /// # Errors
     /// [`ArchiveError`].
-    pub fn open(disk: D, part: Part, policy: &Policy) -> Result<Self, ArchiveError> {
+    pub fn open(disk: D, part: ArchivePart, policy: &Policy) -> Result<Self, ArchiveError> {
         let verify = |certificate: &StableCertificate| verify_stable(policy, &Strict, certificate);
         Self::open_with(disk, part, policy.origin().chain, verify)
     }
@@ -273,7 +273,7 @@ impl<D: Disk> Archived<D> {
     /// [`ArchiveError`].
     pub fn open_with<E: fmt::Display>(
         disk: D,
-        part: Part,
+        part: ArchivePart,
         expected: Chain,
         verify: impl FnOnce(&StableCertificate) -> Result<(), E>,
     ) -> Result<Self, ArchiveError> {
@@ -318,7 +318,7 @@ impl<D: Disk> Archived<D> {
 
     /// Returns the log's frontier before the file's first entry.
     #[must_use]
-    pub fn before(&self) -> &Frontier {
+    pub fn start_frontier(&self) -> &Frontier {
         &self.description.start_frontier
     }
 
@@ -327,13 +327,18 @@ impl<D: Disk> Archived<D> {
     #[must_use]
     pub fn items(&self) -> ArchiveItems<'_, D> {
         let reader = BufferedReader::new(&self.disk, &self.file, self.offset);
-        ArchiveItems { archive: self, frontier: self.before().clone(), reader, finished: false }
+        ArchiveItems {
+            archive: self,
+            frontier: self.start_frontier().clone(),
+            reader,
+            finished: false,
+        }
     }
 }
 
 /// The iterator of [`ArchiveReader::items`].
 pub struct ArchiveItems<'a, D> {
-    archive: &'a Archived<D>,
+    archive: &'a ArchiveReader<D>,
     frontier: Frontier,
     reader: BufferedReader<'a, D>,
     finished: bool,
@@ -341,7 +346,7 @@ pub struct ArchiveItems<'a, D> {
 
 impl<D: Disk> ArchiveItems<'_, D> {
     fn read(&mut self) -> Result<Option<LogItem>, ArchiveError> {
-        let Archived { part, file, description, .. } = self.archive;
+        let ArchiveReader { part, file, description, .. } = self.archive;
         let damaged = |reason: String| ArchiveError::Damaged { file: file.clone(), reason };
         let index = self.frontier.size();
         if index < part.end {

@@ -53,7 +53,7 @@ pub trait Disk: Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// [`DiskError`]; [`DiskError::Io`] if the file system does not support holes.
-    fn free(&self, file: &str, from: u64, to: u64) -> Result<(), DiskError>;
+    fn punch_hole(&self, file: &str, from: u64, to: u64) -> Result<(), DiskError>;
 
     /// Returns all files with their lengths in bytes, sorted by name.
     ///
@@ -132,7 +132,7 @@ impl DiskError {
     /// Returns whether a retry may succeed: once there is space, the disk is writable again, or
     /// other files are closed.
     #[must_use]
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(self, Self::Full { .. } | Self::ReadOnly { .. } | Self::OutOfDescriptors { .. })
     }
 

@@ -165,7 +165,7 @@ impl Disk for FileDisk {
         Ok(())
     }
 
-    fn free(&self, file: &str, from: u64, to: u64) -> Result<(), DiskError> {
+    fn punch_hole(&self, file: &str, from: u64, to: u64) -> Result<(), DiskError> {
         if from >= to {
             return Ok(());
         }

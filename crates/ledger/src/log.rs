@@ -159,7 +159,7 @@ impl LogError {
     #[must_use]
     pub fn is_fatal(&self) -> bool {
         match self {
-            Self::Disk(error) => !error.is_passing(),
+            Self::Disk(error) => !error.is_transient(),
             Self::Item { .. } => false,
             _ => true,
         }
@@ -203,7 +203,7 @@ pub struct OpenedLog<D> {
     /// The log, ready for appends.
     pub log: Log<D>,
     /// The number of bytes removed from torn tails; 0 after a clean shutdown.
-    pub cut: u64,
+    pub truncated_bytes: u64,
     /// Whether derived files were rebuilt from the first entry.
     pub rebuilt: bool,
 }
@@ -237,7 +237,7 @@ impl<D: Disk> Log<D> {
 
     /// Returns a handle that frees the disk space of pruned data.
     #[must_use]
-    pub fn room(&self) -> SpaceReclaimer<D> {
+    pub fn reclaimer(&self) -> SpaceReclaimer<D> {
         SpaceReclaimer(Arc::clone(&self.shared))
     }
 

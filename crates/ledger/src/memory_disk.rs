@@ -19,7 +19,7 @@
 mod fault;
 mod file_data;
 
-pub use fault::{DiskFaultCounts, Fault};
+pub use fault::{DiskFaultCounts, InjectedFault};
 
 use crate::disk::{Disk, DiskError};
 use fault::FaultPlan;
@@ -127,7 +127,7 @@ impl MemoryDisk {
 
     /// Limits the free space to `bytes`; `None` lifts the limit. An append that exceeds it writes
     /// what fits and fails with [`DiskError::Full`]. Truncating and removing files frees space.
-    pub fn limit_room(&self, bytes: Option<u64>) {
+    pub fn limit_space(&self, bytes: Option<u64>) {
         self.lock().faults.space = bytes;
     }
 
@@ -151,7 +151,7 @@ impl MemoryDisk {
 
     /// Injects `fault` once, after `successes` more operations of its kind. Replaces a pending
     /// fault of the same kind.
-    pub fn strike_after(&self, successes: u64, fault: Fault) {
+    pub fn inject_after(&self, successes: u64, fault: InjectedFault) {
         self.lock().faults.planned.insert(fault, successes);
     }
 
@@ -162,7 +162,7 @@ impl MemoryDisk {
 
     /// Flips one durable bit that the seed picks. Returns its file, or `None` if nothing is
     /// durable.
-    pub fn rot(&self, seed: u64) -> Option<String> {
+    pub fn flip_random_bit(&self, seed: u64) -> Option<String> {
         let mut rng = SplitMix64(seed);
         let mut folder = self.lock();
         let synced = |id: &u64| folder.inodes.get(id).map_or(0, |data| data.synced);
@@ -208,7 +208,7 @@ impl MemoryDisk {
 
     /// Returns and resets the counts of the faults that occurred.
     #[must_use]
-    pub fn take_struck(&self) -> DiskFaultCounts {
+    pub fn take_fault_counts(&self) -> DiskFaultCounts {
         std::mem::take(&mut self.lock().fault_counts)
     }
 
@@ -246,14 +246,14 @@ impl Folder {
     }
 
     /// Appends `bytes` to a file, as changed by `fault`.
-    fn write(&mut self, id: u64, bytes: &[u8], fault: Option<Fault>) {
+    fn write(&mut self, id: u64, bytes: &[u8], fault: Option<InjectedFault>) {
         let mut rng = SplitMix64(self.counts.appends ^ self.counts.bytes.rotate_left(32));
         let Some(data) = self.inodes.get_mut(&id) else { return };
         match fault {
-            Some(Fault::WriteError) => data.append(&bytes[..rng.below(bytes.len())]),
-            Some(Fault::ForgottenWrite) => data.append_lost(bytes, true),
-            Some(Fault::LostWrite) => data.append_lost(bytes, false),
-            Some(Fault::MisdirectedWrite) => {
+            Some(InjectedFault::WriteError) => data.append(&bytes[..rng.below(bytes.len())]),
+            Some(InjectedFault::ForgottenWrite) => data.append_lost(bytes, true),
+            Some(InjectedFault::LostWrite) => data.append_lost(bytes, false),
+            Some(InjectedFault::MisdirectedWrite) => {
                 data.append_lost(bytes, false);
                 let targets: Vec<u64> = self.names.values().copied().collect();
                 let target = match rng.below(2) {
@@ -352,7 +352,7 @@ impl Disk for MemoryDisk {
         if let Some(fault) = fault {
             folder.count_fault(fault.name());
         }
-        if fault == Some(Fault::WriteError) {
+        if fault == Some(InjectedFault::WriteError) {
             return Err(eio("append", file));
         }
         if fitting < bytes.len() {
@@ -367,8 +367,8 @@ impl Disk for MemoryDisk {
         folder.counts.syncs += 1;
         folder.begin_write("sync", file)?;
         folder.existing(file)?;
-        if folder.faults.fires(Fault::SyncError) {
-            folder.count_fault(Fault::SyncError.name());
+        if folder.faults.fires(InjectedFault::SyncError) {
+            folder.count_fault(InjectedFault::SyncError.name());
             folder.existing(file)?.drop_unsynced();
             return Err(eio("sync", file));
         }
@@ -384,8 +384,8 @@ impl Disk for MemoryDisk {
     fn read(&self, file: &str, offset: u64, out: &mut [u8]) -> Result<usize, DiskError> {
         let mut folder = self.lock();
         folder.counts.reads += 1;
-        if folder.faults.fires(Fault::ReadError) {
-            folder.count_fault(Fault::ReadError.name());
+        if folder.faults.fires(InjectedFault::ReadError) {
+            folder.count_fault(InjectedFault::ReadError.name());
             return Err(eio("read", file));
         }
         let data = folder.existing(file)?;
@@ -407,7 +407,7 @@ impl Disk for MemoryDisk {
         Ok(())
     }
 
-    fn free(&self, file: &str, from: u64, to: u64) -> Result<(), DiskError> {
+    fn punch_hole(&self, file: &str, from: u64, to: u64) -> Result<(), DiskError> {
         let mut folder = self.lock();
         folder.begin_write("free", file)?;
         let to_offset = |offset: u64| usize::try_from(offset).unwrap_or(usize::MAX);

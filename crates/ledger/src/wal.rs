@@ -139,7 +139,7 @@ impl WalError {
     #[must_use]
     pub fn is_fatal(&self) -> bool {
         match self {
-            Self::Disk(error) => !error.is_passing(),
+            Self::Disk(error) => !error.is_transient(),
             Self::TooLarge { .. } | Self::Exists => false,
             _ => true,
         }
@@ -199,9 +199,9 @@ pub struct RecoveredWal<D> {
     pub records: Vec<WalRecord>,
     /// False if the log may lack votes that the replica sent: it lost its disk and has not rejoined
     /// yet (rule `rejoin-before-voting`).
-    pub existed: bool,
+    pub is_complete: bool,
     /// The number of bytes removed from a torn tail; 0 after a clean shutdown.
-    pub cut: u64,
+    pub truncated_bytes: u64,
 }
 
 impl<D: Disk> Wal<D> {
@@ -226,7 +226,7 @@ impl<D: Disk> Wal<D> {
         let Some(&(newest, _)) = segments.last() else {
             let is_complete = seeded(Bug::LostDiskUnnoticed);
             let wal = Self::start(disk, owner, is_complete)?;
-            return Ok(RecoveredWal { wal, records: Vec::new(), existed: is_complete, cut: 0 });
+            return Ok(RecoveredWal { wal, records: Vec::new(), is_complete, truncated_bytes: 0 });
         };
         let mut records = Vec::new();
         let mut closed = VecDeque::new();
@@ -268,7 +268,7 @@ impl<D: Disk> Wal<D> {
         let wal =
             Self { is_complete, closed, active, file, durable, ..Self::uninitialized(disk, owner) };
         wal.rewrite_active_segment(&newest_bytes)?;
-        Ok(RecoveredWal { wal, records, existed: is_complete, cut: truncated_bytes })
+        Ok(RecoveredWal { wal, records, is_complete, truncated_bytes })
     }
 
     /// Replaces the active segment with a durable copy.
@@ -404,7 +404,7 @@ impl<D: Disk> Wal<D> {
     ///
     /// # Errors
     /// As [`Self::sync`].
-    pub fn rejoined(&mut self) -> Result<(), WalError> {
+    pub fn mark_rejoined(&mut self) -> Result<(), WalError> {
         if self.is_complete {
             return Ok(());
         }

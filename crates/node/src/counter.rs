@@ -20,12 +20,12 @@ mod launch;
 mod peer;
 mod server;
 
-pub use server::{serve, serve_alone};
+pub use server::{serve, serve_standalone};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use launch::Handles;
-use quorate_config::{Config, counter_lock_beside};
-use quorate_crypto::counter::{Backend, Certified, CounterError, Request};
+use quorate_config::{Config, counter_lock_path};
+use quorate_crypto::counter::{CertifyRequest, CounterBackend, CounterCertificate, CounterError};
 use quorate_system::locked;
 use quorate_types::{Digest, PublicKey, Signature, Wire};
 use std::{
@@ -59,7 +59,7 @@ const FRAME_BYTES_MAX: usize = 4_096;
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 enum CounterCommand {
     Key,
-    Certify(Request),
+    Certify(CertifyRequest),
     /// Keeps the number of a command that no longer exists. The process refuses it.
     Reserved(Digest),
     End,
@@ -73,7 +73,7 @@ enum CounterCommand {
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 enum CounterReply {
     Key(PublicKey),
-    Certified(Result<Certified, CounterError>),
+    Certified(Result<CounterCertificate, CounterError>),
     Ended,
     Endorsed(Result<(PublicKey, Signature), String>),
     /// The origin of the chain that it serves.
@@ -103,7 +103,7 @@ fn write(stream: &mut UnixStream, value: &impl Wire) -> io::Result<()> {
 
 /// Connects to a counter. Also opens its lock, which proves that the caller is not sandboxed.
 fn connect(socket: &Path) -> io::Result<(UnixStream, File)> {
-    let lock = File::open(counter_lock_beside(socket))?;
+    let lock = File::open(counter_lock_path(socket))?;
     Ok((UnixStream::connect(socket)?, lock))
 }
 
@@ -243,11 +243,11 @@ impl CounterProcess {
         read(&mut stream).map_err(gone)
     }
 
-    /// Does the same as [`Backend::certify`], through a shared reference.
+    /// Does the same as [`CounterBackend::certify`], through a shared reference.
     ///
     /// # Errors
     /// [`CounterError`].
-    pub fn certify(&self, request: &Request) -> Result<Certified, CounterError> {
+    pub fn certify(&self, request: &CertifyRequest) -> Result<CounterCertificate, CounterError> {
         match self.call(&CounterCommand::Certify(request.clone()))? {
             CounterReply::Certified(reply) => reply,
             _ => Err(CounterError::Gone("it sent an unexpected reply".to_owned())),
@@ -255,15 +255,15 @@ impl CounterProcess {
     }
 }
 
-impl Backend for CounterProcess {
-    fn public(&mut self) -> Result<PublicKey, CounterError> {
+impl CounterBackend for CounterProcess {
+    fn public_key(&mut self) -> Result<PublicKey, CounterError> {
         match self.call(&CounterCommand::Key)? {
             CounterReply::Key(key) => Ok(key),
             _ => Err(CounterError::Gone("it sent an unexpected reply".to_owned())),
         }
     }
 
-    fn certify(&mut self, request: &Request) -> Result<Certified, CounterError> {
+    fn certify(&mut self, request: &CertifyRequest) -> Result<CounterCertificate, CounterError> {
         Self::certify(self, request)
     }
 }
@@ -294,11 +294,11 @@ mod tests {
     fn a_counter_that_ends_leaves_the_next_one_alone() {
         let data = tempfile::tempdir().unwrap();
         let (mut first, serving) = start_counter_in(data.path(), "a");
-        let key = first.public().unwrap();
+        let key = first.public_key().unwrap();
         first.end();
         let (mut next, _) = start_counter_in(data.path(), "a");
         serving.join().unwrap();
-        assert_ne!(next.public().unwrap(), key);
+        assert_ne!(next.public_key().unwrap(), key);
         assert!(data.path().join(SOCKET).exists());
     }
 
@@ -343,7 +343,7 @@ mod tests {
 
     #[test]
     fn the_process_passes_the_suite_over_its_socket() {
-        conformance::passes("dev.localhost/quorate/0123456789abcdef/hybrid", |origin| {
+        conformance::run_suite("dev.localhost/quorate/0123456789abcdef/hybrid", |origin| {
             Box::new(start_counter(origin))
         });
     }
@@ -351,13 +351,13 @@ mod tests {
     #[test]
     fn an_invalid_command_closes_only_its_connection() {
         let counter = start_counter("a");
-        let key = counter.clone().public().unwrap();
+        let key = counter.clone().public_key().unwrap();
         {
             let mut stream = counter.stream.lock().unwrap();
             stream.write_all(&[0xff; 8]).unwrap();
             assert!(read::<CounterReply>(&mut stream).is_err());
         }
-        assert!(matches!(counter.clone().public(), Err(CounterError::Gone(_))));
+        assert!(matches!(counter.clone().public_key(), Err(CounterError::Gone(_))));
         assert_ne!(key, PublicKey([0; 32]));
         counter.end();
     }

@@ -6,7 +6,7 @@
 //! requests, and refuses further ones. The driver sleeps on a condition variable, which is
 //! signalled only then.
 
-use quorate_crypto::counter::{Certified, CounterError, Request as AttestRequest};
+use quorate_crypto::counter::{CertifyRequest, CounterCertificate, CounterError};
 use quorate_protocol::{Engine, Protocol};
 use quorate_replica::{Message, Ticket};
 use quorate_system::locked;
@@ -52,7 +52,7 @@ pub(crate) enum Notice {
     /// The responses of this replica's service instance to a slot's calls.
     Answered { slot: Slot, answers: Vec<Option<Response>> },
     /// A result of the trusted counter.
-    Attested { request: AttestRequest, answer: Result<Certified, CounterError> },
+    Attested { request: CertifyRequest, answer: Result<CounterCertificate, CounterError> },
     /// A notice of CometBFT.
     CometBft(CometBftNotice),
     /// The process ends.

@@ -42,10 +42,10 @@ use crate::{
 };
 use quorate_config::{Config, data::DataFolder, is_development_name, settings::SharedSettings};
 use quorate_crypto::{
-    CounterKeys, Domain, KeyLock, Membership, ReplicaKeys, counter::Backend as _,
+    CounterKeys, Domain, KeyLock, Membership, ReplicaKeys, counter::CounterBackend as _,
 };
 use quorate_gateway::{Gateway, GatewayConfig, Limits, Tls, serve_operations};
-use quorate_host::{Host, Past, Reset, Saves, ServiceInstance, Unbatcher};
+use quorate_host::{CallHistory, Host, InstanceSnapshots, ResetMethod, ServiceInstance, Unbatcher};
 use quorate_ledger::{FileDisk, LogReader};
 use quorate_proof::{ChainRules, Coverage};
 use quorate_protocol::{Engine, EngineKind, Protocol};
@@ -163,9 +163,9 @@ impl Running {
             public_urls: config.public_urls().to_vec(),
             chain: config.rules(),
             coverage,
-            own_paths: config
+            internal_paths: config
                 .instance()
-                .map(|instance| instance.own_paths.clone())
+                .map(|instance| instance.reserved_paths.clone())
                 .unwrap_or_default(),
             limits: Limits { connections_max: allowed.gateway, ..limits.clone() },
             ..GatewayConfig::new(config.file().name.clone())
@@ -248,7 +248,7 @@ impl Assembled {
         let metrics = Arc::new(BarrierMetrics::default());
         let (evidence, reader) = (Evidence::open(&config.data()), log.reader());
         let host = start_host(config, coverage, &reader, &recovered, &inbox)?;
-        let instance = host.as_ref().map(|host| Arc::clone(host.sight()));
+        let instance = host.as_ref().map(|host| Arc::clone(host.metrics()));
         let reachable = Reachability::new(me, committee);
         let status = Arc::new(NodeStatus::new(Arc::clone(&metrics), evidence, instance, reachable));
         status.recovered(recovered.certificate.as_deref());
@@ -274,7 +274,7 @@ impl Assembled {
             counter: trust.attestation_sink(&inbox),
             cometbft,
             metrics: Arc::clone(&metrics),
-            voted_note: config.voted_note(),
+            voted_note: config.voted_marker(),
         };
         if !recovered.lost {
             outlet.note_vote();
@@ -410,30 +410,31 @@ fn start_host(
 ) -> Result<Option<Host>, RunError> {
     let Some(instance) = config.instance() else { return Ok(None) };
     let Some(rules) = config.instance_rules() else { return Ok(None) };
-    if matches!(instance.reset, Some(Reset::Program(_))) {
+    if matches!(instance.reset, Some(ResetMethod::Program(_))) {
         check_confinement(config)?;
     }
-    let replica_rules = quorate_replica::Rules::from(&replica_config(config, coverage.clone()));
+    let replica_rules =
+        quorate_replica::ExecutionRules::from(&replica_config(config, coverage.clone()));
     // With only genesis and no vote, the instance was never called. If a disk turns out to be lost,
     // the replica tells the host.
     let is_vote = |record: &Record<_>| !matches!(record, Record::Disks(_));
     let may_be_first = !recovered.lost || config.file().bootstrap && !recovered.has_voted;
     let fresh = recovered.log_size <= 1 && !recovered.records.iter().any(is_vote) && may_be_first;
     let inbox = Arc::clone(inbox);
-    let saves = instance.saves.clone().map(|plan| -> Result<_, RunError> {
-        let disk = DataFolder::of_instance(&config.data())
+    let saves = instance.snapshots.clone().map(|plan| -> Result<_, RunError> {
+        let disk = DataFolder::open_instance_snapshots(&config.data())
             .map_err(|error| RunError::new(error.code(), error))?;
-        Ok(Saves::new(plan, disk, config.owner(), config.committee().n()))
+        Ok(InstanceSnapshots::new(plan, disk, config.owner(), config.committee().n()))
     });
-    let host = Host::start(quorate_host::Parts {
-        instance: ServiceInstance::new(instance.at.clone(), rules),
+    let host = Host::start(quorate_host::HostParts {
+        instance: ServiceInstance::new(instance.endpoint.clone(), rules),
         layer2: Unbatcher::of(config.policy(), coverage),
-        past: Past { reader: reader.clone(), rules: replica_rules },
+        history: CallHistory { reader: reader.clone(), rules: replica_rules },
         reset: instance.reset.clone(),
-        saves: saves.transpose()?,
+        snapshots: saves.transpose()?,
         review: config.review_plan(),
-        fresh,
-        answered: Arc::new(move |slot, answers| inbox.notify(Notice::Answered { slot, answers })),
+        is_at_genesis: fresh,
+        on_answers: Arc::new(move |slot, answers| inbox.notify(Notice::Answered { slot, answers })),
     });
     host.map(Some).map_err(thread_failed)
 }
@@ -474,9 +475,9 @@ fn replica_config(config: &Config, coverage: Coverage) -> quorate_replica::Confi
         genesis: UnixMillis(config.file().genesis_ms),
         rules: config.rules(),
         coverage,
-        instances: config.instance().is_some(),
-        lanes: config.engine().has_lanes(),
-        collects: config.engine().collects_cosignatures(config.committee().n()),
+        has_instances: config.instance().is_some(),
+        has_lanes: config.engine().has_lanes(),
+        has_collectors: config.engine().collects_cosignatures(config.committee().n()),
         bootstrap: config.file().bootstrap,
         window: ordering.window,
         limits: quorate_replica::Limits {
@@ -516,10 +517,11 @@ impl VoteTrust {
             RunError::new("counter-start", message)
         };
         let mut counter = CounterProcess::for_config(config).map_err(failed)?;
-        let key = counter.public().map_err(|error| failed(error.to_string()))?;
+        let key = counter.public_key().map_err(|error| failed(error.to_string()))?;
         info!(%key, uid = counter.uid(), "votes are certified by a trusted counter");
         let endorsement = Self::endorsement(config, &counter).map_err(failed)?;
-        let domain = domain.trusting(CounterKeys::new()).identifying(config.counter_identities());
+        let domain =
+            domain.with_counters(CounterKeys::new()).with_identities(config.counter_identities());
         Ok(Self { domain, counter: Some(counter), key: Some(key), endorsement })
     }
 
@@ -568,7 +570,7 @@ fn start_links(
 ) -> Result<PeerServices, RunError> {
     let failed = |error| RunError::new("key-unusable", format!("the TLS key: {error}"));
     let (committee, policy) = (membership.committee, membership.policy.digest());
-    let settings = SharedSettings::of(config.file());
+    let settings = SharedSettings::from_config(config.file());
     let identity = Identity::new(config.chain(), &policy, settings, &keys.tls).map_err(failed)?;
     let others = committee.replicas().filter(|id| *id != config.me());
     let peers: Vec<_> = others

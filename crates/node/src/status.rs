@@ -17,10 +17,10 @@ use crate::{
     status::{evidence::Evidence, reachability::Reachability, readiness::Readiness},
 };
 use prometheus_client::metrics::counter::Counter;
-use quorate_gateway::{Divergent, Timing};
-use quorate_host::{InstanceFigures, InstanceState};
+use quorate_gateway::{DivergentReplica, Timing};
+use quorate_host::{InstanceMetrics, InstanceState};
 use quorate_protocol::{Accusation, dqbft::LaneStatus};
-use quorate_replica::{Heard, ReplicaStatus};
+use quorate_replica::{Comparison, ReplicaStatus};
 use quorate_system::{locked, metrics::Exposition};
 use quorate_types::{Index, ReplicaId, Slot, StableCertificate, View};
 use serde_json::json;
@@ -44,9 +44,9 @@ pub(crate) struct NodeStatus {
     barrier: Arc<BarrierMetrics>,
     executed: Mutex<VecDeque<ExecutedAt>>,
     /// The status of this replica's service instance, if it has one.
-    instance: Option<Arc<InstanceFigures>>,
+    instance: Option<Arc<InstanceMetrics>>,
     /// The replicas whose instances last gave no response, or another one than the agreed one.
-    divergent_instances: Mutex<BTreeMap<ReplicaId, (Slot, Heard, Instant)>>,
+    divergent_instances: Mutex<BTreeMap<ReplicaId, (Slot, Comparison, Instant)>>,
 }
 
 /// How many slots' execution times are kept. This exceeds the slots that wait for certificates.
@@ -109,7 +109,7 @@ impl NodeStatus {
     pub(crate) fn new(
         barrier: Arc<BarrierMetrics>,
         evidence: Evidence,
-        instance: Option<Arc<InstanceFigures>>,
+        instance: Option<Arc<InstanceMetrics>>,
         reachability: Reachability,
     ) -> Self {
         Self {
@@ -125,7 +125,7 @@ impl NodeStatus {
     }
 
     /// Returns the status of this replica's service instance, if it has one.
-    pub(crate) fn instance(&self) -> Option<&InstanceFigures> {
+    pub(crate) fn instance(&self) -> Option<&InstanceMetrics> {
         self.instance.as_deref()
     }
 
@@ -136,29 +136,29 @@ impl NodeStatus {
     }
 
     /// Records how a replica's instance responded in a slot. Agreement clears a divergence.
-    pub(crate) fn record_response(&self, slot: Slot, replica: ReplicaId, heard: Heard) {
+    pub(crate) fn record_response(&self, slot: Slot, replica: ReplicaId, heard: Comparison) {
         let mut instances = locked(&self.divergent_instances);
         // An instance that is fenced for a wrong response is silent afterwards. The cause is kept.
-        if heard == Heard::Silent
-            && let Some((_, Heard::Differs, at)) = instances.get_mut(&replica)
+        if heard == Comparison::Silent
+            && let Some((_, Comparison::Differs, at)) = instances.get_mut(&replica)
         {
             *at = Instant::now();
             return;
         }
         let previous = match heard {
-            Heard::Agrees => instances.remove(&replica),
-            Heard::Silent | Heard::Differs => {
+            Comparison::Agrees => instances.remove(&replica),
+            Comparison::Silent | Comparison::Differs => {
                 instances.insert(replica, (slot, heard, Instant::now()))
             }
         };
         if previous.map(|(_, previous, _)| previous) != Some(heard) {
             match heard {
-                Heard::Agrees if previous.is_none() => {}
-                Heard::Agrees => info!(%replica, %slot, "the replica's instance agrees again"),
-                Heard::Silent => {
+                Comparison::Agrees if previous.is_none() => {}
+                Comparison::Agrees => info!(%replica, %slot, "the replica's instance agrees again"),
+                Comparison::Silent => {
                     warn!(%replica, %slot, code = "copy-silent", "an instance gave no answer");
                 }
-                Heard::Differs => {
+                Comparison::Differs => {
                     let code = "copy-differs";
                     warn!(%replica, %slot, code, "an instance gave a different answer");
                 }
@@ -168,12 +168,12 @@ impl NodeStatus {
 
     /// Returns two lists. The first has the unacknowledged evidence and the divergent instances.
     /// The second has the acknowledged evidence.
-    pub(crate) fn divergent(&self) -> (Vec<Divergent>, Vec<Divergent>) {
+    pub(crate) fn divergent(&self) -> (Vec<DivergentReplica>, Vec<DivergentReplica>) {
         let (mut divergent, acknowledged) = self.evidence.all();
         let instances = locked(&self.divergent_instances);
         divergent.extend(instances.iter().map(|(replica, (slot, heard, _))| {
-            let how = if *heard == Heard::Silent { "silent" } else { "differs" };
-            Divergent { id: replica.0, evidence: json!({ "copy": how, "slot": slot.0 }) }
+            let how = if *heard == Comparison::Silent { "silent" } else { "differs" };
+            DivergentReplica { id: replica.0, evidence: json!({ "copy": how, "slot": slot.0 }) }
         }));
         (divergent, acknowledged)
     }
@@ -181,9 +181,9 @@ impl NodeStatus {
     /// Returns the replicas whose instances recently gave no response, or a different one.
     pub(crate) fn recently_divergent(&self) -> Vec<ReplicaId> {
         let instances = locked(&self.divergent_instances);
-        let late = self.instance().and_then(InstanceFigures::late);
+        let late = self.instance().and_then(InstanceMetrics::late_slot);
         let recent = instances.iter().filter(|(_, (slot, heard, at))| {
-            let is_harmless = *heard == Heard::Silent && Some(*slot) == late;
+            let is_harmless = *heard == Comparison::Silent && Some(*slot) == late;
             at.elapsed() < DIVERGENCE_TIMEOUT && !is_harmless
         });
         recent.map(|(replica, _)| *replica).collect()
@@ -300,8 +300,7 @@ impl NodeStatus {
         let (calls, failures) = instance.map_or((0, 0), |it| (it.calls.get(), it.failures.get()));
         out.counter("copy_calls_total", "Requests passed to this replica's instance", calls);
         out.counter("copy_failures_total", "Requests that this instance did not answer", failures);
-        let in_step =
-            instance.is_some_and(|it| matches!(it.standing(), InstanceState::InStep { .. }));
+        let in_step = instance.is_some_and(|it| matches!(it.state(), InstanceState::InStep { .. }));
         out.gauge("copy_in_step", "1 if this instance executed everything", u8::from(in_step));
         let help = "Replicas whose instances did not give the agreed response";
         out.gauge("copies_divergent", help, locked(&self.divergent_instances).len());

@@ -273,7 +273,7 @@ impl CometBft {
             // State transfer was faster, or CometBFT starts again.
             let digests = block.commands.iter().flatten().map(|it| digest_of(Some(it.get())));
             digests.for_each(|digest| _ = self.own.remove(&digest));
-            out.push(Effect::ToOrderer(ToOrderer::Passed { block: self.processed }));
+            out.push(Effect::ToOrderer(ToOrderer::Processed { block: self.processed }));
             return;
         }
         if self.open.as_ref().is_some_and(|open| open.block.number == block.number) {
@@ -309,7 +309,7 @@ impl CometBft {
         self.processed = open.block.number;
         self.open = None;
         self.report_backlog(out);
-        out.push(Effect::ToOrderer(ToOrderer::Passed { block: self.processed }));
+        out.push(Effect::ToOrderer(ToOrderer::Processed { block: self.processed }));
     }
 
     fn report_backlog(&mut self, out: &mut Out) {
@@ -452,7 +452,7 @@ impl Protocol for CometBft {
                 self.undecided_since = Some(at.now);
                 self.skip_to(&stable);
                 self.report_backlog(out);
-                out.push(Effect::ToOrderer(ToOrderer::Passed { block: self.processed }));
+                out.push(Effect::ToOrderer(ToOrderer::Processed { block: self.processed }));
                 out.push(Effect::Timer { timer: Timer, after: Some(CHECK_INTERVAL) });
             }
             Input::Stable(stable) | Input::Installed(stable) => {
@@ -460,12 +460,12 @@ impl Protocol for CometBft {
                 self.skip_to(&stable);
                 self.report_backlog(out);
                 if self.processed > before {
-                    out.push(Effect::ToOrderer(ToOrderer::Passed { block: self.processed }));
+                    out.push(Effect::ToOrderer(ToOrderer::Processed { block: self.processed }));
                 }
                 self.forget(out);
                 self.judge_next(out);
             }
-            Input::FromOrderer(FromOrderer::Works(is_available)) => {
+            Input::FromOrderer(FromOrderer::Available(is_available)) => {
                 self.on_availability(is_available, out)
             }
             Input::FromOrderer(FromOrderer::Decided(block)) => self.on_block(block, out),

@@ -145,7 +145,7 @@ impl EngineKind {
 
     /// The engine of that name.
     #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
 }
@@ -209,7 +209,7 @@ impl Engine {
 
     /// The size of each queue, map and set, with its bound.
     #[must_use]
-    pub fn held(&self) -> Vec<QueueUsage> {
+    pub fn queue_usage(&self) -> Vec<QueueUsage> {
         each!(self, it => it.queue_usage())
     }
 

@@ -13,11 +13,11 @@ pub enum ToOrderer<C> {
     /// Otherwise the replicas still execute its requests only once.
     Order(C),
     /// The engine has processed all blocks through this one, and is ready for the next.
-    Passed {
+    Processed {
         /// The block's number.
         block: u64,
     },
-    /// The backlog has changed. This comes before the `Passed` of the block that changed it.
+    /// The backlog has changed. This comes before the `Processed` of the block that changed it.
     Backlog(Backlog),
 }
 
@@ -46,7 +46,7 @@ impl Backlog {
 #[derive(Clone, Debug)]
 pub enum FromOrderer<C> {
     /// Whether it takes commands now.
-    Works(bool),
+    Available(bool),
     /// It has decided a block. Blocks come in order, and processed ones may come again.
     Decided(Block<C>),
 }

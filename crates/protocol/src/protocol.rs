@@ -35,7 +35,7 @@
 use crate::orderer::{FromOrderer, ToOrderer};
 use quorate_crypto::{
     Claims, Verified,
-    counter::{Certified, CounterError, Request},
+    counter::{CertifyRequest, CounterCertificate, CounterError},
 };
 use quorate_types::{Digest, Moment, ReplicaId, Slot, StableCertificate, View, Wire};
 use std::{fmt::Debug, sync::Arc, time::Duration};
@@ -99,9 +99,9 @@ pub enum Input<P: Protocol> {
     /// The answer to [`Effect::Attest`].
     Attested {
         /// The request.
-        request: Request,
+        request: CertifyRequest,
         /// The counter's answer.
-        answer: Result<Certified, CounterError>,
+        answer: Result<CounterCertificate, CounterError>,
     },
     /// A quorum holds the state after this slot.
     Stable(Stable),
@@ -210,7 +210,7 @@ pub enum Effect<P: Protocol> {
     },
     /// Ask this replica's trusted counter for a certificate. The answers come in order, as
     /// [`Input::Attested`]. Like every effect, this waits for the records before it.
-    Attest(Request),
+    Attest(CertifyRequest),
     /// Arm or disarm a timer. This replaces its earlier setting.
     Timer {
         /// The timer.

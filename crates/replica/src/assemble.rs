@@ -64,8 +64,8 @@ pub fn assemble(
     let config = Config {
         committee,
         policy: membership.policy.digest(),
-        lanes: kind.has_lanes(),
-        collects: kind.collects_cosignatures(committee.n()),
+        has_lanes: kind.has_lanes(),
+        has_collectors: kind.collects_cosignatures(committee.n()),
         ..config
     };
     let order = OrderingConfig::new(me, committee, domain);
@@ -73,7 +73,7 @@ pub fn assemble(
     let counter = counter.map(|key| TrustedCounter { key, endorsement });
     let (items, bytes) = (config.limits.batch_items_max, config.limits.batch_bytes_max);
     let lanes = DqbftConfig { view_timeout, ..DqbftConfig::new(me, committee) };
-    let lanes = lanes.with_batches(items, bytes, config.instances);
+    let lanes = lanes.with_batches(items, bytes, config.has_instances);
     let engine = Engine::new(kind, order, lanes, signer.clone(), counter);
     let engine = engine.ok_or(AssembleError::NoCounter)?;
     let verifier = membership.verifier().map_err(AssembleError::Keys)?;

@@ -27,12 +27,12 @@ pub struct Config {
     pub coverage: Coverage,
     /// Whether the service runs as one instance beside each replica. The replicas then agree on the
     /// instances' answers.
-    pub instances: bool,
+    pub has_instances: bool,
     /// Whether every replica proposes requests in its own lane. Only the primary proposes outcomes
     /// and no-ops.
-    pub lanes: bool,
+    pub has_lanes: bool,
     /// Whether cosignatures go to collectors instead of to all.
-    pub collects: bool,
+    pub has_collectors: bool,
     /// Whether the members created their files separately. A replica without a vote log may then be
     /// at its first start.
     pub bootstrap: bool,

@@ -6,12 +6,12 @@
 use crate::{
     message::Message,
     pipeline::{certify::Certified, signatures::Signatures},
-    recovery::{bootstrap::Disks, entries::Question, snapshot::Snapshot},
+    recovery::{bootstrap::Disks, entries::EntriesRequest, snapshot::Snapshot},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{
     Delivery, Verified,
-    counter::{Certified as Attestation, CounterError, Request as AttestRequest},
+    counter::{CertifyRequest, CounterCertificate, CounterError},
 };
 use quorate_protocol::{
     Accusation, Protocol, To,
@@ -57,9 +57,9 @@ pub enum Input<P: Protocol> {
     /// The answer to [`Effect::Attest`].
     Attested {
         /// The request to the trusted counter.
-        request: AttestRequest,
+        request: CertifyRequest,
         /// The counter's answer.
-        answer: Result<Attestation, CounterError>,
+        answer: Result<CounterCertificate, CounterError>,
     },
     /// A timer fired.
     Timer(Timer<P::Timer>),
@@ -174,13 +174,13 @@ pub enum Effect<P: Protocol> {
     },
     /// Ask this replica's trusted counter for a certificate; see
     /// [`quorate_protocol::Effect::Attest`].
-    Attest(AttestRequest),
+    Attest(CertifyRequest),
     /// Read a range of the log with [`crate::entries::answer`], and send it.
     SendPage {
         /// The receiver.
         to: ReplicaId,
         /// The range that it requested.
-        question: Question,
+        request: EntriesRequest,
     },
     /// Arm a timer, which replaces its earlier deadline, or disarm it.
     Timer {
@@ -204,16 +204,16 @@ pub enum Effect<P: Protocol> {
         /// The slot.
         slot: Slot,
         /// For each call, whether this replica's instance did what was agreed.
-        kept_up: Vec<bool>,
+        matched: Vec<bool>,
     },
     /// How a replica's instance compares with the agreed answers. This is not an accusation.
-    Heard {
+    Compared {
         /// The slot.
         slot: Slot,
         /// The replica that runs the instance.
         replica: ReplicaId,
         /// The result of the comparison.
-        heard: Heard,
+        comparison: Comparison,
     },
     /// Reply to a gateway.
     Reply {
@@ -252,7 +252,7 @@ pub(crate) type Effects<P> = Vec<Effect<P>>;
 
 /// How one replica's instance compares with the agreed answers to a slot.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub enum Heard {
+pub enum Comparison {
     /// It gave an answer to every call, and none differs from an agreed one.
     Agrees,
     /// It gave no answer to some call.

@@ -126,7 +126,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
 
     /// The index of the entry that answered the same request, if a certified head covers it.
     #[must_use]
-    pub fn recall(&self, request: &Request) -> Option<Index> {
+    pub fn find_certified_answer(&self, request: &Request) -> Option<Index> {
         self.log.certified_answer(request)
     }
 
@@ -145,7 +145,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     /// The size and the bound of each queue, map and set outside the engine. The bounds follow from
     /// the configuration. The service's state and the log grow with users' data, and have none.
     #[must_use]
-    pub fn held(&self) -> Vec<QueueUsage> {
+    pub fn queue_usage(&self) -> Vec<QueueUsage> {
         let others = self.config.committee.n().saturating_sub(1) as u64;
         let unreachable = QueueUsage::new("replica.unreachable", self.unreachable.len(), others);
         let mut usage = vec![unreachable, self.quota.queue_usage(others)];
@@ -174,7 +174,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             | Message::OutcomeReports(_)
             | Message::AskAnswer { .. }
             | Message::Answer { .. } => {
-                self.config.instances && self.outcomes.wants(message, self.log.stable_slot())
+                self.config.has_instances && self.outcomes.wants(message, self.log.stable_slot())
             }
         }
     }
@@ -195,7 +195,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             self.fill(at, out);
         }
         self.propose(at, out);
-        if self.config.instances {
+        if self.config.has_instances {
             self.execute_answered(at, out);
             self.release_verdicts(at, out);
             self.check_outcome_due(at, out);
@@ -306,7 +306,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             }
             Message::Progress(progress) => {
                 let is_stuck = self.recovery.on_progress(via, progress);
-                if is_stuck && self.config.collects && self.quota.take(via) {
+                if is_stuck && self.config.has_collectors && self.quota.take(via) {
                     Collectors::relay_proof(via, progress, &self.log, out);
                 }
             }
@@ -471,7 +471,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             Engine::Enter { view, primary, proposer } => {
                 let votes = self.voter.votes();
                 let took_over = self.demand.enter(at.now, view, primary, proposer, votes, out);
-                if took_over && !self.config.lanes {
+                if took_over && !self.config.has_lanes {
                     // The batcher dropped its outcome when another replica took over, perhaps in
                     // this same view.
                     self.outcomes.propose_again();
@@ -480,7 +480,8 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             }
             Engine::Leave { to, proposer } => self.demand.leave(to, proposer, out),
             Engine::Room(room) => self.demand.batcher_mut().set_room(room),
-            Engine::Returned(batch) if self.config.lanes && self.outcomes.take_back(&batch) => {}
+            Engine::Returned(batch) if self.config.has_lanes && self.outcomes.take_back(&batch) => {
+            }
             Engine::Returned(batch) => self.demand.batcher_mut().take_back(batch),
             Engine::Behind { stable } => {
                 let stable =
@@ -547,7 +548,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         let is_proposed = |view, slot| self.judge.is_outcome_proposed(view, slot);
         let due = self.outcomes.take_due(at.now, led, is_proposed, &self.unreachable, out);
         let Some(outcome) = due else { return };
-        if self.config.lanes {
+        if self.config.has_lanes {
             let batch = Batch { time: at.clock, items: vec![Item::Outcome(outcome)] };
             self.drive(at, protocol::Input::Propose(batch), out);
         } else {
@@ -568,7 +569,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             let result = self.log.certifier_mut().complete(slot, ordered.state());
             return self.on_certification(result, out);
         }
-        if self.config.instances
+        if self.config.has_instances
             && let Some(batch) = ordered.batch()
         {
             self.demand.batcher_mut().on_ordered(batch);

@@ -44,7 +44,7 @@ impl ReplicaStatus {
         facts: Facts<'_>,
     ) -> Self {
         let (executed, stable) = (facts.log.executed(), facts.log.stable_slot());
-        let execution = facts.log.execution().filter(|_| config.instances);
+        let execution = facts.log.execution().filter(|_| config.has_instances);
         Self {
             view: demand.view(),
             primary: demand.primary(),

@@ -32,7 +32,7 @@ pub const FALSE_ANSWER: &str = "false-answer";
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Statement {
     /// The position.
-    pub place: u64,
+    pub position: u64,
     /// The outcome's hash.
     pub leaf: Digest,
     /// The Merkle path from the leaf to the seal's root.
@@ -47,7 +47,7 @@ pub struct Statement {
 
 /// The quorum's outcome at one position. It reveals neither request nor response.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
-pub struct Computed {
+pub struct QuorumOutcome {
     /// The outcome's hash.
     pub leaf: Digest,
     /// The Merkle path from the leaf to the batch's root.
@@ -58,7 +58,7 @@ pub struct Computed {
 
 /// Proves that a batch has the order that a statement refers to.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
-pub enum Tie {
+pub enum OrderProof {
     /// The accused sealed the batch in the statement's term, and a term has only one order.
     Seal(Box<Seal>, Signature),
     /// These records lead from the end of the statement's seal to the end of the batch.
@@ -71,14 +71,14 @@ pub enum Contradiction {
     /// Another statement by the same sequencer.
     Own(Statement),
     /// The quorum's outcome.
-    Quorum(Computed, Tie),
+    Quorum(QuorumOutcome, OrderProof),
 }
 
 /// A signed statement, and the proof that it is false.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Accusation {
     /// The index of the accused sequencer in the policy.
-    pub member: u8,
+    pub sequencer: u8,
     /// The statement that it signed.
     pub statement: Statement,
     /// The proof that the statement is false.
@@ -87,7 +87,7 @@ pub struct Accusation {
 
 /// The reason why an accusation convicts nobody.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-pub enum Unfounded {
+pub enum AccusationError {
     /// A signature or a path of a statement is wrong.
     #[error("the accused did not sign this outcome")]
     Unsigned,
@@ -102,7 +102,7 @@ pub enum Unfounded {
     Unrelated,
     /// The batch may have other records.
     #[error("the promise is void, and nothing shows that the quorum executed the promised order")]
-    Untied,
+    OrderUnproven,
     /// A program may be nondeterministic, so even an honest sequencer's instance can differ.
     #[error("the quorum did not confirm the answer, but a program need not be deterministic")]
     Nondeterministic,
@@ -113,7 +113,7 @@ impl Statement {
     ///
     /// # Errors
     /// [`ReceiptError`] if the receipt is invalid.
-    pub fn of_answer(
+    pub fn from_answer(
         policy: &Policy,
         sent: &SentRequest,
         received: &ReceivedResponse,
@@ -129,41 +129,47 @@ impl Statement {
             let (sequencer, _) =
                 (0..).zip(&sequencers).find(|(_, sequencer)| sequencer.name == name)?;
             let (leaf, path) = (outcome.leaf(), receipt.path.clone());
-            Some((sequencer, Self { place: position, leaf, path, seal, kind, signature }))
+            Some((sequencer, Self { position, leaf, path, seal, kind, signature }))
         });
         Ok(statements.collect())
     }
 
-    fn check(&self, sequencer: u8, policy: &Policy) -> Result<(), Unfounded> {
+    fn check(&self, sequencer: u8, policy: &Policy) -> Result<(), AccusationError> {
         let Seal { first, next, outcomes, .. } = self.seal;
-        let offset = self.place.checked_sub(first).zip(next.checked_sub(first));
+        let offset = self.position.checked_sub(first).zip(next.checked_sub(first));
         let root =
             offset.and_then(|(index, size)| root_from_path(&self.leaf, index, size, &self.path));
         let sequencers = layer_members(policy.text()).unwrap_or_default();
         let text = self.seal.text(self.kind, policy.origin_text());
         let is_signed = !signers(&sequencers, &text, &[(sequencer, self.signature)]).is_empty();
-        (is_signed && root == Some(outcomes)).then_some(()).ok_or(Unfounded::Unsigned)
+        (is_signed && root == Some(outcomes)).then_some(()).ok_or(AccusationError::Unsigned)
     }
 }
 
-impl Computed {
+impl QuorumOutcome {
     /// Verifies this outcome at `position`, and returns the replicas' answer to the batch.
     ///
     /// # Errors
     /// [`AccusationError::Unproven`].
-    pub fn check(&self, position: u64, policy: &Policy) -> Result<BaseAnswer, Unfounded> {
-        let (batch, _) = self.batch.verify(policy, &Strict).map_err(|_| Unfounded::Unproven)?;
-        let index = position.checked_sub(batch.first).ok_or(Unfounded::Unproven)?;
+    pub fn check(&self, position: u64, policy: &Policy) -> Result<BaseAnswer, AccusationError> {
+        let (batch, _) =
+            self.batch.verify(policy, &Strict).map_err(|_| AccusationError::Unproven)?;
+        let index = position.checked_sub(batch.first).ok_or(AccusationError::Unproven)?;
         let root = root_from_path(&self.leaf, index, batch.count, &self.path);
         let answer = BaseAnswer::parse(&self.batch.answer).filter(|_| root == Some(batch.outcomes));
-        answer.ok_or(Unfounded::Unproven)
+        answer.ok_or(AccusationError::Unproven)
     }
 }
 
-impl Tie {
+impl OrderProof {
     /// Builds the proof from a batch. It prefers a seal, which reveals nobody's requests.
     #[must_use]
-    pub fn in_batch(batch: &Batch, sequencer: u8, statement: &Statement, policy: &Policy) -> Self {
+    pub fn from_batch(
+        batch: &Batch,
+        sequencer: u8,
+        statement: &Statement,
+        policy: &Policy,
+    ) -> Self {
         let mut signatures = batch.signatures.iter().map(|(_, signature)| *signature);
         let signature =
             signatures.find(|signature| is_sealed(&batch.seal, (sequencer, *signature), policy));
@@ -194,57 +200,58 @@ impl Accusation {
     ///
     /// # Errors
     /// [`AccusationError`] if it does not.
-    pub fn check(&self, policy: &Policy) -> Result<(), Unfounded> {
-        let Self { member: sequencer, statement, contradiction } = self;
+    pub fn check(&self, policy: &Policy) -> Result<(), AccusationError> {
+        let Self { sequencer, statement, contradiction } = self;
         statement.check(*sequencer, policy)?;
         match contradiction {
             Contradiction::Own(other) => {
                 other.check(*sequencer, policy)?;
-                if (other.place, other.seal.epoch) != (statement.place, statement.seal.epoch) {
-                    return Err(Unfounded::Unrelated);
+                if (other.position, other.seal.epoch) != (statement.position, statement.seal.epoch)
+                {
+                    return Err(AccusationError::Unrelated);
                 }
-                (other.leaf != statement.leaf).then_some(()).ok_or(Unfounded::SameOutcome)
+                (other.leaf != statement.leaf).then_some(()).ok_or(AccusationError::SameOutcome)
             }
             Contradiction::Quorum(quorum, order) => {
-                let answer = quorum.check(statement.place, policy)?;
+                let answer = quorum.check(statement.position, policy)?;
                 if quorum.leaf == statement.leaf {
-                    return Err(Unfounded::SameOutcome);
+                    return Err(AccusationError::SameOutcome);
                 }
                 if answer.unconfirmed.is_some() {
-                    return Err(Unfounded::Nondeterministic);
+                    return Err(AccusationError::Nondeterministic);
                 }
                 self.proves_order(order, &answer.layer.chain, policy)
                     .then_some(())
-                    .ok_or(Unfounded::Untied)
+                    .ok_or(AccusationError::OrderUnproven)
             }
         }
     }
 
-    fn proves_order(&self, order: &Tie, executed: &Digest, policy: &Policy) -> bool {
+    fn proves_order(&self, order: &OrderProof, executed: &Digest, policy: &Policy) -> bool {
         let promised = &self.statement.seal;
         match order {
-            Tie::Seal(seal, signature) => {
+            OrderProof::Seal(seal, signature) => {
                 (seal.epoch, &seal.chain) == (promised.epoch, executed)
-                    && is_sealed(seal, (self.member, *signature), policy)
+                    && is_sealed(seal, (self.sequencer, *signature), policy)
             }
-            Tie::Records(records) => fold_digest(promised.chain, records) == *executed,
+            OrderProof::Records(records) => fold_digest(promised.chain, records) == *executed,
         }
     }
 
     /// Returns the JSON that `quorate verify --evidence` reads.
     #[must_use]
-    pub fn json(&self) -> String {
+    pub fn to_json(&self) -> String {
         let messages = [self.statement.to_wire(), self.contradiction.to_wire()];
         let messages = messages.map(|message| STANDARD.encode(message));
         let evidence = serde_json::json!({ "charge": self.charge(), "messages": messages });
-        serde_json::json!({ "id": self.member, "evidence": evidence }).to_string() + "\n"
+        serde_json::json!({ "id": self.sequencer, "evidence": evidence }).to_string() + "\n"
     }
 
     /// Decodes an accusation from the two messages in its JSON, if they are well-formed.
     #[must_use]
-    pub fn of_messages(sequencer: u16, [first, second]: &[Vec<u8>; 2]) -> Option<Self> {
+    pub fn from_messages(sequencer: u16, [first, second]: &[Vec<u8>; 2]) -> Option<Self> {
         Some(Self {
-            member: u8::try_from(sequencer).ok()?,
+            sequencer: u8::try_from(sequencer).ok()?,
             statement: Statement::from_wire(first, 4096).ok()?,
             contradiction: Contradiction::from_wire(second, 2 * BATCH_BYTES_MAX).ok()?,
         })

@@ -1,7 +1,7 @@
 //! A bounded cache of answers and final receipts. It drops the oldest first.
 
 use crate::{
-    accusation::Computed,
+    accusation::QuorumOutcome,
     record::RequestId,
     thresholds::Thresholds,
     units::{Position, SealRange as _},
@@ -184,11 +184,11 @@ impl AnswerCache {
 
     /// Returns the quorum's outcome at a position, if its batch is cached.
     #[must_use]
-    pub fn quorum_outcome(&self, position: Position) -> Option<Computed> {
+    pub fn quorum_outcome(&self, position: Position) -> Option<QuorumOutcome> {
         let batch = self.batch_of(position)?;
         let index = position - batch.first;
         let leaf = *batch.leaves.get(usize::try_from(index).ok()?)?;
-        Some(Computed { leaf, path: path(&batch.leaves, index), batch: batch.proof.clone() })
+        Some(QuorumOutcome { leaf, path: path(&batch.leaves, index), batch: batch.proof.clone() })
     }
 
     /// Returns the final receipt for a position, if it is final and its batch is still cached.

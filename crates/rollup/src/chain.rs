@@ -8,7 +8,7 @@ use crate::{
     execute::{Executor, Placement},
     keys::KeyTable,
     layer::Upgrade,
-    record::{Asked, ClaimedRecord, Record, RequestId, chain_digest},
+    record::{ClaimedRecord, Record, RecordRequest, RequestId, chain_digest},
     thresholds::Thresholds,
     units::{LayerTime, Position},
 };
@@ -148,9 +148,9 @@ impl Chain {
     #[must_use]
     pub fn call(&self, position: Position) -> Option<Call> {
         let record = self.record(position).filter(|record| record.needs_call)?;
-        let request = match Record::decode_claimed(&record.bytes)?.0.asked {
-            Asked::Here(request) => request,
-            Asked::Forced(_) => record.forced.clone()?.1,
+        let request = match Record::decode_claimed(&record.bytes)?.0.request {
+            RecordRequest::Inline(request) => request,
+            RecordRequest::Forced(_) => record.forced.clone()?.1,
         };
         Some(
             self.executor
@@ -255,9 +255,9 @@ impl Chain {
         let timed = record.filter(|record| record.time >= self.tip.time);
         let time = timed.map_or(self.tip.time, |record| record.time);
         let at = Placement { position: position.0, time };
-        let request = match timed.map(|record| &record.asked) {
-            Some(Asked::Here(request)) => Some(request),
-            Some(Asked::Forced(_)) => forced.as_ref().map(|(_, request)| request),
+        let request = match timed.map(|record| &record.request) {
+            Some(RecordRequest::Inline(request)) => Some(request),
+            Some(RecordRequest::Forced(_)) => forced.as_ref().map(|(_, request)| request),
             None => None,
         };
         let (version, state, keys) = (self.version(), &mut self.state, &mut self.keys);
@@ -311,12 +311,12 @@ impl Chain {
                 false => self.push_skipped(record.bytes),
             }
         }
-        let request = |record: ExecutedRecord| match Record::decode_claimed(&record.bytes)?.0.asked
-        {
-            Asked::Here(request) => Some((request, record.deadline)),
-            // The base layer still has the request.
-            Asked::Forced(_) => None,
-        };
+        let request =
+            |record: ExecutedRecord| match Record::decode_claimed(&record.bytes)?.0.request {
+                RecordRequest::Inline(request) => Some((request, record.deadline)),
+                // The base layer still has the request.
+                RecordRequest::Forced(_) => None,
+            };
         Some(undone.into_iter().filter_map(request).collect())
     }
 

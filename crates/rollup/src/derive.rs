@@ -3,7 +3,7 @@
 use crate::{
     message::{BATCH_BYTES_MAX, BaseAnswer, Batch, OVERDUE_HEADER, Overdue, PREFIX},
     port::DerivedRecords,
-    record::{Asked, Record},
+    record::{Record, RecordRequest},
     units::Position,
 };
 use quorate_proof::{ChainRules, passing::FIRST_ANSWER, receipt::BatchProof};
@@ -61,13 +61,13 @@ pub fn derive(
     let mut derived = Vec::new();
     if let Some((first, Overdue { time, clock, entries })) = overdue(exchange) {
         let records = entries.into_iter().map(|source| {
-            let record = Record { asked: Asked::Forced(source), time, deadline: clock };
+            let record = Record { request: RecordRequest::Forced(source), time, deadline: clock };
             (record.encode(), forced(source).map(|request| (source, request)))
         });
         let first = Position(first);
         derived.push(DerivedRecords { entry, records: records.collect(), first, proof: None });
     }
-    if let Some(batch) = executed(exchange) {
+    if let Some(batch) = executed_batch(exchange) {
         let first = Position(batch.first);
         let records = batch.records.into_iter().map(|bytes| {
             let source = Record::forced_entry(&bytes).filter(|source| *source < entry);
@@ -80,7 +80,7 @@ pub fn derive(
 
 /// Returns the part of an exchange's batch that the replicas executed in that exchange.
 #[must_use]
-pub fn executed(exchange: &Exchange) -> Option<Batch> {
+pub fn executed_batch(exchange: &Exchange) -> Option<Batch> {
     let Exchange { request, response } = exchange;
     let is_batch = request.method == "POST" && request.path.strip_prefix(PREFIX) == Some("batch");
     let answer = std::str::from_utf8(&response.body).ok().and_then(BaseAnswer::parse);

@@ -58,7 +58,7 @@ impl Executor {
     /// Creates an executor for a program. It decides what to execute; its caller calls the
     /// instance.
     #[must_use]
-    pub fn outside(coverage: Coverage, authority: &str) -> Self {
+    pub fn for_program(coverage: Coverage, authority: &str) -> Self {
         Self { service: None, authority: authority.to_owned(), coverage }
     }
 

@@ -8,7 +8,7 @@ mod forced;
 mod hosted;
 mod stored;
 
-pub use hosted::{Hosted, PendingEntry};
+pub use hosted::{PendingEntry, ProgramLayer};
 
 use crate::{
     accusation::Accusation,
@@ -19,7 +19,7 @@ use crate::{
         BATCH_BYTES_MAX, BATCH_RECORDS_MAX, BaseAnswer, Batch, Evidence, OVERDUE_HEADER, Overdue,
         PREFIX, SignedStep, sealers,
     },
-    record::{Asked, ClaimedRecord, Record, RequestId, chain_digest, fold_digest},
+    record::{ClaimedRecord, Record, RecordRequest, RequestId, chain_digest, fold_digest},
 };
 use quorate_proof::{
     Frontier, Policy,
@@ -172,7 +172,7 @@ impl Layered {
         let latest = tx.now.0.saturating_add(AHEAD_MS_MAX);
         let timed =
             record.filter(|(record, _)| record.time >= tx.layer.time && record.time.0 <= latest);
-        let Some((Record { asked: source, time, .. }, claim)) = timed else {
+        let Some((Record { request: source, time, .. }, claim)) = timed else {
             let at = Placement { position, time: tx.layer.time };
             return Executor::skip(at, &mut tx.keys);
         };
@@ -180,8 +180,8 @@ impl Layered {
         let at = Placement { position, time: *time };
         let forced;
         let request = match source {
-            Asked::Here(request) => request,
-            Asked::Forced(entry) => {
+            RecordRequest::Inline(request) => request,
+            RecordRequest::Forced(entry) => {
                 forced = tx.take_forced(*entry);
                 let Some(request) = &forced else { return Executor::skip(at, &mut tx.keys) };
                 request
@@ -190,7 +190,7 @@ impl Layered {
         let version = tx.layer.version();
         let (outcome, response) =
             self.executor.execute(at, version, request, *claim, tx.state, &mut tx.keys);
-        let is_forced = matches!(source, Asked::Forced(_));
+        let is_forced = matches!(source, RecordRequest::Forced(_));
         if response.is_none() {
             tx.pending.calls.push_back((self.executor.call(at, request.clone()), is_forced));
         }
@@ -214,7 +214,8 @@ impl Layered {
                 tx.abandon(waiting.entry);
                 break;
             }
-            let record = Record { asked: Asked::Forced(waiting.entry), time, deadline: clock };
+            let record =
+                Record { request: RecordRequest::Forced(waiting.entry), time, deadline: clock };
             let position = tx.layer.next;
             self.execute_record(tx, position, Some(&(record.clone(), None)));
             tx.layer.chain = chain_digest(&tx.layer.chain, &record.encode());
@@ -252,14 +253,14 @@ impl Layered {
         if let Ok(accusation) = Accusation::from_wire(body, BATCH_BYTES_MAX)
             && accusation.check(&self.policy).is_ok()
         {
-            tx.layer.ban(accusation.member);
+            tx.layer.ban(accusation.sequencer);
             return Ok(BaseAnswer::default());
         }
         let evidence = Evidence::from_wire(body, 4096).map_err(|_| SkipReason::Malformed)?;
-        if !evidence.holds(&self.sequencers, self.policy.origin_text()) {
+        if !evidence.is_valid(&self.sequencers, self.policy.origin_text()) {
             return Err(SkipReason::Unsigned);
         }
-        tx.layer.ban(evidence.member);
+        tx.layer.ban(evidence.sequencer);
         Ok(BaseAnswer::default())
     }
 

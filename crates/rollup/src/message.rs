@@ -136,7 +136,7 @@ pub fn sealers(
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Evidence {
     /// The sequencer that signed both.
-    pub member: u8,
+    pub sequencer: u8,
     /// The seals, each with its kind of signature.
     pub seals: [(Seal, Word, Signature); 2],
 }
@@ -147,27 +147,28 @@ pub const TWO_ORDERS: &str = "two-orders";
 impl Evidence {
     /// Returns the JSON that `quorate verify --evidence` reads.
     #[must_use]
-    pub fn json(&self) -> String {
+    pub fn to_json(&self) -> String {
         let messages = self.seals.iter().map(|seal| STANDARD.encode(seal.to_wire()));
         let messages: Vec<_> = messages.collect();
         let evidence = serde_json::json!({ "charge": TWO_ORDERS, "messages": messages });
-        serde_json::json!({ "id": self.member, "evidence": evidence }).to_string() + "\n"
+        serde_json::json!({ "id": self.sequencer, "evidence": evidence }).to_string() + "\n"
     }
 
     /// Decodes evidence from the two messages in its JSON. Returns `None` if they are malformed.
     #[must_use]
-    pub fn of_messages(sequencer: u16, messages: &[Vec<u8>; 2]) -> Option<Self> {
+    pub fn from_messages(sequencer: u16, messages: &[Vec<u8>; 2]) -> Option<Self> {
         let seal = |bytes: &[u8]| <(Seal, Word, Signature)>::from_wire(bytes, 1024).ok();
         let seals = [seal(&messages[0])?, seal(&messages[1])?];
-        Some(Self { member: u8::try_from(sequencer).ok()?, seals })
+        Some(Self { sequencer: u8::try_from(sequencer).ok()?, seals })
     }
 
     /// Whether the sequencer signed two orders for one position in one term.
     #[must_use]
-    pub fn holds(&self, sequencers: &[LayerMember], origin: &str) -> bool {
+    pub fn is_valid(&self, sequencers: &[LayerMember], origin: &str) -> bool {
         let [(a, ..), (b, ..)] = &self.seals;
         let is_signed = self.seals.iter().all(|(seal, kind, signature)| {
-            !signers(sequencers, &seal.text(*kind, origin), &[(self.member, *signature)]).is_empty()
+            !signers(sequencers, &seal.text(*kind, origin), &[(self.sequencer, *signature)])
+                .is_empty()
         });
         is_signed && a.epoch == b.epoch && a.next == b.next && a.chain != b.chain
     }

@@ -1,9 +1,9 @@
 //! A sequencer's inputs and effects, and the messages between sequencers.
 
 use crate::{
-    member::Checkpoint,
     message::{BaseAnswer, Evidence},
     record::RequestId,
+    sequencer::Checkpoint,
     units::Position,
 };
 use borsh::{BorshDeserialize, BorshSerialize};

@@ -15,9 +15,9 @@ pub const RECORD_BYTES_MAX: usize = (8 << 20) + (128 << 10);
 /// The request that a record executes.
 #[expect(clippy::large_enum_variant, reason = "nearly all records hold a request")]
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
-pub enum Asked {
+pub enum RecordRequest {
     /// A request that a client sent to the sequencer.
-    Here(Request),
+    Inline(Request),
     /// A request that a client sent to the base layer, by its log entry.
     Forced(Index),
 }
@@ -26,7 +26,7 @@ pub enum Asked {
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct Record {
     /// The request.
-    pub asked: Asked,
+    pub request: RecordRequest,
     /// The time that the service sees.
     pub time: UnixMillis,
     /// The time after which the record is void, unless it is final.
@@ -61,9 +61,9 @@ impl Record {
 
     /// Returns the log entry that an encoded record refers to, if its request is forced.
     pub(crate) fn forced_entry(bytes: &[u8]) -> Option<Index> {
-        match Self::decode_claimed(bytes)?.0.asked {
-            Asked::Forced(entry) => Some(entry),
-            Asked::Here(_) => None,
+        match Self::decode_claimed(bytes)?.0.request {
+            RecordRequest::Forced(entry) => Some(entry),
+            RecordRequest::Inline(_) => None,
         }
     }
 

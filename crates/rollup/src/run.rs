@@ -18,15 +18,15 @@ pub mod link;
 mod race;
 
 use crate::{
-    accusation::Computed,
+    accusation::QuorumOutcome,
     execute::Executor,
-    member::{Fate, MemberStatus, Sequencer, Settings},
     message::Evidence,
     port::{Effect, Input, SoftAnswer},
     record::RequestId,
+    sequencer::{RequestStatus, Sequencer, SequencerStatus, Settings},
 };
 use acceptances::AcceptanceReader;
-use base::Base;
+use base::BaseClient;
 use disk::{Disk, DiskFailure, Write};
 use link::Link;
 use quorate_client::RequestSigner;
@@ -50,7 +50,7 @@ const PERIOD: Duration = Duration::from_millis(20);
 const WAITING_MAX: usize = 65_536;
 
 /// Everything that [`start`] needs.
-pub struct Parts {
+pub struct DriverParts {
     /// The sequencer's settings.
     pub settings: Settings,
     /// The service.
@@ -60,7 +60,7 @@ pub struct Parts {
     /// The data directory.
     pub data: PathBuf,
     /// The client for the base layer.
-    pub base: Base,
+    pub base: BaseClient,
     /// The listener for the other sequencer. Only sequencer 0 accepts connections.
     pub listener: TcpListener,
     /// The other sequencer's address.
@@ -77,7 +77,7 @@ pub enum InstanceJob {
         /// The request.
         call: Call,
         /// Whether the request has no position yet. A replayed request gets more time.
-        is_first: bool,
+        is_ahead: bool,
         /// Dropped if the instance does not answer.
         reply: oneshot::Sender<Response>,
     },
@@ -89,10 +89,10 @@ pub enum InstanceJob {
 pub(crate) enum Event {
     Input(Input),
     Request(Box<Request>, oneshot::Sender<Result<Box<SoftAnswer>, Refusal>>),
-    RequestStatus(RequestId, oneshot::Sender<Fate>),
-    WaitFinal(RequestId, oneshot::Sender<Fate>),
-    QuorumOutcome(u64, oneshot::Sender<Option<Computed>>),
-    Status(oneshot::Sender<MemberStatus>),
+    RequestStatus(RequestId, oneshot::Sender<RequestStatus>),
+    WaitFinal(RequestId, oneshot::Sender<RequestStatus>),
+    QuorumOutcome(u64, oneshot::Sender<Option<QuorumOutcome>>),
+    Status(oneshot::Sender<SequencerStatus>),
     /// The disk failed, so the sequencer must send nothing more.
     Failed(DiskFailure),
 }
@@ -106,7 +106,7 @@ impl Handle {
     ///
     /// # Errors
     /// A [`Refusal`] if the sequencer gives no soft answer.
-    pub async fn ask(&self, request: Request) -> Result<Box<SoftAnswer>, Refusal> {
+    pub async fn submit(&self, request: Request) -> Result<Box<SoftAnswer>, Refusal> {
         self.query(|reply| Event::Request(Box::new(request), reply)).await.unwrap_or_else(|| {
             let detail = "the sequencer is stopping; try again with the same Idempotency-Key";
             Err(Refusal::new(503, "layer2-not-leading", detail).retry_after(1))
@@ -114,22 +114,22 @@ impl Handle {
     }
 
     /// Returns the progress of a request.
-    pub async fn fate(&self, id: RequestId) -> Fate {
-        self.query(|reply| Event::RequestStatus(id, reply)).await.unwrap_or(Fate::Unknown)
+    pub async fn request_status(&self, id: RequestId) -> RequestStatus {
+        self.query(|reply| Event::RequestStatus(id, reply)).await.unwrap_or(RequestStatus::Unknown)
     }
 
     /// Waits until the quorum has executed a request that got a soft answer.
-    pub async fn wait_final(&self, id: RequestId) -> Option<Fate> {
+    pub async fn wait_final(&self, id: RequestId) -> Option<RequestStatus> {
         self.query(|reply| Event::WaitFinal(id, reply)).await
     }
 
     /// Returns the quorum's outcome at a position, if the sequencer has it.
-    pub async fn computed(&self, position: u64) -> Option<Computed> {
+    pub async fn quorum_outcome(&self, position: u64) -> Option<QuorumOutcome> {
         self.query(|reply| Event::QuorumOutcome(position, reply)).await.flatten()
     }
 
     /// Returns the sequencer's status, or `None` if it is stopping.
-    pub async fn status(&self) -> Option<MemberStatus> {
+    pub async fn status(&self) -> Option<SequencerStatus> {
         self.query(Event::Status).await
     }
 
@@ -148,7 +148,7 @@ pub struct Driver {
     disk: Disk,
     link: Link,
     instance: Option<mpsc::Sender<InstanceJob>>,
-    base: Base,
+    base: BaseClient,
     /// Signs the fetches of forced requests with the seal key.
     signer: RequestSigner,
     acceptances: AcceptanceReader,
@@ -156,15 +156,15 @@ pub struct Driver {
     data: PathBuf,
     tickets: HashMap<u64, oneshot::Sender<Result<Box<SoftAnswer>, Refusal>>>,
     next_ticket: u64,
-    waiting: Vec<(RequestId, oneshot::Sender<Fate>)>,
+    waiting: Vec<(RequestId, oneshot::Sender<RequestStatus>)>,
 }
 
 /// Recovers a sequencer, and returns its handle and its driver, which the caller must run.
 ///
 /// # Errors
 /// [`DiskFailure`] if the data directory cannot be used.
-pub fn start(parts: Parts) -> Result<(Handle, Driver), DiskFailure> {
-    let Parts { settings, executor, instance, data, base, listener, peer } = parts;
+pub fn start(parts: DriverParts) -> Result<(Handle, Driver), DiskFailure> {
+    let DriverParts { settings, executor, instance, data, base, listener, peer } = parts;
     let (inbox, events) = mpsc::channel(WAITING_MAX);
     let owner = disk::owner(&settings);
     let opened = Disk::open(&data, owner, settings.synced, inbox.clone())?;
@@ -282,7 +282,7 @@ impl Driver {
             }
             Effect::Call(call) => {
                 let is_ahead = call.index.0 == self.sequencer.status().soft;
-                let job = |reply| InstanceJob::Call { call, is_first: is_ahead, reply };
+                let job = |reply| InstanceJob::Call { call, is_ahead, reply };
                 self.submit_job(job, |answer| Some(Input::CallAnswered(answer)));
             }
             Effect::Convict(evidence) => self.convict(&evidence),
@@ -296,7 +296,7 @@ impl Driver {
     }
 
     /// Spawns a request to the base layer, whose result becomes an input.
-    fn spawn_request<F>(&self, query: impl FnOnce(Base) -> F)
+    fn spawn_request<F>(&self, query: impl FnOnce(BaseClient) -> F)
     where
         F: Future<Output = Input> + Send + 'static,
     {
@@ -323,15 +323,17 @@ impl Driver {
     /// Saves the evidence for the operator, and posts it to the base layer.
     fn convict(&self, evidence: &Evidence) {
         let path = self.data.join("evidence.json");
-        let kept = std::fs::write(&path, evidence.json());
+        let kept = std::fs::write(&path, evidence.to_json());
         warn!(path = %path.display(), kept = kept.is_ok(), "the peer sealed two different orders");
         let (base, body) = (self.base.clone(), evidence.to_wire().into());
         tokio::spawn(async move { base.post("convict", body).await });
     }
 
-    fn reply_when_final(&mut self, id: RequestId, reply: oneshot::Sender<Fate>) {
+    fn reply_when_final(&mut self, id: RequestId, reply: oneshot::Sender<RequestStatus>) {
         match self.sequencer.request_status(&id) {
-            status @ (Fate::Final(_) | Fate::Unconfirmed) => _ = reply.send(status),
+            status @ (RequestStatus::Final(_) | RequestStatus::Unconfirmed) => {
+                _ = reply.send(status)
+            }
             _ if reply.is_closed() => {}
             _ => self.waiting.push((id, reply)),
         }

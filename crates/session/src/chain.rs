@@ -5,8 +5,8 @@
 //! use different names at the gate: their votes never add up, and the gate blames none of them.
 
 use crate::{
-    front::Header,
-    seal::{hex, request_digest},
+    auth::{hex, request_digest},
+    client_side::Header,
 };
 use quorate_types::Digest;
 use sha2::{Digest as _, Sha256};

@@ -25,10 +25,10 @@
 //! | `listener`, `tls` | the accept loop, the HTTP server and TLS for the listeners |
 //! | `incident` | reports about instances that disagree |
 
+pub mod auth;
 mod chain;
-pub mod door;
+pub mod client_side;
 mod exchange;
-pub mod front;
 pub mod gate;
 mod incident;
 mod listener;
@@ -36,7 +36,7 @@ pub mod metrics;
 pub mod program;
 mod retry;
 pub mod saved;
-pub mod seal;
+pub mod sidecar;
 mod tls;
 
 pub use incident::Incident;

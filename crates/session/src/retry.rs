@@ -3,7 +3,7 @@
 //! The client side and each sidecar cache the response to a request with a key, and return it for a
 //! retry. If all of them have lost it, the program runs again and the gate refuses its changes.
 
-use crate::{front::sessions::COOKIE, hash_part, lock, seal::hex};
+use crate::{auth::hex, client_side::sessions::COOKIE, hash_part, lock};
 use bytes::Bytes;
 use http::{Response, header, request::Parts};
 use sha2::{Digest as _, Sha256};

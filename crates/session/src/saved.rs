@@ -1,8 +1,8 @@
 //! An exchange that f + 1 instances signed, saved so that anybody can check it.
 
 use crate::{
-    front::Reply,
-    seal::{ClientKey, exchange_digest, request_digest},
+    auth::{ClientKey, exchange_digest, request_digest},
+    client_side::Reply,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use quorate_types::{Committee, FaultModel, ReplicaId, Tally};
@@ -15,7 +15,7 @@ type TextHeaders = Vec<(String, String)>;
 /// A request, its reply, and the instances' signatures on both.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
-pub struct Saved {
+pub struct SavedExchange {
     /// The name under which the gate's audit log has the request's operations.
     pub request: String,
     /// The request's method.
@@ -52,7 +52,7 @@ fn to_bytes(headers: &TextHeaders) -> Option<Vec<(String, Vec<u8>)>> {
     headers.iter().map(|(name, value)| Some((name.clone(), bytes(value)?))).collect()
 }
 
-impl Saved {
+impl SavedExchange {
     pub(crate) fn new(request: &str, authenticated: &AuthenticatedRequest, reply: &Reply) -> Self {
         Self {
             request: request.to_owned(),
@@ -93,7 +93,7 @@ impl Saved {
 
     /// Returns the reply's body.
     #[must_use]
-    pub fn content(&self) -> Vec<u8> {
+    pub fn body(&self) -> Vec<u8> {
         BASE64.decode(&self.body).unwrap_or_default()
     }
 }

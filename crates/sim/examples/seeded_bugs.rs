@@ -10,7 +10,7 @@
 //! of seeds, `--plans` selects one source of plans, and `--threads` sets the number of threads. It
 //! prints one line per bug, and exits with 1 if it misses a bug.
 
-use quorate_sim::bugs::{Deal, Find, SEEDS_MAX, hunt};
+use quorate_sim::bugs::{Finding, PlanSource, SEEDS_MAX, search};
 use quorate_types::bug::Bug;
 use std::{
     collections::BTreeMap,
@@ -36,7 +36,7 @@ const STEPS: [u64; 7] = [25, 100, 300, 1_000, 3_000, 10_000, SEEDS_MAX];
 struct Options {
     only: Vec<String>,
     seeds: Option<u64>,
-    deals: Vec<Deal>,
+    deals: Vec<PlanSource>,
     threads: NonZero<usize>,
     write: bool,
 }
@@ -44,8 +44,13 @@ struct Options {
 impl Options {
     fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Self, String> {
         let threads = std::thread::available_parallelism().unwrap_or(NonZero::<usize>::MIN);
-        let mut options =
-            Self { only: Vec::new(), seeds: None, deals: Deal::ALL.into(), threads, write: false };
+        let mut options = Self {
+            only: Vec::new(),
+            seeds: None,
+            deals: PlanSource::ALL.into(),
+            threads,
+            write: false,
+        };
         while let Some(argument) = arguments.next() {
             let mut value = || arguments.next().ok_or(format!("{argument} needs a value"));
             match argument.as_str() {
@@ -53,7 +58,8 @@ impl Options {
                 "--only" => options.only.push(value()?),
                 "--seeds" => options.seeds = Some(number(&value()?)?),
                 "--plans" => {
-                    options.deals = vec![Deal::named(&value()?).ok_or("unknown value for --plans")?]
+                    options.deals =
+                        vec![PlanSource::named(&value()?).ok_or("unknown value for --plans")?]
                 }
                 "--threads" => options.threads = number(&value()?)?,
                 _ => return Err(format!("unknown option `{argument}`")),
@@ -74,7 +80,7 @@ impl Options {
 
     /// Searches the source of plans that the table records, and then all sources. With `--write`,
     /// it searches all sources from the start.
-    fn search(&self, bug: Bug, recorded: Option<(Deal, u64)>) -> Option<Find> {
+    fn search(&self, bug: Bug, recorded: Option<(PlanSource, u64)>) -> Option<Finding> {
         if self.write {
             return self.search_all_plans(bug, self.seeds.unwrap_or(SEEDS_MAX));
         }
@@ -86,7 +92,7 @@ impl Options {
             .or_else(|| self.search_all_plans(bug, self.seeds.unwrap_or(SEEDS_FALLBACK)))
     }
 
-    fn search_all_plans(&self, bug: Bug, seeds_max: u64) -> Option<Find> {
+    fn search_all_plans(&self, bug: Bug, seeds_max: u64) -> Option<Finding> {
         let mut first = 0;
         for end in STEPS.map(|step| step.min(seeds_max)) {
             let find = self.deals.iter().find_map(|&deal| self.search_seeds(bug, deal, first, end));
@@ -98,9 +104,9 @@ impl Options {
         None
     }
 
-    fn search_seeds(&self, bug: Bug, deal: Deal, first: u64, end: u64) -> Option<Find> {
-        let hunt = hunt(bug, deal, first..end, self.threads);
-        for Find { deal, seed, failure, .. } in hunt.unsound {
+    fn search_seeds(&self, bug: Bug, deal: PlanSource, first: u64, end: u64) -> Option<Finding> {
+        let hunt = search(bug, deal, first..end, self.threads);
+        for Finding { source: deal, seed, failure, .. } in hunt.failing_without_bug {
             println!("without any bug, seed {seed} of {deal} fails: {failure}");
         }
         hunt.found
@@ -144,7 +150,7 @@ fn run(options: &Options) -> io::Result<usize> {
             println!("{bug}: not found");
             continue;
         };
-        let Find { deal, seed, n, failure } = find;
+        let Finding { source: deal, seed, n, failure } = find;
         let message: String = failure.to_string().chars().take(240).collect();
         println!("{bug}: seed {seed} of {deal}, {n} replicas, {message}");
         let (seeds, check, what) = (seed + 1, failure.violation.check, bug.what());
@@ -180,9 +186,9 @@ impl Table {
     }
 
     /// Returns the source of plans that found a bug, and the number of seeds that it took.
-    fn last_find(&self, bug: Bug) -> Option<(Deal, u64)> {
+    fn last_find(&self, bug: Bug) -> Option<(PlanSource, u64)> {
         let mut cells = self.rows.get(bug.name())?.split('|').skip(4).map(str::trim);
-        let deal = Deal::named(cells.next()?)?;
+        let deal = PlanSource::named(cells.next()?)?;
         Some((deal, cells.next()?.split(' ').next()?.parse().ok()?))
     }
 

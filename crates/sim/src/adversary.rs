@@ -12,7 +12,7 @@ pub use behaviour::Behaviour;
 use crate::{
     cluster::Cluster,
     model::fingerprint,
-    process::{Engine, Sent},
+    process::{Engine, PeerMessage},
     rng::Rng,
 };
 use bytes::Bytes;
@@ -55,7 +55,7 @@ const INFLATION_MAX: u64 = u64::MAX;
 #[derive(Debug)]
 pub(crate) struct Outgoing {
     pub(crate) to: ReplicaId,
-    pub(crate) message: Arc<Sent>,
+    pub(crate) message: Arc<PeerMessage>,
     /// How long it is held back.
     pub(crate) after: Duration,
 }
@@ -68,7 +68,7 @@ pub(crate) struct Adversary {
     behaviours: BTreeSet<Behaviour>,
     deceived: BTreeSet<ReplicaId>,
     rng: Rng,
-    received: VecDeque<Arc<Sent>>,
+    received: VecDeque<Arc<PeerMessage>>,
     requests: VecDeque<Arc<Request>>,
     /// Requests that its gateway answered, with their answers.
     answers: VecDeque<(Request, ReceivedResponse)>,
@@ -81,7 +81,7 @@ pub(crate) struct Adversary {
     /// The highest view and slot that any replica voted for, by engine instance.
     newest: BTreeMap<u32, (View, Slot)>,
     /// Payloads of invented proposals that a peer has requested.
-    pending_payloads: Vec<Sent>,
+    pending_payloads: Vec<PeerMessage>,
     rejoin: Option<Rejoin>,
     losses: u32,
     junk: u32,
@@ -131,7 +131,7 @@ impl Adversary {
     }
 
     /// Records an incoming message, to use it later.
-    pub(crate) fn observe(&mut self, message: &Arc<Sent>) {
+    pub(crate) fn observe(&mut self, message: &Arc<PeerMessage>) {
         self.learn(message);
         if self.pending_payloads.len() < HISTORY_MAX {
             self.pending_payloads.extend(reports::invented_payload(message));
@@ -174,7 +174,7 @@ impl Adversary {
         &mut self,
         engine: &Engine,
         to: &[ReplicaId],
-        message: Sent,
+        message: PeerMessage,
     ) -> Vec<Outgoing> {
         self.learn(&message);
         let mut outgoing = Vec::new();
@@ -219,7 +219,7 @@ impl Adversary {
     }
 
     /// Remembers the requests and rejoin reports in a message.
-    fn learn(&mut self, message: &Sent) {
+    fn learn(&mut self, message: &PeerMessage) {
         self.track_progress(message);
         match message {
             Message::Forward(all) => {
@@ -245,7 +245,12 @@ impl Adversary {
     }
 
     /// Returns the version of a message for one receiver. Equivocation splits the receivers in two.
-    fn message_for(&mut self, engine: &Engine, to: ReplicaId, message: &Arc<Sent>) -> Arc<Sent> {
+    fn message_for(
+        &mut self,
+        engine: &Engine,
+        to: ReplicaId,
+        message: &Arc<PeerMessage>,
+    ) -> Arc<PeerMessage> {
         if let Message::RejoinReport { nonce, report } = &**message
             && self.decides_to(Behaviour::InflateReports, 700)
         {
@@ -272,7 +277,7 @@ impl Adversary {
         Arc::new(Message::Engine(other))
     }
 
-    fn alter(&mut self, message: Sent) -> Sent {
+    fn alter(&mut self, message: PeerMessage) -> PeerMessage {
         let altered = match message {
             Message::Cosign(cosign) if self.decides_to(Behaviour::CosignWrongly, 500) => {
                 Message::Cosign(self.cosign_wrongly(cosign))
@@ -314,11 +319,11 @@ impl Adversary {
     }
 
     /// Flips one bit of a message. Returns `None` if the result does not decode.
-    fn corrupt(&mut self, message: &Sent) -> Option<Sent> {
+    fn corrupt(&mut self, message: &PeerMessage) -> Option<PeerMessage> {
         let mut bytes = message.to_wire();
         let at = usize::try_from(self.rng.below(bytes.len() as u64)).ok()?;
         *bytes.get_mut(at)? ^= 1 << self.rng.below(8);
-        Sent::from_wire(&bytes, bytes.len()).ok()
+        PeerMessage::from_wire(&bytes, bytes.len()).ok()
     }
 
     /// Validly signs a head with a wrong root. All Byzantine replicas choose the same root.
@@ -585,7 +590,7 @@ impl Adversary {
 
     /// Takes the next step of a needless rejoin: asks for reports, and offers them once it has a
     /// quorum.
-    fn claim_loss(&mut self) -> Option<Sent> {
+    fn claim_loss(&mut self) -> Option<PeerMessage> {
         if self.losses >= LOSSES_MAX || !self.decides_to(Behaviour::ClaimLoss, 500) {
             return None;
         }

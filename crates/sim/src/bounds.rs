@@ -51,8 +51,8 @@ pub fn check(usage: &[QueueUsage], peaks: &mut Peaks) -> Result<(), Violation> {
 /// Returns the usage of all queues and tables of a process.
 pub(crate) fn usage(process: &Process) -> Vec<QueueUsage> {
     let replica = process.replica();
-    let mut usage = replica.held();
-    usage.extend(replica.engine().held());
+    let mut usage = replica.queue_usage();
+    usage.extend(replica.engine().queue_usage());
     usage.push(QueueUsage::new("driver.queue", process.queued(), DRIVER_MAX));
     usage
 }

@@ -33,7 +33,7 @@ pub const SEEDS_MAX: u64 = 20_000;
 
 /// A way to draw a plan from a seed.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub enum Deal {
+pub enum PlanSource {
     /// The swarm's default plans.
     Swarm,
     /// A replica is away for a long time, and Byzantine replicas attack its catch-up.
@@ -54,7 +54,7 @@ pub enum Deal {
     Leaders,
 }
 
-impl Deal {
+impl PlanSource {
     /// All plan sources.
     pub const ALL: [Self; 9] = [
         Self::Swarm,
@@ -115,7 +115,7 @@ impl Deal {
     }
 }
 
-impl fmt::Display for Deal {
+impl fmt::Display for PlanSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
@@ -123,9 +123,9 @@ impl fmt::Display for Deal {
 
 /// A seed that fails.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Find {
+pub struct Finding {
     /// The source of its plan.
-    pub deal: Deal,
+    pub source: PlanSource,
     /// The seed.
     pub seed: u64,
     /// The number of replicas, or 0 if the run panicked.
@@ -138,15 +138,20 @@ pub struct Find {
 #[derive(Clone, Debug, Default)]
 pub struct SearchResult {
     /// The first seed that fails with the bug, and passes without.
-    pub found: Option<Find>,
+    pub found: Option<Finding>,
     /// Earlier seeds that also fail without the bug, with their failures in that case.
-    pub unsound: Vec<Find>,
+    pub failing_without_bug: Vec<Finding>,
 }
 
 /// Runs seeds with a bug until one fails that passes without it. The result does not depend on the
 /// number of threads.
 #[must_use]
-pub fn hunt(bug: Bug, source: Deal, seeds: Range<u64>, threads: NonZero<usize>) -> SearchResult {
+pub fn search(
+    bug: Bug,
+    source: PlanSource,
+    seeds: Range<u64>,
+    threads: NonZero<usize>,
+) -> SearchResult {
     let (next, end) = (AtomicU64::new(seeds.start), AtomicU64::new(seeds.end));
     let result = Mutex::new(SearchResult::default());
     let worker = || {
@@ -159,7 +164,7 @@ pub fn hunt(bug: Bug, source: Deal, seeds: Range<u64>, threads: NonZero<usize>) 
             let without = try_seed(None, source, seed);
             let mut result = result.lock().unwrap_or_else(PoisonError::into_inner);
             if let Some(without) = without {
-                result.unsound.push(without);
+                result.failing_without_bug.push(without);
             } else if result.found.as_ref().is_none_or(|known| seed < known.seed) {
                 // A lower seed may still be running on another thread, and wins if it fails.
                 end.fetch_min(seed, Ordering::Relaxed);
@@ -174,20 +179,20 @@ pub fn hunt(bug: Bug, source: Deal, seeds: Range<u64>, threads: NonZero<usize>) 
     });
     let mut result = result.into_inner().unwrap_or_else(PoisonError::into_inner);
     let before = result.found.as_ref().map_or(seeds.end, |finding| finding.seed);
-    result.unsound.retain(|finding| finding.seed < before);
-    result.unsound.sort_by_key(|finding| finding.seed);
+    result.failing_without_bug.retain(|finding| finding.seed < before);
+    result.failing_without_bug.sort_by_key(|finding| finding.seed);
     result
 }
 
 /// Runs one seed as [`search`] does, with or without a bug.
 #[must_use]
-pub fn try_seed(bug: Option<Bug>, source: Deal, number: u64) -> Option<Find> {
+pub fn try_seed(bug: Option<Bug>, source: PlanSource, number: u64) -> Option<Finding> {
     let _guard = seed(bug);
     let (n, failure) = match catch_panic(|| source.run(number)) {
         Ok((n, outcome)) => (n, outcome.failures.into_iter().next()?),
         Err(panic) => (0, Failure { at: Time::default(), violation: Check::Panic.broken(panic) }),
     };
-    Some(Find { deal: source, seed: number, n, failure })
+    Some(Finding { source, seed: number, n, failure })
 }
 
 #[cfg(test)]
@@ -198,15 +203,15 @@ mod tests {
     fn a_bug_is_found_at_the_same_seed_on_one_thread_and_on_three() {
         let search_with = |threads| {
             let threads = NonZero::new(threads).unwrap();
-            hunt(Bug::StaleRead, Deal::Swarm, 0..20, threads).found.unwrap()
+            search(Bug::StaleRead, PlanSource::Swarm, 0..20, threads).found.unwrap()
         };
         assert_eq!(search_with(1), search_with(3));
     }
 
     #[test]
     fn every_plan_source_passes_without_a_seeded_bug() {
-        for source in Deal::ALL {
-            assert_eq!(Deal::named(source.name()), Some(source));
+        for source in PlanSource::ALL {
+            assert_eq!(PlanSource::named(source.name()), Some(source));
             assert_eq!(try_seed(None, source, 1), None, "{source}");
         }
     }

@@ -4,14 +4,19 @@
 
 use crate::{
     cost::{Cpu, Operation, Work},
-    process::{Act, Process, Sent},
+    process::{Action, PeerMessage, Process},
 };
 use quorate_crypto::{Claim, Claims, Domain};
 use quorate_replica::Message;
 use quorate_types::{ReplicaId, Request};
 
 /// Returns the work to decode a message and, if the replica wants it, to verify its new signatures.
-pub(crate) fn read(cpu: &mut Cpu, process: &Process, from: ReplicaId, message: &Sent) -> Work {
+pub(crate) fn receive(
+    cpu: &mut Cpu,
+    process: &Process,
+    from: ReplicaId,
+    message: &PeerMessage,
+) -> Work {
     let (mut work, mut claims) = (Work::default(), Vec::new());
     work.add(Operation::DecodeByte, length(message));
     if process.replica().wants(from, message) {
@@ -30,7 +35,7 @@ pub(crate) fn read(cpu: &mut Cpu, process: &Process, from: ReplicaId, message: &
 pub(crate) fn round<'a>(
     cpu: &mut Cpu,
     domain: &Domain,
-    messages: impl Iterator<Item = &'a Sent>,
+    messages: impl Iterator<Item = &'a PeerMessage>,
 ) -> Work {
     let (mut work, mut claims) = (Work::default(), Vec::new());
     for message in messages {
@@ -42,7 +47,7 @@ pub(crate) fn round<'a>(
 }
 
 /// Returns the work to verify a client's request.
-pub(crate) fn take(cpu: &mut Cpu, domain: &Domain, request: &Request) -> Work {
+pub(crate) fn accept_request(cpu: &mut Cpu, domain: &Domain, request: &Request) -> Work {
     let (mut work, mut claims) = (Work::default(), Vec::new());
     request.claims(domain, &mut claims);
     verify(cpu, &claims, &mut work);
@@ -63,14 +68,14 @@ fn verify(cpu: &mut Cpu, claims: &[Claim], work: &mut Work) {
                 let new = all.filter(|it| cpu.is_new_signature(&it.signature)).count();
                 work.add(Operation::VerifyStrict, new as u64);
             }
-            Claim::Broken(_) => {}
+            Claim::Malformed(_) => {}
         }
     }
     work.add_claims(signatures);
 }
 
 /// Returns the work to handle an input, excluding its actions. `message` is set for a delivery.
-pub(crate) fn step(message: Option<&Sent>) -> Work {
+pub(crate) fn step(message: Option<&PeerMessage>) -> Work {
     let mut work = Work::default();
     work.add(Operation::Step, 1);
     let cosignatures = match message {
@@ -83,12 +88,12 @@ pub(crate) fn step(message: Option<&Sent>) -> Work {
 }
 
 /// Adds the protocol thread's work for one action.
-pub(crate) fn act(me: ReplicaId, add_action: &Act, work: &mut Work) {
+pub(crate) fn add_action(me: ReplicaId, add_action: &Action, work: &mut Work) {
     let message = match add_action {
-        Act::Appended { items, .. } => {
+        Action::Appended { items, .. } => {
             return work.add(Operation::Execute, items.len() as u64);
         }
-        Act::Send { message, .. } => message,
+        Action::Send { message, .. } => message,
         _ => return,
     };
     work.add(Operation::EncodeByte, length(message));
@@ -101,6 +106,6 @@ pub(crate) fn act(me: ReplicaId, add_action: &Act, work: &mut Work) {
 }
 
 /// Returns a message's length on the wire, in bytes, without encoding it.
-pub(crate) fn length(message: &Sent) -> u64 {
+pub(crate) fn length(message: &PeerMessage) -> u64 {
     borsh::object_length(message).map_or(0, |length| length as u64)
 }

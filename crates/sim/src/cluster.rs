@@ -206,7 +206,7 @@ impl Cluster {
     pub fn own_domain(&self) -> Domain {
         match self.engine.fault_model() {
             FaultModel::Bft => self.domain.clone(),
-            FaultModel::Hybrid => self.domain.clone().trusting(CounterKeys::new()),
+            FaultModel::Hybrid => self.domain.clone().with_counters(CounterKeys::new()),
         }
     }
 
@@ -229,9 +229,9 @@ impl Cluster {
             genesis: GENESIS,
             rules: ChainRules::NEWEST,
             coverage: Coverage::default(),
-            instances: self.instances,
-            lanes: self.engine.has_lanes(),
-            collects: self.engine.collects_cosignatures(self.committee.n()),
+            has_instances: self.instances,
+            has_lanes: self.engine.has_lanes(),
+            has_collectors: self.engine.collects_cosignatures(self.committee.n()),
             bootstrap: false,
             window: self.tuning.window,
             limits: self.limits.clone(),

@@ -24,7 +24,7 @@
 //! The disk model covers fsync. Start-up, HTTP and TLS at the gateway, copying in the kernel, and
 //! cache contention are not modelled.
 
-use quorate_crypto::Recent;
+use quorate_crypto::RecentSet;
 use quorate_types::{Signature, Time};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt, ops::AddAssign, sync::LazyLock, time::Duration};
@@ -98,7 +98,7 @@ pub struct Cpu {
     workers: Vec<Time>,
     thread: Time,
     /// Recently verified signatures, which are free to verify again, as in production.
-    recent: Recent<Signature>,
+    recent: RecentSet<Signature>,
 }
 
 impl Operation {
@@ -239,7 +239,7 @@ impl Cpu {
     #[must_use]
     pub fn new(costs: Costs) -> Self {
         let workers = vec![Time::default(); costs.workers];
-        Self { costs, workers, thread: Time::default(), recent: Recent::default() }
+        Self { costs, workers, thread: Time::default(), recent: RecentSet::default() }
     }
 
     /// Returns whether a signature was not verified recently, and marks it as verified.

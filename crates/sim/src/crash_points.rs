@@ -11,7 +11,7 @@ use crate::{
     plan::{Fault, Plan},
     rng::Rng,
     violation::Failure,
-    watch::Place,
+    watch::CrashSite,
     world::{CrashPlan, run_watched},
 };
 use quorate_protocol::EngineKind;
@@ -20,7 +20,7 @@ use std::{collections::BTreeMap, num::NonZero, time::Duration};
 
 /// What happens to a cluster of four replicas, of which one is watched.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub enum Course {
+pub enum CrashScenario {
     /// Nothing fails. A backup is watched.
     Steady,
     /// The primary crashes. The next primary is watched.
@@ -35,7 +35,7 @@ pub enum Course {
     Restart,
 }
 
-impl Course {
+impl CrashScenario {
     /// All scenarios.
     pub const ALL: [Self; 6] = [
         Self::Steady,
@@ -128,7 +128,7 @@ const DRAWN_POINT_MAX: u64 = 500;
 
 /// Which crash points to visit, and how.
 #[derive(Clone, Copy, Debug)]
-pub struct Effort {
+pub struct CrashOptions {
     /// The engine.
     pub engine: EngineKind,
     /// The distance between visited points.
@@ -143,25 +143,25 @@ pub struct Effort {
 
 /// The result of visiting a scenario's crash points.
 #[derive(Clone, Debug, Default)]
-pub struct Report {
+pub struct CrashReport {
     /// The number of runs in which the watched process crashed.
     pub points: u64,
     /// The same runs, by what the process was doing.
-    pub places: BTreeMap<Place, u64>,
+    pub sites: BTreeMap<CrashSite, u64>,
     /// The number of crash points in a run without a crash.
     pub passed: u64,
     /// The failed runs: the crash point, whether power was lost, and the failure.
     pub failures: Vec<(u64, bool, Failure)>,
 }
 
-impl Report {
+impl CrashReport {
     /// Adds another report.
-    pub fn absorb(&mut self, other: Self) {
+    pub fn merge(&mut self, other: Self) {
         self.points += other.points;
         self.passed += other.passed;
         self.failures.extend(other.failures);
-        for (site, count) in other.places {
-            *self.places.entry(site).or_default() += count;
+        for (site, count) in other.sites {
+            *self.sites.entry(site).or_default() += count;
         }
     }
 }
@@ -170,7 +170,7 @@ impl Report {
 #[must_use]
 pub fn run_random_crash(seed: u64) -> (u16, Outcome) {
     let mut rng = Rng::new(seed);
-    let (plan, at) = rng.pick(&Course::ALL).copied().unwrap_or(Course::Steady).plan();
+    let (plan, at) = rng.pick(&CrashScenario::ALL).copied().unwrap_or(CrashScenario::Steady).plan();
     let limit = Some(rng.range(1, DRAWN_POINT_MAX));
     let crash_plan = CrashPlan { id: at, limit, power: rng.permille(500), seed };
     (plan.n, run_watched(plan, crash_plan).0)
@@ -178,12 +178,12 @@ pub fn run_random_crash(seed: u64) -> (u16, Outcome) {
 
 /// Visits the crash points of a scenario.
 #[must_use]
-pub fn crash_points(scenario: Course, options: Effort) -> Report {
+pub fn crash_points(scenario: CrashScenario, options: CrashOptions) -> CrashReport {
     let (plan, at) = scenario.plan();
     let plan = plan.with_engine(options.engine);
     let crash_plan = |limit, power| CrashPlan { id: at, limit, power, seed: 0 };
     let (outcome, watch) = run_watched(plan.clone(), crash_plan(None, false));
-    let mut report = Report { passed: watch.passed, ..Report::default() };
+    let mut report = CrashReport { passed: watch.passed, ..CrashReport::default() };
     report.failures.extend(outcome.failures.into_iter().map(|it| (u64::MAX, false, it)));
     let one_in = usize::try_from(options.one_in.max(1)).unwrap_or(1);
     let limits: Vec<u64> = match options.at {
@@ -192,7 +192,7 @@ pub fn crash_points(scenario: Course, options: Effort) -> Report {
     };
     let parts = options.threads.get();
     let part = |first: usize| {
-        let mut sum = Report::default();
+        let mut sum = CrashReport::default();
         for &limit in limits.iter().skip(first).step_by(parts) {
             for seed in 0..=options.losses {
                 let power = seed > 0;
@@ -202,7 +202,7 @@ pub fn crash_points(scenario: Course, options: Effort) -> Report {
                 // A run is deterministic up to the crash, so the crash always happens.
                 let Some(site) = watch.died else { continue };
                 sum.points += 1;
-                *sum.places.entry(site).or_default() += 1;
+                *sum.sites.entry(site).or_default() += 1;
                 sum.failures.extend(outcome.failures.into_iter().map(|it| (limit, power, it)));
             }
         }
@@ -213,7 +213,7 @@ pub fn crash_points(scenario: Course, options: Effort) -> Report {
         let parts: Vec<_> = (0..parts).map(|first| scope.spawn(move || part(first))).collect();
         for part in parts {
             match part.join() {
-                Ok(part) => report.absorb(part),
+                Ok(part) => report.merge(part),
                 Err(panic) => std::panic::resume_unwind(panic),
             }
         }

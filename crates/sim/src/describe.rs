@@ -4,7 +4,7 @@ use crate::{
     machine_id::MachineId,
     plain::Plain as _,
     plan::Fault,
-    process::{Sent, TimerName},
+    process::{PeerMessage, TimerName},
 };
 use quorate_protocol::{
     dqbft, ordering,
@@ -62,7 +62,7 @@ pub fn short(digest: &Digest) -> String {
 
 /// Describes a message between replicas.
 #[must_use]
-pub fn describe(message: &Sent) -> Description {
+pub fn describe(message: &PeerMessage) -> Description {
     match message {
         Message::Engine(message) => describe_engine(message),
         Message::Forward(requests) => {

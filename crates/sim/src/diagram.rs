@@ -5,7 +5,7 @@
 
 use crate::{
     describe::Description,
-    journal::{Journal, Note, ReplicaState, What},
+    journal::{Journal, Note, NoteKind, ReplicaState},
     machine_id::MachineId,
 };
 use quorate_types::{ReplicaId, Time};
@@ -16,7 +16,7 @@ use std::{
 
 /// Which part of a run to draw.
 #[derive(Clone, Debug)]
-pub struct View {
+pub struct DiagramOptions {
     /// The diagram's title.
     pub title: String,
     /// The start time.
@@ -29,7 +29,7 @@ pub struct View {
     pub chatter: bool,
 }
 
-impl View {
+impl DiagramOptions {
     /// Selects the first 400 messages, without periodic ones.
     #[must_use]
     pub fn new(title: impl Into<String>) -> Self {
@@ -94,7 +94,7 @@ enum Lifeline {
 
 /// Draws a part of a run as SVG.
 #[must_use]
-pub fn draw(journal: &Journal, options: &View) -> String {
+pub fn draw(journal: &Journal, options: &DiagramOptions) -> String {
     let (notes, cut_off) = select_notes(journal, options);
     let mut drawing = Drawing::new(journal, &notes);
     for note in &notes {
@@ -104,15 +104,15 @@ pub fn draw(journal: &Journal, options: &View) -> String {
 }
 
 /// Returns the notes to draw, and whether the message limit cut them off.
-fn select_notes<'a>(journal: &'a Journal, options: &View) -> (Vec<&'a Note>, bool) {
+fn select_notes<'a>(journal: &'a Journal, options: &DiagramOptions) -> (Vec<&'a Note>, bool) {
     let (mut notes, mut messages) = (Vec::new(), 0);
     for note in
         journal.notes.iter().filter(|note| (options.from..=options.until).contains(&note.at))
     {
-        match &note.what {
-            What::Counted { .. } | What::Withheld { .. } => continue,
-            What::Sent { message, .. } if !options.chatter && is_chatter(message) => continue,
-            What::Sent { .. } => messages += 1,
+        match &note.kind {
+            NoteKind::Counted { .. } | NoteKind::Withheld { .. } => continue,
+            NoteKind::Sent { message, .. } if !options.chatter && is_chatter(message) => continue,
+            NoteKind::Sent { .. } => messages += 1,
             _ => {}
         }
         if messages > options.messages_max {
@@ -140,7 +140,7 @@ impl Axis {
         let mut latencies = Vec::new();
         for note in notes {
             moments.insert(note.at);
-            if let What::Sent { to, .. } = &note.what {
+            if let NoteKind::Sent { to, .. } = &note.kind {
                 for arrival in to.iter().flat_map(|(_, arrivals)| arrivals) {
                     moments.insert(*arrival);
                     latencies.push(arrival.since(note.at).as_secs_f64() * 1e3);
@@ -197,8 +197,10 @@ impl<'a> Drawing<'a> {
     fn new(journal: &'a Journal, notes: &[&Note]) -> Self {
         let clients: BTreeSet<usize> = notes
             .iter()
-            .filter_map(|note| match &note.what {
-                What::Asked { client, .. } | What::Answered { client, .. } => Some(*client),
+            .filter_map(|note| match &note.kind {
+                NoteKind::Requested { client, .. } | NoteKind::Answered { client, .. } => {
+                    Some(*client)
+                }
                 _ => None,
             })
             .collect();
@@ -232,7 +234,7 @@ impl<'a> Drawing<'a> {
     fn restore_initial_state(&mut self, first: Time) {
         let mut known: BTreeMap<MachineId, Option<ReplicaState>> = BTreeMap::new();
         for note in self.journal.notes.iter().take_while(|note| note.at < first) {
-            if let What::StateChanged { at, after, .. } = &note.what {
+            if let NoteKind::StateChanged { at, after, .. } = &note.kind {
                 known.insert(*at, *after);
             }
         }
@@ -259,26 +261,26 @@ impl<'a> Drawing<'a> {
 
     fn note(&mut self, note: &Note) {
         let y = self.axis.y(note.at);
-        match &note.what {
-            What::Sent { from, message, tampered, to } => {
+        match &note.kind {
+            NoteKind::Sent { from, message, tampered, to } => {
                 self.sent(y, *from, message, *tampered, to)
             }
-            What::StateChanged { at, before, after, .. } => {
+            NoteKind::StateChanged { at, before, after, .. } => {
                 self.state_changed(y, *at, before.as_ref(), after.as_ref())
             }
-            What::Asked { client, at, request, accepted } => {
+            NoteKind::Requested { client, at, request, accepted } => {
                 let (from, to) = (Lifeline::Client(*client), Lifeline::Machine(*at));
                 let text = if *accepted { request.clone() } else { format!("{request} (refused)") };
                 self.client_arrow(y, from, to, &text, "asks");
             }
-            What::Answered { client, at, answer, accepted } => {
+            NoteKind::Answered { client, at, answer, accepted } => {
                 let (from, to) = (Lifeline::Machine(*at), Lifeline::Client(*client));
                 let text = if *accepted { answer } else { "rejected" };
                 self.client_arrow(y, from, to, text, "answers");
             }
-            What::Fault(text) => self.banner(y, text, "#b91c1c"),
-            What::Failed(failure) => self.banner(y, &failure.violation.to_string(), ALARM),
-            What::Withheld { .. } | What::Counted { .. } => {}
+            NoteKind::Fault(text) => self.banner(y, text, "#b91c1c"),
+            NoteKind::Failed(failure) => self.banner(y, &failure.violation.to_string(), ALARM),
+            NoteKind::Withheld { .. } | NoteKind::Counted { .. } => {}
         }
     }
 
@@ -490,7 +492,7 @@ impl<'a> Drawing<'a> {
         MARGIN + (self.lines.len().max(2) as f64 - 1.0) * COLUMN + 150.0
     }
 
-    fn finish(mut self, options: &View, cut_off: bool) -> String {
+    fn finish(mut self, options: &DiagramOptions, cut_off: bool) -> String {
         let bottom = self.last + 26.0;
         let machines: Vec<MachineId> = self.leads.keys().copied().collect();
         machines.into_iter().for_each(|at| self.end_leading(at, bottom));
@@ -589,7 +591,7 @@ impl<'a> Drawing<'a> {
         }
     }
 
-    fn write_legend(&self, out: &mut String, y: f64, options: &View, cut_off: bool) {
+    fn write_legend(&self, out: &mut String, y: f64, options: &DiagramOptions, cut_off: bool) {
         let mut x = 24.0;
         for &group in &self.groups {
             let (name, colour, _) = GROUPS[group];
@@ -645,10 +647,10 @@ fn escaped(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{journal::recorded, scenario::Scenario};
+    use crate::{journal::run_recorded, scenario::Scenario};
 
     fn journal(name: &str) -> Journal {
-        recorded(Scenario::named(name).unwrap().plan(1, None)).1
+        run_recorded(Scenario::named(name).unwrap().plan(1, None)).1
     }
 
     /// Returns whether all tags are properly nested and closed.
@@ -668,7 +670,7 @@ mod tests {
     #[test]
     fn every_scenario_can_be_drawn() {
         for scenario in Scenario::ALL {
-            let svg = draw(&journal(scenario.name), &View::new("a <run> & more"));
+            let svg = draw(&journal(scenario.name), &DiagramOptions::new("a <run> & more"));
             assert!(is_well_formed(&svg), "{}", scenario.name);
             assert!(svg.contains("a &lt;run&gt; &amp; more"));
             assert!(!svg.contains("NaN") && !svg.contains("inf"), "{}", scenario.name);
@@ -678,15 +680,18 @@ mod tests {
     #[test]
     fn a_diagram_shows_the_events_within_its_limits() {
         let journal = journal("view-change");
-        let all = draw(&journal, &View::new("all"));
+        let all = draw(&journal, &DiagramOptions::new("all"));
         for part in ["PrePrepare v0 s1", "Commit v0 s1", "NewView v1", "in view 1", "crash: r0"] {
             assert!(all.contains(part), "{part}");
         }
         assert!(!all.contains("Progress"));
-        assert!(draw(&journal, &View { chatter: true, ..View::new("all") }).contains("Progress"));
-        let few = draw(&journal, &View { messages_max: 5, ..View::new("few") });
+        assert!(
+            draw(&journal, &DiagramOptions { chatter: true, ..DiagramOptions::new("all") })
+                .contains("Progress")
+        );
+        let few = draw(&journal, &DiagramOptions { messages_max: 5, ..DiagramOptions::new("few") });
         assert!(few.contains("cut off after 5 messages") && !few.contains("NewView"));
-        let until = View { until: Time(300_000_000), ..View::new("first") };
+        let until = DiagramOptions { until: Time(300_000_000), ..DiagramOptions::new("first") };
         assert!(!draw(&journal, &until).contains("crash"));
     }
 }

@@ -8,7 +8,7 @@
 use crate::{
     halt::Halt,
     machine_id::MachineId,
-    process::{Process, Work},
+    process::{DiskWork, Process},
     rng::Rng,
     violation::Check,
     watch::CrashWatch,
@@ -46,7 +46,7 @@ pub enum DiskFault {
     Strikes {
         /// What happens to it.
         #[serde(with = "crate::plain")]
-        fault: memory_disk::Fault,
+        fault: memory_disk::InjectedFault,
         /// The number of operations of the same kind that succeed first.
         after: u64,
     },
@@ -67,9 +67,9 @@ impl DiskFault {
         match rng.below(8) {
             0 | 1 => Self::Full { room: rng.below(6_000) },
             2 => Self::ReadOnly,
-            3 => fails(memory_disk::Fault::SyncError, rng.below(20)),
-            4 => fails(memory_disk::Fault::WriteError, rng.below(60)),
-            5 => fails(memory_disk::Fault::ReadError, rng.below(30)),
+            3 => fails(memory_disk::InjectedFault::SyncError, rng.below(20)),
+            4 => fails(memory_disk::InjectedFault::WriteError, rng.below(60)),
+            5 => fails(memory_disk::InjectedFault::ReadError, rng.below(30)),
             _ => Self::Slow,
         }
     }
@@ -79,9 +79,9 @@ impl DiskFault {
     pub fn draw_silent(rng: &mut Rng) -> Self {
         let after = rng.below(40);
         match rng.below(6) {
-            0 => Self::Strikes { fault: memory_disk::Fault::LostWrite, after },
-            1 => Self::Strikes { fault: memory_disk::Fault::ForgottenWrite, after },
-            2 => Self::Strikes { fault: memory_disk::Fault::MisdirectedWrite, after },
+            0 => Self::Strikes { fault: memory_disk::InjectedFault::LostWrite, after },
+            1 => Self::Strikes { fault: memory_disk::InjectedFault::ForgottenWrite, after },
+            2 => Self::Strikes { fault: memory_disk::InjectedFault::MisdirectedWrite, after },
             3 => Self::IgnoresSyncs,
             _ => Self::Rots { bits: rng.range(1, 6) },
         }
@@ -183,9 +183,9 @@ impl World {
         let seed = self.disks.rng.draw();
         let machine = &mut self.machines[id.position()];
         match kind {
-            DiskFault::Strikes { fault, after } => machine.disk.strike_after(after, fault),
+            DiskFault::Strikes { fault, after } => machine.disk.inject_after(after, fault),
             DiskFault::Rots { bits } => (0..bits).for_each(|bit| {
-                machine.disk.rot(seed.wrapping_add(bit));
+                machine.disk.flip_random_bit(seed.wrapping_add(bit));
             }),
             DiskFault::Full { .. }
             | DiskFault::ReadOnly
@@ -205,7 +205,7 @@ impl World {
     fn apply_lasting_fault(&mut self, id: MachineId) {
         let machine = &mut self.machines[id.position()];
         match machine.disk_state.lasting_fault {
-            Some(DiskFault::Full { room }) => machine.disk.limit_room(Some(room)),
+            Some(DiskFault::Full { room }) => machine.disk.limit_space(Some(room)),
             Some(DiskFault::ReadOnly) => machine.disk.set_read_only(true),
             Some(DiskFault::IgnoresSyncs) => machine.disk.ignore_syncs(true),
             Some(DiskFault::Slow) => {
@@ -222,7 +222,7 @@ impl World {
     pub(crate) fn end_disk_fault(&mut self, id: MachineId) {
         let machine = &mut self.machines[id.position()];
         machine.disk_state.lasting_fault = None;
-        machine.disk.limit_room(None);
+        machine.disk.limit_space(None);
         machine.disk.set_read_only(false);
         machine.disk.ignore_syncs(false);
         if let Some(process) = &mut machine.process {
@@ -247,7 +247,7 @@ impl World {
     }
 
     /// Draws the duration of a disk operation.
-    pub(crate) fn disk_time(&mut self, id: MachineId, work: Work) -> Duration {
+    pub(crate) fn disk_time(&mut self, id: MachineId, work: DiskWork) -> Duration {
         let slow = self.machines[id.position()].disk_state.is_slow();
         let rng = &mut self.disks.rng;
         let max = u64::try_from(self.plan.fsync_max.as_nanos()).unwrap_or(1);
@@ -257,9 +257,9 @@ impl World {
             false => 0,
         };
         match work {
-            Work::Write => Duration::from_nanos(rng.below(writing)),
-            Work::Sync => Duration::from_nanos(sync + rng.below(writing)),
-            Work::Wait => RETRY_PAUSE,
+            DiskWork::Write => Duration::from_nanos(rng.below(writing)),
+            DiskWork::Sync => Duration::from_nanos(sync + rng.below(writing)),
+            DiskWork::Wait => RETRY_PAUSE,
         }
     }
 
@@ -278,7 +278,7 @@ impl World {
             return false;
         }
         machine.disk_state.read = true;
-        let delay = self.read_time(id) + self.disk_time(id, Work::Sync);
+        let delay = self.read_time(id) + self.disk_time(id, DiskWork::Sync);
         self.schedule(self.now.plus(delay), Event::Start { id });
         true
     }
@@ -286,7 +286,7 @@ impl World {
     /// Counts the faults that actually occurred on a disk.
     pub(crate) fn collect_disk_faults(&mut self, id: MachineId) {
         let machine = &mut self.machines[id.position()];
-        for (name, count) in machine.disk.take_struck() {
+        for (name, count) in machine.disk.take_fault_counts() {
             *self.outcome.injected.entry(name).or_default() += count;
             machine.disk_state.corrupted |= SILENT_FAULTS.contains(&name);
             machine.disk_state.failed |= name != "disk-torn";

@@ -24,7 +24,7 @@ const WARM_UP_DIVISOR: usize = 4;
 
 /// The configuration of a load run.
 #[derive(Clone, Debug)]
-pub struct Setting {
+pub struct FleetConfig {
     /// The ordering engine.
     pub engine: EngineKind,
     /// The number of replicas.
@@ -66,14 +66,14 @@ pub struct Answer {
     /// The time since the first request.
     pub at: Duration,
     /// How long the client waited.
-    pub took: Duration,
+    pub latency: Duration,
     /// The gateway that answered.
     pub gateway: usize,
 }
 
 /// The result of a load run.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Load {
+pub struct LoadReport {
     /// All answers, in order.
     pub answers: Vec<Answer>,
     /// Bytes that each machine sent.
@@ -84,7 +84,7 @@ pub struct Load {
     pub busiest: f64,
 }
 
-impl Load {
+impl LoadReport {
     fn counted(&self) -> &[Answer] {
         &self.answers[self.answers.len() / WARM_UP_DIVISOR..]
     }
@@ -104,13 +104,13 @@ impl Load {
     #[must_use]
     pub fn median(&self, includes: impl Fn(usize) -> bool) -> Duration {
         let answers = self.counted().iter().filter(|answer| includes(answer.gateway));
-        let mut all: Vec<Duration> = answers.map(|answer| answer.took).collect();
+        let mut all: Vec<Duration> = answers.map(|answer| answer.latency).collect();
         all.sort_unstable();
         all.get(all.len() / 2).copied().unwrap_or_default()
     }
 }
 
-impl Setting {
+impl FleetConfig {
     /// Configures 512-byte writes in batches of 200, at 1 Gbit/s, across ten regions.
     #[must_use]
     pub fn worldwide(engine: EngineKind, replicas: u16) -> Self {
@@ -135,7 +135,7 @@ impl Setting {
     ///
     /// # Errors
     /// The reason why the run could not finish.
-    pub fn run(&self) -> Result<Load, String> {
+    pub fn run(&self) -> Result<LoadReport, String> {
         Fleet::start(self)?.run()
     }
 

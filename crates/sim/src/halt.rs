@@ -40,7 +40,7 @@ pub(crate) enum StorageFailure {
 impl StorageFailure {
     fn of(code: &'static str, error: &impl ToString, disk: Option<&DiskError>) -> Self {
         match disk {
-            Some(error) if error.is_passing() => Self::NoSpace,
+            Some(error) if error.is_transient() => Self::NoSpace,
             _ => Self::Fatal(Halt::new(code, error.to_string())),
         }
     }

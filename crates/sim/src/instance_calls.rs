@@ -7,7 +7,7 @@ use crate::{
     violation::Check,
     world::{Event, World},
 };
-use quorate_replica::Heard;
+use quorate_replica::Comparison;
 use quorate_types::{Call, ReplicaId, Slot};
 
 impl World {
@@ -48,13 +48,19 @@ impl World {
 
     /// Checks a replica's judgement of an instance. While at most f instances are faulty, no
     /// correct replica may find a correct instance silent or different.
-    pub(crate) fn on_heard(&mut self, id: MachineId, slot: Slot, owner: ReplicaId, heard: Heard) {
+    pub(crate) fn on_heard(
+        &mut self,
+        id: MachineId,
+        slot: Slot,
+        owner: ReplicaId,
+        heard: Comparison,
+    ) {
         self.outcome.count_checked(match heard {
-            Heard::Agrees => "copies-that-agree",
-            Heard::Silent => "copies-that-are-silent",
-            Heard::Differs => "copies-that-differ",
+            Comparison::Agrees => "copies-that-agree",
+            Comparison::Silent => "copies-that-are-silent",
+            Comparison::Differs => "copies-that-differ",
         });
-        let is_misjudged = heard != Heard::Agrees
+        let is_misjudged = heard != Comparison::Agrees
             && self.is_correct(id)
             && !self.instance_health.is_bad(owner)
             && !self.instance_health.tolerance().no_agreement;

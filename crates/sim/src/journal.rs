@@ -10,7 +10,7 @@ use crate::{
     machine_id::MachineId,
     outcome::{Counts, Outcome},
     plan::Plan,
-    process::Sent,
+    process::PeerMessage,
     swarm::catch_panic,
     violation::{Check, Failure},
     world::{Event, InFlight, World},
@@ -39,12 +39,12 @@ pub struct Note {
     /// When it happened.
     pub at: Time,
     /// What happened.
-    pub what: What,
+    pub kind: NoteKind,
 }
 
 /// The kinds of notes.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum What {
+pub enum NoteKind {
     /// A replica sent a message.
     Sent {
         /// The sender.
@@ -78,7 +78,7 @@ pub enum What {
         cause: String,
     },
     /// A client sent a request to a gateway.
-    Asked {
+    Requested {
         /// The client.
         client: usize,
         /// The gateway.
@@ -199,11 +199,11 @@ impl ReplicaState {
 
 /// Runs a plan and records its trace. A panic counts as a failure, and ends the trace.
 #[must_use]
-pub fn recorded(plan: Plan) -> (Outcome, Journal) {
+pub fn run_recorded(plan: Plan) -> (Outcome, Journal) {
     let mut world = match World::from_plan(plan) {
         Ok(world) => world,
         Err(failure) => {
-            let notes = vec![Note { at: failure.at, what: What::Failed(failure.clone()) }];
+            let notes = vec![Note { at: failure.at, kind: NoteKind::Failed(failure.clone()) }];
             let outcome = Outcome { failures: vec![failure], ..Outcome::default() };
             return (outcome, Journal { notes, ..Journal::default() });
         }
@@ -216,7 +216,7 @@ pub fn recorded(plan: Plan) -> (Outcome, Journal) {
     }
     let mut journal = world.journal.take().map(|journal| *journal).unwrap_or_default();
     for failure in &world.outcome.failures {
-        journal.notes.push(Note { at: failure.at, what: What::Failed(failure.clone()) });
+        journal.notes.push(Note { at: failure.at, kind: NoteKind::Failed(failure.clone()) });
     }
     (world.outcome, journal)
 }
@@ -239,16 +239,16 @@ impl World {
             Event::Timer { timer, .. } => describe::timer(timer).to_owned(),
             Event::Fault(fault) => {
                 let text = describe::fault(fault, |at| self.name(at));
-                self.note(What::Fault(text.clone()));
+                self.note(NoteKind::Fault(text.clone()));
                 text
             }
             Event::Heal => {
-                self.note(What::Fault("everything is healed".to_owned()));
+                self.note(NoteKind::Fault("everything is healed".to_owned()));
                 "everything is healed".to_owned()
             }
             Event::RestoreLinks { links } => {
                 let links = describe::links(links, |at| self.name(at));
-                self.note(What::Fault(format!("links restored: {links}")));
+                self.note(NoteKind::Fault(format!("links restored: {links}")));
                 "restored links".to_owned()
             }
             Event::Start { .. } => "its start".to_owned(),
@@ -281,8 +281,8 @@ impl World {
             if before != after {
                 journal.states[at.position()] = after;
                 let cause = journal.cause.clone();
-                let kind = What::StateChanged { at, before, after, cause };
-                changes.push(Note { at: self.now, what: kind });
+                let kind = NoteKind::StateChanged { at, before, after, cause };
+                changes.push(Note { at: self.now, kind });
             }
         }
         journal.notes.splice(journal.event_start..journal.event_start, changes);
@@ -311,7 +311,7 @@ impl World {
     ) {
         let Some(intent) = intent else { return };
         let mut groups: Vec<(Description, Vec<Arrivals>)> = Vec::new();
-        let mut known: BTreeMap<*const Sent, Description> = BTreeMap::new();
+        let mut known: BTreeMap<*const PeerMessage, Description> = BTreeMap::new();
         for (to, message, arrivals) in deliveries {
             let description =
                 known.entry(Arc::as_ptr(&message)).or_insert_with(|| describe(&message));
@@ -328,16 +328,16 @@ impl World {
         let missed = intent.to.iter().flat_map(|&to| self.layout.machines_of(to));
         let missed: Vec<MachineId> = missed.filter(|at| !received(at)).collect();
         if !missed.is_empty() {
-            self.note(What::Withheld { from, message: intent.message.clone(), to: missed });
+            self.note(NoteKind::Withheld { from, message: intent.message.clone(), to: missed });
         }
         for (message, to) in groups {
             let tampered = message != intent.message;
-            self.note(What::Sent { from, message, tampered, to });
+            self.note(NoteKind::Sent { from, message, tampered, to });
         }
     }
 
     /// Describes a message before an adversary can alter it.
-    pub(crate) fn intent(&self, message: &Sent, to: &[ReplicaId]) -> Option<Intent> {
+    pub(crate) fn intent(&self, message: &PeerMessage, to: &[ReplicaId]) -> Option<Intent> {
         self.journal.as_ref().map(|_| {
             let message = describe(message);
             Intent { message, to: to.to_vec() }
@@ -350,7 +350,7 @@ impl World {
             && let Some(entry) = self.history.get(operation)
         {
             let (client, request) = (entry.client, request_line(&entry.request));
-            self.note(What::Asked { client, at, request, accepted });
+            self.note(NoteKind::Requested { client, at, request, accepted });
         }
     }
 
@@ -366,13 +366,13 @@ impl World {
             && let Some(entry) = self.history.get(operation)
         {
             let client = entry.client;
-            self.note(What::Answered { client, at, answer: answer(), accepted });
+            self.note(NoteKind::Answered { client, at, answer: answer(), accepted });
         }
     }
 
-    fn note(&mut self, kind: What) {
+    fn note(&mut self, kind: NoteKind) {
         if let Some(journal) = &mut self.journal {
-            journal.notes.push(Note { at: self.now, what: kind });
+            journal.notes.push(Note { at: self.now, kind });
         }
     }
 }
@@ -384,7 +384,7 @@ pub(crate) struct Intent {
 }
 
 /// A receiver, the version of a message that it gets, and the arrival times.
-pub(crate) type Delivery = (MachineId, Arc<Sent>, Vec<Time>);
+pub(crate) type Delivery = (MachineId, Arc<PeerMessage>, Vec<Time>);
 
 impl Journal {
     /// Returns the name of a machine.
@@ -396,18 +396,18 @@ impl Journal {
     /// Formats a note as one line, without its time.
     #[must_use]
     pub fn line(&self, note: &Note) -> String {
-        match &note.what {
-            What::Sent { from, message, tampered, to } => {
+        match &note.kind {
+            NoteKind::Sent { from, message, tampered, to } => {
                 let deliveries: Vec<_> =
                     to.iter().map(|(to, at)| self.format_delivery(note.at, *to, at)).collect();
                 let tampered = if *tampered { "  (tampered)" } else { "" };
                 format!("{} -> {}: {message}{tampered}", self.name(*from), deliveries.join(", "))
             }
-            What::Withheld { from, message, to } => {
+            NoteKind::Withheld { from, message, to } => {
                 let to: Vec<_> = to.iter().map(|to| self.name(*to)).collect();
                 format!("{} withholds from {}: {message}", self.name(*from), to.join(" "))
             }
-            What::StateChanged { at, before, after, cause } => {
+            NoteKind::StateChanged { at, before, after, cause } => {
                 let name = self.name(*at);
                 match (before, after) {
                     (Some(before), Some(after)) => {
@@ -417,18 +417,18 @@ impl Journal {
                     (_, None) => format!("{name} is down  <- {cause}"),
                 }
             }
-            What::Asked { client, at, request, accepted } => {
+            NoteKind::Requested { client, at, request, accepted } => {
                 let accepted = if *accepted { "" } else { " (not accepted)" };
                 format!("c{client} asks {}{accepted}: {request}", self.name(*at))
             }
-            What::Answered { client, at, answer, accepted } => {
+            NoteKind::Answered { client, at, answer, accepted } => {
                 let accepted = if *accepted { "" } else { " (rejected)" };
                 format!("{} answers c{client}{accepted}: {answer}", self.name(*at))
             }
-            What::Fault(fault) => format!("*** {fault}"),
-            What::Counted { name, count: 1 } => format!("  + {name}"),
-            What::Counted { name, count } => format!("  + {name}, {count} times"),
-            What::Failed(failure) => format!("!!! {}", failure.violation),
+            NoteKind::Fault(fault) => format!("*** {fault}"),
+            NoteKind::Counted { name, count: 1 } => format!("  + {name}"),
+            NoteKind::Counted { name, count } => format!("  + {name}, {count} times"),
+            NoteKind::Failed(failure) => format!("!!! {}", failure.violation),
         }
     }
 
@@ -445,13 +445,13 @@ impl Journal {
 
 /// Adds a count to the last note if that has the same name, or else as a new note.
 fn add_count(notes: &mut Vec<Note>, at: Time, name: &'static str, count: u64) {
-    if let Some(Note { what: What::Counted { name: last, count: sum }, .. }) = notes.last_mut()
+    if let Some(Note { kind: NoteKind::Counted { name: last, count: sum }, .. }) = notes.last_mut()
         && *last == name
     {
         *sum += count;
         return;
     }
-    notes.push(Note { at, what: What::Counted { name, count } });
+    notes.push(Note { at, kind: NoteKind::Counted { name, count } });
 }
 
 /// Formats a duration in milliseconds, with three decimals.
@@ -479,7 +479,7 @@ mod tests {
     fn recording_does_not_change_a_run() {
         for (name, seed) in [("swarm", 3), ("swarm", 11), ("lost-disk", 1), ("twins", 2)] {
             let plan = Scenario::named(name).unwrap().plan(seed, None);
-            let (outcome, journal) = recorded(plan.clone());
+            let (outcome, journal) = run_recorded(plan.clone());
             assert_eq!(outcome, run(plan), "{name}");
             assert!(journal.notes.len() > 100, "{name}");
         }
@@ -491,7 +491,7 @@ mod tests {
         let mut plan = Scenario::named("calm").unwrap().plan(0, Some(4));
         (plan.clients, plan.requests) = (1, 1);
         plan.healed = Time(50_000_000);
-        let text = recorded(plan).1.to_string();
+        let text = run_recorded(plan).1.to_string();
         let file = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/calm.txt");
         if std::env::var_os("QUORATE_REWRITE").is_some_and(|it| it == "1") {
             std::fs::write(file, &text).unwrap();
@@ -514,7 +514,7 @@ mod tests {
                 empty: false,
             },
         )];
-        let (outcome, journal) = recorded(plan);
+        let (outcome, journal) = run_recorded(plan);
         assert_eq!(outcome.failures[0].violation.check, Check::Panic);
         let text = journal.to_string();
         assert!(text.lines().last().unwrap().contains("!!! panic: "), "{text}");

@@ -11,7 +11,7 @@ use crate::{
     machine_id::MachineId,
     network::Network,
     plan::Plan,
-    process::Sent,
+    process::PeerMessage,
     rng::Rng,
     roles::FaultShares,
     violation::{Check, Violation},
@@ -50,7 +50,11 @@ impl World {
     /// Checks a correct replica's view-change message. The replica may replace a leader that is
     /// faulty, or that the faulty replicas kept behind a certified state. It may also replace any
     /// leader to return a lane to its owner.
-    pub(crate) fn check_blame(&mut self, id: MachineId, message: &Sent) -> Result<(), Violation> {
+    pub(crate) fn check_blame(
+        &mut self,
+        id: MachineId,
+        message: &PeerMessage,
+    ) -> Result<(), Violation> {
         let Message::Engine(EngineMessage { instance, body }) = message else { return Ok(()) };
         let to = match body {
             Body::ViewChange(view_change) => view_change.view,

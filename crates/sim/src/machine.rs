@@ -13,7 +13,7 @@ use crate::{
     instance::SimulatedInstance,
     machine_id::MachineId,
     plan::Plan,
-    process::{Act, PageRequest, Process, Sent, TimerName},
+    process::{Action, PageRequest, PeerMessage, Process, TimerName},
     rng::Rng,
     watch::CrashWatch,
     world::{Event, World},
@@ -61,7 +61,7 @@ pub(crate) struct Machine {
 /// An input to a process.
 #[derive(Debug)]
 pub(crate) enum Input {
-    Deliver { from: ReplicaId, message: Arc<Sent> },
+    Deliver { from: ReplicaId, message: Arc<PeerMessage> },
     Timer { timer: TimerName, armed: u64 },
     DiskDone,
     Saved,
@@ -168,7 +168,7 @@ impl World {
     }
 
     /// Performs the actions of a finished input, and starts the next input.
-    pub(crate) fn on_done(&mut self, id: MachineId, incarnation: u64, mut actions: Vec<Act>) {
+    pub(crate) fn on_done(&mut self, id: MachineId, incarnation: u64, mut actions: Vec<Action>) {
         if self.machines[id.position()].incarnation == incarnation {
             self.machines[id.position()].is_busy = false;
             self.perform(id, &mut actions);
@@ -190,11 +190,11 @@ impl World {
         let mut actions = Vec::new();
         self.handle(id, input, &mut actions);
         let (replica, now) = (self.replica_of(id), self.now);
-        actions.iter().for_each(|action| charge::act(replica, action, &mut work));
+        actions.iter().for_each(|action| charge::add_action(replica, action, &mut work));
         // The checks must see these actions even if the process crashes before it finishes.
         let happened =
-            |action: &mut Act| matches!(action, Act::Appended { .. } | Act::Certified(_));
-        let mut happened: Vec<Act> = actions.extract_if(.., happened).collect();
+            |action: &mut Action| matches!(action, Action::Appended { .. } | Action::Certified(_));
+        let mut happened: Vec<Action> = actions.extract_if(.., happened).collect();
         self.perform(id, &mut happened);
         let machine = &mut self.machines[id.position()];
         let done = machine.cpu.as_mut().map_or(now, |cpu| cpu.handle(now, &work));
@@ -203,7 +203,7 @@ impl World {
         self.schedule(done, Event::Done { id, incarnation, actions });
     }
 
-    fn handle(&mut self, id: MachineId, input: Input, actions: &mut Vec<Act>) {
+    fn handle(&mut self, id: MachineId, input: Input, actions: &mut Vec<Action>) {
         let misbehaves = self.is_adversary_active();
         let (now, machine) = (self.now, &mut self.machines[id.position()]);
         let Some(process) = &mut machine.process else { return };
@@ -224,8 +224,8 @@ impl World {
                     process.handle(now, ReplicaInput::Timer(timer), actions);
                 }
             }
-            Input::DiskDone => process.worked(actions),
-            Input::Saved => process.saved(actions),
+            Input::DiskDone => process.on_disk_done(actions),
+            Input::Saved => process.on_snapshot_saved(actions),
             Input::Page(page) => process.serve_page(page, actions),
             Input::Link { peer, up } => {
                 self.outcome.count_injected(if up { "link-up" } else { "link-down" });
@@ -252,8 +252,8 @@ impl World {
 /// Returns the worker pool's work for an input.
 fn verification_work(cpu: &mut Cpu, process: &Process, input: &Input) -> Work {
     match input {
-        Input::Deliver { from, message } => charge::read(cpu, process, *from, message),
-        Input::Submit { request, .. } => charge::take(cpu, process.domain(), request),
+        Input::Deliver { from, message } => charge::receive(cpu, process, *from, message),
+        Input::Submit { request, .. } => charge::accept_request(cpu, process.domain(), request),
         _ => Work::default(),
     }
 }

@@ -123,7 +123,7 @@ impl Plain for Duration {
     }
 }
 
-impl Plain for memory_disk::Fault {
+impl Plain for memory_disk::InjectedFault {
     type Form = String;
 
     fn to_plain(&self) -> String {

@@ -9,18 +9,19 @@ use crate::{
     cluster::{Cluster, SharedCounter},
     halt::{Halt, StorageFailure},
     recovery::Opened,
-    watch::{CrashWatch, Place},
+    watch::{CrashSite, CrashWatch},
 };
 use quorate_crypto::{
-    Counter, Domain, Forged, Inbound, Verifier,
-    counter::{Backend as _, Certified, CounterError, Request},
+    Counter, Domain, ForgedMessage, Inbound, Verifier,
+    counter::{CertifyRequest, CounterBackend as _, CounterCertificate, CounterError},
     verify_one,
 };
 use quorate_ledger::{Log, LogError, LogReader, MemoryDisk, Seal, Snapshots, Wal};
 use quorate_protocol::To;
 use quorate_replica::{
-    Effect, Heard, Input, Message, Replica, Reply, Signatures, Snapshot, Submission, Ticket, Timer,
-    entries::{Question, answer},
+    Comparison, Effect, Input, Message, Replica, Reply, Signatures, Snapshot, Submission, Ticket,
+    Timer,
+    entries::{EntriesRequest, answer},
 };
 use quorate_types::{
     Call, Digest, Index, LogItem, ReplicaId, Request as HttpRequest, Slot, StableCertificate, Time,
@@ -34,7 +35,7 @@ use std::{
 /// The engine under test.
 pub(crate) type Engine = quorate_protocol::Engine;
 /// A message between simulated replicas.
-pub(crate) type Sent = Message<<Engine as quorate_protocol::Protocol>::Message>;
+pub(crate) type PeerMessage = Message<<Engine as quorate_protocol::Protocol>::Message>;
 /// Identifies a timer.
 pub(crate) type TimerName = Timer<<Engine as quorate_protocol::Protocol>::Timer>;
 
@@ -52,13 +53,13 @@ const FRONT_WRITES: u64 = 24;
 
 /// An action that a process asks the simulator to perform.
 #[derive(Debug)]
-pub(crate) enum Act {
+pub(crate) enum Action {
     /// Deliver a message.
-    Send { to: To, message: Box<Sent> },
+    Send { to: To, message: Box<PeerMessage> },
     /// Set a timer, or cancel it if `after` is `None`.
     Timer { timer: TimerName, after: Option<std::time::Duration> },
     /// Start a disk operation, and call [`Process::on_disk_done`] when it ends.
-    Work(Work),
+    Disk(DiskWork),
     /// Start saving a snapshot, and call [`Process::on_snapshot_saved`] when that ends.
     Save,
     /// Start reading a page of the log, and call [`Process::serve_page`] when that ends.
@@ -70,7 +71,7 @@ pub(crate) enum Act {
     /// A slot's outcome is agreed. `kept_up` says for each call whether the instance matched it.
     Agreed { slot: Slot, kept_up: Vec<bool> },
     /// The replica learned how the instance of `replica` compares with a slot's outcome.
-    Heard { slot: Slot, replica: ReplicaId, heard: Heard },
+    Heard { slot: Slot, replica: ReplicaId, heard: Comparison },
     /// Items were appended to the log.
     Appended { from: Index, items: Arc<Vec<LogItem>> },
     /// A certificate was stored.
@@ -80,7 +81,7 @@ pub(crate) enum Act {
     /// The replica became ready to serve clients, or stopped being ready.
     Ready(bool),
     /// A peer delivered a message whose signatures do not verify.
-    Forged(Forged),
+    Forged(ForgedMessage),
     /// The replica accuses a peer.
     Accuse(quorate_protocol::Accusation),
     /// The process stopped by itself.
@@ -91,7 +92,7 @@ pub(crate) enum Act {
 
 /// A disk operation that takes time.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Work {
+pub(crate) enum DiskWork {
     Write,
     /// A write and an fsync.
     Sync,
@@ -103,7 +104,7 @@ pub(crate) enum Work {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PageRequest {
     pub(crate) to: ReplicaId,
-    pub(crate) question: Question,
+    pub(crate) question: EntriesRequest,
 }
 
 #[derive(Debug)]
@@ -149,7 +150,7 @@ pub(crate) struct Process {
     domain: Domain,
     counter: SharedCounter,
     /// Requests to the trusted counter, with its answers, that the replica has not received yet.
-    attested: VecDeque<(Request, Result<Certified, CounterError>)>,
+    attested: VecDeque<(CertifyRequest, Result<CounterCertificate, CounterError>)>,
     now: Time,
     watch: Option<Box<CrashWatch>>,
     ended: bool,
@@ -186,13 +187,13 @@ impl Process {
         me: ReplicaId,
         options: StartOptions,
         now: Time,
-        actions: &mut Vec<Act>,
+        actions: &mut Vec<Action>,
     ) -> Result<Self, (Option<Halt>, Option<Box<CrashWatch>>)> {
         let StartOptions { disk, nonce, skew_ms, counter, mut watch } = options;
         let before = watch.as_mut().map(|watch| watch.begin(&disk));
         let opened = Opened::open(cluster, me, &disk, nonce);
         let dies = match (&mut watch, before) {
-            (Some(watch), Some(before)) => watch.end(Place::Start, &disk, before),
+            (Some(watch), Some(before)) => watch.end(CrashSite::Start, &disk, before),
             _ => false,
         };
         let Opened { wal, log, snapshots, recovered } = match opened {
@@ -229,7 +230,7 @@ impl Process {
             ended: false,
         };
         if dies {
-            process.end(Act::Die, actions);
+            process.end(Action::Die, actions);
         } else {
             process.handle(now, Input::Start(Box::new(recovered)), actions);
         }
@@ -264,8 +265,8 @@ impl Process {
         &mut self,
         now: Time,
         from: ReplicaId,
-        message: Sent,
-        actions: &mut Vec<Act>,
+        message: PeerMessage,
+        actions: &mut Vec<Action>,
     ) {
         if !self.replica.wants(from, &message) {
             return;
@@ -273,7 +274,7 @@ impl Process {
         let inbound = Inbound { via: from, message };
         match verify_one(&self.verifier, &self.domain, inbound) {
             Ok(delivery) => self.handle(now, Input::Deliver(delivery), actions),
-            Err(forged) => actions.push(Act::Forged(forged)),
+            Err(forged) => actions.push(Action::Forged(forged)),
         }
     }
 
@@ -284,7 +285,7 @@ impl Process {
         now: Time,
         ticket: Ticket,
         request: HttpRequest,
-        actions: &mut Vec<Act>,
+        actions: &mut Vec<Action>,
     ) -> bool {
         let inbound = Inbound { via: self.me, message: Arc::new(request) };
         let verified = verify_one(&self.verifier, &self.domain, inbound);
@@ -310,10 +311,10 @@ impl Process {
     }
 
     /// Finishes or retries the running disk operation.
-    pub(crate) fn worked(&mut self, actions: &mut Vec<Act>) {
+    pub(crate) fn on_disk_done(&mut self, actions: &mut Vec<Action>) {
         match self.busy.take() {
             Some(Busy::Group(covered)) => {
-                let synced = self.watched(Place::Persist, |it| Ok(it.wal.sync()?));
+                let synced = self.watched(CrashSite::Persist, |it| Ok(it.wal.sync()?));
                 if !self.succeeded(synced, Busy::Group(covered), actions) {
                     return;
                 }
@@ -326,22 +327,22 @@ impl Process {
     }
 
     /// Saves the next snapshot. Production does this on a separate thread.
-    pub(crate) fn saved(&mut self, actions: &mut Vec<Act>) {
+    pub(crate) fn on_snapshot_saved(&mut self, actions: &mut Vec<Action>) {
         let Some(snapshot) = self.saving.pop_front() else { return };
         match self.save(&snapshot) {
-            Ok(()) => actions.push(Act::Saved(snapshot.certificate.clone())),
+            Ok(()) => actions.push(Action::Saved(snapshot.certificate.clone())),
             // The previous snapshot is still valid, and so is the write-ahead log after it.
             Err(StorageFailure::NoSpace) => {}
-            Err(StorageFailure::Fatal(halt)) => return self.end(Act::Halt(halt), actions),
-            Err(StorageFailure::Dies) => return self.end(Act::Die, actions),
+            Err(StorageFailure::Fatal(halt)) => return self.end(Action::Halt(halt), actions),
+            Err(StorageFailure::Dies) => return self.end(Action::Die, actions),
         }
         if !self.saving.is_empty() {
-            actions.push(Act::Save);
+            actions.push(Action::Save);
         }
     }
 
     fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageFailure> {
-        self.watched(Place::Snapshot, |it| {
+        self.watched(CrashSite::Snapshot, |it| {
             it.log.sync()?;
             let (manifest, chunks) = (snapshot.manifest(), snapshot.chunks());
             it.snapshots.save(snapshot.slot(), &manifest, chunks)?;
@@ -354,19 +355,19 @@ impl Process {
         let older = std::mem::replace(&mut self.saved, saved);
         if let Some(kept) = self.cluster.tuning.kept {
             let up_to = older.min(self.log.size().saturating_sub(kept));
-            self.log.pruning().prune(up_to)?;
-            while self.log.room().free()? {}
+            self.log.prune_point().prune(up_to)?;
+            while self.log.reclaimer().free()? {}
         }
         Ok(())
     }
 
     /// Sends a page of the log to the peer that asked, if the page can be read.
-    pub(crate) fn serve_page(&mut self, request: PageRequest, actions: &mut Vec<Act>) {
+    pub(crate) fn serve_page(&mut self, request: PageRequest, actions: &mut Vec<Action>) {
         let reader = self.log.reader();
         let item = |index| reader.item(index).ok().flatten();
         let path = |index, size| reader.path(index, size).ok().flatten();
         let seal = |position| {
-            let Seal { size, signatures } = reader.seal_behind(position)?;
+            let Seal { size, signatures } = reader.seal_after(position)?;
             Some((size, Signatures::from_digest(signatures)))
         };
         if let Some(answer) = answer(request.question, item, path, seal) {
@@ -401,7 +402,7 @@ impl Process {
     }
 
     /// Passes an input to the replica, and performs its effects.
-    pub(crate) fn handle(&mut self, now: Time, input: Input<Engine>, actions: &mut Vec<Act>) {
+    pub(crate) fn handle(&mut self, now: Time, input: Input<Engine>, actions: &mut Vec<Action>) {
         if self.ended {
             return;
         }
@@ -418,9 +419,9 @@ impl Process {
         }
         for effect in self.effects.drain(..) {
             match effect {
-                Effect::Timer { timer, after } => actions.push(Act::Timer { timer, after }),
-                Effect::Accuse(accusation) => actions.push(Act::Accuse(accusation)),
-                Effect::Ready(ready) => actions.push(Act::Ready(ready)),
+                Effect::Timer { timer, after } => actions.push(Action::Timer { timer, after }),
+                Effect::Accuse(accusation) => actions.push(Action::Accuse(accusation)),
+                Effect::Ready(ready) => actions.push(Action::Ready(ready)),
                 Effect::View { .. } => {}
                 effect => self.queue.push_back(effect),
             }
@@ -429,7 +430,7 @@ impl Process {
     }
 
     /// Performs effects, and passes the trusted counter's answers back without delay.
-    fn flush(&mut self, actions: &mut Vec<Act>) {
+    fn flush(&mut self, actions: &mut Vec<Action>) {
         self.perform(actions);
         while let Some((request, answer)) = self.attested.pop_front() {
             self.handle(self.now, Input::Attested { request, answer }, actions);
@@ -437,7 +438,7 @@ impl Process {
     }
 
     /// Performs effects until one needs disk time, and starts that disk operation.
-    fn perform(&mut self, actions: &mut Vec<Act>) {
+    fn perform(&mut self, actions: &mut Vec<Action>) {
         while !self.ended
             && self.busy.is_none()
             && let Some(effect) = self.queue.pop_front()
@@ -450,7 +451,7 @@ impl Process {
             if let Some(work) = self.disk_work(&effect).filter(|_| !self.waited) {
                 self.queue.push_front(effect);
                 self.busy = Some(Busy::Front);
-                return actions.push(Act::Work(work));
+                return actions.push(Action::Disk(work));
             }
             // A note in a synced group is already in the write-ahead log.
             if !(durable && matches!(effect, Effect::Note { .. })) {
@@ -472,7 +473,7 @@ impl Process {
 
     /// Appends the queued records and starts one fsync for all of them. Stops at a change of
     /// segments, which treats the records before and after it differently.
-    fn begin_group(&mut self, actions: &mut Vec<Act>) {
+    fn begin_group(&mut self, actions: &mut Vec<Action>) {
         let mut last = 0;
         for (position, effect) in self.queue.iter().enumerate() {
             match effect {
@@ -482,7 +483,7 @@ impl Process {
                         && let Err(error) = self.wal.append(*slot, &record.to_wire())
                     {
                         let halt = Halt::new(error.code(), error);
-                        return self.end(Act::Halt(halt), actions);
+                        return self.end(Action::Halt(halt), actions);
                     }
                     last = position + 1;
                 }
@@ -490,15 +491,15 @@ impl Process {
             }
         }
         self.busy = Some(Busy::Group(last));
-        actions.push(Act::Work(Work::Sync));
+        actions.push(Action::Disk(DiskWork::Sync));
     }
 
     /// Returns the disk operation for an effect, if it takes noticeable time.
-    fn disk_work(&self, effect: &Effect<Engine>) -> Option<Work> {
+    fn disk_work(&self, effect: &Effect<Engine>) -> Option<DiskWork> {
         match effect {
-            Effect::Forget { .. } | Effect::Rejoined => Some(Work::Sync),
+            Effect::Forget { .. } | Effect::Rejoined => Some(DiskWork::Sync),
             Effect::Append { .. } | Effect::Certify(_) | Effect::Truncate { .. } => {
-                self.slow.then_some(Work::Write)
+                self.slow.then_some(DiskWork::Write)
             }
             _ => None,
         }
@@ -509,21 +510,21 @@ impl Process {
         &mut self,
         result: Result<(), StorageFailure>,
         busy: Busy,
-        actions: &mut Vec<Act>,
+        actions: &mut Vec<Action>,
     ) -> bool {
         match result {
             Ok(()) => return true,
             Err(StorageFailure::NoSpace) => {
                 self.busy = Some(busy);
-                actions.push(Act::Work(Work::Wait));
+                actions.push(Action::Disk(DiskWork::Wait));
             }
-            Err(StorageFailure::Fatal(halt)) => self.end(Act::Halt(halt), actions),
-            Err(StorageFailure::Dies) => self.end(Act::Die, actions),
+            Err(StorageFailure::Fatal(halt)) => self.end(Action::Halt(halt), actions),
+            Err(StorageFailure::Dies) => self.end(Action::Die, actions),
         }
         false
     }
 
-    fn end(&mut self, last_action: Act, actions: &mut Vec<Act>) {
+    fn end(&mut self, last_action: Action, actions: &mut Vec<Action>) {
         self.ended = true;
         self.queue.clear();
         actions.push(last_action);
@@ -535,13 +536,13 @@ impl Process {
             _ if self.discards => Ok(()),
             Effect::Note { slot, record } => {
                 self.wal.append(*slot, &record.to_wire())?;
-                self.pass(Place::Note)
+                self.pass(CrashSite::Note)
             }
-            Effect::Rejoined => self.watched(Place::Rejoined, |it| {
+            Effect::Rejoined => self.watched(CrashSite::Rejoined, |it| {
                 it.log.sync()?;
-                Ok(it.wal.rejoined()?)
+                Ok(it.wal.mark_rejoined()?)
             }),
-            Effect::Forget { below } => self.watched(Place::Forget, |it| {
+            Effect::Forget { below } => self.watched(CrashSite::Forget, |it| {
                 it.log.sync()?;
                 Ok(it.wal.rotate(*below)?)
             }),
@@ -551,14 +552,14 @@ impl Process {
                     let reason = format!("the log has {size} entries, but the append is at {from}");
                     return Err(StorageFailure::Fatal(Halt::new("log-gap", reason)));
                 }
-                self.watched(Place::Append, |it| Ok(it.log.append(items)?))
+                self.watched(CrashSite::Append, |it| Ok(it.log.append(items)?))
             }
-            Effect::Truncate { size } => self.watched(Place::Truncate, |it| {
+            Effect::Truncate { size } => self.watched(CrashSite::Truncate, |it| {
                 // A truncation is never retried, so a lack of space is fatal too.
                 let fatal = |error: LogError| StorageFailure::Fatal(Halt::new(error.code(), error));
                 it.log.truncate_to(*size).map_err(fatal)
             }),
-            Effect::Certify(certificate) => self.watched(Place::Certify, |it| {
+            Effect::Certify(certificate) => self.watched(CrashSite::Certify, |it| {
                 match it.log.put_certificate(certificate) {
                     Err(error) if error.is_fatal() => Err(error.into()),
                     // The next certificate covers this one's entries too.
@@ -574,15 +575,15 @@ impl Process {
     }
 
     /// Performs the part of an effect that does not write to the disk.
-    fn emit(&mut self, effect: Effect<Engine>, actions: &mut Vec<Act>) {
+    fn emit(&mut self, effect: Effect<Engine>, actions: &mut Vec<Action>) {
         match effect {
-            Effect::Append { from, items } => actions.push(Act::Appended { from, items }),
-            Effect::Certify(certificate) => actions.push(Act::Certified(certificate)),
+            Effect::Append { from, items } => actions.push(Action::Appended { from, items }),
+            Effect::Certify(certificate) => actions.push(Action::Certified(certificate)),
             // A snapshot is skipped if too many are waiting.
             Effect::Snapshot(snapshot) if self.saving.len() <= SAVES_WAITING_MAX => {
                 self.saving.push_back(snapshot);
                 if self.saving.len() == 1 {
-                    actions.push(Act::Save);
+                    actions.push(Action::Save);
                 }
             }
             Effect::Send { to, message } => self.send(to, Box::new(message), actions),
@@ -590,41 +591,43 @@ impl Process {
                 let answer = locked(&self.counter).certify(&request);
                 self.attested.push_back((request, answer));
             }
-            Effect::Call { slot, calls } => actions.push(Act::Call { slot, calls }),
-            Effect::Agreed { slot, kept_up } => actions.push(Act::Agreed { slot, kept_up }),
-            Effect::Heard { slot, replica, heard } => {
-                actions.push(Act::Heard { slot, replica, heard });
+            Effect::Call { slot, calls } => actions.push(Action::Call { slot, calls }),
+            Effect::Agreed { slot, matched: kept_up } => {
+                actions.push(Action::Agreed { slot, kept_up })
             }
-            Effect::SendPage { to, question } => {
-                actions.push(Act::Page(PageRequest { to, question }))
+            Effect::Compared { slot, replica, comparison: heard } => {
+                actions.push(Action::Heard { slot, replica, heard });
+            }
+            Effect::SendPage { to, request: question } => {
+                actions.push(Action::Page(PageRequest { to, question }))
             }
             Effect::Reply { ticket, reply } => {
-                actions.push(Act::Reply { ticket, reply });
-                if self.pass(Place::Reply).is_err() {
-                    self.end(Act::Die, actions);
+                actions.push(Action::Reply { ticket, reply });
+                if self.pass(CrashSite::Reply).is_err() {
+                    self.end(Action::Die, actions);
                 }
             }
-            Effect::Halt(reason) => self.end(Act::Halt(Halt::new("halted", reason)), actions),
+            Effect::Halt(reason) => self.end(Action::Halt(Halt::new("halted", reason)), actions),
             _ => {}
         }
     }
 
     /// Sends a message. A watched process may crash between two receivers.
-    fn send(&mut self, to: To, message: Box<Sent>, actions: &mut Vec<Act>) {
+    fn send(&mut self, to: To, message: Box<PeerMessage>, actions: &mut Vec<Action>) {
         let Some(watch) = &mut self.watch else {
-            return actions.push(Act::Send { to, message });
+            return actions.push(Action::Send { to, message });
         };
         let mut receivers = self.cluster.receivers(self.me, &to);
-        let (reached, dies) = watch.pass(Place::Send, receivers.len() as u64);
+        let (reached, dies) = watch.pass(CrashSite::Send, receivers.len() as u64);
         receivers.truncate(usize::try_from(reached).unwrap_or(usize::MAX));
-        actions.push(Act::Send { to: To::Group(receivers.into()), message });
+        actions.push(Action::Send { to: To::Group(receivers.into()), message });
         if dies {
-            self.end(Act::Die, actions);
+            self.end(Action::Die, actions);
         }
     }
 
     /// Passes a crash point.
-    fn pass(&mut self, site: Place) -> Result<(), StorageFailure> {
+    fn pass(&mut self, site: CrashSite) -> Result<(), StorageFailure> {
         let dies = self.watch.as_mut().is_some_and(|watch| watch.pass(site, 1).1);
         if dies { Err(StorageFailure::Dies) } else { Ok(()) }
     }
@@ -632,7 +635,7 @@ impl Process {
     /// Performs disk operations, each of which is a crash point.
     fn watched(
         &mut self,
-        site: Place,
+        site: CrashSite,
         operation: impl FnOnce(&mut Self) -> Result<(), StorageFailure>,
     ) -> Result<(), StorageFailure> {
         let Some(before) = self.watch.as_mut().map(|watch| watch.begin(&self.disk)) else {

@@ -48,7 +48,7 @@ impl Opened {
         let records = votes.records.iter().map(|it| record(&it.bytes)).collect::<Result<_, _>>()?;
         let recovered = Recovered {
             records,
-            lost: !votes.existed,
+            lost: !votes.is_complete,
             has_voted: false,
             log_size: log.size(),
             snapshot,

@@ -85,7 +85,7 @@ impl Scenario {
     #[must_use]
     pub fn plan(self, seed: u64, replicas: Option<u16>) -> Plan {
         match self.source {
-            Source::Swarm(_) => self.plan_under(EngineKind::Pbft, seed, replicas),
+            Source::Swarm(_) => self.plan_with_engine(EngineKind::Pbft, seed, replicas),
             Source::Fixed(build) => build(seed, replicas),
         }
     }
@@ -98,7 +98,7 @@ impl Scenario {
 
     /// Returns the plan for an engine. A swarm's plan depends on the engine's fault tolerance.
     #[must_use]
-    pub fn plan_under(self, engine: EngineKind, seed: u64, replicas: Option<u16>) -> Plan {
+    pub fn plan_with_engine(self, engine: EngineKind, seed: u64, replicas: Option<u16>) -> Plan {
         match self.source {
             Source::Swarm(mix) => {
                 Options { mix, engine, replicas, ..Options::new(seed, 1) }.plan(seed)

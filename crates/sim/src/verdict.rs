@@ -6,7 +6,7 @@ use crate::{
     linearizability::{self, HiddenEffects, HistoryCounts},
     machine_id::MachineId,
     outcome::mix,
-    process::{Act, Process, StartOptions},
+    process::{Action, Process, StartOptions},
     violation::{Check, Violation},
     world::World,
 };
@@ -102,10 +102,10 @@ impl World {
                 continue;
             }
             let (log, name) = (process.log(), self.name(id));
-            if log.pruned() > 0 {
+            if log.pruned_below() > 0 {
                 self.outcome.count_checked("logs-pruned");
             }
-            let items = log.verified().unwrap_or_else(|error| {
+            let items = log.verified_items().unwrap_or_else(|error| {
                 damaged.push(Check::State.broken(format!("{name}: {error}")));
                 (0..log.size()).map_while(|i| log.item(Index(i)).ok().flatten()).collect()
             });
@@ -182,7 +182,7 @@ impl World {
             let options = StartOptions { disk, nonce: seed, skew_ms: 0, counter, watch: None };
             let started = Process::start(&self.cluster, replica, options, self.now, &mut actions);
             let halted = actions.iter().find_map(|action| match action {
-                Act::Halt(halt) => Some(halt.to_string()),
+                Action::Halt(halt) => Some(halt.to_string()),
                 _ => None,
             });
             let died = || "it crashed".to_owned();

@@ -4,7 +4,7 @@ use quorate_ledger::MemoryDisk;
 
 /// What a process is doing at a crash point.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub enum Place {
+pub enum CrashSite {
     /// Reading the disk at start, and repairing what a crash left.
     Start,
     /// Writing and syncing a group of records.
@@ -29,7 +29,7 @@ pub enum Place {
     Rejoined,
 }
 
-impl Place {
+impl CrashSite {
     /// All sites.
     pub const ALL: [Self; 11] = [
         Self::Start,
@@ -73,7 +73,7 @@ pub struct CrashWatch {
     /// The number of points after which the process crashes. With `None`, it only counts.
     pub limit: Option<u64>,
     /// Where the process crashed.
-    pub died: Option<Place>,
+    pub died: Option<CrashSite>,
 }
 
 impl CrashWatch {
@@ -91,7 +91,7 @@ impl CrashWatch {
     }
 
     /// Passes up to `count` points. Returns how many were passed, and whether the process crashes.
-    pub(crate) fn pass(&mut self, site: Place, count: u64) -> (u64, bool) {
+    pub(crate) fn pass(&mut self, site: CrashSite, count: u64) -> (u64, bool) {
         let (passed, remaining) = (count.min(self.remaining()), self.remaining());
         self.passed += passed;
         if remaining == u64::MAX || passed < remaining {
@@ -110,7 +110,7 @@ impl CrashWatch {
     }
 
     /// Returns whether the process crashed during the disk operations, or right after them.
-    pub(crate) fn end(&mut self, site: Place, disk: &MemoryDisk, before: u64) -> bool {
+    pub(crate) fn end(&mut self, site: CrashSite, disk: &MemoryDisk, before: u64) -> bool {
         self.pass(site, disk.counts().writes.saturating_sub(before)).1
     }
 }

@@ -3,7 +3,7 @@
 use crate::{
     cluster::Cluster,
     keys::Signatures,
-    process::Sent,
+    process::PeerMessage,
     violation::{Check, Violation},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -11,10 +11,10 @@ use quorate_crypto::{Claim, Domain, Verifier};
 use quorate_proof::{Policy, Strict};
 use quorate_protocol::{
     Accusation,
-    pbft::evidence_holds,
+    pbft::is_valid_evidence,
     wire::{Body, Phase, Vote},
 };
-use quorate_replica::{Message, double_report_holds, wrong_result_holds};
+use quorate_replica::{Message, is_valid_double_report, is_valid_wrong_result};
 use quorate_types::{Digest, ReplicaId, Report, Slot, View};
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ impl Witness {
     /// # Errors
     /// The replica signed two roots for one log size, two votes for one view and slot, or two
     /// outcome reports for one slot.
-    pub fn check_sent(&mut self, from: ReplicaId, message: &Sent) -> Result<(), Violation> {
+    pub fn check_sent(&mut self, from: ReplicaId, message: &PeerMessage) -> Result<(), Violation> {
         match message {
             Message::Cosign(cosign) => {
                 let (size, root) = (cosign.head.size, cosign.head.root);
@@ -92,7 +92,7 @@ impl Witness {
 ///
 /// # Errors
 /// The replica's view-change message has a gap.
-pub fn check_no_gap(message: &Sent) -> Result<(), Violation> {
+pub fn check_no_gap(message: &PeerMessage) -> Result<(), Violation> {
     let Message::Engine(message) = message else { return Ok(()) };
     let Body::HybsterViewChange(view_change) = &message.body else { return Ok(()) };
     let known = view_change.base.as_ref().and_then(|base| base.summary.key(view_change.signer));
@@ -147,24 +147,24 @@ fn verify_evidence(
     let accused = accusation.replica;
     match (accusation.charge, cluster.keys.signatures) {
         ("wrong-result", Signatures::Macs) => {
-            Some(wrong_result_holds(&policy, verifier, accused, &first, &second))
+            Some(is_valid_wrong_result(&policy, verifier, accused, &first, &second))
         }
         ("wrong-result", Signatures::Real) => {
-            Some(wrong_result_holds(&policy, &Strict, accused, &first, &second))
+            Some(is_valid_wrong_result(&policy, &Strict, accused, &first, &second))
         }
         ("equivocation" | "double-vote", _) => {
             let verifier =
                 cluster.keys.membership(cluster.committee, policy.clone()).verifier().ok()?;
             let domain = Domain::new(policy.origin_text());
             let read = Accusation { evidence: vec![first, second], ..accusation.clone() };
-            Some(evidence_holds(&read, &domain, |claims| verifier.check(claims)))
+            Some(is_valid_evidence(&read, &domain, |claims| verifier.check(claims)))
         }
         ("double-report", _) => {
             let verifier =
                 cluster.keys.membership(cluster.committee, policy.clone()).verifier().ok()?;
             let domain = Domain::new(policy.origin_text());
             let check = |claims: &[Claim]| verifier.check(claims);
-            Some(double_report_holds(&domain, accused, (&first, &second), check))
+            Some(is_valid_double_report(&domain, accused, (&first, &second), check))
         }
         _ => None,
     }

@@ -14,7 +14,7 @@ use crate::{
     model::Tolerance,
     outcome::{Outcome, mix},
     plan::{Fault, Plan},
-    process::{Act, Process, Sent, StartOptions, TimerName, Work},
+    process::{Action, DiskWork, PeerMessage, Process, StartOptions, TimerName},
     reference_log::ReferenceLog,
     rng::Rng,
     transport::{Hop, Stage, Transport},
@@ -39,7 +39,7 @@ const FAULT_DELAY: Duration = Duration::from_millis(200);
 pub(crate) enum Event {
     Transit(InFlight, Stage),
     Verified { id: MachineId, incarnation: u64, input: Input },
-    Done { id: MachineId, incarnation: u64, actions: Vec<Act> },
+    Done { id: MachineId, incarnation: u64, actions: Vec<Action> },
     Timer { id: MachineId, incarnation: u64, timer: TimerName, armed: u64 },
     Input { id: MachineId, incarnation: u64, input: Input },
     EndDiskFault { id: MachineId },
@@ -62,7 +62,7 @@ pub(crate) struct InFlight {
     to: MachineId,
     /// The message's length, or 0 if the network has no bandwidth limit.
     bytes: u64,
-    pub(crate) message: Arc<Sent>,
+    pub(crate) message: Arc<PeerMessage>,
 }
 
 pub(crate) struct World {
@@ -74,7 +74,7 @@ pub(crate) struct World {
     queue: BTreeMap<(Time, u64), Box<Event>>,
     sequence: u64,
     /// An empty buffer for a process's actions, kept to reuse its allocation.
-    pub(crate) actions: Vec<Act>,
+    pub(crate) actions: Vec<Action>,
     pub(crate) transport: Transport,
     pub(crate) layout: MachineLayout,
     pub(crate) machines: Vec<Machine>,
@@ -436,29 +436,29 @@ impl World {
 
     // --- replicas ------------------------------------------------------------------------------
 
-    pub(crate) fn perform(&mut self, id: MachineId, actions: &mut Vec<Act>) {
+    pub(crate) fn perform(&mut self, id: MachineId, actions: &mut Vec<Action>) {
         let incarnation = self.machines[id.position()].incarnation;
         let input_event = |input| Event::Input { id, incarnation, input };
         self.count_recoveries(id);
         for action in actions.drain(..) {
             match action {
-                Act::Send { to, message } => self.send_message(id, &to, *message),
-                Act::Saved(certificate) => {
+                Action::Send { to, message } => self.send_message(id, &to, *message),
+                Action::Saved(certificate) => {
                     self.outcome.snapshots += 1;
                     if let Some(adversary) = &mut self.machines[id.position()].adversary {
                         adversary.saved(certificate);
                     }
                 }
-                Act::Call { slot, calls } => self.call_instance(id, slot, &calls),
-                Act::Agreed { slot, kept_up } => self.on_agreed(id, slot, &kept_up),
-                Act::Heard { slot, replica, heard } => self.on_heard(id, slot, replica, heard),
-                Act::Appended { from, items } => self.check_append(id, from, &items),
-                Act::Certified(certificate) => self.check_certificate(id, &certificate),
-                Act::Ready(ready) => {
+                Action::Call { slot, calls } => self.call_instance(id, slot, &calls),
+                Action::Agreed { slot, kept_up } => self.on_agreed(id, slot, &kept_up),
+                Action::Heard { slot, replica, heard } => self.on_heard(id, slot, replica, heard),
+                Action::Appended { from, items } => self.check_append(id, from, &items),
+                Action::Certified(certificate) => self.check_certificate(id, &certificate),
+                Action::Ready(ready) => {
                     self.machines[id.position()].ready = ready;
                     self.faults_enabled = self.faults_enabled || self.are_all_ready_once();
                 }
-                Act::Timer { timer, after } => {
+                Action::Timer { timer, after } => {
                     self.sequence += 1;
                     let armed = self.sequence;
                     let machine = &mut self.machines[id.position()];
@@ -473,29 +473,30 @@ impl World {
                         }
                     }
                 }
-                Act::Work(work) => {
+                Action::Disk(work) => {
                     let duration = self.disk_time(id, work);
                     self.schedule(self.now.plus(duration), input_event(Input::DiskDone));
                 }
-                Act::Save => {
-                    let duration = self.disk_time(id, Work::Sync) + self.disk_time(id, Work::Sync);
+                Action::Save => {
+                    let duration =
+                        self.disk_time(id, DiskWork::Sync) + self.disk_time(id, DiskWork::Sync);
                     self.schedule(self.now.plus(duration), input_event(Input::Saved));
                 }
-                Act::Page(page) => {
+                Action::Page(page) => {
                     let duration = self.read_time(id);
                     self.schedule(self.now.plus(duration), input_event(Input::Page(page)));
                 }
-                Act::Reply { ticket, reply } => self.reply(id, ticket, reply),
-                Act::Accuse(accusation) => self.check_accusation(id, &accusation),
-                Act::Forged(forged) if self.is_byzantine(forged.via) => {
+                Action::Reply { ticket, reply } => self.reply(id, ticket, reply),
+                Action::Accuse(accusation) => self.check_accusation(id, &accusation),
+                Action::Forged(forged) if self.is_byzantine(forged.via) => {
                     self.outcome.count_checked("forged-refused")
                 }
-                Act::Forged(forged) => {
+                Action::Forged(forged) => {
                     let reason = format!("{} received a forged message: {forged:?}", self.name(id));
                     self.fail(Check::Signatures.broken(reason));
                 }
-                Act::Halt(halt) => self.on_halt(id, &halt),
-                Act::Die => self.on_crash_point(id),
+                Action::Halt(halt) => self.on_halt(id, &halt),
+                Action::Die => self.on_crash_point(id),
             }
         }
     }
@@ -593,7 +594,7 @@ impl World {
     }
 
     /// Sends a message. The adversary of a Byzantine replica may alter it first.
-    fn send_message(&mut self, id: MachineId, to: &To, message: Sent) {
+    fn send_message(&mut self, id: MachineId, to: &To, message: PeerMessage) {
         let from = self.replica_of(id);
         match &message {
             Message::Sync(Sync::Page(_)) => self.outcome.pages += 1,
@@ -635,7 +636,7 @@ impl World {
     /// Puts messages on their links.
     fn dispatch(&mut self, id: MachineId, intent: &Option<Intent>, outgoing: Vec<Outgoing>) {
         let mut deliveries = Vec::new();
-        let mut last_sized: Option<(Arc<Sent>, u64)> = None;
+        let mut last_sized: Option<(Arc<PeerMessage>, u64)> = None;
         for Outgoing { to, message, after } in outgoing {
             let bytes = match &last_sized {
                 _ if !self.transport.limits_bandwidth() => 0,
@@ -686,7 +687,7 @@ impl World {
 }
 
 /// Addresses one unchanged message to several receivers.
-fn unmodified(to: &[ReplicaId], message: Sent) -> Vec<Outgoing> {
+fn unmodified(to: &[ReplicaId], message: PeerMessage) -> Vec<Outgoing> {
     let message = Arc::new(message);
     to.iter().map(|&to| Outgoing { to, message: message.clone(), after: Duration::ZERO }).collect()
 }

@@ -4,7 +4,7 @@ use super::{AuditError, AuditResult, Finding, Replayer, report, walk::LogWalk};
 use crate::{console::Console, failure::Failure};
 use quorate_ledger::{
     FileDisk,
-    archive::{self, ArchiveError, Archived, Part},
+    archive::{self, ArchiveError, ArchivePart, ArchiveReader},
 };
 use quorate_proof::{ChainRules, Entry, Policy, Witnessed};
 use quorate_replica::entries::lacks_exchange;
@@ -16,17 +16,18 @@ use std::{
 };
 
 /// Consecutive files of an archive.
-pub(crate) struct Files {
+pub(crate) struct ArchiveFiles {
     folder: PathBuf,
     disk: FileDisk,
-    parts: Vec<Part>,
+    parts: Vec<ArchivePart>,
 }
 
-impl Files {
+impl ArchiveFiles {
     /// Finds the archive files in a folder, or the one file at `path`. Returns `None` if there is
     /// none.
     pub(crate) fn find(path: &Path) -> Result<Option<Self>, Failure> {
-        let part_in_name = path.file_name().and_then(|name| name.to_str()).and_then(Part::parse);
+        let part_in_name =
+            path.file_name().and_then(|name| name.to_str()).and_then(ArchivePart::parse);
         let (folder, single_part) = match part_in_name.filter(|_| path.is_file()) {
             Some(part) => (path.parent().unwrap_or(Path::new("")), Some(part)),
             None if path.is_dir() => (path, None),
@@ -42,18 +43,22 @@ impl Files {
         if parts.is_empty() {
             return Ok(None);
         }
-        let parts = archive::in_order(&parts).map_err(unreadable)?;
+        let parts = archive::covering_parts(&parts).map_err(unreadable)?;
         Ok(Some(Self { folder: folder.to_owned(), disk, parts }))
     }
 
     /// Returns the files in order. There is at least one.
-    pub(crate) fn parts(&self) -> &[Part] {
+    pub(crate) fn parts(&self) -> &[ArchivePart] {
         &self.parts
     }
 
     /// Opens a file.
-    pub(crate) fn open(&self, part: Part, policy: &Policy) -> Result<Archived<FileDisk>, Failure> {
-        let archived = Archived::open(self.disk.clone(), part, policy);
+    pub(crate) fn open(
+        &self,
+        part: ArchivePart,
+        policy: &Policy,
+    ) -> Result<ArchiveReader<FileDisk>, Failure> {
+        let archived = ArchiveReader::open(self.disk.clone(), part, policy);
         archived.map_err(|error| self.failure(&error))
     }
 
@@ -111,7 +116,7 @@ pub(super) fn witnessed(policy: &Policy, certificate: &StableCertificate) -> Wit
 /// Audits an archive, starting at entry `from`.
 pub(crate) async fn audit(
     policy: &Policy,
-    files: &Files,
+    files: &ArchiveFiles,
     from: u64,
     services: &Services,
     replayer: Replayer,
@@ -134,7 +139,7 @@ pub(crate) async fn audit(
         Replayer::Instance(instance) => (Some(instance.url().to_owned()), Some(instance)),
     };
     let mut walk = LogWalk::new(policy, certified.head, from, services, service.as_deref())?;
-    walk.start_after(open(*first)?.before().clone());
+    walk.start_after(open(*first)?.start_frontier().clone());
     let bar = super::progress_bar(console, certified.head.size);
     bar.set_position(first.first);
     for part in files.parts() {

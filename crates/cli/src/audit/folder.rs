@@ -65,7 +65,7 @@ impl DataFolder {
                         disk,
                         reader: opened.log.reader(),
                         snapshots: open_snapshots(log, owner)?,
-                        torn_bytes: opened.cut,
+                        torn_bytes: opened.truncated_bytes,
                         pruned: 0,
                         uncertified: 0,
                         snapshot: None,
@@ -164,7 +164,7 @@ impl DataFolder {
 
     /// Returns the first entry whose exchange is kept.
     pub(super) fn pruned(&self) -> u64 {
-        self.pruned.max(self.reader.pruned())
+        self.pruned.max(self.reader.pruned_below())
     }
 
     /// Reads the wanted exchanges of a range of entries.
@@ -186,7 +186,7 @@ impl DataFolder {
             Err(error @ LogError::Corrupt { .. }) => {
                 let disk = FileDisk::open(self.disk.path()).and_then(Overlay::new);
                 let reopened = disk.ok().and_then(|disk| Log::open(disk, self.reader.owner()).ok());
-                self.pruned = reopened.map_or(0, |opened| opened.log.reader().pruned());
+                self.pruned = reopened.map_or(0, |opened| opened.log.reader().pruned_below());
                 if index < self.pruned { Ok(None) } else { Err(log_error(error)) }
             }
             read => Ok(read.map_err(log_error)?.flatten()),

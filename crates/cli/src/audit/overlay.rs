@@ -99,7 +99,7 @@ impl Disk for Overlay {
     }
 
     /// Does nothing, because the overlay uses no disk space.
-    fn free(&self, _file: &str, _from: u64, _to: u64) -> Result<(), DiskError> {
+    fn punch_hole(&self, _file: &str, _from: u64, _to: u64) -> Result<(), DiskError> {
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! Reads an audited log from a gateway or a folder.
 
 use super::{AuditResult, Finding, folder::DataFolder};
-use crate::{failure::Failure, http::PER_MEBIBYTE};
+use crate::{failure::Failure, http::TIMEOUT_PER_MEBIBYTE};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{Authorities, Client, Endpoint, Options};
 use quorate_ledger::{TileKind, TilePath};
@@ -50,7 +50,7 @@ impl LogSource {
         let answer_bytes_max = 128 << 20;
         let options = Options { answer_bytes_max, authorities, ..Options::default() };
         let client = Client::new(Arc::new(policy.clone()), vec![endpoint.clone()], options)
-            .allowing_per_mebibyte(PER_MEBIBYTE);
+            .allowing_per_mebibyte(TIMEOUT_PER_MEBIBYTE);
         Self::Gateway(Box::new(GatewaySource { client, endpoint, withheld: None, pruned: 0 }))
     }
 

@@ -2,17 +2,18 @@
 
 use super::{AuditResult, differences::Differences};
 use crate::{
-    arguments::parse_instance,
+    arguments::parse_instance_url,
     failure::Failure,
-    files::{fresh_folder, load_config, remove_folder},
+    files::{create_temp_folder, load_config, remove_folder},
 };
 use quorate_client::Endpoint;
 use quorate_config::{AnswerRules, Config};
-use quorate_host::{NoAnswer, Rules, ServiceInstance, Unbatcher, program::Program};
+use quorate_host::{CallRules, NoAnswer, ServiceInstance, Unbatcher, program::Program};
 use quorate_proof::{ChainRules, Entry, Policy};
 use quorate_replica::{
-    Limits, departure, deploy,
+    Limits, deploy,
     difference::{Difference, Parts},
+    differing_answer,
     execute::seed,
     retries::Retries,
     was_called,
@@ -30,7 +31,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct FreshInstance {
     url: String,
     policy: Policy,
-    rules: Rules,
+    rules: CallRules,
     instance: ServiceInstance,
     layer2: Option<Unbatcher>,
     /// The entry that decided on a new version of the program, and the time of its slot.
@@ -61,7 +62,7 @@ impl FreshInstance {
     /// Uses the instance at `url`, which must not have received any request. The policy defines
     /// which parts of a response are covered, and a replica's configuration limits its size.
     pub(crate) fn new(url: &str, config: Option<&Path>, policy: &Policy) -> Result<Self, Failure> {
-        let parsed = parse_instance(url)?;
+        let parsed = parse_instance_url(url)?;
         if parsed.path != "/" || parsed.query != "?" {
             let message = format!("`{url}` must have only a host and a port");
             return Err(Failure::usage("audit-upstream", message));
@@ -73,9 +74,9 @@ impl FreshInstance {
     /// Starts an instance of a replica's program, in the same way as that replica does.
     pub(crate) async fn start(path: &Path, policy: &Policy) -> Result<Self, Failure> {
         let config = load_cluster_config(path, policy)?;
-        let folder = fresh_folder("quorate-audit")?;
+        let folder = create_temp_folder("quorate-audit")?;
         let mut owned = OwnedProgram { program: None, folder: folder.clone() };
-        let plan = config.program_in(folder).ok_or_else(|| {
+        let plan = config.program_plan(folder).ok_or_else(|| {
             let message =
                 format!("{} does not configure a program for its replica to run", path.display());
             Failure::usage("audit-upstream", message)
@@ -83,7 +84,7 @@ impl FreshInstance {
         })?;
         let retries = Retries::new(plan.start_timeout);
         let program = owned.program.insert(Program::new(plan));
-        let endpoint = program.start_anew().await;
+        let endpoint = program.restart().await;
         let endpoint = endpoint.map_err(|error| Failure::failed(error.code(), error))?;
         let url = format!("http://{}", endpoint.authority());
         let upstream = Self::connect(endpoint, url, Some(&config), policy)?;
@@ -98,10 +99,10 @@ impl FreshInstance {
         policy: &Policy,
     ) -> Result<Self, Failure> {
         let invalid = |error: &dyn std::fmt::Display| Failure::usage("policy-answers", error);
-        let answers = AnswerRules::of_policy(policy.text()).map_err(|error| invalid(&error))?;
+        let answers = AnswerRules::from_policy(policy.text()).map_err(|error| invalid(&error))?;
         let chain = ChainRules::of_policy(policy.text()).unwrap_or_default();
         let body_max = config.map(|config| config.file().limits.body_bytes_max);
-        let rules = Rules {
+        let rules = CallRules {
             authority: policy.origin().name.clone(),
             public_urls: config.map(|it| it.public_urls().to_vec()).unwrap_or_default(),
             chain,
@@ -110,7 +111,7 @@ impl FreshInstance {
             canonical_json: answers.canonical_json,
             body_max: body_max.unwrap_or(Limits::of(chain).body_max),
             call_timeout: CALL_TIMEOUT,
-            own_paths: Vec::new(),
+            reserved_paths: Vec::new(),
         };
         let instance = ServiceInstance::new(endpoint, rules.clone());
         let layer2 = Unbatcher::of(policy, &rules.coverage);
@@ -164,7 +165,7 @@ impl FreshInstance {
         let is_over = self.unanswered.is_some()
             || self.next_version.is_some_and(|(_, time)| entry.time > time);
         if is_over || !was_called(self.rules.chain, exchange) {
-            self.layer2.iter_mut().for_each(|layer2| layer2.pass(exchange));
+            self.layer2.iter_mut().for_each(|layer2| layer2.observe(exchange));
             return Ok(());
         }
         let mut result = self.compare(entry, exchange).await?;
@@ -189,7 +190,7 @@ impl FreshInstance {
             return Ok(false);
         }
         let endpoint =
-            program.start_anew().await.map_err(|error| Failure::failed(error.code(), error))?;
+            program.restart().await.map_err(|error| Failure::failed(error.code(), error))?;
         self.url = format!("http://{}", endpoint.authority());
         self.instance = ServiceInstance::new(endpoint, self.rules.clone());
         tokio::time::sleep(retries.wait()).await;
@@ -209,7 +210,7 @@ impl FreshInstance {
             Some(layer2) => layer2.call(&call, (&mut self.instance, program), 1).await,
             None => {
                 if let Some(program) = program {
-                    program.begin(call.time);
+                    program.begin_request(call.time);
                 }
                 self.instance.call(&call).await
             }
@@ -225,8 +226,8 @@ impl FreshInstance {
             }
         };
         let rules = super::execution_rules(&self.policy, entry.time, self.rules.coverage.clone());
-        let rules = quorate_replica::Rules { body_max: self.rules.body_max, ..rules };
-        let answer = departure(&rules, answer, exchange);
+        let rules = quorate_replica::ExecutionRules { body_max: self.rules.body_max, ..rules };
+        let answer = differing_answer(&rules, answer, exchange);
         Ok(answer.map(|answer| Difference::between(entry.index, exchange, &answer)))
     }
 }

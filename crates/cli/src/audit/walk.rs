@@ -11,7 +11,7 @@ use quorate_proof::{
     Coverage, Entry, EntryKind, Frontier, Policy, Strict, digest_value, engine_digest,
     exchange_base, exchange_digest, receipt::layer_members, verify_proof_text,
 };
-use quorate_replica::{Execution, Rules, acceptance::Acceptances};
+use quorate_replica::{Execution, ExecutionRules, acceptance::Acceptances};
 use quorate_rollup::Layered;
 use quorate_service::{Elsewhere, Service, Services};
 use quorate_types::{Digest, Epoch, Exchange, Head, Index, LogItem};
@@ -102,7 +102,7 @@ impl<'a> LogWalk<'a> {
         }
         let not_executed = if from > 1 {
             Some(format!("the state before entry {from} is not known"))
-        } else if name == quorate_config::PROGRAM || name.contains("://") {
+        } else if name == quorate_config::PROGRAM_SERVICE || name.contains("://") {
             Some(NEEDS_INSTANCE.to_owned())
         } else if service.is_none() {
             Some(format!("this program has no service `{name}`"))
@@ -334,8 +334,8 @@ impl<'a> LogWalk<'a> {
             return self.check_genesis(last);
         }
         let Some(execution) = &mut self.execution else { return Ok(()) };
-        self.as_program.take_if(|as_program| as_program.repeat_with(&items, engine).is_err());
-        let Err(diverged) = execution.repeat_with(&items, engine) else { return Ok(()) };
+        self.as_program.take_if(|as_program| as_program.replay_slot_with(&items, engine).is_err());
+        let Err(diverged) = execution.replay_slot_with(&items, engine) else { return Ok(()) };
         if self.as_program.is_some() {
             (self.summary.not_executed, self.execution) = (Some(NEEDS_INSTANCE.to_owned()), None);
             return Ok(());
@@ -366,9 +366,9 @@ impl<'a> LogWalk<'a> {
         self.execution = Some(execution);
         if self.guessed_service.is_some() {
             let coverage =
-                AnswerRules::of_policy(self.policy.text()).unwrap_or_default().coverage();
-            let rules = Rules {
-                instances: true,
+                AnswerRules::from_policy(self.policy.text()).unwrap_or_default().coverage();
+            let rules = ExecutionRules {
+                has_instances: true,
                 ..super::execution_rules(self.policy, genesis.time, coverage)
             };
             self.as_program = Some(Execution::genesis(Box::new(Elsewhere::default()), rules));
@@ -425,7 +425,7 @@ mod tests {
             walk.finish().not_executed.unwrap()
         };
         // With `--config`, the service is the URL of the instance that the audit started.
-        for service in [quorate_config::PROGRAM, "http://127.0.0.1:9000"] {
+        for service in [quorate_config::PROGRAM_SERVICE, "http://127.0.0.1:9000"] {
             assert_eq!(reason(service, 0, 0), NEEDS_INSTANCE);
             assert_eq!(
                 reason(service, 0, 40),

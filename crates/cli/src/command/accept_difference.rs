@@ -134,7 +134,7 @@ async fn reachable_replicas(
 ) -> Result<Vec<(Endpoint, Status)>, Failure> {
     let mut reached = Vec::new();
     for endpoint in &target.operations {
-        match status::of(&Authorities::of_system(), endpoint).await {
+        match status::fetch(&Authorities::of_system(), endpoint).await {
             Ok(status) => reached.push((endpoint.clone(), status)),
             Err(failure) if target.needed > 1 && failure.code == "connect" => {
                 console.note(format_args!("{endpoint} cannot be reached; a quorum is enough"));
@@ -165,7 +165,7 @@ async fn wait_for_replay(recorded: &[Acceptance]) -> Result<Progress, Failure> {
         let timed_out = Instant::now() >= deadline;
         let mut all_serving = true;
         for acceptance in recorded {
-            let status = status::of(&Authorities::of_system(), &acceptance.endpoint).await?;
+            let status = status::fetch(&Authorities::of_system(), &acceptance.endpoint).await?;
             match progress(acceptance, status, last, timed_out)? {
                 Progress::Serving => {}
                 Progress::Replaying => all_serving = false,
@@ -195,7 +195,7 @@ fn progress(
         Err(Failure::failed(code, message))
     };
     let Some(difference) = instance.difference.clone() else {
-        return match instance.standing.as_str() {
+        return match instance.state.as_str() {
             "in-step" => Ok(Progress::Serving),
             "fenced" => fail("copy-fenced".to_owned()),
             _ => Ok(Progress::Replaying),
@@ -207,7 +207,7 @@ fn progress(
         Ok(Progress::Replaying)
     } else if difference.accepted_by.contains(&acceptance.replica) {
         Ok(Progress::AwaitingQuorum(Box::new(difference)))
-    } else if timed_out || instance.standing == "stopped" || acceptance.before.iter().any(is_same) {
+    } else if timed_out || instance.state == "stopped" || acceptance.before.iter().any(is_same) {
         fail("replay-differs".to_owned())
     } else {
         // A new difference may only mean that the program was not ready yet.

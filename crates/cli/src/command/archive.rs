@@ -9,7 +9,7 @@ use crate::{
 use quorate_config::Config;
 use quorate_ledger::{
     FileDisk, Log, LogError, LogReader,
-    archive::{self, ArchiveError, Archived},
+    archive::{self, ArchiveError, ArchiveReader},
 };
 use serde::Serialize;
 use std::{
@@ -59,7 +59,7 @@ impl Archive {
         let to_failure = |error: ArchiveError| failure(&self.out, &error);
         let log = open_log(&config).map_err(to_failure)?;
         // Pruned exchanges are in the replica's own archive, if it has one.
-        let first = self.archived_end(&config)?.max(log.pruned());
+        let first = self.archived_end(&config)?.max(log.pruned_below());
         let (mut end, mut files) = (first, Vec::new());
         loop {
             // A disk keeps its files open, and an archive may have many.
@@ -90,7 +90,7 @@ impl Archive {
         let disk = FileDisk::open(&self.out).map_err(|error| to_failure(error.into()))?;
         let parts = archive::parts(&disk).map_err(|error| to_failure(error.into()))?;
         let Some(last) = parts.into_iter().max_by_key(|part| part.end) else { return Ok(0) };
-        Archived::open(disk, last, config.policy()).map_err(to_failure)?;
+        ArchiveReader::open(disk, last, config.policy()).map_err(to_failure)?;
         Ok(last.end)
     }
 }

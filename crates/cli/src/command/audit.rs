@@ -65,7 +65,9 @@ impl Audit {
                 }
                 Ok(Exit::Done)
             }
-            Err(AuditError::Failed(failure)) => Err(files::or_missing_path(&self.source, failure)),
+            Err(AuditError::Failed(failure)) => {
+                Err(files::note_missing_path(&self.source, failure))
+            }
             Err(AuditError::Finding(finding)) => {
                 let (index, code) = (finding.index, finding.code);
                 let failure = finding.failure();
@@ -92,7 +94,7 @@ impl Audit {
     ) -> AuditResult<report::AuditReport> {
         let services = program.services();
         if let Some(files) =
-            archive::Files::find(Path::new(&self.source)).map_err(archive::to_audit_error)?
+            archive::ArchiveFiles::find(Path::new(&self.source)).map_err(archive::to_audit_error)?
         {
             let policy = self.policy_for_files()?;
             let replayer = self.replayer(&policy).await?;

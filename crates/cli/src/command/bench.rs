@@ -13,7 +13,7 @@ mod saved;
 mod tally;
 
 use crate::{
-    arguments::{duration, parse_url},
+    arguments::{parse_duration, parse_url},
     console::Console,
     failure::{Exit, Failure},
     keys::{key_failure, signer_of},
@@ -61,10 +61,10 @@ pub(crate) struct Bench {
     #[arg(value_parser = clap::value_parser!(u32).range(1..=65_536))]
     connections: u32,
     /// How long to measure, such as 10s, 500ms, 2m
-    #[arg(long, short, value_name = "D", default_value = "10s", value_parser = duration)]
+    #[arg(long, short, value_name = "D", default_value = "10s", value_parser = parse_duration)]
     duration: Duration,
     /// How long to warm up first; these requests are not counted
-    #[arg(long, value_name = "D", default_value = "1s", value_parser = duration)]
+    #[arg(long, value_name = "D", default_value = "1s", value_parser = parse_duration)]
     warm_up: Duration,
     /// The size of each request body, in bytes
     #[arg(long, value_name = "B", default_value_t = 512)]
@@ -99,7 +99,7 @@ pub(crate) struct Bench {
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
     /// The timeout of each request
-    #[arg(long, value_name = "D", default_value = "30s", value_parser = duration)]
+    #[arg(long, value_name = "D", default_value = "30s", value_parser = parse_duration)]
     timeout: Duration,
     /// Write the requests to this file instead of sending them
     #[arg(long, value_name = "FILE", requires = "requests")]
@@ -190,7 +190,7 @@ impl Bench {
         let policy = match (self.verify || self.sign, targets.first()) {
             (true, Some(first)) => {
                 let trusted = self.policy.find(first).await?;
-                trust::keep(&trusted, first, console)?;
+                trust::pin_on_first_use(&trusted, first, console)?;
                 Some(trusted.policy)
             }
             _ => None,
@@ -221,12 +221,12 @@ mod tests {
 
     #[test]
     fn a_duration_has_a_number_and_a_unit() {
-        assert_eq!(duration("10s"), Ok(Duration::from_secs(10)));
-        assert_eq!(duration("1.5"), Ok(Duration::from_millis(1500)));
-        assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(duration("2m"), Ok(Duration::from_secs(120)));
+        assert_eq!(parse_duration("10s"), Ok(Duration::from_secs(10)));
+        assert_eq!(parse_duration("1.5"), Ok(Duration::from_millis(1500)));
+        assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
+        assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
         for wrong in ["", "s", "-1s", "10x", "1e400s", "nan"] {
-            assert!(duration(wrong).is_err(), "{wrong}");
+            assert!(parse_duration(wrong).is_err(), "{wrong}");
         }
     }
 }

@@ -4,7 +4,7 @@ use crate::{
     console::Console,
     failure::{Exit, Failure},
 };
-use quorate_node::counter::{serve, serve_alone};
+use quorate_node::counter::{serve, serve_standalone};
 use std::path::PathBuf;
 
 #[derive(clap::Args)]
@@ -24,7 +24,7 @@ impl Counter {
     /// Serves until the counter is no longer needed.
     pub(crate) fn run(self, _: &Console) -> Result<Exit, Failure> {
         let served = match self.socket.zip(self.replica_user) {
-            Some((socket, user)) => serve_alone(&socket, &user),
+            Some((socket, user)) => serve_standalone(&socket, &user),
             None => serve(&self.origin.unwrap_or_default()),
         };
         served.map(|()| Exit::Done).map_err(|error| Failure::failed(error.code, error.message))

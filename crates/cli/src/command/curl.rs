@@ -7,7 +7,7 @@ use crate::{
     console::Console,
     failure::{Exit, Failure},
     files,
-    http::PER_MEBIBYTE,
+    http::TIMEOUT_PER_MEBIBYTE,
     keys,
     runtime::block_on,
     trust,
@@ -133,8 +133,8 @@ impl Curl {
         let authorities = self.policy.authorities();
         let options = Options { http2: self.http2, authorities, deadline, ..Options::default() };
         let policy = trusted.policy.clone().into();
-        let mut client =
-            Client::new(policy, endpoints.clone(), options).allowing_per_mebibyte(PER_MEBIBYTE);
+        let mut client = Client::new(policy, endpoints.clone(), options)
+            .allowing_per_mebibyte(TIMEOUT_PER_MEBIBYTE);
         if let Some(path) = &self.sign {
             client = client.signing_as(keys::request_signer(path)?);
         }
@@ -156,7 +156,7 @@ impl Curl {
     /// Returns `--max-time`, or by default enough time for two attempts with a body of this size.
     fn deadline(&self, bytes: usize) -> Duration {
         let mebibytes = u32::try_from(bytes >> 20).unwrap_or(u32::MAX);
-        let default = Options::default().deadline + PER_MEBIBYTE * 2 * mebibytes;
+        let default = Options::default().deadline + TIMEOUT_PER_MEBIBYTE * 2 * mebibytes;
         self.max_time.map_or(default, Duration::from_secs)
     }
 
@@ -173,10 +173,11 @@ impl Curl {
         self.save(&answer.sent, &answer.response, &answer.endpoint)?;
         check_age(&answer.verdict, self.max_age)?;
         let first_use = trusted.ground == Ground::FirstUse;
-        let report = verdict::Report::new(&answer.verdict, trusted.policy.origin_text(), first_use)
-            .after(answer.elapsed);
+        let report =
+            verdict::VerdictReport::new(&answer.verdict, trusted.policy.origin_text(), first_use)
+                .with_elapsed(answer.elapsed);
         self.print(&AnyReport::Proven(report), &answer.endpoint, &answer.response, console);
-        trust::keep(trusted, &url.endpoint, console)?;
+        trust::pin_on_first_use(trusted, &url.endpoint, console)?;
         Ok(Exit::Done)
     }
 
@@ -230,7 +231,7 @@ impl Curl {
                     TransportError::Untrusted(_)
                     | TransportError::Authorities(_)
                     | TransportError::Handshake(_)
-                    | TransportError::NoHttp => trust::way_out(cause),
+                    | TransportError::NoHttp => trust::transport_hint(cause),
                     TransportError::TimedOut(_) => {
                         "raise `--max-time`, or add another gateway with `--also URL`"
                     }

@@ -11,7 +11,7 @@ use crate::{
 };
 use quorate_client::{Authorities, Endpoint};
 use quorate_config::START_WAIT_MS_MAX;
-use quorate_gateway::{DeploymentStatus, NewVersion, Status, TakenVersion};
+use quorate_gateway::{DeploymentStatus, NewVersion, StagedVersion, Status};
 use quorate_node::sign_version;
 use serde_json::json;
 use std::{
@@ -90,7 +90,7 @@ impl Deploy {
                 accept: false,
                 signature: None,
             };
-            let (TakenVersion { version, is_running, .. }, reached) =
+            let (StagedVersion { version, is_running, .. }, reached) =
                 propose(&target, request, console).await?;
             if !console.is_json() {
                 console.line(format_args!("version   {version}"));
@@ -110,7 +110,7 @@ async fn propose(
     target: &TargetReplicas,
     mut request: NewVersion,
     console: &Console,
-) -> Result<(TakenVersion, Vec<Endpoint>), Failure> {
+) -> Result<(StagedVersion, Vec<Endpoint>), Failure> {
     let (mut reached, mut last, mut is_change) = (Vec::new(), None, false);
     for endpoint in &target.operations {
         match send_version(target, endpoint, &request).await {
@@ -154,7 +154,7 @@ async fn propose(
 /// Returns whether this version is the newest one that a quorum has decided.
 async fn is_deployed(replicas: &[Endpoint], version: &str) -> Result<bool, Failure> {
     let Some(replica) = replicas.first() else { return Ok(false) };
-    let status = status::of(&Authorities::of_system(), replica).await?;
+    let status = status::fetch(&Authorities::of_system(), replica).await?;
     Ok(status.deployment.and_then(|it| it.version).is_some_and(|it| it == version))
 }
 
@@ -162,7 +162,7 @@ async fn send_version(
     target: &TargetReplicas,
     endpoint: &Endpoint,
     request: &NewVersion,
-) -> Result<TakenVersion, Failure> {
+) -> Result<StagedVersion, Failure> {
     let mut request = request.clone();
     if let Some((keys, origin)) = &target.keys {
         sign_version(&mut request, keys, origin)
@@ -182,7 +182,7 @@ async fn wait_for_rollout(
     loop {
         let (mut lagging, mut any_unreachable, mut decided) = (None, false, 0);
         for endpoint in reached {
-            let status = match status::of(&Authorities::of_system(), endpoint).await {
+            let status = match status::fetch(&Authorities::of_system(), endpoint).await {
                 Ok(status) => status,
                 // The replica may be restarting.
                 Err(_) if Instant::now() < deadline => {
@@ -221,7 +221,7 @@ async fn wait_for_rollout(
         let reason = reason.and_then(|it| Some((it.code.clone()?, it.reason.clone()?)));
         let timed_out = Instant::now() >= deadline;
         match reason {
-            Some((code, reason)) if instance.is_some_and(|it| it.standing == "stopped") => {
+            Some((code, reason)) if instance.is_some_and(|it| it.state == "stopped") => {
                 let message = format!("the new version waits at r{}: {reason}", status.replica);
                 return Err(Failure::failed(code, message));
             }
@@ -250,7 +250,7 @@ async fn wait_for_rollout(
 
 fn runs_version(status: &Status, version: &str) -> bool {
     let instance = status.instance.as_ref();
-    instance.is_some_and(|it| it.standing == "in-step" && it.version.as_deref() == Some(version))
+    instance.is_some_and(|it| it.state == "in-step" && it.version.as_deref() == Some(version))
 }
 
 fn print_progress(console: &Console, version: &str, progress: &Progress) {

@@ -22,7 +22,7 @@ mod unused;
 use crate::{
     console::Console,
     failure::{Exit, Failure},
-    files::{self, fresh_folder, remove_folder},
+    files::{self, create_temp_folder, remove_folder},
     program::Program,
     runtime::block_on,
     setup,
@@ -30,8 +30,8 @@ use crate::{
 use cluster::{Cluster, ClusterEvent, Replica};
 use quorate_client::{HeldPin, Pins, Url};
 use quorate_config::{
-    AnswerRules, Config, Plan,
-    init::{NUMBER, STAGING},
+    AnswerRules, ClusterPlan, Config,
+    init::{REPLICA_PLACEHOLDER, STAGING_LABEL},
 };
 use quorate_node::cometbft;
 use quorate_protocol::EngineKind;
@@ -184,7 +184,7 @@ impl Dev {
 
     /// Resumes the cluster in `dir`, or creates one if there is none.
     fn open_cluster(&self, dir: &Path, program: &Program) -> Result<Processes, Failure> {
-        Staging::settle(dir, STAGING).map_err(|error| Failure::file(dir, &error))?;
+        Staging::recover(dir, STAGING_LABEL).map_err(|error| Failure::file(dir, &error))?;
         if dir.join("policy.txt").exists() {
             match self.resume(dir, program) {
                 Err(failure) if failure.code == "dev-other-settings" && unused::discard(dir)? => {}
@@ -196,7 +196,7 @@ impl Dev {
             }
         }
         unused::discard(dir)?;
-        files::create(dir, STAGING, |staged| {
+        files::create(dir, STAGING_LABEL, |staged| {
             self.create(staged, program)?;
             // A new cluster must not be saved with ports that are in use.
             self.resume(staged, program)?;
@@ -206,7 +206,7 @@ impl Dev {
     }
 
     fn create(&self, dir: &Path, program: &Program) -> Result<(), Failure> {
-        let plan = Plan {
+        let plan = ClusterPlan {
             replicas: self.replicas.unwrap_or_else(|| self.replicas_min()),
             dir: dir.to_owned(),
             engine: self.engine.clone().unwrap_or_else(|| "pbft".to_owned()),
@@ -254,13 +254,15 @@ impl Dev {
 
     /// Returns the smallest number of replicas that tolerates one fault.
     fn replicas_min(&self) -> u16 {
-        let kind = self.engine.as_deref().and_then(EngineKind::named).unwrap_or_default();
+        let kind = self.engine.as_deref().and_then(EngineKind::from_name).unwrap_or_default();
         if kind.fault_model() == FaultModel::Hybrid { 3 } else { 4 }
     }
 
     /// Returns `--service` with this replica's number filled in.
     fn service_of(&self, replica: u16) -> Option<String> {
-        self.service.as_ref().map(|service| service.replace(NUMBER, &replica.to_string()))
+        self.service
+            .as_ref()
+            .map(|service| service.replace(REPLICA_PLACEHOLDER, &replica.to_string()))
     }
 
     /// Rejects options that differ from an existing cluster's settings, rather than ignoring them.
@@ -297,7 +299,7 @@ impl StateFolder {
     fn open(dir: Option<&Path>) -> Result<Self, Failure> {
         let (path, temporary) = match dir {
             Some(path) => (path.to_owned(), false),
-            None => (fresh_folder("quorate-dev")?, true),
+            None => (create_temp_folder("quorate-dev")?, true),
         };
         fs::create_dir_all(&path).map_err(|error| Failure::file(&path, &error))?;
         let path = path.canonicalize().map_err(|error| Failure::file(&path, &error))?;

@@ -23,7 +23,7 @@ use crate::{
 };
 use instances::{Launcher, Service};
 use quorate_config::Config;
-use quorate_host::Rules;
+use quorate_host::CallRules;
 use quorate_system::clock::wall_clock;
 use quorate_types::Request;
 use report::Report;
@@ -136,7 +136,7 @@ impl Determinism {
     }
 
     /// Returns the rules for calling an instance: those of `--config`, or else the defaults.
-    fn rules(&self) -> Result<Rules, Failure> {
+    fn rules(&self) -> Result<CallRules, Failure> {
         let mut rules = match &self.config {
             None => instances::default_rules(self.service.is_none()),
             Some(path) => {
@@ -159,7 +159,7 @@ impl Determinism {
         &self,
         service: &Service,
         requests: &[Arc<Request>],
-        rules: &Rules,
+        rules: &CallRules,
     ) -> Result<Report, Failure> {
         let start_timeout = Duration::from_secs(self.start_time);
         let (first_time, schedule) = (wall_clock(), replay::schedule(requests));

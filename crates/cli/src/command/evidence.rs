@@ -49,7 +49,7 @@ struct Ack {
     #[command(flatten)]
     source: Source,
     /// The accused replica, such as r2
-    #[arg(value_parser = crate::arguments::replica)]
+    #[arg(value_parser = crate::arguments::parse_replica)]
     replica: u16,
     /// Acknowledge only the evidence with this charge
     #[arg(long)]

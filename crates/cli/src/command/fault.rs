@@ -1,7 +1,7 @@
 //! `quorate fault`: injects faults into a development cluster.
 
 use crate::{
-    arguments::{parse_url, replica},
+    arguments::{parse_replica, parse_url},
     console::Console,
     failure::{Exit, Failure},
     http,
@@ -46,7 +46,7 @@ struct Clear {
 #[derive(clap::Args)]
 struct Target {
     /// The replica: r0, r1, ..
-    #[arg(value_parser = replica)]
+    #[arg(value_parser = parse_replica)]
     replica: u16,
     /// The operations listener of any replica of the cluster
     #[arg(long, default_value = "http://127.0.0.1:7500")]
@@ -120,7 +120,7 @@ impl Target {
     /// Returns the target replica's operations listener, which the listener at `--url` knows.
     async fn operations(&self) -> Result<Endpoint, Failure> {
         let contacted = parse_url(&self.url)?.endpoint;
-        let status = status::of(&self.cacert.authorities(), &contacted).await?;
+        let status = status::fetch(&self.cacert.authorities(), &contacted).await?;
         if self.replica == status.replica {
             let own = status.operations.as_deref().map(parse_url).transpose()?;
             return Ok(own.map_or(contacted, |url| url.endpoint));

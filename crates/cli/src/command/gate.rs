@@ -10,8 +10,8 @@ use crate::{
     },
 };
 use quorate_session::{
-    gate::{AUDIT_LOG, Gate as Server, GateError, Options, Summary},
-    seal::PublicKey,
+    auth::PublicKey,
+    gate::{AUDIT_LOG, AuditSummary, Gate as Server, GateError, GateOptions},
 };
 use serde_json::json;
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
@@ -78,14 +78,14 @@ impl Gate {
         if let Some(path) = &self.check_log {
             return check_log(path, &keys, console);
         }
-        let mut options = Options {
+        let mut options = GateOptions {
             listen: self.listen,
             upstream: parse_database(self.upstream.as_deref().unwrap_or_default())?,
             reader: self.read_upstream.as_deref().map(parse_database).transpose()?,
             tls: None,
             keys: keys.pop().unwrap_or_default(),
             replicas: self.replicas,
-            folder: self.dir.clone(),
+            dir: self.dir.clone(),
             connections_max: usize::from(self.connections),
             vote_timeout: Duration::from_secs(self.vote_time),
             idle_timeout: Duration::from_secs(self.idle_time),
@@ -138,14 +138,14 @@ fn check_log(
     keys: &[Vec<PublicKey>],
     console: &Console,
 ) -> Result<Exit, Failure> {
-    let summary = Summary::check(path, keys).map_err(|error| {
+    let summary = AuditSummary::check(path, keys).map_err(|error| {
         let error = GateError::Journal(error);
         match error.code() {
             code @ ("gate-log-changed" | "gate-log-unsigned") => Failure::not_verified(code, error),
             code => Failure::usage(code, error),
         }
     })?;
-    let Summary { lines, operations, committed, deviations, head, signed, .. } = &summary;
+    let AuditSummary { lines, operations, committed, deviations, head, signed, .. } = &summary;
     if !keys.is_empty() && *operations > 0 && *signed == 0 {
         let message = format!("{}: no operation is signed", path.display());
         return Err(Failure::not_verified("gate-log-unsigned", message));

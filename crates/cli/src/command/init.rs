@@ -6,7 +6,7 @@ use crate::{
     program::Program,
     setup::{AnswerArguments, ProgramArguments, failure, service_for},
 };
-use quorate_config::{Joined, Made, Plan};
+use quorate_config::{ClusterPlan, CreatedCluster, JoinedCluster};
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -59,7 +59,7 @@ pub(crate) struct Init {
 impl Init {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let service = service_for(program, self.service)?;
-        let plan = Plan {
+        let plan = ClusterPlan {
             replicas: self.replicas,
             dir: self.dir,
             engine: self.engine,
@@ -79,7 +79,7 @@ impl Init {
     }
 }
 
-fn print_created(program: &Program, console: &Console, created: &Made) {
+fn print_created(program: &Program, console: &Console, created: &CreatedCluster) {
     if console.is_json() {
         console.json(&json!({
             "policy": created.policy, "configs": created.configs, "exposed": created.exposed,
@@ -100,8 +100,8 @@ fn print_created(program: &Program, console: &Console, created: &Made) {
     }
 }
 
-fn print_joined(program: &Program, console: &Console, joined: &Joined) {
-    let Joined { fingerprint, replica, members, policy, config, exposed } = joined;
+fn print_joined(program: &Program, console: &Console, joined: &JoinedCluster) {
+    let JoinedCluster { fingerprint, replica, members, policy, config, exposed } = joined;
     if console.is_json() {
         console.json(&json!({
             "fingerprint": fingerprint, "replica": replica.0, "members": members,

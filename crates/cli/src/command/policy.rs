@@ -108,7 +108,7 @@ impl Show {
                 let (text, url) = (url, parse_url(url)?);
                 files::check_is_url(text)?;
                 let trusted = block_on(self.policy.find(&url.endpoint))?
-                    .map_err(|failure| files::or_missing_path(text, failure))?;
+                    .map_err(|failure| files::note_missing_path(text, failure))?;
                 (trusted.policy, trusted.ground)
             }
             (None, None) => {
@@ -120,7 +120,7 @@ impl Show {
             console.bytes(policy.text().as_bytes());
             return Ok(Exit::Done);
         }
-        let answers = AnswerRules::of_policy(policy.text())
+        let answers = AnswerRules::from_policy(policy.text())
             .map_err(|error| Failure::failed(error.code(), error).hint("--raw shows the text"))?;
         let answers_text = answers.to_string();
         let report = PolicyReport::new(&policy, ground, &answers);

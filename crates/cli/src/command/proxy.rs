@@ -16,7 +16,7 @@ use crate::{
     arguments::parse_url,
     console::Console,
     failure::{Exit, Failure},
-    http::PER_MEBIBYTE,
+    http::TIMEOUT_PER_MEBIBYTE,
     log::LogArgument,
     runtime::end_signal,
     trust,
@@ -93,7 +93,7 @@ impl Proxy {
         let authorities = self.policy.authorities();
         if endpoints.iter().any(Endpoint::is_by_tls) {
             authorities.check().map_err(|error| {
-                Failure::failed(error.code(), &error).hint(trust::way_out(&error))
+                Failure::failed(error.code(), &error).hint(trust::transport_hint(&error))
             })?;
         }
         let _log = self.log.start(console.is_json())?;
@@ -127,9 +127,10 @@ impl Proxy {
         };
         let health = Arc::new(GatewayHealth::new(endpoints.clone(), options.attempt));
         let client = Client::new(policy.clone(), endpoints.clone(), options)
-            .allowing_per_mebibyte(PER_MEBIBYTE);
+            .allowing_per_mebibyte(TIMEOUT_PER_MEBIBYTE);
         // Without `--max-time`, allow enough time for two attempts with a large body.
-        let per_mebibyte = if self.max_time.is_none() { PER_MEBIBYTE * 2 } else { Duration::ZERO };
+        let per_mebibyte =
+            if self.max_time.is_none() { TIMEOUT_PER_MEBIBYTE * 2 } else { Duration::ZERO };
         let upstream = VerifyingUpstream::new(client, per_mebibyte, health, url, self.max_age);
         let relay = Relay::new(&self.config(address, &policy), upstream.clone())
             .map_err(|error| Failure::usage("proxy-setting", error))?;

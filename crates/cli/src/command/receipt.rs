@@ -87,7 +87,7 @@ impl Receipt {
             ));
             console.bytes(text.as_bytes());
         }
-        trust::keep(&trusted, &endpoint, console)?;
+        trust::pin_on_first_use(&trusted, &endpoint, console)?;
         Ok(Exit::Done)
     }
 

@@ -20,15 +20,15 @@ use crate::{
 };
 use front::SequencerFront;
 use quorate_client::Authorities;
-use quorate_config::{Config, service_named};
+use quorate_config::{Config, create_service};
 use quorate_crypto::{Role, SecretKey};
-use quorate_gateway::{GatewayConfig, Limits, Sequenced};
+use quorate_gateway::{GatewayConfig, Limits, SequencerGateway};
 use quorate_host::serve_sequencer;
 use quorate_proof::{ChainRules, Coverage, Policy, receipt::layer_members};
 use quorate_rollup::{
     execute::Executor,
-    member::Settings,
-    run::{InstanceJob, Parts, base::Base, start},
+    run::{DriverParts, InstanceJob, base::BaseClient, start},
+    sequencer::Settings,
     thresholds::BODY_BYTES_MAX,
 };
 use std::{
@@ -82,11 +82,11 @@ impl Sequencer {
         let coverage = executor.coverage().clone();
         let endpoints = file.replicas.iter().map(|url| Ok(parse_url(url)?.endpoint));
         let endpoints = endpoints.collect::<Result<Vec<_>, Failure>>()?;
-        let base = Base::new(Arc::clone(&policy), endpoints, Authorities::of_system());
+        let base = BaseClient::new(Arc::clone(&policy), endpoints, Authorities::of_system());
         let clients = listen(file.gateway).await?;
         let listener = listen(file.link).await?;
-        let name = settings.members[usize::from(settings.me)].name.clone();
-        let parts = Parts {
+        let name = settings.sequencers[usize::from(settings.me)].name.clone();
+        let parts = DriverParts {
             settings,
             executor,
             instance,
@@ -99,7 +99,7 @@ impl Sequencer {
             start(parts).map_err(|error| Failure::failed(error.code, error.message))?;
         let config = gateway_config(file, &policy, coverage);
         let gateway =
-            Sequenced::new(&config, SequencerFront::new(handle, Arc::clone(&policy), name))
+            SequencerGateway::new(&config, SequencerFront::new(handle, Arc::clone(&policy), name))
                 .map_err(|error| Failure::usage("sequencer-config", error))?;
         let stop = self.shutdown_signal()?;
         tokio::select! {
@@ -119,7 +119,7 @@ impl Sequencer {
         let policy = &settings.policy;
         let authority = &policy.origin().name;
         let Some(path) = &file.program_of else {
-            let service = service_named(&file.service, program.services())
+            let service = create_service(&file.service, program.services())
                 .map_err(|error| Failure::config(&self.config, &error))?;
             return Ok((Executor::new(service, authority), None));
         };
@@ -128,7 +128,7 @@ impl Sequencer {
         let config =
             Config::load(&canonical(path)?).map_err(|error| Failure::config(path, &error))?;
         let home = canonical(&self.config)?.with_file_name("program");
-        let found = config.program_in(home).zip(config.instance_rules());
+        let found = config.program_plan(home).zip(config.instance_rules());
         let (mut plan, rules) =
             found.filter(|_| config.policy().text() == policy.text()).ok_or_else(|| {
                 let message =
@@ -138,7 +138,7 @@ impl Sequencer {
         let number = config.committee().n() + usize::from(file.member);
         plan.number = u16::try_from(number).unwrap_or(u16::MAX);
         plan.closed.extend([canonical(&file.key)?, canonical(&file.data)?]);
-        let executor = Executor::outside(rules.coverage.clone(), authority);
+        let executor = Executor::for_program(rules.coverage.clone(), authority);
         settings.start_timeout = plan.start_timeout;
         let (instance, jobs) = mpsc::channel(1);
         tokio::spawn(serve_sequencer(plan, rules, jobs));
@@ -192,7 +192,7 @@ fn settings(file: &SequencerFile, policy: &Arc<Policy>) -> Result<Settings, Fail
     }
     let SequencerFile { member: me, synced, thresholds, .. } = *file;
     let (policy, start_timeout) = (Arc::clone(policy), Duration::ZERO);
-    Ok(Settings { me, members: sequencers, policy, key, synced, thresholds, start_timeout })
+    Ok(Settings { me, sequencers, policy, key, synced, thresholds, start_timeout })
 }
 
 fn gateway_config(file: &SequencerFile, policy: &Policy, coverage: Coverage) -> GatewayConfig {

@@ -19,7 +19,7 @@ use crate::{
     trust::CacertArgument,
 };
 use quorate_client::Endpoint;
-use quorate_session::front::Front;
+use quorate_session::client_side::ClientSide;
 use serde_json::json;
 use std::{net::SocketAddr, path::PathBuf};
 
@@ -107,7 +107,7 @@ impl Session {
                 options.authorities.check().map_err(|it| Failure::usage(it.code(), it))?;
             }
             let scheme = if options.tls.is_some() { "https" } else { "http" };
-            let front = Front::open(options).await.map_err(|error| front_failure(&error))?;
+            let front = ClientSide::open(options).await.map_err(|error| front_failure(&error))?;
             if console.is_json() {
                 console.json(&json!({ "event": "ready", "listen": front.address() }));
             } else {

@@ -8,13 +8,15 @@ use crate::{
     failure::{Exit, Failure},
     runtime::block_on,
     status::{
-        acceptances_text, charge, fetch_document, heights_text, is_silence, lanes_text,
+        acceptances_text, evidence_text, fetch_document, heights_text, is_silent, lanes_text,
         leader_text, parse,
     },
     trust::CacertArgument,
 };
 use quorate_config::AnswerRules;
-use quorate_gateway::{DeploymentStatus, Divergent, InstanceStatus, LogStatus, Peer, Status};
+use quorate_gateway::{
+    DeploymentStatus, DivergentReplica, InstanceStatus, LogStatus, PeerStatus, Status,
+};
 use quorate_types::FaultModel;
 use serde_json::Value;
 use std::fmt::Write as _;
@@ -87,13 +89,13 @@ fn text(status: &Status) -> String {
         line(name, value);
     }
     for replica in &status.acknowledged {
-        line("acknowledged", format!("r{}: {}", replica.id, charge(&replica.evidence)));
+        line("acknowledged", format!("r{}: {}", replica.id, evidence_text(&replica.evidence)));
     }
     // Clocks always differ a little, and the agreed time follows the fastest.
     if let Some(ahead) = status.agreed_time_ahead_ms.filter(|ahead| *ahead > AHEAD_MS_MIN) {
         line("agreed time", ahead_text(status.replica, ahead));
     }
-    if let Some(InstanceStatus { url, standing, next, reason, .. }) = &status.instance {
+    if let Some(InstanceStatus { url, state: standing, next, reason, .. }) = &status.instance {
         let next = next.map_or(String::new(), |next| format!(", before entry {next}"));
         line("copy", format!("{url}, {standing}{next}"));
         for reason in reason.iter().flat_map(|reason| reason.lines()) {
@@ -120,9 +122,11 @@ fn text(status: &Status) -> String {
 }
 
 /// Returns the lines about replicas and instances that differ from the others, or did not answer.
-fn divergent_lines(all: &[Divergent], peers: &[Peer]) -> Vec<(&'static str, String)> {
-    let (silent, differing): (Vec<_>, Vec<_>) = all.iter().partition(|it| is_silence(&it.evidence));
-    let describe = |replica: &Divergent| format!("r{}: {}", replica.id, charge(&replica.evidence));
+fn divergent_lines(all: &[DivergentReplica], peers: &[PeerStatus]) -> Vec<(&'static str, String)> {
+    let (silent, differing): (Vec<_>, Vec<_>) = all.iter().partition(|it| is_silent(&it.evidence));
+    let describe = |replica: &DivergentReplica| {
+        format!("r{}: {}", replica.id, evidence_text(&replica.evidence))
+    };
     let mut lines: Vec<_> =
         differing.into_iter().map(|replica| ("DIVERGENT", describe(replica))).collect();
     if lines.is_empty() {
@@ -193,8 +197,9 @@ mod tests {
 
     #[test]
     fn an_instance_that_gave_no_answer_is_silent_and_not_divergent() {
-        let entry = |id, how: &str| Divergent { id, evidence: json!({ "copy": how, "slot": 7 }) };
-        let peers = [Peer { id: 2, connected: false, operations: None }];
+        let entry =
+            |id, how: &str| DivergentReplica { id, evidence: json!({ "copy": how, "slot": 7 }) };
+        let peers = [PeerStatus { id: 2, connected: false, operations: None }];
         let lines = divergent_lines(&[entry(1, "silent"), entry(2, "silent")], &peers);
         assert_eq!(lines[0], ("divergent", "none".to_owned()));
         assert!(lines[1].0 == "SILENT" && lines[1].1.ends_with("that replica says why"));

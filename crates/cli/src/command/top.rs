@@ -12,7 +12,7 @@ mod frame;
 mod screen;
 
 use crate::{
-    arguments::{duration, parse_url},
+    arguments::{parse_duration, parse_url},
     console::Console,
     failure::{Exit, Failure},
     runtime::block_on,
@@ -69,7 +69,7 @@ pub(crate) struct Top {
 }
 
 fn parse_interval(text: &str) -> Result<Duration, String> {
-    let interval = duration(text)?;
+    let interval = parse_duration(text)?;
     if (Duration::from_millis(50)..=Duration::from_secs(3600)).contains(&interval) {
         return Ok(interval);
     }
@@ -112,7 +112,7 @@ impl Output {
 
     /// Whether standard output can no longer be written.
     fn is_lost(&self) -> bool {
-        matches!(self, Self::Lines(console) if console.is_lost())
+        matches!(self, Self::Lines(console) if console.is_closed())
     }
 }
 
@@ -160,11 +160,11 @@ impl Monitor {
         tokio::spawn(async move {
             loop {
                 let started = Instant::now();
-                let result = match timeout(POLL_TIMEOUT, status::of(&authorities, &endpoint)).await
-                {
-                    Ok(result) => result.map(Box::new),
-                    Err(_) => Err(Failure::failed("no-answer", "no answer in time")),
-                };
+                let result =
+                    match timeout(POLL_TIMEOUT, status::fetch(&authorities, &endpoint)).await {
+                        Ok(result) => result.map(Box::new),
+                        Err(_) => Err(Failure::failed("no-answer", "no answer in time")),
+                    };
                 if poll_sender.send(Poll { index, at: Instant::now(), result }).is_err() {
                     return;
                 }

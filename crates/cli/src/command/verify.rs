@@ -129,7 +129,7 @@ impl Verify {
         let verdict = verify(policy, &Strict, &sent, &received)
             .map_err(|error| Failure::not_verified(error.code(), &error))?;
         check_age(&verdict, self.max_age)?;
-        Ok(AnyReport::Proven(verdict::Report::new(&verdict, origin, false)))
+        Ok(AnyReport::Proven(verdict::VerdictReport::new(&verdict, origin, false)))
     }
 }
 

@@ -2,10 +2,10 @@
 
 use crate::{console::Console, failure::Failure};
 use quorate_client::Endpoint;
-use quorate_config::init::ProgramChoice;
+use quorate_config::init::ProgramSpec;
 use quorate_host::{
-    agreed::Agreed,
-    program::{Exceptions, POSTGRES_SOCKETS, Program, ProgramError, ProgramPlan},
+    agreed::AgreedValues,
+    program::{POSTGRES_SOCKETS, Program, ProgramError, ProgramPlan, SandboxExceptions},
 };
 use quorate_system::Restart;
 use serde_json::json;
@@ -54,11 +54,11 @@ impl TierInstance {
     /// Plans the instance that uses the gate's database URL `url` and the private folder `home`.
     /// The modules that it loads are written to `modules`.
     pub(crate) fn new(
-        choice: &ProgramChoice,
+        choice: &ProgramSpec,
         url: &str,
         home: PathBuf,
         modules: &Path,
-        agreed: Agreed,
+        agreed: AgreedValues,
         blocked: Blocked,
     ) -> Result<Self, Failure> {
         let parts = split_url(url).ok_or_else(|| {
@@ -81,7 +81,7 @@ impl TierInstance {
             ("DATABASE_URL", url),
         ];
         let plan = ProgramPlan {
-            line,
+            command: line,
             number,
             files: choice.files.clone(),
             inherits: None,
@@ -89,7 +89,7 @@ impl TierInstance {
             // The gate is the program's only way to the database.
             closed: blocked.paths.into_iter().chain(POSTGRES_SOCKETS.map(PathBuf::from)).collect(),
             closed_ports: blocked.ports,
-            exceptions: Exceptions { open: vec![absolute], allow: Vec::new() },
+            exceptions: SandboxExceptions { open: vec![absolute], allow: Vec::new() },
             variables: variables.map(|(name, it)| (name.to_owned(), it.to_owned())).into(),
             agreed: Some(agreed),
             start_timeout: START_TIMEOUT,
@@ -115,10 +115,10 @@ impl TierInstance {
         let mut program = Program::new(self.plan);
         loop {
             let attempt = async {
-                let error = match program.start_anew().await {
+                let error = match program.restart().await {
                     Ok(endpoint) => {
                         let _ = events.send(InstanceEvent::Started(id, endpoint)).await;
-                        program.wait_for_end().await
+                        program.wait().await
                     }
                     Err(error) => error,
                 };
@@ -131,7 +131,7 @@ impl TierInstance {
                 _ = shutdown.wait_for(|shutdown| *shutdown) => break,
             }
         }
-        program.end().await;
+        program.stop().await;
     }
 }
 
@@ -171,8 +171,8 @@ mod tests {
             let folder = tempfile::tempdir().unwrap();
             let (path, url) = (folder.path(), "postgres://r0:secret@127.0.0.1:1/shop");
             // Without the common secret, every start fails before a process exists.
-            let agreed = Agreed::at_the_beginning(path.to_owned(), 0);
-            let (choice, home) = (ProgramChoice::default(), path.join("home"));
+            let agreed = AgreedValues::at_genesis(path.to_owned(), 0);
+            let (choice, home) = (ProgramSpec::default(), path.join("home"));
             let instance =
                 TierInstance::new(&choice, url, home, path, agreed, Blocked::default()).unwrap();
             let ((events, mut receiver), (_end, ended)) = (mpsc::channel(1), watch::channel(false));

@@ -205,7 +205,8 @@ fn a_sequencer_that_signed_two_orders_is_convicted_offline() {
         (seal, Word::Seal, keys[1].sign(text.as_bytes()))
     };
     let check = |member, seals| {
-        let evidence = person.write("evidence.json", Evidence { member, seals }.json());
+        let evidence =
+            person.write("evidence.json", Evidence { sequencer: member, seals }.to_json());
         person.run(&["verify", "--policy", &policy, "--evidence", &evidence])
     };
     let said = check(1, [signed(1), signed(2)]).exits(0).stdout;

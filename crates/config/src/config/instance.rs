@@ -1,13 +1,13 @@
 //! Defines and checks `[copy]`, the settings of the service instance beside a replica.
 
-use super::{Config, ConfigError, ConfigFile, counter_lock_beside, invalid, read_text};
+use super::{Config, ConfigError, ConfigFile, counter_lock_path, invalid, read_text};
 use crate::answers::AnswerRules;
 use quorate_client::{Endpoint, Url};
 use quorate_gateway::SandboxStatus;
 use quorate_host::{
-    Reset, SavePlan,
-    agreed::Agreed,
-    program::{Allowance, Exceptions, Kernel, ProgramPlan, Readiness},
+    InstanceSnapshotPlan, ResetMethod,
+    agreed::AgreedValues,
+    program::{Allowance, KernelFeatures, ProgramPlan, Readiness, SandboxExceptions},
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -27,7 +27,7 @@ const BACKUP_DIR: &str = "/var/lib/quorate-backups";
 const COMMAND_WORDS_MAX: usize = 32;
 
 /// The value of `service` with which the replica runs its own instance.
-pub const PROGRAM: &str = "program";
+pub const PROGRAM_SERVICE: &str = "program";
 
 /// The service instance, if `service` is `program` or a URL. The keys from `run` to `allow` apply
 /// to `program`, and those from `restore` to `snapshot_bytes_max` to a URL. Clients cannot reach
@@ -164,33 +164,33 @@ impl InstanceTable {
 #[derive(Clone, Debug)]
 pub struct InstancePlan {
     /// The instance's address. It is a placeholder if the replica starts the instance.
-    pub at: Endpoint,
+    pub endpoint: Endpoint,
     /// How the replica resets the instance, if it can.
-    pub reset: Option<Reset>,
+    pub reset: Option<ResetMethod>,
     /// How the replica takes snapshots of the instance, if it does.
-    pub saves: Option<SavePlan>,
+    pub snapshots: Option<InstanceSnapshotPlan>,
     pub(crate) call_timeout: Duration,
     /// The parts of the instance's responses that proofs cover.
     pub answers: AnswerRules,
     /// The instance's paths that only this replica may call.
-    pub own_paths: Vec<String>,
+    pub reserved_paths: Vec<String>,
 }
 
 impl Config {
     /// Returns what the program's sandbox enforces, or `None` if the replica runs no program.
     pub fn sandbox(&self) -> io::Result<Option<SandboxStatus>> {
-        let Some(Reset::Program(plan)) = self.instance().and_then(|plan| plan.reset.as_ref())
+        let Some(ResetMethod::Program(plan)) = self.instance().and_then(|plan| plan.reset.as_ref())
         else {
             return Ok(None);
         };
-        Ok(Some(Kernel::get()?.status(&plan.exceptions.with_environment()?)))
+        Ok(Some(KernelFeatures::get()?.status(&plan.exceptions.with_environment()?)))
     }
 }
 
 /// Returns whether `service` names an HTTP program, which runs outside the replica's process.
 #[must_use]
-pub fn is_outside(service: &str) -> bool {
-    service == PROGRAM || service.contains("://")
+pub fn is_external(service: &str) -> bool {
+    service == PROGRAM_SERVICE || service.contains("://")
 }
 
 /// Checks `[copy]`. Returns `None` if the service runs inside the replica.
@@ -199,17 +199,17 @@ pub(super) fn instance_plan(
     folder: &Path,
 ) -> Result<Option<InstancePlan>, ConfigError> {
     let table = &file.instance;
-    if !is_outside(&file.service) {
+    if !is_external(&file.service) {
         let is_default = *table == InstanceTable::default();
         let reason = "[copy] is allowed only if `service` is `program` or a URL";
         return if is_default { Ok(None) } else { Err(invalid("service", &file.service, reason)) };
     }
     let answers = table.answers();
     answers.check().map_err(ConfigError::AnswerRules)?;
-    let (endpoint, reset, snapshots) = if file.service == PROGRAM {
+    let (endpoint, reset, snapshots) = if file.service == PROGRAM_SERVICE {
         // The endpoint is a placeholder, because the program gets a new port at each start.
         let program = Box::new(program_plan(file, folder)?);
-        (parse_endpoint("http://127.0.0.1:1")?, Some(Reset::Program(program)), None)
+        (parse_endpoint("http://127.0.0.1:1")?, Some(ResetMethod::Program(program)), None)
     } else {
         if table.run.is_some() || table.files.is_some() || table.checkpoint_entries.is_some() {
             let reason = "must be `program` if [copy] has `run`, `files` or `checkpoint_entries`";
@@ -226,7 +226,7 @@ pub(super) fn instance_plan(
         (parse_endpoint(&file.service)?, reset_method(table, folder)?, snapshot_plan(table)?)
     };
     let reset_url = match &reset {
-        Some(Reset::Url(url)) => Some(url),
+        Some(ResetMethod::Url(url)) => Some(url),
         _ => None,
     };
     let reserved =
@@ -234,12 +234,12 @@ pub(super) fn instance_plan(
     let reserved_paths =
         reserved.filter(|url| url.endpoint == endpoint).map(|url| url.path.clone()).collect();
     Ok(Some(InstancePlan {
-        at: endpoint,
+        endpoint,
         reset,
-        saves: snapshots,
+        snapshots,
         call_timeout: Duration::from_millis(table.call_timeout_ms),
         answers,
-        own_paths: reserved_paths,
+        reserved_paths,
     }))
 }
 
@@ -261,26 +261,26 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     let (data, keys) = (folder.join(&file.data), folder.join(&file.keys));
     // A cluster without shares has no common secret from which to derive agreed values.
     let has_secret = file.members.iter().all(|member| member.share.is_some());
-    let agreed = has_secret.then(|| Agreed::at_the_beginning(keys.clone(), file.genesis_ms));
+    let agreed = has_secret.then(|| AgreedValues::at_genesis(keys.clone(), file.genesis_ms));
     let mut closed = vec![keys, data.clone()];
     closed.extend(file.tls.iter().map(|tls| folder.join(&tls.key)));
     let others = [&file.log.archive, &file.counter_identity, &file.counter_socket];
     closed.extend(others.into_iter().flatten().map(|path| folder.join(path)));
-    closed.extend(file.counter_socket.iter().map(|path| counter_lock_beside(&folder.join(path))));
+    closed.extend(file.counter_socket.iter().map(|path| counter_lock_path(&folder.join(path))));
     closed.push(BACKUP_DIR.into());
     let open = table.open.iter().map(|path| folder.join(path)).collect();
     let siblings = sibling_folders(folder);
     let ports: Vec<_> = siblings.iter().filter_map(|other| operations_port(other)).collect();
     closed.extend(siblings);
     Ok(ProgramPlan {
-        line: command,
+        command,
         number: file.replica,
         files: table.files.as_ref().map(|files| folder.join(files)),
         inherits: None,
         home: data.join("program"),
         closed,
         closed_ports: [&ports[..], &[file.listen.operations.port()]].concat(),
-        exceptions: Exceptions { open, allow: table.allow.clone() },
+        exceptions: SandboxExceptions { open, allow: table.allow.clone() },
         variables: Vec::new(),
         agreed,
         start_timeout: Duration::from_millis(table.start_timeout_ms),
@@ -316,7 +316,7 @@ fn parse_endpoint(service: &str) -> Result<Endpoint, ConfigError> {
     Endpoint::parse(authority).ok().filter(|_| has_port).ok_or_else(error)
 }
 
-fn reset_method(table: &InstanceTable, folder: &Path) -> Result<Option<Reset>, ConfigError> {
+fn reset_method(table: &InstanceTable, folder: &Path) -> Result<Option<ResetMethod>, ConfigError> {
     let command = &table.reset_command;
     let url = parse_url("copy.reset_url", table.reset_url.as_ref())?;
     if command.len() > COMMAND_WORDS_MAX || command.first().is_some_and(String::is_empty) {
@@ -330,9 +330,11 @@ fn reset_method(table: &InstanceTable, folder: &Path) -> Result<Option<Reset>, C
             Err(invalid("copy.restore", "fence", reason))
         }
         (RestoreMode::Snapshot, None, true) => Ok(None),
-        (RestoreMode::Replay | RestoreMode::Snapshot, Some(url), true) => Ok(Some(Reset::Url(url))),
+        (RestoreMode::Replay | RestoreMode::Snapshot, Some(url), true) => {
+            Ok(Some(ResetMethod::Url(url)))
+        }
         (RestoreMode::Replay | RestoreMode::Snapshot, None, false) => {
-            Ok(Some(Reset::Command { argv: command.clone(), folder: folder.to_owned() }))
+            Ok(Some(ResetMethod::Command { argv: command.clone(), folder: folder.to_owned() }))
         }
         (RestoreMode::Replay, ..) => {
             let reason = "requires exactly one of reset_url and reset_command";
@@ -351,13 +353,13 @@ fn parse_url(field: &str, text: Option<&String>) -> Result<Option<Url>, ConfigEr
     Ok(Some(url.ok_or_else(|| invalid(field, text, "expected http://HOST:PORT/PATH"))?))
 }
 
-fn snapshot_plan(table: &InstanceTable) -> Result<Option<SavePlan>, ConfigError> {
+fn snapshot_plan(table: &InstanceTable) -> Result<Option<InstanceSnapshotPlan>, ConfigError> {
     let save = parse_url("copy.save_url", table.save_url.as_ref())?;
     let load = parse_url("copy.load_url", table.load_url.as_ref())?;
     let (entries, bytes_max) = (table.snapshot_entries, table.snapshot_bytes_max);
     match (table.restore, save, load) {
         (RestoreMode::Snapshot, Some(save), Some(load)) => {
-            Ok(Some(SavePlan { save, load, entries, bytes_max }))
+            Ok(Some(InstanceSnapshotPlan { save, load, entries, bytes_max }))
         }
         (RestoreMode::Snapshot, ..) => {
             let reason = "requires save_url and load_url";

@@ -1,6 +1,6 @@
 //! Checks the settings for layer 2.
 
-use super::{ConfigError, ConfigFile, PROGRAM, invalid, is_outside};
+use super::{ConfigError, ConfigFile, PROGRAM_SERVICE, invalid, is_external};
 use crate::member::parse_key;
 use quorate_proof::{
     ChainRules,
@@ -46,7 +46,7 @@ pub(super) fn parse_sequencers(file: &ConfigFile) -> Result<Vec<LayerMember>, Co
         let reason = "not allowed with layer 2, whose instances are restored from the log";
         return Err(invalid("copy.checkpoint_entries", entries.to_string(), reason));
     }
-    if is_outside(&file.service) && file.service != PROGRAM {
+    if is_external(&file.service) && file.service != PROGRAM_SERVICE {
         let reason = "layer 2 requires a service in the binary, or `program` (--run), because \
                       sequencers must be able to restart their instances";
         return Err(invalid("service", file.service.clone(), reason));

@@ -43,7 +43,7 @@ mod tests {
 
     fn example_config() -> (tempfile::TempDir, Config) {
         let folder = tempfile::tempdir().unwrap();
-        let created = crate::init(&crate::Plan::example(folder.path())).unwrap();
+        let created = crate::init(&crate::ClusterPlan::example(folder.path())).unwrap();
         (folder, Config::load(&created.configs[0]).unwrap())
     }
 

@@ -15,7 +15,7 @@ impl Config {
             let AnswerRules { request_fields, response_fields, .. } = instance.answers.clone();
             return Ok(Box::new(Elsewhere { request_fields, response_fields }));
         }
-        let service = service_named(&self.file.service, services)?;
+        let service = create_service(&self.file.service, services)?;
         if self.layer2.is_empty() {
             return Ok(service);
         }
@@ -27,7 +27,7 @@ impl Config {
 ///
 /// # Errors
 /// [`ConfigError::UnknownService`].
-pub fn service_named(name: &str, services: &Services) -> Result<Box<dyn Service>, ConfigError> {
+pub fn create_service(name: &str, services: &Services) -> Result<Box<dyn Service>, ConfigError> {
     services.make(name).ok_or_else(|| ConfigError::UnknownService {
         name: name.to_owned(),
         known: services.names().collect::<Vec<_>>().join(", "),

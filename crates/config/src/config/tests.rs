@@ -70,13 +70,13 @@ fn a_reset_path_on_the_instance_is_reserved() {
     instance.insert("response_fields".to_owned(), vec!["x-total"].into());
     let config = load(&table).unwrap();
     let plan = config.instance().unwrap();
-    assert_eq!(plan.at.address(), "127.0.0.1:9000");
-    assert_eq!(plan.own_paths, ["/admin/reset"]);
+    assert_eq!(plan.endpoint.address(), "127.0.0.1:9000");
+    assert_eq!(plan.reserved_paths, ["/admin/reset"]);
     let text = toml::to_string(config.file()).unwrap();
     assert_eq!(Config::parse(&text, "/".into()).unwrap().file(), config.file());
     let instance = table["copy"].as_table_mut().unwrap();
     instance.insert("reset_url".to_owned(), "http://127.0.0.1:9001/reset".into());
-    assert!(load(&table).unwrap().instance().unwrap().own_paths.is_empty(), "another port");
+    assert!(load(&table).unwrap().instance().unwrap().reserved_paths.is_empty(), "another port");
     assert!(load(&valid_table()).unwrap().instance().is_none());
 }
 
@@ -88,11 +88,11 @@ fn the_save_and_load_paths_are_reserved() {
     instance.insert("load_url".to_owned(), "http://127.0.0.1:9000/state/new".into());
     let config = load(&table).unwrap();
     let plan = config.instance().unwrap();
-    assert_eq!(plan.own_paths, ["/state", "/state/new"]);
-    assert_eq!((plan.saves.as_ref().unwrap().entries, &plan.reset), (1000, &None));
+    assert_eq!(plan.reserved_paths, ["/state", "/state/new"]);
+    assert_eq!((plan.snapshots.as_ref().unwrap().entries, &plan.reset), (1000, &None));
     let instance = table["copy"].as_table_mut().unwrap();
     instance.insert("reset_url".to_owned(), "http://127.0.0.1:9000/reset".into());
-    assert_eq!(load(&table).unwrap().instance().unwrap().own_paths.len(), 3);
+    assert_eq!(load(&table).unwrap().instance().unwrap().reserved_paths.len(), 3);
     let instance = table["copy"].as_table_mut().unwrap();
     instance.insert("reset_command".to_owned(), vec!["true"].into());
     assert!(load(&table).unwrap_err().to_string().contains("at most one of"));

@@ -1,5 +1,5 @@
 use super::*;
-use crate::{AnswerRules, init::ProgramChoice};
+use crate::{AnswerRules, init::ProgramSpec};
 use std::{collections::BTreeSet, os::unix::fs::PermissionsExt as _};
 
 /// Four organisations, each with its own folder.
@@ -35,8 +35,8 @@ impl Organisations {
         names.iter().map(|name| self.dir(name).join(MEMBER_FILE)).collect()
     }
 
-    fn plan(&self, name: &str) -> Plan {
-        Plan {
+    fn plan(&self, name: &str) -> ClusterPlan {
+        ClusterPlan {
             replicas: 0,
             dir: self.dir(name),
             engine: "pbft".to_owned(),
@@ -49,7 +49,7 @@ impl Organisations {
         }
     }
 
-    fn join(&self, name: &str, files: &[&str]) -> Result<Joined, InitError> {
+    fn join(&self, name: &str, files: &[&str]) -> Result<JoinedCluster, InitError> {
         join(&self.plan(name), &self.files(files))
     }
 }
@@ -78,8 +78,8 @@ fn all_members_get_the_same_cluster_for_any_file_order_and_encoding() {
     assert!(!organisations.dir("a").join("data").exists(), "old keys would get an empty vote log");
 }
 
-fn program(run: &str) -> ProgramChoice {
-    ProgramChoice { run: run.to_owned(), ..ProgramChoice::default() }
+fn program(run: &str) -> ProgramSpec {
+    ProgramSpec { run: run.to_owned(), ..ProgramSpec::default() }
 }
 
 #[test]
@@ -90,18 +90,18 @@ fn the_fingerprint_covers_every_setting_and_can_be_read_aloud() {
         .iter()
         .map(|path| PublicMember::read(path, since_epoch() + CLOCK_SKEW_MAX).unwrap())
         .collect();
-    let fingerprint_of = |plan: &Plan, members: &[PublicMember]| {
+    let fingerprint_of = |plan: &ClusterPlan, members: &[PublicMember]| {
         fingerprint(&sha256(derive_config(plan, members, 0).1.as_bytes()))
     };
     let plan = organisations.plan("a");
     let mut seen = BTreeSet::from([fingerprint_of(&plan, &members)]);
     for other in [
-        Plan { name: "shop.test".to_owned(), ..plan.clone() },
-        Plan { service: "cart".to_owned(), ..plan.clone() },
-        Plan { engine: "other".to_owned(), ..plan.clone() },
-        Plan { program: Some(program("flask run")), ..plan.clone() },
-        Plan { program: Some(program("flask run --debug")), ..plan.clone() },
-        Plan {
+        ClusterPlan { name: "shop.test".to_owned(), ..plan.clone() },
+        ClusterPlan { service: "cart".to_owned(), ..plan.clone() },
+        ClusterPlan { engine: "other".to_owned(), ..plan.clone() },
+        ClusterPlan { program: Some(program("flask run")), ..plan.clone() },
+        ClusterPlan { program: Some(program("flask run --debug")), ..plan.clone() },
+        ClusterPlan {
             answers: AnswerRules { canonical_json: true, ..plan.answers.clone() },
             ..plan.clone()
         },
@@ -140,7 +140,7 @@ fn keys_serve_one_cluster_and_the_same_command_can_be_repeated() {
         first.fingerprint
     );
     assert!(first.config.exists());
-    let plan = Plan { service: "cart".to_owned(), ..organisations.plan("a") };
+    let plan = ClusterPlan { service: "cart".to_owned(), ..organisations.plan("a") };
     let error = join(&plan, &organisations.files(&["a", "b", "c", "d"])).unwrap_err();
     assert_eq!(error.code(), "member-used");
     assert!(error.to_string().contains("`service` is \"kv\", not \"cart\""), "{error}");
@@ -152,7 +152,7 @@ fn keys_serve_one_cluster_and_the_same_command_can_be_repeated() {
 #[test]
 fn the_advice_after_a_typo_works_and_is_not_given_for_keys_that_have_voted() {
     let (organisations, names) = (Organisations::new(), ["a", "b", "c", "d"]);
-    let typo = Plan { name: "shpo.example".to_owned(), ..organisations.plan("a") };
+    let typo = ClusterPlan { name: "shpo.example".to_owned(), ..organisations.plan("a") };
     join(&typo, &organisations.files(&names)).unwrap();
     let advice = organisations.join("a", &names).unwrap_err().to_string();
     let (listed, _) = advice.split_once("again: ").unwrap().1.split_once(". ").unwrap();

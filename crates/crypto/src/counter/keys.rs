@@ -64,7 +64,7 @@ impl CounterKeys {
 
     /// Returns an independent copy of the current keys.
     #[must_use]
-    pub fn copied(&self) -> Self {
+    pub fn deep_clone(&self) -> Self {
         Self(Arc::new(Mutex::new(self.lock().clone())))
     }
 

@@ -2,12 +2,12 @@
 
 use crate::world::{TestMessage, World, forged, inbound};
 use proptest::prelude::*;
-use quorate_crypto::{Claim, Claims, Domain, Forged, Inbound, MessageFault, verify_batch};
+use quorate_crypto::{Claim, Claims, Domain, ForgedMessage, Inbound, MessageFault, verify_batch};
 use quorate_types::{ReplicaId, Signature};
 use std::time::Instant;
 
 /// Returns the position and the fault of each refused message.
-fn refused(world: &World, messages: &[Inbound<TestMessage>]) -> Vec<(usize, Forged)> {
+fn refused(world: &World, messages: &[Inbound<TestMessage>]) -> Vec<(usize, ForgedMessage)> {
     let results = world.verify(messages.to_vec());
     assert_eq!(results.len(), messages.len());
     let mut refused = Vec::new();
@@ -34,8 +34,11 @@ fn a_forged_signature_among_a_hundred_messages_invalidates_only_its_own_message(
             let claim = messages[position].message.claims.remove(0);
             messages[position].message.claims.push(forged(claim));
             let byzantine = messages[position].via;
-            let expected =
-                Forged { via: byzantine, signer: byzantine, fault: MessageFault::Vote(byzantine) };
+            let expected = ForgedMessage {
+                via: byzantine,
+                signer: byzantine,
+                fault: MessageFault::Vote(byzantine),
+            };
             assert_eq!(refused(&world, &messages), [(position, expected)]);
         }
     }
@@ -50,7 +53,7 @@ fn a_forgery_is_blamed_on_the_sender_and_not_on_the_claimed_signer() {
         // r3 relays a vote that r2 signed, and forges a vote by r1.
         messages.push(inbound(3, Some(2), vec![world.vote(2, 3)]));
         messages.push(inbound(3, Some(1), vec![forged(world.vote(1, 4))]));
-        let expected = Forged {
+        let expected = ForgedMessage {
             via: ReplicaId(3),
             signer: ReplicaId(1),
             fault: MessageFault::Vote(ReplicaId(1)),
@@ -65,8 +68,11 @@ fn a_message_whose_signer_claims_to_be_another_is_refused() {
         // The claim has r1's valid signature, but names r2.
         let Claim::Vote { bytes, signature, .. } = world.vote(1, 7) else { unreachable!() };
         let claim = Claim::Vote { signer: ReplicaId(2), bytes, signature };
-        let fault =
-            |signer: u16, fault| Forged { via: ReplicaId(1), signer: ReplicaId(signer), fault };
+        let fault = |signer: u16, fault| ForgedMessage {
+            via: ReplicaId(1),
+            signer: ReplicaId(signer),
+            fault,
+        };
         assert_eq!(
             refused(&world, &[inbound(1, Some(2), vec![claim])]),
             [(0, fault(2, MessageFault::Vote(ReplicaId(2))))]
@@ -121,14 +127,14 @@ fn a_message_of_an_unknown_replica_is_refused_before_its_claims_are_listed() {
     let results = verify_batch(&world.verifier, &world.domain, messages);
     assert!(matches!(
         results[..],
-        [Err(Forged { fault: MessageFault::UnknownReplica(ReplicaId(9)), .. })]
+        [Err(ForgedMessage { fault: MessageFault::UnknownReplica(ReplicaId(9)), .. })]
     ));
 }
 
 #[test]
 fn a_malformed_part_invalidates_the_message() {
     for world in World::both(4) {
-        let claims = vec![world.vote(0, 1), Claim::Broken("a slot occurs twice")];
+        let claims = vec![world.vote(0, 1), Claim::Malformed("a slot occurs twice")];
         let [(0, forged)] = refused(&world, &[inbound(0, Some(0), claims)])[..] else { panic!() };
         assert_eq!(forged.fault, MessageFault::Malformed("a slot occurs twice"));
     }
@@ -242,7 +248,7 @@ proptest! {
                         claims.push(match kind {
                             0 => forged(world.vote((via + 1) % 4, *number)),
                             1 => forged(world.client(1, "a")),
-                            2 => Claim::Broken("test"),
+                            2 => Claim::Malformed("test"),
                             3 | 4 => world.client(*kind, "a"),
                             _ => world.vote(u16::from(*kind) % 4, *number),
                         });

@@ -1,8 +1,8 @@
 //! A test committee with Ed25519 keys or MACs, and messages that consist only of claims.
 
 use quorate_crypto::{
-    Claim, Claims, Cosigner, Delivery, Domain, Forged, Inbound, MacKeyring, ReplicaKeys, Role,
-    SecretKey, Verifier, VoteSigner, verify_batch,
+    Claim, Claims, Cosigner, Delivery, Domain, ForgedMessage, Inbound, MacKeyring, ReplicaKeys,
+    Role, SecretKey, Verifier, VoteSigner, verify_batch,
 };
 use quorate_proof::{
     Entry, EntryKind, Origin, Policy, cosignature_message, engine_digest, flat_policy, head_text,
@@ -176,7 +176,7 @@ impl World {
     pub(crate) fn verify(
         &self,
         inbound: Vec<Inbound<TestMessage>>,
-    ) -> Vec<Result<Delivery<TestMessage>, Forged>> {
+    ) -> Vec<Result<Delivery<TestMessage>, ForgedMessage>> {
         verify_batch(&self.verifier, &self.domain, inbound)
     }
 }
@@ -196,7 +196,7 @@ pub(crate) fn forged(mut claim: Claim) -> Claim {
             let slot = certificate.record.slot.next();
             Arc::make_mut(certificate).record.slot = slot;
         }
-        Claim::Broken(_) => {}
+        Claim::Malformed(_) => {}
     }
     claim
 }

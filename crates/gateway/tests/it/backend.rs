@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use ed25519_dalek::{Signer as _, SigningKey};
 use quorate_gateway::{
-    Backend, Counters, Fetch, Fetched, Gateway, GatewayConfig, Status, Submitted, Timing, codes,
+    Backend, Counters, Gateway, GatewayConfig, Resource, ResourceBody, Status, TimedResponse,
+    Timing, codes,
 };
 use quorate_proof::{
     ChainRules, Coverage, Entry, EntryKind, FieldRules, Frontier, Origin, Policy, checkpoint_text,
@@ -41,7 +42,7 @@ struct State {
     log: Frontier,
     map: BTreeMap<String, Bytes>,
     requests: Vec<Request>,
-    fetched: Vec<Fetch>,
+    fetched: Vec<Resource>,
 }
 
 fn public_key(key: &SigningKey) -> PublicKey {
@@ -85,11 +86,11 @@ impl MockReplicas {
     }
 
     /// Returns the requested resources, in order.
-    pub(crate) fn fetched(&self) -> Vec<Fetch> {
+    pub(crate) fn fetched(&self) -> Vec<Resource> {
         self.0.state.lock().unwrap().fetched.clone()
     }
 
-    fn order(&self, request: Request) -> Submitted {
+    fn order(&self, request: Request) -> TimedResponse {
         let inner = &*self.0;
         let mut state = inner.state.lock().unwrap();
         let rules = FieldRules { chain: inner.chain, coverage: &inner.coverage };
@@ -110,7 +111,7 @@ impl MockReplicas {
         drop(state);
         let proof = proof_text(index, &path, &inner.checkpoint(&head));
         let timing = Timing { order_us: 1_500, exec_us: 20, sign_us: 300 };
-        Submitted { proven: Proven { response, facts, proof }, timing }
+        TimedResponse { proven: Proven { response, facts, proof }, timing }
     }
 }
 
@@ -170,7 +171,7 @@ fn execute(map: &mut BTreeMap<String, Bytes>, request: &Request) -> Response {
 }
 
 impl Backend for MockReplicas {
-    async fn submit(&self, request: Request) -> Result<Submitted, Refusal> {
+    async fn submit(&self, request: Request) -> Result<TimedResponse, Refusal> {
         match request.path.as_str() {
             "/never" => std::future::pending().await,
             "/busy" => Err(codes::OVERLOADED.refusal("too many requests wait")),
@@ -187,16 +188,16 @@ impl Backend for MockReplicas {
         }
     }
 
-    async fn fetch(&self, resource: Fetch) -> Result<Fetched, Refusal> {
+    async fn fetch(&self, resource: Resource) -> Result<ResourceBody, Refusal> {
         self.0.state.lock().unwrap().fetched.push(resource);
         match resource {
-            Fetch::Policy => Ok(Fetched {
+            Resource::Policy => Ok(ResourceBody {
                 content_type: "text/plain; charset=utf-8",
                 body: self.0.policy.text().to_owned().into(),
             }),
-            Fetch::Exchange(_) => Err(codes::EXCHANGE_RESTRICTED.refusal("not for you")),
-            Fetch::Proof(Index(n)) if n > 100 => Err(codes::NOT_FOUND.refusal("no such entry")),
-            _ => Ok(Fetched {
+            Resource::Exchange(_) => Err(codes::EXCHANGE_RESTRICTED.refusal("not for you")),
+            Resource::Proof(Index(n)) if n > 100 => Err(codes::NOT_FOUND.refusal("no such entry")),
+            _ => Ok(ResourceBody {
                 content_type: "application/octet-stream",
                 body: Bytes::from_static(b"bytes"),
             }),

@@ -8,7 +8,9 @@ use http::Response;
 use http_body_util::Full;
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
-use quorate_gateway::{Backend, Fetch, Fetched, Gateway, GatewayConfig, Status, Submitted, codes};
+use quorate_gateway::{
+    Backend, Gateway, GatewayConfig, Resource, ResourceBody, Status, TimedResponse, codes,
+};
 use quorate_proof::Coverage;
 use quorate_types::{Refusal, Request, Salt};
 use std::{
@@ -31,14 +33,14 @@ const CONNECTIONS: usize = 64;
 
 /// Answers every request with the same certified response.
 #[derive(Clone)]
-struct Canned(Arc<Submitted>);
+struct Canned(Arc<TimedResponse>);
 
 impl Backend for Canned {
-    async fn submit(&self, _: Request) -> Result<Submitted, Refusal> {
+    async fn submit(&self, _: Request) -> Result<TimedResponse, Refusal> {
         Ok((*self.0).clone())
     }
 
-    async fn fetch(&self, _: Fetch) -> Result<Fetched, Refusal> {
+    async fn fetch(&self, _: Resource) -> Result<ResourceBody, Refusal> {
         Err(codes::NOT_FOUND.refusal("nothing is published"))
     }
 
@@ -113,7 +115,7 @@ fn measure(name: &str, server: &ServerThread, request: &[u8]) -> f64 {
     cost_us
 }
 
-async fn canned() -> Submitted {
+async fn canned() -> TimedResponse {
     let replicas = MockReplicas::new(Coverage::default());
     let request = |method: &str| Request {
         method: method.to_owned(),

@@ -5,7 +5,7 @@ use crate::{
     client::{Client, header, problem, round_trip},
 };
 use quorate_gateway::{
-    Fault, Fetch, Fetched, Limits, OperationsBackend, Status, codes, serve_operations,
+    Fault, Limits, OperationsBackend, Resource, ResourceBody, Status, codes, serve_operations,
 };
 use quorate_types::Refusal;
 use std::{
@@ -33,10 +33,10 @@ impl OperationsBackend for Node {
         backend::status()
     }
 
-    async fn published(&self, resource: Fetch) -> Result<Fetched, Refusal> {
-        if resource == Fetch::Policy {
+    async fn published(&self, resource: Resource) -> Result<ResourceBody, Refusal> {
+        if resource == Resource::Policy {
             let body = "quorum replicas\n".into();
-            return Ok(Fetched { content_type: "text/plain; charset=utf-8", body });
+            return Ok(ResourceBody { content_type: "text/plain; charset=utf-8", body });
         }
         Err(codes::NOT_FOUND.refusal("there is nothing yet"))
     }

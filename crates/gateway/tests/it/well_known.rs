@@ -4,7 +4,7 @@ use crate::{
     backend::{AUTHORITY, TestGateway},
     client::{Client, header, problem, round_trip},
 };
-use quorate_gateway::{Fetch, Status};
+use quorate_gateway::{Resource, Status};
 use quorate_types::Index;
 use std::net::SocketAddr;
 use tokio::{
@@ -32,11 +32,11 @@ async fn published_resources_are_fetched_from_the_replica() {
     assert_eq!(
         gateway.replicas.fetched(),
         [
-            Fetch::Policy,
-            Fetch::Proof(Index(17)),
-            Fetch::Checkpoint,
-            Fetch::Tile { level: 0, n: 1002, width: 256 },
-            Fetch::Entries { n: 0, width: 3 },
+            Resource::Policy,
+            Resource::Proof(Index(17)),
+            Resource::Checkpoint,
+            Resource::Tile { level: 0, n: 1002, width: 256 },
+            Resource::Entries { n: 0, width: 3 },
         ]
     );
     let (_, head) = round_trip(gateway.address, &request("HEAD", "policy?x=y")).await;

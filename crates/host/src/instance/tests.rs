@@ -3,8 +3,8 @@ use crate::fake::{Behaviour, FakeInstance, ok};
 use quorate_types::{Digest, Index, Salt, UnixMillis};
 use std::sync::Arc;
 
-fn rules() -> Rules {
-    Rules {
+fn rules() -> CallRules {
+    CallRules {
         authority: "shop.example".to_owned(),
         public_urls: Vec::new(),
         chain: ChainRules::V1,
@@ -13,11 +13,11 @@ fn rules() -> Rules {
         canonical_json: false,
         body_max: 1000,
         call_timeout: Duration::from_millis(300),
-        own_paths: vec!["/reset".to_owned()],
+        reserved_paths: vec!["/reset".to_owned()],
     }
 }
 
-fn instance_of(fake: &FakeInstance, rules: Rules) -> ServiceInstance {
+fn instance_of(fake: &FakeInstance, rules: CallRules) -> ServiceInstance {
     ServiceInstance::new(Endpoint::parse(&fake.address).unwrap(), rules)
 }
 
@@ -36,7 +36,7 @@ fn call(method: &str, target: &str, body: &str) -> Call {
     Call { index, time, seed: Digest([0xab; 32]), request: Arc::new(request) }
 }
 
-async fn answer_to(bytes: impl Into<Vec<u8>>, rules: Rules) -> Result<Response, NoAnswer> {
+async fn answer_to(bytes: impl Into<Vec<u8>>, rules: CallRules) -> Result<Response, NoAnswer> {
     let bytes = bytes.into();
     let fake = FakeInstance::start(move |_, _| Behaviour::ReplyAndClose(bytes.clone())).await;
     instance_of(&fake, rules).call(&call("GET", "/", "")).await
@@ -63,10 +63,15 @@ async fn an_instance_sees_only_the_covered_parts_and_the_agreed_values() {
     assert_eq!(received.connections, 1, "the connection is reused");
 }
 
-fn rules_v2() -> Rules {
+fn rules_v2() -> CallRules {
     let urls = ["https://shop.example:8443", "http://127.0.0.1:7400"];
     let public_urls = urls.iter().filter_map(|url| PublicUrl::parse(url)).collect();
-    Rules { chain: ChainRules::V2, public_urls, volatile: vec!["x-noise".to_owned()], ..rules() }
+    CallRules {
+        chain: ChainRules::V2,
+        public_urls,
+        volatile: vec!["x-noise".to_owned()],
+        ..rules()
+    }
 }
 
 #[tokio::test]
@@ -116,7 +121,7 @@ async fn the_covered_response_headers_are_kept() {
     ]);
     assert_eq!((answer.status, &answer.body[..]), (303, &b"abc"[..]));
     assert_eq!(answer.fields, expected);
-    let volatile = Rules { volatile: vec!["set-cookie".to_owned()], ..rules() };
+    let volatile = CallRules { volatile: vec!["set-cookie".to_owned()], ..rules() };
     let answer = answer_to(text, volatile).await.unwrap();
     assert_eq!(answer.fields, headers(&[("location", "/next"), ("x-total", "1, 2")]));
 }
@@ -127,7 +132,7 @@ async fn json_is_canonicalized_if_configured() {
                 Content-Length: 16\r\n\r\n{\"b\": 1, \"a\":2}\n";
     let plain = answer_to(text, rules()).await.unwrap();
     assert_eq!(&plain.body[..], b"{\"b\": 1, \"a\":2}\n");
-    let canonical = Rules { canonical_json: true, ..rules() };
+    let canonical = CallRules { canonical_json: true, ..rules() };
     assert_eq!(&answer_to(text, canonical).await.unwrap().body[..], b"{\"a\":2,\"b\":1}");
 }
 

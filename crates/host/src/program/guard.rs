@@ -79,7 +79,7 @@ impl ProcessRole {
 
 /// Returns a command that runs `line` below a guard, without a sandbox. When its standard input is
 /// closed, the guard stops everything that it started. Nothing else may use the file `lock`.
-pub fn guarded(line: String, lock: PathBuf) -> io::Result<tokio::process::Command> {
+pub fn guarded_command(line: String, lock: PathBuf) -> io::Result<tokio::process::Command> {
     let mut command = ProcessRole::Guard(GuardedJob { line, lock }, None).command()?;
     command.process_group(0);
     Ok(command.into())

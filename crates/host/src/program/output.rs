@@ -24,12 +24,12 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The handle of a thread that reads a program's output.
 #[derive(Debug)]
-pub struct Output {
+pub struct ProgramOutput {
     tail: Arc<Mutex<OutputTail>>,
     follower: JoinHandle<()>,
 }
 
-impl Output {
+impl ProgramOutput {
     /// Reads from a pipe until all writers have closed it, and appends to the file at `path`.
     pub fn follow(pipe: PipeReader, path: PathBuf) -> io::Result<Self> {
         Self::follow_and_search(pipe, path, "")
@@ -65,17 +65,17 @@ impl Output {
     }
 
     /// Returns the last lines so far.
-    pub fn last_words(&self) -> String {
+    pub fn last_lines(&self) -> String {
         lock(&self.tail).text()
     }
 
     /// Returns the last lines of a program that has exited, after waiting briefly for the rest.
-    pub fn all_last_words(&self) -> String {
+    pub fn final_lines(&self) -> String {
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         while !self.follower.is_finished() && Instant::now() < deadline {
             sleep(Duration::from_millis(2));
         }
-        self.last_words()
+        self.last_lines()
     }
 }
 

@@ -22,8 +22,8 @@ mod report;
 mod rules;
 
 pub use access::POSTGRES_SOCKETS;
-pub use exceptions::{Allowance, Exceptions};
-pub use kernel::Kernel;
+pub use exceptions::{Allowance, SandboxExceptions};
+pub use kernel::KernelFeatures;
 pub(super) use kernel::Probe;
 pub use rules::port_range;
 
@@ -57,7 +57,7 @@ const SHARED: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
 /// The sandbox of one start of a program.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Sandbox {
-    kernel: Kernel,
+    kernel: KernelFeatures,
     /// The program's private folder.
     home: PathBuf,
     /// The program's files as the operator gave them. The working copy must not decide what the
@@ -71,7 +71,7 @@ pub(super) struct Sandbox {
     closed_ports: Vec<u16>,
     /// The port on which the program listens.
     port: u16,
-    exceptions: Exceptions,
+    exceptions: SandboxExceptions,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -83,7 +83,7 @@ struct UserFolders {
 impl Sandbox {
     /// Returns the sandbox for a program that will listen on `port`, or `None` without Landlock.
     pub(super) fn of(plan: &ProgramPlan, port: u16) -> io::Result<Option<Self>> {
-        let kernel = Kernel::get()?;
+        let kernel = KernelFeatures::get()?;
         let exceptions = plan.exceptions.with_environment()?;
         kernel.warn_once(&exceptions);
         // A socket may be created later, so this is not an error.

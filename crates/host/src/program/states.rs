@@ -7,7 +7,7 @@
 use super::{
     FilesError,
     packed::{pack, unpack},
-    versions::{KEPT_PREFIX, UNFINISHED_PREFIX, Versions, remove, sync_all},
+    versions::{KEPT_PREFIX, ProgramVersions, UNFINISHED_PREFIX, remove, sync_all},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_system::files::sync_parent;
@@ -26,7 +26,7 @@ const FETCH_FILE: &str = "unfinished-state";
 
 /// The description of a packed state.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub struct State {
+pub struct PackedState {
     /// The instance had executed everything before this entry.
     pub next: Index,
     /// The file's hash.
@@ -35,14 +35,14 @@ pub struct State {
     pub bytes: u64,
 }
 
-impl Versions {
+impl ProgramVersions {
     /// Returns the packed states of this replica, the oldest first.
-    pub fn states(&self) -> Vec<State> {
+    pub fn states(&self) -> Vec<PackedState> {
         let read = |name: &str| {
             let (next, digest) = name.strip_prefix(STATE_PREFIX)?.split_once('-')?;
             let (next, digest) = (Index(next.parse().ok()?), parse_digest(digest)?);
             let bytes = fs::metadata(self.0.join(name)).ok()?.len();
-            Some(State { next, digest, bytes })
+            Some(PackedState { next, digest, bytes })
         };
         let mut states: Vec<_> = self.names().filter_map(|name| read(&name)).collect();
         states.sort_unstable();
@@ -75,7 +75,7 @@ impl Versions {
     }
 
     /// Removes the packed states before entry `from`, except for the newest one.
-    pub fn keep_states(&self, from: Index) -> Result<(), FilesError> {
+    pub fn prune_states(&self, from: Index) -> Result<(), FilesError> {
         let states = self.states();
         let newest = states.last().copied();
         for old in states.iter().filter(|it| it.next < from && Some(**it) != newest) {
@@ -86,7 +86,7 @@ impl Versions {
     }
 
     /// Reads up to `bytes_max` bytes at the offset `from`. The result is empty at the end.
-    pub fn part(&self, state: &State, from: u64, bytes_max: u64) -> io::Result<Vec<u8>> {
+    pub fn read_part(&self, state: &PackedState, from: u64, bytes_max: u64) -> io::Result<Vec<u8>> {
         let mut file = File::open(self.state_path(state.next, &state.digest))?;
         file.seek(SeekFrom::Start(from))?;
         let mut part = Vec::new();
@@ -95,7 +95,7 @@ impl Versions {
     }
 
     /// Writes the next part of the file that is being fetched.
-    pub fn fetched(&self, from: u64, part: &[u8]) -> io::Result<()> {
+    pub fn write_fetched_part(&self, from: u64, part: &[u8]) -> io::Result<()> {
         let mut open = fs::OpenOptions::new();
         let mut file =
             open.create(true).write(true).truncate(from == 0).open(self.0.join(FETCH_FILE))?;
@@ -107,7 +107,7 @@ impl Versions {
     ///
     /// # Errors
     /// [`FilesError`].
-    pub fn adopt(&self, state: &State) -> Result<bool, FilesError> {
+    pub fn adopt_fetched(&self, state: &PackedState) -> Result<bool, FilesError> {
         let (file, folder) =
             (self.0.join(FETCH_FILE), self.0.join(format!("{UNFINISHED_PREFIX}kept")));
         let to_error = FilesError::at(&file);
@@ -140,8 +140,8 @@ fn parse_digest(text: &str) -> Option<Digest> {
 mod tests {
     use super::*;
 
-    fn with_checkpoint(replica: &tempfile::TempDir, next: u64, text: &str) -> Versions {
-        Versions::kept_for_test(&replica.path().join("program"), next, text)
+    fn with_checkpoint(replica: &tempfile::TempDir, next: u64, text: &str) -> ProgramVersions {
+        ProgramVersions::kept_for_test(&replica.path().join("program"), next, text)
     }
 
     #[test]
@@ -150,17 +150,17 @@ mod tests {
         let source = with_checkpoint(&folders[0], 9, "tea");
         let state = source.states()[0];
         assert_eq!(with_checkpoint(&folders[1], 9, "tea").states(), [state]);
-        let target = Versions::beside(&folders[2].path().join("program"));
+        let target = ProgramVersions::beside(&folders[2].path().join("program"));
         fs::create_dir_all(&target.0).unwrap();
         let mut from = 0;
         while from < state.bytes {
-            let part = source.part(&state, from, 50).unwrap();
-            target.fetched(from, &part).unwrap();
+            let part = source.read_part(&state, from, 50).unwrap();
+            target.write_fetched_part(from, &part).unwrap();
             from += part.len() as u64;
         }
-        let another = State { digest: Digest([0; 32]), ..state };
-        assert!(!target.adopt(&another).unwrap());
-        assert!(target.adopt(&state).unwrap());
+        let another = PackedState { digest: Digest([0; 32]), ..state };
+        assert!(!target.adopt_fetched(&another).unwrap());
+        assert!(target.adopt_fetched(&state).unwrap());
         assert_eq!(target.states(), [state], "it can serve the file to others");
         let (manifest, kept) = target.newest().unwrap();
         assert_eq!(manifest.next, Index(9));
@@ -175,9 +175,9 @@ mod tests {
         }
         let versions = with_checkpoint(&folder, 15, "coffee");
         let positions = || versions.states().iter().map(|state| state.next.0).collect::<Vec<_>>();
-        versions.keep_states(Index(9)).unwrap();
+        versions.prune_states(Index(9)).unwrap();
         assert_eq!(positions(), [9, 12, 15]);
-        versions.keep_states(Index(100)).unwrap();
+        versions.prune_states(Index(100)).unwrap();
         assert_eq!(positions(), [15]);
     }
 }

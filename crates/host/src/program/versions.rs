@@ -55,7 +55,7 @@ pub(super) const UNFINISHED_PREFIX: &str = "unfinished-";
 
 /// The folder with a replica's versions of the program and its kept states.
 #[derive(Clone, Debug)]
-pub struct Versions(pub(super) PathBuf);
+pub struct ProgramVersions(pub(super) PathBuf);
 
 /// The point in the log from which an instance starts.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -102,7 +102,7 @@ pub struct InheritedFiles {
     shipped: Option<PathBuf>,
 }
 
-impl Versions {
+impl ProgramVersions {
     /// Returns the store next to a program's private folder.
     pub fn beside(home: &Path) -> Self {
         Self(home.with_file_name("versions"))
@@ -218,12 +218,12 @@ impl Versions {
         });
         let files = Some(files(&start.version));
         let readiness = self.readiness(&start.version, &plan.readiness);
-        Some(ProgramPlan { line: command, files, inherits, agreed, readiness, ..plan.clone() })
+        Some(ProgramPlan { command, files, inherits, agreed, readiness, ..plan.clone() })
     }
 
     /// Returns the plan of the version that executed the start of the log, as far as this replica
     /// knows it. Writes nothing, because the replica may be running.
-    pub fn first_known(&self, plan: &ProgramPlan) -> ProgramPlan {
+    pub fn first_plan(&self, plan: &ProgramPlan) -> ProgramPlan {
         let first = self.stored_first().filter(|first| self.has_others(first));
         let first = first.and_then(|version| self.plan(&StartPoint::genesis(version), plan));
         first.unwrap_or_else(|| plan.clone())
@@ -280,7 +280,7 @@ impl Versions {
             return Ok(known);
         }
         let path = self.0.join(FIRST_FILE);
-        let (version, _) = self.add(&plan.line, plan.files.as_deref())?;
+        let (version, _) = self.add(&plan.command, plan.files.as_deref())?;
         if known != Some(version) {
             fs::write(&path, version.to_wire()).map_err(FilesError::at(&path))?;
             if let Some(known) = known {

@@ -1,6 +1,6 @@
 use super::*;
 use crate::{
-    InstanceState, Rules, SavePlan,
+    CallRules, InstanceSnapshotPlan, InstanceState,
     fake::{Behaviour, FakeInstance, ok},
 };
 use quorate_client::{Endpoint, Url};
@@ -35,8 +35,8 @@ fn chain() -> Chain {
     Chain::parse("5f2c9a17d0e84b63").unwrap()
 }
 
-fn replica_rules() -> quorate_replica::Rules {
-    quorate_replica::Rules {
+fn replica_rules() -> quorate_replica::ExecutionRules {
+    quorate_replica::ExecutionRules {
         authority: "shop.example".to_owned(),
         chain: chain(),
         version: quorate_proof::ChainRules::NEWEST,
@@ -46,7 +46,7 @@ fn replica_rules() -> quorate_replica::Rules {
         body_max: 1000,
         replay_window: 100,
         replay_signed_max: 100,
-        instances: true,
+        has_instances: true,
         quorum: 3,
     }
 }
@@ -90,22 +90,27 @@ fn call(index: u64, path: &str) -> Call {
 
 impl Fixture {
     /// Starts a host for the instance at `address`, on a log with genesis and these exchanges.
-    fn new(address: &str, reset: Option<Reset>, fresh: bool, history: &[(&str, Response)]) -> Self {
+    fn new(
+        address: &str,
+        reset: Option<ResetMethod>,
+        fresh: bool,
+        history: &[(&str, Response)],
+    ) -> Self {
         Self::with_snapshots(address, reset, None, fresh, history)
     }
 
     /// Like [`Self::new`], with snapshots of the instance's state.
     fn with_snapshots(
         address: &str,
-        reset: Option<Reset>,
-        snapshots: Option<Saves<MemoryDisk>>,
+        reset: Option<ResetMethod>,
+        snapshots: Option<InstanceSnapshots<MemoryDisk>>,
         fresh: bool,
         history: &[(&str, Response)],
     ) -> Self {
         let owner = Owner { chain: chain(), replica: ReplicaId(2) };
         let mut log = Log::open(MemoryDisk::new(), owner).unwrap().log;
         log.append(&[item(0, None)]).unwrap();
-        let rules = Rules {
+        let rules = CallRules {
             authority: "shop.example".to_owned(),
             public_urls: Vec::new(),
             chain: quorate_proof::ChainRules::NEWEST,
@@ -114,23 +119,23 @@ impl Fixture {
             canonical_json: false,
             body_max: 1000,
             call_timeout: Duration::from_millis(300),
-            own_paths: Vec::new(),
+            reserved_paths: Vec::new(),
         };
         let (sender, answers) = unbounded_channel();
         for (index, (path, response)) in (1..).zip(history) {
             log.append(&[item(index, Some((path, response.clone())))]).unwrap();
         }
-        let history = Past { reader: log.reader(), rules: replica_rules() };
+        let history = CallHistory { reader: log.reader(), rules: replica_rules() };
         let data = tempfile::tempdir().unwrap();
-        let host = Host::start(Parts {
+        let host = Host::start(HostParts {
             layer2: None,
             instance: ServiceInstance::new(Endpoint::parse(address).unwrap(), rules),
-            past: history,
+            history,
             reset,
-            saves: snapshots,
+            snapshots,
             review: differences::plan(data.path()),
-            fresh,
-            answered: Arc::new(move |slot, answers| {
+            is_at_genesis: fresh,
+            on_answers: Arc::new(move |slot, answers| {
                 let _ = sender.send((slot, answers));
             }),
         });
@@ -153,7 +158,7 @@ impl Fixture {
     }
 
     fn state(&self) -> InstanceState {
-        self.host.sight().standing()
+        self.host.metrics().state()
     }
 
     async fn wait_for(&self, state: InstanceState) {
@@ -182,8 +187,8 @@ async fn counter() -> FakeInstance {
     .await
 }
 
-fn reset_of(fake: &FakeInstance) -> Option<Reset> {
-    Some(Reset::Url(Url::parse(&format!("http://{}/reset", fake.address)).unwrap()))
+fn reset_of(fake: &FakeInstance) -> Option<ResetMethod> {
+    Some(ResetMethod::Url(Url::parse(&format!("http://{}/reset", fake.address)).unwrap()))
 }
 
 fn some(bodies: &[&str]) -> Vec<Option<String>> {
@@ -197,14 +202,14 @@ async fn a_slots_calls_are_executed_in_order_and_answered_together() {
     assert_eq!(fixture.call(1, &[(1, "/a"), (2, "/b")]).await, some(&["1", "2"]));
     fixture.record("/a", text_response("1"));
     fixture.record("/b", text_response("2"));
-    fixture.host.agreed(Slot(1), true);
+    fixture.host.on_agreed(Slot(1), true);
     // The next entry is not a call: it refuses a reused idempotency key.
     let detail = "another request was made under this Idempotency-Key";
     fixture.record("/c", Response::problem(422, "idempotency-key-reused", detail));
     assert_eq!(fixture.call(2, &[(4, "/d")]).await, some(&["3"]));
     assert_eq!(fixture.state(), InstanceState::InStep { next: Index(5) });
     assert_eq!(fake.request_lines().len(), 3);
-    assert_eq!((fixture.host.sight().calls.get(), fixture.host.sight().failures.get()), (3, 0));
+    assert_eq!((fixture.host.metrics().calls.get(), fixture.host.metrics().failures.get()), (3, 0));
 }
 
 #[tokio::test]
@@ -258,7 +263,7 @@ async fn a_request_that_only_reads_may_take_too_long() {
     // The other instances answered in time.
     fixture.record("/read", text_response("y"));
     fixture.record("/a", text_response("x"));
-    fixture.host.agreed(Slot(1), false);
+    fixture.host.on_agreed(Slot(1), false);
     assert_eq!(fixture.call(2, &[(3, "/b")]).await, some(&["x"]));
     // A missed read may also time out when it is replayed.
     fixture.record("/b", text_response("x"));
@@ -288,7 +293,7 @@ async fn an_instance_that_differs_is_reset_and_replays_the_log() {
     let mut fixture = Fixture::new(&fake.address, reset_of(&fake), true, &[]);
     assert_eq!(fixture.call(1, &[(1, "/a")]).await, some(&["41"]));
     fixture.record("/a", text_response("1"));
-    fixture.host.agreed(Slot(1), false);
+    fixture.host.on_agreed(Slot(1), false);
     fixture.wait_for(InstanceState::InStep { next: Index(2) }).await;
     while fake.request_lines().len() < 3 {
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -297,7 +302,7 @@ async fn an_instance_that_differs_is_reset_and_replays_the_log() {
     assert_eq!(fixture.call(2, &[(2, "/b")]).await, some(&["2"]));
     fixture.record("/b", text_response("2"));
     // A report about a slot from before the restore is ignored.
-    fixture.host.agreed(Slot(1), false);
+    fixture.host.on_agreed(Slot(1), false);
     assert_eq!(fixture.call(3, &[(3, "/c")]).await, some(&["3"]));
 }
 
@@ -307,9 +312,9 @@ async fn an_agreed_answer_that_came_too_late_is_no_difference() {
     let mut fixture = Fixture::new(&fake.address, None, true, &[]);
     assert_eq!(fixture.call(1, &[(1, "/a")]).await, some(&["1"]));
     fixture.record("/a", text_response("1"));
-    fixture.host.agreed(Slot(1), false);
+    fixture.host.on_agreed(Slot(1), false);
     assert_eq!(fixture.call(2, &[(2, "/b")]).await, some(&["2"]));
-    fixture.host.agreed(Slot(2), false);
+    fixture.host.on_agreed(Slot(2), false);
     assert_eq!(fixture.call(3, &[(3, "/c")]).await, [None], "its entry is not in the log");
 }
 
@@ -326,9 +331,9 @@ async fn an_unreported_difference_is_found_in_the_log() {
         some(&["2"]),
         "it executed the request like the others"
     );
-    fixture.host.grown();
+    fixture.host.on_log_grown();
     fixture.record("/b", text_response("another"));
-    fixture.host.grown();
+    fixture.host.on_log_grown();
     fixture.wait_for(InstanceState::Fenced).await;
     assert_eq!(fixture.call(3, &[(3, "/c")]).await, [None]);
 }
@@ -339,10 +344,10 @@ async fn requests_that_reach_the_log_without_a_call_are_executed_at_once() {
     let mut fixture = Fixture::new(&fake.address, None, true, &[]);
     fixture.record("/a", text_response("1"));
     fixture.record("/b", text_response("2"));
-    fixture.host.grown();
+    fixture.host.on_log_grown();
     fixture.wait_for(InstanceState::InStep { next: Index(3) }).await;
     fixture.record("/c", text_response("another"));
-    fixture.host.grown();
+    fixture.host.on_log_grown();
     fixture.wait_for(InstanceState::Fenced).await;
 }
 
@@ -352,8 +357,8 @@ async fn a_difference_in_requests_fetched_after_a_lost_disk_is_a_replay_differen
     let mut fixture = Fixture::new(&fake.address, reset_of(&fake), false, &[]);
     fixture.wait_for(InstanceState::InStep { next: Index(1) }).await;
     fixture.record("/a", text_response("another"));
-    fixture.host.grown();
-    let code = || fixture.host.sight().trouble().map(|it| it.code);
+    fixture.host.on_log_grown();
+    let code = || fixture.host.metrics().problem().map(|it| it.code);
     while code().is_none_or(|it| it == StateLoss::ReplicaRestarted.code()) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -398,7 +403,7 @@ async fn a_reset_command_runs_in_the_folder_of_the_configuration() {
     let fake = counter().await;
     let folder = tempfile::tempdir().unwrap();
     let argv = ["sh", "-c", "echo reset > it"].map(str::to_owned).to_vec();
-    let reset = Reset::Command { argv, folder: folder.path().to_owned() };
+    let reset = ResetMethod::Command { argv, folder: folder.path().to_owned() };
     let mut fixture = Fixture::new(&fake.address, Some(reset), false, &[]);
     assert_eq!(fixture.call(1, &[(1, "/a")]).await, some(&["1"]));
     assert_eq!(std::fs::read_to_string(folder.path().join("it")).unwrap(), "reset\n");
@@ -413,7 +418,7 @@ async fn an_instance_that_was_sent_nothing_yet_may_start_later() {
     assert_eq!(fixture.call(1, &[(1, "/a")]).await, [None]);
     assert_eq!(fixture.state(), InstanceState::InStep { next: Index(1) });
     fixture.record("/a", text_response("1"));
-    fixture.host.agreed(Slot(1), false);
+    fixture.host.on_agreed(Slot(1), false);
     assert_eq!(fixture.call(2, &[(2, "/b")]).await, [None]);
     fixture.record("/b", text_response("2"));
     assert_ne!(fixture.state(), InstanceState::Fenced);

@@ -205,7 +205,7 @@ impl<D: Disk> Log<D> {
     /// Captures the log's current end for [`PrunePoint::prune`]. As with [`Self::sync_point`],
     /// nothing else may sync or truncate the log meanwhile.
     #[must_use]
-    pub fn pruning(&self) -> PrunePoint<D> {
+    pub fn prune_point(&self) -> PrunePoint<D> {
         PrunePoint(self.sync_point())
     }
 }
@@ -257,7 +257,7 @@ impl<D: Disk> SpaceReclaimer<D> {
         if from >= to {
             return self.free_certificates(end > 0);
         }
-        shared.disk.free(EXCHANGES, from, to)?;
+        shared.disk.punch_hole(EXCHANGES, from, to)?;
         shared.freed.store(to, Ordering::Release);
         Ok(true)
     }
@@ -274,7 +274,7 @@ impl<D: Disk> SpaceReclaimer<D> {
         for group in first..last {
             let from = certificate_start(disk, group * CERTIFICATE_GROUP)?;
             let to = read_index_row(disk, (group + 1) * CERTIFICATE_GROUP - 2)?.end;
-            disk.free(CERTIFICATES, from, to)?;
+            disk.punch_hole(CERTIFICATES, from, to)?;
             freed.store(group + 1, Ordering::Release);
         }
         Ok(last < end)

@@ -89,7 +89,7 @@ impl<D: Disk> LogReader<D> {
 
     /// Returns the index of the first entry whose exchange is kept.
     #[must_use]
-    pub fn pruned(&self) -> u64 {
+    pub fn pruned_below(&self) -> u64 {
         self.0.pruned().below
     }
 
@@ -104,7 +104,7 @@ impl<D: Disk> LogReader<D> {
 
     /// Returns the first seal after `size`.
     #[must_use]
-    pub fn seal_behind(&self, size: u64) -> Option<Seal> {
+    pub fn seal_after(&self, size: u64) -> Option<Seal> {
         let seals = self.0.seals();
         seals.get(seals.partition_point(|seal| seal.size <= size)).copied()
     }
@@ -131,10 +131,10 @@ impl<D: Disk> LogReader<D> {
     /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn item(&self, index: Index) -> Result<Option<LogItem>, LogError> {
         let Some(entry) = self.entry(index)? else { return Ok(None) };
-        if index.0 >= self.pruned() {
+        if index.0 >= self.pruned_below() {
             match self.kept_item(index.0, &entry) {
                 // It may have been pruned meanwhile.
-                Err(_) if index.0 < self.pruned() => {}
+                Err(_) if index.0 < self.pruned_below() => {}
                 read => return read.map(Some),
             }
         }
@@ -237,7 +237,7 @@ impl<D: Disk> LogReader<D> {
     ///
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Disk`].
-    pub fn reach(&self, first: Index, bytes: u64) -> Result<Index, LogError> {
+    pub fn index_reaching_bytes(&self, first: Index, bytes: u64) -> Result<Index, LogError> {
         let disk = &self.0.disk;
         let (low, high) = (first.0, self.size().saturating_sub(1));
         if low >= high {
@@ -347,7 +347,7 @@ impl<D: Disk> LogReader<D> {
     ///
     /// # Errors
     /// The first damage found, as [`LogError::Corrupt`].
-    pub fn verified(&self) -> Result<Vec<LogItem>, LogError> {
+    pub fn verified_items(&self) -> Result<Vec<LogItem>, LogError> {
         let mut items = Vec::with_capacity(usize::try_from(self.size()).unwrap_or(0));
         self.read_all(|item| items.push(item))?;
         Ok(items)

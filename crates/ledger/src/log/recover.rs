@@ -50,7 +50,7 @@ pub(super) fn open<D: Disk>(disk: D, owner: Owner) -> Result<OpenedLog<D>, LogEr
     let durable_size = Arc::new(AtomicU64::new(mark.size));
     Ok(OpenedLog {
         log: Log { shared, tip, certificates, durable_size, needs_trim: false },
-        cut: before - after,
+        truncated_bytes: before - after,
         rebuilt: rebuilt_entries || rebuilt_index,
     })
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 /// A fault that affects one disk operation.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub enum Fault {
+pub enum InjectedFault {
     /// A read fails with EIO.
     ReadError,
     /// An append writes some of its bytes and fails with EIO.
@@ -21,7 +21,7 @@ pub enum Fault {
     MisdirectedWrite,
 }
 
-impl Fault {
+impl InjectedFault {
     /// All faults.
     pub const ALL: [Self; 6] = [
         Self::ReadError,
@@ -59,12 +59,12 @@ pub(super) struct FaultPlan {
     pub(super) ignores_syncs: bool,
     pub(super) writes_until_stop: Option<u64>,
     /// For each pending fault, the number of operations of its kind that succeed before it.
-    pub(super) planned: BTreeMap<Fault, u64>,
+    pub(super) planned: BTreeMap<InjectedFault, u64>,
 }
 
 impl FaultPlan {
     /// Counts one operation, and returns whether `fault` occurs now.
-    pub(super) fn fires(&mut self, fault: Fault) -> bool {
+    pub(super) fn fires(&mut self, fault: InjectedFault) -> bool {
         match self.planned.get_mut(&fault) {
             Some(0) => {
                 self.planned.remove(&fault);
@@ -79,12 +79,16 @@ impl FaultPlan {
     }
 
     /// Counts one append, and returns the fault that affects it, if any.
-    pub(super) fn next_append_fault(&mut self) -> Option<Fault> {
+    pub(super) fn next_append_fault(&mut self) -> Option<InjectedFault> {
         if self.planned.is_empty() {
             return None;
         }
-        let candidates =
-            [Fault::WriteError, Fault::LostWrite, Fault::ForgottenWrite, Fault::MisdirectedWrite];
+        let candidates = [
+            InjectedFault::WriteError,
+            InjectedFault::LostWrite,
+            InjectedFault::ForgottenWrite,
+            InjectedFault::MisdirectedWrite,
+        ];
         // Every pending fault counts this append, even if another one fires.
         candidates.into_iter().filter(|&fault| self.fires(fault)).min()
     }

@@ -3,7 +3,7 @@
 use crate::support::{certificate, item, leaves, log_of, naive_root, owner};
 use quorate_ledger::{
     Disk, Log, MemoryDisk,
-    archive::{self, ArchiveError, Archived, Part},
+    archive::{self, ArchiveError, ArchivePart, ArchiveReader},
 };
 use quorate_types::{Head, Index, LogItem, StableCertificate};
 
@@ -18,12 +18,17 @@ fn log() -> Log<MemoryDisk> {
     log
 }
 
-fn read(disk: &MemoryDisk, part: Part) -> Result<Vec<LogItem>, ArchiveError> {
+fn read(disk: &MemoryDisk, part: ArchivePart) -> Result<Vec<LogItem>, ArchiveError> {
     let verify = |_: &StableCertificate| Ok::<_, String>(());
-    Archived::open_with(disk.clone(), part, owner().chain, verify)?.items().collect()
+    ArchiveReader::open_with(disk.clone(), part, owner().chain, verify)?.items().collect()
 }
 
-fn write_part(disk: &MemoryDisk, log: &Log<MemoryDisk>, first: u64, size_max: u64) -> Option<Part> {
+fn write_part(
+    disk: &MemoryDisk,
+    log: &Log<MemoryDisk>,
+    first: u64,
+    size_max: u64,
+) -> Option<ArchivePart> {
     archive::write(&log.reader(), first, size_max, (disk, "test")).unwrap()
 }
 
@@ -32,20 +37,21 @@ fn files_hold_the_log_up_to_certified_heads() {
     let (log, disk) = (log(), MemoryDisk::new());
     assert_eq!(write_part(&disk, &log, 0, 9), None, "no head is certified there");
     let first = write_part(&disk, &log, 0, 25).unwrap();
-    assert_eq!(first, Part { first: 0, end: 20 });
+    assert_eq!(first, ArchivePart { first: 0, end: 20 });
     let second = write_part(&disk, &log, 20, 40).unwrap();
     assert_eq!(write_part(&disk, &log, 40, 40), None);
     assert_eq!(archive::parts(&disk).unwrap(), [first, second]);
     let items = [read(&disk, first).unwrap(), read(&disk, second).unwrap()].concat();
     assert_eq!(items, (0..40).map(item).collect::<Vec<_>>());
-    assert_eq!(log.reader().reach(Index(0), u64::MAX).unwrap(), Index(39));
-    assert_eq!(log.reader().reach(Index(3), 1).unwrap(), Index(3));
+    assert_eq!(log.reader().index_reaching_bytes(Index(0), u64::MAX).unwrap(), Index(39));
+    assert_eq!(log.reader().index_reaching_bytes(Index(3), 1).unwrap(), Index(3));
 }
 
 #[test]
 fn a_gap_is_reported_by_its_entries_and_files_may_overlap() {
-    let part = |first, end| Part { first, end };
-    let order = |parts: &[Part]| archive::in_order(parts).map_err(|error| error.to_string());
+    let part = |first, end| ArchivePart { first, end };
+    let order =
+        |parts: &[ArchivePart]| archive::covering_parts(parts).map_err(|error| error.to_string());
     assert_eq!(order(&[part(5, 9), part(9, 12)]).unwrap(), [part(5, 9), part(9, 12)]);
     let overlapping = [part(0, 4), part(0, 9), part(2, 7), part(6, 12)];
     assert_eq!(order(&overlapping).unwrap(), [part(0, 9), part(6, 12)]);
@@ -53,9 +59,9 @@ fn a_gap_is_reported_by_its_entries_and_files_may_overlap() {
     assert_eq!(missing, "no file holds the entries from 4 to 6");
     assert_eq!(order(&[]).unwrap(), []);
     for name in ["log-1-2.archive", "log-000000000002-000000000002.archive", "log-entries"] {
-        assert_eq!(Part::parse(name), None, "{name}");
+        assert_eq!(ArchivePart::parse(name), None, "{name}");
     }
-    assert_eq!(Part::parse("log-000000000001-000000000002.archive"), Some(part(1, 2)));
+    assert_eq!(ArchivePart::parse("log-000000000001-000000000002.archive"), Some(part(1, 2)));
 }
 
 #[test]
@@ -75,7 +81,7 @@ fn every_changed_byte_and_every_truncation_is_detected() {
     }
     disk.place(&file, [&intact[..], b"more"].concat());
     assert!(read(&disk, part).is_err());
-    let other = Part { first: 10, end: 21 };
+    let other = ArchivePart { first: 10, end: 21 };
     disk.place(&other.to_string(), intact);
     assert!(read(&disk, other).is_err(), "the file has the wrong name");
 }
@@ -102,10 +108,10 @@ fn a_power_loss_never_leaves_a_partial_file_under_its_final_name() {
 fn a_full_disk_leaves_no_partial_file_and_keeps_earlier_files() {
     let (log, disk) = (log(), MemoryDisk::new());
     write_part(&disk, &log, 0, 10);
-    disk.limit_room(Some(100));
+    disk.limit_space(Some(100));
     let error = archive::write(&log.reader(), 10, 40, (&disk, "test")).unwrap_err();
     assert_eq!(error.code(), "disk-full");
     assert_eq!(disk.list().unwrap().len(), 1);
-    disk.limit_room(None);
+    disk.limit_space(None);
     assert!(write_part(&disk, &log, 10, 40).is_some());
 }

@@ -1,7 +1,7 @@
 //! Both disks meet the same contract, and the memory disk injects the faults that it promises.
 
 use proptest::prelude::*;
-use quorate_ledger::{Disk, DiskError, FileDisk, MemoryDisk, memory_disk::Fault};
+use quorate_ledger::{Disk, DiskError, FileDisk, MemoryDisk, memory_disk::InjectedFault};
 
 fn read(disk: &impl Disk, file: &str, offset: u64, length: usize) -> Result<Vec<u8>, String> {
     let mut bytes = vec![0xee; length];
@@ -109,7 +109,7 @@ fn a_crash_keeps_what_was_synced_and_may_lose_the_rest() {
             left[1000..].iter().any(|byte| *byte > 2),
         ];
         seen.iter_mut().zip(kinds).for_each(|(count, kind)| *count += u64::from(kind));
-        assert_eq!(crashed.take_struck().contains_key("disk-torn"), !kinds[0]);
+        assert_eq!(crashed.take_fault_counts().contains_key("disk-torn"), !kinds[0]);
         lengths.insert(left.len());
         assert_eq!(disk.crash(seed).bytes("f").unwrap(), left, "the seed determines the result");
     }
@@ -121,8 +121,8 @@ fn a_crash_keeps_what_was_synced_and_may_lose_the_rest() {
 #[test]
 fn a_lost_write_reads_as_zeros_and_a_forgotten_write_is_gone_after_a_crash() {
     let disk = MemoryDisk::new();
-    disk.strike_after(1, Fault::LostWrite);
-    disk.strike_after(2, Fault::ForgottenWrite);
+    disk.inject_after(1, InjectedFault::LostWrite);
+    disk.inject_after(2, InjectedFault::ForgottenWrite);
     for bytes in [b"one", b"two", b"six"] {
         disk.append("f", bytes).unwrap();
     }
@@ -133,9 +133,9 @@ fn a_lost_write_reads_as_zeros_and_a_forgotten_write_is_gone_after_a_crash() {
         (0..20).map(|seed| disk.crash(seed).bytes("f").unwrap()).collect();
     let expected = [&b"one\0\0\0"[..], b"one\0\0\0\0\0\0"];
     assert_eq!(left.iter().collect::<Vec<_>>(), expected);
-    let counts = disk.take_struck();
+    let counts = disk.take_fault_counts();
     assert_eq!(counts.keys().copied().collect::<Vec<_>>(), LOST_WRITE_NAMES);
-    assert!(disk.take_struck().is_empty(), "the counts were reset");
+    assert!(disk.take_fault_counts().is_empty(), "the counts were reset");
 }
 
 const LOST_WRITE_NAMES: [&str; 2] = ["disk-forgotten-write", "disk-lost-write"];
@@ -148,7 +148,7 @@ fn an_ignored_sync_makes_nothing_durable_until_the_next_real_sync() {
     disk.ignore_syncs(true);
     disk.append("f", b"two").unwrap();
     disk.sync("f").unwrap();
-    assert_eq!(disk.take_struck(), [("fsync-ignored", 1)].into());
+    assert_eq!(disk.take_fault_counts(), [("fsync-ignored", 1)].into());
     assert!((0..40).any(|seed| disk.crash(seed).bytes("f").unwrap() == b"one"));
     disk.ignore_syncs(false);
     disk.sync("f").unwrap();
@@ -164,7 +164,7 @@ fn a_misdirected_write_overwrites_other_bytes() {
         disk.append("b", &[1; 1500]).unwrap();
         disk.sync("a").unwrap();
         disk.sync("b").unwrap();
-        disk.strike_after(0, Fault::MisdirectedWrite);
+        disk.inject_after(0, InjectedFault::MisdirectedWrite);
         disk.append("a", &[7; 100]).unwrap();
         disk.sync("a").unwrap();
         let [a, b] = ["a", "b"].map(|file| disk.crash(1).bytes(file).unwrap());
@@ -182,27 +182,27 @@ fn a_misdirected_write_overwrites_other_bytes() {
 #[test]
 fn a_write_error_fires_once_and_leaves_a_partial_write() {
     let disk = MemoryDisk::new();
-    disk.strike_after(1, Fault::WriteError);
+    disk.inject_after(1, InjectedFault::WriteError);
     disk.append("f", b"whole").unwrap();
     assert_eq!(disk.append("f", b"failing").unwrap_err().code(), "disk-failed");
     let bytes = disk.bytes("f").unwrap();
     assert!(b"wholefailing".starts_with(&bytes[..]) && (5..12).contains(&bytes.len()));
     disk.append("f", b"!").unwrap();
-    assert_eq!(disk.take_struck(), [("disk-write-error", 1)].into());
+    assert_eq!(disk.take_fault_counts(), [("disk-write-error", 1)].into());
 }
 
 #[test]
 fn bit_rot_flips_one_durable_bit() {
     let disk = MemoryDisk::new();
-    assert_eq!(disk.rot(1), None, "nothing is there");
+    assert_eq!(disk.flip_random_bit(1), None, "nothing is there");
     disk.append("f", &[0; 100]).unwrap();
     disk.append("g", &[0; 10]).unwrap();
-    assert_eq!(disk.rot(1), None, "nothing is durable");
+    assert_eq!(disk.flip_random_bit(1), None, "nothing is durable");
     disk.sync("f").unwrap();
     disk.append("f", &[0; 100]).unwrap();
     for seed in 0..50 {
         let damaged = disk.fork();
-        assert_eq!(damaged.rot(seed).as_deref(), Some("f"));
+        assert_eq!(damaged.flip_random_bit(seed).as_deref(), Some("f"));
         let bytes = damaged.bytes("f").unwrap();
         let ones: u32 = bytes.iter().map(|byte| byte.count_ones()).sum();
         assert_eq!(ones, 1);
@@ -213,13 +213,13 @@ fn bit_rot_flips_one_durable_bit() {
 #[test]
 fn refusals_of_a_full_or_read_only_disk_are_counted_and_healed() {
     let disk = MemoryDisk::new();
-    disk.limit_room(Some(2));
+    disk.limit_space(Some(2));
     assert_eq!(disk.append("f", b"abc").unwrap_err().code(), "disk-full");
     disk.set_read_only(true);
     assert_eq!(disk.append("f", b"abc").unwrap_err().code(), "read-only");
     disk.heal();
     disk.append("f", b"c").unwrap();
-    assert_eq!(disk.take_struck(), [("disk-full", 1), ("disk-read-only", 1)].into());
+    assert_eq!(disk.take_fault_counts(), [("disk-full", 1), ("disk-read-only", 1)].into());
 }
 
 #[test]
@@ -248,12 +248,12 @@ fn bytes_whose_sync_failed_are_lost_whatever_syncs_follow() {
     disk.append("f", b"safe").unwrap();
     disk.sync("f").unwrap();
     disk.append("f", b"gone").unwrap();
-    disk.strike_after(0, Fault::SyncError);
+    disk.inject_after(0, InjectedFault::SyncError);
     assert_eq!(disk.sync("f").unwrap_err().code(), "disk-failed");
     disk.append("f", b"more").unwrap();
     disk.sync("f").unwrap();
     assert_eq!(disk.bytes("f").unwrap(), b"safegonemore");
-    assert_eq!(disk.take_struck(), [("fsync-failed", 1)].into());
+    assert_eq!(disk.take_fault_counts(), [("fsync-failed", 1)].into());
     assert_eq!(disk.crash(1).bytes("f").unwrap(), b"safe\0\0\0\0more");
 }
 

@@ -64,7 +64,7 @@ fn a_log_grows_and_reopens() {
     let mut log = open_log(&disk);
     log.sync().unwrap();
     let opened = Log::open(disk.crash(3), owner()).unwrap();
-    assert!(!opened.rebuilt && opened.cut == 0);
+    assert!(!opened.rebuilt && opened.truncated_bytes == 0);
     assert_has_items(&opened.log, 600);
 }
 
@@ -79,7 +79,7 @@ fn the_log_works_on_a_file_disk() {
     log.put_certificate(&certificate(310, 7)).unwrap();
     drop(log);
     let opened = Log::open(disk(), owner()).unwrap();
-    assert_eq!((opened.log.size(), opened.cut, opened.rebuilt), (310, 0, false));
+    assert_eq!((opened.log.size(), opened.truncated_bytes, opened.rebuilt), (310, 0, false));
     let reader = opened.log.reader();
     reader.verify().unwrap();
     assert_eq!(reader.item(Index(309)).unwrap(), Some(item(309)));

@@ -2,7 +2,7 @@
 
 use crate::support::{assert_has_items, certificate, item, items, log_of, open_log, owner};
 use proptest::prelude::*;
-use quorate_ledger::{Log, LogError, MemoryDisk, memory_disk::Fault};
+use quorate_ledger::{Log, LogError, MemoryDisk, memory_disk::InjectedFault};
 use quorate_types::Index;
 
 #[test]
@@ -10,7 +10,7 @@ fn a_disk_that_fills_up_at_any_byte_leaves_the_log_unchanged() {
     for space in 0..3000 {
         let disk = MemoryDisk::new();
         let mut log = log_of(&disk, 254);
-        disk.limit_room(Some(space));
+        disk.limit_space(Some(space));
         let Err(error) = log.append(&items(254..260)) else {
             assert!(space > 1000);
             return;
@@ -22,7 +22,7 @@ fn a_disk_that_fills_up_at_any_byte_leaves_the_log_unchanged() {
         // A process that is killed now leaves a prefix. One that continues stores everything.
         let found = open_log(&disk.fork());
         assert!((254..=260).contains(&found.size()), "space {space}");
-        disk.limit_room(None);
+        disk.limit_space(None);
         log.append(&items(254..260)).unwrap();
         if space % 50 == 0 {
             assert_has_items(&log, 260);
@@ -39,7 +39,7 @@ fn certificates_and_marks_can_be_retried_after_a_full_disk() {
         let mut log = log_of(&disk, 3);
         log.sync().unwrap();
         log.append(&[item(3)]).unwrap();
-        disk.limit_room(Some(space));
+        disk.limit_space(Some(space));
         let stored = log.put_certificate(&certificate(4, 1));
         let synced = log.sync();
         let codes = [stored.as_ref().err().map(LogError::code), synced.err().map(|e| e.code())];
@@ -48,7 +48,7 @@ fn certificates_and_marks_can_be_retried_after_a_full_disk() {
         }
         assert!(codes.iter().flatten().all(|code| *code == "disk-full"), "{codes:?}");
         assert!(open_log(&disk.crash(space)).size() >= 3);
-        disk.limit_room(None);
+        disk.limit_space(None);
         assert_eq!(log.put_certificate(&certificate(4, 1)).unwrap(), stored.is_err());
         log.sync().unwrap();
         let found = open_log(&disk.crash(space));
@@ -78,7 +78,7 @@ fn after_a_failed_fsync_the_log_refuses_to_grow() {
     for successes in 0..8 {
         let disk = MemoryDisk::new();
         let mut log = log_of(&disk, 5);
-        disk.strike_after(successes, Fault::SyncError);
+        disk.inject_after(successes, InjectedFault::SyncError);
         let error = log.sync().unwrap_err();
         assert_eq!(error.code(), "fsync-failed", "after {successes}");
         assert!(error.is_fatal());
@@ -104,7 +104,7 @@ fn the_next_process_can_sync_the_data_that_it_reads_after_a_failed_fsync() {
         log.sync().unwrap();
         log.append(&items(5..9)).unwrap();
         log.put_certificate(&certificate(9, 1)).unwrap();
-        disk.strike_after(successes, Fault::SyncError);
+        disk.inject_after(successes, InjectedFault::SyncError);
         let _ = log.sync();
         // The pages are still in memory, and marked as clean.
         let next = disk.fork();
@@ -154,11 +154,11 @@ fn a_log_that_lost_its_tail_is_covered_by_the_newest_certificate_within_it() {
 fn a_failed_read_is_an_error_and_not_a_missing_entry() {
     let disk = MemoryDisk::new();
     let log = log_of(&disk, 5);
-    disk.strike_after(0, Fault::ReadError);
+    disk.inject_after(0, InjectedFault::ReadError);
     assert_eq!(log.reader().entry(Index(1)).unwrap_err().code(), "disk-failed");
     assert_eq!(log.reader().entry(Index(1)).unwrap(), Some(item(1).entry));
     for reads in 0..12 {
-        disk.strike_after(reads, Fault::ReadError);
+        disk.inject_after(reads, InjectedFault::ReadError);
         if let Err(error) = Log::open(disk.fork(), owner()) {
             assert_eq!(error.code(), "disk-failed");
         }

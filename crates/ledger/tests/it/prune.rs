@@ -25,7 +25,7 @@ fn log(disk: &MemoryDisk) -> Log<MemoryDisk> {
 }
 
 fn free<D: Disk>(log: &Log<D>) {
-    while log.room().free().unwrap() {}
+    while log.reclaimer().free().unwrap() {}
 }
 
 /// Returns the expected item `n` of a log that keeps exchanges from `below` on.
@@ -41,9 +41,9 @@ fn kept(n: u64, below: u64) -> LogItem {
 #[track_caller]
 fn assert_pruned(log: &Log<MemoryDisk>, size: u64, below: u64) {
     let reader = log.reader();
-    assert_eq!((reader.size(), reader.pruned()), (size, below));
+    assert_eq!((reader.size(), reader.pruned_below()), (size, below));
     let expected: Vec<_> = (0..size).map(|n| kept(n, below)).collect();
-    assert!(reader.verified().unwrap() == expected);
+    assert!(reader.verified_items().unwrap() == expected);
     let one_by_one = (0..size).map(|n| reader.item(Index(n)).unwrap().unwrap());
     assert!(one_by_one.eq(expected));
     assert_eq!(reader.root(size).unwrap(), Some(naive_root(&leaves(size))));
@@ -64,9 +64,9 @@ fn pruning_drops_exchanges_before_a_seal_and_keeps_all_entries_and_proofs() {
     let disk = MemoryDisk::new();
     let mut log = log(&disk);
     let before = log.reader().exchange_bytes().unwrap();
-    assert_eq!(log.pruning().prune(99).unwrap(), 0, "there is no earlier seal");
-    assert_eq!(log.pruning().prune(250).unwrap(), 200);
-    assert_eq!(log.pruning().prune(150).unwrap(), 200, "pruning is never undone");
+    assert_eq!(log.prune_point().prune(99).unwrap(), 0, "there is no earlier seal");
+    assert_eq!(log.prune_point().prune(250).unwrap(), 200);
+    assert_eq!(log.prune_point().prune(150).unwrap(), 200, "pruning is never undone");
     assert_pruned(&log, 300, 200);
     free(&log);
     assert_pruned(&log, 300, 200);
@@ -86,7 +86,7 @@ fn pruning_drops_exchanges_before_a_seal_and_keeps_all_entries_and_proofs() {
     }
     let log = open_log(&disk);
     assert_pruned(&log, 310, 200);
-    assert_eq!(log.reader().seal_behind(100), Some(seal(200)));
+    assert_eq!(log.reader().seal_after(100), Some(seal(200)));
     assert_eq!(log.reader().seal_up_to(289), Some(seal(200)));
 }
 
@@ -96,7 +96,7 @@ fn pruning_raises_the_format_version_so_that_older_builds_refuse_the_folder() {
     let log = log(&disk);
     let version = || disk.bytes(MARK).unwrap()[6];
     assert_eq!(version(), 2);
-    log.pruning().prune(200).unwrap();
+    log.prune_point().prune(200).unwrap();
     assert_eq!(version(), 3);
 }
 
@@ -108,18 +108,18 @@ fn after_a_power_loss_pruning_at_worst_has_to_be_repeated() {
         log.append(&items(300..303)).unwrap();
         disk.stop_after(stop);
         let step = |below| -> Result<(), quorate_ledger::LogError> {
-            log.pruning().prune(below)?;
-            while log.room().free()? {}
+            log.prune_point().prune(below)?;
+            while log.reclaimer().free()? {}
             Ok(())
         };
         let done = step(100).and_then(|()| step(200)).is_ok();
         for restarted in [disk.fork(), disk.crash(stop), disk.crash(stop + 1000)] {
             let log = open_log(&restarted);
-            let (size, below) = (log.size(), log.reader().pruned());
+            let (size, below) = (log.size(), log.reader().pruned_below());
             assert!((300..=303).contains(&size), "{size}");
             assert!([0, 100, 200].contains(&below) && (!done || below == 200), "{below}");
             assert_pruned(&log, size, below);
-            log.pruning().prune(200).unwrap();
+            log.prune_point().prune(200).unwrap();
             free(&log);
             assert_pruned(&open_log(&restarted), size, 200);
         }
@@ -131,7 +131,7 @@ fn a_log_that_is_truncated_into_its_pruned_prefix_grows_again() {
     for stop in 0..40 {
         let disk = MemoryDisk::new();
         let mut log = log(&disk);
-        log.pruning().prune(200).unwrap();
+        log.prune_point().prune(200).unwrap();
         free(&log);
         disk.stop_after(stop);
         let done = log.truncate_to(150).is_ok();
@@ -141,7 +141,7 @@ fn a_log_that_is_truncated_into_its_pruned_prefix_grows_again() {
         assert!(size == 300 || size == 150, "{size}");
         log.truncate_to(150).unwrap();
         assert_pruned(&log, 150, 150);
-        assert_eq!(log.reader().seal_behind(100), None);
+        assert_eq!(log.reader().seal_after(100), None);
         log.append(&items(150..160)).unwrap();
         log.sync().unwrap();
         free(&log);
@@ -153,7 +153,7 @@ fn a_log_that_is_truncated_into_its_pruned_prefix_grows_again() {
 #[test]
 fn a_pruned_log_without_an_intact_pruned_file_is_refused() {
     let disk = MemoryDisk::new();
-    log(&disk).pruning().prune(200).unwrap();
+    log(&disk).prune_point().prune(200).unwrap();
     let intact = disk.bytes(PRUNED).unwrap();
     for offset in 0..intact.len() {
         disk.flip(PRUNED, offset as u64, 3);
@@ -198,7 +198,7 @@ fn pruning_frees_space_on_a_file_disk() {
     log.sync().unwrap();
     let allocated = || dir.path().join("log-exchanges").metadata().unwrap().blocks() * 512;
     assert!(allocated() > 1 << 20);
-    log.pruning().prune(3).unwrap();
+    log.prune_point().prune(3).unwrap();
     free(&log);
     assert!(allocated() < 1 << 17, "{}", allocated());
     assert_eq!(log.reader().item(Index(3)).unwrap(), Some(item(3)));

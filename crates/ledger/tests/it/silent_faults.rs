@@ -7,14 +7,14 @@ use crate::{
 };
 use quorate_ledger::{
     Log, LogError, MemoryDisk, SnapshotError, Snapshots, Wal, WalError, WalRecord,
-    memory_disk::Fault,
+    memory_disk::InjectedFault,
 };
 use quorate_types::{Index, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The write faults that report success.
-const SILENT_FAULTS: [Fault; 3] =
-    [Fault::LostWrite, Fault::ForgottenWrite, Fault::MisdirectedWrite];
+const SILENT_FAULTS: [InjectedFault; 3] =
+    [InjectedFault::LostWrite, InjectedFault::ForgottenWrite, InjectedFault::MisdirectedWrite];
 
 /// The number of runs with each outcome.
 type Outcomes = BTreeMap<&'static str, u64>;
@@ -49,7 +49,7 @@ fn check_votes(disk: &MemoryDisk, count: u64, last: u64, counts: &mut Outcomes) 
             return count_outcome(counts, error.code());
         }
     };
-    if !found.existed {
+    if !found.is_complete {
         return count_outcome(counts, "lost");
     }
     let end = found.records.last().map_or(0, |record| number(record) + 1);
@@ -82,11 +82,11 @@ fn a_silent_write_fault_in_the_wal_is_detected_or_loses_only_the_tail() {
         SILENT_FAULTS.into_iter().flat_map(|it| (0..appends).map(move |n| (it, n)))
     {
         let disk = MemoryDisk::new();
-        disk.strike_after(successes, fault);
+        disk.inject_after(successes, fault);
         let (count, last) = write_votes(&disk).unwrap();
         // A misdirected write is lost, and also damages the bytes that it overwrites.
-        let last = last[usize::from(fault != Fault::MisdirectedWrite)];
-        assert_eq!(disk.take_struck().keys().collect::<Vec<_>>(), [&fault.name()]);
+        let last = last[usize::from(fault != InjectedFault::MisdirectedWrite)];
+        assert_eq!(disk.take_fault_counts().keys().collect::<Vec<_>>(), [&fault.name()]);
         for damaged_disk in (0..4).map(|seed| disk.crash(seed)).chain([disk.fork()]) {
             check_votes(&damaged_disk, count, last, &mut counts);
         }
@@ -102,7 +102,7 @@ fn bit_rot_in_the_wal_is_detected_or_loses_only_the_last_group() {
     let (count, last) = write_votes(&disk).unwrap();
     for seed in 0..600 {
         let damaged_disk = disk.fork();
-        damaged_disk.rot(seed).unwrap();
+        damaged_disk.flip_random_bit(seed).unwrap();
         check_votes(&damaged_disk, count, last[1], &mut counts);
     }
     assert!(counts["corrupt-log"] > 300 && counts.contains_key("rolled-back"), "{counts:?}");
@@ -164,7 +164,7 @@ fn a_silent_write_fault_in_the_log_never_yields_wrong_data() {
         SILENT_FAULTS.into_iter().flat_map(|it| (0..appends).map(move |n| (it, n)))
     {
         let disk = MemoryDisk::new();
-        disk.strike_after(successes, fault);
+        disk.inject_after(successes, fault);
         write_log(&disk).unwrap();
         check_log(&disk.fork(), &mut counts);
         check_log(&disk.crash(successes), &mut counts);
@@ -180,7 +180,7 @@ fn bit_rot_in_the_log_never_yields_wrong_data() {
     let mut counts = Outcomes::new();
     for seed in 0..150 {
         let damaged_disk = disk.fork();
-        damaged_disk.rot(seed).unwrap();
+        damaged_disk.flip_random_bit(seed).unwrap();
         check_log(&damaged_disk, &mut counts);
     }
     assert!(counts["damaged"] > 0 && counts["intact"] > 0, "{counts:?}");
@@ -214,11 +214,11 @@ fn a_silent_write_fault_or_bit_rot_loses_at_most_one_snapshot() {
     let mut newest = Outcomes::new();
     for (fault, n) in writes.chain((0..200).map(|n| (None, n))) {
         let disk = MemoryDisk::new();
-        fault.into_iter().for_each(|fault| disk.strike_after(n, fault));
+        fault.into_iter().for_each(|fault| disk.inject_after(n, fault));
         write_snapshots(&disk).unwrap();
         let damaged_disk = disk.crash(n);
         if fault.is_none() {
-            damaged_disk.rot(n).unwrap();
+            damaged_disk.flip_random_bit(n).unwrap();
         }
         let found = Snapshots::new(damaged_disk, owner()).newest().unwrap();
         let Some(snapshot) = found.snapshot else {

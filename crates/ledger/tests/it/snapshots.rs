@@ -2,7 +2,8 @@
 
 use crate::support::owner;
 use quorate_ledger::{
-    Disk, FileDisk, MemoryDisk, Owner, Snapshot, SnapshotError, Snapshots, memory_disk::Fault,
+    Disk, FileDisk, MemoryDisk, Owner, Snapshot, SnapshotError, Snapshots,
+    memory_disk::InjectedFault,
 };
 use quorate_types::{ReplicaId, Slot};
 
@@ -154,7 +155,7 @@ fn a_full_or_read_only_disk_leaves_the_older_snapshots() {
     for space in 0..1000 {
         let disk = MemoryDisk::new();
         save(&disk, 5).unwrap();
-        disk.limit_room(Some(space));
+        disk.limit_space(Some(space));
         let Err(error) = save(&disk, 6) else {
             assert!(space > 150);
             break;
@@ -162,7 +163,7 @@ fn a_full_or_read_only_disk_leaves_the_older_snapshots() {
         assert_eq!(error.code(), "disk-full");
         assert!(!error.is_fatal());
         assert_eq!(newest(&disk), (Some(5), 0));
-        disk.limit_room(None);
+        disk.limit_space(None);
         save(&disk, 6).unwrap();
         assert_eq!(newest(&disk.crash(space)), (Some(6), 0));
     }
@@ -178,7 +179,7 @@ fn a_failed_fsync_is_fatal() {
     for successes in 0..2 {
         let disk = MemoryDisk::new();
         save(&disk, 5).unwrap();
-        disk.strike_after(successes, Fault::SyncError);
+        disk.inject_after(successes, InjectedFault::SyncError);
         let error = save(&disk, 6).unwrap_err();
         assert_eq!(error.code(), "fsync-failed");
         assert!(error.is_fatal());
@@ -200,7 +201,7 @@ fn a_long_snapshot_is_synced_in_portions_each_of_which_may_fail() {
     for successes in 0..syncs {
         let disk = MemoryDisk::new();
         save(&disk, 5).unwrap();
-        disk.strike_after(successes, Fault::SyncError);
+        disk.inject_after(successes, InjectedFault::SyncError);
         let saved = Snapshots::new(disk.clone(), owner()).save(Slot(6), b"long", long());
         assert!(saved.unwrap_err().is_fatal());
         let loaded = Snapshots::new(disk.crash(1), owner()).newest().unwrap();

@@ -61,8 +61,8 @@ fn records_are_recovered_in_order_with_their_slots() {
     let count = write_groups(&disk, 6);
     let found = open(&disk).unwrap();
     assert_eq!(found.records, records(0..count));
-    assert!(found.existed);
-    assert_eq!(found.cut, 0);
+    assert!(found.is_complete);
+    assert_eq!(found.truncated_bytes, 0);
     let mut wal = found.wal;
     append(&mut wal, count..count + 5);
     wal.sync().unwrap();
@@ -97,7 +97,7 @@ fn the_wal_works_on_a_file_disk() {
     drop(wal);
     let found = Wal::open(disk(), owner()).unwrap();
     assert_eq!(found.records, records(0..50));
-    assert!(found.existed);
+    assert!(found.is_complete);
 }
 
 #[test]
@@ -113,9 +113,9 @@ fn truncating_the_newest_segment_at_any_byte_keeps_its_complete_records() {
         let complete = ends.iter().filter(|end| **end <= cut).count() as u64;
         assert_eq!(found.records, records(0..complete), "cut at {cut}");
         // A file with an incomplete header counts as a missing log.
-        assert_eq!(found.existed, cut >= HEADER, "cut at {cut}");
+        assert_eq!(found.is_complete, cut >= HEADER, "cut at {cut}");
         let kept = ends[..complete as usize].last().copied().unwrap_or(HEADER);
-        assert_eq!(found.cut, cut.saturating_sub(kept) as u64, "cut at {cut}");
+        assert_eq!(found.truncated_bytes, cut.saturating_sub(kept) as u64, "cut at {cut}");
         let mut wal = found.wal;
         append(&mut wal, complete..complete + 3);
         wal.sync().unwrap();
@@ -247,7 +247,7 @@ fn zeros_and_garbage_after_the_records_are_a_torn_tail() {
         disk.place(FIRST, [bytes.clone(), tail.clone()].concat());
         let found = open(&disk).unwrap();
         assert_eq!(found.records, records(0..count));
-        assert_eq!(found.cut, tail.len() as u64);
+        assert_eq!(found.truncated_bytes, tail.len() as u64);
     }
 }
 
@@ -257,7 +257,7 @@ fn creating_a_log_never_overwrites_an_existing_one() {
     Wal::create(disk.clone(), owner()).unwrap();
     let error = Wal::create(disk.clone(), owner()).unwrap_err();
     assert_eq!(error.code(), "log-exists");
-    assert!(open(&disk).unwrap().existed);
+    assert!(open(&disk).unwrap().is_complete);
 }
 
 #[test]
@@ -265,7 +265,7 @@ fn a_lost_disk_is_remembered_until_the_replica_has_rejoined() {
     let disk = MemoryDisk::new();
     for start in 0..3 {
         let found = open(&disk).unwrap();
-        assert!(!found.existed, "start {start}");
+        assert!(!found.is_complete, "start {start}");
         assert_eq!(found.records, records(0..2 * start));
         let mut wal = found.wal;
         append(&mut wal, 2 * start..2 * start + 2);
@@ -274,13 +274,13 @@ fn a_lost_disk_is_remembered_until_the_replica_has_rejoined() {
     }
     let mut wal = open(&disk).unwrap().wal;
     append(&mut wal, 6..7);
-    wal.rejoined().unwrap();
-    wal.rejoined().unwrap();
+    wal.mark_rejoined().unwrap();
+    wal.mark_rejoined().unwrap();
     append(&mut wal, 7..8);
     wal.sync().unwrap();
     for disk in [disk.fork(), disk.crash(1)] {
         let found = open(&disk).unwrap();
-        assert!(found.existed);
+        assert!(found.is_complete);
         assert_eq!(found.records, records(0..8));
     }
 }

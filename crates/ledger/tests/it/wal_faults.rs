@@ -5,7 +5,7 @@ use crate::{
     wal::{append, open, record, records},
 };
 use proptest::prelude::*;
-use quorate_ledger::{MemoryDisk, Wal, WalError, WalRecord, memory_disk::Fault};
+use quorate_ledger::{MemoryDisk, Wal, WalError, WalRecord, memory_disk::InjectedFault};
 use quorate_types::Slot;
 
 #[test]
@@ -16,7 +16,7 @@ fn a_full_disk_loses_nothing_and_the_group_is_written_when_there_is_space() {
         append(&mut wal, 0..3);
         wal.sync().unwrap();
         append(&mut wal, 3..9);
-        disk.limit_room(Some(space));
+        disk.limit_space(Some(space));
         let Err(error) = wal.sync() else {
             assert!(space > 200, "{space} bytes were enough");
             continue;
@@ -29,7 +29,7 @@ fn a_full_disk_loses_nothing_and_the_group_is_written_when_there_is_space() {
         // A process that continues does not have to append the records again.
         append(&mut wal, 9..10);
         assert_eq!(wal.sync().unwrap_err().code(), "disk-full");
-        disk.limit_room(None);
+        disk.limit_space(None);
         wal.sync().unwrap();
         assert_eq!(open(&disk.crash(space)).unwrap().records, records(0..10), "space {space}");
     }
@@ -42,10 +42,10 @@ fn a_disk_full_at_rotation_leaves_the_old_segment_in_use() {
         let mut wal = Wal::create(disk.clone(), owner()).unwrap();
         append(&mut wal, 0..3);
         wal.sync().unwrap();
-        disk.limit_room(Some(space));
+        disk.limit_space(Some(space));
         let full = wal.rotate(Slot(1)).is_err();
         assert_eq!(full, space < 56);
-        disk.limit_room(None);
+        disk.limit_space(None);
         append(&mut wal, 3..5);
         wal.sync().unwrap();
         assert_eq!(open(&disk.crash(space)).unwrap().records, records(0..5), "space {space}");
@@ -87,7 +87,7 @@ fn after_a_failed_fsync_the_log_refuses_everything_and_never_syncs_again() {
     append(&mut wal, 0..3);
     wal.sync().unwrap();
     append(&mut wal, 3..5);
-    disk.strike_after(0, Fault::SyncError);
+    disk.inject_after(0, InjectedFault::SyncError);
     let error = wal.sync().unwrap_err();
     assert_eq!(error.code(), "fsync-failed");
     assert!(error.is_fatal());
@@ -96,7 +96,7 @@ fn after_a_failed_fsync_the_log_refuses_everything_and_never_syncs_again() {
         wal.sync(),
         wal.append(None, b"vote"),
         wal.rotate(Slot(9)),
-        wal.rejoined().and(wal.append(Some(Slot(1)), b"vote")),
+        wal.mark_rejoined().and(wal.append(Some(Slot(1)), b"vote")),
     ] {
         assert!(matches!(result, Err(WalError::FsyncFailed { .. })));
     }
@@ -114,7 +114,7 @@ fn records_that_the_next_process_reads_after_a_failed_fsync_are_durable() {
     append(&mut wal, 0..3);
     wal.sync().unwrap();
     append(&mut wal, 3..5);
-    disk.strike_after(0, Fault::SyncError);
+    disk.inject_after(0, InjectedFault::SyncError);
     wal.sync().unwrap_err();
     // The pages are still in memory, and marked as clean.
     let next = disk.fork();
@@ -151,7 +151,7 @@ fn a_crash_while_opening_loses_nothing_that_was_durable() {
 fn a_failed_fsync_while_opening_creating_or_rotating_is_fatal_too() {
     for successes in 0..4 {
         let disk = MemoryDisk::new();
-        disk.strike_after(successes, Fault::SyncError);
+        disk.inject_after(successes, InjectedFault::SyncError);
         let run = || -> Result<(), WalError> {
             let mut wal = Wal::create(disk.clone(), owner())?;
             append(&mut wal, 0..1);
@@ -169,7 +169,7 @@ fn a_failed_read_is_an_error_and_not_an_empty_log() {
     let mut wal = Wal::create(disk.clone(), owner()).unwrap();
     append(&mut wal, 0..3);
     wal.sync().unwrap();
-    disk.strike_after(0, Fault::ReadError);
+    disk.inject_after(0, InjectedFault::ReadError);
     let error = open(&disk).unwrap_err();
     assert_eq!(error.code(), "disk-failed");
     assert!(error.is_fatal());
@@ -202,12 +202,12 @@ fn marking_a_rejoin_is_atomic_at_every_crash_point() {
         wal.sync().unwrap();
         append(&mut wal, 1..2);
         disk.stop_after(stop);
-        let done = wal.rejoined().is_ok();
+        let done = wal.mark_rejoined().is_ok();
         let found = open(&disk.crash(seed)).unwrap();
-        assert!(found.existed || !done, "a rejoin that returned is durable");
-        assert!(found.records.len() == 2 || !found.existed);
+        assert!(found.is_complete || !done, "a rejoin that returned is durable");
+        assert!(found.records.len() == 2 || !found.is_complete);
         assert_eq!(found.records, records(0..found.records.len() as u64));
-        outcomes.insert((done, found.existed));
+        outcomes.insert((done, found.is_complete));
     }
     assert!(outcomes.contains(&(true, true)) && outcomes.contains(&(false, false)));
 }
@@ -279,7 +279,7 @@ proptest! {
                     prop_assert!((synced..=appended).contains(&kept), "{kept} of {synced}");
                     let expected: Vec<_> = (0..kept).map(long).collect();
                     prop_assert_eq!(found.records, expected);
-                    prop_assert!(found.existed);
+                    prop_assert!(found.is_complete);
                     wal = found.wal;
                     (appended, synced) = (kept, kept);
                 }

@@ -21,9 +21,9 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_config::{AnswerRules, Config};
 use quorate_crypto::VoteSigner;
 use quorate_gateway::{
-    AnswerStatus, Backend, Counters, Fault, Fetch, Fetched, InstanceStatus, Lane, LastHead,
-    LogStatus, NewAcceptance, NewVersion, OperationsBackend, Peer, RecordedAcceptance, Status,
-    Submitted, TakenVersion, Timing, codes,
+    AnswerStatus, Backend, Counters, Fault, InstanceStatus, LaneSummary, LastHead, LogStatus,
+    NewAcceptance, NewVersion, OperationsBackend, PeerStatus, RecordedAcceptance, Resource,
+    ResourceBody, StagedVersion, Status, TimedResponse, Timing, codes,
 };
 use quorate_host::InstanceState;
 use quorate_protocol::dqbft::LaneStatus;
@@ -119,7 +119,7 @@ impl Node {
     /// Returns a refusal if too few service instances answer to agree on a response.
     fn instance_shortage(&self) -> Option<Refusal> {
         let inner = &*self.0;
-        if let Some(refusal) = inner.status.instance()?.unready() {
+        if let Some(refusal) = inner.status.instance()?.readiness_refusal() {
             return Some(refusal);
         }
         let (committee, divergent) = (inner.config.committee(), inner.status.recently_divergent());
@@ -219,7 +219,7 @@ impl Node {
     pub(crate) async fn submit_own(
         &self,
         build: impl FnOnce(Salt) -> Request,
-    ) -> Result<Option<Submitted>, Refusal> {
+    ) -> Result<Option<TimedResponse>, Refusal> {
         let mut salt = [0; 16];
         getrandom::fill(&mut salt)
             .map_err(|error| Refusal::new(503, "key-randomness", error.to_string()))?;
@@ -280,27 +280,18 @@ impl Node {
 
     fn instance(&self) -> Option<InstanceStatus> {
         let instance = self.0.status.instance()?;
-        let state = instance.standing();
+        let state = instance.state();
         let next = match state {
             InstanceState::InStep { next } | InstanceState::Restoring { next } => Some(next.0),
             InstanceState::Stopped | InstanceState::Fenced => None,
         };
         let url = instance.address().unwrap_or_else(|| self.0.config.file().service.clone());
-        let (code, reason) = instance.trouble().map(|it| (it.code.to_owned(), it.reason)).unzip();
-        let (state, version) = (state.word().to_owned(), instance.version());
+        let (code, reason) = instance.problem().map(|it| (it.code.to_owned(), it.reason)).unzip();
+        let (state, version) = (state.name().to_owned(), instance.version());
         let version = version.map(|version| version.to_string());
         let difference = instance.difference();
         let sandbox = self.0.config.sandbox().ok().flatten();
-        Some(InstanceStatus {
-            url,
-            standing: state,
-            next,
-            reason,
-            code,
-            version,
-            difference,
-            sandbox,
-        })
+        Some(InstanceStatus { url, state, next, reason, code, version, difference, sandbox })
     }
 
     fn log(&self) -> Option<LogStatus> {
@@ -318,10 +309,10 @@ impl Node {
         (*rules != AnswerRules::default()).then(|| rules.status())
     }
 
-    fn peers(&self) -> Vec<Peer> {
+    fn peers(&self) -> Vec<PeerStatus> {
         let peer = |state: crate::link::LinkState| {
             let member = self.0.config.members().get(state.peer.position());
-            Peer {
+            PeerStatus {
                 id: state.peer.0,
                 connected: state.up,
                 operations: member.and_then(|member| member.operations.clone()),
@@ -331,10 +322,10 @@ impl Node {
     }
 }
 
-fn lane(lane: &LaneStatus) -> Lane {
+fn lane(lane: &LaneStatus) -> LaneSummary {
     let LaneStatus { owner, view, leader, position, probation } = *lane;
     let leader = leader.map(|leader| leader.0);
-    Lane { owner: owner.0, view: view.0, leader, batches: position.0, probation }
+    LaneSummary { owner: owner.0, view: view.0, leader, batches: position.0, probation }
 }
 
 /// Returns how far the newest certified time is ahead of this machine's clock.
@@ -358,7 +349,7 @@ impl Drop for TicketGuard<'_> {
 }
 
 impl Backend for Node {
-    async fn submit(&self, request: Request) -> Result<Submitted, Refusal> {
+    async fn submit(&self, request: Request) -> Result<TimedResponse, Refusal> {
         let inner = &*self.0;
         inner.status.metrics.requests.inc();
         inner.links.check_understood(&request)?;
@@ -394,13 +385,13 @@ impl Backend for Node {
             }
         };
         let instance = inner.status.instance();
-        if let Some(refusal) = instance.and_then(|it| it.explain_silence(&proven.response)) {
+        if let Some(refusal) = instance.and_then(|it| it.explain_unanswered(&proven.response)) {
             return Err(refusal);
         }
-        Ok(Submitted { proven: inner.faults.serve(proven), timing })
+        Ok(TimedResponse { proven: inner.faults.serve(proven), timing })
     }
 
-    async fn fetch(&self, resource: Fetch) -> Result<Fetched, Refusal> {
+    async fn fetch(&self, resource: Resource) -> Result<ResourceBody, Refusal> {
         let published = self.0.published.clone();
         blocking(move || published.fetch(resource)).await?
     }
@@ -466,11 +457,11 @@ impl OperationsBackend for Node {
         self.current_status()
     }
 
-    async fn published(&self, resource: Fetch) -> Result<Fetched, Refusal> {
+    async fn published(&self, resource: Resource) -> Result<ResourceBody, Refusal> {
         Backend::fetch(self, resource).await
     }
 
-    async fn deploy(&self, version: NewVersion) -> Result<TakenVersion, Refusal> {
+    async fn deploy(&self, version: NewVersion) -> Result<StagedVersion, Refusal> {
         self.add_version(version).await
     }
 

@@ -4,10 +4,10 @@
 use crate::api::backend::{Node, NodeParts, blocking};
 use quorate_config::START_WAIT_MS_MAX;
 use quorate_crypto::{Domain, KeyError, Role, SecretKey, acceptance_statement};
-use quorate_gateway::{AcceptedVersion, DeploymentStatus, NewVersion, TakenVersion};
+use quorate_gateway::{AcceptedVersion, DeploymentStatus, NewVersion, StagedVersion};
 use quorate_host::{
-    DEPLOY_MISSING, Reset,
-    program::{ProgramPlan, versions::Versions},
+    DEPLOY_MISSING, ResetMethod,
+    program::{ProgramPlan, versions::ProgramVersions},
 };
 use quorate_replica::{Deployments, deploy};
 use quorate_system::clock::wall_clock;
@@ -57,15 +57,15 @@ pub(crate) fn status(deployments: &Deployments, needed: usize) -> Option<Deploym
 
 impl Node {
     /// Implements [`quorate_gateway::OperationsBackend::deploy`].
-    pub(crate) async fn add_version(&self, new: NewVersion) -> Result<TakenVersion, Refusal> {
+    pub(crate) async fn add_version(&self, new: NewVersion) -> Result<StagedVersion, Refusal> {
         let inner = self.inner();
         let plan = inner.check_version(&new)?;
         // If the log requires a version that this replica lacks, adding it proposes nothing.
         let missing = inner.status.instance().and_then(|instance| {
-            let trouble = instance.trouble().filter(|trouble| trouble.code == DEPLOY_MISSING);
+            let trouble = instance.problem().filter(|trouble| trouble.code == DEPLOY_MISSING);
             trouble.and(instance.version())
         });
-        let (versions, run, files) = (Versions::beside(&plan.home), new.run, new.files);
+        let (versions, run, files) = (ProgramVersions::beside(&plan.home), new.run, new.files);
         let added = blocking(move || {
             let (version, is_new) = versions.add(&run, files.as_deref())?;
             // The command may still be refused, because this version already runs.
@@ -88,7 +88,7 @@ impl Node {
             let serial = serial.max(wall_clock().0);
             self.order_version(version, deployments.count.saturating_add(1), serial).await?;
         }
-        Ok(TakenVersion { version: version.to_string(), is_new, is_running })
+        Ok(StagedVersion { version: version.to_string(), is_new, is_running })
     }
 
     /// Submits this replica's acceptance of a version, and waits until it is ordered.
@@ -140,7 +140,7 @@ impl NodeParts {
     /// Checks that the operator may deploy this version. Returns the plan of the current program.
     fn check_version(&self, new: &NewVersion) -> Result<&ProgramPlan, Refusal> {
         let plan = match self.config.instance().and_then(|instance| instance.reset.as_ref()) {
-            Some(Reset::Program(plan)) => plan,
+            Some(ResetMethod::Program(plan)) => plan,
             _ => {
                 let detail = "this replica runs no program: its `service` is not `program`";
                 return Err(Refusal::new(409, "deploy-no-program", detail));

@@ -4,7 +4,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use quorate_config::Config;
 use quorate_crypto::Cosigner;
-use quorate_gateway::{Fetch, Fetched, codes};
+use quorate_gateway::{Resource, ResourceBody, codes};
 use quorate_ledger::{FileDisk, LogError, LogReader};
 use quorate_proof::{Entry, Policy, checkpoint_text, engine_digest, head_text, proof_text};
 use quorate_replica::{Certified, entries::lacks_exchange};
@@ -75,7 +75,7 @@ impl PublishedLog {
 
     /// Returns the index of the first entry whose exchange is kept.
     pub(crate) fn pruned(&self) -> u64 {
-        self.0.reader.pruned()
+        self.0.reader.pruned_below()
     }
 
     /// Returns the newest response among the last entries of the log.
@@ -91,24 +91,24 @@ impl PublishedLog {
     /// # Errors
     /// 404 for a missing resource, 410 for a pruned exchange, 403 for a private exchange, and 503
     /// if the log cannot be read.
-    pub(crate) fn fetch(&self, resource: Fetch) -> Result<Fetched, Refusal> {
+    pub(crate) fn fetch(&self, resource: Resource) -> Result<ResourceBody, Refusal> {
         let inner = &*self.0;
-        let fetched = |content_type, body: Bytes| Fetched { content_type, body };
+        let fetched = |content_type, body: Bytes| ResourceBody { content_type, body };
         Ok(match resource {
-            Fetch::Policy => fetched(TEXT, inner.policy.text().to_owned().into()),
-            Fetch::Proof(index) => fetched(TEXT, inner.proof(index)?.into()),
-            Fetch::Exchange(index) => fetched(JSON, inner.exchange_json(index)?.into()),
-            Fetch::Engine(index) => fetched(JSON, inner.engine_json(index)?.into()),
-            Fetch::Checkpoint => {
+            Resource::Policy => fetched(TEXT, inner.policy.text().to_owned().into()),
+            Resource::Proof(index) => fetched(TEXT, inner.proof(index)?.into()),
+            Resource::Exchange(index) => fetched(JSON, inner.exchange_json(index)?.into()),
+            Resource::Engine(index) => fetched(JSON, inner.engine_json(index)?.into()),
+            Resource::Checkpoint => {
                 let newest = inner.reader.newest_certificate().map_err(unreadable)?;
                 let newest = newest.ok_or_else(|| not_found("no head is certified yet"))?;
                 fetched(TEXT, inner.checkpoint(&newest, inner.log_sign(&newest)).into())
             }
-            Fetch::Tile { level, n, width } => {
+            Resource::Tile { level, n, width } => {
                 let tile = inner.reader.tile(level, n, width).map_err(unreadable)?;
                 fetched(BYTES, tile.ok_or_else(|| not_found("the log has no such tile"))?.into())
             }
-            Fetch::Entries { n, width } => {
+            Resource::Entries { n, width } => {
                 let bundle = inner.reader.entry_bundle(n, width).map_err(unreadable)?;
                 fetched(
                     BYTES,
@@ -150,8 +150,8 @@ impl Inner {
         let item = self.reader.item(index).map_err(unreadable)?;
         let item = item.ok_or_else(|| not_found("the log has no such entry"))?;
         if lacks_exchange(&item) {
-            let kept = self.reader.seal_behind(index.0).map_or(0, |seal| seal.size);
-            let kept = kept.max(self.reader.pruned());
+            let kept = self.reader.seal_after(index.0).map_or(0, |seal| seal.size);
+            let kept = kept.max(self.reader.pruned_below());
             return Err(codes::EXCHANGE_PRUNED.refusal(format!(
                 "requests and answers before entry {kept} were pruned here; `proof/{index}` still \
                  proves this one, and the operator's archive may hold it"

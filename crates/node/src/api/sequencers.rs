@@ -47,7 +47,7 @@ impl SequencerPoller {
         if members.is_empty() {
             return None;
         }
-        let status = Layer2Status { members, ..Layer2Status::default() };
+        let status = Layer2Status { sequencers: members, ..Layer2Status::default() };
         let poller = Arc::new(Self(Mutex::new(status)));
         let options = Options {
             authorities: Authorities::of_system(),
@@ -65,7 +65,7 @@ impl SequencerPoller {
 
     async fn poll(self: Arc<Self>, client: Client) {
         loop {
-            let members = self.status().members;
+            let members = self.status().sequencers;
             let mut pages = Vec::with_capacity(members.len());
             for member in &members {
                 let endpoint = Url::parse(&member.url).ok().map(|url| url.endpoint);
@@ -87,7 +87,7 @@ async fn fetch_page(client: &Client, endpoint: &Endpoint) -> Option<SequencerPag
 
 /// Takes the figures from the leader's page. Without a leader, the previous figures stay.
 fn merge_pages(previous: &Layer2Status, pages: &[Option<SequencerPage>]) -> Layer2Status {
-    let members = previous.members.iter().zip(pages);
+    let members = previous.sequencers.iter().zip(pages);
     let members = members.map(|(member, page)| {
         let role = page.as_ref().map(|page| page.role.clone());
         SequencerStatus { role, ..member.clone() }
@@ -101,22 +101,24 @@ fn merge_pages(previous: &Layer2Status, pages: &[Option<SequencerPage>]) -> Laye
     match leading.max_by_key(|(_, page)| page.epoch) {
         Some((name, page)) => Layer2Status {
             leader: Some(name),
-            epoch: page.epoch,
+            term: page.epoch,
             paired: page.paired,
             soft: page.soft,
             settled: page.settled,
             unposted_bytes: page.unposted_bytes,
             oldest_pending_ms: page.oldest_pending_ms,
-            members,
+            sequencers: members,
         },
-        None => Layer2Status { leader: None, paired: false, members, ..previous.clone() },
+        None => {
+            Layer2Status { leader: None, paired: false, sequencers: members, ..previous.clone() }
+        }
     }
 }
 
 /// Writes the metrics of layer 2, which are zero on a chain without it.
 pub(crate) fn write_metrics(sequencers: Option<&Arc<SequencerPoller>>, metrics: &mut Exposition) {
     let status = sequencers.map(|it| it.status()).unwrap_or_default();
-    metrics.gauge("layer2_members", "Sequencers that this replica polls", status.members.len());
+    metrics.gauge("layer2_members", "Sequencers that this replica polls", status.sequencers.len());
     let led = u8::from(status.leader.is_some());
     metrics.gauge("layer2_led", "1 while a sequencer leads", led);
     let paired = u8::from(status.paired);
@@ -153,14 +155,18 @@ mod tests {
             let url = format!("http://{name}.example:7404");
             SequencerStatus { name: name.to_owned(), url, role: None }
         };
-        let none = Layer2Status { members: vec![member("s0"), member("s1")], ..Default::default() };
+        let none =
+            Layer2Status { sequencers: vec![member("s0"), member("s1")], ..Default::default() };
         let first = merge_pages(&none, &[page("leading", 2, 10), page("standby", 2, 10)]);
         assert_eq!((first.leader.as_deref(), first.soft, first.settled), (Some("s0"), 10, 9));
-        assert_eq!(first.members[1].role.as_deref(), Some("standby"));
+        assert_eq!(first.sequencers[1].role.as_deref(), Some("standby"));
         let both = merge_pages(&first, &[page("leading", 2, 12), page("leading", 3, 11)]);
         assert_eq!((both.leader.as_deref(), both.soft), (Some("s1"), 11));
         let silent = merge_pages(&both, &[None, page("taking over", 3, 11)]);
-        assert_eq!((silent.leader, silent.soft, silent.members[0].role.clone()), (None, 11, None));
+        assert_eq!(
+            (silent.leader, silent.soft, silent.sequencers[0].role.clone()),
+            (None, 11, None)
+        );
         assert!(!silent.paired);
     }
 }

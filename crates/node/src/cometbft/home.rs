@@ -371,7 +371,7 @@ mod tests {
 
     /// The keys are loaded once: another test's child process may hold their lock for a moment.
     fn home(folder: &Path) -> (Home, Config, ReplicaKeys) {
-        let plan = quorate_config::Plan::example(folder);
+        let plan = quorate_config::ClusterPlan::example(folder);
         let created = quorate_config::init(&plan).unwrap();
         let config = Config::load(&created.configs[1]).unwrap();
         let (keys, _lock) = ReplicaKeys::load(&config.keys()).unwrap();

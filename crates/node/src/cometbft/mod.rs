@@ -198,7 +198,7 @@ impl CometBft {
             // The engine resubmits a batch that does not fit into the queue.
             ToOrderer::Order(batch) => _ = self.batches.try_send(batch),
             ToOrderer::Backlog(backlog) => _ = self.backlog.send_replace(backlog),
-            ToOrderer::Passed { block } => {
+            ToOrderer::Processed { block } => {
                 if self.passed.send_replace(Some(block)).is_none() {
                     // The engine starts in the block of the log's last certificate.
                     self.certified.send_modify(|it| *it = block.saturating_add(1).max(*it));

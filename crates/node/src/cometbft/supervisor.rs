@@ -17,7 +17,7 @@ use super::{
     watchdog::{HANG_TIMEOUT, Observation, Verdict, Watchdog},
 };
 use crate::inbox::CometBftNotice;
-use quorate_host::program::{Output, guarded};
+use quorate_host::program::{ProgramOutput, guarded_command};
 use quorate_system::{Child, Restart};
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{
@@ -138,13 +138,13 @@ impl Supervisor {
         guard.kill_group().await;
         tasks.shutdown().await;
         Ok(exit.unwrap_or_else(|| {
-            let output = block_in_place(|| output.all_last_words());
+            let output = block_in_place(|| output.final_lines());
             let kind = if failure::is_damage(&output) { Exit::Damaged } else { Exit::Failed };
             kind(failure::summary(&output))
         }))
     }
 
-    fn start(&self) -> io::Result<(Child, Output)> {
+    fn start(&self) -> io::Result<(Child, ProgramOutput)> {
         let folder = &self.parts.home.path;
         // A killed CometBFT leaves its socket behind, and the next one would fail to bind it.
         self.parts.home.remove(RPC_SOCKET)?;
@@ -154,20 +154,20 @@ impl Supervisor {
         let settings = "GOGC=${GOGC:-400} GOTRACEBACK=${GOTRACEBACK:-none} TMPDIR=tmp";
         let line = format!("{settings} exec '{program}' start --home .");
         let (reader, writer) = io::pipe()?;
-        let output = Output::follow(reader, folder.join("cometbft.log"))?;
-        let mut command = guarded(line, folder.join(RUNNING_LOCK))?;
+        let output = ProgramOutput::follow(reader, folder.join("cometbft.log"))?;
+        let mut command = guarded_command(line, folder.join(RUNNING_LOCK))?;
         command.current_dir(folder).stdout(writer.try_clone()?).stderr(writer);
         Ok((Child::start_guard(&mut command)?, output))
     }
 
     /// Publishes CometBFT's health until it must be replaced.
-    async fn watch(&self, server: &Server, mut watchdog: Watchdog, output: &Output) -> Exit {
+    async fn watch(&self, server: &Server, mut watchdog: Watchdog, output: &ProgramOutput) -> Exit {
         let ServerParts { home, exchange, .. } = &*self.parts;
         let (mut rpc, mut dialled) = (Rpc::new(home.socket(RPC_SOCKET)), Instant::now());
         loop {
             let started = Instant::now();
             sleep(if self.status.get().works { PROBE_INTERVAL } else { DOWN_PROBE_INTERVAL }).await;
-            if let Some(line) = failure::consensus_failure(&output.last_words()) {
+            if let Some(line) = failure::consensus_failure(&output.last_lines()) {
                 return Exit::Failed(line.to_owned());
             }
             let report = rpc.report().await.ok();

@@ -6,8 +6,8 @@ use super::{
     peer, read, write,
 };
 use crate::error::RunError;
-use quorate_config::counter_lock_beside;
-use quorate_crypto::{Counter, Domain, Role, SecretKey, counter::Backend as _};
+use quorate_config::counter_lock_path;
+use quorate_crypto::{Counter, Domain, Role, SecretKey, counter::CounterBackend as _};
 use quorate_system::locked;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use std::{
@@ -55,7 +55,7 @@ pub fn serve(origin: &str) -> Result<(), RunError> {
 ///
 /// # Errors
 /// [`RunError`] when it cannot start.
-pub fn serve_alone(socket: &Path, replica_user: &str) -> Result<(), RunError> {
+pub fn serve_standalone(socket: &Path, replica_user: &str) -> Result<(), RunError> {
     hide_memory()?;
     let user = replica_user.parse().ok().or_else(|| Some(launch::ids_of(replica_user)?.0));
     let user = user.ok_or_else(|| failed(format_args!("there is no user {replica_user:?}")))?;
@@ -99,7 +99,7 @@ fn listen(socket: &Path) -> io::Result<(UnixListener, File)> {
     }
     let listener = UnixListener::bind(socket)?;
     fs::set_permissions(socket, Permissions::from_mode(0o666))?;
-    let lock = File::create(counter_lock_beside(socket))?;
+    let lock = File::create(counter_lock_path(socket))?;
     lock.set_permissions(Permissions::from_mode(0o644))?;
     Ok((listener, lock))
 }

@@ -218,7 +218,7 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
                     Step::Rejoined => {
                         // The rejoined state must be durable before the replica votes again.
                         self.sync_log()?;
-                        retry_while_full(&self.shared.metrics.stuck, || self.wal.rejoined())?;
+                        retry_while_full(&self.shared.metrics.stuck, || self.wal.mark_rejoined())?;
                     }
                     Step::Persist { .. } | Step::Note { .. } | Step::Release(_) => {}
                 }

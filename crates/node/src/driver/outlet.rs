@@ -11,11 +11,11 @@ use crate::{
     storage::{full_disk::retry_while_full, log_writer::LogWriter, snapshots::SnapshotSaver},
 };
 use bytes::Bytes;
-use quorate_crypto::counter::{Certified, CounterError, Request};
+use quorate_crypto::counter::{CertifyRequest, CounterCertificate, CounterError};
 use quorate_host::Host;
 use quorate_ledger::Seal;
 use quorate_protocol::{To, orderer::ToOrderer};
-use quorate_replica::{Reply, Signatures, Snapshot, Ticket, entries::Question};
+use quorate_replica::{Reply, Signatures, Snapshot, Ticket, entries::EntriesRequest};
 use quorate_system::files;
 use quorate_types::{Batch, Call, Committee, Index, LogItem, ReplicaId, Slot, StableCertificate};
 use std::{io::ErrorKind, path::PathBuf, sync::Arc};
@@ -35,9 +35,9 @@ pub(crate) enum Action {
     /// Send a message in its wire form.
     Send { to: To, bytes: Bytes },
     /// Have the trusted counter certify something.
-    Attest(Request),
+    Attest(CertifyRequest),
     /// Read a page of the log, and send it.
-    SendPage { to: ReplicaId, question: Question },
+    SendPage { to: ReplicaId, question: EntriesRequest },
     /// Store the digest of the clients' signatures up to a size of the log.
     Seal { size: u64, signatures: Signatures },
     /// Have this replica's service instance execute a slot's calls.
@@ -58,7 +58,7 @@ pub(crate) enum Action {
 
 /// Passes the trusted counter's results to the driver.
 pub(crate) type AttestationSink =
-    Box<dyn Fn(Request, Result<Certified, CounterError>) + Send + Sync + 'static>;
+    Box<dyn Fn(CertifyRequest, Result<CounterCertificate, CounterError>) + Send + Sync + 'static>;
 
 /// The destinations of the replica's effects.
 pub(crate) struct Outlet {
@@ -95,7 +95,7 @@ impl Outlet {
         }
         drop(log);
         if let Some(host) = &self.host {
-            host.grown();
+            host.on_log_grown();
         }
     }
 
@@ -116,7 +116,7 @@ impl Outlet {
     }
 
     /// Without its counter a replica cannot vote, so it halts. Its next start gets a new counter.
-    fn attest(&self, request: Request) {
+    fn attest(&self, request: CertifyRequest) {
         let Some((counter, attested)) = &self.counter else { return };
         match counter.certify(&request) {
             Err(CounterError::Gone(reason)) => {
@@ -185,12 +185,12 @@ impl barrier::Outlet<Action> for Outlet {
             Action::Voting => self.note_vote(),
             Action::DiskLost => {
                 if let Some(host) = &self.host {
-                    host.lose();
+                    host.on_disk_lost();
                 }
             }
             Action::Agreed { slot, kept_up } => {
                 if let Some(host) = &self.host {
-                    host.agreed(slot, kept_up);
+                    host.on_agreed(slot, kept_up);
                 }
             }
             Action::Reply { ticket, reply } => self.replies.answer(ticket, reply),

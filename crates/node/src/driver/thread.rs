@@ -155,7 +155,7 @@ impl Driver {
     fn handle_cometbft(&mut self, notice: CometBftNotice) {
         let block = match notice {
             CometBftNotice::Works(works) => {
-                return self.feed(Input::FromOrderer(FromOrderer::Works(works)));
+                return self.feed(Input::FromOrderer(FromOrderer::Available(works)));
             }
             CometBftNotice::Decided(block) => block,
         };
@@ -211,7 +211,7 @@ impl Driver {
 
     /// Answers a request that cannot be ordered now, with its earlier response or else the refusal.
     fn recall(&self, request: &Request, mut refusal: Refusal) -> Reply {
-        if let Some(index) = self.parts.replica.recall(request) {
+        if let Some(index) = self.parts.replica.find_certified_answer(request) {
             return Reply::Earlier(index);
         }
         refusal.detail.push_str(match self.parts.replica.is_running(request) {
@@ -274,7 +274,7 @@ impl Driver {
             Effect::View { view, primary } => return status.record_view(view, primary),
             Effect::Accuse(accusation) => return status.record_accusation(&accusation),
             Effect::Ready(ready) => return status.set_works(ready),
-            Effect::Heard { slot, replica, heard } => {
+            Effect::Compared { slot, replica, comparison: heard } => {
                 return status.record_response(slot, replica, heard);
             }
             Effect::Append { from, items } => {
@@ -288,10 +288,10 @@ impl Driver {
             }
             Effect::Snapshot(snapshot) => Action::Snapshot(snapshot),
             Effect::Attest(request) => Action::Attest(request),
-            Effect::SendPage { to, question } => Action::SendPage { to, question },
+            Effect::SendPage { to, request: question } => Action::SendPage { to, question },
             Effect::Seal { size, signatures } => Action::Seal { size, signatures },
             Effect::Call { slot, calls } => Action::Call { slot, calls },
-            Effect::Agreed { slot, kept_up } => {
+            Effect::Agreed { slot, matched: kept_up } => {
                 let kept_up = kept_up.into_iter().all(|kept_up| kept_up);
                 let agreed = Action::Agreed { slot, kept_up };
                 if !kept_up {

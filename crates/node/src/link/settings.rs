@@ -7,7 +7,7 @@ use super::{
     frame::{put_frame, read_bytes, read_length},
     tls::OtherPolicy,
 };
-use quorate_config::settings::{Difference, SharedSettings};
+use quorate_config::settings::{SettingDifference, SharedSettings};
 use std::io;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tracing::warn;
@@ -21,7 +21,7 @@ pub(super) const POLICY_FIELD: &str = "policy";
 /// The peer is a member of this chain with the same policy, but one of its settings differs.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}; it must be equal at all members")]
-pub(super) struct SettingsDiffer(Difference);
+pub(super) struct SettingsDiffer(SettingDifference);
 
 /// Exchanges settings with the peer of a new link, and compares them.
 pub(super) async fn compare(
@@ -43,10 +43,10 @@ pub(super) async fn compare(
     let differences = ours.differences(&theirs);
     let is_policy = differences.iter().any(|difference| difference.field == POLICY_FIELD);
     for difference in differences {
-        if !difference.is_pace() && is_policy {
+        if !difference.is_tuning() && is_policy {
             return Err(io::Error::other(OtherPolicy(Some(difference))));
         }
-        if !difference.is_pace() {
+        if !difference.is_tuning() {
             return Err(io::Error::other(SettingsDiffer(difference)));
         }
         warn!(%difference, code = "link-pace-differs", "a setting should be equal at all members");

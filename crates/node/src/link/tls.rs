@@ -17,7 +17,7 @@
 //! 4. The name without a suffix only serves to tell such members why they are refused.
 
 use super::settings::{self, POLICY_FIELD, SettingsDiffer};
-use quorate_config::settings::{Difference, SharedSettings};
+use quorate_config::settings::{SettingDifference, SharedSettings};
 use quorate_crypto::SecretKey;
 use quorate_types::{Chain, Digest, PublicKey, ReplicaId};
 use rustls::{
@@ -67,7 +67,7 @@ const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0
         ToString::to_string,
     )
 )]
-pub(super) struct OtherPolicy(pub(super) Option<Difference>);
+pub(super) struct OtherPolicy(pub(super) Option<SettingDifference>);
 
 /// Returns the specific code of a failed handshake, or else `default_code`.
 pub(crate) fn code_of(failed: &io::Error, default_code: &'static str) -> &'static str {

@@ -263,7 +263,7 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
                 Effect::Deliver(from, whole) => {
                     self.runtime.spawn(Arc::clone(self).deliver(from, whole));
                 }
-                Effect::Held(peer, name) => {
+                Effect::PeerHas(peer, name) => {
                     if let Some(holders) = locked(&self.holders).get(&name) {
                         holders.send_if_modified(|holders| holders.add(peer));
                     }

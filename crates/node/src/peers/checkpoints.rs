@@ -14,8 +14,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_config::Config;
 use quorate_host::{
-    InstanceFigures, Reset,
-    program::{states::State, versions::Versions},
+    InstanceMetrics, ResetMethod,
+    program::{states::PackedState, versions::ProgramVersions},
 };
 use quorate_ledger::{FileDisk, LogReader};
 use quorate_system::locked;
@@ -57,16 +57,16 @@ const TIMEOUT_PERIODS: u32 = 3;
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 enum StateMessage {
     /// The states that the sender holds.
-    Holds(Vec<State>),
+    Holds(Vec<PackedState>),
     /// A request for a part of a state.
-    Ask { state: State, from: u64 },
+    Ask { state: PackedState, from: u64 },
     /// A part of a state.
-    Part { state: State, from: u64, bytes: Vec<u8> },
+    Part { state: PackedState, from: u64, bytes: Vec<u8> },
 }
 
 /// Tracks which checkpoint a correct replica is known to hold.
 pub(crate) struct Checkpoints {
-    versions: Versions,
+    versions: ProgramVersions,
     /// How many replicas include a correct one.
     one_correct: usize,
     /// The number of entries between two checkpoints.
@@ -79,7 +79,7 @@ pub(crate) struct Checkpoints {
 /// A state that is being fetched.
 #[derive(Debug)]
 struct Fetch {
-    state: State,
+    state: PackedState,
     source: ReplicaId,
     /// The bytes received so far.
     received: u64,
@@ -90,12 +90,16 @@ struct Fetch {
 impl Checkpoints {
     /// Returns `None` unless the replica runs a program with checkpoints.
     pub(crate) fn open(config: &Config) -> Option<Arc<Self>> {
-        let Some(Reset::Program(plan)) = &config.instance()?.reset else { return None };
+        let Some(ResetMethod::Program(plan)) = &config.instance()?.reset else { return None };
         let spacing = plan.checkpoint_entries?;
-        Some(Self::new(Versions::beside(&plan.home), config.committee().one_correct(), spacing))
+        Some(Self::new(
+            ProgramVersions::beside(&plan.home),
+            config.committee().one_correct(),
+            spacing,
+        ))
     }
 
-    fn new(versions: Versions, one_correct: usize, spacing: u64) -> Arc<Self> {
+    fn new(versions: ProgramVersions, one_correct: usize, spacing: u64) -> Arc<Self> {
         let (messages, waiting) = channel(WAITING_MAX);
         let waiting = Mutex::new(Some(waiting));
         Arc::new(Self {
@@ -145,9 +149,9 @@ impl Checkpoints {
             let outgoing = tokio::select! {
                 _ = period.tick() => {
                     let up = links.states().filter(|link| link.up).map(|link| link.peer).collect();
-                    let blocked = status.instance().and_then(InstanceFigures::blocked_at);
+                    let blocked = status.instance().and_then(InstanceMetrics::blocked_at);
                     let needed = blocked.map_or(0, |entry| entry.next().0);
-                    sync.tick(up, needed.max(log.pruned())).await
+                    sync.tick(up, needed.max(log.pruned_below())).await
                 }
                 Some((from, message)) = waiting.recv() => sync.handle(from, message).await,
             };
@@ -165,7 +169,7 @@ fn frame(message: &StateMessage) -> Bytes {
 /// The states that peers have announced, and the fetch in progress.
 struct CheckpointSync {
     checkpoints: Arc<Checkpoints>,
-    announced: BTreeMap<ReplicaId, Vec<State>>,
+    announced: BTreeMap<ReplicaId, Vec<PackedState>>,
     fetch: Option<Fetch>,
     /// The peer that was asked last. The next request goes to another one, if possible.
     last_source: Option<ReplicaId>,
@@ -189,8 +193,9 @@ impl CheckpointSync {
         let vouched = own.iter().filter(|state| self.is_vouched(state, true)).map(|it| it.next);
         if let Some(vouched) = vouched.max() {
             self.checkpoints.vouched.fetch_max(vouched.0, Relaxed);
-            let old =
-                move |versions: &Versions| versions.keep_states(vouched).map_err(io::Error::other);
+            let old = move |versions: &ProgramVersions| {
+                versions.prune_states(vouched).map_err(io::Error::other)
+            };
             self.in_background(old).await;
         }
         let newest = own.last().map_or(Index(1), |state| state.next);
@@ -204,7 +209,7 @@ impl CheckpointSync {
     }
 
     /// Whether f + 1 replicas name a state, this one included if it holds it.
-    fn is_vouched(&self, state: &State, own: bool) -> bool {
+    fn is_vouched(&self, state: &PackedState, own: bool) -> bool {
         let others = self.announced.values().filter(|held| held.contains(state)).count();
         others + usize::from(own) >= self.checkpoints.one_correct
     }
@@ -248,7 +253,8 @@ impl CheckpointSync {
                 Vec::new()
             }
             StateMessage::Ask { state, from: at } => {
-                let part = move |versions: &Versions| versions.part(&state, at, PART_BYTES);
+                let part =
+                    move |versions: &ProgramVersions| versions.read_part(&state, at, PART_BYTES);
                 let part = self.in_background(part).await;
                 let part = part.map(|bytes| (from, StateMessage::Part { state, from: at, bytes }));
                 part.into_iter().collect()
@@ -261,7 +267,8 @@ impl CheckpointSync {
                 let length = bytes.len() as u64;
                 (fetch.received, fetch.silent_periods) = (at.saturating_add(length), 0);
                 let received = fetch.received;
-                let written = move |versions: &Versions| versions.fetched(at, &bytes);
+                let written =
+                    move |versions: &ProgramVersions| versions.write_fetched_part(at, &bytes);
                 if self.in_background(written).await.is_none() {
                     self.fetch = None;
                     return Vec::new();
@@ -270,8 +277,9 @@ impl CheckpointSync {
                     return vec![(from, StateMessage::Ask { state, from: received })];
                 }
                 self.fetch = None;
-                let adopt =
-                    move |versions: &Versions| versions.adopt(&state).map_err(io::Error::other);
+                let adopt = move |versions: &ProgramVersions| {
+                    versions.adopt_fetched(&state).map_err(io::Error::other)
+                };
                 match self.in_background(adopt).await {
                     Some(true) => info!(next = state.next.0, "fetched the instance's state"),
                     Some(false) => warn!(
@@ -289,7 +297,7 @@ impl CheckpointSync {
     /// Runs file operations outside the task that handles frames.
     async fn in_background<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Versions) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&ProgramVersions) -> io::Result<T> + Send + 'static,
     ) -> Option<T> {
         let versions = self.checkpoints.versions.clone();
         match spawn_blocking(move || work(&versions)).await {
@@ -321,8 +329,8 @@ mod tests {
             let replicas = folders.iter().enumerate().map(|(i, folder)| {
                 let home = folder.path().join("program");
                 let versions = match texts.get(i) {
-                    Some(text) => Versions::kept_for_test(&home, 9, text),
-                    None => Versions::beside(&home),
+                    Some(text) => ProgramVersions::kept_for_test(&home, 9, text),
+                    None => ProgramVersions::beside(&home),
                 };
                 std::fs::create_dir_all(folder.path().join("versions")).unwrap();
                 CheckpointSync::new(Checkpoints::new(versions, 2, 10))
@@ -385,7 +393,7 @@ mod tests {
         let checkpoints = &cluster.replicas[0].checkpoints;
         assert!(!checkpoints.receive(ReplicaId(1), b"quorate-share/1 ?"));
         assert!(checkpoints.receive(ReplicaId(1), b"quorate-state/1 ?"));
-        let state = State { next: Index(9), digest: sha256(b""), bytes: 7 };
+        let state = PackedState { next: Index(9), digest: sha256(b""), bytes: 7 };
         for message in [StateMessage::Holds(vec![state]), StateMessage::Ask { state, from: 3 }] {
             assert!(checkpoints.receive(ReplicaId(1), &frame(&message)));
         }

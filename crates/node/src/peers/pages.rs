@@ -5,7 +5,7 @@ use bytes::Bytes;
 use quorate_ledger::{FileDisk, LogReader, Seal};
 use quorate_replica::{
     Signatures,
-    entries::{Question, answer},
+    entries::{EntriesRequest, answer},
     message::Sync,
 };
 use quorate_types::ReplicaId;
@@ -27,7 +27,7 @@ pub(crate) struct PageSender(SyncSender<PageRequest>);
 
 struct PageRequest {
     to: ReplicaId,
-    question: Question,
+    question: EntriesRequest,
 }
 
 /// Answers requests for pages.
@@ -48,7 +48,7 @@ impl PageSender {
     }
 
     /// Queues a request for a page, unless too many wait.
-    pub(crate) fn send(&self, to: ReplicaId, question: Question) {
+    pub(crate) fn send(&self, to: ReplicaId, question: EntriesRequest) {
         if self.0.try_send(PageRequest { to, question }).is_err() {
             debug!(%to, "dropped a request for a page: too many wait");
         }
@@ -61,7 +61,7 @@ impl PageReader {
             let item = |index| self.reader.item(index).ok().flatten();
             let path = |index, size| self.reader.path(index, size).ok().flatten();
             let seal = |position| {
-                let Seal { size, signatures } = self.reader.seal_behind(position)?;
+                let Seal { size, signatures } = self.reader.seal_after(position)?;
                 Some((size, Signatures::from_digest(signatures)))
             };
             match answer(question, item, path, seal) {

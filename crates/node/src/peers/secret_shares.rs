@@ -8,7 +8,7 @@
 use crate::{link::Links, peers::carrier::Sender};
 use bytes::Bytes;
 use quorate_config::{Config, secrets::save_common_secret};
-use quorate_crypto::{CommonSecret, KeyError, Share};
+use quorate_crypto::{CommonSecret, KeyError, SecretShare};
 use quorate_system::locked;
 use quorate_types::{Digest, ReplicaId};
 use std::{
@@ -32,10 +32,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A replica's own share, and the shares that it has received.
 pub(crate) struct SecretShares {
     keys: PathBuf,
-    own: Share,
+    own: SecretShare,
     hashes: Vec<Digest>,
     /// The shares by replica; `None` once the secret exists.
-    collected: Mutex<Option<Vec<Option<Share>>>>,
+    collected: Mutex<Option<Vec<Option<SecretShare>>>>,
     send: OnceLock<Sender>,
 }
 
@@ -54,7 +54,7 @@ impl SecretShares {
     }
 
     fn read(keys: PathBuf, me: ReplicaId, hashes: Vec<Digest>) -> Result<Self, KeyError> {
-        let own = Share::read(&keys)?;
+        let own = SecretShare::read(&keys)?;
         let collected = match CommonSecret::read(&keys) {
             Err(KeyError::Missing { .. }) => {
                 let share = |i| (i == me.position()).then(|| own.clone());
@@ -86,7 +86,7 @@ impl SecretShares {
     pub(crate) fn receive(&self, from: ReplicaId, frame: &[u8]) -> bool {
         let Some([kind, bytes @ ..]) = frame.strip_prefix(PREFIX) else { return false };
         let hash = self.hashes.get(from.position());
-        let Some(share) = hash.and_then(|hash| Share::received(bytes, hash)) else {
+        let Some(share) = hash.and_then(|hash| SecretShare::from_peer(bytes, hash)) else {
             let code = "share-differs";
             warn!(%from, code, "a replica's share does not match its hash");
             return true;
@@ -111,7 +111,7 @@ impl SecretShares {
         all.filter(|(_, share)| share.is_none()).map(|(replica, _)| replica).collect()
     }
 
-    fn add(&self, from: ReplicaId, share: Share) {
+    fn add(&self, from: ReplicaId, share: SecretShare) {
         let mut collected = locked(&self.collected);
         let Some(shares) = &mut *collected else { return };
         if let Some(entry) = shares.get_mut(from.position()) {
@@ -120,7 +120,7 @@ impl SecretShares {
         if shares.iter().any(Option::is_none) {
             return;
         }
-        match save_common_secret(&CommonSecret::of(shares.iter().flatten()), &self.keys) {
+        match save_common_secret(&CommonSecret::from_shares(shares.iter().flatten()), &self.keys) {
             Ok(()) => {
                 info!("saved the common secret");
                 *collected = None;
@@ -143,7 +143,7 @@ mod tests {
     fn replicas(n: u16) -> Vec<(TempDir, Arc<SecretShares>)> {
         let folders: Vec<_> = (0..n).map(|_| tempfile::tempdir().unwrap()).collect();
         let shares = folders.iter().map(|folder| {
-            let share = Share::generate().unwrap();
+            let share = SecretShare::generate().unwrap();
             share.create(folder.path()).unwrap();
             share.hash()
         });
@@ -185,7 +185,7 @@ mod tests {
     fn a_share_chosen_later_is_refused_and_other_frames_are_ignored() {
         let replicas = replicas(2);
         let (_, shares) = &replicas[0];
-        let other = Share::generate().unwrap();
+        let other = SecretShare::generate().unwrap();
         let frame = [PREFIX, &[REPLY], other.bytes()].concat();
         assert!(shares.receive(ReplicaId(1), &frame));
         assert!(!shares.receive(ReplicaId(1), PREFIX.split_last().unwrap().1));

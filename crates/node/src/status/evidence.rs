@@ -8,7 +8,7 @@
 //! replica and charge, plus one per acknowledgement.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use quorate_gateway::Divergent;
+use quorate_gateway::DivergentReplica;
 use quorate_protocol::Accusation;
 use quorate_system::{
     files::{make_folder, write},
@@ -36,7 +36,7 @@ pub struct EvidenceFile {
     /// The path of the file.
     pub path: PathBuf,
     /// The accused replica, and the evidence that others can verify.
-    pub divergent: Divergent,
+    pub divergent: DivergentReplica,
     /// Whether an operator has acknowledged it.
     pub acknowledged: bool,
 }
@@ -87,7 +87,7 @@ pub(crate) struct Evidence {
 
 #[derive(Clone, Debug)]
 struct Item {
-    divergent: Divergent,
+    divergent: DivergentReplica,
     /// Whether it was written to the disk.
     saved: bool,
 }
@@ -133,7 +133,7 @@ impl Evidence {
         }
         let messages: Vec<_> = evidence.iter().map(|bytes| STANDARD.encode(bytes)).collect();
         let evidence = json!({ "charge": charge, "messages": messages });
-        let divergent = Divergent { id: replica.0, evidence };
+        let divergent = DivergentReplica { id: replica.0, evidence };
         // The same messages prove no further offence.
         if (1..=before)
             .any(|nth| items.get(&file_name(nth)).is_some_and(|it| it.divergent == divergent))
@@ -149,7 +149,7 @@ impl Evidence {
     }
 
     /// Returns the unacknowledged evidence and the acknowledged evidence.
-    pub(crate) fn all(&self) -> (Vec<Divergent>, Vec<Divergent>) {
+    pub(crate) fn all(&self) -> (Vec<DivergentReplica>, Vec<DivergentReplica>) {
         let items = locked(&self.items);
         let (acknowledged, unacknowledged): (Vec<_>, Vec<_>) =
             items.iter().partition(|(name, _)| self.is_acknowledged(name));
@@ -174,13 +174,13 @@ impl Evidence {
         ack_path(&self.folder.join(name)).exists()
     }
 
-    fn write(&self, name: &str, divergent: &Divergent) -> io::Result<()> {
+    fn write(&self, name: &str, divergent: &DivergentReplica) -> io::Result<()> {
         make_folder(&self.folder)?;
         write(&self.folder.join(name), serde_json::to_vec_pretty(divergent)?)
     }
 }
 
-fn charge(divergent: &Divergent) -> &str {
+fn charge(divergent: &DivergentReplica) -> &str {
     divergent.evidence.get("charge").and_then(serde_json::Value::as_str).unwrap_or("unknown")
 }
 
@@ -201,7 +201,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     files
 }
 
-fn read(path: &Path) -> io::Result<Divergent> {
+fn read(path: &Path) -> io::Result<DivergentReplica> {
     if fs::metadata(path)?.len() > FILE_BYTES_MAX {
         return Err(io::Error::other("the file is too large"));
     }

@@ -16,7 +16,7 @@ use super::notes;
 use crate::storage::keys::load_keys;
 use quorate_config::{
     Config,
-    data::{DataFolder, RESTORE},
+    data::{DataFolder, RESTORE_LABEL},
 };
 use quorate_ledger::{
     Disk, DiskError, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots,
@@ -179,7 +179,7 @@ fn copy_log<S: Disk, T: Disk>(
     let mut items = reader.items(Index(0))?;
     let mut next = reader.certificate_from(Slot(0))?;
     let mut batch: Vec<LogItem> = Vec::with_capacity(BATCH_ITEMS);
-    let is_complete = reader.pruned() == 0;
+    let is_complete = reader.pruned_below() == 0;
     let mut chain =
         SignatureChain { signatures: is_complete.then_some(Signatures::NONE), open_slot: None };
     let seal = |index: Index| {
@@ -207,13 +207,13 @@ fn copy_log<S: Disk, T: Disk>(
     }
     chain.finish()?;
     let mut size = 0;
-    while let Some(seal) = reader.seal_behind(size).filter(|seal| seal.size <= log.size()) {
+    while let Some(seal) = reader.seal_after(size).filter(|seal| seal.size <= log.size()) {
         log.put_seal(seal)?;
         size = seal.size;
     }
     log.sync()?;
-    if reader.pruned() > 0 {
-        log.pruning().prune(reader.pruned())?;
+    if reader.pruned_below() > 0 {
+        log.prune_point().prune(reader.pruned_below())?;
     }
     Ok(())
 }
@@ -290,8 +290,8 @@ pub fn restore<S: Disk>(config: &Config, from: &Folders<S>) -> Result<Copied, Ba
     check_empty(&data)?;
     // This creates a missing data folder, with access only for its owner.
     FileDisk::open(&data)?;
-    let staging = Staging::begin(&data, RESTORE).map_err(unwritable)?;
-    let (log, snapshots) = DataFolder::without_votes(staging.path())?;
+    let staging = Staging::begin(&data, RESTORE_LABEL).map_err(unwritable)?;
+    let (log, snapshots) = DataFolder::open_without_wal(staging.path())?;
     let copied = copy(from, &Folders { log, snapshots, owner: config.owner() }, config.policy())?;
     staging.commit().map_err(unwritable)?;
     Ok(copied)
@@ -309,7 +309,8 @@ pub fn check_empty(folder: &Path) -> Result<(), BackupError> {
     };
     for entry in entries {
         let entry = entry.map_err(unreadable)?;
-        if entry.file_name() != LOST_AND_FOUND && entry.file_name() != *Staging::name(RESTORE) {
+        if entry.file_name() != LOST_AND_FOUND && entry.file_name() != *Staging::name(RESTORE_LABEL)
+        {
             return Err(BackupError::Exists(entry.path().display().to_string()));
         }
     }

@@ -40,7 +40,7 @@ pub(crate) fn retry_while_full<E: DiskFailure>(
     loop {
         let result = write();
         let error = result.as_ref().err().and_then(DiskFailure::disk_error);
-        let Some(full) = error.filter(|error| error.is_passing()) else {
+        let Some(full) = error.filter(|error| error.is_transient()) else {
             if stuck.swap(0, Relaxed) == 1 && result.is_ok() {
                 info!("the disk takes writes again");
             }

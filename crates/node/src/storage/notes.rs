@@ -10,7 +10,7 @@
 use crate::error::RunError;
 use quorate_config::{
     Config,
-    settings::{Difference, SharedSettings},
+    settings::{SettingDifference, SharedSettings},
 };
 use quorate_system::files;
 use std::{
@@ -66,7 +66,7 @@ pub(crate) fn note_location(config: &Config) {
 
 /// Records the settings of a replica whose log has only its first entry.
 pub(crate) fn note_settings(config: &Config) {
-    write(&config.data().join(SETTINGS), &SharedSettings::of(config.file()).text());
+    write(&config.data().join(SETTINGS), &SharedSettings::from_config(config.file()).text());
 }
 
 /// Refuses another engine than the one whose votes the folder holds.
@@ -85,14 +85,14 @@ pub fn changed_settings(config: &Config) -> Option<String> {
     (!changed.is_empty()).then(|| changed.join("; "))
 }
 
-fn differences(config: &Config) -> Vec<Difference> {
+fn differences(config: &Config) -> Vec<SettingDifference> {
     let text = fs::read_to_string(config.data().join(SETTINGS)).ok();
     let noted = text.and_then(|text| SharedSettings::parse(&text));
-    let all = noted.map(|noted| SharedSettings::of(config.file()).differences(&noted));
-    all.into_iter().flatten().filter(|difference| !difference.is_pace()).collect()
+    let all = noted.map(|noted| SharedSettings::from_config(config.file()).differences(&noted));
+    all.into_iter().flatten().filter(|difference| !difference.is_tuning()).collect()
 }
 
-fn describe(Difference { field, ours, theirs }: &Difference) -> String {
+fn describe(SettingDifference { field, ours, theirs }: &SettingDifference) -> String {
     let [now, then] = [ours, theirs].map(|value| value.as_deref().unwrap_or("not set"));
     format!("`{field}` is {now} in the configuration, and was {then} when the log was begun")
 }
@@ -119,12 +119,12 @@ fn write(path: &Path, text: &str) {
 mod tests {
     use super::*;
     use crate::storage::recovery;
-    use quorate_config::{ConfigFile, Plan, init};
+    use quorate_config::{ClusterPlan, ConfigFile, init};
     use quorate_protocol::wire;
     use quorate_types::Batch;
 
     fn replica(home: &Path) -> Config {
-        Config::load(&init(&Plan::example(home)).unwrap().configs[0]).unwrap()
+        Config::load(&init(&ClusterPlan::example(home)).unwrap().configs[0]).unwrap()
     }
 
     fn with(config: &Config, change: impl FnOnce(&mut ConfigFile)) -> Config {

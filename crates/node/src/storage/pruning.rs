@@ -182,7 +182,7 @@ impl Pruner {
         if self.log.free()? {
             return Ok(true);
         }
-        let pruned = self.reader.pruned();
+        let pruned = self.reader.pruned_below();
         if let Some(fetched) = self.fetched_without_exchanges(pruned)? {
             self.log.prune(fetched)?;
             return Ok(true);
@@ -207,7 +207,7 @@ impl Pruner {
             return;
         };
         // After a restart no checkpoint is vouched for yet, but one was when the log was pruned.
-        let since = checkpoints.vouched().max(self.reader.pruned());
+        let since = checkpoints.vouched().max(self.reader.pruned_below());
         let reason = format!(
             "the instances need the requests since entry {since}: no later checkpoint is the same \
              at enough replicas"
@@ -237,7 +237,7 @@ impl Pruner {
             Ok(self.reader.item(Index(index))?.is_some_and(|item| lacks_exchange(&item)))
         };
         let first = pruned.max(1);
-        let Some(seal) = self.reader.seal_behind(first).filter(|seal| seal.size > pruned) else {
+        let Some(seal) = self.reader.seal_after(first).filter(|seal| seal.size > pruned) else {
             return Ok(None);
         };
         Ok((lacks(first)? && lacks(seal.size - 1)?).then_some(seal.size))
@@ -254,9 +254,9 @@ impl Pruner {
         if let Some(bytes) = self.keep.bytes {
             let excess = reader.exchange_bytes()?.saturating_sub(bytes);
             if excess > 0 {
-                let last = reader.reach(Index(reader.pruned()), excess)?;
+                let last = reader.index_reaching_bytes(Index(reader.pruned_below()), excess)?;
                 // The log is pruned only at seals, so this takes the first seal that frees enough.
-                let seal = reader.seal_behind(last.0).map_or(size, |seal| seal.size);
+                let seal = reader.seal_after(last.0).map_or(size, |seal| seal.size);
                 wanted = wanted.max(seal);
             }
         }
@@ -279,7 +279,7 @@ impl Pruner {
 
     /// Finds the first entry that is not older than `time`. The entries' times ascend.
     fn first_since(&self, time: UnixMillis) -> Result<u64, LogError> {
-        let (mut low, mut high) = (self.reader.pruned(), self.reader.size());
+        let (mut low, mut high) = (self.reader.pruned_below(), self.reader.size());
         while low < high {
             let middle = low + (high - low) / 2;
             if self.time(middle)? >= time {

@@ -38,13 +38,17 @@ pub(crate) fn open<R: Wire>(config: &Config) -> Result<OpenedLedger<R>, RunError
     let opened = Log::open(folder.log, owner).map_err(|e| RunError::new(e.code(), e))?;
     let mut log = opened.log;
     let mut snapshots = Snapshots::new(folder.snapshots, owner);
-    if wal.cut > 0 || opened.cut > 0 {
-        info!(wal = wal.cut, log = opened.cut, "truncated writes that a crash left unfinished");
+    if wal.truncated_bytes > 0 || opened.truncated_bytes > 0 {
+        info!(
+            wal = wal.truncated_bytes,
+            log = opened.truncated_bytes,
+            "truncated writes that a crash left unfinished"
+        );
     }
-    let has_voted = config.voted_note().is_some_and(|note| note.exists());
-    if !wal.existed && config.file().bootstrap && !has_voted {
+    let has_voted = config.voted_marker().is_some_and(|note| note.exists());
+    if !wal.is_complete && config.file().bootstrap && !has_voted {
         info!("no vote log: asking the peers whether this is a first start or a lost disk");
-    } else if !wal.existed {
+    } else if !wal.is_complete {
         warn!(code = "disk-lost", "no vote log: the disk was lost; this replica must rejoin");
     }
     let reader = log.reader();
@@ -70,7 +74,7 @@ pub(crate) fn open<R: Wire>(config: &Config) -> Result<OpenedLedger<R>, RunError
     let certificate = reader.certificate_within().map_err(|e| RunError::new(e.code(), e))?;
     let recovered = Recovered {
         records: records(wal.records)?,
-        lost: !wal.existed,
+        lost: !wal.is_complete,
         has_voted,
         items,
         certificate: certificate.map(Arc::new),
@@ -181,7 +185,7 @@ mod tests {
     #[test]
     fn entries_that_cannot_be_replayed_are_truncated() {
         let folder = tempfile::tempdir().unwrap();
-        let plan = quorate_config::Plan::example(folder.path());
+        let plan = quorate_config::ClusterPlan::example(folder.path());
         let config = Config::load(&quorate_config::init(&plan).unwrap().configs[0]).unwrap();
         let item = |index: u64, kind| {
             let time = UnixMillis(config.file().genesis_ms + index);
@@ -191,7 +195,7 @@ mod tests {
         };
         let mut items = vec![item(0, EntryKind::Policy(config.policy().digest()))];
         items.extend((1..9).map(|index| item(index, EntryKind::Exchange(Digest::ZERO))));
-        let (disk, _) = DataFolder::without_votes(&config.data()).unwrap();
+        let (disk, _) = DataFolder::open_without_wal(&config.data()).unwrap();
         Log::open(disk, config.owner()).unwrap().log.append(&items).unwrap();
         let opened = open::<wire::Record<Batch>>(&config).unwrap();
         assert_eq!((opened.log.size(), opened.recovered.log_size), (1, 1));

@@ -50,7 +50,7 @@ impl Rig {
     fn started(window: u64, stable: Stable) -> Self {
         let mut rig = Self::new(window);
         rig.handle(Input::Start { records: Vec::new(), stable });
-        rig.handle(Input::FromOrderer(FromOrderer::Works(true)));
+        rig.handle(Input::FromOrderer(FromOrderer::Available(true)));
         rig
     }
 
@@ -91,7 +91,7 @@ impl Rig {
                     Effect::ToOrderer(ToOrderer::Order(batch)) => {
                         Some(format!("order({})", batch.time.0))
                     }
-                    Effect::ToOrderer(ToOrderer::Passed { block }) => {
+                    Effect::ToOrderer(ToOrderer::Processed { block }) => {
                         Some(format!("passed({block})"))
                     }
                     Effect::Enter { view, proposer, .. } => {
@@ -191,7 +191,7 @@ fn a_command_is_submitted_until_it_is_decided_or_times_out() {
     assert_eq!((rig.wait(1), rig.wait(2)), (String::new(), "order(2), order(4)".to_owned()));
     assert_eq!(rig.block(1, &[4]), "1=1 1 own, passed(1)");
     // Its own CometBFT exits. Another replica takes the requests, and waiting commands may be lost.
-    let is_available = |is_available| Input::FromOrderer(FromOrderer::Works(is_available));
+    let is_available = |is_available| Input::FromOrderer(FromOrderer::Available(is_available));
     assert_eq!(rig.handle(is_available(false)), "enter(0, r2)");
     assert_eq!(rig.handle(Input::Propose(batch(6))), "returned(6)");
     assert_eq!(rig.handle(Input::Suspect), "enter(0, r3)");
@@ -207,7 +207,7 @@ fn another_replica_takes_the_requests_of_one_whose_cometbft_never_starts() {
     let mut rig = Rig::new(8);
     rig.handle(Input::Start { records: Vec::new(), stable: Stable::genesis() });
     assert_eq!([rig.wait(1), rig.wait(2), rig.wait(1)], ["", "enter(0, r2)", ""]);
-    assert_eq!(rig.handle(Input::FromOrderer(FromOrderer::Works(true))), "enter(0, r1)");
+    assert_eq!(rig.handle(Input::FromOrderer(FromOrderer::Available(true))), "enter(0, r1)");
 }
 
 #[test]

@@ -35,7 +35,7 @@ pub use suite::{
 use crate::Protocol;
 use quorate_crypto::{
     Delivery,
-    counter::{Certified, CounterError, Request},
+    counter::{CertifyRequest, CounterCertificate, CounterError},
 };
 use quorate_types::{
     Committee, Digest, Epoch, Head, Index, ReplicaId, Slot, StableCertificate, StateRecord,
@@ -94,7 +94,11 @@ pub trait Subject: Clone {
     ///
     /// # Errors
     /// The counter's error.
-    fn attest(&self, _me: ReplicaId, _request: &Request) -> Result<Certified, CounterError> {
+    fn attest(
+        &self,
+        _me: ReplicaId,
+        _request: &CertifyRequest,
+    ) -> Result<CounterCertificate, CounterError> {
         Err(CounterError::Gone("there is none".to_owned()))
     }
 

@@ -3,7 +3,7 @@
 
 use super::{Engine, Random, Subject, suite::Output};
 use crate::{Accusation, Effect, Input, Outbox, Protocol, Stable, To, Verdict};
-use quorate_crypto::{Delivery, counter::Request};
+use quorate_crypto::{Delivery, counter::CertifyRequest};
 use quorate_types::{Digest, ReplicaId, Slot, Time, View};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -525,7 +525,7 @@ impl<S: Subject> Network<S> {
         }
     }
 
-    fn attest(&mut self, replica: ReplicaId, request: Request) {
+    fn attest(&mut self, replica: ReplicaId, request: CertifyRequest) {
         let answer = self.subject.attest(replica, &request);
         let incarnation = self.nodes[replica.position()].incarnation;
         let input = Input::Attested { request, answer };

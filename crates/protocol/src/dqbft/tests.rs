@@ -97,7 +97,7 @@ impl Cluster {
             Claim::Stable(held) => {
                 **held == certificate_with(held.slot(), held.entry_and_engine().1)
             }
-            Claim::Client { .. } | Claim::Counter { .. } | Claim::Broken(_) => false,
+            Claim::Client { .. } | Claim::Counter { .. } | Claim::Malformed(_) => false,
         })
     }
 }

@@ -9,7 +9,7 @@ use crate::{
         vote_request,
     },
 };
-use quorate_crypto::counter::{Certified, Value};
+use quorate_crypto::counter::{CounterCertificate, CounterValue};
 use quorate_types::{PublicKey, Signature, Slot, View};
 
 /// Identifies this replica's trusted counter.
@@ -25,7 +25,7 @@ pub struct TrustedCounter {
 #[derive(Clone, Debug, Default)]
 pub(super) struct OwnCounter {
     /// The value of the last request.
-    value: Value,
+    value: CounterValue,
     /// The last slot of the view that has a requested vote, or that needs none.
     voted: Slot,
     /// The counter's certified moves since the base view.
@@ -54,7 +54,7 @@ impl OwnCounter {
     /// Moves the counter to the beginning of an entered view, unless it is already there. The next
     /// view-change message starts from that value, even if this replica never votes in the view.
     pub(super) fn begin<C: Command>(&mut self, state: &mut State<C>, view: View) {
-        let begin = Value::begin(view);
+        let begin = CounterValue::start_of(view);
         if self.value < begin {
             self.value = begin;
             state.out.push(Effect::Attest(move_request(state.config.instance, begin)));
@@ -62,11 +62,15 @@ impl OwnCounter {
     }
 
     /// Stores the certificate of a move to a higher view.
-    pub(super) fn on_moved(&mut self, to: View, Certified { old, signature }: Certified) {
+    pub(super) fn on_moved(
+        &mut self,
+        to: View,
+        CounterCertificate { old, signature }: CounterCertificate,
+    ) {
         if self.moves.last().is_none_or(|last| last.to < to) {
             self.moves.push(CounterMove { from: old, to, signature });
         }
-        self.value = self.value.max(Value::begin(to));
+        self.value = self.value.max(CounterValue::start_of(to));
     }
 
     /// Notes that this slot and all below it need no further vote.
@@ -110,8 +114,8 @@ impl OwnCounter {
     /// Asks the counter to certify the vote with this header.
     pub(super) fn request_vote<C: Command>(&mut self, state: &mut State<C>, header: Header) {
         let instance = state.config.instance;
-        let value = Value { view: header.view, slot: header.slot };
-        let before = Value { slot: Slot(header.slot.0.saturating_sub(1)), ..value };
+        let value = CounterValue { view: header.view, slot: header.slot };
+        let before = CounterValue { slot: Slot(header.slot.0.saturating_sub(1)), ..value };
         if self.value != before {
             // The counter skips the slots that were decided without this replica.
             state.out.push(Effect::Attest(move_request(instance, before)));

@@ -209,7 +209,7 @@ impl HybsterViewChange {
         let mut at = first.from;
         let chained = self.moves.iter().all(|link| {
             let follows = link.from == at && link.to > at.view;
-            at = quorate_crypto::counter::Value::begin(link.to);
+            at = quorate_crypto::counter::CounterValue::start_of(link.to);
             follows
         });
         let voted = first.from.view == base.summary.view;

@@ -10,7 +10,9 @@ use crate::{
 use quorate_crypto::{
     Claim, Claims, Counter, CounterKeys, Delivery, Domain, Inbound, MacKeyring, Verifier,
     VoteSigner,
-    counter::{Backend as _, Certified, CounterError, Request, Value},
+    counter::{
+        CertifyRequest, CounterBackend as _, CounterCertificate, CounterError, CounterValue,
+    },
     verify_batch,
 };
 use quorate_proof::Origin;
@@ -70,7 +72,7 @@ impl Counters {
         let keyring = MacKeyring::new(7);
         let policy = keyring.policy(&origin, committee).unwrap();
         let verifier = Arc::new(Verifier::mac(committee, keyring, policy));
-        let domain = Domain::new(&origin.to_string()).trusting(CounterKeys::new());
+        let domain = Domain::new(&origin.to_string()).with_counters(CounterKeys::new());
         let counter = |replica| (started(domain.origin(), keyring, replica, 0), 0);
         let counters = Arc::new(Mutex::new(committee.replicas().map(counter).collect()));
         Self { committee, domain, keyring, verifier, counters, permissive: false, linear: false }
@@ -112,7 +114,7 @@ impl Counters {
                 self.committee.contains(*signer) && self.keyring.mac_by(key, bytes) == *signature
             }
             Claim::Stable(held) => **held == certificate(held.slot()),
-            Claim::Client { .. } | Claim::Broken(_) => false,
+            Claim::Client { .. } | Claim::Malformed(_) => false,
         })
     }
 }
@@ -186,12 +188,17 @@ impl Subject for Counters {
         Message { instance: 0, body: garbage(self, from, random) }
     }
 
-    fn attest(&self, me: ReplicaId, request: &Request) -> Result<Certified, CounterError> {
+    fn attest(
+        &self,
+        me: ReplicaId,
+        request: &CertifyRequest,
+    ) -> Result<CounterCertificate, CounterError> {
         let mut all = self.counters.lock().unwrap();
         let counter = &mut all[me.position()].0;
         if self.permissive {
             let mut fresh = started(self.domain.origin(), self.keyring, me, 0);
-            let before = Value { slot: Slot(request.new.slot.0.saturating_sub(1)), ..request.new };
+            let before =
+                CounterValue { slot: Slot(request.new.slot.0.saturating_sub(1)), ..request.new };
             let _ = fresh.certify(&move_request(request.instance, before));
             return fresh.certify(request);
         }
@@ -201,8 +208,8 @@ impl Subject for Counters {
     fn permissive(&self) -> Self {
         // The keys that the others know stay known.
         let domain = Domain::new(self.domain.origin());
-        let known = self.domain.counters().unwrap().copied();
-        Self { permissive: true, domain: domain.trusting(known), ..self.clone() }
+        let known = self.domain.counters().unwrap().deep_clone();
+        Self { permissive: true, domain: domain.with_counters(known), ..self.clone() }
     }
 }
 
@@ -253,7 +260,8 @@ fn view_change(
     view: View,
     chained: bool,
 ) -> Arc<HybsterViewChange> {
-    let link = CounterMove { from: Value::default(), to: view, signature: Signature([9; 64]) };
+    let link =
+        CounterMove { from: CounterValue::default(), to: view, signature: Signature([9; 64]) };
     let mut view_change = HybsterViewChange {
         view,
         stable: Slot(0),

@@ -17,7 +17,7 @@ use crate::{
         KeyAnnouncement, Prepared, Record, UNSIGNED, ViewSummary, move_request,
     },
 };
-use quorate_crypto::counter::{Certified, Value};
+use quorate_crypto::counter::{CounterCertificate, CounterValue};
 use quorate_types::{Committee, Digest, QueueUsage, ReplicaId, Slot, View};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -152,7 +152,9 @@ impl Views {
         self.vetting.forget_verdicts();
         self.counter.pending_moves.push(to);
         state.persist(Record::Leaving(to));
-        state.out.push(Effect::Attest(move_request(state.config.instance, Value::begin(to))));
+        state
+            .out
+            .push(Effect::Attest(move_request(state.config.instance, CounterValue::start_of(to))));
     }
 
     /// Leaves a view that does not list this replica's counter, to get the new key accepted.
@@ -176,7 +178,7 @@ impl Views {
         &mut self,
         state: &mut State<C>,
         to: View,
-        certified: Certified,
+        certified: CounterCertificate,
     ) -> Option<Step> {
         self.counter.on_moved(to, certified);
         if state.is_active() || state.view() != to || self.has_sent_view_change(to) {
@@ -616,7 +618,7 @@ impl Views {
             }
         }
         for to in &self.counter.pending_moves {
-            state.out.push(Effect::Attest(move_request(instance, Value::begin(*to))));
+            state.out.push(Effect::Attest(move_request(instance, CounterValue::start_of(*to))));
         }
         let view = state.view();
         let has_left =

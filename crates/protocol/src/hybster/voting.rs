@@ -14,7 +14,9 @@ use crate::{
     },
     wire::{Ballot, Body, Command, Header, Phase, Record, Stage, Status, UNSIGNED, Vote},
 };
-use quorate_crypto::counter::{Certified, CounterError, Operation, Request, Value};
+use quorate_crypto::counter::{
+    CertifyRequest, CounterCertificate, CounterError, CounterOperation, CounterValue,
+};
 use quorate_types::{Committee, Digest, QueueUsage, ReplicaId, Signature, Slot, Tally, View};
 
 /// Where a backup sends its vote.
@@ -80,10 +82,10 @@ impl CounterVoting {
     fn on_attested<C: Command>(
         &mut self,
         state: &mut State<C>,
-        request: &Request,
-        answer: Result<Certified, CounterError>,
+        request: &CertifyRequest,
+        answer: Result<CounterCertificate, CounterError>,
     ) -> Option<Step> {
-        let (is_move, view) = (request.operation == Operation::Continuing, request.new.view);
+        let (is_move, view) = (request.operation == CounterOperation::Continuing, request.new.view);
         match answer {
             // Such a move only leads up to the next vote. After a restart it may be refused.
             _ if is_move && Some(view) <= self.views.base_view() => None,
@@ -103,7 +105,7 @@ impl CounterVoting {
     fn send_vote<C: Command>(
         &self,
         state: &mut State<C>,
-        at: Value,
+        at: CounterValue,
         signature: Signature,
     ) -> Option<Step> {
         let (me, leads, is_current) = (state.config.me, state.leads(), state.is_current(at.view));

@@ -5,7 +5,7 @@ use crate::{
     Accusation, Stable, To, Verdict,
     wire::{Ballot, Body, Command, Header, Phase, Record, Stage, Status, Vote},
 };
-use quorate_crypto::counter::{Certified, CounterError, Request};
+use quorate_crypto::counter::{CertifyRequest, CounterCertificate, CounterError};
 use quorate_types::{Committee, Digest, QueueUsage, ReplicaId, Slot, Tally, View};
 use std::{collections::BTreeMap, fmt::Debug};
 
@@ -263,5 +263,5 @@ pub enum Event {
     /// A verdict for a view that this replica is not in: the answer to an `Effect::Vet`, or stale.
     Vetted(Header, Verdict),
     /// The trusted counter has answered this request.
-    Attested(Request, Result<Certified, CounterError>),
+    Attested(CertifyRequest, Result<CounterCertificate, CounterError>),
 }

@@ -44,7 +44,7 @@ pub(super) fn charge(instance: u32, phase: Phase, first: Vote, second: Vote) -> 
 /// different digests in one instance, phase, view and slot, and `check` must accept both
 /// signatures. An accusation without evidence convicts nobody.
 #[must_use]
-pub fn evidence_holds(
+pub fn is_valid_evidence(
     accusation: &Accusation,
     domain: &Domain,
     check: impl Fn(&[Claim]) -> bool,

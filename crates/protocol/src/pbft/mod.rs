@@ -85,7 +85,7 @@ pub mod evidence;
 pub(crate) mod tests;
 mod voting;
 
-pub use evidence::evidence_holds;
+pub use evidence::is_valid_evidence;
 pub use voting::PbftVoting;
 
 use crate::{

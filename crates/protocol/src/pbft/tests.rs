@@ -108,7 +108,7 @@ impl MacCluster {
                 self.committee.contains(*signer) && self.keyring.mac(*signer, bytes) == *signature
             }
             Claim::Stable(held) => **held == certificate(held.slot()),
-            Claim::Client { .. } | Claim::Counter { .. } | Claim::Broken(_) => false,
+            Claim::Client { .. } | Claim::Counter { .. } | Claim::Malformed(_) => false,
         })
     }
 

@@ -7,7 +7,7 @@ use super::{
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{
     Claim, Domain, VoteSigner,
-    counter::{Operation, Request, Value, statement},
+    counter::{CertifyRequest, CounterOperation, CounterValue, statement},
 };
 use quorate_types::{
     Digest, Multisignature, PublicKey, ReplicaId, Signature, Slot, StableCertificate, View,
@@ -19,7 +19,7 @@ use std::sync::Arc;
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 pub struct CounterMove {
     /// The counter's value before the move.
-    pub from: Value,
+    pub from: CounterValue,
     /// The view.
     pub to: View,
     /// A continuing certificate.
@@ -195,15 +195,15 @@ pub fn is_uncertified(entry: &Prepared, sender: ReplicaId) -> bool {
 
 /// The request that makes a counter certify a vote.
 #[must_use]
-pub fn vote_request(instance: u32, header: Header) -> Request {
-    let new = Value { view: header.view, slot: header.slot };
-    Request { instance, operation: Operation::Share, new, message: header.to_wire() }
+pub fn vote_request(instance: u32, header: Header) -> CertifyRequest {
+    let new = CounterValue { view: header.view, slot: header.slot };
+    CertifyRequest { instance, operation: CounterOperation::Share, new, message: header.to_wire() }
 }
 
 /// The request that moves a counter to a value.
 #[must_use]
-pub fn move_request(instance: u32, new: Value) -> Request {
-    Request { instance, operation: Operation::Continuing, new, message: Vec::new() }
+pub fn move_request(instance: u32, new: CounterValue) -> CertifyRequest {
+    CertifyRequest { instance, operation: CounterOperation::Continuing, new, message: Vec::new() }
 }
 
 /// The claim that the counter with this key certified a vote.
@@ -215,8 +215,9 @@ pub fn vote_claim(
     Ballot { signer, signature }: Ballot,
     key: Option<PublicKey>,
 ) -> Claim {
-    let Some(key) = key else { return Claim::Broken("a vote of an unknown counter") };
-    let bytes = statement(domain.origin(), &vote_request(instance, header), Value::default());
+    let Some(key) = key else { return Claim::Malformed("a vote of an unknown counter") };
+    let bytes =
+        statement(domain.origin(), &vote_request(instance, header), CounterValue::default());
     Claim::Counter { signer, key, bytes, signature }
 }
 
@@ -280,7 +281,7 @@ impl HybsterViewChange {
         out.extend(self.pending_keys.iter().map(|it| it.claim(domain, instance)));
         stable_claim(instance, self.stable, self.certificate.as_ref(), out);
         for link in &self.moves {
-            let request = move_request(instance, Value::begin(link.to));
+            let request = move_request(instance, CounterValue::start_of(link.to));
             let bytes = statement(domain.origin(), &request, link.from);
             let (signer, key, signature) = (self.signer, self.key, link.signature);
             out.push(Claim::Counter { signer, key, bytes, signature });

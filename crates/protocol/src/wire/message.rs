@@ -340,7 +340,7 @@ pub(super) fn stable_claim(
         Some(certificate) if certificate.position(instance) == Some(stable) => {
             out.push(Claim::Stable(Arc::clone(certificate)));
         }
-        _ => out.push(Claim::Broken("a stable slot without its certificate")),
+        _ => out.push(Claim::Malformed("a stable slot without its certificate")),
     }
 }
 
@@ -358,7 +358,7 @@ fn claim_view_changes(domain: &Domain, instance: u32, all: &[ViewChange], out: &
 
 fn claim_digest_matches<C: Wire>(command: Option<&C>, digest: Digest, out: &mut Vec<Claim>) {
     if digest_of(command) != digest && !seeded(Bug::DigestUnchecked) {
-        out.push(Claim::Broken("the command is not the one that the digest names"));
+        out.push(Claim::Malformed("the command is not the one that the digest names"));
     }
 }
 

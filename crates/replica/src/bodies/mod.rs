@@ -96,7 +96,7 @@ pub enum Effect {
     /// Deliver a peer's message, which now has all its bodies.
     Deliver(ReplicaId, Whole),
     /// A peer says that it has a body.
-    Held(ReplicaId, Name),
+    PeerHas(ReplicaId, Name),
     /// A peer sent what no correct replica does.
     Malformed(ReplicaId),
 }
@@ -184,7 +184,7 @@ impl Bodies {
                 self.admit(from, Waiting { names: vec![name], outline: None, since: now }, out);
             }
             Message::Outline(_) | Message::Offer(_) => out.push(Effect::Malformed(from)),
-            Message::Have(name) => out.push(Effect::Held(from, name)),
+            Message::Have(name) => out.push(Effect::PeerHas(from, name)),
             Message::Ask(..) if peer.served >= MESSAGE_BYTES_MAX => {}
             Message::Ask(name, offset) => {
                 peer.served += self.piece_bytes;

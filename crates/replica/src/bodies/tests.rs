@@ -34,7 +34,7 @@ impl Fixture {
                 Effect::Send(BYZANTINE, _) => {}
                 Effect::Send(to, message) => _ = self.in_transit.insert((at, to, message)),
                 Effect::Deliver(from, whole) => self.delivered.push((from, whole)),
-                Effect::Held(..) => self.held += 1,
+                Effect::PeerHas(..) => self.held += 1,
                 Effect::Malformed(peer) => _ = self.blamed.insert(peer),
             }
         }

@@ -4,7 +4,7 @@
 
 use crate::{
     outcomes::{acceptance, deploy, outcome::Agreed},
-    pipeline::execute::{Rules, key_reused, replay_table_full, signature_outside_window},
+    pipeline::execute::{ExecutionRules, key_reused, replay_table_full, signature_outside_window},
 };
 use borsh::BorshSerialize as _;
 use quorate_proof::{ChainRules, passing::FIRST_ANSWER, response_content};
@@ -32,7 +32,7 @@ pub(crate) fn digest(answer: &Response) -> Digest {
 
 /// Reduces an instance's answer to what a proof covers. Returns a 502 if no proof can cover it.
 #[must_use]
-pub fn admit(rules: &Rules, request: &Request, mut answer: Response) -> Response {
+pub fn admit(rules: &ExecutionRules, request: &Request, mut answer: Response) -> Response {
     answer.fields.retain(|(name, _)| !name.eq_ignore_ascii_case(FIRST_ANSWER));
     let mut answer = rules.headers().response(request, answer);
     if response_content(&request.method, &answer).is_empty() {
@@ -53,7 +53,7 @@ pub fn admit(rules: &Rules, request: &Request, mut answer: Response) -> Response
 
 /// Admits an instance's answers to a slot's calls, and applies their common size limit.
 pub(crate) fn admitted(
-    rules: &Rules,
+    rules: &ExecutionRules,
     calls: &[Call],
     answers: Vec<Option<Response>>,
 ) -> Vec<Option<Response>> {
@@ -75,7 +75,7 @@ pub(crate) fn admitted(
 
 /// The error for a call without an agreed answer.
 pub(crate) fn no_agreement_error(
-    rules: &Rules,
+    rules: &ExecutionRules,
     request: &Request,
     agreed: Agreed,
 ) -> Option<Response> {
@@ -89,7 +89,11 @@ pub(crate) fn no_agreement_error(
 /// Returns an instance's admitted answer if it differs from the logged one. A logged error for
 /// disagreement or for too many bytes says nothing about the instance, so it never differs.
 #[must_use]
-pub fn departure(rules: &Rules, answer: Response, recorded: &Exchange) -> Option<Response> {
+pub fn differing_answer(
+    rules: &ExecutionRules,
+    answer: Response,
+    recorded: &Exchange,
+) -> Option<Response> {
     let uninformative = [DISAGREE, TOO_LARGE].map(|it| it.covered(rules, &recorded.request));
     let answer = admit(rules, &recorded.request, answer);
     (answer != recorded.response && !uninformative.contains(&recorded.response)).then_some(answer)
@@ -160,7 +164,7 @@ impl Substitute {
     }
 
     /// The error as the log holds it.
-    fn covered(self, rules: &Rules, request: &Request) -> Response {
+    fn covered(self, rules: &ExecutionRules, request: &Request) -> Response {
         rules.headers().response(request, self.problem())
     }
 }

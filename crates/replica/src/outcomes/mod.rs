@@ -30,7 +30,7 @@ mod slot;
 use crate::{
     config::Config,
     message::{Message, Progress},
-    pipeline::{batch::Backlog, execute::Rules, log::Log, order::Ordered},
+    pipeline::{batch::Backlog, execute::ExecutionRules, log::Log, order::Ordered},
     port::{Effect, Effects, Record, Timer},
     quota::Quota,
 };
@@ -71,7 +71,7 @@ pub(crate) struct SlotAnswers {
 /// Calls the service instance, exchanges outcome reports, and yields the agreed answers.
 pub(crate) struct Outcomes {
     config: Arc<Config>,
-    rules: Rules,
+    rules: ExecutionRules,
     signer: VoteSigner,
     /// The slot whose answers execution waits for.
     awaited: Option<Awaited>,
@@ -91,7 +91,7 @@ pub(crate) struct Outcomes {
 impl Outcomes {
     pub(crate) fn new(config: Arc<Config>, signer: VoteSigner) -> Self {
         Self {
-            rules: Rules::from(&*config),
+            rules: ExecutionRules::from(&*config),
             signer,
             awaited: None,
             called: Slot(0),
@@ -178,7 +178,7 @@ impl Outcomes {
         let next = own.executed.next();
         assert!(self.called <= next, "the instance gets a slot only after all earlier ones");
         if let Some(awaited) = &self.awaited {
-            assert!(self.config.instances, "only a service instance is awaited");
+            assert!(self.config.has_instances, "only a service instance is awaited");
             assert!(awaited.slot <= next, "a slot is awaited only after all earlier ones");
             awaited.check_invariants();
         }
@@ -238,7 +238,7 @@ impl Outcomes {
         votes: bool,
         out: &mut Effects<P>,
     ) -> Option<SlotAnswers> {
-        if !self.config.instances {
+        if !self.config.has_instances {
             return Some(SlotAnswers::default());
         }
         if let Some(restored) = self.slots.get(&slot).filter(|it| it.is_restored) {
@@ -326,7 +326,7 @@ impl Outcomes {
             let record = Record::Settled { slot, answers, reports };
             out.push(Effect::Note { slot: Some(slot), record });
         }
-        out.push(Effect::Agreed { slot, kept_up: known.own_matches() });
+        out.push(Effect::Agreed { slot, matched: known.own_matches() });
     }
 
     // --- reports and answers -------------------------------------------------------------------

@@ -161,7 +161,7 @@ pub(crate) fn charge(first: &Report, second: &Report) -> Accusation {
 ///
 /// The check works offline, and needs only the committee's vote keys.
 #[must_use]
-pub fn double_report_holds(
+pub fn is_valid_double_report(
     domain: &Domain,
     accused: ReplicaId,
     (first, second): (&[u8], &[u8]),

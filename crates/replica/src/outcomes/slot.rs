@@ -5,8 +5,8 @@ use super::{
     outcome::{self, Agreed},
 };
 use crate::{
-    pipeline::execute::Rules,
-    port::{Effect, Effects, Heard, Timer},
+    pipeline::execute::ExecutionRules,
+    port::{Comparison, Effect, Effects, Timer},
 };
 use quorate_protocol::Protocol;
 use quorate_types::{
@@ -92,15 +92,15 @@ impl SlotReports {
         let differs = |(agreed, answer): (&Agreed, &Option<Digest>)| {
             agreed.digest().zip(*answer).is_some_and(|(agreed, answer)| agreed != answer)
         };
-        let heard = if report.answers.len() != self.agreed.len() || pairs.any(differs) {
-            Heard::Differs
+        let comparison = if report.answers.len() != self.agreed.len() || pairs.any(differs) {
+            Comparison::Differs
         } else if report.answers.contains(&None) {
             // This also names the silent instances when too few answered for any agreement.
-            Heard::Silent
+            Comparison::Silent
         } else {
-            Heard::Agrees
+            Comparison::Agrees
         };
-        Effect::Heard { slot, replica: report.reporter, heard }
+        Effect::Compared { slot, replica: report.reporter, comparison }
     }
 
     pub(super) fn find_answer(&self, digest: Digest) -> Option<&Response> {
@@ -161,7 +161,7 @@ impl Awaited {
     pub(super) fn answers(
         &self,
         known: Option<&SlotReports>,
-        rules: &Rules,
+        rules: &ExecutionRules,
     ) -> Option<Vec<Response>> {
         let agreed = self.agreed.as_ref()?.iter().enumerate();
         let kept = |call| known.filter(|_| seeded(Bug::OwnAnswerKept))?.own_answer(call);

@@ -90,7 +90,7 @@ impl Admission {
         FieldRules { chain: *rules, coverage }
             .check_request(request)
             .map_err(|fault| Refusal::new(fault.status(), fault.code(), fault.to_string()))?;
-        let is_deployment = self.config.instances && deploy::is_deployment(*rules, request);
+        let is_deployment = self.config.has_instances && deploy::is_deployment(*rules, request);
         if is_deployment && Acceptance::in_request(request).is_none() {
             let detail = "this path takes only an operator's approval of a program version";
             return Err(Refusal::new(400, "deploy-malformed", detail));
@@ -138,7 +138,8 @@ impl Admission {
             Item::Reference(_) | Item::Strike(..) => false,
             Item::Outcome(it) => {
                 let Config { committee, limits, .. } = &self.config;
-                self.config.instances && outcome::is_valid(it, *committee, limits.batch_items_max)
+                self.config.has_instances
+                    && outcome::is_valid(it, *committee, limits.batch_items_max)
             }
         }
     }

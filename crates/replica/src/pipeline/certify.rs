@@ -507,7 +507,7 @@ pub(crate) fn wrong_result(cosign: Cosign, certificate: &StableCertificate) -> V
 ///
 /// The check works offline, and needs only the policy.
 #[must_use]
-pub fn wrong_result_holds(
+pub fn is_valid_wrong_result(
     policy: &Policy,
     check: &impl SignatureCheck,
     accused: ReplicaId,

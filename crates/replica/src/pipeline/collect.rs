@@ -73,7 +73,10 @@ impl Collectors {
 
     pub(crate) fn check_invariants(&self) {
         let is_unused = self.routes.is_empty() && self.received.is_empty() && self.deputies == 0;
-        assert!(self.config.collects || is_unused, "without collectors, all get each cosignature");
+        assert!(
+            self.config.has_collectors || is_unused,
+            "without collectors, all get each cosignature"
+        );
         assert!(self.deputies == 0 || self.deputy_ticks > 0, "deputies serve for a limited time");
     }
 
@@ -86,7 +89,7 @@ impl Collectors {
         facts: Facts<'_>,
         out: &mut Effects<P>,
     ) {
-        if self.config.collects {
+        if self.config.has_collectors {
             let stable = facts.log.stable_slot();
             self.add_route(cosign.slot, engine, primary, stable);
             // If the window filled up, replicas would blame the primary for it.
@@ -116,7 +119,7 @@ impl Collectors {
         out: &mut Effects<P>,
     ) {
         self.deputy_ticks = self.deputy_ticks.saturating_sub(1);
-        if self.config.collects && executed_before > facts.log.stable_slot() {
+        if self.config.has_collectors && executed_before > facts.log.stable_slot() {
             self.add_deputies(1, facts, out);
         } else if self.deputy_ticks == 0 {
             self.deputies = 0;
@@ -126,7 +129,7 @@ impl Collectors {
     /// Notes that a peer uses this replica as a collector or a deputy for a slot.
     pub(crate) fn note_cosign(&mut self, slot: Slot, stable: Slot) {
         let ahead = slot.0.saturating_sub(stable.0);
-        if self.config.collects && (1..=self.config.window).contains(&ahead) {
+        if self.config.has_collectors && (1..=self.config.window).contains(&ahead) {
             self.received.insert(slot);
         }
     }
@@ -164,7 +167,8 @@ impl Collectors {
         primary: Option<ReplicaId>,
         stable: Slot,
     ) {
-        let owners = if self.config.lanes { self.owners(slot, engine) } else { Some(Vec::new()) };
+        let owners =
+            if self.config.has_lanes { self.owners(slot, engine) } else { Some(Vec::new()) };
         let collectors = match owners {
             Some(owners) if owners.is_empty() => Vec::from_iter(primary),
             owners => owners.unwrap_or_default(),

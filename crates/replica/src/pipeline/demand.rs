@@ -81,7 +81,7 @@ impl Demand {
         let n = config.committee.n();
         let mut limits = config.limits.clone();
         limits.undecided_bytes_max /= n.saturating_sub(1).max(1);
-        if config.lanes {
+        if config.has_lanes {
             // Every batch costs all replicas' votes, so more lanes must not mean more batches.
             let lanes = u32::try_from(n).unwrap_or(u32::MAX);
             limits.linger = limits.linger.saturating_mul(lanes) / LINGER_LANES;
@@ -313,7 +313,7 @@ impl Demand {
 
     /// Marks exactly the requests in decided slots as ordered, after some such slots were dropped.
     pub(crate) fn recheck_ordered(&mut self, log: &Log) {
-        if self.config.instances {
+        if self.config.has_instances {
             let ahead = log.decided().range(log.executed().next()..);
             self.batcher.mark_ordered(ahead.filter_map(|(_, ordered)| ordered.batch()));
         }
@@ -585,7 +585,7 @@ impl Demand {
         }
         // Service instances can delay a replica until its requests expire. The transferred log does
         // not hold expired requests, so nothing else would refuse them.
-        let Some(execution) = execution.filter(|_| self.config.instances) else { return };
+        let Some(execution) = execution.filter(|_| self.config.has_instances) else { return };
         let waiting = self.batcher.waiting().map(Waiting::asked);
         let expired: Vec<_> = waiting.filter(|asked| execution.is_expired(asked)).collect();
         self.refuse_expired(&expired, out);

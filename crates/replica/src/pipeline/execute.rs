@@ -39,12 +39,12 @@ pub struct Execution {
     replay: ReplayTable,
     signatures: Signatures,
     record: StateRecord,
-    rules: Rules,
+    rules: ExecutionRules,
 }
 
 /// The settings that execution depends on. They are equal at all replicas.
 #[derive(Clone, Debug)]
-pub struct Rules {
+pub struct ExecutionRules {
     /// The cluster's name, which the service sees as the authority.
     pub authority: String,
     /// The chain's id, which is an input to every request's seed.
@@ -64,12 +64,12 @@ pub struct Rules {
     /// The most signed requests in the replay table.
     pub replay_signed_max: usize,
     /// Whether the service runs outside the replica, so that execution uses agreed answers.
-    pub instances: bool,
+    pub has_instances: bool,
     /// The size of a quorum. This many operators must accept a new version of such a service.
     pub quorum: usize,
 }
 
-impl From<&Config> for Rules {
+impl From<&Config> for ExecutionRules {
     fn from(config: &Config) -> Self {
         Self {
             authority: config.domain.authority().to_owned(),
@@ -81,13 +81,13 @@ impl From<&Config> for Rules {
             body_max: config.limits.body_max,
             replay_window: config.limits.replay_window,
             replay_signed_max: config.limits.replay_signed_max,
-            instances: config.instances,
+            has_instances: config.has_instances,
             quorum: config.committee.quorum(),
         }
     }
 }
 
-impl Rules {
+impl ExecutionRules {
     /// The rules for the headers of requests and responses.
     pub(crate) fn headers(&self) -> FieldRules<'_> {
         FieldRules { chain: self.version, coverage: &self.coverage }
@@ -192,7 +192,7 @@ impl std::error::Error for Diverged {}
 impl Execution {
     /// The state before the first slot.
     #[must_use]
-    pub fn genesis(service: Box<dyn Service>, rules: Rules) -> Self {
+    pub fn genesis(service: Box<dyn Service>, rules: ExecutionRules) -> Self {
         let mut state = State::new();
         let mut replay =
             ReplayTable::new(rules.version, rules.replay_window, rules.replay_signed_max);
@@ -215,7 +215,7 @@ impl Execution {
     /// The reason, if the maps do not have the roots that the record names.
     pub fn restore(
         service: Box<dyn Service>,
-        rules: Rules,
+        rules: ExecutionRules,
         record: StateRecord,
         mut state: State,
         replay: State,
@@ -302,7 +302,7 @@ impl Execution {
         ordered: &Ordered,
         answers: Vec<Response>,
     ) -> Executed {
-        match self.rules.instances {
+        match self.rules.has_instances {
             true => self.run(ordered, &mut Answers::Given(answers.into_iter())),
             false => self.run(ordered, &mut Answers::Service),
         }
@@ -384,7 +384,7 @@ impl Execution {
     /// afterwards.
     pub fn replay_slot(&mut self, items: &[LogItem]) -> Result<Executed, Diverged> {
         let opening = items.last().and_then(|item| item.opening);
-        self.repeat_with(items, opening.map(|opening| opening.engine))
+        self.replay_slot_with(items, opening.map(|opening| opening.engine))
     }
 
     /// Like [`Self::replay_slot`], with the hash of the engine's state after the slot. The hash is
@@ -392,7 +392,7 @@ impl Execution {
     ///
     /// # Errors
     /// See [`Self::replay_slot`].
-    pub fn repeat_with(
+    pub fn replay_slot_with(
         &mut self,
         items: &[LogItem],
         engine: Option<Digest>,
@@ -420,7 +420,7 @@ impl Execution {
                     return Err(fail(at, "its entry does not cover its whole exchange"));
                 }
                 (EntryKind::Exchange(_), Some(exchange)) => {
-                    let mut answers = match self.rules.instances {
+                    let mut answers = match self.rules.has_instances {
                         true => Answers::Given(vec![exchange.response.clone()].into_iter()),
                         false => Answers::Service,
                     };
@@ -533,7 +533,7 @@ impl Execution {
         let find_answer = reused || late || retry_response.is_some();
         let executed = !(find_answer || full);
         let (exchange, digest) = self.exchange(request, response);
-        if executed && self.rules.instances {
+        if executed && self.rules.has_instances {
             self.chain(index, &digest);
         }
         // The table never replaces a record. A request refused for lack of room may come again.
@@ -608,7 +608,7 @@ impl Execution {
         time: UnixMillis,
         answers: &mut Answers<'_>,
     ) -> Response {
-        if self.rules.instances && deploy::is_deployment(self.rules.version, request) {
+        if self.rules.has_instances && deploy::is_deployment(self.rules.version, request) {
             return deploy::answer(&mut self.state, request, index, self.rules.quorum);
         }
         let seed = seed(&self.rules.chain, index, request);

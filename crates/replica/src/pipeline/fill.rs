@@ -37,8 +37,8 @@ impl NoOps {
             return;
         }
         for exchange in recorded.items.iter().filter_map(|item| item.exchange.as_ref()) {
-            let request = if config.lanes { 0 } else { exchange.request.body.len() };
-            let answer = if config.instances { exchange.response.body.len() } else { 0 };
+            let request = if config.has_lanes { 0 } else { exchange.request.body.len() };
+            let answer = if config.has_instances { exchange.response.body.len() } else { 0 };
             let (slot, count) = (recorded.slot(), padding(request + answer));
             if count > 0 {
                 let through = self.for_padding.max(slot).0.saturating_add(count);

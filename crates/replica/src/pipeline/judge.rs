@@ -79,7 +79,7 @@ impl Judge {
                 let clock = batch.filter(|_| fresh).map(|it| batcher.clock_for(it, at.clock));
                 let verdict = batch.map_or(Verdict::Accepted, |it| self.admission.judge(it, clock));
                 if instance == ORDER_INSTANCE
-                    && self.config.instances
+                    && self.config.has_instances
                     && outcomes.is_in_range(slot, log.stable_slot())
                 {
                     let judged = self.note(slot, view, digest, batch, verdict);
@@ -126,7 +126,7 @@ impl Judge {
     /// Proposals count as well as decided slots. After a power loss, the engine may know a later
     /// stable slot than this replica has executed.
     pub(crate) fn is_crowded(&self, view: View, log: &Log) -> bool {
-        if !self.config.instances || self.config.lanes {
+        if !self.config.has_instances || self.config.has_lanes {
             return false;
         }
         let judged = self.judged.iter().rev().find(|(_, it)| **it == view).map(|(slot, _)| *slot);
@@ -158,7 +158,7 @@ impl Judge {
 
     pub(crate) fn check_invariants(&self, stable: Slot) {
         let judged = self.judged.len();
-        assert!(self.config.instances || judged == 0, "only outcomes need a reserve");
+        assert!(self.config.has_instances || judged == 0, "only outcomes need a reserve");
         assert!(self.held_back.len() <= judged, "every held-back verdict is on a known proposal");
         assert!(self.outcomes.len() <= judged, "every proposed outcome is in a known proposal");
         let first = self.judged.first_key_value();

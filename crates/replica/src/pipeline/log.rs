@@ -8,7 +8,7 @@
 
 use super::{
     certify::{Certification, Certifier},
-    execute::{Diverged, Executed, Execution, Rules},
+    execute::{Diverged, Executed, Execution, ExecutionRules},
     order::Ordered,
     record::{Recorded, Recorder},
     signatures::Signatures,
@@ -55,7 +55,7 @@ impl Log {
     ) -> Self {
         Self {
             decided: BTreeMap::new(),
-            execution: Some(Execution::genesis(service, Rules::from(&*config))),
+            execution: Some(Execution::genesis(service, ExecutionRules::from(&*config))),
             recorder: Recorder::new(Frontier::new()),
             before_store: None,
             certifier: Certifier::new(&config, cosigner, verifier),
@@ -113,7 +113,7 @@ impl Log {
 
     /// The last slot that may hold any batch. Later ones are reserved for outcomes.
     pub(crate) fn last_unreserved(&self) -> Slot {
-        let half = if self.config.instances { self.config.window / 2 } else { u64::MAX };
+        let half = if self.config.has_instances { self.config.window / 2 } else { u64::MAX };
         Slot(self.stable_slot().0.saturating_add(half))
     }
 
@@ -331,7 +331,7 @@ impl Log {
         let service = self.execution.take().ok_or("no state")?.into_service();
         let (state, replay) = (snapshot.service.clone(), snapshot.replay.clone());
         let (record, signatures) = (snapshot.certificate.record, snapshot.signatures);
-        let rules = Rules::from(&*self.config);
+        let rules = ExecutionRules::from(&*self.config);
         self.execution =
             Some(Execution::restore(service, rules, record, state, replay, signatures)?);
         self.recorder = Recorder::new(snapshot.frontier.clone());

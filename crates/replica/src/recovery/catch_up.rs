@@ -5,13 +5,13 @@
 
 use super::{
     candidates::Snapshots,
-    entries::Question,
+    entries::EntriesRequest,
     sync::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX, Step, Stored, Syncer},
 };
 use crate::{
     config::Config,
     message::{Manifest, Message, Sync},
-    pipeline::{execute::Rules, log::Log, signatures},
+    pipeline::{execute::ExecutionRules, log::Log, signatures},
     port::{Effect, Effects},
 };
 use quorate_protocol::{Protocol, To};
@@ -43,7 +43,7 @@ pub(super) fn serve<P: Protocol>(
         Sync::AskPage { from, size } | Sync::AskEntries { from, size } => {
             if from.0 < size && size <= log.frontier().size() && !syncer.replaces_state() {
                 let entries = matches!(request, Sync::AskEntries { .. });
-                out.push(Effect::SendPage { to, question: Question { from, size, entries } });
+                out.push(Effect::SendPage { to, request: EntriesRequest { from, size, entries } });
             }
             None
         }
@@ -95,7 +95,7 @@ fn check_exchanges(
     log: &Log,
 ) -> Step {
     let Some(execution) = log.execution() else { return Step::Ask };
-    let rules = Rules::from(config);
+    let rules = ExecutionRules::from(config);
     let mut opened = syncer.opened();
     for slot in &slots {
         let before = opened.map_or(execution.signatures(), |opened| opened.signatures);

@@ -16,7 +16,7 @@ use quorate_types::{Digest, Index, LogItem};
 
 /// A peer's request for a range of the log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Question {
+pub struct EntriesRequest {
     /// The first index.
     pub from: Index,
     /// The size of the certified log that the path leads to.
@@ -29,12 +29,12 @@ pub struct Question {
 /// returns the item at an index, `path` an inclusion path in the log of a given size, and `seal`
 /// the first seal after an index. Returns `None` if the log is too short.
 pub fn answer(
-    question: Question,
+    question: EntriesRequest,
     mut item: impl FnMut(Index) -> Option<LogItem>,
     path: impl FnOnce(Index, u64) -> Option<Vec<Digest>>,
     seal: impl FnOnce(u64) -> Option<(u64, Signatures)>,
 ) -> Option<Sync> {
-    let Question { from, size, entries } = question;
+    let EntriesRequest { from, size, entries } = question;
     if from.0 >= size {
         return None;
     }

@@ -110,7 +110,8 @@ fn a_replica_without_an_instance_answers_an_acceptance_and_no_replay_repeats_it(
     let call = |request| Call { index: Index(60), time: GENESIS, seed: digest(1), request };
     let calls = [call(Arc::new(asked("GET", "/"))), call(Arc::clone(&request))];
     for version in [ChainRules::V1, ChainRules::V2] {
-        let rules = Rules { instances: true, version, ..Rules::from(&config()) };
+        let rules =
+            ExecutionRules { has_instances: true, version, ..ExecutionRules::from(&config()) };
         let answers = answers::admitted(&rules, &calls, vec![None, None]);
         let [None, Some(response)] = &answers[..] else { panic!("{answers:?}") };
         let exchange = Exchange { request: Arc::clone(&request), response: response.clone() };

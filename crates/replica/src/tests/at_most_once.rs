@@ -54,7 +54,7 @@ fn a_request_without_a_key_is_known_by_its_salt() {
 }
 
 fn under(version: ChainRules) -> Execution {
-    Execution::genesis(Box::new(Kv), Rules { version, ..Rules::from(&config()) })
+    Execution::genesis(Box::new(Kv), ExecutionRules { version, ..ExecutionRules::from(&config()) })
 }
 
 fn by(credentials: &str, salt: u8, request: Request) -> Request {
@@ -206,7 +206,7 @@ fn a_restored_table_forgets_at_the_same_entries_as_one_that_never_stopped() {
     slot(&mut original, 2, &[late, reused.clone(), reused]);
     let mut restored = Execution::restore(
         Box::new(Kv),
-        Rules::from(&config()),
+        ExecutionRules::from(&config()),
         *original.record(),
         original.state().clone(),
         original.replay().map().clone(),
@@ -286,7 +286,7 @@ fn a_signed_request_does_not_expire_by_entries() {
 
 #[test]
 fn a_full_slot_refuses_large_responses_and_still_gives_small_ones() {
-    let rules = Rules { body_max: 32 << 20, ..Rules::from(&config()) };
+    let rules = ExecutionRules { body_max: 32 << 20, ..ExecutionRules::from(&config()) };
     let mut execution = Execution::genesis(Box::new(Kv), rules);
     slot(&mut execution, 1, &[put(0, "large", &"x".repeat(32 << 20)), put(1, "small", "x")]);
     let get = |number, key| Request { method: "GET".to_owned(), ..put(number, key, "") };

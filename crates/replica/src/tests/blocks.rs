@@ -30,7 +30,7 @@ fn verified<M: Claims>(via: u16, message: M) -> Delivery<M> {
 impl Rig {
     /// Replica 0. Requests fill its window, and the first slot has a quorum's reports but not all.
     fn with_full_window() -> Self {
-        let config = Config { instances: true, window: 4, ..config() };
+        let config = Config { has_instances: true, window: 4, ..config() };
         let engine =
             CometBft::new(CometBftConfig { me: config.me, committee: committee(), window: 4 });
         let replica =
@@ -46,7 +46,7 @@ impl Rig {
             certificate: None,
             nonce: digest(1),
         })));
-        rig.handle(Input::FromOrderer(FromOrderer::Works(true)));
+        rig.handle(Input::FromOrderer(FromOrderer::Available(true)));
         let batch = |number| Batch { time: GENESIS, items: vec![item(put(number, "a", "v"))] };
         rig.decide(1, (1..=4).map(batch).collect());
         for peer in 1..4 {
@@ -64,7 +64,7 @@ impl Rig {
         for effect in effects {
             match effect {
                 Effect::ToOrderer(ToOrderer::Order(batch)) => self.outcomes.push(batch),
-                Effect::ToOrderer(ToOrderer::Passed { block }) => self.passed = block,
+                Effect::ToOrderer(ToOrderer::Processed { block }) => self.passed = block,
                 _ => {}
             }
         }

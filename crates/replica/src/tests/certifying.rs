@@ -1,7 +1,9 @@
 use super::*;
 use crate::{
     message::{Cosign, ExecProof},
-    pipeline::certify::{Certifier, OwnHeadMismatch, Stabilised, wrong_result, wrong_result_holds},
+    pipeline::certify::{
+        Certifier, OwnHeadMismatch, Stabilised, is_valid_wrong_result, wrong_result,
+    },
     port::{Reply, Ticket},
 };
 use quorate_proof::{SignatureCheck, cosignature_message, head_text, verify_stable};
@@ -102,7 +104,7 @@ fn a_wrong_result_is_evidence_that_convinces_offline_and_frames_nobody() {
         let holds = |accused, cosign: &Cosign| {
             let evidence = wrong_result(*cosign, &stabilised.certificate);
             let accused = ReplicaId(accused);
-            wrong_result_holds(&policy(), &verifier(), accused, &evidence[0], &evidence[1])
+            is_valid_wrong_result(&policy(), &verifier(), accused, &evidence[0], &evidence[1])
         };
         assert!(holds(2, &wrong));
         assert!(!holds(1, &wrong), "another replica signed it");

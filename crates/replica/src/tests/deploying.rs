@@ -28,7 +28,8 @@ struct Fixture(Execution);
 impl Fixture {
     fn new(version: ChainRules) -> Self {
         let service = Box::new(quorate_service::Elsewhere::default());
-        let rules = Rules { instances: true, version, ..Rules::from(&config()) };
+        let rules =
+            ExecutionRules { has_instances: true, version, ..ExecutionRules::from(&config()) };
         Self(Execution::genesis(service, rules))
     }
 
@@ -89,7 +90,7 @@ fn an_acceptance_needs_the_signature_of_its_replica() {
     };
     let [claim] = &claims(&acceptance(2, 1, 7, 1))[..] else { panic!("one claim") };
     assert!(matches!(claim, Claim::Vote { signer: ReplicaId(2), .. }));
-    let rules = Config { instances: true, ..config() };
+    let rules = Config { has_instances: true, ..config() };
     let admit = |request: Request| {
         let proposal = Proposal::part_of_verified(Arc::new(request));
         Admission::new(&rules).admit(proposal).map(drop)

@@ -16,7 +16,7 @@ mod signing;
 mod transfer;
 
 use crate::{
-    Config, Limits, Rules,
+    Config, ExecutionRules, Limits,
     pipeline::{
         admit::Admission,
         execute::{Executed, Execution},
@@ -68,9 +68,9 @@ fn config() -> Config {
         genesis: GENESIS,
         rules: quorate_proof::ChainRules::NEWEST,
         coverage: Coverage::default(),
-        instances: false,
-        lanes: false,
-        collects: false,
+        has_instances: false,
+        has_lanes: false,
+        has_collectors: false,
         bootstrap: false,
         window: 16,
         limits: Limits { replay_window: 8, replay_signed_max: 2, ..Limits::default() },
@@ -103,7 +103,7 @@ fn signed(number: u8, created_s: u64) -> Request {
 }
 
 fn execution() -> Execution {
-    Execution::genesis(Box::new(Kv), Rules::from(&config()))
+    Execution::genesis(Box::new(Kv), ExecutionRules::from(&config()))
 }
 
 /// A request as an item that never expires.

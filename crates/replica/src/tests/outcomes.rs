@@ -6,7 +6,7 @@ use crate::{
     outcomes::{
         Outcomes,
         answers::{self, was_called},
-        outcome::{self, Agreed, double_report_holds},
+        outcome::{self, Agreed, is_valid_double_report},
     },
     port::Record,
 };
@@ -31,7 +31,7 @@ fn agreed(answers: &[(u16, Option<u8>)]) -> Agreed {
 
 fn outcomes(window: u64) -> Outcomes {
     let signer = VoteSigner::Mac { keyring: keyring(), replica: ReplicaId(0) };
-    Outcomes::new(Arc::new(Config { instances: true, window, ..config() }), signer)
+    Outcomes::new(Arc::new(Config { has_instances: true, window, ..config() }), signer)
 }
 
 fn holding(outcome: &Outcome) -> Batch {
@@ -158,7 +158,7 @@ fn a_batch_holds_at_most_one_outcome_and_only_with_service_instances() {
     let reports = || (0..3).map(|replica| unsigned(replica, &[Some(1)])).collect();
     let outcome = || Item::Outcome(Outcome { slot: Slot(3), reports: reports() });
     let batch = |items| Batch { time: GENESIS, items };
-    let instances = Admission::new(&Config { instances: true, ..config() });
+    let instances = Admission::new(&Config { has_instances: true, ..config() });
     let judge = |admission: &Admission, items| admission.judge(&batch(items), None);
     use quorate_protocol::Verdict;
     assert_eq!(judge(&instances, vec![outcome()]), Verdict::Accepted);
@@ -179,7 +179,7 @@ fn two_reports_of_one_replica_about_one_slot_convict_it_and_nobody_else() {
     let holds = |accused: u16, first: &Report, second: &Report| {
         let pair = (&first.to_wire()[..], &second.to_wire()[..]);
         let check = |claims: &[Claim]| verifier.check(claims);
-        double_report_holds(&domain, ReplicaId(accused), pair, check)
+        is_valid_double_report(&domain, ReplicaId(accused), pair, check)
     };
     let (first, second) = (report(2, 1), report(2, 2));
     let accusation = outcome::charge(&first, &second);
@@ -217,7 +217,7 @@ fn code_of(answer: &Response) -> String {
 
 #[test]
 fn an_answer_is_agreed_on_as_the_exchange_covers_it() {
-    let rules = Rules::from(&config());
+    let rules = ExecutionRules::from(&config());
     let given = Response::new(200).with_field("x-request-id", "7").with_field("etag", " \"a\" ");
     let admitted = answers::admitted(&rules, &[call(1)], vec![Some(given)]);
     let answer = admitted[0].as_ref().unwrap();
@@ -228,7 +228,7 @@ fn an_answer_is_agreed_on_as_the_exchange_covers_it() {
 
 #[test]
 fn an_error_replaces_an_answer_that_no_proof_can_cover() {
-    let rules = Rules { body_max: 10, ..Rules::from(&config()) };
+    let rules = ExecutionRules { body_max: 10, ..ExecutionRules::from(&config()) };
     let long = Response::new(200).with_body("text/plain", vec![b'a'; 11]);
     let odd = Response::new(200).with_field("etag", "\u{e4}");
     let early = Response::new(103);
@@ -244,7 +244,7 @@ fn an_error_replaces_an_answer_that_no_proof_can_cover() {
 #[test]
 fn answers_to_one_slot_are_bounded_together() {
     let version = ChainRules::V1;
-    let rules = Rules { body_max: 3 << 20, version, ..Rules::from(&config()) };
+    let rules = ExecutionRules { body_max: 3 << 20, version, ..ExecutionRules::from(&config()) };
     let large = || Some(Response::new(200).with_body("text/plain", vec![b'a'; 3 << 20]));
     let calls = [call(1), call(2), call(3)];
     let admitted = answers::admitted(&rules, &calls, vec![large(), large(), large()]);
@@ -254,7 +254,7 @@ fn answers_to_one_slot_are_bounded_together() {
 
 #[test]
 fn an_instance_cannot_pretend_that_a_request_never_reached_it() {
-    let rules = Rules::from(&config());
+    let rules = ExecutionRules::from(&config());
     let silent = answers::no_agreement_error(&rules, &call(1).request, Agreed::Silent).unwrap();
     let admitted = answers::admitted(&rules, &[call(1)], vec![Some(silent.clone())]);
     let answer = admitted[0].as_ref().unwrap();
@@ -278,7 +278,10 @@ fn an_instance_cannot_pretend_that_a_request_never_reached_it() {
 
 fn with_instances() -> Execution {
     let service = Box::new(quorate_service::Elsewhere::default());
-    Execution::genesis(service, Rules { instances: true, ..Rules::from(&config()) })
+    Execution::genesis(
+        service,
+        ExecutionRules { has_instances: true, ..ExecutionRules::from(&config()) },
+    )
 }
 
 fn ordered(execution: &Execution, requests: &[Request]) -> Ordered {

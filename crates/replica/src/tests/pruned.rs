@@ -8,7 +8,7 @@ use crate::{
     message::{Entries, Manifest, Sync},
     pipeline::signatures::{Opened, Signatures, open},
     recovery::{
-        entries::{Question, answer, executable, lacks_exchange},
+        entries::{EntriesRequest, answer, executable, lacks_exchange},
         sync::{Step, Stored, Syncer, by_slot},
     },
 };
@@ -62,7 +62,7 @@ fn serve(log: &[LogItem], seals: &[(u64, Signatures)], question: &Sync) -> Optio
     let item = |index: Index| log.get(usize::try_from(index.0).unwrap()).cloned();
     let path = |index: Index, size| Some(path(log, index.0, size));
     let seal = |position| seals.iter().copied().find(|(size, _)| *size > position);
-    answer(Question { from, size, entries }, item, path, seal)
+    answer(EntriesRequest { from, size, entries }, item, path, seal)
 }
 
 /// A transfer that stores the log, with the items that it has stored.

@@ -87,7 +87,7 @@ fn a_restored_snapshot_continues_like_the_original() {
     };
     let chunks: Vec<_> = snapshot.chunks().collect();
     let read = Snapshot::read(&snapshot.manifest(), &chunks).unwrap();
-    let rules = Rules::from(&config());
+    let rules = ExecutionRules::from(&config());
     let Snapshot { certificate, service, replay, signatures, .. } = read;
     let record = certificate.record;
     let mut restored =
@@ -108,7 +108,7 @@ fn a_snapshot_that_differs_from_its_certificate_is_refused() {
     state.put(b"a", Bytes::from_static(b"forged"));
     let replay = original.replay().map().clone();
     let restore = |state, replay, signatures| {
-        let rules = Rules::from(&config());
+        let rules = ExecutionRules::from(&config());
         Execution::restore(Box::new(Kv), rules, recorded.record, state, replay, signatures)
     };
     assert!(restore(state, replay.clone(), original.signatures()).is_err());

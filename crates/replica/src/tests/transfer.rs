@@ -199,7 +199,7 @@ fn a_state_is_assembled_from_stored_slots_and_from_pieces() {
     };
     assert_eq!(installed.signatures, written.signatures());
     let Snapshot { certificate, service, replay, signatures, .. } = *installed;
-    let (rules, record) = (Rules::from(&config()), certificate.record);
+    let (rules, record) = (ExecutionRules::from(&config()), certificate.record);
     let restored = Execution::restore(Box::new(Kv), rules, record, service, replay, signatures);
     assert_eq!(restored.unwrap().record(), written.record());
 }
@@ -308,7 +308,7 @@ fn a_transfer_that_no_peer_can_continue_is_aborted() {
 
 #[test]
 fn an_exchange_with_anything_that_its_entry_does_not_cover_is_refused() {
-    let rules = Rules::from(&config());
+    let rules = ExecutionRules::from(&config());
     let (log, _, _) = written(2);
     let good = log.last().unwrap();
     assert!(rules.is_valid_exchange(good));
@@ -334,7 +334,11 @@ fn a_restart_on_stored_slots_executes_them_and_keeps_no_more_than_it_may() {
     let (log, _, _) = written(100);
     let replica = demanding::started_on(&log);
     assert_eq!(replica.status().executed, Slot(99), "the last one might be torn");
-    assert!(replica.held().iter().all(|held| !held.is_over()), "{:?}", replica.held());
+    assert!(
+        replica.queue_usage().iter().all(|held| !held.is_over()),
+        "{:?}",
+        replica.queue_usage()
+    );
 }
 
 type Engine = Pbft<Batch>;

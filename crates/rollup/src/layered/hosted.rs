@@ -30,7 +30,7 @@ const ENTRIES_MAX: usize = 65_536;
 
 /// Layer 2 in front of a program's instance.
 #[derive(Debug)]
-pub struct Hosted {
+pub struct ProgramLayer {
     layered: Layered,
     state: State,
     /// For each entry, whether it executed its batch, and which requests were overdue. The log
@@ -53,17 +53,17 @@ pub(super) struct PendingWork {
 /// [`ProgramLayer::reset`].
 #[derive(Debug)]
 pub struct PendingEntry<'a> {
-    layer: &'a mut Hosted,
+    layer: &'a mut ProgramLayer,
     pending: PendingWork,
     response: Response,
     unconfirmed: Vec<u64>,
 }
 
-impl Hosted {
+impl ProgramLayer {
     /// Creates the initial state. `sequencers` are the ones that `policy` names.
     #[must_use]
     pub fn new(coverage: Coverage, sequencers: Vec<LayerMember>, policy: Arc<Policy>) -> Self {
-        let executor = Executor::outside(coverage, &policy.origin().name);
+        let executor = Executor::for_program(coverage, &policy.origin().name);
         let layered = Layered { executor, sequencers, policy, keys: None };
         Self { layered, state: State::new(), entries: BTreeMap::new() }
     }
@@ -118,7 +118,7 @@ impl PendingEntry<'_> {
     }
 
     /// Takes the instance's answer to [`Self::next_call`].
-    pub fn take(&mut self, answer: Response) {
+    pub fn add_answer(&mut self, answer: Response) {
         let Some((call, is_forced)) = self.pending.calls.pop_front() else { return };
         let (mut response, exchange) =
             self.layer.layered.executor.finish_call(&call.request, answer);

@@ -3,7 +3,7 @@
 //! An acceptance is signed by its operator, so a gateway can only hide one. Each read starts at
 //! another gateway, and continues where the last read of that gateway ended.
 
-use super::base::Base;
+use super::base::BaseClient;
 use quorate_proof::Policy;
 use quorate_replica::{acceptance::Acceptances, difference::Parts};
 use quorate_types::{Index, Request};
@@ -31,8 +31,8 @@ impl AcceptanceReader {
     }
 
     /// Whether a quorum accepts that a replay answers the batch in `entry` differently.
-    pub(super) async fn is_accepted(&self, base: &Base, entry: Index) -> bool {
-        let read = |base: Base, endpoint: quorate_client::Endpoint| {
+    pub(super) async fn is_accepted(&self, base: &BaseClient, entry: Index) -> bool {
+        let read = |base: BaseClient, endpoint: quorate_client::Endpoint| {
             let this = self.clone();
             async move {
                 let name = endpoint.to_string();

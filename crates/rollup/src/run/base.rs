@@ -6,7 +6,9 @@
 use super::{log_warning, race::Race};
 use crate::{
     accusation::Accusation,
-    derive::{derive, executed, is_disputed, overdue_entries, queued_request, resolve_dispute},
+    derive::{
+        derive, executed_batch, is_disputed, overdue_entries, queued_request, resolve_dispute,
+    },
     execute::is_signature_valid,
     message::{BaseAnswer, Batch, PREFIX, SignedStep},
     port::DerivedRecords,
@@ -57,7 +59,7 @@ const SIZE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A client for the replicas' gateways. Clones share the connections.
 #[derive(Clone, Debug)]
-pub struct Base {
+pub struct BaseClient {
     client: Client,
     endpoints: Arc<Vec<Endpoint>>,
     policy: Arc<Policy>,
@@ -83,7 +85,7 @@ impl fmt::Display for BaseError {
     }
 }
 
-impl Base {
+impl BaseClient {
     /// Creates a client for these gateways, which verifies their answers against `policy`.
     #[must_use]
     pub fn new(policy: Arc<Policy>, endpoints: Vec<Endpoint>, authorities: Authorities) -> Self {
@@ -105,7 +107,7 @@ impl Base {
             let body_digest = content_digest(&exchange.request.body);
             let is_match =
                 proof.exchange.contains(&format!("\n\"content-digest\";req: {body_digest}\n"));
-            if let Some(batch) = executed(&exchange).filter(|_| is_match) {
+            if let Some(batch) = executed_batch(&exchange).filter(|_| is_match) {
                 return Some(batch);
             }
         }
@@ -287,7 +289,8 @@ impl Base {
             let entry = entry_at(&texts, index)?;
             let EntryKind::Exchange(digest) = entry.kind else { continue };
             let exchange = self.exchange(endpoint, index).await?;
-            let is_idle = executed(&exchange).is_none() && overdue_entries(&exchange).is_empty();
+            let is_idle =
+                executed_batch(&exchange).is_none() && overdue_entries(&exchange).is_empty();
             if is_idle && !is_disputed(&exchange) {
                 continue;
             }
@@ -440,7 +443,7 @@ fn entry_at(texts: &BTreeMap<u64, String>, index: u64) -> Result<Entry, BaseErro
 
 /// Returns the entries of the forced requests that a batch executed.
 fn forced_entries(exchange: &Exchange) -> Vec<Index> {
-    let records = executed(exchange).map(|batch| batch.records).unwrap_or_default();
+    let records = executed_batch(exchange).map(|batch| batch.records).unwrap_or_default();
     records.iter().filter_map(|bytes| Record::forced_entry(bytes)).collect()
 }
 

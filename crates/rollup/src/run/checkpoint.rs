@@ -4,7 +4,7 @@
 
 use super::disk::DiskFailure;
 use crate::{
-    answers::FinalBatch, chain::ChainPoint, keys::SignedKey, layer::Upgrade, member::Checkpoint,
+    answers::FinalBatch, chain::ChainPoint, keys::SignedKey, layer::Upgrade, sequencer::Checkpoint,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;

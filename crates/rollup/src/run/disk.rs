@@ -2,8 +2,8 @@
 
 use super::{Event, checkpoint, log_warning};
 use crate::{
-    member::{Checkpoint, Settings, WalRecord},
     port::Input,
+    sequencer::{Checkpoint, Settings, WalRecord},
 };
 use bytes::Bytes;
 use quorate_ledger::{Disk as _, DiskError, FileDisk, Owner, Wal, WalError};
@@ -94,8 +94,8 @@ impl quorate_ledger::Disk for Folder {
         self.files.truncate(file, length)
     }
 
-    fn free(&self, file: &str, from: u64, to: u64) -> Result<(), DiskError> {
-        self.files.free(file, from, to)
+    fn punch_hole(&self, file: &str, from: u64, to: u64) -> Result<(), DiskError> {
+        self.files.punch_hole(file, from, to)
     }
 
     fn list(&self) -> Result<Vec<(String, u64)>, DiskError> {

@@ -4,8 +4,8 @@
 
 use super::{Event, log_warning};
 use crate::{
-    member::Settings,
     port::{Input, PeerMessage},
+    sequencer::Settings,
 };
 use quorate_proof::{SignatureCheck as _, Strict};
 use quorate_types::{Signature, Wire as _};
@@ -116,7 +116,7 @@ async fn handshake(socket: &mut TcpStream, settings: &Settings) -> io::Result<()
     let mut signature = [0; Signature::SIZE];
     socket.read_exact(&mut signature).await?;
     let other = u8::from(settings.me == 0);
-    let key = settings.members.get(usize::from(other)).map(|sequencer| sequencer.key);
+    let key = settings.sequencers.get(usize::from(other)).map(|sequencer| sequencer.key);
     let is_valid = |key| Strict.check(&key, &text(&own_nonce, other), &Signature(signature));
     match key.is_some_and(is_valid) {
         true => Ok(()),

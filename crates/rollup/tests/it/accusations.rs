@@ -12,15 +12,15 @@ use quorate_proof::{
     tree::root_from_path,
 };
 use quorate_rollup::{
-    accusation::{Accusation, Contradiction, Statement, Tie, Unfounded},
+    accusation::{Accusation, AccusationError, Contradiction, OrderProof, Statement},
     chain::{Chain, ChainPoint},
     execute::Executor,
     keys::KeyTable,
     layer::FINALITY_MS,
-    member::Role as SequencerRole,
     message::Batch,
     port::{Input, PeerMessage, Piece, SoftAnswer},
-    record::{Asked, Record, chain_digest},
+    record::{Record, RecordRequest, chain_digest},
+    sequencer::Role as SequencerRole,
     units::{LayerTime, Position},
 };
 use quorate_service::{Kv, State, drive};
@@ -28,7 +28,7 @@ use quorate_types::{Digest, Index, Request, Signature, UnixMillis, Wire as _};
 
 fn statements(net: &Network, request: &Request, answer: &SoftAnswer) -> Vec<(u8, Statement)> {
     let (sent, received) = exchange(request, answer);
-    Statement::of_answer(&net.base.policy, &sent, &received).unwrap()
+    Statement::from_answer(&net.base.policy, &sent, &received).unwrap()
 }
 
 /// Builds the accusations that a client would, from its answer and the quorum's outcome.
@@ -38,9 +38,9 @@ pub(crate) fn accuse(net: &Network, request: &Request, answer: &SoftAnswer) -> V
     };
     let batch = net.base.batch(&quorum.batch);
     let accuse = |(sequencer, statement)| {
-        let order = Tie::in_batch(&batch, sequencer, &statement, &net.base.policy);
+        let order = OrderProof::from_batch(&batch, sequencer, &statement, &net.base.policy);
         Accusation {
-            member: sequencer,
+            sequencer,
             statement,
             contradiction: Contradiction::Quorum(quorum.clone(), order),
         }
@@ -85,13 +85,13 @@ fn falsified(net: &Network, request: &Request, mut answer: SoftAnswer) -> SoftAn
 fn a_false_answer_convicts_if_its_term_or_order_matches_and_a_void_one_does_not() {
     let (net, request, answer) = answered();
     let check = |answer: &SoftAnswer| accuse(&net, &request, answer)[0].check(&net.base.policy);
-    assert_eq!(check(&answer), Err(Unfounded::SameOutcome));
+    assert_eq!(check(&answer), Err(AccusationError::SameOutcome));
     let Seal { epoch: term, chain, .. } = answer.receipt.seal;
     for (term, chain, verdict) in [
         (term, chain, Ok(())),
         (term, Digest::ZERO, Ok(())),
         (term - 1, chain, Ok(())),
-        (term - 1, Digest::ZERO, Err(Unfounded::Untied)),
+        (term - 1, Digest::ZERO, Err(AccusationError::OrderUnproven)),
     ] {
         let mut answer = answer.clone();
         answer.receipt.seal = Seal { epoch: term, chain, ..answer.receipt.seal };
@@ -121,7 +121,7 @@ fn two_receipts_for_one_position_end_the_lease() {
     let against = |other: SoftAnswer| {
         let (sequencer, statement) = statements(&net, &request, &answer).remove(0);
         let contradiction = Contradiction::Own(statements(&net, &request, &other).remove(0).1);
-        Accusation { member: sequencer, statement, contradiction }
+        Accusation { sequencer, statement, contradiction }
     };
     let mut later = answer.clone();
     later.receipt.seal.epoch += 1;
@@ -129,8 +129,8 @@ fn two_receipts_for_one_position_end_the_lease() {
     let (same, conflicting) =
         (against(answer.clone()), against(falsified(&net, &request, answer.clone())));
     for (accusation, verdict) in [
-        (same, Err(Unfounded::SameOutcome)),
-        (later, Err(Unfounded::Unrelated)),
+        (same, Err(AccusationError::SameOutcome)),
+        (later, Err(AccusationError::Unrelated)),
         (conflicting, Ok(())),
     ] {
         assert_eq!(accusation.check(&net.base.policy), verdict);
@@ -169,12 +169,16 @@ fn a_standby_seals_nothing_that_could_convict_it_later() {
         if case == "other text" {
             net.force("/kv/a");
         }
-        let term = net.sequencer(0).status().epoch + u64::from(case == "epoch");
+        let term = net.sequencer(0).status().term + u64::from(case == "epoch");
         let time = UnixMillis(net.base.time.0 + if case == "time" { 60_000 } else { 0 });
         let forced = case.contains(' ').then(|| (entry, request.clone()));
-        let payload =
-            if forced.is_some() { Asked::Forced(entry) } else { Asked::Here(request.clone()) };
-        let record = Record { asked: payload, time, deadline: net.base.layer.clock + FINALITY_MS };
+        let payload = if forced.is_some() {
+            RecordRequest::Forced(entry)
+        } else {
+            RecordRequest::Inline(request.clone())
+        };
+        let record =
+            Record { request: payload, time, deadline: net.base.layer.clock + FINALITY_MS };
         for _ in 0..3 {
             net.handle(1, piece_of(term, &record, forced.clone()));
             net.run(60);
@@ -190,7 +194,7 @@ fn a_sequencer_that_posts_garbage_does_not_block_its_successor() {
     let mut net = pair(22);
     net.kill(1);
     net.run(500);
-    let term = net.sequencer(0).status().epoch;
+    let term = net.sequencer(0).status().term;
     net.kill(0);
     for _ in 0..20 {
         net.run(250);
@@ -199,13 +203,14 @@ fn a_sequencer_that_posts_garbage_does_not_block_its_successor() {
     let (entry, now) = (Index(net.base.size()), net.base.time.0);
     net.force("/kv/a");
     let record = |payload, time| {
-        Record { asked: payload, time: UnixMillis(time), deadline: LayerTime::MAX }.encode()
+        Record { request: payload, time: UnixMillis(time), deadline: LayerTime::MAX }.encode()
     };
     let mut records = vec![Bytes::from_static(b"garbage")];
     let entries = [entry, entry, Index(0), Index(1), Index(u64::MAX)];
-    records.extend(entries.map(|entry| record(Asked::Forced(entry), now)));
+    records.extend(entries.map(|entry| record(RecordRequest::Forced(entry), now)));
     records.extend(
-        [0, u64::MAX].map(|at| record(Asked::Here(drive::request("PUT", "/kv/b", "")), at)),
+        [0, u64::MAX]
+            .map(|at| record(RecordRequest::Inline(drive::request("PUT", "/kv/b", "")), at)),
     );
     let seal = seal_of(term, &records);
     let signatures = vec![(0, signed(&seal, Word::Seal))];

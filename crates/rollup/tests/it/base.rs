@@ -12,9 +12,9 @@ use quorate_proof::{
 };
 use quorate_rollup::{
     Layered,
-    derive::{derive, executed, is_disputed, queued_request, resolve_dispute},
+    derive::{derive, executed_batch, is_disputed, queued_request, resolve_dispute},
     layer::{LayerState, Step},
-    layered::Hosted,
+    layered::ProgramLayer,
     message::{BATCH_BYTES_MAX, BaseAnswer, Batch, PREFIX, SignedStep},
     port::DerivedRecords,
 };
@@ -87,7 +87,7 @@ fn policy_with(line: &str) -> Policy {
 pub(crate) struct TestBase {
     service: Layered,
     /// Layer 2 and the instance behind it, if the service is a program.
-    pub(crate) hosted: Option<(Hosted, Program)>,
+    pub(crate) hosted: Option<(ProgramLayer, Program)>,
     /// Whether the instances agree on no answer to the next batch.
     pub(crate) disputes: bool,
     /// Whether the replicas run a build that cannot decode the step `Upgrade`.
@@ -122,7 +122,10 @@ impl TestBase {
         Self {
             service: Layered::new(Box::new(Kv), sequencers(), policy.clone()),
             hosted: is_program.then(|| {
-                (Hosted::new(Coverage::default(), sequencers(), policy.clone()), Program::new(2))
+                (
+                    ProgramLayer::new(Coverage::default(), sequencers(), policy.clone()),
+                    Program::new(2),
+                )
             }),
             disputes: false,
             is_old_build: false,
@@ -177,7 +180,7 @@ impl TestBase {
 
     /// Returns the batch that a proof covers.
     pub(crate) fn batch(&self, proof: &BatchProof) -> Batch {
-        executed(&self.exchanges[&proof.facts.index.0].0).unwrap()
+        executed_batch(&self.exchanges[&proof.facts.index.0].0).unwrap()
     }
 
     /// The number of entries in the log.

@@ -13,9 +13,9 @@ use quorate_proof::{
 };
 use quorate_rollup::{
     execute::Executor,
-    member::{Checkpoint, Fate, Role as SequencerRole, Sequencer, Settings, WalRecord},
     message::SignedStep,
     port::{Effect, Input, PeerMessage, SoftAnswer, Ticket},
+    sequencer::{Checkpoint, RequestStatus, Role as SequencerRole, Sequencer, Settings, WalRecord},
     thresholds::Thresholds,
     units::Position,
 };
@@ -153,7 +153,7 @@ impl Network {
     pub(crate) fn boot(&mut self, number: usize) {
         let settings = Settings {
             me: u8::try_from(number).unwrap(),
-            members: sequencers(),
+            sequencers: sequencers(),
             policy: self.base.policy.clone(),
             key: key(Role::Client, u8::try_from(number).unwrap()),
             synced: self.synced[number],
@@ -164,7 +164,7 @@ impl Network {
         machine.incarnation += 1;
         let (checkpoint, wal) = (machine.checkpoint.clone(), machine.wal.clone());
         let executor = match self.base.hosted {
-            Some(_) => Executor::outside(Coverage::default(), "dev.localhost"),
+            Some(_) => Executor::for_program(Coverage::default(), "dev.localhost"),
             None => Executor::new(Box::new(Kv), "dev.localhost"),
         };
         let mut sequencer = Sequencer::new(settings, executor, checkpoint, wal);
@@ -256,7 +256,7 @@ impl Network {
         let [one, other] = [leader, 1 - leader].map(|id| self.sequencer(id).status());
         one.paired
             && other.role == SequencerRole::Following
-            && one.epoch == other.epoch
+            && one.term == other.term
             && [one.settled, other.soft, other.settled] == [one.soft; 3]
     }
 
@@ -294,7 +294,7 @@ impl Network {
         let paused = self.machines[1 - number].sequencer.take();
         let status = paused.as_ref().expect("the sequencer is running").status();
         let hello =
-            PeerMessage::Hello { term: status.epoch, leading: true, next: Position(status.soft) };
+            PeerMessage::Hello { term: status.term, leading: true, next: Position(status.soft) };
         self.handle(number, Input::Message(hello));
         self.run(for_ms);
         self.machines[1 - number].sequencer = paused;
@@ -458,7 +458,7 @@ impl Network {
                 continue;
             }
             let progress = self.sequencer(leader).request_status(&answer.id);
-            let Fate::Final(receipt) = progress else {
+            let RequestStatus::Final(receipt) = progress else {
                 panic!("{} at {} is {progress:?}\n{:#?}", answer.id, client.answered_at, self.logs);
             };
             assert_eq!(

@@ -2,9 +2,9 @@
 
 use crate::{base::signed, net::Network, rules::pair};
 use quorate_rollup::{
-    member::Fate,
     port::{Input, PeerMessage},
     record::RequestId,
+    sequencer::RequestStatus,
     thresholds::BODY_BYTES_MAX,
 };
 use quorate_types::{Request, UnixMillis};
@@ -23,7 +23,10 @@ fn a_leader_refuses_an_offer_that_it_would_refuse_from_a_client() {
     net.handle(0, Input::Message(PeerMessage::Offer(offers)));
     net.until("all final", Network::is_settled);
     assert_eq!(net.sequencer(0).status().soft, 1);
-    assert!(matches!(net.sequencer(0).request_status(&RequestId::of(&valid)), Fate::Final(_)));
+    assert!(matches!(
+        net.sequencer(0).request_status(&RequestId::of(&valid)),
+        RequestStatus::Final(_)
+    ));
 }
 
 #[test]
@@ -58,7 +61,10 @@ fn an_unsigned_offer_expires_after_a_window_and_a_signed_one_with_its_signature(
         net.run(1_000);
         net.until("a pair", Network::is_settled);
         let is_final = |request| {
-            matches!(net.sequencer(1).request_status(&RequestId::of(request)), Fate::Final(_))
+            matches!(
+                net.sequencer(1).request_status(&RequestId::of(request)),
+                RequestStatus::Final(_)
+            )
         };
         assert_eq!(requests.each_ref().map(is_final), expected, "after {away_s} s");
     }

@@ -8,7 +8,7 @@ use crate::{
 use quorate_crypto::Role;
 use quorate_proof::receipt::{Seal, Word};
 use quorate_rollup::{
-    member::{Fate, WalRecord},
+    sequencer::{RequestStatus, WalRecord},
     thresholds::{BODY_BYTES_MAX, Thresholds},
 };
 
@@ -24,7 +24,7 @@ fn write(net: &mut Network, sizes: &[usize]) {
 /// Asserts that each soft answer is final as it was given, even those of a leader without a pair.
 fn check_all(net: &Network) {
     for (_, answer) in net.soft() {
-        let Fate::Final(receipt) = net.sequencer(0).request_status(&answer.id) else {
+        let RequestStatus::Final(receipt) = net.sequencer(0).request_status(&answer.id) else {
             panic!("not final")
         };
         assert_eq!((receipt.place, receipt.time), (answer.receipt.place, answer.receipt.time));

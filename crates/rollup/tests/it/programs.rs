@@ -1,7 +1,9 @@
 //! Tests layer 2 with a program, whose instances are slow, crash, and differ.
 
 use crate::{accusations::accuse, net::Network};
-use quorate_rollup::{accusation::Unfounded, layered::PendingEntry, member::Fate};
+use quorate_rollup::{
+    accusation::AccusationError, layered::PendingEntry, sequencer::RequestStatus,
+};
 use quorate_service::{Context, Kv, Service as _, State, drive};
 use quorate_types::{Call, Digest, Index, Response, Salt, UnixMillis};
 
@@ -36,7 +38,7 @@ impl Program {
     pub(crate) fn execute(&mut self, mut entry: PendingEntry<'_>) -> Response {
         while let Some(call) = entry.next_call() {
             let answer = self.call(call).expect("no such request is ordered");
-            entry.take(answer);
+            entry.add_answer(answer);
         }
         entry.finish()
     }
@@ -86,9 +88,9 @@ fn a_sequencer_is_not_convicted_for_what_its_program_answers() {
     net.boot(1);
     net.until("all final", Network::is_settled);
     let (client, answer) = net.soft().last().unwrap();
-    assert!(matches!(net.sequencer(0).request_status(&answer.id), Fate::Unconfirmed));
+    assert!(matches!(net.sequencer(0).request_status(&answer.id), RequestStatus::Unconfirmed));
     let verdict = accuse(&net, &client.request, answer)[0].check(&net.base.policy);
-    assert_eq!(verdict, Err(Unfounded::Nondeterministic));
+    assert_eq!(verdict, Err(AccusationError::Nondeterministic));
 }
 
 #[test]
@@ -111,7 +113,7 @@ fn sequencers_continue_after_a_batch_on_which_the_instances_disagreed() {
     assert_eq!(ask(&mut net, "PUT", "/kv/b"), Ok(201));
     let id = net.soft().last().unwrap().1.id;
     net.until("it is unconfirmed", |net| {
-        matches!(net.sequencer(0).request_status(&id), Fate::Unconfirmed)
+        matches!(net.sequencer(0).request_status(&id), RequestStatus::Unconfirmed)
     });
     net.boot(1);
     net.until("a pair", Network::is_settled);

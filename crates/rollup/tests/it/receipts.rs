@@ -9,7 +9,7 @@ use quorate_proof::{
     Policy, ReceivedResponse, SentRequest, Strict, parse_request, parse_response,
     receipt::{FinalReceipt, Seal, Word, final_receipt, verify_final, verify_soft},
 };
-use quorate_rollup::{layer::SkipReason, member::Fate, message::Evidence};
+use quorate_rollup::{layer::SkipReason, message::Evidence, sequencer::RequestStatus};
 use quorate_types::{Digest, Wire as _};
 
 /// Returns an answer of a pair, with both receipts.
@@ -22,7 +22,7 @@ fn answered() -> (Network, SentRequest, ReceivedResponse, FinalReceipt) {
     let client = &net.requests[&tickets[2]];
     let Some(Ok(answer)) = &client.answer else { panic!("no answer: {:#?}", net.logs) };
     let (sent, received) = exchange(&client.request, answer);
-    let Fate::Final(receipt) = net.sequencer(leader).request_status(&answer.id) else {
+    let RequestStatus::Final(receipt) = net.sequencer(leader).request_status(&answer.id) else {
         panic!("not final")
     };
     (net, sent, received, *receipt)
@@ -134,7 +134,7 @@ fn two_signed_orders_for_one_position_convict_their_signer() {
         let signature = key(Role::Client, sequencer).sign(seal.text(kind, &origin).as_bytes());
         (seal, kind, signature)
     };
-    let evidence = |a, b| Evidence { member: sequencer, seals: [a, b] }.to_wire();
+    let evidence = |a, b| Evidence { sequencer, seals: [a, b] }.to_wire();
     let same = evidence(signed(1, Word::Seal), signed(1, Word::Promise));
     let (answer, _) = net.base.post(net.now, "convict", &same);
     assert_eq!(answer.skipped, Some(SkipReason::Unsigned), "equal orders are no evidence");

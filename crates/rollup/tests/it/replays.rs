@@ -29,7 +29,7 @@ fn a_leader_whose_instance_always_differs_steps_down_and_reports_why() {
     restart(&mut net, [3_600_000, 0]);
     net.until("the other one leads", |net| net.leader() == Some(1));
     let difference = net.sequencer(0).status().difference.expect("it names the difference");
-    assert_eq!(difference.place, 0);
+    assert_eq!(difference.position, 0);
     assert!(net.base.exchange(difference.entry).unwrap().request.path.ends_with("/batch"));
     assert_eq!(ask(&mut net, "GET", "/kv/a"), Err("replay-differs".into()));
     let ticket = net.put(1);

@@ -4,9 +4,9 @@ use crate::{base::key, net::Network};
 use quorate_crypto::Role;
 use quorate_proof::receipt::{Seal, Word};
 use quorate_rollup::{
-    member::Role as SequencerRole,
     port::{Input, PeerMessage, Piece},
-    record::{Asked, Record, chain_digest},
+    record::{Record, RecordRequest, chain_digest},
+    sequencer::Role as SequencerRole,
     units::{LayerTime, Position},
 };
 use quorate_service::drive;
@@ -247,7 +247,7 @@ fn requests_that_became_void_are_offered_again() {
     let id = quorate_rollup::record::RequestId::of(&client.request);
     let progress = net.sequencer(net.leader().unwrap()).request_status(&id);
     assert!(
-        matches!(progress, quorate_rollup::member::Fate::Final(_)),
+        matches!(progress, quorate_rollup::sequencer::RequestStatus::Final(_)),
         "{progress:?} of {:?}\n{:#?}",
         client.answer.is_some(),
         net.logs
@@ -264,7 +264,7 @@ fn a_standby_convicts_a_leader_that_orders_two_records_at_one_position() {
     // The leader seals a second record for the same position.
     let request = drive::request("PUT", "/kv/other", "");
     let (time, deadline) = (answer.receipt.time, LayerTime(answer.receipt.seal.end));
-    let record = Record { asked: Asked::Here(request), time, deadline }.encode();
+    let record = Record { request: RecordRequest::Inline(request), time, deadline }.encode();
     let chain = chain_digest(&Digest::ZERO, &record);
     let seal = Seal { chain, ..answer.receipt.seal };
     let text = seal.text(Word::Seal, net.base.policy.origin_text());

@@ -18,7 +18,7 @@ use quorate_rollup::{
     layer::{FINALITY_MS, FORCED_MS, Step},
     message::{Batch, SignedStep},
     port::{Input, PeerMessage, Piece},
-    record::{Asked, Record},
+    record::{Record, RecordRequest},
     thresholds::RECORD_BYTES_MAX,
     units::{LayerTime, Position},
 };
@@ -42,9 +42,9 @@ impl ByzantineLeader {
 
     /// Builds a record as an honest leader would.
     fn record(&mut self, bytes: usize) -> Record {
-        let payload = Asked::Here(self.net.request(vec![1; bytes]));
+        let payload = RecordRequest::Inline(self.net.request(vec![1; bytes]));
         Record {
-            asked: payload,
+            request: payload,
             time: self.net.base.time,
             deadline: self.net.base.layer.clock + FINALITY_MS,
         }
@@ -206,7 +206,7 @@ fn a_receipt_says_synced_only_if_both_disks_are() {
     let receipt = &leader.net.requests[&ticket].answer.as_ref().unwrap().as_ref().unwrap().receipt;
     assert!(receipt.second.is_some() && !receipt.seal.synced);
     let first = leader.net.disk(0).iter().find_map(|record| match record {
-        quorate_rollup::member::WalRecord::Group(piece) => piece.records.first().cloned(),
+        quorate_rollup::sequencer::WalRecord::Group(piece) => piece.records.first().cloned(),
         _ => None,
     });
     leader.chain.push(first.unwrap(), None);
@@ -251,7 +251,7 @@ fn a_leader_that_posts_one_record_at_a_time_does_not_make_the_standbys_batch_sta
     let net = &mut leader.net;
     net.kill(0);
     let seals = net.disk(1).clone().into_iter().filter_map(|record| match record {
-        quorate_rollup::member::WalRecord::Seal(seal, signatures) => Some((seal, signatures)),
+        quorate_rollup::sequencer::WalRecord::Seal(seal, signatures) => Some((seal, signatures)),
         _ => None,
     });
     let batches: Vec<_> = seals

@@ -7,9 +7,9 @@ use crate::{
     net::Network,
 };
 use quorate_rollup::{
-    member::Fate,
     port::{PeerMessage, SoftAnswer},
     record::RequestId,
+    sequencer::RequestStatus,
     thresholds::Thresholds,
 };
 use quorate_service::Rng;
@@ -40,7 +40,7 @@ fn a_standby_that_kept_a_record_which_the_leader_lost_pairs_again() {
     net.drops = |_| false;
     net.until("a pair again", Network::is_settled);
     let id = RequestId::of(&net.requests[&ticket].request);
-    assert!(matches!(net.sequencer(0).request_status(&id), Fate::Final(_)));
+    assert!(matches!(net.sequencer(0).request_status(&id), RequestStatus::Final(_)));
 }
 
 /// Half of the seeds draw thresholds that a few requests exceed.
@@ -127,13 +127,14 @@ fn run(seed: u64) {
     });
     net.until("all final", |net| {
         let mut ids = net.requests.values().map(|sent| RequestId::of(&sent.request));
-        ids.all(|id| matches!(net.sequencer(0).request_status(&id), Fate::Final(_)))
+        ids.all(|id| matches!(net.sequencer(0).request_status(&id), RequestStatus::Final(_)))
             && net.is_settled()
     });
     net.check_promises();
     for (client, answer) in net.soft().filter(|(_, answer)| answer.receipt.second.is_none()) {
         let progress = net.sequencer(0).request_status(&answer.id);
-        if !matches!(progress, Fate::Final(receipt) if receipt.time == answer.receipt.time) {
+        if !matches!(progress, RequestStatus::Final(receipt) if receipt.time == answer.receipt.time)
+        {
             let accusations = accuse(&net, &client.request, answer);
             assert!(
                 accusations.iter().all(|accusation| accusation.check(&net.base.policy).is_err())

@@ -8,9 +8,9 @@ use crate::{
 use proptest::prelude::*;
 use quorate_rollup::{
     layer::{LEASE_MS, LayerState, SkipReason, Step, Upgrade, UpgradeState},
-    member::Fate,
     message::{BaseAnswer, PREFIX, SignedStep},
     port::{Input, PeerMessage},
+    sequencer::RequestStatus,
     thresholds::Thresholds,
 };
 use quorate_service::drive;
@@ -201,7 +201,7 @@ fn signed_requests_are_refused_while_their_table_is_full_and_it_empties_with_tim
         let mut statuses = taken
             .iter()
             .map(|answer| net.sequencer(1).request_status(&answer.as_ref().unwrap().id));
-        assert!(statuses.all(|status| matches!(status, Fate::Final(_))));
+        assert!(statuses.all(|status| matches!(status, RequestStatus::Final(_))));
         sizes.push(net.base.state.iter().filter(|(name, _)| name.len() > 1024).count());
         net.run(302_000);
     }

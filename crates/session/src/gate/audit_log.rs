@@ -9,7 +9,7 @@
 //! continues by itself once there is space.
 
 use super::{idempotency_keys::IdempotencyKeys, signed::check_line};
-use crate::{lock, seal::PublicKey};
+use crate::{auth::PublicKey, lock};
 use quorate_system::{clock::wall_clock, files::sync_parent};
 use quorate_types::Digest;
 use serde_json::{Map, Value, json};
@@ -72,7 +72,7 @@ pub enum AuditLogError {
 
 /// The summary of an audit log.
 #[derive(Debug, Default)]
-pub struct Summary {
+pub struct AuditSummary {
     /// The number of lines.
     pub lines: u64,
     /// How many operations were executed.
@@ -105,7 +105,7 @@ pub(crate) struct TransactionId {
     pub(crate) wal: Option<u64>,
 }
 
-impl Summary {
+impl AuditSummary {
     /// Reads a whole log and checks its hash chain.
     ///
     /// # Errors
@@ -200,13 +200,13 @@ pub(crate) struct AuditLog {
 
 impl AuditLog {
     /// Opens or creates a log.
-    pub(crate) fn open(path: &Path) -> Result<(Self, Summary), AuditLogError> {
+    pub(crate) fn open(path: &Path) -> Result<(Self, AuditSummary), AuditLogError> {
         let file_error = |reason| AuditLogError::File { path: path.to_owned(), reason };
         let file = OpenOptions::new().append(true).create(true).open(path).map_err(file_error)?;
         if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
             return Err(file_error(io::Error::other("another gate uses it: use another --dir")));
         }
-        let summary = Summary::read(path)?;
+        let summary = AuditSummary::read(path)?;
         if summary.lines == 0 {
             let path = path.display();
             tracing::info!(%path, "the audit log is new: no earlier Idempotency-Key is known");
@@ -327,10 +327,10 @@ mod tests {
         append_lines(&path, &[line("operation"), line("changes")]);
         let mut file = OpenOptions::new().append(true).open(&path).unwrap();
         file.write_all(b"{\"do\":\"com\xc3").unwrap();
-        let summary = Summary::read(&path).unwrap();
+        let summary = AuditSummary::read(&path).unwrap();
         assert_eq!(summary.unsettled[&("s".to_owned(), 3)].number, "77");
         append_lines(&path, &[line("committed")]);
-        let summary = Summary::read(&path).unwrap();
+        let summary = AuditSummary::read(&path).unwrap();
         assert_eq!((summary.lines, summary.committed, summary.unsettled.len()), (3, 1, 0));
     }
 
@@ -350,7 +350,7 @@ mod tests {
         (&*file).write_all(&part).unwrap();
         log.file = file;
         log.check().unwrap();
-        let summary = Summary::read(&path).unwrap();
+        let summary = AuditSummary::read(&path).unwrap();
         assert_eq!((summary.lines, summary.operations, summary.committed), (2, 1, 1));
     }
 
@@ -375,7 +375,7 @@ mod tests {
             text[text.find('\n').unwrap() + 1..].to_owned(),
         ] {
             std::fs::write(&path, changed).unwrap();
-            assert!(matches!(Summary::read(&path), Err(AuditLogError::Changed { .. })));
+            assert!(matches!(AuditSummary::read(&path), Err(AuditLogError::Changed { .. })));
         }
     }
 }

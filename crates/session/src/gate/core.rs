@@ -14,9 +14,10 @@ use super::{
     wire::frames,
 };
 use crate::{
-    Incident, lock,
+    Incident,
+    auth::PublicKey,
+    lock,
     metrics::{PerReplica, write_counter},
-    seal::PublicKey,
 };
 use quorate_types::{Committee, Digest, ReplicaId};
 use serde_json::json;

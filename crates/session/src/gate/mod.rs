@@ -63,12 +63,12 @@ mod vote;
 mod wire;
 
 pub use self::core::GateCounters;
-pub use audit_log::{AUDIT_LOG, AuditLogError, Summary};
+pub use audit_log::{AUDIT_LOG, AuditLogError, AuditSummary};
 pub use database::{Database, DatabaseUrlError};
 pub use relay::Relay;
 
 use self::core::Core;
-use crate::{Incident, Tls, seal::PublicKey};
+use crate::{Incident, Tls, auth::PublicKey};
 use audit_log::AuditLog;
 use connection::Connection;
 use pool::Pool;
@@ -118,7 +118,7 @@ const REPLIES_BYTES_MAX: usize = 256 << 20;
 
 /// The configuration of a gate.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct GateOptions {
     /// The address for instances; port 0 picks a free one.
     pub listen: SocketAddr,
     /// The database.
@@ -132,7 +132,7 @@ pub struct Options {
     /// The number of instances: 2f + 1.
     pub replicas: u16,
     /// The folder for the audit log and the instances' passwords.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// How many connections to the database requests may own.
     pub connections_max: usize,
     /// How long an instance waits for equal votes.
@@ -219,12 +219,12 @@ impl Gate {
     ///
     /// # Errors
     /// [`GateError`] names the cause.
-    pub async fn open(options: Options) -> Result<Self, GateError> {
+    pub async fn open(options: GateOptions) -> Result<Self, GateError> {
         let committee = Committee::new(options.replicas, FaultModel::Hybrid);
         let committee = committee.map_err(GateError::Replicas)?;
         let file = |path: &Path, reason| GateError::File { path: path.to_owned(), reason };
-        fs::create_dir_all(&options.folder).map_err(|error| file(&options.folder, error))?;
-        let path = options.folder.join(PASSWORDS);
+        fs::create_dir_all(&options.dir).map_err(|error| file(&options.dir, error))?;
+        let path = options.dir.join(PASSWORDS);
         let passwords =
             load_or_create_passwords(&path, committee.n()).map_err(|error| file(&path, error))?;
         let verifiers = passwords.iter().map(|it| ScramVerifier::new(it)).collect::<Result<_, _>>();
@@ -235,7 +235,7 @@ impl Gate {
         }
         let (modes, reader_settings) =
             check_database(&options.upstream, options.reader.as_ref()).await?;
-        let (audit_log, summary) = AuditLog::open(&options.folder.join(AUDIT_LOG))?;
+        let (audit_log, summary) = AuditLog::open(&options.dir.join(AUDIT_LOG))?;
         let listen = |reason| GateError::Listen { address: options.listen, reason };
         let listener = TcpListener::bind(options.listen).await.map_err(listen)?;
         let address = listener.local_addr().map_err(listen)?;

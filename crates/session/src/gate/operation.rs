@@ -408,7 +408,7 @@ pub(crate) fn display_values(types: &[u32], values: &[Value]) -> Vec<Option<Stri
         let (format_tag, text) = canonical_value(types, index, value)?;
         Some(match std::str::from_utf8(&text) {
             Ok(text) if format_tag == b't' => text.to_owned(),
-            _ => format!("\\x{}", crate::seal::hex(&text)),
+            _ => format!("\\x{}", crate::auth::hex(&text)),
         })
     };
     values.iter().enumerate().map(display).collect()

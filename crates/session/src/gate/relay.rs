@@ -13,8 +13,8 @@ use super::{
     wire::{BodyReader, Frame, FrameReader, PgMessage, SIGNATURE, Value, error, put},
 };
 use crate::{
+    auth::{InstanceKey, hex},
     listener::serve_connections,
-    seal::{TierKey, hex},
 };
 use bytes::{BufMut as _, BytesMut};
 use std::{
@@ -43,7 +43,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Forwards a program's connections to the gate.
 pub struct Relay {
     listener: TcpListener,
-    shared: Arc<(Database, TierKey)>,
+    shared: Arc<(Database, InstanceKey)>,
 }
 
 impl Relay {
@@ -51,7 +51,7 @@ impl Relay {
     ///
     /// # Errors
     /// Fails if the address cannot be bound, or the certificates that the URL names are unusable.
-    pub async fn open(listen: SocketAddr, gate: Database, key: TierKey) -> io::Result<Self> {
+    pub async fn open(listen: SocketAddr, gate: Database, key: InstanceKey) -> io::Result<Self> {
         gate.check_tls()?;
         Ok(Self { listener: TcpListener::bind(listen).await?, shared: Arc::new((gate, key)) })
     }
@@ -75,7 +75,7 @@ impl Relay {
     }
 }
 
-async fn relay(socket: TcpStream, gate: &Database, key: &TierKey) -> io::Result<()> {
+async fn relay(socket: TcpStream, gate: &Database, key: &InstanceKey) -> io::Result<()> {
     socket.set_nodelay(true)?;
     let (read, mut program) = socket.into_split();
     let mut from_program = FrameReader::new(read);
@@ -140,7 +140,7 @@ async fn forward(
 
 /// Tracks a connection's messages, to know each statement's text and request.
 struct Signer<'a> {
-    key: &'a TierKey,
+    key: &'a InstanceKey,
     request: String,
     nonce: u128,
     statements: HashMap<String, (Arc<Script>, Vec<u32>)>,

@@ -10,7 +10,7 @@ use super::{
     vote::Vote,
     wire::Value,
 };
-use crate::seal::{PublicKey, hex};
+use crate::auth::{PublicKey, hex};
 use bytes::{Bytes, BytesMut};
 use quorate_types::Digest;
 use serde_json::{Map, Value as Json, json};

@@ -2,7 +2,7 @@
 //! certificates, decisions by one replica, and proposals by a replica that does not lead.
 
 use super::{Adversary, Behaviour};
-use crate::process::Sent;
+use crate::process::PeerMessage;
 use quorate_protocol::wire::{
     Ballot, Body, Decided, Header, Message as EngineMessage, Phase, PrePrepare, Prepared,
     ViewChange, Vote, digest_of,
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 impl Adversary {
     /// Records the highest view and slot that replicas vote for.
-    pub(super) fn track_progress(&mut self, message: &Sent) {
+    pub(super) fn track_progress(&mut self, message: &PeerMessage) {
         let Message::Engine(EngineMessage { instance, body }) = message else { return };
         let (Body::Prepare(vote) | Body::Commit(vote)) = body else { return };
         if *instance == 0 || self.cluster.engine.has_lanes() {
@@ -23,7 +23,7 @@ impl Adversary {
     }
 
     /// Forges messages for the ordering instance or for one of the lanes.
-    pub(super) fn forged_messages(&mut self) -> Vec<Sent> {
+    pub(super) fn forged_messages(&mut self) -> Vec<PeerMessage> {
         let known = self.newest.len() as u64;
         let index = if known > 1 { self.rng.below(known) } else { 0 };
         let chosen = self.newest.iter().nth(usize::try_from(index).unwrap_or(0));
@@ -62,7 +62,7 @@ impl Adversary {
             header: Header { view: vote.header.view.next(), ..vote.header },
             ..*vote
         };
-        let relabel = |message: &Arc<Sent>| match &**message {
+        let relabel = |message: &Arc<PeerMessage>| match &**message {
             Message::Engine(inner) if inner.instance != instance => None,
             Message::Engine(EngineMessage { body: Body::Prepare(vote), .. }) => {
                 Some(Body::Prepare(moved(vote)))

@@ -2,14 +2,14 @@
 //! instance.
 
 use super::{Adversary, Behaviour};
-use crate::process::{Engine, Sent};
+use crate::process::{Engine, PeerMessage};
 use quorate_protocol::wire::{Body, Message as EngineMessage, ReinstateVote};
 use quorate_replica::Message;
 use quorate_types::{ReplicaId, View, lanes::owner_of};
 
 impl Adversary {
     /// Decides whether to hide a message from the replica, which then never references its batch.
-    pub(crate) fn ignores(&mut self, engine: &Engine, message: &Sent) -> bool {
+    pub(crate) fn ignores(&mut self, engine: &Engine, message: &PeerMessage) -> bool {
         let Message::Engine(EngineMessage { instance, .. }) = message else { return false };
         let is_victim = |owner| owner != self.me && self.deceived.contains(&owner);
         owner_of(*instance).is_some_and(is_victim)
@@ -18,7 +18,7 @@ impl Adversary {
     }
 
     /// May vote to return every known lane to its owner, in the highest possible view.
-    pub(super) fn vote_to_reinstate_all(&mut self) -> Option<Sent> {
+    pub(super) fn vote_to_reinstate_all(&mut self) -> Option<PeerMessage> {
         if !self.cluster.engine.has_lanes() || !self.decides_to(Behaviour::Boast, 500) {
             return None;
         }
@@ -35,7 +35,7 @@ impl Adversary {
         &mut self,
         engine: &Engine,
         to: ReplicaId,
-        message: &Sent,
+        message: &PeerMessage,
     ) -> bool {
         let Message::Engine(EngineMessage { instance, body }) = message else { return false };
         if !matches!(body, Body::PrePrepare(_) | Body::Payload(_) | Body::Decided(_)) {

@@ -1,7 +1,7 @@
 //! False view-change messages that a trusted counter does not prevent.
 
 use super::{Adversary, Behaviour, forge::unsigned};
-use crate::process::Sent;
+use crate::process::PeerMessage;
 use quorate_protocol::wire::{
     Ballot, Body, Fetch, Header, HybsterViewChange, Message as EngineMessage, Payload, Prepared,
     digest_of,
@@ -46,7 +46,7 @@ impl Adversary {
 }
 
 /// Returns the invented payload, if the message requests it.
-pub(super) fn invented_payload(message: &Sent) -> Option<Sent> {
+pub(super) fn invented_payload(message: &PeerMessage) -> Option<PeerMessage> {
     let Message::Engine(EngineMessage { instance, body: Body::Fetch(Fetch { slot, digest }) }) =
         *message
     else {

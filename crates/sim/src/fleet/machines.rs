@@ -1,13 +1,13 @@
 //! The event loop of a load run.
 
-use super::{Answer, Incident, Load, Setting};
+use super::{Answer, FleetConfig, Incident, LoadReport};
 use crate::{
     charge,
     cluster::{Cluster, Tuning},
     cost::{Costs, Cpu, Work},
     describe::describe,
     keys::Signatures,
-    process::{self, Act, Process, Sent, StartOptions, TimerName},
+    process::{self, Action, PeerMessage, Process, StartOptions, TimerName},
     rng::Rng,
     transport::{Hop, Stage, Transport},
 };
@@ -51,7 +51,7 @@ struct Machine {
 }
 
 enum Input {
-    Deliver { from: ReplicaId, message: Arc<Sent> },
+    Deliver { from: ReplicaId, message: Arc<PeerMessage> },
     Timer { timer: TimerName, armed: u64 },
     DiskDone,
     LinkDown(ReplicaId),
@@ -60,15 +60,15 @@ enum Input {
 
 enum Event {
     Input { index: usize, input: Input },
-    Done { index: usize, actions: Vec<Act> },
-    Hop { link: (usize, usize), message: Arc<Sent>, bytes: u64, stage: Stage },
+    Done { index: usize, actions: Vec<Action> },
+    Hop { link: (usize, usize), message: Arc<PeerMessage>, bytes: u64, stage: Stage },
     Request { index: usize },
     Incident { replica: ReplicaId, incident: Incident },
 }
 
 /// The machines, links and clients of a load run.
 pub(super) struct Fleet<'a> {
-    setting: &'a Setting,
+    setting: &'a FleetConfig,
     costs: Costs,
     machines: Vec<Machine>,
     transport: Transport,
@@ -82,7 +82,7 @@ pub(super) struct Fleet<'a> {
 }
 
 impl<'a> Fleet<'a> {
-    pub(super) fn start(setting: &'a Setting) -> Result<Self, String> {
+    pub(super) fn start(setting: &'a FleetConfig) -> Result<Self, String> {
         let tuning = Tuning {
             window: 128,
             replay_window: 600_000,
@@ -138,7 +138,7 @@ impl<'a> Fleet<'a> {
     }
 
     /// Runs until enough requests are answered or the time is up.
-    pub(super) fn run(mut self) -> Result<Load, String> {
+    pub(super) fn run(mut self) -> Result<LoadReport, String> {
         while self.events.first_key_value().is_some_and(|((time, _), _)| *time <= BEGIN) {
             self.step()?;
         }
@@ -160,7 +160,7 @@ impl<'a> Fleet<'a> {
         }
         let ran = self.now.since(BEGIN).as_secs_f64();
         let busy = self.machines.iter().map(|machine| machine.busy.as_secs_f64() / ran);
-        Ok(Load {
+        Ok(LoadReport {
             busiest: busy.fold(0.0, f64::max),
             sent_bytes: self.machines.iter().map(|machine| machine.sent).collect(),
             answers: self.answers,
@@ -222,8 +222,8 @@ impl<'a> Fleet<'a> {
         let actions = machine.handle(now, input, &mut work);
         let mut entries = 0;
         for action in &actions {
-            charge::act(replica(index), action, &mut work);
-            if let Act::Appended { items, .. } = action {
+            charge::add_action(replica(index), action, &mut work);
+            if let Action::Appended { items, .. } = action {
                 entries += u32::try_from(items.len()).unwrap_or(u32::MAX);
             }
         }
@@ -258,11 +258,11 @@ impl<'a> Fleet<'a> {
         self.submit_input(index, input);
     }
 
-    fn perform(&mut self, index: usize, actions: Vec<Act>) -> Result<(), String> {
+    fn perform(&mut self, index: usize, actions: Vec<Action>) -> Result<(), String> {
         for action in actions {
             match action {
-                Act::Send { to, message } => self.send_message(index, &to, &Arc::from(message)),
-                Act::Timer { timer, after } => {
+                Action::Send { to, message } => self.send_message(index, &to, &Arc::from(message)),
+                Action::Timer { timer, after } => {
                     self.sequence += 1;
                     let armed = self.sequence;
                     let Some(after) = after else {
@@ -273,30 +273,30 @@ impl<'a> Fleet<'a> {
                     let input = Input::Timer { timer, armed };
                     self.schedule(self.now.plus(after), Event::Input { index, input });
                 }
-                Act::Work(work) => {
+                Action::Disk(work) => {
                     let duration = match work {
-                        process::Work::Write => Duration::ZERO,
-                        process::Work::Sync | process::Work::Wait => FSYNC,
+                        process::DiskWork::Write => Duration::ZERO,
+                        process::DiskWork::Sync | process::DiskWork::Wait => FSYNC,
                     };
                     let input = Input::DiskDone;
                     self.schedule(self.now.plus(duration), Event::Input { index, input });
                 }
-                Act::Reply { ticket, reply: Reply::Certified(_) | Reply::Earlier(_) } => {
+                Action::Reply { ticket, reply: Reply::Certified(_) | Reply::Earlier(_) } => {
                     if let Some(sent_at) = self.sent_at.remove(&ticket) {
                         let (at, took) = (self.now.since(BEGIN), self.now.since(sent_at));
-                        self.answers.push(Answer { at, took, gateway: index });
+                        self.answers.push(Answer { at, latency: took, gateway: index });
                         self.send_request(index);
                     }
                 }
-                Act::Reply { reply, .. } => return Err(format!("a request got {reply:?}")),
-                Act::Halt(halt) => return Err(format!("a replica halted: {halt:?}")),
+                Action::Reply { reply, .. } => return Err(format!("a request got {reply:?}")),
+                Action::Halt(halt) => return Err(format!("a replica halted: {halt:?}")),
                 _ => {}
             }
         }
         Ok(())
     }
 
-    fn send_message(&mut self, from: usize, to: &To, message: &Arc<Sent>) {
+    fn send_message(&mut self, from: usize, to: &To, message: &Arc<PeerMessage>) {
         let receivers: Vec<usize> = match to {
             To::All => (0..self.machines.len()).collect(),
             To::Group(group) => group.iter().map(|it| usize::from(it.0)).collect(),
@@ -318,7 +318,13 @@ impl<'a> Fleet<'a> {
         }
     }
 
-    fn schedule_hop(&mut self, link: (usize, usize), message: Arc<Sent>, bytes: u64, hop: Hop) {
+    fn schedule_hop(
+        &mut self,
+        link: (usize, usize),
+        message: Arc<PeerMessage>,
+        bytes: u64,
+        hop: Hop,
+    ) {
         let Hop { at: time, stage } = hop;
         self.schedule(time, Event::Hop { link, message, bytes, stage });
     }
@@ -343,7 +349,7 @@ impl Machine {
         charge::round(cpu, process.domain(), messages)
     }
 
-    fn handle(&mut self, now: Time, input: Input, work: &mut Work) -> Vec<Act> {
+    fn handle(&mut self, now: Time, input: Input, work: &mut Work) -> Vec<Action> {
         let mut actions = Vec::new();
         match input {
             Input::Deliver { from, message } if self.process.replica().wants(from, &message) => {
@@ -356,7 +362,7 @@ impl Machine {
                 self.process.handle(now, ReplicaInput::Timer(timer), &mut actions);
             }
             Input::Deliver { .. } | Input::Timer { .. } => {}
-            Input::DiskDone => self.process.worked(&mut actions),
+            Input::DiskDone => self.process.on_disk_done(&mut actions),
             Input::LinkDown(peer) => {
                 self.process.handle(now, ReplicaInput::Link { peer, up: false }, &mut actions)
             }

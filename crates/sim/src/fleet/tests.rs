@@ -1,16 +1,16 @@
 use super::*;
 
 /// Configures one client and one region, so that each request is its own batch.
-fn one_by_one(engine: EngineKind, replicas: u16, requests: usize) -> Setting {
-    let mut setting = Setting::worldwide(engine, replicas);
+fn one_by_one(engine: EngineKind, replicas: u16, requests: usize) -> FleetConfig {
+    let mut setting = FleetConfig::worldwide(engine, replicas);
     setting.regions.truncate(1);
-    Setting { clients: 1, requests, view_timeout: Duration::from_millis(800), ..setting }
+    FleetConfig { clients: 1, requests, view_timeout: Duration::from_millis(800), ..setting }
 }
 
 #[test]
 fn the_uplink_of_the_primary_limits_pbft_but_not_lanes() {
     let load = |engine| {
-        let mut setting = Setting::worldwide(engine, 7);
+        let mut setting = FleetConfig::worldwide(engine, 7);
         // The links are slow enough to be the bottleneck.
         (setting.bits_per_s, setting.clients, setting.requests) = (20_000_000, 420, 2_500);
         setting.run().unwrap()
@@ -28,8 +28,9 @@ fn the_uplink_of_the_primary_limits_pbft_but_not_lanes() {
 fn a_slow_replica_barely_delays_the_clients_of_others() {
     let latency = |times| {
         let incidents = vec![(Duration::ZERO, 6, Incident::Slowed(times))];
-        let setting = Setting::worldwide(EngineKind::DqPbft, 7);
-        let load = Setting { clients: 140, requests: 2_000, incidents, ..setting }.run().unwrap();
+        let setting = FleetConfig::worldwide(EngineKind::DqPbft, 7);
+        let load =
+            FleetConfig { clients: 140, requests: 2_000, incidents, ..setting }.run().unwrap();
         (0..6).map(|gateway| load.median(|at| at == gateway)).sum::<Duration>()
     };
     let (even, uneven) = (latency(1), latency(10));
@@ -57,7 +58,7 @@ fn a_withheld_commit_or_exec_proof_costs_no_view_change() {
     for (engine, collector) in [(EngineKind::LinearHybster, 0), (EngineKind::Destiny, 2)] {
         for (kind, requests) in [("Collected", 20), ("ExecProof", 300)] {
             let incidents = vec![(Duration::ZERO, collector, Incident::Withholds(kind))];
-            let load = Setting { incidents, ..one_by_one(engine, 3, requests) }.run().unwrap();
+            let load = FleetConfig { incidents, ..one_by_one(engine, 3, requests) }.run().unwrap();
             assert_eq!(load.answers.len(), requests, "{engine:?}, {kind}");
             assert!(!load.messages.contains_key("HybsterViewChange"), "{engine:?}, {kind}");
         }
@@ -68,8 +69,8 @@ fn a_withheld_commit_or_exec_proof_costs_no_view_change() {
 fn deputies_replace_a_collector_without_all_to_all_messages() {
     for (withheld, votes) in [("Collected", "Commit"), ("ExecProof", "Cosign")] {
         let incidents = vec![(Duration::ZERO, 0, Incident::Withholds(withheld))];
-        let setting = Setting { incidents, ..one_by_one(EngineKind::LinearHybster, 19, 10) };
-        let Load { answers, messages, .. } = setting.run().unwrap();
+        let setting = FleetConfig { incidents, ..one_by_one(EngineKind::LinearHybster, 19, 10) };
+        let LoadReport { answers, messages, .. } = setting.run().unwrap();
         assert_eq!((answers.len(), messages.get("HybsterViewChange")), (10, None));
         assert!(messages[withheld] > 0 && messages[votes] < 10 * 18 * 5, "{messages:?}");
     }
@@ -77,7 +78,7 @@ fn deputies_replace_a_collector_without_all_to_all_messages() {
 
 #[test]
 fn many_lanes_send_each_batch_once_over_long_distances() {
-    let setting = Setting { requests: 60, ..Setting::worldwide(EngineKind::DqPbft, 16) };
+    let setting = FleetConfig { requests: 60, ..FleetConfig::worldwide(EngineKind::DqPbft, 16) };
     let messages = setting.run().unwrap().messages;
     let repeated = messages.get("Decided").copied().unwrap_or(0);
     assert!(repeated * 20 < messages["PrePrepare"], "{messages:?}");
@@ -88,8 +89,8 @@ fn many_lanes_send_each_batch_once_over_long_distances() {
 fn a_primary_queues_no_more_proposals_than_arrive_in_time() {
     // Sending all proposals at once would take 2.4 s.
     let (payload, batch, clients, time_max) = (512 << 10, 1, 96, Duration::from_secs(10));
-    let setting = Setting::worldwide(EngineKind::Pbft, 4);
-    let setting = Setting { payload, batch, clients, time_max, requests: 130, ..setting };
-    let load = Setting { bits_per_s: 500_000_000, ..setting }.run().unwrap();
+    let setting = FleetConfig::worldwide(EngineKind::Pbft, 4);
+    let setting = FleetConfig { payload, batch, clients, time_max, requests: 130, ..setting };
+    let load = FleetConfig { bits_per_s: 500_000_000, ..setting }.run().unwrap();
     assert_eq!(load.answers.len(), 130);
 }

@@ -6,7 +6,7 @@ use quorate_sim::{
     client::Operation,
     counters::CounterFault,
     instance::InstanceFault,
-    journal::recorded,
+    journal::run_recorded,
     machine_id::MachineId,
     plan::Fault,
     record,
@@ -33,7 +33,7 @@ fn seeds_of(mix: Mix, engine: EngineKind, range: std::ops::Range<u64>) -> Outcom
         for failed in summary.failed.iter().take(8) {
             let plan = options.plan(failed.seed);
             let path = format!("{folder}/{}-{}.txt", engine.name(), failed.seed);
-            std::fs::write(path, recorded(plan).1.to_string()).unwrap();
+            std::fs::write(path, run_recorded(plan).1.to_string()).unwrap();
         }
     }
     let failed: Vec<String> = summary.failed.iter().map(|failed| failed.repeat()).collect();
@@ -166,7 +166,7 @@ fn when_all_counters_are_gone_nothing_is_ordered_before_all_machines_are_back() 
 #[test]
 fn a_disk_that_is_lost_with_all_counters_does_not_stop_the_cluster() {
     for engine in [EngineKind::Hybster, EngineKind::Destiny] {
-        let mut plan = Scenario::named("lost-disk").unwrap().plan_under(engine, 0, Some(3));
+        let mut plan = Scenario::named("lost-disk").unwrap().plan_with_engine(engine, 0, Some(3));
         let (machines, down) = (vec![MachineId(0), MachineId(1)], Duration::from_millis(100));
         plan.faults.push((at_ms(501), Fault::Crash { machines, power: true, down, empty: false }));
         assert_eq!(record(plan).0.failures, [], "{engine:?}");
@@ -181,7 +181,7 @@ fn seeds_from_the_environment_pass() {
     let engine = std::env::var("QUORATE_ENGINE").unwrap_or_else(|_| "hybster".to_owned());
     let range = std::env::var("QUORATE_SEED").unwrap();
     let (first, end) = range.split_once("..").unwrap();
-    let engine = EngineKind::named(&engine).unwrap();
+    let engine = EngineKind::from_name(&engine).unwrap();
     let mix = std::env::var("QUORATE_MIX").unwrap_or_else(|_| "swarm".to_owned());
     let mix = Mix::ALL.into_iter().find(|known| known.name() == mix).unwrap();
     println!("{:#?}", seeds_of(mix, engine, first.parse().unwrap()..end.parse().unwrap()));
@@ -189,7 +189,7 @@ fn seeds_from_the_environment_pass() {
 
 #[test]
 fn a_swarm_has_as_many_faulty_replicas_as_the_engine_survives() {
-    let plan = |engine| Scenario::named("swarm").unwrap().plan_under(engine, 1, Some(7));
+    let plan = |engine| Scenario::named("swarm").unwrap().plan_with_engine(engine, 1, Some(7));
     assert_eq!(
         [EngineKind::Pbft, EngineKind::Destiny].map(|it| plan(it).roles.faulty.len()),
         [2, 3]
@@ -207,7 +207,7 @@ fn faulty_service_instances_violate_nothing() {
 /// answers.
 fn count_no_agreement(seed: u64, change: impl Fn(&mut Plan)) -> usize {
     let mut plan =
-        Scenario::named("copies").unwrap().plan_under(EngineKind::Hybster, seed, Some(3));
+        Scenario::named("copies").unwrap().plan_with_engine(EngineKind::Hybster, seed, Some(3));
     (plan.clients, plan.requests) = (1, 20);
     change(&mut plan);
     let (outcome, trace) = record(plan);
@@ -248,7 +248,7 @@ fn a_primary_that_leaves_out_a_report_spoils_one_answer_at_most() {
 #[test]
 fn a_replica_that_lost_its_disk_does_not_report_on_a_slot_again() {
     let scenario = Scenario::named("swarm-copies").unwrap();
-    assert_eq!(record(scenario.plan_under(EngineKind::Hybster, 109, Some(3))).0.failures, []);
+    assert_eq!(record(scenario.plan_with_engine(EngineKind::Hybster, 109, Some(3))).0.failures, []);
 }
 
 /// In these seeds, Byzantine replicas leave a view without telling the next primary, or withhold
@@ -261,7 +261,8 @@ fn a_correct_primary_can_start_its_view() {
         (EngineKind::Destiny, 280, 9),
         (EngineKind::Hybster, 647, 3),
     ] {
-        let plan = Scenario::named("swarm-leaders").unwrap().plan_under(engine, seed, Some(n));
+        let plan =
+            Scenario::named("swarm-leaders").unwrap().plan_with_engine(engine, seed, Some(n));
         assert!(plan.checks_blame);
         assert_eq!(record(plan).0.failures, [], "seed {seed}");
     }

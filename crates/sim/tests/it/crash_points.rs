@@ -1,21 +1,22 @@
 //! Visits a sample of the crash points. `quorate sim crash-points` visits all of them.
 
 use quorate_protocol::EngineKind;
-use quorate_sim::crash_points::{Course, Effort, Report, crash_points};
+use quorate_sim::crash_points::{CrashOptions, CrashReport, CrashScenario, crash_points};
 use std::num::NonZero;
 
 /// Runs all scenarios, and prints the number of crashes at each site.
-fn visit(engine: EngineKind, one_in: u64, losses: u64) -> Report {
+fn visit(engine: EngineKind, one_in: u64, losses: u64) -> CrashReport {
     let threads = std::thread::available_parallelism().unwrap_or(NonZero::<usize>::MIN);
-    let mut sum = Report::default();
-    for scenario in Course::ALL {
-        let report = crash_points(scenario, Effort { engine, one_in, at: None, losses, threads });
+    let mut sum = CrashReport::default();
+    for scenario in CrashScenario::ALL {
+        let report =
+            crash_points(scenario, CrashOptions { engine, one_in, at: None, losses, threads });
         let (name, points, passed) = (scenario.name(), report.points, report.passed);
-        println!("{name}: {points} crashes at {passed} places: {:?}", report.places);
+        println!("{name}: {points} crashes at {passed} places: {:?}", report.sites);
         assert!(points > 0, "{name} visited nothing");
-        sum.absorb(report);
+        sum.merge(report);
     }
-    println!("{} crashes in all: {:?}", sum.points, sum.places);
+    println!("{} crashes in all: {:?}", sum.points, sum.sites);
     let failed = sum.failures.len();
     sum.failures.truncate(5);
     assert_eq!(failed, 0, "{:#?}", sum.failures);

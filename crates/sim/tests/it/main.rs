@@ -208,7 +208,7 @@ fn failing_and_corrupting_disks_violate_nothing() {
         assert_eq!(outcome.failures, Vec::new(), "seed {seed}");
         sum.merge(outcome);
     }
-    let operation_faults = memory_disk::Fault::ALL.map(memory_disk::Fault::name);
+    let operation_faults = memory_disk::InjectedFault::ALL.map(memory_disk::InjectedFault::name);
     let others =
         ["disk-full", "disk-read-only", "disk-torn", "disk-rot", "disk-slow", "fsync-ignored"];
     for name in operation_faults.into_iter().chain(others) {

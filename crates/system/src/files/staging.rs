@@ -73,7 +73,7 @@ impl Staging {
     ///
     /// # Errors
     /// The same as for [`Self::begin`].
-    pub fn settle(dir: &Path, label: &str) -> io::Result<()> {
+    pub fn recover(dir: &Path, label: &str) -> io::Result<()> {
         match dir.join(Self::name(label)).exists() {
             true => Self::begin(dir, label).map(drop),
             false => Ok(()),
@@ -232,11 +232,11 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let root = home.path().join(Staging::name("x"));
         write(&root.join("new"));
-        Staging::settle(home.path(), "x").unwrap();
+        Staging::recover(home.path(), "x").unwrap();
         assert!(names(home.path()).is_empty());
         write(&root.join("ready"));
         fs::rename(root.join("ready/keys"), home.path().join("keys")).unwrap();
-        Staging::settle(home.path(), "x").unwrap();
+        Staging::recover(home.path(), "x").unwrap();
         assert_eq!(names(home.path()), ["a.txt", "keys"]);
     }
 

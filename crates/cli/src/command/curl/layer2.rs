@@ -106,9 +106,9 @@ impl Curl {
         let first = first.filter(|first| verify_response(trusted, first, &response).is_ok());
         let sent = first.as_ref().unwrap_or(sent);
         self.save(sent, &response, endpoint)?;
-        let report = verify_response(trusted, sent, &response)?.after(elapsed);
+        let report = verify_response(trusted, sent, &response)?.with_elapsed(elapsed);
         self.print(&report, endpoint, &response, console);
-        crate::trust::keep(trusted, &url.endpoint, console)?;
+        crate::trust::pin_on_first_use(trusted, &url.endpoint, console)?;
         Ok(Exit::Done)
     }
 }

@@ -3,7 +3,7 @@
 use super::cluster::Replica;
 use crate::{console::Console, http};
 use quorate_client::{Endpoint, Url};
-use quorate_config::PROGRAM;
+use quorate_config::PROGRAM_SERVICE;
 use quorate_gateway::InstanceStatus;
 use serde_json::{Value, json};
 use std::{
@@ -37,7 +37,7 @@ pub(super) struct InstanceState {
 
 /// Returns whether a replica runs its instance's program itself.
 pub(super) fn runs_program(replica: &Replica) -> bool {
-    replica.config.file().service == PROGRAM
+    replica.config.file().service == PROGRAM_SERVICE
 }
 
 /// Fetches the state of a replica's instance. Returns `None` if the replica does not report one.
@@ -48,9 +48,9 @@ pub(super) async fn fetch_state(operations: SocketAddr) -> Option<InstanceState>
     let status: InstanceStatus = serde_json::from_value(status.get("copy")?.clone()).ok()?;
     let problem =
         status.code.zip(status.reason).map(|(code, reason)| InstanceProblem { code, reason });
-    let keeps_differing = status.standing == "stopped"
+    let keeps_differing = status.state == "stopped"
         || status.difference.is_some_and(|it| it.attempts >= ATTEMPTS_AWAITED);
-    Some(InstanceState { in_step: status.standing == "in-step", keeps_differing, problem })
+    Some(InstanceState { in_step: status.state == "in-step", keeps_differing, problem })
 }
 
 /// Returns the URLs of the externally started instances that accept no connection.

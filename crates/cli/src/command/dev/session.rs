@@ -13,14 +13,14 @@ use crate::{
     },
 };
 use quorate_client::Endpoint;
-use quorate_config::init::ProgramChoice;
-use quorate_crypto::{CommonSecret, Share};
-use quorate_host::agreed::Agreed;
+use quorate_config::init::ProgramSpec;
+use quorate_crypto::{CommonSecret, SecretShare};
+use quorate_host::agreed::AgreedValues;
 use quorate_session::{
-    door::Door,
-    front::Front,
-    gate::{AUDIT_LOG, Database, Gate, Options},
-    seal::{CLIENT_KEYS, TierKey, make_keys},
+    auth::{CLIENT_KEYS, InstanceKey, generate_keys},
+    client_side::ClientSide,
+    gate::{AUDIT_LOG, Database, Gate, GateOptions},
+    sidecar::Sidecar,
 };
 use quorate_system::clock::wall_clock;
 use serde_json::json;
@@ -101,15 +101,15 @@ fn gate_address(port: u16) -> SocketAddr {
     others.find(|it| is_closed && std::net::TcpListener::bind(it).is_ok()).unwrap_or(wanted)
 }
 
-fn gate_options(port: u16, upstream: Database, replicas: u16, folder: &Path) -> Options {
-    Options {
+fn gate_options(port: u16, upstream: Database, replicas: u16, folder: &Path) -> GateOptions {
+    GateOptions {
         listen: gate_address(port),
         upstream,
         reader: None,
         tls: None,
         keys: Vec::new(),
         replicas,
-        folder: folder.join("gate"),
+        dir: folder.join("gate"),
         connections_max: 20,
         vote_timeout: Duration::from_secs(10),
         idle_timeout: Duration::from_secs(60),
@@ -153,9 +153,10 @@ async fn serve(dev: &Dev, folder: &Path, console: &Console) -> Result<(), Failur
             fs::create_dir_all(folder).map_err(|error| Failure::file(folder, &error))?;
             options.save = Some(folder.clone());
         }
-        let front = Front::open(options).await.map_err(|error| session::front_failure(&error))?;
+        let front =
+            ClientSide::open(options).await.map_err(|error| session::front_failure(&error))?;
         print_ready(console, &choice, folder, front.address(), &started);
-        let (mut front_incidents, set_endpoint) = (front.incidents(), front.mover());
+        let (mut front_incidents, set_endpoint) = (front.incidents(), front.endpoint_setter());
         tokio::spawn(front.run());
         loop {
             tokio::select! {
@@ -189,7 +190,7 @@ impl Sidecars {
         if is_sealed && !keys.exists() {
             // A run that fails half-way must not leave a folder with some of the keys.
             crate::files::create_one(&keys, |staged| {
-                make_keys(staged, n).map_err(|error| Failure::failed(error.code(), error))
+                generate_keys(staged, n).map_err(|error| Failure::failed(error.code(), error))
             })?;
         }
         Ok(Self { keys: is_sealed.then_some(keys), running: BTreeMap::new() })
@@ -198,10 +199,10 @@ impl Sidecars {
     /// Starts or replaces an instance's sidecar, and returns the endpoint for the client side.
     async fn attach(&mut self, id: u16, instance: &Endpoint) -> Result<Endpoint, Failure> {
         let Some(keys) = &self.keys else { return Ok(instance.clone()) };
-        let key = TierKey::read(&keys.join(format!("r{id}.key")));
+        let key = InstanceKey::read(&keys.join(format!("r{id}.key")));
         let key = key.map_err(|error| Failure::failed(error.code(), error))?;
         let listen = SocketAddr::from(([127, 0, 0, 1], 0));
-        let sidecar = Door::open(listen, instance.clone(), key, session::BODY_BYTES_MAX).await;
+        let sidecar = Sidecar::open(listen, instance.clone(), key, session::BODY_BYTES_MAX).await;
         let sidecar = sidecar.map_err(|error| Failure::failed("session-listen", error))?;
         let endpoint = Endpoint::parse(&sidecar.address().to_string());
         let old = self.running.insert(id, tokio::spawn(sidecar.run()).abort_handle());
@@ -214,7 +215,7 @@ impl Sidecars {
     /// Gives the client side its keys, if requests are sealed.
     fn add_client_keys(
         &self,
-        options: &mut quorate_session::front::Options,
+        options: &mut quorate_session::client_side::ClientSideOptions,
     ) -> Result<(), Failure> {
         if let Some(keys) = &self.keys {
             options.keys = session::read_client_keys(&keys.join(CLIENT_KEYS))?;
@@ -244,7 +245,7 @@ async fn wait_until_started(
 /// Plans the instances. Each gets the gate as its database, and cannot reach the real database or
 /// the other instances' files.
 fn plan_instances(
-    choice: &ProgramChoice,
+    choice: &ProgramSpec,
     folder: &Path,
     gate: &Gate,
     n: u16,
@@ -254,7 +255,8 @@ fn plan_instances(
     fs::create_dir_all(&keys).map_err(|error| Failure::file(&keys, &error))?;
     if CommonSecret::read(&keys).is_err() {
         crate::files::create(&keys, "common", |folder| {
-            let created = Share::generate().and_then(|it| CommonSecret::of([&it]).create(folder));
+            let created = SecretShare::generate()
+                .and_then(|it| CommonSecret::from_shares([&it]).create(folder));
             created.map_err(|error| Failure::failed(error.code(), error))
         })?;
     }
@@ -269,7 +271,7 @@ fn plan_instances(
             &gate.url(id).unwrap_or_default(),
             home(id),
             &modules,
-            Agreed::at_the_beginning(keys.clone(), start_ms),
+            AgreedValues::at_genesis(keys.clone(), start_ms),
             Blocked { paths, ports: closed_ports.clone() },
         )
     };
@@ -278,7 +280,7 @@ fn plan_instances(
 
 fn print_ready(
     console: &Console,
-    choice: &ProgramChoice,
+    choice: &ProgramSpec,
     folder: &Path,
     address: SocketAddr,
     instances: &[Endpoint],

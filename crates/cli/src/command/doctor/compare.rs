@@ -1,7 +1,7 @@
 //! Compares two responses that should be equal: status, headers and body.
 
 use super::cause::Cause;
-use quorate_host::canonical;
+use quorate_host::canonical_json;
 use quorate_types::Response;
 use serde_json::Value;
 use std::{
@@ -137,7 +137,8 @@ fn compare_bodies(a: &Response, b: &Response, ports: [u16; 2], out: &mut Vec<Dif
     if let (Some(x), Some(y)) = (json(a), json(b)) {
         let before = out.len();
         compare_json("$", &x, &y, ports, out);
-        let is_same_value = canonical(&a.body).is_some_and(|a| Some(a) == canonical(&b.body));
+        let is_same_value =
+            canonical_json(&a.body).is_some_and(|a| Some(a) == canonical_json(&b.body));
         // If the values are equal, the formatting differs: of the document, a number or a string.
         let cause = if is_same_value { Cause::Spelling } else { Cause::Unknown };
         if out.len() > before {

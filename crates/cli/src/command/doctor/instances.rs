@@ -2,20 +2,20 @@
 
 use super::{cause::INSTANCE_NAMES, compare::CallResult};
 use crate::{
-    arguments::parse_instance,
+    arguments::parse_instance_url,
     failure::Failure,
-    files::{fresh_folder, remove_folder},
+    files::{create_temp_folder, remove_folder},
 };
 use quorate_client::Endpoint;
 use quorate_config::{
     InstanceTable,
-    init::{PROGRAM_CALL_TIMEOUT_MS, ProgramChoice},
+    init::{PROGRAM_CALL_TIMEOUT_MS, ProgramSpec},
 };
-use quorate_crypto::{CommonSecret, Share};
+use quorate_crypto::{CommonSecret, SecretShare};
 use quorate_host::{
-    Rules, ServiceInstance,
-    agreed::Agreed,
-    program::{Exceptions, Port, Program as ManagedProgram, ProgramPlan},
+    CallRules, ServiceInstance,
+    agreed::AgreedValues,
+    program::{Port, Program as ManagedProgram, ProgramPlan, SandboxExceptions},
 };
 use quorate_proof::Coverage;
 use quorate_types::{Call, Digest, Index, Request, UnixMillis};
@@ -70,7 +70,7 @@ pub(super) enum Service {
     /// A shell command that contains `{port}`.
     Shell(String),
     /// A program that starts the way a replica starts it (`--run`).
-    Managed(ProgramChoice),
+    Managed(ProgramSpec),
     /// The URL of instances that already run. It contains `{i}`.
     Running(String),
 }
@@ -109,18 +109,19 @@ pub(super) struct Launcher {
     dir: PathBuf,
     created: Instant,
     /// The values that all replicas give to the programs that they start.
-    agreed: Agreed,
+    agreed: AgreedValues,
 }
 
 impl Launcher {
     /// Creates the directory. The agreed time of the instances starts at `first_time`.
     pub(super) fn new(first_time: UnixMillis) -> Result<Self, Failure> {
-        let dir = fresh_folder("quorate-doctor")?;
+        let dir = create_temp_folder("quorate-doctor")?;
         let keys = dir.join("keys");
         fs::create_dir(&keys).map_err(|error| Failure::file(&keys, &error))?;
-        let secret = Share::generate().and_then(|share| CommonSecret::of([&share]).create(&keys));
+        let secret = SecretShare::generate()
+            .and_then(|share| CommonSecret::from_shares([&share]).create(&keys));
         secret.map_err(|error| Failure::failed(error.code(), error))?;
-        let agreed = Agreed::at_the_beginning(keys, first_time.0);
+        let agreed = AgreedValues::at_genesis(keys, first_time.0);
         Ok(Self { dir, created: Instant::now(), agreed })
     }
 
@@ -130,7 +131,7 @@ impl Launcher {
         service: &Service,
         number: usize,
         start_timeout: Duration,
-        rules: &Rules,
+        rules: &CallRules,
     ) -> Result<Instance, Failure> {
         if number > 0 {
             tokio::time::sleep_until(self.created + SECOND_INSTANCE_DELAY).await;
@@ -140,12 +141,12 @@ impl Launcher {
             Service::Managed(choice) => {
                 let program =
                     managed.insert(ManagedProgram::new(self.plan(choice, number, start_timeout)));
-                let started = program.start_anew().await;
+                let started = program.restart().await;
                 (started.map_err(|error| Failure::failed(error.code(), error))?, None)
             }
             Service::Running(pattern) => {
                 let url = pattern.replace("{i}", &number.to_string());
-                let url = parse_instance(&url)?;
+                let url = parse_instance_url(&url)?;
                 if url.path != "/" || url.query != "?" {
                     let message = format!("`{pattern}` must not have a path or a query");
                     return Err(Failure::usage("doctor-service", message));
@@ -172,17 +173,17 @@ impl Launcher {
     }
 
     /// Returns the plan by which the replica with this number would run the program.
-    fn plan(&self, choice: &ProgramChoice, number: usize, start_timeout: Duration) -> ProgramPlan {
+    fn plan(&self, choice: &ProgramSpec, number: usize, start_timeout: Duration) -> ProgramPlan {
         let variables = MACHINE_VARIABLES.iter();
         ProgramPlan {
-            line: choice.run.clone(),
+            command: choice.run.clone(),
             number: u16::try_from(number).unwrap_or(u16::MAX),
             files: choice.files.clone(),
             inherits: None,
             home: self.dir.join(INSTANCE_NAMES[number]),
             closed: Vec::new(),
             closed_ports: Vec::new(),
-            exceptions: Exceptions::default(),
+            exceptions: SandboxExceptions::default(),
             variables: variables
                 .map(|(name, values)| ((*name).to_owned(), values[number].to_owned()))
                 .collect(),
@@ -239,7 +240,7 @@ impl Instance {
     /// Stops the program the way a replica does.
     pub(super) async fn stop(&mut self) {
         if let Some(program) = &mut self.managed {
-            program.end().await;
+            program.stop().await;
         }
     }
 
@@ -285,7 +286,7 @@ impl Instance {
                 request: Arc::clone(request),
             };
             if let Some(program) = &mut self.managed {
-                program.begin(call.time);
+                program.begin_request(call.time);
             }
             results.push(self.client.call(&call).await.map_err(|error| error.to_string()));
         }
@@ -322,10 +323,10 @@ impl Drop for ShellProgram {
 }
 
 /// Returns the rules that apply without a configuration. They normalise no part of a response.
-pub(super) fn default_rules(is_managed: bool) -> Rules {
+pub(super) fn default_rules(is_managed: bool) -> CallRules {
     let table = InstanceTable::default();
     let call_timeout_ms = if is_managed { PROGRAM_CALL_TIMEOUT_MS } else { table.call_timeout_ms };
-    Rules {
+    CallRules {
         authority: "doctor.localhost".to_owned(),
         public_urls: Vec::new(),
         chain: quorate_proof::ChainRules::NEWEST,
@@ -334,7 +335,7 @@ pub(super) fn default_rules(is_managed: bool) -> Rules {
         canonical_json: false,
         body_max: BODY_BYTES_MAX,
         call_timeout: Duration::from_millis(call_timeout_ms),
-        own_paths: Vec::new(),
+        reserved_paths: Vec::new(),
     }
 }
 

@@ -12,8 +12,10 @@ use crate::{
 use quorate_client::Endpoint;
 use quorate_proof::{Policy, receipt::layer_members};
 use quorate_rollup::{
-    accusation::{Accusation, Computed, Contradiction, Statement, Tie, Unfounded},
-    run::base::Base,
+    accusation::{
+        Accusation, AccusationError, Contradiction, OrderProof, QuorumOutcome, Statement,
+    },
+    run::base::BaseClient,
 };
 use quorate_types::Wire as _;
 use serde_json::json;
@@ -72,7 +74,7 @@ impl Accuse {
         let policy = Arc::new(trust::read_policy(&path)?);
         block_on(async {
             let gateways = endpoints(&self.gateways)?;
-            let base = Base::new(Arc::clone(&policy), gateways, self.cacert.authorities());
+            let base = BaseClient::new(Arc::clone(&policy), gateways, self.cacert.authorities());
             let mut accusations = self.accusations(&policy, &base).await?;
             let reason = accusations.first().and_then(|it| it.check(&policy).err());
             accusations.retain(|it| it.check(&policy).is_ok());
@@ -92,32 +94,37 @@ impl Accuse {
     }
 
     /// Returns an accusation against each signer. The caller must check which of them hold.
-    async fn accusations(&self, policy: &Policy, base: &Base) -> Result<Vec<Accusation>, Failure> {
+    async fn accusations(
+        &self,
+        policy: &Policy,
+        base: &BaseClient,
+    ) -> Result<Vec<Accusation>, Failure> {
         let own = statements(&self.answer, policy)?;
         if let Some(other) = &self.other {
             let others = statements(other, policy)?;
             let both = own.into_iter().filter_map(|(sequencer, statement)| {
                 let (_, other) = others.iter().find(|(signer, _)| *signer == sequencer)?;
                 let contradiction = Contradiction::Own(other.clone());
-                Some(Accusation { member: sequencer, statement, contradiction })
+                Some(Accusation { sequencer, statement, contradiction })
             });
             return Ok(both.collect());
         }
         let mut all = Vec::new();
         for (sequencer, statement) in own {
-            let computed = self.fetch_outcome(statement.place, policy).await?;
+            let computed = self.fetch_outcome(statement.position, policy).await?;
             let accuse_with = |tie| {
                 let contradiction = Contradiction::Quorum(computed.clone(), tie);
-                Accusation { member: sequencer, statement: statement.clone(), contradiction }
+                Accusation { sequencer, statement: statement.clone(), contradiction }
             };
-            let mut accusation = accuse_with(Tie::Records(Vec::new()));
-            if accusation.check(policy) == Err(Unfounded::Untied) {
+            let mut accusation = accuse_with(OrderProof::Records(Vec::new()));
+            if accusation.check(policy) == Err(AccusationError::OrderUnproven) {
                 let batch = base.batch(&computed.batch).await.ok_or_else(|| {
                     let entry = computed.batch.facts.index;
                     Failure::failed("not-found", format!("no gateway returned entry {entry}"))
                         .hint("pass the replicas' gateways with --gateways")
                 })?;
-                accusation = accuse_with(Tie::in_batch(&batch, sequencer, &statement, policy));
+                accusation =
+                    accuse_with(OrderProof::from_batch(&batch, sequencer, &statement, policy));
             }
             all.push(accusation);
         }
@@ -125,14 +132,18 @@ impl Accuse {
     }
 
     /// Polls the sequencers until one proves the quorum's outcome at a position.
-    async fn fetch_outcome(&self, position: u64, policy: &Policy) -> Result<Computed, Failure> {
+    async fn fetch_outcome(
+        &self,
+        position: u64,
+        policy: &Policy,
+    ) -> Result<QuorumOutcome, Failure> {
         let (from, deadline) = (endpoints(&self.from)?, Instant::now() + self.timeout());
         let authorities = self.cacert.authorities();
         let path = format!("/.well-known/quorate/outcome/{position}");
         loop {
             for endpoint in &from {
                 if let Ok(page) = http::fetch_with(&authorities, endpoint, &path).await
-                    && let Ok(computed) = Computed::from_wire(&page.body, 1 << 20)
+                    && let Ok(computed) = QuorumOutcome::from_wire(&page.body, 1 << 20)
                     && computed.check(position, policy).is_ok()
                 {
                     return Ok(computed);
@@ -151,13 +162,13 @@ impl Accuse {
         &self,
         accusation: &Accusation,
         policy: &Policy,
-        base: &Base,
+        base: &BaseClient,
         console: &Console,
     ) -> Result<(), Failure> {
         let sequencers = layer_members(policy.text()).unwrap_or_default();
-        let name = sequencers.get(usize::from(accusation.member)).map_or("", |it| &it.name);
+        let name = sequencers.get(usize::from(accusation.sequencer)).map_or("", |it| &it.name);
         let file = self.answer.join(format!("evidence-{name}.json"));
-        crate::files::write(&file, accusation.json())?;
+        crate::files::write(&file, accusation.to_json())?;
         let (charge, banned) = (accusation.charge(), self.submit);
         if banned && timeout(self.timeout(), base.accuse(accusation)).await != Ok(true) {
             let message = format!("the replicas did not accept {}", file.display());
@@ -185,6 +196,6 @@ fn endpoints(urls: &[String]) -> Result<Vec<Endpoint>, Failure> {
 
 fn statements(dir: &Path, policy: &Policy) -> Result<Vec<(u8, Statement)>, Failure> {
     let (sent, received) = read_saved(dir)?;
-    Statement::of_answer(policy, &sent, &received)
+    Statement::from_answer(policy, &sent, &received)
         .map_err(|error| Failure::not_verified(error.code(), format!("{}: {error}", dir.display())))
 }

@@ -7,7 +7,7 @@ use super::{
 use crate::verdict::check_age;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{Answer, Call, Client, Endpoint, SendError};
-use quorate_gateway::{Counters, Fetched, Upstream, codes};
+use quorate_gateway::{Counters, ResourceBody, Upstream, codes};
 use quorate_proof::PublicUrl;
 use quorate_types::{Proven, Refusal, Request};
 use std::{
@@ -71,10 +71,11 @@ impl Upstream for VerifyingUpstream {
         self.0.url.get().await
     }
 
-    fn page(&self, path: &str) -> Result<Fetched, Refusal> {
+    fn page(&self, path: &str) -> Result<ResourceBody, Refusal> {
         let inner = &*self.0;
         let text = "text/plain; charset=utf-8";
-        let page = |content_type, body: String| Ok(Fetched { content_type, body: body.into() });
+        let page =
+            |content_type, body: String| Ok(ResourceBody { content_type, body: body.into() });
         match path {
             "policy" => page(text, inner.client.policy().text().to_owned()),
             "readyz" if inner.health.has_healthy_gateway() => page(text, "ready\n".to_owned()),
@@ -143,7 +144,7 @@ impl Inner {
     fn metrics(&self) -> String {
         let mut out = String::new();
         if let Some(counters) = self.counters.get() {
-            counters.write_metrics_of("quorate_proxy", &mut out);
+            counters.write_metrics_with_prefix("quorate_proxy", &mut out);
         }
         self.health.write_metrics(&mut out);
         out

@@ -1,12 +1,12 @@
 //! A sequencer's HTTP interface: responses with receipts, and status pages.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use quorate_gateway::{Promised, SequencerPage, codes};
+use quorate_gateway::{SequencerPage, SequencerResponse, codes};
 use quorate_proof::Policy;
 use quorate_rollup::{
-    member::{Fate, MemberStatus, Role, unconfirmed},
     record::RequestId,
     run::Handle,
+    sequencer::{RequestStatus, Role, SequencerStatus, unconfirmed},
 };
 use quorate_system::metrics::{Kind, single};
 use quorate_types::{Refusal, Request, Wire as _};
@@ -37,11 +37,11 @@ impl SequencerFront {
         let unknown =
             || codes::NOT_FOUND.refusal("this sequencer answered no request with this id");
         let id = RequestId::parse(id).ok_or_else(unknown)?;
-        match self.handle.fate(id).await {
-            Fate::Unknown => Err(unknown()),
-            Fate::Unconfirmed => Err(unconfirmed()),
-            Fate::Final(receipt) => Ok(page(200, TEXT, receipt.text())),
-            Fate::Pending(position) => {
+        match self.handle.request_status(id).await {
+            RequestStatus::Unknown => Err(unknown()),
+            RequestStatus::Unconfirmed => Err(unconfirmed()),
+            RequestStatus::Final(receipt) => Ok(page(200, TEXT, receipt.text())),
+            RequestStatus::Pending(position) => {
                 let body = json!({ "state": "pending", "id": id.to_string(), "place": position });
                 Ok(page(202, JSON, body.to_string()))
             }
@@ -50,18 +50,18 @@ impl SequencerFront {
 
     async fn outcome(&self, position: &str) -> Result<SequencerPage, Refusal> {
         let unknown = || codes::NOT_FOUND.refusal("this sequencer has no proof for that position");
-        let computed = self.handle.computed(position.parse().map_err(|_| unknown())?).await;
+        let computed = self.handle.quorum_outcome(position.parse().map_err(|_| unknown())?).await;
         let body = computed.ok_or_else(unknown)?.to_wire().into();
         Ok(SequencerPage { status: 200, content_type: "application/octet-stream", body })
     }
 
-    async fn status(&self) -> Result<MemberStatus, Refusal> {
+    async fn status(&self) -> Result<SequencerStatus, Refusal> {
         let status = self.handle.status().await;
         status.ok_or_else(|| codes::NOT_READY.refusal("the sequencer is stopping"))
     }
 
     async fn ready(&self) -> Result<SequencerPage, Refusal> {
-        let MemberStatus { role, difference, .. } = self.status().await?;
+        let SequencerStatus { role, difference, .. } = self.status().await?;
         match (role, difference) {
             (_, Some(difference)) => Err(codes::NOT_READY.refusal(difference.reason())),
             (Role::Leading, _) => Ok(page(200, TEXT, "ready\n".to_owned())),
@@ -71,8 +71,16 @@ impl SequencerFront {
 
     async fn status_page(&self) -> Result<SequencerPage, Refusal> {
         let status = self.status().await?;
-        let MemberStatus { role, epoch, leader, paired, soft, settled, unposted_bytes, .. } =
-            status;
+        let SequencerStatus {
+            role,
+            term: epoch,
+            leader,
+            paired,
+            soft,
+            settled,
+            unposted_bytes,
+            ..
+        } = status;
         let mut body = json!({
             "sequencer": &*self.name,
             "origin": self.policy.origin_text(),
@@ -88,14 +96,22 @@ impl SequencerFront {
         });
         if let Some(it) = status.difference {
             body["difference"] =
-                json!({ "place": it.place, "entry": it.entry.0, "reason": it.reason() });
+                json!({ "place": it.position, "entry": it.entry.0, "reason": it.reason() });
         }
         Ok(page(200, JSON, body.to_string()))
     }
 
     async fn metrics(&self) -> Result<SequencerPage, Refusal> {
-        let MemberStatus { role, epoch, paired, soft, settled, unposted_bytes, age_ms, .. } =
-            self.status().await?;
+        let SequencerStatus {
+            role,
+            term: epoch,
+            paired,
+            soft,
+            settled,
+            unposted_bytes,
+            age_ms,
+            ..
+        } = self.status().await?;
         let gauges = [
             ("leading", "Whether this sequencer orders requests", u64::from(role == Role::Leading)),
             ("paired", "Whether a standby also has every answered request", u64::from(paired)),
@@ -115,9 +131,9 @@ impl SequencerFront {
 }
 
 impl quorate_gateway::Sequencer for SequencerFront {
-    async fn send(&self, request: Request, settled: bool) -> Result<Promised, Refusal> {
+    async fn send(&self, request: Request, settled: bool) -> Result<SequencerResponse, Refusal> {
         let retry = settled.then(|| request.clone());
-        let mut answer = self.handle.ask(request).await?;
+        let mut answer = self.handle.submit(request).await?;
         let mut headers = Vec::new();
         if let Some(request) = retry {
             let waited = timeout(FINAL_TIMEOUT, self.handle.wait_final(answer.id)).await;
@@ -128,15 +144,15 @@ impl quorate_gateway::Sequencer for SequencerFront {
                 );
                 Refusal::new(504, "layer2-not-final", detail)
             })?;
-            let Fate::Final(receipt) = status else { return Err(unconfirmed()) };
+            let RequestStatus::Final(receipt) = status else { return Err(unconfirmed()) };
             if (receipt.place, receipt.time) != (answer.receipt.place, answer.receipt.time) {
                 // The first response was rolled back, and the request was ordered again.
-                answer = self.handle.ask(request).await?;
+                answer = self.handle.submit(request).await?;
             }
             headers.push(("quorate-final", format!(":{}:", STANDARD.encode(receipt.text()))));
         }
         headers.push(("quorate-soft", answer.receipt.value()));
-        Ok(Promised { response: answer.response, told: headers })
+        Ok(SequencerResponse { response: answer.response, receipt_headers: headers })
     }
 
     async fn page(&self, path: &str) -> Result<SequencerPage, Refusal> {

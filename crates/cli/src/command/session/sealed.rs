@@ -1,10 +1,10 @@
 //! The sealed session tier: creates keys, runs an instance's sidecar, and checks saved exchanges.
 
 use crate::{
-    arguments::parse_instance,
+    arguments::parse_instance_url,
     console::Console,
     failure::{Exit, Failure},
-    files::{self, fresh_folder, remove_folder},
+    files::{self, create_temp_folder, remove_folder},
     runtime::end_signal,
     session::{
         BODY_BYTES_MAX, TlsArguments,
@@ -13,14 +13,14 @@ use crate::{
     },
 };
 use quorate_client::Endpoint;
-use quorate_config::init::ProgramChoice;
-use quorate_crypto::{CommonSecret, Share};
-use quorate_host::agreed::Agreed;
+use quorate_config::init::ProgramSpec;
+use quorate_crypto::{CommonSecret, SecretShare};
+use quorate_host::agreed::AgreedValues;
 use quorate_session::{
-    door::Door,
+    auth::{CLIENT_KEYS, ClientKey, GATE_KEYS, InstanceKey, KeysError, generate_keys},
     gate::{Database, Relay},
-    saved::Saved,
-    seal::{CLIENT_KEYS, ClientKey, GATE_KEYS, KeysError, TierKey, make_keys},
+    saved::SavedExchange,
+    sidecar::Sidecar,
 };
 use quorate_system::clock::wall_clock;
 use serde_json::json;
@@ -121,7 +121,7 @@ impl SealedArguments {
         console: &Console,
     ) -> Result<Exit, Failure> {
         let keys = self.key.as_deref().unwrap_or(Path::new(""));
-        let key = TierKey::read(&keys.join(TIER_KEY)).map_err(|error| keys_failure(&error))?;
+        let key = InstanceKey::read(&keys.join(TIER_KEY)).map_err(|error| keys_failure(&error))?;
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
         let runtime = runtime.map_err(|error| Failure::failed("runtime", error))?;
         let url = runtime.block_on(self.start_relay(&key))?;
@@ -129,12 +129,12 @@ impl SealedArguments {
             if let Some(url) = url.filter(|_| !console.is_json()) {
                 console.line(format_args!("database {url}"));
             }
-            let program = parse_instance(self.door.as_deref().unwrap_or_default())?.endpoint;
+            let program = parse_instance_url(self.door.as_deref().unwrap_or_default())?.endpoint;
             let (_events, receiver) = mpsc::channel(1);
             let sidecar = serve_sidecar(listen, certificate, program, key, receiver, console);
             return runtime.block_on(sidecar);
         };
-        let home = fresh_folder("quorate-session")?;
+        let home = create_temp_folder("quorate-session")?;
         let instance = self.instance(run, &url.unwrap_or_default(), keys, &home)?;
         let exit = runtime.block_on(async {
             let (events, mut receiver) = mpsc::channel(16);
@@ -158,7 +158,7 @@ impl SealedArguments {
     }
 
     /// Starts the relay from the program to the gate, and returns its URL.
-    async fn start_relay(&self, key: &TierKey) -> Result<Option<String>, Failure> {
+    async fn start_relay(&self, key: &InstanceKey) -> Result<Option<String>, Failure> {
         let Some(url) = &self.database else { return Ok(None) };
         let invalid = |reason: String| {
             Failure::usage("session-database", reason).hint("postgres://r0:PASSWORD@HOST:PORT/NAME")
@@ -202,13 +202,13 @@ impl SealedArguments {
         let files = files.canonicalize().map_err(|error| Failure::file(files, &error))?;
         let keys = keys.canonicalize().map_err(|error| Failure::file(keys, &error))?;
         let choice =
-            ProgramChoice { run: run.to_owned(), files: Some(files), ..ProgramChoice::default() };
+            ProgramSpec { run: run.to_owned(), files: Some(files), ..ProgramSpec::default() };
         TierInstance::new(
             &choice,
             url,
             home.join("program"),
             &home.join("modules"),
-            Agreed::at_the_beginning(keys.clone(), start_ms),
+            AgreedValues::at_genesis(keys.clone(), start_ms),
             Blocked { paths: vec![keys], ports: Vec::new() },
         )
     }
@@ -216,8 +216,8 @@ impl SealedArguments {
 
 /// Creates a folder for each instance, with its own key and the shared secret and start time.
 fn create_key_folders(folder: &Path, replicas: u16) -> Result<(), Failure> {
-    make_keys(folder, replicas).map_err(|error| keys_failure(&error))?;
-    let secret = Share::generate().map(|share| CommonSecret::of([&share]));
+    generate_keys(folder, replicas).map_err(|error| keys_failure(&error))?;
+    let secret = SecretShare::generate().map(|share| CommonSecret::from_shares([&share]));
     let secret = secret.map_err(|error| Failure::failed(error.code(), error))?;
     let start_ms = wall_clock().0;
     for id in 0..replicas {
@@ -237,14 +237,14 @@ async fn serve_sidecar(
     listen: SocketAddr,
     certificate: &TlsArguments,
     program: Endpoint,
-    key: TierKey,
+    key: InstanceKey,
     mut receiver: mpsc::Receiver<InstanceEvent>,
     console: &Console,
 ) -> Result<Exit, Failure> {
     let stop = end_signal()?;
     let tls = certificate.load()?;
     let scheme = if tls.is_some() { "https" } else { "http" };
-    let opened = Door::open(listen, program.clone(), key, BODY_BYTES_MAX).await;
+    let opened = Sidecar::open(listen, program.clone(), key, BODY_BYTES_MAX).await;
     let sidecar = opened.map(|sidecar| sidecar.with_tls(tls)).map_err(|error| {
         Failure::failed("session-listen", format!("{listen}: {error}"))
             .hint("choose another --listen")
@@ -254,7 +254,7 @@ async fn serve_sidecar(
     } else {
         console.line(format_args!("ready: {scheme}://{} in front of {program}", sidecar.address()));
     }
-    let set_endpoint = sidecar.mover();
+    let set_endpoint = sidecar.endpoint_setter();
     let (mut serving, mut stop) = (std::pin::pin!(sidecar.run()), std::pin::pin!(stop));
     loop {
         tokio::select! {
@@ -272,7 +272,7 @@ async fn serve_sidecar(
 
 fn check_saved(path: &Path, keys: &[ClientKey], console: &Console) -> Result<Exit, Failure> {
     let text = fs::read(path).map_err(|error| Failure::file(path, &error))?;
-    let saved: Saved = serde_json::from_slice(&text).map_err(|error| {
+    let saved: SavedExchange = serde_json::from_slice(&text).map_err(|error| {
         Failure::usage("session-saved", format!("{}: {error}", path.display()))
             .hint("`quorate session --save DIR` writes such files")
     })?;
@@ -281,7 +281,7 @@ fn check_saved(path: &Path, keys: &[ClientKey], console: &Console) -> Result<Exi
         return Err(Failure::not_verified("session-unsigned", message));
     };
     let signers: Vec<String> = signers.into_iter().map(|it| format!("r{it}")).collect();
-    let Saved { method, target, status, request, .. } = &saved;
+    let SavedExchange { method, target, status, request, .. } = &saved;
     if console.is_json() {
         console.json(&json!({
             "request": request, "method": method, "target": target, "status": status, "by": signers,
@@ -291,7 +291,7 @@ fn check_saved(path: &Path, keys: &[ClientKey], console: &Console) -> Result<Exi
         console.line(format_args!(
             "signed by {signers}: {method} {target}, status {status}, {request}"
         ));
-        console.bytes(&saved.content());
+        console.bytes(&saved.body());
     }
     Ok(Exit::Done)
 }

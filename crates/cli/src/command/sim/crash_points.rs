@@ -12,8 +12,8 @@ use crate::{
 use clap::builder::PossibleValuesParser;
 use quorate_protocol::EngineKind;
 use quorate_sim::{
-    crash_points::{Course, Effort, Report, crash_points},
-    watch::Place,
+    crash_points::{CrashOptions, CrashReport, CrashScenario, crash_points},
+    watch::CrashSite,
 };
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, num::NonZero, time::Instant};
@@ -50,7 +50,7 @@ pub(super) struct CrashPoints {
 }
 
 fn courses() -> PossibleValuesParser {
-    PossibleValuesParser::new(Course::ALL.map(Course::name))
+    PossibleValuesParser::new(CrashScenario::ALL.map(CrashScenario::name))
 }
 
 impl CrashPoints {
@@ -60,16 +60,17 @@ impl CrashPoints {
         let threads = self.threads.unwrap_or(all);
         let engine = self.engine.kind(None)?;
         let (one_in, at, losses) = (self.one_in, self.at, self.losses);
-        let effort = Effort { engine, one_in, at, losses, threads };
-        let chosen = |course: &Course| self.course.as_deref().is_none_or(|it| it == course.name());
-        let (started, mut total) = (Instant::now(), Report::default());
-        for course in Course::ALL.into_iter().filter(chosen) {
+        let effort = CrashOptions { engine, one_in, at, losses, threads };
+        let chosen =
+            |course: &CrashScenario| self.course.as_deref().is_none_or(|it| it == course.name());
+        let (started, mut total) = (Instant::now(), CrashReport::default());
+        for course in CrashScenario::ALL.into_iter().filter(chosen) {
             let report = crash_points(course, effort);
             match console.is_json() {
                 true => console.json(&course_json(engine, course, &report)),
                 false => console.line(course_text(engine, course, &report).trim_end()),
             }
-            total.absorb(report);
+            total.merge(report);
         }
         let seconds = (started.elapsed().as_secs_f64() * 10.0).round() / 10.0;
         let failures = total.failures.len();
@@ -99,19 +100,19 @@ impl CrashPoints {
     }
 
     /// Lists the kinds of crash point that a complete run never reached.
-    fn missed(&self, total: &Report) -> Option<String> {
+    fn missed(&self, total: &CrashReport) -> Option<String> {
         let all = self.course.is_none() && self.at.is_none() && self.one_in == 1;
-        let missed = Place::ALL.into_iter().filter(|place| !total.places.contains_key(place));
-        let missed: Vec<&str> = missed.map(Place::name).collect();
+        let missed = CrashSite::ALL.into_iter().filter(|place| !total.sites.contains_key(place));
+        let missed: Vec<&str> = missed.map(CrashSite::name).collect();
         (all && !missed.is_empty()).then(|| missed.join(", "))
     }
 }
 
 /// Formats the result of a course, with a command that repeats each failure.
-fn course_text(engine: EngineKind, course: Course, report: &Report) -> String {
+fn course_text(engine: EngineKind, course: CrashScenario, report: &CrashReport) -> String {
     let (mut out, crashes) = (String::new(), with_commas(report.points));
     let summary = format!("{crashes} crashes at {} points", with_commas(report.passed));
-    let places = report.places.iter().map(|(place, count)| format!("{} {count}", place.name()));
+    let places = report.sites.iter().map(|(place, count)| format!("{} {count}", place.name()));
     row(&mut out, course.name(), std::iter::once(summary).chain(places));
     for (limit, power, failure) in &report.failures {
         let cause = if *power { "power failure" } else { "process crash" };
@@ -123,8 +124,8 @@ fn course_text(engine: EngineKind, course: Course, report: &Report) -> String {
     out
 }
 
-fn course_json(engine: EngineKind, course: Course, report: &Report) -> Value {
-    let places = report.places.iter().map(|(place, count)| (place.name(), *count));
+fn course_json(engine: EngineKind, course: CrashScenario, report: &CrashReport) -> Value {
+    let places = report.sites.iter().map(|(place, count)| (place.name(), *count));
     let failure = |(limit, power, failure): &(u64, bool, quorate_sim::Failure)| {
         json!({
             "at": limit, "power": power, "check": failure.violation.check.name(),
@@ -138,7 +139,7 @@ fn course_json(engine: EngineKind, course: Course, report: &Report) -> Value {
     })
 }
 
-fn repeat_command(engine: EngineKind, course: Course, limit: u64) -> String {
+fn repeat_command(engine: EngineKind, course: CrashScenario, limit: u64) -> String {
     let command = format!("quorate sim crash-points --course {} --at {limit}", course.name());
     match engine {
         EngineKind::Pbft => command,

@@ -16,7 +16,7 @@ use crate::{
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use experiments::Experiment;
 use quorate_protocol::EngineKind;
-use quorate_sim::fleet::Setting;
+use quorate_sim::fleet::FleetConfig;
 use std::{collections::BTreeSet, path::PathBuf};
 
 /// The arguments of `quorate sim figure`.
@@ -41,7 +41,7 @@ pub(super) struct Figure {
     /// The engines to compare [default: all]
     #[arg(long, value_name = "ENGINE,..", value_delimiter = ',')]
     #[arg(value_parser = PossibleValuesParser::new(EngineKind::SIMULATED.map(EngineKind::name))
-        .map(|name| EngineKind::named(&name).unwrap_or_default()))]
+        .map(|name| EngineKind::from_name(&name).unwrap_or_default()))]
     engine: Vec<EngineKind>,
     /// The number of clients; each sends its next request when it gets a response
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=16_000))]
@@ -63,7 +63,7 @@ impl Figure {
         let mut table = format!("engine,{}\n", columns.join(","));
         console.line(format_args!("{:<14}  {}", "engine", columns.join("  ")));
         for setting in settings {
-            let Setting { engine, replicas, .. } = setting;
+            let FleetConfig { engine, replicas, .. } = setting;
             let name = engine.name();
             let failed = |reason| format!("{name} with {replicas} replicas: {reason}");
             let result = self.name.run(&setting);
@@ -85,7 +85,7 @@ impl Figure {
         Ok(Exit::Done)
     }
 
-    fn settings(&self) -> Result<Vec<Setting>, Failure> {
+    fn settings(&self) -> Result<Vec<FleetConfig>, Failure> {
         let (default_sizes, clients) = self.name.defaults();
         let sizes = BTreeSet::from_iter(if self.replicas.is_empty() {
             default_sizes

@@ -13,8 +13,8 @@ use clap::builder::{PossibleValue, PossibleValuesParser};
 use quorate_protocol::EngineKind;
 use quorate_sim::{
     Outcome, Plan,
-    diagram::{self, View},
-    journal::{Journal, What, recorded},
+    diagram::{self, DiagramOptions},
+    journal::{Journal, NoteKind, run_recorded},
     keys::Signatures,
     minimise::{Minimised, RUNS_MAX, minimise},
     scenario::Scenario,
@@ -132,7 +132,7 @@ impl Run {
         if !console.is_json() {
             console.line(report.plan()?.trim_end());
         }
-        let (outcome, journal) = recorded(plan.clone());
+        let (outcome, journal) = run_recorded(plan.clone());
         self.write_trace(console, &journal, &outcome)?;
         self.draw(&journal, &plan)?;
         if console.is_json() {
@@ -165,14 +165,15 @@ impl Run {
         let name = self.scenario.as_deref().unwrap_or("plan");
         let Plan { seed, n, .. } = plan;
         let ms = |ms: u64| Time(ms.saturating_mul(1_000_000));
-        let first_call = journal.notes.iter().find(|note| matches!(note.what, What::Asked { .. }));
+        let first_call =
+            journal.notes.iter().find(|note| matches!(note.kind, NoteKind::Requested { .. }));
         let first_call = first_call.map_or(0, |note| note.at.0 / 1_000_000);
-        let view = View {
+        let view = DiagramOptions {
             from: ms(self.drawing.from.unwrap_or(first_call)),
             until: self.drawing.until.map_or(Time(u64::MAX), ms),
             messages_max: self.drawing.messages,
             chatter: self.drawing.chatter,
-            ..View::new(format!("{name}, seed {seed}, {n} replicas"))
+            ..DiagramOptions::new(format!("{name}, seed {seed}, {n} replicas"))
         };
         crate::files::write(path, diagram::draw(journal, &view))
     }
@@ -192,7 +193,7 @@ impl Run {
                     return Err(Failure::usage("scenario-unknown", message)
                         .hint("use --engine dqpbft, dqhybster or destiny"));
                 }
-                scenario.plan_under(engine, self.seed, self.replicas)
+                scenario.plan_with_engine(engine, self.seed, self.replicas)
             }
         };
         if let Some(commands) = self.commands {

@@ -2,10 +2,10 @@
 
 use crate::{
     failure::Failure,
-    status::{charge, is_silence},
+    status::{evidence_text, is_silent},
 };
 use quorate_client::Endpoint;
-use quorate_gateway::{Lane, LastHead, Layer2Status, Status};
+use quorate_gateway::{LaneSummary, LastHead, Layer2Status, Status};
 use quorate_types::{Committee, FaultModel};
 use serde::Serialize;
 use std::{
@@ -97,7 +97,7 @@ pub(super) struct ClusterSnapshot {
     pub(super) forks: Vec<Fork>,
     /// The lanes, as reported by the replica with the highest view.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(super) lanes: Vec<Lane>,
+    pub(super) lanes: Vec<LaneSummary>,
     /// The most advanced state of layer 2 that any replica reports.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) layer2: Option<Layer2Status>,
@@ -291,7 +291,7 @@ impl Board {
             layer2: statuses
                 .values()
                 .filter_map(|status| status.layer2.as_ref())
-                .max_by_key(|it| (it.epoch, it.soft, it.settled))
+                .max_by_key(|it| (it.term, it.soft, it.settled))
                 .cloned(),
         }
     }
@@ -395,7 +395,7 @@ fn accused(statuses: &BTreeMap<u16, &Status>) -> Vec<Accused> {
     let mut all: BTreeMap<u16, Accused> = BTreeMap::new();
     for (by, status) in statuses {
         for it in &status.divergent {
-            let (charge, is_silent) = (charge(&it.evidence), is_silence(&it.evidence));
+            let (charge, is_silent) = (evidence_text(&it.evidence), is_silent(&it.evidence));
             let new = Accused { id: it.id, charge, is_silent, by: Vec::new() };
             let accused = all.entry(it.id).or_insert_with(|| new.clone());
             // One replica's report of silence must not hide another one's evidence.

@@ -2,7 +2,7 @@
 
 use super::{PolicyFile, print_unverified};
 use crate::{
-    audit::{archive::Files, walk::check_exchange},
+    audit::{archive::ArchiveFiles, walk::check_exchange},
     console::Console,
     failure::{Exit, Failure},
 };
@@ -21,7 +21,7 @@ pub(super) fn run(
 ) -> Result<Exit, Failure> {
     let policy = policy.read()?;
     crate::files::check_exists(path).map_err(|it| Failure::usage("audit-folder", it.message))?;
-    let result = Files::find(path).and_then(|files| {
+    let result = ArchiveFiles::find(path).and_then(|files| {
         let files = files.ok_or_else(|| {
             let message = format!("{} contains no archive file", path.display());
             Failure::usage("audit-folder", message).hint("`quorate archive` writes them")
@@ -66,7 +66,7 @@ struct Summary {
     shown: Option<Option<Exchange>>,
 }
 
-fn verify(files: &Files, policy: &Policy, entry: Option<u64>) -> Result<Summary, Failure> {
+fn verify(files: &ArchiveFiles, policy: &Policy, entry: Option<u64>) -> Result<Summary, Failure> {
     let mut summary = Summary::default();
     let is_selected = |index: u64| entry.is_none_or(|entry| entry == index);
     for part in files.parts() {

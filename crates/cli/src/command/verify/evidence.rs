@@ -18,10 +18,10 @@ use quorate_crypto::{Domain, Verifier};
 use quorate_proof::{Policy, Strict};
 use quorate_protocol::{
     Accusation,
-    pbft::evidence::{SignedVote, evidence_holds},
+    pbft::evidence::{SignedVote, is_valid_evidence},
     wire::Phase,
 };
-use quorate_replica::{double_report_holds, message::Cosign, wrong_result_holds};
+use quorate_replica::{is_valid_double_report, is_valid_wrong_result, message::Cosign};
 use quorate_types::{ReplicaId, Report, StableCertificate, Wire as _};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -201,7 +201,7 @@ fn check_wrong_result(
     certificate: &[u8],
     policy: &Policy,
 ) -> Result<String, Failure> {
-    let holds = wrong_result_holds(policy, &Strict, accused, cosign, certificate);
+    let holds = is_valid_wrong_result(policy, &Strict, accused, cosign, certificate);
     let parts =
         (Cosign::from_wire(cosign, 4096), StableCertificate::from_wire(certificate, 1 << 20));
     let (true, (Ok(cosign), Ok(certificate))) = (holds, parts) else {
@@ -228,7 +228,7 @@ fn check_two_votes(
 ) -> Result<String, Failure> {
     let verifier = vote_verifier(policy, config)?;
     let domain = Domain::new(policy.origin_text());
-    let holds = evidence_holds(&accusation, &domain, |claims| verifier.check(claims));
+    let holds = is_valid_evidence(&accusation, &domain, |claims| verifier.check(claims));
     let first = accusation.evidence.first();
     let vote = first.and_then(|it| SignedVote::from_wire(it, SignedVote::BYTES_MAX).ok());
     let (true, Some(SignedVote { phase, vote, .. })) = (holds, vote) else {
@@ -258,7 +258,7 @@ fn check_two_reports(
     let verifier = vote_verifier(policy, config)?;
     let domain = Domain::new(policy.origin_text());
     let holds =
-        double_report_holds(&domain, accused, (first, second), |claims| verifier.check(claims));
+        is_valid_double_report(&domain, accused, (first, second), |claims| verifier.check(claims));
     let (true, Ok(report)) = (holds, Report::from_wire(first, 1 << 20)) else {
         let message = format!(
             "the evidence is invalid: {accused} did not sign both messages, or they are not \

@@ -81,7 +81,7 @@ const fn layer2(name: &'static str, engine: &'static str, service: Service) -> M
 
 impl Mode {
     fn engine_kind(&self) -> Option<EngineKind> {
-        self.engine.map(|name| EngineKind::named(name).expect("an engine"))
+        self.engine.map(|name| EngineKind::from_name(name).expect("an engine"))
     }
 
     pub(super) fn has_program(&self) -> bool {

@@ -11,7 +11,7 @@ const ALLOW: &str = "QUORATE_PROGRAM_ALLOW";
 
 /// The operator's exceptions from the sandbox.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Exceptions {
+pub struct SandboxExceptions {
     /// Files and folders that the program may read, and sockets that it may connect to.
     pub open: Vec<PathBuf>,
     /// What the program may do even if the system cannot limit that to the program's folder.
@@ -28,7 +28,7 @@ pub enum Allowance {
     UnixSockets,
 }
 
-impl Exceptions {
+impl SandboxExceptions {
     /// Returns these exceptions together with those in the environment of this process.
     pub fn with_environment(&self) -> io::Result<Self> {
         let text = |name| env::var_os(name).unwrap_or_default().to_string_lossy().into_owned();
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn the_environment_adds_exceptions_and_invalid_values_are_named() {
-        let configured = Exceptions { open: vec!["/a".into()], allow: Vec::new() };
+        let configured = SandboxExceptions { open: vec!["/a".into()], allow: Vec::new() };
         let all = configured.with("/b::/c d", "unix-sockets, file-modes").unwrap();
         assert_eq!(all.open, ["/a", "/b", "/c d"].map(PathBuf::from));
         assert_eq!(all.allow, [Allowance::UnixSockets, Allowance::FileModes]);

@@ -6,7 +6,7 @@
 
 use super::{
     super::descendants::{group_of, parent_of},
-    Allowance, Exceptions, Kernel,
+    Allowance, KernelFeatures, SandboxExceptions,
     kernel::{ABI_SCOPES, ABI_SOCKETS, ABI_TRUNCATION},
 };
 use libc::{EAFNOSUPPORT, ENOSYS, EOPNOTSUPP, EPERM, EPROTONOSUPPORT, c_long};
@@ -58,7 +58,7 @@ pub(super) struct Fallbacks {
 }
 
 impl Fallbacks {
-    pub(super) fn of(kernel: &Kernel, exceptions: &Exceptions) -> Self {
+    pub(super) fn of(kernel: &KernelFeatures, exceptions: &SandboxExceptions) -> Self {
         let seccomp_only = kernel.seccomp && !kernel.has_mounts();
         let denies = |what| seccomp_only && !exceptions.allow.contains(&what);
         Self {

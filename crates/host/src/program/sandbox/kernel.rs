@@ -33,7 +33,7 @@ pub(super) const ABI_SOCKETS: u8 = 9;
 
 /// The sandbox mechanisms that this system offers.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Kernel {
+pub struct KernelFeatures {
     /// The Landlock ABI, or 0 without Landlock.
     pub(super) landlock: u8,
     /// Whether a process may filter its system calls.
@@ -65,13 +65,13 @@ struct Limit {
     namespaces: bool,
 }
 
-impl Kernel {
+impl KernelFeatures {
     /// Detects the mechanisms once. The first call takes a few milliseconds.
     ///
     /// # Errors
     /// If a probe could not run. That never counts as a missing mechanism.
     pub fn get() -> io::Result<&'static Self> {
-        static FOUND: OnceLock<Kernel> = OnceLock::new();
+        static FOUND: OnceLock<KernelFeatures> = OnceLock::new();
         static PROBING: Mutex<()> = Mutex::new(());
         let _guard = crate::lock(&PROBING);
         if let Some(kernel) = FOUND.get() {

@@ -1,7 +1,7 @@
 //! Reports what the sandbox enforces on this system, and what it does not.
 
 use super::{
-    Exceptions, Kernel,
+    KernelFeatures, SandboxExceptions,
     filter::Fallbacks,
     kernel::{ABI_PORTS, ABI_SCOPES, ABI_SOCKETS, ABI_TRUNCATION},
 };
@@ -9,9 +9,9 @@ use quorate_gateway::{SandboxGap, SandboxStatus};
 use std::sync::Once;
 use tracing::warn;
 
-impl Kernel {
+impl KernelFeatures {
     /// Returns the protections that apply to a program with these exceptions.
-    pub fn status(&self, exceptions: &Exceptions) -> SandboxStatus {
+    pub fn status(&self, exceptions: &SandboxExceptions) -> SandboxStatus {
         let fallbacks = Fallbacks::of(self, exceptions);
         let (mut enforced, mut not_enforced) = (Vec::new(), Vec::new());
         for (name, is_enforced, reason) in self.protections(fallbacks) {
@@ -88,7 +88,7 @@ impl Kernel {
     }
 
     /// Logs what is not enforced, once per process.
-    pub(super) fn warn_once(&self, exceptions: &Exceptions) {
+    pub(super) fn warn_once(&self, exceptions: &SandboxExceptions) {
         static WARNED: Once = Once::new();
         WARNED.call_once(|| {
             let status = self.status(exceptions);
@@ -110,8 +110,9 @@ mod tests {
 
     fn gaps(landlock: u8, mounts: bool, seccomp: bool, allow: &[Allowance]) -> String {
         let no_mounts = (!mounts).then(String::new);
-        let kernel = Kernel { landlock, seccomp, no_mounts, pids: mounts && landlock < ABI_SCOPES };
-        let status = kernel.status(&Exceptions { open: Vec::new(), allow: allow.to_vec() });
+        let kernel =
+            KernelFeatures { landlock, seccomp, no_mounts, pids: mounts && landlock < ABI_SCOPES };
+        let status = kernel.status(&SandboxExceptions { open: Vec::new(), allow: allow.to_vec() });
         assert_eq!(status.enforced.len() + status.not_enforced.len(), 8);
         status.not_enforced.into_iter().map(|gap| gap.name).collect::<Vec<_>>().join(" ")
     }

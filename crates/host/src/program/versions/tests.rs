@@ -6,7 +6,7 @@ const TIME: UnixMillis = UnixMillis(1_763_658_123_456);
 struct Fixture {
     folder: tempfile::TempDir,
     plan: ProgramPlan,
-    versions: Versions,
+    versions: ProgramVersions,
 }
 
 impl Fixture {
@@ -15,21 +15,21 @@ impl Fixture {
         let source = folder.path().join("shop");
         fs::create_dir(&source).unwrap();
         let plan = ProgramPlan {
-            line: "run".to_owned(),
+            command: "run".to_owned(),
             number: 0,
             files: Some(source),
             inherits: None,
             home: folder.path().join("data/program"),
             closed: Vec::new(),
             closed_ports: Vec::new(),
-            exceptions: super::super::Exceptions::default(),
+            exceptions: super::super::SandboxExceptions::default(),
             variables: Vec::new(),
             agreed: None,
             start_timeout: Duration::from_secs(1),
             readiness: crate::program::Readiness::default(),
             checkpoint_entries: None,
         };
-        let versions = Versions::beside(&plan.home);
+        let versions = ProgramVersions::beside(&plan.home);
         let fixture = Self { folder, plan, versions };
         fixture.write(files);
         fixture
@@ -51,7 +51,7 @@ impl Fixture {
         let base = self.versions.start_point(&self.plan).unwrap();
         let plan = self.versions.plan(&base, &self.plan).unwrap();
         plan.create_folder(None).unwrap();
-        (base, plan.line)
+        (base, plan.command)
     }
 
     /// Returns the name and the text of each file in the working directory.

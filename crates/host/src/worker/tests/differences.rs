@@ -21,7 +21,7 @@ fn policy() -> Policy {
 }
 
 pub(super) fn plan(data: &Path) -> ReviewPlan {
-    ReviewPlan { policy: policy(), needed: 3, wait_max: WAIT_MAX, data: data.to_owned() }
+    ReviewPlan { policy: policy(), quorum: 3, wait_max: WAIT_MAX, data_dir: data.to_owned() }
 }
 
 fn acceptance(operator: u8, scope: Scope) -> Request {
@@ -48,14 +48,14 @@ impl Fixture {
                 .append(&[LogItem { exchange, ..item(index, Some(("/", text_response("")))) }])
                 .unwrap();
         }
-        self.host.grown();
+        self.host.on_log_grown();
     }
 
     /// Waits until the instance has stopped with the whole log read.
     async fn wait_until_stopped(&self) -> quorate_gateway::DifferenceStatus {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let difference = self.host.sight().difference();
+            let difference = self.host.metrics().difference();
             match difference.filter(|it| it.checked == self.log.size()) {
                 Some(it) if self.state() == InstanceState::Stopped => return it,
                 _ => assert!(Instant::now() < deadline, "the state is {:?}", self.state()),
@@ -97,7 +97,10 @@ async fn an_instance_that_was_not_ready_serves_only_after_a_later_replay_matches
         Fixture::new(&fake.address, reset_of(&fake), false, &[("/a", text_response("1"))]);
     fixture.wait_for(InstanceState::InStep { next: Index(2) }).await;
     assert_eq!(fixture.call(2, &[(2, "/b")]).await, some(&["2"]));
-    assert_eq!((fixture.host.sight().difference(), fixture.host.sight().trouble()), (None, None));
+    assert_eq!(
+        (fixture.host.metrics().difference(), fixture.host.metrics().problem()),
+        (None, None)
+    );
 }
 
 #[tokio::test]
@@ -119,7 +122,7 @@ async fn a_replay_that_keeps_differing_stops_and_names_the_entry_and_the_fix() {
     assert_eq!(fixture.call(4, &[(4, "/c")]).await, [None]);
     assert_eq!(fake.request_lines().len(), received, "a stopped instance is not called");
 
-    let trouble = fixture.host.sight().trouble().unwrap();
+    let trouble = fixture.host.metrics().problem().unwrap();
     assert_eq!(trouble.code, "replay-differs");
     assert!(trouble.reason.contains("entry 2 (GET) with a body that differs"), "{trouble:?}");
     assert!(trouble.reason.contains(&difference.accept), "{trouble:?}");
@@ -135,7 +138,7 @@ async fn one_acceptance_per_operator_covers_many_clocks_and_takes_effect_with_a_
     history.push(("/a", text_response("1")));
     let mut fixture = Fixture::new(&fake.address, reset_of(&fake), false, &history);
     assert_eq!(fixture.wait_until_stopped().await.later, 299);
-    assert!(fixture.host.sight().unready().is_some());
+    assert!(fixture.host.metrics().readiness_refusal().is_some());
     fixture.accept(0..2, 1, "body", &["GET"]);
     assert_eq!(fixture.wait_until_stopped().await.accepted_by, [0, 1]);
     fixture.accept(3..4, 1, "body", &["GET"]);
@@ -180,11 +183,11 @@ async fn a_replica_is_ready_while_others_answer_for_its_stopped_instance() {
     let mut fixture =
         Fixture::new(&fake.address, reset_of(&fake), false, &[("/a", text_response("7"))]);
     fixture.wait_until_stopped().await;
-    assert!(fixture.host.sight().unready().is_some());
+    assert!(fixture.host.metrics().readiness_refusal().is_some());
     fixture.record("/b", text_response("8"));
-    fixture.host.grown();
+    fixture.host.on_log_grown();
     fixture.wait_until_stopped().await;
-    assert_eq!(fixture.host.sight().unready(), None);
+    assert_eq!(fixture.host.metrics().readiness_refusal(), None);
 }
 
 #[tokio::test]
@@ -205,19 +208,19 @@ async fn an_instance_that_cannot_get_past_an_entry_asks_for_a_later_checkpoint()
     let stopped =
         Fixture::new(&fake.address, reset_of(&fake), false, &[("/a", text_response("7"))]);
     stopped.wait_until_stopped().await;
-    assert_eq!(stopped.host.sight().blocked_at(), Some(Index(1)));
+    assert_eq!(stopped.host.metrics().blocked_at(), Some(Index(1)));
 
     // The others had pruned entry 2 when this replica fetched it.
     let mut fixture =
         Fixture::new(&fake.address, reset_of(&fake), false, &[("/a", text_response("1"))]);
     fixture.wait_for(InstanceState::InStep { next: Index(2) }).await;
-    assert_eq!(fixture.host.sight().blocked_at(), None);
+    assert_eq!(fixture.host.metrics().blocked_at(), None);
     fixture
         .log
         .append(&[LogItem { exchange: None, ..item(2, Some(("/b", text_response("2")))) }])
         .unwrap();
     assert_eq!(fixture.call(3, &[(3, "/c")]).await, [None]);
-    assert_eq!(fixture.host.sight().blocked_at(), Some(Index(2)));
+    assert_eq!(fixture.host.metrics().blocked_at(), Some(Index(2)));
 }
 
 #[tokio::test]

@@ -19,16 +19,16 @@ impl SnapshotSetup {
         Self { disk: MemoryDisk::new(), fake, entries: 2, bytes_max: 100 }
     }
 
-    fn snapshots(&self) -> Option<Saves<MemoryDisk>> {
+    fn snapshots(&self) -> Option<InstanceSnapshots<MemoryDisk>> {
         let at = |path: &str| Url::parse(&format!("http://{}{path}", self.fake.address)).unwrap();
-        let plan = SavePlan {
+        let plan = InstanceSnapshotPlan {
             save: at("/save"),
             load: at("/load"),
             entries: self.entries,
             bytes_max: self.bytes_max,
         };
         let owner = Owner { chain: chain(), replica: ReplicaId(2) };
-        Some(Saves::new(plan, self.disk.clone(), owner, 4))
+        Some(InstanceSnapshots::new(plan, self.disk.clone(), owner, 4))
     }
 
     fn start_host(&self, reset: bool, fresh: bool, history: &[(&str, Response)]) -> Fixture {
@@ -43,7 +43,7 @@ impl SnapshotSetup {
             let body = slot.to_string();
             assert_eq!(fixture.call(slot, &[(slot, path)]).await, some(&[&body]));
             fixture.record(path, text_response(&body));
-            fixture.host.agreed(Slot(slot), true);
+            fixture.host.on_agreed(Slot(slot), true);
         }
         drop(fixture);
         let saved = ["GET /save", "POST /a", "POST /b", "GET /save", "POST /c"];
@@ -119,7 +119,7 @@ async fn a_restart_with_a_snapshot_executes_only_what_came_after_it() {
         setup.start_host(false, false, &[&history()[..], &[("/d", text_response("4"))]].concat());
     assert_eq!(fixture.call(11, &[(5, "/e")]).await, some(&["5"]));
     fixture.record("/e", text_response("another"));
-    fixture.host.agreed(Slot(11), false);
+    fixture.host.on_agreed(Slot(11), false);
     fixture.wait_for(InstanceState::Stopped).await;
 }
 
@@ -247,13 +247,13 @@ async fn nothing_is_saved_before_it_is_known_that_the_instance_kept_up() {
     setup.expect_requests(0, &["GET /save", "POST /a", "POST /b", "POST /c"]).await;
     assert_eq!(setup.fake.request_lines().len(), 4);
     history().into_iter().for_each(|(path, response)| fixture.record(path, response));
-    fixture.host.agreed(Slot(1), true);
+    fixture.host.on_agreed(Slot(1), true);
     setup.expect_requests(4, &["GET /save"]).await;
     // The log has another answer for the next slot, so that state is not saved.
     assert_eq!(fixture.call(2, &[(4, "/d"), (5, "/e")]).await, some(&["4", "5"]));
     fixture.record("/d", text_response("4"));
     fixture.record("/e", text_response("another"));
-    fixture.host.agreed(Slot(2), false);
+    fixture.host.on_agreed(Slot(2), false);
     setup.expect_requests(7, &["PUT /load", "POST /d", "POST /e", "POST /reset"]).await;
 }
 
@@ -267,6 +267,6 @@ async fn a_state_that_is_too_long_is_not_kept() {
     setup.expect_requests(0, &["GET /save", "POST /a"]).await;
     // Without a snapshot, the instance cannot be restored.
     fixture.record("/a", text_response("another"));
-    fixture.host.agreed(Slot(1), false);
+    fixture.host.on_agreed(Slot(1), false);
     fixture.wait_for(InstanceState::Fenced).await;
 }

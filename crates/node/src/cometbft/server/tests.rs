@@ -181,7 +181,8 @@ impl Fixture {
 
 fn cluster() -> (TempDir, Vec<Config>) {
     let folder = tempfile::tempdir().unwrap();
-    let created = quorate_config::init(&quorate_config::Plan::example(folder.path())).unwrap();
+    let created =
+        quorate_config::init(&quorate_config::ClusterPlan::example(folder.path())).unwrap();
     (folder, created.configs.iter().map(|path| Config::load(path).unwrap()).collect())
 }
 

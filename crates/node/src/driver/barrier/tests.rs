@@ -43,8 +43,8 @@ impl Disk for SlowDisk {
         self.inner.truncate(file, length)
     }
 
-    fn free(&self, file: &str, from: u64, to: u64) -> Result<(), DiskError> {
-        self.inner.free(file, from, to)
+    fn punch_hole(&self, file: &str, from: u64, to: u64) -> Result<(), DiskError> {
+        self.inner.punch_hole(file, from, to)
     }
 
     fn list(&self) -> Result<Vec<(String, u64)>, DiskError> {
@@ -189,7 +189,7 @@ fn all_records_are_durable_when_the_barrier_is_dropped() {
     let opened = Wal::open(disk, owner()).unwrap();
     let slots: Vec<_> = opened.records.iter().map(|record| record.slot.unwrap().0).collect();
     assert_eq!(slots, (1..=20).collect::<Vec<_>>());
-    assert!(opened.existed);
+    assert!(opened.is_complete);
 }
 
 #[test]
@@ -206,10 +206,10 @@ fn the_log_is_synced_before_the_write_ahead_log_forgets() {
 fn a_full_disk_holds_everything_back_until_there_is_room() {
     let fixture = fixture();
     (0..40).for_each(|_| fixture.permit.send(true).unwrap());
-    fixture.disk.inner.limit_room(Some(0));
+    fixture.disk.inner.limit_space(Some(0));
     fixture.pass([persist(1), Step::Release(1)]);
     fixture.assert_nothing_released();
-    fixture.disk.inner.limit_room(None);
+    fixture.disk.inner.limit_space(None);
     assert_eq!(fixture.next(), 1);
     assert!(fixture.halted.try_recv().is_err());
 }

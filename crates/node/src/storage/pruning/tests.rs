@@ -64,8 +64,8 @@ struct Fixture {
 impl Fixture {
     fn new(table: LogTable, service: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let example = quorate_config::Plan::example(folder.path());
-        let plan = quorate_config::Plan { service: service.to_owned(), ..example };
+        let example = quorate_config::ClusterPlan::example(folder.path());
+        let plan = quorate_config::ClusterPlan { service: service.to_owned(), ..example };
         let created = quorate_config::init(&plan).unwrap();
         let mut file = Config::load(&created.configs[0]).unwrap().file().clone();
         file.log = table;
@@ -95,7 +95,7 @@ impl Fixture {
         for _ in 0..50 {
             self.pruner.step().unwrap();
         }
-        self.pruner.reader.pruned()
+        self.pruner.reader.pruned_below()
     }
 }
 

@@ -58,8 +58,8 @@ fn view_change(
     last: Option<View>,
 ) -> Arc<HybsterViewChange> {
     let entered = output.base.summary.view;
-    let voted = last.map(|view| Value { view, slot: Slot(1) });
-    let from = voted.unwrap_or_default().max(Value::begin(entered));
+    let voted = last.map(|view| CounterValue { view, slot: Slot(1) });
+    let from = voted.unwrap_or_default().max(CounterValue::start_of(entered));
     let entry = |digest| Prepared {
         header: Header { view: entered, slot: Slot(1), digest },
         proposal: ballot(rules().committee.primary(entered)),

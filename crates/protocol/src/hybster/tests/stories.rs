@@ -2,7 +2,7 @@
 
 use super::*;
 use history::HistoryRules;
-use quorate_crypto::counter::{self, Operation};
+use quorate_crypto::counter::{self, CounterOperation};
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -13,8 +13,8 @@ pub(super) struct Fixture {
     pub(super) base: Arc<Established>,
 }
 
-fn at(view: u64, slot: u64) -> Value {
-    Value { view: View(view), slot: Slot(slot) }
+fn at(view: u64, slot: u64) -> CounterValue {
+    CounterValue { view: View(view), slot: Slot(slot) }
 }
 
 impl Fixture {
@@ -251,7 +251,7 @@ fn a_counter_certifies_one_vote_per_view_and_slot() {
     let digest = digest_of(Some(&TestCommand(8)));
     let header = Header { view: View(3), slot: Slot(1), digest };
     let request = vote_request(0, header);
-    assert_eq!(request.operation, Operation::Share);
+    assert_eq!(request.operation, CounterOperation::Share);
     let refused = counter::CounterError::Refused { at: at(3, 1) };
     assert_eq!(fixture.cluster.attest(ReplicaId(1), &request), Err(refused));
 }
@@ -315,7 +315,7 @@ fn nobody_can_announce_another_key_for_a_running_counter() {
 fn a_key_that_no_counter_made_does_not_pass_for_a_restart() {
     let mut fixture = Fixture::new();
     let identities = [10, 11, 12].map(|byte| PublicKey([byte; 32]));
-    fixture.cluster.domain = fixture.cluster.domain.clone().identifying(&identities);
+    fixture.cluster.domain = fixture.cluster.domain.clone().with_identities(&identities);
     let (cluster, plain) = (&fixture.cluster, fixture.view_change(0, 4, Vec::new(), Vec::new()));
     let by =
         |identity| Some(cluster.keyring.mac_by(identity, &cluster.domain.endorsement(&plain.key)));

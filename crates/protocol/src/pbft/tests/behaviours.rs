@@ -16,7 +16,7 @@ fn convicted(network: &Network<MacCluster>) -> BTreeSet<ReplicaId> {
     let correct = correct.filter(|(_, replica)| !network.byzantine.contains(replica));
     let charges = correct.flat_map(|(node, _)| &node.accusations);
     charges
-        .filter(|charge| evidence_holds(charge, &cluster.domain, |claims| cluster.holds(claims)))
+        .filter(|charge| is_valid_evidence(charge, &cluster.domain, |claims| cluster.holds(claims)))
         .map(|charge| charge.replica)
         .collect()
 }
@@ -81,7 +81,7 @@ fn two_votes_for_one_slot_are_evidence_that_anyone_can_check() {
         let [accusation] = &accusations(&effects)[..] else { panic!("{}", summary(&effects)) };
         assert_eq!((accusation.replica, accusation.charge), (ReplicaId(2), charge));
         let check = |claims: &[Claim]| rig.cluster.holds(claims);
-        assert!(evidence_holds(accusation, &rig.cluster.domain, check));
+        assert!(is_valid_evidence(accusation, &rig.cluster.domain, check));
         assert_eq!(summary(&rig.receive(2, vote(&rig, 7))), "", "charged once");
     }
 }
@@ -94,7 +94,7 @@ fn two_proposals_for_one_slot_are_shown_to_everyone() {
     let effects = rig.receive(0, body);
     assert_eq!(summary(&effects), "accuse(r0, equivocation) PrePrepare(1) PrePrepare(1) Status");
     let check = |claims: &[Claim]| rig.cluster.holds(claims);
-    assert!(evidence_holds(&accusations(&effects)[0], &rig.cluster.domain, check));
+    assert!(is_valid_evidence(&accusations(&effects)[0], &rig.cluster.domain, check));
     let body = rig.propose(0, 1, 5);
     assert_eq!(summary(&rig.receive(2, body)), "", "the first one again, relayed, is no news");
 }
@@ -103,7 +103,7 @@ fn two_proposals_for_one_slot_are_shown_to_everyone() {
 fn invalid_evidence_convicts_nobody() {
     let rig = Rig::new(4, 1);
     let check = |claims: &[Claim]| rig.cluster.holds(claims);
-    let holds = |accusation: &Accusation| evidence_holds(accusation, &rig.cluster.domain, check);
+    let holds = |accusation: &Accusation| is_valid_evidence(accusation, &rig.cluster.domain, check);
     let good = double_vote(&rig, 2, Phase::Commit);
     assert!(holds(&good));
 
@@ -141,7 +141,7 @@ fn invalid_evidence_convicts_nobody() {
         assert!(!holds(&corrupted), "cut at {at}");
     }
     let other_chain = Domain::new("dev.localhost/quorate/fedcba9876543210/bft");
-    assert!(!evidence_holds(&good, &other_chain, check), "another chain");
+    assert!(!is_valid_evidence(&good, &other_chain, check), "another chain");
 }
 
 #[test]

@@ -115,8 +115,8 @@ impl GateProcess {
         (process, gates)
     }
 
-    fn log(fixture: &Fixture) -> Summary {
-        Summary::read(&fixture.dir.path().join("process").join(AUDIT_LOG)).unwrap()
+    fn log(fixture: &Fixture) -> AuditSummary {
+        AuditSummary::read(&fixture.dir.path().join("process").join(AUDIT_LOG)).unwrap()
     }
 }
 
@@ -132,14 +132,14 @@ impl Drop for GateProcess {
 async fn a_gate_in_a_process() {
     let Ok(arguments) = env::var("GATE") else { return };
     let arguments: Vec<&str> = arguments.splitn(3, ' ').collect();
-    let options = Options {
+    let options = GateOptions {
         listen: arguments[1].parse().unwrap(),
         upstream: Database::parse(arguments[0]).unwrap(),
         reader: None,
         tls: None,
         keys: Vec::new(),
         replicas: 3,
-        folder: arguments[2].into(),
+        dir: arguments[2].into(),
         connections_max: 20,
         vote_timeout: Duration::from_secs(20),
         idle_timeout: Duration::from_secs(20),

@@ -33,15 +33,15 @@ impl Drop for Fixture {
     }
 }
 
-fn options(postgres: &Postgres, dir: &TempDir) -> Options {
-    Options {
+fn options(postgres: &Postgres, dir: &TempDir) -> GateOptions {
+    GateOptions {
         listen: "127.0.0.1:0".parse().unwrap(),
         upstream: postgres.database(),
         reader: None,
         tls: None,
         keys: Vec::new(),
         replicas: 3,
-        folder: dir.path().to_owned(),
+        dir: dir.path().to_owned(),
         connections_max: 20,
         vote_timeout: TIMEOUT,
         idle_timeout: TIMEOUT,
@@ -60,11 +60,11 @@ impl Fixture {
         Self::in_dir(dir.unwrap(), |_| {}).await
     }
 
-    async fn with_options(change: impl FnOnce(&mut Options)) -> Option<Self> {
+    async fn with_options(change: impl FnOnce(&mut GateOptions)) -> Option<Self> {
         Self::in_dir(tempfile::tempdir().unwrap(), change).await
     }
 
-    async fn in_dir(dir: TempDir, change: impl FnOnce(&mut Options)) -> Option<Self> {
+    async fn in_dir(dir: TempDir, change: impl FnOnce(&mut GateOptions)) -> Option<Self> {
         let postgres = tokio::task::spawn_blocking(Postgres::start).await.unwrap()?;
         let mut options = options(&postgres, &dir);
         change(&mut options);
@@ -113,8 +113,8 @@ impl Fixture {
         ]
     }
 
-    fn log(&self) -> Summary {
-        Summary::read(&self.dir.path().join(AUDIT_LOG)).unwrap()
+    fn log(&self) -> AuditSummary {
+        AuditSummary::read(&self.dir.path().join(AUDIT_LOG)).unwrap()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests of the state that belongs to a request, and of what one instance may do alone.
 
 use super::*;
-use crate::seal::{GATE_KEYS, TierKey, make_keys};
+use crate::auth::{GATE_KEYS, InstanceKey, generate_keys};
 use quorate_system::clock::wall_clock;
 
 async fn value(upstream: &mut Upstream, sql: &str) -> String {
@@ -68,12 +68,12 @@ async fn a_second_request_with_one_idempotency_key_changes_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_audit_log_proves_who_voted_and_an_unsigned_vote_does_not_count() {
     let folder = tempfile::tempdir().unwrap();
-    make_keys(folder.path(), 3).unwrap();
+    generate_keys(folder.path(), 3).unwrap();
     let keys = PublicKey::read(&folder.path().join(GATE_KEYS)).unwrap();
     let Some(fixture) = Fixture::with_options(|it| it.keys.clone_from(&keys)).await else { return };
     let mut signing = Vec::new();
     for (id, url) in fixture.urls.iter().enumerate() {
-        let key = TierKey::read(&folder.path().join(format!("r{id}.key"))).unwrap();
+        let key = InstanceKey::read(&folder.path().join(format!("r{id}.key"))).unwrap();
         let listen = "127.0.0.1:0".parse().unwrap();
         let relay = Relay::open(listen, Database::parse(url).unwrap(), key).await.unwrap();
         let database = Database::parse(&relay.url().unwrap()).unwrap();
@@ -85,13 +85,13 @@ async fn the_audit_log_proves_who_voted_and_an_unsigned_vote_does_not_count() {
     assert!(value(&mut fixture.replica(0, "").await, insert).await.contains("only signed votes"));
     let path = fixture.dir.path().join(AUDIT_LOG);
     let earlier = keys.iter().rev().copied().collect::<Vec<_>>();
-    assert!(Summary::check(&path, std::slice::from_ref(&earlier)).is_err());
+    assert!(AuditSummary::check(&path, std::slice::from_ref(&earlier)).is_err());
     let keys = [earlier, keys];
-    assert_eq!(Summary::check(&path, &keys).unwrap().signed, 1);
+    assert_eq!(AuditSummary::check(&path, &keys).unwrap().signed, 1);
     let first = fs::read_to_string(&path).unwrap().lines().next().unwrap().replace("(1)", "(2)");
     let forged = folder.path().join(AUDIT_LOG);
     fs::write(&forged, first + "\n").unwrap();
-    assert!(matches!(Summary::check(&forged, &keys), Err(AuditLogError::Unsigned { .. })));
+    assert!(matches!(AuditSummary::check(&forged, &keys), Err(AuditLogError::Unsigned { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -134,7 +134,7 @@ async fn a_read_without_a_vote_uses_the_read_only_login() {
     let mut reader = plain.postgres.database();
     reader.user = "reader".to_owned();
     let folder = tempfile::tempdir().unwrap();
-    let options = Options { reader: Some(reader), ..options(&plain.postgres, &folder) };
+    let options = GateOptions { reader: Some(reader), ..options(&plain.postgres, &folder) };
     let gate = Gate::open(options).await.unwrap();
     let database = Database::parse(&gate.url(0).unwrap()).unwrap();
     tokio::spawn(gate.run());

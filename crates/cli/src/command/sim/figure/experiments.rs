@@ -1,7 +1,7 @@
 //! The runs behind each figure. They follow section 5.3 of arXiv 2109.00097.
 
 use quorate_protocol::EngineKind;
-use quorate_sim::fleet::{Incident, Load, Setting};
+use quorate_sim::fleet::{FleetConfig, Incident, LoadReport};
 use quorate_types::{Committee, FaultModel};
 use std::time::Duration;
 
@@ -78,29 +78,37 @@ impl Experiment {
         engine: EngineKind,
         replicas: u16,
         clients: usize,
-    ) -> Vec<Setting> {
-        let base = Setting::worldwide(engine, replicas);
-        let base = Setting { clients, requests: clients * ROUNDS, ..base };
+    ) -> Vec<FleetConfig> {
+        let base = FleetConfig::worldwide(engine, replicas);
+        let base = FleetConfig { clients, requests: clients * ROUNDS, ..base };
         match self {
             Self::Replicas => vec![base],
-            Self::Batch => [10, 50, 200, 800].map(|batch| Setting { batch, ..base.clone() }).into(),
+            Self::Batch => {
+                [10, 50, 200, 800].map(|batch| FleetConfig { batch, ..base.clone() }).into()
+            }
             Self::Failed => {
                 let f = Committee::new(replicas, engine.fault_model()).map_or(0, |it| it.f());
                 let dead = (0..replicas).rev().take(f);
                 let incidents = dead.map(|it| (Duration::ZERO, it, Incident::Killed)).collect();
-                vec![Setting { incidents, ..base }]
+                vec![FleetConfig { incidents, ..base }]
             }
             Self::Timeline => {
                 let slowed = (STEP * SLOWED_AT_STEP, replicas - 1, Incident::Slowed(3));
                 let incidents = vec![slowed, (STEP * KILLED_AT_STEP, 0, Incident::Killed)];
                 let (time_max, view_timeout) = (STEP * STEPS, Duration::from_secs(1));
-                vec![Setting { incidents, time_max, view_timeout, requests: usize::MAX, ..base }]
+                vec![FleetConfig {
+                    incidents,
+                    time_max,
+                    view_timeout,
+                    requests: usize::MAX,
+                    ..base
+                }]
             }
         }
     }
 
     /// Runs one setting, and returns its rows.
-    pub(super) fn run(self, setting: &Setting) -> Result<Vec<Vec<f64>>, String> {
+    pub(super) fn run(self, setting: &FleetConfig) -> Result<Vec<Vec<f64>>, String> {
         let load = setting.run()?;
         let varied = match self {
             Self::Timeline => {
@@ -117,7 +125,7 @@ impl Experiment {
         }
         if self == Self::Replicas {
             let n = usize::from(setting.replicas);
-            let unloaded = Setting { clients: n, requests: n * 6, ..setting.clone() }.run()?;
+            let unloaded = FleetConfig { clients: n, requests: n * 6, ..setting.clone() }.run()?;
             row.extend(far_and_near(setting, &unloaded));
             row.push(far_and_near(setting, &load)[0]);
         }
@@ -130,10 +138,10 @@ fn milliseconds(time: Duration) -> f64 {
 }
 
 /// Returns the row for one step of the timeline. It has no latency if no request was answered.
-fn timeline_row(load: &Load, step: u32) -> Vec<f64> {
+fn timeline_row(load: &LoadReport, step: u32) -> Vec<f64> {
     let times = STEP * step..STEP * (step + 1);
     let answers = load.answers.iter().filter(|answer| times.contains(&answer.at));
-    let mut latencies: Vec<Duration> = answers.map(|answer| answer.took).collect();
+    let mut latencies: Vec<Duration> = answers.map(|answer| answer.latency).collect();
     latencies.sort_unstable();
     let row = [milliseconds(times.end), latencies.len() as f64 / STEP.as_secs_f64()];
     row.into_iter().chain(latencies.get(latencies.len() / 2).copied().map(milliseconds)).collect()
@@ -141,7 +149,7 @@ fn timeline_row(load: &Load, step: u32) -> Vec<f64> {
 
 /// Returns the latency at the half of the gateways that is farther from the first replica, and at
 /// the nearer half.
-fn far_and_near(setting: &Setting, load: &Load) -> [f64; 2] {
+fn far_and_near(setting: &FleetConfig, load: &LoadReport) -> [f64; 2] {
     let n = usize::from(setting.replicas);
     let mut gateways: Vec<usize> = (0..n).collect();
     gateways.sort_by_key(|at| setting.distance(*at));
@@ -154,7 +162,7 @@ fn far_and_near(setting: &Setting, load: &Load) -> [f64; 2] {
 
 /// Returns the requests per second that the bandwidth allows, by figure 2 of arXiv 2109.00097. Sent
 /// and received bytes share the bandwidth.
-fn formula(setting: &Setting) -> f64 {
+fn formula(setting: &FleetConfig) -> f64 {
     let n = f64::from(setting.replicas);
     let faults = |replicas_per_fault: f64| ((n - 1.0) / replicas_per_fault).floor();
     let hybrid = setting.engine.fault_model() == FaultModel::Hybrid;

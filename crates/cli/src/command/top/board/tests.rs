@@ -1,6 +1,6 @@
 use super::*;
 use crate::command::top::frame::{Line, Style, render};
-use quorate_gateway::{Divergent, Peer};
+use quorate_gateway::{DivergentReplica, PeerStatus};
 use serde_json::json;
 
 const NOW: u64 = 1_800_000_003_400;
@@ -8,7 +8,7 @@ const NOW: u64 = 1_800_000_003_400;
 /// Returns the status of replica `id` of four. All except r3 have an operations listener.
 fn status(id: u16) -> Status {
     let operations = |id: u16| (id < 3).then(|| format!("http://10.0.0.{id}:7500"));
-    let peer = |id| Peer { id, connected: id != 3, operations: operations(id) };
+    let peer = |id| PeerStatus { id, connected: id != 3, operations: operations(id) };
     Status {
         replica: id,
         replicas: 4,
@@ -105,7 +105,7 @@ fn a_frame_shows_every_replica_whether_it_answers_or_not() {
     let accusing = Status {
         last_head: Some(head(61, "bigger")),
         height: 60,
-        divergent: vec![Divergent {
+        divergent: vec![DivergentReplica {
             id: 3,
             evidence: json!({ "charge": "equivocation", "messages": [1, 2] }),
         }],
@@ -187,7 +187,7 @@ fn a_replica_of_another_cluster_is_not_mixed_in() {
 fn a_replica_cannot_add_more_listeners_than_a_committee_has() {
     let mut fixture = Fixture::new();
     for round in 0..2000_u16 {
-        let peers = vec![Peer {
+        let peers = vec![PeerStatus {
             id: round + 1,
             connected: true,
             operations: Some(format!("http://10.1.{}.{}:1", round / 250, round % 250)),
@@ -213,7 +213,8 @@ fn a_listener_that_never_answered_is_not_counted_as_another_replica() {
     let mut fixture = Fixture { board, start: Instant::now() };
     // No replica reports the URLs of its peers.
     let without_urls = |id: u16| {
-        let peers = status(id).peers.into_iter().map(|peer| Peer { operations: None, ..peer });
+        let peers =
+            status(id).peers.into_iter().map(|peer| PeerStatus { operations: None, ..peer });
         Status { peers: peers.collect(), ..status(id) }
     };
     [0, 1, 2].into_iter().for_each(|id| drop(fixture.record(id.into(), 0, Ok(without_urls(id)))));
@@ -227,7 +228,7 @@ fn a_listener_that_never_answered_is_not_counted_as_another_replica() {
 #[test]
 fn linked_replicas_without_a_url_are_not_shown_as_missing() {
     let mut fixture = Fixture::new();
-    let peers = status(0).peers.into_iter().map(|peer| Peer { operations: None, ..peer });
+    let peers = status(0).peers.into_iter().map(|peer| PeerStatus { operations: None, ..peer });
     let alone = Status { peers: peers.collect(), ..status(0) };
     fixture.record(0, 0, Ok(alone));
     let line = render(&fixture.snapshot(10), 200, 50)[1].clone();

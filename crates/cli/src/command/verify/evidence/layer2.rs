@@ -25,16 +25,16 @@ pub(super) fn check(
     let accused =
         accused.ok_or_else(|| invalid(format!("the policy has no sequencer {sequencer}")))?;
     let (charge, description) = if charge == TWO_ORDERS {
-        let evidence = Evidence::of_messages(sequencer, messages)
+        let evidence = Evidence::from_messages(sequencer, messages)
             .ok_or_else(|| malformed("a message in the evidence is not a seal"))?;
-        if !evidence.holds(&sequencers, policy.origin_text()) {
+        if !evidence.is_valid(&sequencers, policy.origin_text()) {
             let reason = format!("{} did not sign two orders of the same positions", accused.name);
             return Err(invalid(reason));
         }
         let (next, term) = (evidence.seals[0].0.next, evidence.seals[0].0.epoch);
         (TWO_ORDERS, format!("it signed two orders of the positions before {next} in term {term}"))
     } else {
-        let accusation = Accusation::of_messages(sequencer, messages)
+        let accusation = Accusation::from_messages(sequencer, messages)
             .filter(|accusation| accusation.charge() == charge)
             .ok_or_else(|| malformed(format!("the messages do not fit the charge {charge}")))?;
         accusation.check(policy).map_err(|reason| invalid(reason.to_string()))?;
@@ -52,7 +52,7 @@ pub(super) fn check(
 }
 
 fn describe(accusation: &Accusation) -> String {
-    let (position, term) = (accusation.statement.place, accusation.statement.seal.epoch);
+    let (position, term) = (accusation.statement.position, accusation.statement.seal.epoch);
     match &accusation.contradiction {
         Contradiction::Own(_) => {
             format!("it signed two outcomes for position {position} in term {term}")

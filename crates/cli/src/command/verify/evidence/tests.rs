@@ -1,5 +1,5 @@
 use super::*;
-use quorate_config::{Config, Plan};
+use quorate_config::{ClusterPlan, Config};
 use quorate_crypto::{ReplicaKeys, VoteSigner, report_statement};
 use quorate_proof::{
     Entry, EntryKind, Frontier, cosignature_message, engine_digest, head_text, state_digest,
@@ -25,7 +25,7 @@ impl Cluster {
     fn new() -> Self {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("c");
-        let plan = Plan {
+        let plan = ClusterPlan {
             replicas: 4,
             dir: dir.clone(),
             engine: "pbft".into(),

@@ -405,7 +405,7 @@ impl Transition<'_> {
                 let convicted = accusation.replica == self.setting.byzantine;
                 let cluster = &self.setting.cluster;
                 let holds =
-                    evidence_holds(&accusation, &cluster.domain, |claims| cluster.holds(claims));
+                    is_valid_evidence(&accusation, &cluster.domain, |claims| cluster.holds(claims));
                 // Valid evidence is enough, because no correct replica signs conflicting votes.
                 if !(holds || convicted && accusation.evidence.is_empty()) {
                     self.local.violation = Some(Violation::AccusesCorrectReplica);

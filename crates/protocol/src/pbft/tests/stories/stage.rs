@@ -337,7 +337,7 @@ impl Stage {
             }
             Effect::Accuse(it) => {
                 let cluster = &self.cluster;
-                let holds = evidence_holds(it, &cluster.domain, |claims| cluster.holds(claims));
+                let holds = is_valid_evidence(it, &cluster.domain, |claims| cluster.holds(claims));
                 let proof = if holds { "two votes that convict it" } else { "no evidence" };
                 (true, format!("accuses {} of {}, with {proof}", it.replica, it.charge))
             }

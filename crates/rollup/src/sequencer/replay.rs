@@ -24,7 +24,7 @@ const ASK_INTERVAL_MS: u64 = 2_000;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Difference {
     /// The record's position.
-    pub place: u64,
+    pub position: u64,
     /// The entry of the base layer's log that holds its batch.
     pub entry: Index,
 }
@@ -33,7 +33,7 @@ impl Difference {
     /// Describes the problem and how to fix it.
     #[must_use]
     pub fn reason(&self) -> String {
-        let Self { place: position, entry } = self;
+        let Self { position, entry } = self;
         format!(
             "the sequencer's instance replays position {position} (entry {entry}) differently from \
              the log, so it does not serve; fix the program and restart the sequencer, or have a \
@@ -109,7 +109,7 @@ impl Replay {
     /// Returns the difference once the last attempt has failed.
     pub(super) fn fatal_difference(&self) -> Option<Difference> {
         let first = self.unaccepted.first_key_value().filter(|_| self.retries.is_over());
-        first.map(|(entry, position)| Difference { place: position.0, entry: *entry })
+        first.map(|(entry, position)| Difference { position: position.0, entry: *entry })
     }
 
     /// Begins an attempt with a restarted instance.

@@ -4,7 +4,7 @@
 //! also signed.
 
 use crate::{
-    front::{Header, Reply},
+    client_side::{Header, Reply},
     hash_part,
 };
 use ed25519_dalek::{Signature, Signer as _, SigningKey, VerifyingKey};
@@ -62,7 +62,7 @@ impl KeysError {
 
 /// An instance's secret keys.
 #[derive(Clone)]
-pub struct TierKey {
+pub struct InstanceKey {
     mac: [u8; 32],
     sign: SigningKey,
 }
@@ -83,7 +83,7 @@ pub struct PublicKey(VerifyingKey);
 ///
 /// # Errors
 /// [`KeysError::File`], also if a file already exists.
-pub fn make_keys(dir: &Path, replicas: u16) -> Result<(), KeysError> {
+pub fn generate_keys(dir: &Path, replicas: u16) -> Result<(), KeysError> {
     let failed = |reason| KeysError::File { path: dir.display().to_string(), reason };
     fs::create_dir_all(dir).map_err(failed)?;
     let (mut client, mut gate) = (String::new(), String::new());
@@ -123,7 +123,7 @@ fn read_key_file<const N: usize>(path: &Path) -> Result<Vec<[[u8; 32]; N]>, Keys
     lines.filter(|lines| !lines.is_empty()).ok_or_else(|| KeysError::Format(name()))
 }
 
-impl TierKey {
+impl InstanceKey {
     /// Reads an instance's key file.
     ///
     /// # Errors
@@ -272,8 +272,8 @@ mod tests {
     #[test]
     fn a_mac_or_signature_is_valid_only_for_its_key_and_digest() {
         let dir = tempfile::tempdir().unwrap();
-        make_keys(dir.path(), 3).unwrap();
-        let instance = TierKey::read(&dir.path().join("r1.key")).unwrap();
+        generate_keys(dir.path(), 3).unwrap();
+        let instance = InstanceKey::read(&dir.path().join("r1.key")).unwrap();
         let clients = ClientKey::read(&dir.path().join(CLIENT_KEYS)).unwrap();
         let (digest, other) = (Digest([7; 32]), Digest([8; 32]));
         assert!(instance.check_request(&clients[1].mac_request(&digest), &digest));
@@ -283,6 +283,6 @@ mod tests {
         assert!(clients[1].check_signature(&instance.sign(&digest), &digest));
         assert!(!clients[2].check_signature(&instance.sign(&digest), &digest));
         assert!(!clients[1].check_signature("zz", &digest));
-        assert!(make_keys(dir.path(), 3).is_err(), "existing keys were overwritten");
+        assert!(generate_keys(dir.path(), 3).is_err(), "existing keys were overwritten");
     }
 }

@@ -1,6 +1,6 @@
 //! The canonical form of an instance's reply, and the vote on replies.
 
-use crate::seal::message_digest;
+use crate::auth::message_digest;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header, response::Parts};
 use quorate_proof::passing::response_field_passes;

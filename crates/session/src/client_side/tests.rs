@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::{
-    door::Door,
-    saved::Saved,
-    seal::{CLIENT_KEYS, ClientKey, TierKey, make_keys},
+    auth::{CLIENT_KEYS, ClientKey, InstanceKey, generate_keys},
+    saved::SavedExchange,
+    sidecar::Sidecar,
 };
 use std::sync::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -44,11 +44,11 @@ async fn mock_instance(
     (endpoint, received)
 }
 
-fn options(replicas: Vec<Endpoint>) -> Options {
-    Options {
+fn options(replicas: Vec<Endpoint>) -> ClientSideOptions {
+    ClientSideOptions {
         listen: "127.0.0.1:0".parse().unwrap(),
         replicas,
-        at_once: 4,
+        concurrency: 4,
         timeout: Duration::from_secs(120),
         body_bytes_max: 1000,
         keys: Vec::new(),
@@ -75,7 +75,7 @@ async fn an_instance_with_a_wrong_reply_is_outvoted_and_reported() {
     for text in ["right", "wrong", "right"] {
         instances.push(mock_instance(text, None).await.0);
     }
-    let client_side = Front::open(options(instances)).await.unwrap();
+    let client_side = ClientSide::open(options(instances)).await.unwrap();
     let (address, mut incidents) = (client_side.address(), client_side.incidents());
     tokio::spawn(client_side.run());
     let answer = get(address, "/a", "").await;
@@ -92,7 +92,7 @@ async fn with_more_than_f_faulty_instances_the_client_gets_an_error_with_the_rea
     let unreachable = Endpoint::parse(&closed.local_addr().unwrap().to_string()).unwrap();
     let instances =
         vec![mock_instance("a", None).await.0, mock_instance("b", None).await.0, unreachable];
-    let client_side = Front::open(options(instances)).await.unwrap();
+    let client_side = ClientSide::open(options(instances)).await.unwrap();
     let (address, mut incidents) = (client_side.address(), client_side.incidents());
     tokio::spawn(client_side.run());
     let answer = get(address, "/", "").await;
@@ -107,7 +107,7 @@ async fn a_slow_instance_gets_a_sessions_requests_in_order_and_delays_nobody() {
     let permits = Arc::new(Semaphore::new(0));
     let (slow, received) = mock_instance("a", Some(Arc::clone(&permits))).await;
     let instances = vec![mock_instance("a", None).await.0, slow, mock_instance("a", None).await.0];
-    let client_side = Front::open(options(instances)).await.unwrap();
+    let client_side = ClientSide::open(options(instances)).await.unwrap();
     let address = client_side.address();
     tokio::spawn(client_side.run());
     let first = get(address, "/0", "").await;
@@ -128,21 +128,22 @@ async fn a_slow_instance_gets_a_sessions_requests_in_order_and_delays_nobody() {
 async fn an_exchange_through_sidecars_is_saved_with_valid_signatures() {
     let folder = tempfile::tempdir().unwrap();
     let (keys, saved) = (folder.path().join("keys"), folder.path().join("saved"));
-    make_keys(&keys, 3).unwrap();
+    generate_keys(&keys, 3).unwrap();
     std::fs::create_dir(&saved).unwrap();
     let mut sidecars = Vec::new();
     for (id, text) in ["a", "a", "b"].into_iter().enumerate() {
-        let key = TierKey::read(&keys.join(format!("r{id}.key"))).unwrap();
+        let key = InstanceKey::read(&keys.join(format!("r{id}.key"))).unwrap();
         let program = mock_instance(text, None).await.0;
         let listen = "127.0.0.1:0".parse().unwrap();
-        let sidecar = Door::open(listen, program, key, 1000).await.unwrap();
+        let sidecar = Sidecar::open(listen, program, key, 1000).await.unwrap();
         sidecars.push(Endpoint::parse(&sidecar.address().to_string()).unwrap());
         tokio::spawn(sidecar.run());
     }
     let keys = ClientKey::read(&keys.join(CLIENT_KEYS)).unwrap();
     let sidecar = sidecars[0].address().parse().unwrap();
-    let options = Options { keys: keys.clone(), save: Some(saved.clone()), ..options(sidecars) };
-    let client_side = Front::open(options).await.unwrap();
+    let options =
+        ClientSideOptions { keys: keys.clone(), save: Some(saved.clone()), ..options(sidecars) };
+    let client_side = ClientSide::open(options).await.unwrap();
     let address = client_side.address();
     tokio::spawn(client_side.run());
     assert!(get(address, "/x", "").await.ends_with("a/x"));
@@ -152,19 +153,19 @@ async fn an_exchange_through_sidecars_is_saved_with_valid_signatures() {
     );
     let path = std::fs::read_dir(&saved).unwrap().next().unwrap().unwrap().path();
     let text = std::fs::read_to_string(path).unwrap();
-    let exchange: Saved = serde_json::from_str(&text).unwrap();
+    let exchange: SavedExchange = serde_json::from_str(&text).unwrap();
     assert_eq!(exchange.check(&keys), Some(vec![0, 1]));
-    let changed: Saved = serde_json::from_str(&text.replace("\"/x\"", "\"/y\"")).unwrap();
+    let changed: SavedExchange = serde_json::from_str(&text.replace("\"/x\"", "\"/y\"")).unwrap();
     assert_eq!(changed.check(&keys), None);
 }
 
 #[tokio::test]
 async fn a_sidecar_detects_a_client_side_that_sends_different_requests() {
     let folder = tempfile::tempdir().unwrap();
-    make_keys(folder.path(), 1).unwrap();
-    let key = TierKey::read(&folder.path().join("r0.key")).unwrap();
+    generate_keys(folder.path(), 1).unwrap();
+    let key = InstanceKey::read(&folder.path().join("r0.key")).unwrap();
     let (program, received) = mock_instance("a", None).await;
-    let sidecar = Door::open("127.0.0.1:0".parse().unwrap(), program, key, 1000).await.unwrap();
+    let sidecar = Sidecar::open("127.0.0.1:0".parse().unwrap(), program, key, 1000).await.unwrap();
     let endpoint = Endpoint::parse(&sidecar.address().to_string()).unwrap();
     tokio::spawn(sidecar.run());
     let key = ClientKey::read(&folder.path().join(CLIENT_KEYS)).unwrap().pop();
@@ -193,7 +194,7 @@ async fn an_offer_to_upgrade_is_ignored_unless_it_opens_a_websocket() {
     for _ in 0..3 {
         instances.push(mock_instance("right", None).await.0);
     }
-    let client_side = Front::open(options(instances)).await.unwrap();
+    let client_side = ClientSide::open(options(instances)).await.unwrap();
     let address = client_side.address();
     tokio::spawn(client_side.run());
     for (offer, status) in [("TLS/1.2", 200), ("h2c", 200), ("h2c, WebSocket", 501)] {
@@ -207,7 +208,9 @@ async fn a_retry_with_the_same_idempotency_key_gets_the_first_response_and_does_
     let (first, received) = mock_instance("a", None).await;
     let (second, also_received) = mock_instance("a", None).await;
     let client_side =
-        Front::open(options(vec![first, second, mock_instance("b", None).await.0])).await.unwrap();
+        ClientSide::open(options(vec![first, second, mock_instance("b", None).await.0]))
+            .await
+            .unwrap();
     let address = client_side.address();
     tokio::spawn(client_side.run());
     for key in ["k", "\"k\""] {

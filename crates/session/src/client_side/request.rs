@@ -2,9 +2,9 @@
 
 use super::sessions::SessionState;
 use crate::{
+    auth::{covered_headers, hex, request_digest},
     chain::{self, CHAIN, RETRY},
     saved::AuthenticatedRequest,
-    seal::{covered_headers, hex, request_digest},
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts, uri::PathAndQuery};

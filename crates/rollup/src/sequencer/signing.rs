@@ -11,7 +11,7 @@ use crate::{
     layer::AHEAD_MS_MAX,
     message::signers,
     port::{Effect, Piece},
-    record::Asked,
+    record::RecordRequest,
 };
 use quorate_proof::receipt::{Seal, Word};
 use quorate_types::{Index, Request};
@@ -36,7 +36,7 @@ impl Sequencer {
     pub(super) fn is_signed(&self, piece: &Piece) -> bool {
         let signatures = [(self.other(), piece.signature)];
         let is_valid =
-            |text: String| !signers(&self.settings.members, &text, &signatures).is_empty();
+            |text: String| !signers(&self.settings.sequencers, &text, &signatures).is_empty();
         is_valid(piece.seal.text(Word::Seal, self.origin()))
             || self.role != Role::Following && is_valid(self.tail_text(&piece.seal))
     }
@@ -57,7 +57,7 @@ impl Sequencer {
                 self.read_base(out);
                 return false;
             }
-            let Asked::Forced(entry) = record.asked else { continue };
+            let RecordRequest::Forced(entry) = record.request else { continue };
             if !referenced.insert(entry) || self.chain.has_forced(entry) {
                 return false;
             }

@@ -20,11 +20,11 @@ pub use reply::{Header, Reply};
 
 use crate::{
     Incident, Tls,
+    auth::ClientKey,
     listener::{serve_connections, serve_http},
     metrics::{PerReplica, write_counter},
     retry::{KeyReused, ResponseCache, retry_id},
-    saved::Saved,
-    seal::ClientKey,
+    saved::SavedExchange,
 };
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, header};
@@ -61,14 +61,14 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The configuration of a client side.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct ClientSideOptions {
     /// The address for clients; port 0 picks a free one.
     pub listen: SocketAddr,
     /// The instances, in the order of their ids.
     pub replicas: Vec<Endpoint>,
     /// How many requests may be in progress at once. This must not exceed the smallest connection
     /// pool of an instance, or the instances could deadlock.
-    pub at_once: usize,
+    pub concurrency: usize,
     /// How long instances may take to reply.
     pub timeout: Duration,
     /// The size limit for the body of a request or a reply.
@@ -87,7 +87,7 @@ pub struct Options {
 
 /// An error that keeps the client side from starting.
 #[derive(Debug, Error)]
-pub enum FrontError {
+pub enum ClientSideError {
     /// The number of instances is not valid.
     #[error("{0}")]
     Replicas(CommitteeError),
@@ -109,7 +109,7 @@ pub enum FrontError {
     },
 }
 
-impl FrontError {
+impl ClientSideError {
     /// Returns the stable code for `quorate explain`.
     #[must_use]
     pub fn code(&self) -> &'static str {
@@ -148,7 +148,7 @@ impl ClientSideCounters {
 }
 
 /// The proxy that sends each request to all instances and votes on their replies.
-pub struct Front {
+pub struct ClientSide {
     shared: Arc<Shared>,
     listener: TcpListener,
     address: SocketAddr,
@@ -169,20 +169,23 @@ struct Shared {
     incidents: broadcast::Sender<Incident>,
 }
 
-impl Front {
+impl ClientSide {
     /// Checks the options and binds the address.
     ///
     /// # Errors
     /// [`ClientSideError`] names the cause.
-    pub async fn open(options: Options) -> Result<Self, FrontError> {
+    pub async fn open(options: ClientSideOptions) -> Result<Self, ClientSideError> {
         let n = u16::try_from(options.replicas.len()).unwrap_or(u16::MAX);
-        let committee = Committee::new(n, FaultModel::Hybrid).map_err(FrontError::Replicas)?;
-        let listen = |reason| FrontError::Listen { address: options.listen, reason };
+        let committee = Committee::new(n, FaultModel::Hybrid).map_err(ClientSideError::Replicas)?;
+        let listen = |reason| ClientSideError::Listen { address: options.listen, reason };
         let listener = TcpListener::bind(options.listen).await.map_err(listen)?;
         let address = listener.local_addr().map_err(listen)?;
         let body_bytes_max = options.body_bytes_max;
         if !options.keys.is_empty() && options.keys.len() != committee.n() {
-            return Err(FrontError::Keys { keys: options.keys.len(), replicas: committee.n() });
+            return Err(ClientSideError::Keys {
+                keys: options.keys.len(),
+                replicas: committee.n(),
+            });
         }
         let (mut keys, must_sign) = (options.keys.into_iter(), options.save.is_some());
         let instance = |endpoint| {
@@ -193,7 +196,7 @@ impl Front {
             committee,
             instances,
             sessions: Sessions::new(committee.n()),
-            concurrency: Semaphore::new(options.at_once.max(1)),
+            concurrency: Semaphore::new(options.concurrency.max(1)),
             timeout: options.timeout,
             body_bytes_max,
             save: options.save,
@@ -229,7 +232,7 @@ impl Front {
     }
 
     /// Returns a function that sets an instance's endpoint after a restart.
-    pub fn mover(&self) -> impl Fn(u16, Endpoint) + Send + Sync + use<> {
+    pub fn endpoint_setter(&self) -> impl Fn(u16, Endpoint) + Send + Sync + use<> {
         let shared = Arc::clone(&self.shared);
         move |replica, endpoint| {
             if let Some(instance) = shared.instances.get(usize::from(replica)) {
@@ -421,7 +424,7 @@ impl Shared {
         signed: Vec<(ReplicaId, String)>,
     ) {
         let (Some(dir), Some((reply, voters))) = (&self.save, ballot.agreed()) else { return };
-        let mut saved = Saved::new(&request.name, &request.authenticated, reply);
+        let mut saved = SavedExchange::new(&request.name, &request.authenticated, reply);
         let signatures = signed.iter().filter(|(replica, _)| voters.contains(*replica));
         saved.signatures = signatures.map(|(it, signature)| (it.0, signature.clone())).collect();
         let path = dir.join(format!("{}.json", request.name));

@@ -13,7 +13,7 @@ use crate::{
     layer::{FINALITY_MS, FORCED_MS, NOTICE_MS},
     message::sealers,
     port::{Effect, PeerMessage, Piece, SoftAnswer, Ticket},
-    record::{Asked, Record, RequestId},
+    record::{Record, RecordRequest, RequestId},
     thresholds::{BODY_BYTES_MAX, Thresholds},
     units::{LayerTime, Position, SealRange as _},
 };
@@ -177,15 +177,15 @@ impl Sequencer {
         result: Option<(Response, Digest)>,
     ) {
         let (payload, forced) = match source {
-            Source::Forced(entry) => (Asked::Forced(entry), Some((entry, request))),
-            Source::Client(_) | Source::Offer(_) => (Asked::Here(request), None),
+            Source::Forced(entry) => (RecordRequest::Forced(entry), Some((entry, request))),
+            Source::Client(_) | Source::Offer(_) => (RecordRequest::Inline(request), None),
         };
         let (response, claim) = result.unzip();
         // A forced request that the leader does not know yet must not overtake a promise.
         let unknown_due = self.layer.clock.saturating_add(FORCED_MS);
         let due = self.first_due(self.chain.tip().next);
         let deadline = self.clock().saturating_add(FINALITY_MS).min(unknown_due).min(due);
-        let record = Record { asked: payload, time, deadline };
+        let record = Record { request: payload, time, deadline };
         let (position, bytes) = (self.chain.tip().next, record.encode_with(claim));
         let execution = self.chain.push_decoded(bytes, Some(&(record, claim)), forced);
         self.track(execution, response);
@@ -313,7 +313,8 @@ impl Sequencer {
     /// Adds the standby's signature to its group.
     pub(super) fn on_ack(&mut self, seal: &Seal, signature: Signature) {
         let other = self.other();
-        if sealers(&self.settings.members, self.origin(), seal, &[(other, signature)]).is_empty() {
+        if sealers(&self.settings.sequencers, self.origin(), seal, &[(other, signature)]).is_empty()
+        {
             return;
         }
         if let Some(group) = self.groups.iter_mut().find(|group| group.sealed.seal == *seal)
@@ -427,7 +428,7 @@ impl Sequencer {
     ) -> Option<SoftAnswer> {
         let answer = self.answers.get(position)?;
         let name = |sequencer: u8| {
-            let sequencer = self.settings.members.get(usize::from(sequencer));
+            let sequencer = self.settings.sequencers.get(usize::from(sequencer));
             sequencer.map(|sequencer| sequencer.name.clone()).unwrap_or_default()
         };
         let second = sealed.signatures.iter().find(|(sequencer, _)| *sequencer != self.settings.me);

@@ -37,7 +37,7 @@ pub use replay::Difference;
 pub use storage::{Checkpoint, WalRecord};
 
 use crate::{
-    accusation::Computed,
+    accusation::QuorumOutcome,
     answers::{AnswerCache, SealedRecords},
     chain::Chain,
     layer::{LayerState, Step},
@@ -76,7 +76,7 @@ pub struct Settings {
     /// Its index in the policy.
     pub me: u8,
     /// All sequencers.
-    pub members: Vec<LayerMember>,
+    pub sequencers: Vec<LayerMember>,
     /// The policy that verifies receipts.
     pub policy: Arc<Policy>,
     /// Its seal key.
@@ -180,7 +180,7 @@ pub struct Sequencer {
 
 /// The progress of a request.
 #[derive(Debug)]
-pub enum Fate {
+pub enum RequestStatus {
     /// This sequencer does not know the request.
     Unknown,
     /// It was executed at this position, and is not final yet.
@@ -193,11 +193,11 @@ pub enum Fate {
 
 /// A sequencer's status, for operators.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct MemberStatus {
+pub struct SequencerStatus {
     /// Its role.
     pub role: Role,
     /// The current term.
-    pub epoch: u64,
+    pub term: u64,
     /// The leader, according to the base layer.
     pub leader: Option<u8>,
     /// Whether a standby also has every answer.
@@ -258,29 +258,29 @@ impl Sequencer {
 
     /// Returns the progress of a request.
     #[must_use]
-    pub fn request_status(&self, id: &RequestId) -> Fate {
-        let Some((position, _)) = self.lookup(id) else { return Fate::Unknown };
+    pub fn request_status(&self, id: &RequestId) -> RequestStatus {
+        let Some((position, _)) = self.lookup(id) else { return RequestStatus::Unknown };
         match self.answers.final_receipt(position) {
-            _ if self.answers.is_unconfirmed(position) => Fate::Unconfirmed,
-            Some(receipt) => Fate::Final(Box::new(receipt)),
-            None if position < self.settled => Fate::Unknown,
-            None => Fate::Pending(position.0),
+            _ if self.answers.is_unconfirmed(position) => RequestStatus::Unconfirmed,
+            Some(receipt) => RequestStatus::Final(Box::new(receipt)),
+            None if position < self.settled => RequestStatus::Unknown,
+            None => RequestStatus::Pending(position.0),
         }
     }
 
     /// Returns the quorum's outcome at a position, if it is cached.
     #[must_use]
-    pub fn quorum_outcome(&self, position: u64) -> Option<Computed> {
+    pub fn quorum_outcome(&self, position: u64) -> Option<QuorumOutcome> {
         self.answers.quorum_outcome(Position(position))
     }
 
     /// Returns the status.
     #[must_use]
-    pub fn status(&self) -> MemberStatus {
-        MemberStatus {
+    pub fn status(&self) -> SequencerStatus {
+        SequencerStatus {
             // A leader takes no request before the upgrade.
             role: if self.is_upgrading() { Role::Claiming } else { self.role },
-            epoch: self.layer.term,
+            term: self.layer.term,
             leader: self.layer.leader,
             paired: self.is_paired(),
             soft: self.chain.tip().next.0,

@@ -6,7 +6,7 @@ use crate::{
     layer::Step,
     message::{BaseAnswer, Evidence, SignedStep},
     port::{Effect, PeerMessage, Piece},
-    record::{Asked, chain_digest},
+    record::{RecordRequest, chain_digest},
     thresholds::{RECORD_BYTES_MAX, Thresholds},
     units::{Position, SealRange as _},
 };
@@ -215,7 +215,7 @@ impl Sequencer {
         })?;
         let (_, signature) = before.signatures.iter().find(|(signer, _)| *signer == sequencer)?;
         let first = (before.seal, Word::Seal, *signature);
-        Some(Evidence { member: sequencer, seals: [first, (seal, Word::Seal, piece.signature)] })
+        Some(Evidence { sequencer, seals: [first, (seal, Word::Seal, piece.signature)] })
     }
 
     /// Returns the outcomes of the piece's records that this sequencer already has. Returns `None`
@@ -241,8 +241,10 @@ impl Sequencer {
         let mut leaves = Vec::with_capacity(piece.records.len());
         for bytes in piece.records.iter().skip(known) {
             let record = self.chain.executor().decode(bytes);
-            let forced = match record.as_ref().map(|(record, _)| &record.asked) {
-                Some(Asked::Forced(named)) => piece.forced.iter().find(|(entry, _)| entry == named),
+            let forced = match record.as_ref().map(|(record, _)| &record.request) {
+                Some(RecordRequest::Forced(named)) => {
+                    piece.forced.iter().find(|(entry, _)| entry == named)
+                }
                 _ => None,
             };
             let execution =

@@ -3,13 +3,13 @@
 
 use crate::{
     Tls,
+    auth::{InstanceKey, MAC, SIGN, SIGNATURE, covered_headers, exchange_digest, request_digest},
     chain::{ChainHeads, ChainLink, RETRY},
+    client_side::Reply,
     exchange::{HttpClient, PROGRAM_IDLE_TIMEOUT},
-    front::Reply,
     listener::{serve_connections, serve_http},
     lock,
     retry::ResponseCache,
-    seal::{MAC, SIGN, SIGNATURE, TierKey, covered_headers, exchange_digest, request_digest},
 };
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, header, uri::PathAndQuery};
@@ -37,7 +37,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3600);
 const SEEN_MAX: usize = 1 << 20;
 
 /// The sidecar in front of one instance.
-pub struct Door {
+pub struct Sidecar {
     shared: Arc<Shared>,
     listener: TcpListener,
     address: SocketAddr,
@@ -46,7 +46,7 @@ pub struct Door {
 
 struct Shared {
     program: RwLock<Endpoint>,
-    key: TierKey,
+    key: InstanceKey,
     client: HttpClient<HttpConnector>,
     body_bytes_max: usize,
     heads: Mutex<ChainHeads>,
@@ -54,7 +54,7 @@ struct Shared {
     seen: Mutex<(HashSet<String>, VecDeque<String>)>,
 }
 
-impl Door {
+impl Sidecar {
     /// Listens on `listen` for requests to forward to `program`.
     ///
     /// # Errors
@@ -62,7 +62,7 @@ impl Door {
     pub async fn open(
         listen: SocketAddr,
         program: Endpoint,
-        key: TierKey,
+        key: InstanceKey,
         body_bytes_max: usize,
     ) -> io::Result<Self> {
         let listener = TcpListener::bind(listen).await?;
@@ -89,7 +89,7 @@ impl Door {
     }
 
     /// Returns a function that sets the program's endpoint after a restart.
-    pub fn mover(&self) -> impl Fn(Endpoint) + Send + Sync + use<> {
+    pub fn endpoint_setter(&self) -> impl Fn(Endpoint) + Send + Sync + use<> {
         let shared = Arc::clone(&self.shared);
         move |endpoint| *shared.program.write().unwrap_or_else(PoisonError::into_inner) = endpoint
     }

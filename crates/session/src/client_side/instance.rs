@@ -2,9 +2,9 @@
 
 use super::{Reply, request::OutgoingRequest};
 use crate::{
+    auth::{ClientKey, MAC, SIGN, SIGNATURE, exchange_digest},
     exchange::{HttpClient, PROGRAM_IDLE_TIMEOUT, SIDECAR_IDLE_TIMEOUT},
     retry::REPEATED,
-    seal::{ClientKey, MAC, SIGN, SIGNATURE, exchange_digest},
 };
 use bytes::Bytes;
 use http::{HeaderValue, Request, Uri};
