@@ -65,7 +65,7 @@ pub(crate) fn verify_each(
         valid.extend(signed.iter().map(single));
         return;
     }
-    let (left, rest) = signed.split_at(signed.len() / 2);
+    let (left, right) = signed.split_at(signed.len() / 2);
     let all_valid = |part: &[SignedBytes<'_>]| {
         if part.len() < BATCH_SIZE_MIN {
             part.iter().all(single)
@@ -73,16 +73,16 @@ pub(crate) fn verify_each(
             verify_all(part).unwrap_or(false)
         }
     };
-    match (all_valid(left), all_valid(rest)) {
+    match (all_valid(left), all_valid(right)) {
         // This happens if the set was not batched before, or its batch lacked randomness.
         (true, true) => valid.extend(signed.iter().map(|_| true)),
         (true, false) => {
             valid.extend(left.iter().map(|_| true));
-            verify_each(rest, single, valid);
+            verify_each(right, single, valid);
         }
         (false, true) => {
             verify_each(left, single, valid);
-            valid.extend(rest.iter().map(|_| true));
+            valid.extend(right.iter().map(|_| true));
         }
         (false, false) => valid.extend(signed.iter().map(single)),
     }

@@ -59,7 +59,7 @@ impl KeyLock {
         let name = lock_name(key);
         let path = PathBuf::from(format!("@{name}"));
         match listen(&name) {
-            Ok(name) => Ok(Self { _key_file: key_file, _socket: Some(name) }),
+            Ok(socket) => Ok(Self { _key_file: key_file, _socket: Some(socket) }),
             Err(error) if error.kind() == ErrorKind::AddrInUse => {
                 Err(KeyError::InUse { key: *key, path })
             }

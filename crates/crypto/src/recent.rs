@@ -32,18 +32,18 @@ impl<M: Eq + Hash> RecentSet<M> {
 
     /// Returns whether the set holds the value.
     #[must_use]
-    pub fn contains(&self, fingerprint: &M) -> bool {
-        self.young.contains(fingerprint) || self.old.contains(fingerprint)
+    pub fn contains(&self, value: &M) -> bool {
+        self.young.contains(value) || self.old.contains(value)
     }
 
     /// Adds a value.
-    pub fn insert(&mut self, fingerprint: M) {
+    pub fn insert(&mut self, value: M) {
         if self.young.len() >= Self::GENERATION_SIZE {
             // Reuse the old set's memory, so that it does not have to grow again.
             std::mem::swap(&mut self.old, &mut self.young);
             self.young.clear();
         }
-        self.young.insert(fingerprint);
+        self.young.insert(value);
     }
 }
 

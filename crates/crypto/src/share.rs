@@ -32,7 +32,7 @@ pub struct SecretShare(Zeroizing<[u8; 32]>);
 
 impl fmt::Debug for SecretShare {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Share({})", self.hash())
+        write!(f, "SecretShare({})", self.hash())
     }
 }
 

@@ -142,9 +142,9 @@ impl MemoryDisk {
         self.lock().faults.ignores_syncs = ignored;
     }
 
-    /// Allows this many more write operations (append, sync, truncate, free, rename, remove), and
-    /// then fails all others without effect, as if the machine had stopped. Together with
-    /// [`Self::crash`], this lets a test visit every crash point.
+    /// Allows this many more write operations (all but reading and listing), and then fails all
+    /// others without effect, as if the machine had stopped. Together with [`Self::crash`], this
+    /// lets a test visit every crash point.
     pub fn stop_after(&self, operations: u64) {
         self.lock().faults.writes_until_stop = Some(operations);
     }
@@ -411,7 +411,7 @@ impl Disk for MemoryDisk {
         let mut folder = self.lock();
         folder.begin_write("free", file)?;
         let to_offset = |offset: u64| usize::try_from(offset).unwrap_or(usize::MAX);
-        let freed = folder.existing(file)?.free(to_offset(from), to_offset(to));
+        let freed = folder.existing(file)?.punch_hole(to_offset(from), to_offset(to));
         folder.release_space(freed);
         Ok(())
     }

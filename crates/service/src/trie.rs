@@ -98,9 +98,9 @@ impl Bucket {
 
     /// Removes a key, and returns its value.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Bytes> {
-        let route = self.search(key).ok()?;
-        self.records.drain(route.record);
-        Some(self.values.remove(route.index))
+        let Position { index, record } = self.search(key).ok()?;
+        self.records.drain(record);
+        Some(self.values.remove(index))
     }
 
     /// Returns the position of a key, or as `Err` the position at which to insert it.

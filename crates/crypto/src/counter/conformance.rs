@@ -46,8 +46,8 @@ fn certificates_match_their_requests(
 ) {
     let key = counter.public_key().unwrap();
     let view_change = request(CounterOperation::Continuing, value(2, 0), b"left");
-    let certified_change = counter.certify(&view_change).unwrap();
-    assert!(certified_change.old == value(0, 0) && verifies(&key, &view_change, &certified_change));
+    let certified = counter.certify(&view_change).unwrap();
+    assert!(certified.old == value(0, 0) && verifies(&key, &view_change, &certified));
     for slot in 1..=3 {
         let vote = request(CounterOperation::Share, value(2, slot), &slot.to_be_bytes());
         assert!(verifies(&key, &vote, &counter.certify(&vote).unwrap()));
@@ -64,13 +64,9 @@ fn certificates_match_their_requests(
     let certified = counter.certify(&jump).unwrap();
     assert!(certified.old == value(2, 3) && verifies(&key, &jump, &certified));
     let view_change = request(CounterOperation::Continuing, value(4, 0), b"left");
-    let certified_change = counter.certify(&view_change).unwrap();
-    assert_eq!(certified_change.old, value(2, 9), "the certificate reveals the previous value");
-    assert!(!verifies(
-        &key,
-        &view_change,
-        &CounterCertificate { old: value(2, 0), ..certified_change }
-    ));
+    let certified = counter.certify(&view_change).unwrap();
+    assert_eq!(certified.old, value(2, 9), "the certificate reveals the previous value");
+    assert!(!verifies(&key, &view_change, &CounterCertificate { old: value(2, 0), ..certified }));
     // The highest slot of a view comes before the first slot of the next view.
     let far = request(CounterOperation::Continuing, value(4, u64::MAX), b"");
     counter.certify(&far).unwrap();
@@ -114,10 +110,10 @@ pub fn reissues_certificates(counter: &mut dyn CounterBackend) {
         .map(|it| request(CounterOperation::Share, value(0, it), &it.to_be_bytes()))
         .collect();
     let first: Vec<_> = votes.iter().map(|vote| counter.certify(vote).unwrap()).collect();
-    let certified_change = request(CounterOperation::Continuing, value(1, 0), b"left");
-    let certified = counter.certify(&certified_change).unwrap();
+    let view_change = request(CounterOperation::Continuing, value(1, 0), b"left");
+    let certified = counter.certify(&view_change).unwrap();
     let again: Vec<_> = votes.iter().map(|vote| counter.certify(vote).unwrap()).collect();
-    assert_eq!((first, counter.certify(&certified_change)), (again, Ok(certified)));
+    assert_eq!((first, counter.certify(&view_change)), (again, Ok(certified)));
     let other = request(CounterOperation::Share, value(0, 4), b"another");
     assert_eq!(refused(counter.certify(&other)), value(1, 0));
 }

@@ -28,10 +28,10 @@ const TEMPORARY: &str = "log.new";
 const REWRITE_BYTES_MAX: usize = 256 << 20;
 
 pub(super) fn open<D: Disk>(disk: D, owner: Owner) -> Result<OpenedLog<D>, LogError> {
-    let (marked, is_pruned) = SyncMark::read(&disk, owner)?;
-    let mark = marked.unwrap_or_else(SyncMark::empty);
+    let (stored, is_pruned) = SyncMark::read(&disk, owner)?;
+    let mark = stored.unwrap_or_else(SyncMark::empty);
     let shared = Arc::new(Shared::new(disk, owner));
-    prune::open(&shared, is_pruned, marked.map(|mark| mark.size), mark.exchanges_end)?;
+    prune::open(&shared, is_pruned, stored.map(|mark| mark.size), mark.exchanges_end)?;
     for (file, kind, durable_length) in [
         (ENTRIES, FileKind::Entries, mark.entries_end),
         (EXCHANGES, FileKind::Exchanges, mark.exchanges_end),

@@ -82,7 +82,7 @@ impl FileData {
     }
 
     /// Zeroes a range, and returns its length within the file.
-    pub(super) fn free(&mut self, from: usize, to: usize) -> usize {
+    pub(super) fn punch_hole(&mut self, from: usize, to: usize) -> usize {
         let to = to.min(self.bytes.len());
         if from >= to {
             return 0;

@@ -194,11 +194,11 @@ impl FinalReceipt {
         let facts = parse_entry(line("entry ")?).ok_or(ReceiptError::Malformed("entry"))?;
         let lines = count("exchange", line("exchange ")?)?;
         let exchange = take_lines(&mut rest, lines).ok_or(ReceiptError::Malformed("exchange"))?;
-        let (answers, after) = rest.split_once('\n').ok_or(ReceiptError::Malformed("answer"))?;
+        let (header, after) = rest.split_once('\n').ok_or(ReceiptError::Malformed("answer"))?;
         rest = after;
-        let answers = answers.strip_prefix("answer ").and_then(number);
-        let answers = answers.ok_or(ReceiptError::Malformed("answer"))?;
-        let answer = take_lines(&mut rest, answers).ok_or(ReceiptError::Malformed("answer"))?;
+        let lines = header.strip_prefix("answer ").and_then(number);
+        let lines = lines.ok_or(ReceiptError::Malformed("answer"))?;
+        let answer = take_lines(&mut rest, lines).ok_or(ReceiptError::Malformed("answer"))?;
         let batch = BatchProof { facts, exchange, answer, proof: rest.to_owned() };
         let receipt = Self { place, time, salt, path, batch };
         // Accept only the canonical form, so that nothing can be added to a receipt.
@@ -251,11 +251,10 @@ pub fn verify_final(
     if root != Some(answer.outcomes) {
         return Err(ReceiptError::Other);
     }
-    let Witnessed { head: request_lines, signers, replicas, names } = witnessed;
+    let Witnessed { head, signers, replicas, names } = witnessed;
     let development = policy.is_development();
     let facts = receipt.batch.facts;
-    let verdict =
-        Verdict { signers, replicas, names, facts, head: request_lines, fresh, development };
+    let verdict = Verdict { signers, replicas, names, facts, head, fresh, development };
     Ok(FinalVerdict { verdict, place: receipt.place, time: receipt.time })
 }
 
