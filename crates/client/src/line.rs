@@ -11,7 +11,6 @@ use hyper_util::{
     rt::TokioIo,
 };
 use std::{
-    fmt,
     future::Future,
     io::{self, IoSlice},
     pin::Pin,
@@ -30,17 +29,11 @@ use tower::Service;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Opens TCP and TLS connections for the connection pool.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(crate) struct Connector {
     tcp: HttpConnector,
     authorities: Authorities,
     http2: bool,
-}
-
-impl fmt::Debug for Connector {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Connector").field("http2", &self.http2).finish_non_exhaustive()
-    }
 }
 
 impl Connector {

@@ -116,15 +116,9 @@ pub enum CounterError {
 /// The interface to the component, wherever it runs.
 pub trait CounterBackend: Send {
     /// Returns the public key that the component currently signs with.
-    ///
-    /// # Errors
-    /// [`CounterError::Gone`].
     fn public_key(&mut self) -> Result<PublicKey, CounterError>;
 
     /// Certifies a message.
-    ///
-    /// # Errors
-    /// [`CounterError`].
     fn certify(&mut self, request: &CertifyRequest) -> Result<CounterCertificate, CounterError>;
 }
 

@@ -58,9 +58,6 @@ pub enum Role {
 }
 
 impl Role {
-    /// The roles of a replica's four keys.
-    pub const REPLICA_ROLES: [Self; 4] = [Self::Vote, Self::Cosign, Self::Log, Self::Tls];
-
     /// Returns the role's name as it appears in a key file.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -196,9 +193,6 @@ impl fmt::Debug for SecretKey {
 
 impl SecretKey {
     /// Generates a key from the operating system's randomness.
-    ///
-    /// # Errors
-    /// [`KeyError::Randomness`].
     pub fn generate(role: Role) -> Result<Self, KeyError> {
         let mut seed = Zeroizing::new([0; 32]);
         getrandom::fill(&mut *seed).map_err(KeyError::Randomness)?;
@@ -311,12 +305,11 @@ impl SecretKey {
 
 /// Writes a secret into a new file of mode 0600, durably. A failure leaves no file behind.
 pub(crate) fn create_secret(path: &Path, text: &str) -> Result<(), KeyError> {
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(
-        |source| match source.kind() {
-            io::ErrorKind::AlreadyExists => KeyError::Exists { path: path.to_owned() },
-            _ => KeyError::Io { path: path.to_owned(), source },
-        },
-    )?;
+    let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+    let mut file = created.map_err(|source| match source.kind() {
+        io::ErrorKind::AlreadyExists => KeyError::Exists { path: path.to_owned() },
+        _ => KeyError::Io { path: path.to_owned(), source },
+    })?;
     let written = file
         .set_permissions(std::fs::Permissions::from_mode(0o600))
         .and_then(|()| file.write_all(text.as_bytes()))
@@ -332,13 +325,11 @@ pub(crate) fn create_secret(path: &Path, text: &str) -> Result<(), KeyError> {
 /// returns the open file so that it can be locked.
 pub(crate) fn read_secret(path: &Path, role: Role) -> Result<(Zeroizing<Vec<u8>>, File), KeyError> {
     let io_error = |source| KeyError::Io { path: path.to_owned(), source };
-    let mut file =
-        OpenOptions::new().read(true).custom_flags(NON_BLOCKING).open(path).map_err(|source| {
-            match source.kind() {
-                io::ErrorKind::NotFound => KeyError::Missing { role, path: path.to_owned() },
-                _ => io_error(source),
-            }
-        })?;
+    let opened = OpenOptions::new().read(true).custom_flags(NON_BLOCKING).open(path);
+    let mut file = opened.map_err(|source| match source.kind() {
+        io::ErrorKind::NotFound => KeyError::Missing { role, path: path.to_owned() },
+        _ => io_error(source),
+    })?;
     // Check the open file and not the path, so that the file cannot be swapped in between.
     let metadata = file.metadata().map_err(io_error)?;
     if !metadata.is_file() {
@@ -408,9 +399,6 @@ pub struct ReplicaKeys {
 
 impl ReplicaKeys {
     /// Generates four new keys.
-    ///
-    /// # Errors
-    /// [`KeyError::Randomness`].
     pub fn generate() -> Result<Self, KeyError> {
         Ok(Self {
             vote: SecretKey::generate(Role::Vote)?,

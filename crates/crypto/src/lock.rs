@@ -83,9 +83,7 @@ fn is_forbidden(error: &io::Error) -> bool {
 
 /// Returns `quorate-HASH.lock`, where HASH is the first 16 bytes of a hash of the key, in hex.
 fn lock_name(key: &PublicKey) -> String {
-    let mut hash = Sha256::new();
-    hash.update(b"quorate-key-lock/1");
-    hash.update(key.0);
+    let hash = Sha256::new_with_prefix(b"quorate-key-lock/1").chain_update(key);
     let mut name = String::from("quorate-");
     push_hex(&mut name, &hash.finalize()[..16]);
     name + ".lock"

@@ -38,9 +38,6 @@ impl fmt::Debug for SecretShare {
 
 impl SecretShare {
     /// Generates a share from the operating system's randomness.
-    ///
-    /// # Errors
-    /// [`KeyError::Randomness`].
     pub fn generate() -> Result<Self, KeyError> {
         let mut bytes = Zeroizing::new([0; 32]);
         getrandom::fill(&mut *bytes).map_err(KeyError::Randomness)?;

@@ -2,10 +2,9 @@
 
 use crate::{MacKeyring, SecretKey};
 use quorate_types::{PublicKey, ReplicaId, Signature};
-use std::fmt;
 
 /// Signs votes deterministically: the same bytes give the same signature.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub enum VoteSigner {
     /// The signer in production.
     Ed25519(Box<SecretKey>),
@@ -29,15 +28,6 @@ impl VoteSigner {
     }
 }
 
-impl fmt::Debug for VoteSigner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Ed25519(key) => write!(f, "VoteSigner::Ed25519({})", key.public()),
-            Self::Mac { replica, .. } => write!(f, "VoteSigner::Mac({replica})"),
-        }
-    }
-}
-
 /// The two keys that a replica uses only to sign log heads.
 #[derive(Clone, Debug)]
 pub struct CosignKeys {
@@ -48,7 +38,7 @@ pub struct CosignKeys {
 }
 
 /// Signs log heads deterministically, so that signing a head again gives the same bytes.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub enum Cosigner {
     /// The cosigner in production.
     Ed25519(Box<CosignKeys>),
@@ -86,15 +76,6 @@ impl Cosigner {
         match self {
             Self::Ed25519(keys) => keys.log.sign(message),
             Self::Mac { keyring, log, .. } => keyring.mac_by(log, message),
-        }
-    }
-}
-
-impl fmt::Debug for Cosigner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Ed25519(keys) => write!(f, "Cosigner::Ed25519({})", keys.cosign.public()),
-            Self::Mac { cosign, .. } => write!(f, "Cosigner::Mac({cosign})"),
         }
     }
 }

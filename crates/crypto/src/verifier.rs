@@ -11,38 +11,30 @@ use quorate_types::{Committee, PublicKey, ReplicaId, Signature, StableCertificat
 use sha2::{Digest as _, Sha256};
 use std::{
     collections::BTreeMap,
-    fmt,
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
 /// The reason why a message is refused.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum MessageFault {
     /// The sender or a claimed signer is not in the committee.
+    #[error("{0} is not in the committee")]
     UnknownReplica(ReplicaId),
     /// The message names this replica as its author, but holds no signature by it.
+    #[error("its claimed author {0} did not sign it")]
     Unsigned(ReplicaId),
     /// The message is malformed. The reason is for logging.
+    #[error("it is malformed: {0}")]
     Malformed(&'static str),
     /// A vote in this replica's name has an invalid signature.
+    #[error("a vote in it is not signed by {0}")]
     Vote(ReplicaId),
     /// This client's signature is invalid.
+    #[error("a request in it is not signed by {0}")]
     Client(PublicKey),
     /// A certificate is invalid.
+    #[error("a certificate in it is invalid")]
     Certificate,
-}
-
-impl fmt::Display for MessageFault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::UnknownReplica(replica) => write!(f, "{replica} is not in the committee"),
-            Self::Unsigned(replica) => write!(f, "its claimed author {replica} did not sign it"),
-            Self::Malformed(reason) => write!(f, "it is malformed: {reason}"),
-            Self::Vote(replica) => write!(f, "a vote in it is not signed by {replica}"),
-            Self::Client(key) => write!(f, "a request in it is not signed by {key}"),
-            Self::Certificate => f.write_str("a certificate in it is invalid"),
-        }
-    }
 }
 
 /// The reason why a verifier cannot be built from a committee's keys.
@@ -273,8 +265,7 @@ fn lock_recent(recent: &Mutex<RecentSet<Fingerprint>>) -> MutexGuard<'_, RecentS
 }
 
 fn fingerprint(kind: &[u8], parts: &[&[u8]]) -> Fingerprint {
-    let mut hash = Sha256::new();
-    hash.update(kind);
+    let mut hash = Sha256::new_with_prefix(kind);
     for part in parts {
         hash.update(part);
     }

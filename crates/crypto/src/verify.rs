@@ -86,9 +86,6 @@ pub fn verify_batch<M: Claims>(
 }
 
 /// Verifies one message, like [`verify_batch`].
-///
-/// # Errors
-/// [`ForgedMessage`], which names the fault and the replica to blame.
 pub fn verify_one<M: Claims>(
     verifier: &Verifier,
     domain: &Domain,

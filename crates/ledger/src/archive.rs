@@ -139,9 +139,6 @@ struct Description {
 }
 
 /// Lists the files of an archive, sorted by their first entry.
-///
-/// # Errors
-/// [`DiskError`].
 pub fn parts<D: Disk>(disk: &D) -> Result<Vec<ArchivePart>, DiskError> {
     let mut parts: Vec<ArchivePart> =
         disk.list()?.iter().filter_map(|(name, _)| ArchivePart::parse(name)).collect();
@@ -149,11 +146,8 @@ pub fn parts<D: Disk>(disk: &D) -> Result<Vec<ArchivePart>, DiskError> {
     Ok(parts)
 }
 
-/// Selects files that together cover all entries of an archive, in order. Files may overlap if
-/// several replicas wrote them.
-///
-/// # Errors
-/// [`ArchiveError::Missing`].
+/// Selects files that together cover all entries of an archive, in order, or reports a gap. Files
+/// may overlap if several replicas wrote them.
 pub fn covering_parts(parts: &[ArchivePart]) -> Result<Vec<ArchivePart>, ArchiveError> {
     let mut chosen: Vec<ArchivePart> = Vec::new();
     let mut next = parts.iter().map(|part| part.first).min().unwrap_or(0);
@@ -259,18 +253,12 @@ pub struct ArchiveReader<D> {
 
 impl<D: Disk> ArchiveReader<D> {
     /// Opens a file, and verifies that a quorum certified its end.
-    ///
-    /// # Errors
-    /// [`ArchiveError`].
     pub fn open(disk: D, part: ArchivePart, policy: &Policy) -> Result<Self, ArchiveError> {
         let verify = |certificate: &StableCertificate| verify_stable(policy, &Strict, certificate);
         Self::open_with(disk, part, policy.origin().chain, verify)
     }
 
     /// Like [`Self::open`], but checks the certificate with `verify`.
-    ///
-    /// # Errors
-    /// [`ArchiveError`].
     pub fn open_with<E: fmt::Display>(
         disk: D,
         part: ArchivePart,
@@ -327,12 +315,8 @@ impl<D: Disk> ArchiveReader<D> {
     #[must_use]
     pub fn items(&self) -> ArchiveItems<'_, D> {
         let reader = BufferedReader::new(&self.disk, &self.file, self.offset);
-        ArchiveItems {
-            archive: self,
-            frontier: self.start_frontier().clone(),
-            reader,
-            finished: false,
-        }
+        let frontier = self.start_frontier().clone();
+        ArchiveItems { archive: self, frontier, reader, finished: false }
     }
 }
 
@@ -350,9 +334,8 @@ impl<D: Disk> ArchiveItems<'_, D> {
         let damaged = |reason: String| ArchiveError::Damaged { file: file.clone(), reason };
         let index = self.frontier.size();
         if index < part.end {
-            let item: LogItem = self
-                .reader
-                .take_payload(index, ITEM, ITEM_BYTES_MAX)?
+            let payload = self.reader.take_payload(index, ITEM, ITEM_BYTES_MAX)?;
+            let item: LogItem = payload
                 .and_then(|bytes| Wire::from_wire(bytes, ITEM_BYTES_MAX).ok())
                 .ok_or_else(|| damaged(format!("entry {index} is damaged or missing")))?;
             self.frontier.push(leaf_hash(item.entry.as_bytes()));

@@ -43,9 +43,6 @@ pub trait Disk: Clone + Send + Sync + 'static {
     fn read(&self, file: &str, offset: u64, out: &mut [u8]) -> Result<usize, DiskError>;
 
     /// Truncates a file to `length` bytes. A shorter file is unchanged.
-    ///
-    /// # Errors
-    /// [`DiskError`].
     fn truncate(&self, file: &str, length: u64) -> Result<(), DiskError>;
 
     /// Frees the space of the byte range `from..to`, which then reads as zeros. The file keeps its
@@ -56,21 +53,12 @@ pub trait Disk: Clone + Send + Sync + 'static {
     fn punch_hole(&self, file: &str, from: u64, to: u64) -> Result<(), DiskError>;
 
     /// Returns all files with their lengths in bytes, sorted by name.
-    ///
-    /// # Errors
-    /// [`DiskError::Io`].
     fn list(&self) -> Result<Vec<(String, u64)>, DiskError>;
 
     /// Renames a file atomically, replacing any file named `to`.
-    ///
-    /// # Errors
-    /// [`DiskError`].
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError>;
 
     /// Removes a file.
-    ///
-    /// # Errors
-    /// [`DiskError`].
     fn remove(&self, file: &str) -> Result<(), DiskError>;
 }
 
@@ -139,17 +127,12 @@ impl DiskError {
     /// Classifies an error from the operating system.
     #[must_use]
     pub fn from_io(operation: &'static str, file: &str, source: io::Error) -> Self {
-        let file = file.to_owned();
+        let (file, errno) = (file.to_owned(), source.raw_os_error().unwrap_or(0));
         match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full { file },
             io::ErrorKind::ReadOnlyFilesystem => Self::ReadOnly { file },
             io::ErrorKind::NotFound => Self::Missing { file },
-            _ if source
-                .raw_os_error()
-                .is_some_and(|code| DESCRIPTOR_LIMIT_ERRNOS.contains(&code)) =>
-            {
-                Self::OutOfDescriptors { file }
-            }
+            _ if DESCRIPTOR_LIMIT_ERRNOS.contains(&errno) => Self::OutOfDescriptors { file },
             _ => Self::Io { operation, file, source },
         }
     }

@@ -5,7 +5,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use std::{
     collections::BTreeMap,
     fs::{self, File, OpenOptions},
-    io::Write,
+    io::{self, Write},
     os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError, RwLock},
@@ -24,12 +24,15 @@ struct Folder {
     path: PathBuf,
     /// Stays open, so that syncing the folder never fails for lack of a file descriptor.
     handle: File,
-    writers: RwLock<BTreeMap<String, Arc<File>>>,
-    readers: RwLock<BTreeMap<String, Arc<File>>>,
+    writers: Handles,
+    readers: Handles,
     /// Whether names changed since the folder was last synced. The lock is held during that sync,
     /// so that a concurrent sync cannot return before the folder is durable.
     names_changed: Mutex<bool>,
 }
+
+/// The open files, by name.
+type Handles = RwLock<BTreeMap<String, Arc<File>>>;
 
 impl FileDisk {
     /// Opens a folder. Creates it and its parents with mode 0700 if they do not exist.
@@ -66,7 +69,7 @@ impl FileDisk {
 }
 
 /// Syncs a new folder and its parent, which makes it durable. Skips a parent that cannot be opened.
-fn sync_parents(path: &Path) -> std::io::Result<()> {
+fn sync_parents(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()?;
     match path.parent().filter(|parent| !parent.as_os_str().is_empty()).map(File::open) {
         Some(Ok(parent)) => parent.sync_all(),
@@ -74,45 +77,39 @@ fn sync_parents(path: &Path) -> std::io::Result<()> {
     }
 }
 
+/// Returns a file's cached handle, or opens the file and caches its handle.
+fn cached(
+    handles: &Handles,
+    file: &str,
+    open: impl FnOnce() -> io::Result<File>,
+) -> Result<Arc<File>, DiskError> {
+    if let Some(handle) = handles.read().unwrap_or_else(PoisonError::into_inner).get(file) {
+        return Ok(Arc::clone(handle));
+    }
+    let handle = Arc::new(open().map_err(|error| DiskError::from_io("open", file, error))?);
+    handles.write().unwrap_or_else(PoisonError::into_inner).insert(file.into(), handle.clone());
+    Ok(handle)
+}
+
 impl Folder {
     fn writer(&self, file: &str, create: bool) -> Result<Arc<File>, DiskError> {
-        if let Some(handle) = self.writers.read().unwrap_or_else(PoisonError::into_inner).get(file)
-        {
-            return Ok(Arc::clone(handle));
-        }
-        let path = self.path.join(file);
-        let mut options = OpenOptions::new();
-        options.read(true).append(true).mode(0o600);
-        let handle = match options.open(&path) {
-            Err(error) if create && error.kind() == std::io::ErrorKind::NotFound => {
-                let created = options.create_new(true).open(&path);
-                self.mark_names_changed();
-                created
+        cached(&self.writers, file, || {
+            let path = self.path.join(file);
+            let mut options = OpenOptions::new();
+            match options.read(true).append(true).mode(0o600).open(&path) {
+                Err(error) if create && error.kind() == io::ErrorKind::NotFound => {
+                    let created = options.create_new(true).open(&path);
+                    self.mark_names_changed();
+                    created
+                }
+                opened => opened,
             }
-            opened => opened,
-        };
-        let handle = Arc::new(handle.map_err(|error| DiskError::from_io("open", file, error))?);
-        self.writers
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(file.to_owned(), Arc::clone(&handle));
-        Ok(handle)
+        })
     }
 
     /// Opens without write permission, so that a read-only file system can still be read.
     fn reader(&self, file: &str) -> Result<Arc<File>, DiskError> {
-        if let Some(handle) = self.readers.read().unwrap_or_else(PoisonError::into_inner).get(file)
-        {
-            return Ok(Arc::clone(handle));
-        }
-        let handle = File::open(self.path.join(file))
-            .map_err(|error| DiskError::from_io("open", file, error))?;
-        let handle = Arc::new(handle);
-        self.readers
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(file.to_owned(), Arc::clone(&handle));
-        Ok(handle)
+        cached(&self.readers, file, || File::open(self.path.join(file)))
     }
 
     fn close(&self, file: &str) {
@@ -149,7 +146,7 @@ impl Disk for FileDisk {
             match handle.read_at(&mut out[read..], offset + read as u64) {
                 Ok(0) => break,
                 Ok(count) => read += count,
-                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(DiskError::from_io("read", file, error)),
             }
         }

@@ -9,17 +9,9 @@
 //! | [`Log`], read through [`LogReader`] | entries as C2SP tiles, exchanges, certificates | before a snapshot |
 //! | [`Snapshots`] | the replicated state at a stable slot | when saved |
 //!
-//! | file | holds |
-//! |---|---|
-//! | [`disk`] | the [`Disk`] trait |
-//! | [`file_disk`] | a folder in the file system |
-//! | [`memory_disk`] | a folder in memory, with fault injection |
-//! | [`wal`] | the write-ahead log |
-//! | [`log`] | the Merkle log |
-//! | [`tile`] | tile paths of C2SP `tlog-tiles` |
-//! | [`snapshots`] | snapshots |
-//! | [`archive`] | ranges of the log in self-verifying files |
-//! | `format`, `buffered_reader` | file headers and frames; sequential reads |
+//! [`FileDisk`] is a folder in the file system, and [`MemoryDisk`] is one in memory, with fault
+//! injection. [`archive`] copies ranges of the log into self-verifying files, and [`tile`] names
+//! the log's tiles. The module `format` defines the header and the frames that all files share.
 //!
 //! # Write order
 //!

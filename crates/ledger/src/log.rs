@@ -210,9 +210,6 @@ pub struct OpenedLog<D> {
 
 impl<D: Disk> Log<D> {
     /// Opens the log, or creates an empty one. Truncates torn tails and rebuilds derived files.
-    ///
-    /// # Errors
-    /// [`LogError`].
     pub fn open(disk: D, owner: Owner) -> Result<OpenedLog<D>, LogError> {
         recover::open(disk, owner)
     }
@@ -285,9 +282,6 @@ impl<D: Disk> Log<D> {
     /// Stores a certificate if it is newer than all stored ones, and returns whether it was.
     ///
     /// The certificate may be ahead of the log. The caller must have verified it.
-    ///
-    /// # Errors
-    /// [`LogError::Disk`].
     pub fn put_certificate(&mut self, certificate: &StableCertificate) -> Result<bool, LogError> {
         self.shared.check_not_failed()?;
         let previous = self.certificates;

@@ -166,9 +166,8 @@ impl MemoryDisk {
         let mut rng = SplitMix64(seed);
         let mut folder = self.lock();
         let synced = |id: &u64| folder.inodes.get(id).map_or(0, |data| data.synced);
-        let files: Vec<(String, usize)> =
-            folder.names.iter().map(|(name, id)| (name.clone(), synced(id))).collect();
-        let candidates: Vec<_> = files.into_iter().filter(|(_, synced)| *synced > 0).collect();
+        let files = folder.names.iter().map(|(name, id)| (name.clone(), synced(id)));
+        let candidates: Vec<_> = files.filter(|(_, synced)| *synced > 0).collect();
         let (file, synced) = candidates.get(rng.below(candidates.len()))?.clone();
         let (byte, bit) = (rng.below(synced), rng.below(8));
         if let Some(data) = folder.data_mut(&file) {

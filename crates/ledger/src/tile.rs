@@ -5,6 +5,7 @@
 //! The paths are `tile/L/N`, `tile/L/N.p/W`, `tile/entries/N` and `tile/entries/N.p/W`. N has
 //! groups of three digits, all but the last prefixed with `x`: 1234067 is `x001/x234/067`.
 
+use quorate_proof::tree::node_hash;
 use quorate_types::Digest;
 use std::fmt;
 
@@ -40,24 +41,16 @@ impl TilePath {
     /// Parses a path such as `tile/0/x001/234.p/5`. Returns `None` unless it is in canonical form.
     #[must_use]
     pub fn parse(path: &str) -> Option<Self> {
-        let rest = path.strip_prefix("tile/")?;
-        let (kind, rest) = rest.split_once('/')?;
+        let (kind, rest) = path.strip_prefix("tile/")?.split_once('/')?;
         let kind = match kind {
             "entries" => TileKind::Entries,
-            level => TileKind::Hashes(
-                parse_decimal(level)
-                    .and_then(|l| u8::try_from(l).ok())
-                    .filter(|l| *l <= LEVEL_MAX)?,
-            ),
+            level => TileKind::Hashes(level.parse().ok().filter(|level| *level <= LEVEL_MAX)?),
         };
-        let (index_path, width) = match rest.split_once(".p/") {
-            None => (rest, 256),
-            Some((index_path, width)) => {
-                let width = parse_decimal(width).and_then(|width| u16::try_from(width).ok())?;
-                (index_path, Some(width).filter(|width| (1..256).contains(width))?)
-            }
-        };
-        Some(Self { kind, n: parse_index(index_path)?, width })
+        let (groups, width) = rest.split_once(".p/").unwrap_or((rest, "256"));
+        let n = groups.replace(['x', '/'], "").parse().ok()?;
+        let tile = Self { kind, n, width: width.parse().ok().filter(|width| *width > 0)? };
+        // A tile has only one name, so refuse every other spelling.
+        (tile.to_string() == path).then_some(tile)
     }
 }
 
@@ -87,33 +80,6 @@ impl fmt::Display for TilePath {
     }
 }
 
-/// Parses a decimal number of at most four digits, without leading zeros.
-fn parse_decimal(digits: &str) -> Option<u64> {
-    let is_decimal =
-        !digits.is_empty() && digits.len() <= 4 && digits.bytes().all(|b| b.is_ascii_digit());
-    (is_decimal && (digits == "0" || !digits.starts_with('0'))).then(|| digits.parse().ok())?
-}
-
-fn parse_index(index_path: &str) -> Option<u64> {
-    let mut groups = index_path.split('/').peekable();
-    let mut n = 0_u64;
-    let mut first = true;
-    while let Some(group) = groups.next() {
-        let last = groups.peek().is_none();
-        let digits = if last { group } else { group.strip_prefix('x')? };
-        if digits.len() != 3 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-            return None;
-        }
-        // A leading group of zeros would be a second name for the same tile.
-        if first && !last && digits == "000" {
-            return None;
-        }
-        n = n.checked_mul(1000)?.checked_add(digits.parse().ok()?)?;
-        first = false;
-    }
-    Some(n)
-}
-
 /// Returns the root over `hashes`, or `None` unless their number is a power of two.
 pub(crate) fn subtree_root(hashes: &[Digest]) -> Option<Digest> {
     if !hashes.len().is_power_of_two() {
@@ -121,10 +87,7 @@ pub(crate) fn subtree_root(hashes: &[Digest]) -> Option<Digest> {
     }
     let mut row = hashes.to_vec();
     while row.len() > 1 {
-        row = row
-            .chunks_exact(2)
-            .map(|pair| quorate_proof::tree::node_hash(&pair[0], &pair[1]))
-            .collect();
+        row = row.chunks_exact(2).map(|pair| node_hash(&pair[0], &pair[1])).collect();
     }
     row.pop()
 }

@@ -11,7 +11,7 @@ use crate::{
     chain_rules::ChainRules,
     exchange::content_digest,
     request_check::quoted_string,
-    text::{base64_array, is_lower_token, number, push_base64, push_number},
+    text::{base64_array, byte_sequence, is_lower_token, number, push_base64, push_number},
 };
 use quorate_types::{ClientSignature, PublicKey, Request, Signature};
 use std::borrow::Cow;
@@ -96,8 +96,8 @@ pub fn parse_signature(
     if label != signature_label || !is_label(label) {
         return Err(ClientSignatureError::Fields);
     }
-    let value = value.strip_prefix(':').and_then(|value| value.strip_suffix(':'));
-    let signature = value.and_then(base64_array).ok_or(ClientSignatureError::Fields)?;
+    let signature =
+        byte_sequence(value).and_then(base64_array).ok_or(ClientSignatureError::Fields)?;
     let key = Params::read(params)?.key;
     Ok(ClientSignature { key, params: params.to_owned(), signature: Signature(signature) })
 }

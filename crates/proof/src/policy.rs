@@ -143,9 +143,7 @@ impl Policy {
             return Err(PolicyError::Text);
         }
         let mut parser = Parser::default();
-        for (position, line) in lines.split('\n').enumerate() {
-            parser.line(position + 1, line)?;
-        }
+        lines.split('\n').try_for_each(|line| parser.line(line))?;
         parser.finish(text)
     }
 
@@ -203,11 +201,8 @@ impl Policy {
         let mut satisfied: Vec<bool> = Vec::with_capacity(self.groups.len());
         // A group refers only to earlier groups, so one pass evaluates all of them.
         for group in &self.groups {
-            let count = group
-                .members
-                .iter()
-                .filter(|&&member| is_member_satisfied(member, signed, &satisfied))
-                .count();
+            let counts = |member: &&Member| is_member_satisfied(**member, signed, &satisfied);
+            let count = group.members.iter().filter(counts).count();
             satisfied.push(count >= group.threshold);
         }
         is_member_satisfied(self.quorum, signed, &satisfied)
@@ -224,6 +219,7 @@ fn is_member_satisfied(member: Member, signed: &[bool], satisfied: &[bool]) -> b
 /// The state of the parser after the lines so far.
 #[derive(Default)]
 struct Parser {
+    line_number: usize,
     origin: Option<Origin>,
     logs: Vec<VerifierKey>,
     witnesses: Vec<VerifierKey>,
@@ -242,107 +238,96 @@ struct Definition {
 }
 
 impl Parser {
-    fn line(&mut self, line_number: usize, line: &str) -> Result<(), PolicyError> {
+    fn line(&mut self, line: &str) -> Result<(), PolicyError> {
+        self.line_number += 1;
         let items: Vec<&str> = line.split([' ', '\t']).filter(|item| !item.is_empty()).collect();
         match items[..] {
             [] => Ok(()),
             [first, ..] if first.starts_with('#') => Ok(()),
-            ["log", key] | ["log", key, _] => self.log(line_number, key),
-            ["witness", name, key] | ["witness", name, key, _] => {
-                self.witness(line_number, name, key)
-            }
+            ["log", key] | ["log", key, _] => self.log(key),
+            ["witness", name, key] | ["witness", name, key, _] => self.witness(name, key),
             ["group", name, threshold, ref members @ ..] if !members.is_empty() => {
-                self.group(line_number, name, threshold, members)
+                self.group(name, threshold, members)
             }
-            ["quorum", name] => self.quorum(line_number, name),
-            _ => Err(PolicyError::Line(line_number)),
+            ["quorum", name] => self.quorum(name),
+            _ => Err(PolicyError::Line(self.line_number)),
         }
     }
 
-    fn log(&mut self, line_number: usize, key: &str) -> Result<(), PolicyError> {
-        let key = self.key(line_number, key, KeyKind::Log)?;
-        let origin = Origin::parse(&key.name).map_err(|_| PolicyError::Origin(line_number))?;
+    fn log(&mut self, key: &str) -> Result<(), PolicyError> {
+        let key = self.key(key, KeyKind::Log)?;
+        let origin = Origin::parse(&key.name).map_err(|_| PolicyError::Origin(self.line_number))?;
         if *self.origin.get_or_insert_with(|| origin.clone()) != origin {
-            return Err(PolicyError::Origin(line_number));
+            return Err(PolicyError::Origin(self.line_number));
         }
-        check_count(line_number, self.logs.len())?;
+        self.check_count(self.logs.len())?;
         self.logs.push(key);
         Ok(())
     }
 
-    fn witness(&mut self, line_number: usize, name: &str, key: &str) -> Result<(), PolicyError> {
-        let key = self.key(line_number, key, KeyKind::Cosigner)?;
+    fn witness(&mut self, name: &str, key: &str) -> Result<(), PolicyError> {
+        let key = self.key(key, KeyKind::Cosigner)?;
         if !self.cosigners.insert(key.name.clone()) {
-            return Err(PolicyError::Name(line_number));
+            return Err(PolicyError::Name(self.line_number));
         }
-        check_count(line_number, self.witnesses.len())?;
-        self.name(line_number, name, Member::Witness(self.witnesses.len()))?;
+        self.check_count(self.witnesses.len())?;
+        self.name(name, Member::Witness(self.witnesses.len()))?;
         self.witnesses.push(key);
         Ok(())
     }
 
     /// Parses a key, and checks that it is valid, has the expected type and is not a duplicate.
-    fn key(
-        &mut self,
-        line_number: usize,
-        text: &str,
-        kind: KeyKind,
-    ) -> Result<VerifierKey, PolicyError> {
-        let key = VerifierKey::parse(text).map_err(|error| PolicyError::Key(line_number, error))?;
+    fn key(&mut self, text: &str, kind: KeyKind) -> Result<VerifierKey, PolicyError> {
+        let key =
+            VerifierKey::parse(text).map_err(|error| PolicyError::Key(self.line_number, error))?;
         if key.kind != kind {
-            return Err(PolicyError::KeyKind(line_number));
+            return Err(PolicyError::KeyKind(self.line_number));
         }
         if !is_sound_key(&key.key) {
-            return Err(PolicyError::WeakKey(line_number));
+            return Err(PolicyError::WeakKey(self.line_number));
         }
         // A signature line identifies its key by name and id, so that pair must be unique.
         let is_new_id = self.key_ids.insert((key.name.clone(), key.id));
         if !self.keys.insert(key.key) || !is_new_id {
-            return Err(PolicyError::SameKey(line_number));
+            return Err(PolicyError::SameKey(self.line_number));
         }
         Ok(key)
     }
 
-    fn name(&mut self, line_number: usize, name: &str, member: Member) -> Result<(), PolicyError> {
+    fn name(&mut self, name: &str, member: Member) -> Result<(), PolicyError> {
         let definition = Definition { member, in_group: false };
         if name == "none" || self.names.insert(name.to_owned(), definition).is_some() {
-            return Err(PolicyError::Name(line_number));
+            return Err(PolicyError::Name(self.line_number));
         }
         Ok(())
     }
 
-    fn group(
-        &mut self,
-        line_number: usize,
-        name: &str,
-        threshold: &str,
-        members: &[&str],
-    ) -> Result<(), PolicyError> {
+    fn group(&mut self, name: &str, threshold: &str, members: &[&str]) -> Result<(), PolicyError> {
         let threshold = match threshold {
             "any" => 1,
             "all" => members.len(),
             text => number(text)
                 .and_then(|number| usize::try_from(number).ok())
                 .filter(|number| (1..=members.len()).contains(number))
-                .ok_or(PolicyError::Threshold(line_number))?,
+                .ok_or(PolicyError::Threshold(self.line_number))?,
         };
         let members = members
             .iter()
             .map(|member| {
                 let definition =
-                    self.names.get_mut(*member).ok_or(PolicyError::Unknown(line_number))?;
+                    self.names.get_mut(*member).ok_or(PolicyError::Unknown(self.line_number))?;
                 if std::mem::replace(&mut definition.in_group, true) {
-                    return Err(PolicyError::MemberTwice(line_number));
+                    return Err(PolicyError::MemberTwice(self.line_number));
                 }
                 Ok(definition.member)
             })
             .collect::<Result<Vec<_>, _>>()?;
         let depth = 1 + members.iter().map(|&member| self.depth(member)).max().unwrap_or(0);
         if depth > NESTING_MOST {
-            return Err(PolicyError::Nesting(line_number));
+            return Err(PolicyError::Nesting(self.line_number));
         }
-        check_count(line_number, self.groups.len())?;
-        self.name(line_number, name, Member::Group(self.groups.len()))?;
+        self.check_count(self.groups.len())?;
+        self.name(name, Member::Group(self.groups.len()))?;
         self.groups.push(Group { threshold, members, depth });
         Ok(())
     }
@@ -354,12 +339,17 @@ impl Parser {
         }
     }
 
-    fn quorum(&mut self, line_number: usize, name: &str) -> Result<(), PolicyError> {
-        let member = self.names.get(name).ok_or(PolicyError::Unknown(line_number))?.member;
+    fn quorum(&mut self, name: &str) -> Result<(), PolicyError> {
+        let member = self.names.get(name).ok_or(PolicyError::Unknown(self.line_number))?.member;
         match self.quorum.replace(member) {
             None => Ok(()),
-            Some(_) => Err(PolicyError::SecondQuorum(line_number)),
+            Some(_) => Err(PolicyError::SecondQuorum(self.line_number)),
         }
+    }
+
+    fn check_count(&self, lines: usize) -> Result<(), PolicyError> {
+        let has_room = lines < usize::from(Committee::MOST);
+        if has_room { Ok(()) } else { Err(PolicyError::TooMany(self.line_number)) }
     }
 
     fn finish(self, text: &str) -> Result<Policy, PolicyError> {
@@ -391,14 +381,6 @@ impl Parser {
             quorum,
             in_quorum,
         })
-    }
-}
-
-fn check_count(line_number: usize, lines: usize) -> Result<(), PolicyError> {
-    if lines < usize::from(Committee::MOST) {
-        Ok(())
-    } else {
-        Err(PolicyError::TooMany(line_number))
     }
 }
 

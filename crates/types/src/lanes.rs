@@ -143,11 +143,8 @@ impl Lanes {
     /// Returns the owner of a lane, if the instance number belongs to the current generation.
     #[must_use]
     pub fn owner(&self, instance: u32) -> Option<ReplicaId> {
-        let stride = u32::from(Committee::MOST);
-        let lane = instance.checked_sub(1)?;
-        let owner = ReplicaId(u16::try_from(lane % stride).ok()?);
-        let known = lane / stride == self.generation && owner.position() < self.positions.len();
-        known.then_some(owner)
+        let is_current = generation_of(instance) == self.generation;
+        owner_of(instance).filter(|owner| is_current && owner.position() < self.positions.len())
     }
 
     /// Returns the last position of a lane that the log includes.

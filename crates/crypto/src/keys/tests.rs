@@ -1,6 +1,8 @@
 use super::*;
 use std::os::unix::fs::symlink;
 
+const REPLICA_ROLES: [Role; 4] = [Role::Vote, Role::Cosign, Role::Log, Role::Tls];
+
 fn seed_key(role: Role, byte: u8) -> SecretKey {
     SecretKey::from_seed(role, &[byte; 32])
 }
@@ -26,7 +28,7 @@ fn saved_keys_have_mode_0600_and_load_unchanged() {
     let keys = ReplicaKeys::generate().unwrap();
     keys.save(&folder).unwrap();
     assert_eq!(mode(&folder), 0o700);
-    for role in Role::REPLICA_ROLES {
+    for role in REPLICA_ROLES {
         assert_eq!(mode(&folder.join(role.file_name())), 0o600, "{role}");
     }
     let (loaded, _lock) = ReplicaKeys::load(&folder).unwrap();
@@ -162,7 +164,7 @@ fn one_key_for_two_roles_is_refused() {
 fn loaded_keys_cannot_be_loaded_again_from_their_folder_or_a_copy() {
     let (original, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     ReplicaKeys::generate().unwrap().save(original.path()).unwrap();
-    for role in Role::REPLICA_ROLES {
+    for role in REPLICA_ROLES {
         // `copy` keeps the mode, as `cp -r` does.
         let name = role.file_name();
         std::fs::copy(original.path().join(&name), copy.path().join(&name)).unwrap();

@@ -45,7 +45,7 @@ fn other_process(folder: &Path, runtime: &Path) -> (Child, String) {
 fn a_copied_folder_started_twice_is_refused_until_the_first_process_is_gone() {
     let [original, copy, runtime] = std::array::from_fn(|_| tempfile::tempdir().unwrap());
     ReplicaKeys::generate().unwrap().save(original.path()).unwrap();
-    for role in Role::REPLICA_ROLES {
+    for role in [Role::Vote, Role::Cosign, Role::Log, Role::Tls] {
         let name = role.file_name();
         std::fs::copy(original.path().join(&name), copy.path().join(&name)).unwrap();
     }

@@ -146,16 +146,12 @@ impl<D: Disk> Shared<D> {
 
     /// Loads the seals up to the first invalid one, and truncates the file there.
     pub(super) fn load_seals(&self, size: u64) -> Result<(), LogError> {
-        let header = match Header::read(&self.disk, SEALS, FileKind::Seals, self.owner) {
+        match Header::read(&self.disk, SEALS, FileKind::Seals, self.owner) {
             Err(DiskError::Missing { .. }) => return Ok(()),
-            header => header?,
-        };
-        match header {
-            Ok(_) => {}
             // Only peers need the seals, and new ones will be written.
-            Err(HeaderError::Damaged) => return Ok(truncate_file(&self.disk, SEALS, 0)?),
-            Err(error) => return Err(LogError::from_header_error(error, SEALS, self.owner)),
-        }
+            Ok(Err(HeaderError::Damaged)) => return Ok(truncate_file(&self.disk, SEALS, 0)?),
+            read => read?.map_err(|error| LogError::from_header_error(error, SEALS, self.owner))?,
+        };
         let mut seals: Vec<Seal> = Vec::new();
         let length = FRAME_BYTES + SEAL_BYTES;
         while let Some(frame) = read_exactly(&self.disk, SEALS, seals_end(seals.len()), length)? {
@@ -179,9 +175,6 @@ fn seals_end(count: usize) -> u64 {
 
 impl<D: Disk> Log<D> {
     /// Stores a seal. Ignores it unless it is within the log and newer than all stored seals.
-    ///
-    /// # Errors
-    /// [`LogError::Disk`].
     pub fn put_seal(&mut self, seal: Seal) -> Result<(), LogError> {
         self.shared.check_not_failed()?;
         let shared = &self.shared;

@@ -46,6 +46,7 @@ pub(super) struct Shared<D> {
 ///
 /// It is cheap to clone and caches nothing: a read is a few `pread`s, whose result is checked
 /// before it is returned. A read beyond the log's current size returns `None`, not an error.
+/// Every read fails with [`LogError::Corrupt`] at the first damage, or with [`LogError::Disk`].
 #[derive(Clone, Debug)]
 pub struct LogReader<D>(pub(super) Arc<Shared<D>>);
 
@@ -63,9 +64,6 @@ impl<D: Disk> LogReader<D> {
     }
 
     /// Returns an entry's text.
-    ///
-    /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn entry(&self, index: Index) -> Result<Option<String>, LogError> {
         if index.0 >= self.size() {
             return Ok(None);
@@ -77,9 +75,6 @@ impl<D: Disk> LogReader<D> {
     }
 
     /// Returns an entry's leaf hash.
-    ///
-    /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn leaf(&self, index: Index) -> Result<Option<Digest>, LogError> {
         if index.0 >= self.size() {
             return Ok(None);
@@ -94,9 +89,6 @@ impl<D: Disk> LogReader<D> {
     }
 
     /// Returns the total length of the kept exchanges.
-    ///
-    /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn exchange_bytes(&self) -> Result<u64, LogError> {
         let start = self.0.pruned().start.max(HEADER_BYTES as u64);
         Ok(record_ends(&self.0.disk, self.size())?.1.saturating_sub(start))
@@ -118,17 +110,11 @@ impl<D: Disk> LogReader<D> {
     }
 
     /// Returns an entry's exchange, or `Some(None)` if the entry has none or it was pruned.
-    ///
-    /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn exchange(&self, index: Index) -> Result<Option<Option<Exchange>>, LogError> {
         Ok(self.item(index)?.map(|item| item.exchange))
     }
 
     /// Returns an entry with its exchange, unless the exchange was pruned.
-    ///
-    /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn item(&self, index: Index) -> Result<Option<LogItem>, LogError> {
         let Some(entry) = self.entry(index)? else { return Ok(None) };
         if index.0 >= self.pruned_below() {
@@ -149,9 +135,7 @@ impl<D: Disk> LogReader<D> {
     }
 
     /// Iterates over the items from `from` on. It checks them like [`Self::item`], in fewer reads.
-    ///
-    /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::Disk`]. The iterator ends after its first error.
+    /// The iterator ends after its first error.
     pub fn items(&self, from: Index) -> Result<LogItems<'_, D>, LogError> {
         let disk = &self.0.disk;
         let (size, next) = (self.size(), from.0);
@@ -173,9 +157,6 @@ impl<D: Disk> LogReader<D> {
 
     /// Returns an entry's inclusion path in the tree of the first `size` entries, from the leaf's
     /// sibling up (RFC 6962 section 2.1.1). Returns `None` unless index < size <= [`Self::size`].
-    ///
-    /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn path(&self, index: Index, size: u64) -> Result<Option<Vec<Digest>>, LogError> {
         if index.0 >= size || size > self.size() {
             return Ok(None);
@@ -211,9 +192,6 @@ impl<D: Disk> LogReader<D> {
     }
 
     /// Returns the root over the first `size` entries, or `None` if the log is shorter.
-    ///
-    /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn root(&self, size: u64) -> Result<Option<Digest>, LogError> {
         match size {
             _ if size > self.size() => Ok(None),
@@ -223,9 +201,6 @@ impl<D: Disk> LogReader<D> {
     }
 
     /// Returns the right edge of the tree of the first `size` entries, which must all exist.
-    ///
-    /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn frontier(&self, size: u64) -> Result<Frontier, LogError> {
         let peaks = subtree_roots(&self.0.disk, 0, size)?;
         Frontier::from_peaks(size, peaks)
@@ -234,9 +209,6 @@ impl<D: Disk> LogReader<D> {
 
     /// Returns the first entry at which the exchanges from `first` on add up to at least `bytes`,
     /// or the last entry if they never do.
-    ///
-    /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn index_reaching_bytes(&self, first: Index, bytes: u64) -> Result<Index, LogError> {
         let disk = &self.0.disk;
         let (low, high) = (first.0, self.size().saturating_sub(1));
@@ -272,9 +244,6 @@ impl<D: Disk> LogReader<D> {
 
     /// Returns a C2SP entry bundle: `width` entries starting at `256 n`, each prefixed with its
     /// length in two big-endian bytes. Returns `None` unless `width` is 1 to 256 and all exist.
-    ///
-    /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn entry_bundle(&self, n: u64, width: u16) -> Result<Option<Vec<u8>>, LogError> {
         let Some(first) = tile_start(n, width, self.size()) else { return Ok(None) };
         let mut bundle = Vec::new();
@@ -287,9 +256,6 @@ impl<D: Disk> LogReader<D> {
     }
 
     /// Returns the oldest stored certificate whose head covers an entry.
-    ///
-    /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn certificate_covering(
         &self,
         index: Index,
@@ -298,17 +264,11 @@ impl<D: Disk> LogReader<D> {
     }
 
     /// Returns the oldest stored certificate for `slot` or a later slot.
-    ///
-    /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn certificate_from(&self, slot: Slot) -> Result<Option<StableCertificate>, LogError> {
         self.first_certificate(|row| row.slot >= slot.0)
     }
 
     /// Returns the newest stored certificate. Its head may be ahead of the log.
-    ///
-    /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn newest_certificate(&self) -> Result<Option<StableCertificate>, LogError> {
         match self.0.certificates.load(Ordering::Acquire) {
             0 => Ok(None),
@@ -318,17 +278,11 @@ impl<D: Disk> LogReader<D> {
 
     /// Returns the newest stored certificate whose head is within the log. Newer ones exist if the
     /// log has lost its tail.
-    ///
-    /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn certificate_within(&self) -> Result<Option<StableCertificate>, LogError> {
         self.certificate_up_to(self.size())
     }
 
     /// Returns the newest stored certificate whose head has at most `size` entries.
-    ///
-    /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::Disk`].
     pub fn certificate_up_to(&self, size: u64) -> Result<Option<StableCertificate>, LogError> {
         let ahead = self.first_number(|row| row.size > size)?;
         let newest = ahead.checked_sub(1).and_then(|newest| self.0.pruned().kept_up_to(newest));
@@ -336,17 +290,11 @@ impl<D: Disk> LogReader<D> {
     }
 
     /// Reads and checks every entry, exchange, hash and certificate. This is slow.
-    ///
-    /// # Errors
-    /// The first damage found, as [`LogError::Corrupt`].
     pub fn verify(&self) -> Result<(), LogError> {
         self.read_all(|_| {})
     }
 
     /// Checks everything like [`Self::verify`], and returns all items.
-    ///
-    /// # Errors
-    /// The first damage found, as [`LogError::Corrupt`].
     pub fn verified_items(&self) -> Result<Vec<LogItem>, LogError> {
         let mut items = Vec::with_capacity(usize::try_from(self.size()).unwrap_or(0));
         self.read_all(|item| items.push(item))?;

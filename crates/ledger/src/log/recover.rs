@@ -202,10 +202,8 @@ fn matches_mark(tip: &Tip, mark: &SyncMark) -> bool {
 fn next_entry<'a, D: Disk>(
     reader: &'a mut BufferedReader<'_, D>,
 ) -> Result<Option<&'a [u8]>, LogError> {
-    let length = match reader.peek(2)? {
-        Some(length) => usize::from(u16::from_be_bytes([length[0], length[1]])),
-        None => return Ok(None),
-    };
+    let Some(&[high, low]) = reader.peek(2)? else { return Ok(None) };
+    let length = usize::from(u16::from_be_bytes([high, low]));
     debug_assert!(length <= ENTRY_BYTES_MAX);
     if length == 0 {
         return Ok(None);
