@@ -11,6 +11,10 @@ use std::{
 };
 use thiserror::Error;
 
+/// The size limit of a policy file. It exceeds that of a policy, because an editor may save a line
+/// feed as six bytes: in UTF-16, after two carriage returns.
+const FILE_BYTES_MAX: usize = 8 * POLICY_BYTES_MOST;
+
 /// A directory of pinned policies.
 ///
 /// A pin is permanent until it is removed. A development cluster's pin expires when the process
@@ -242,12 +246,16 @@ fn is_held(path: &Path) -> bool {
 /// not text, or is not a valid policy.
 pub fn read_policy(path: &Path) -> Result<Policy, PinError> {
     let io_error = |source| PinError::Io { path: path.to_owned(), source };
+    let malformed = |source| PinError::Malformed { path: path.to_owned(), source };
     let mut bytes = Vec::new();
     let file = fs::File::open(path).map_err(io_error)?;
-    file.take(POLICY_BYTES_MOST as u64).read_to_end(&mut bytes).map_err(io_error)?;
+    file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).map_err(io_error)?;
+    if bytes.len() > FILE_BYTES_MAX {
+        return Err(malformed(PolicyError::TooLong));
+    }
     let text =
         plain_text(&bytes).map_err(|source| PinError::NoText { path: path.to_owned(), source })?;
-    Policy::parse(&text).map_err(|source| PinError::Malformed { path: path.to_owned(), source })
+    Policy::parse(&text).map_err(malformed)
 }
 
 #[cfg(test)]
@@ -323,6 +331,28 @@ mod tests {
         }
         fs::write(&path, b"log \xe9").unwrap();
         assert_eq!(read_policy(&path).unwrap_err().code(), "file-encoding");
+    }
+
+    #[test]
+    fn a_long_policy_is_read_whole_or_refused_in_any_encoding() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("policy.txt");
+        let read = |bytes: &[u8]| {
+            fs::write(&path, bytes).unwrap();
+            read_policy(&path).map(|policy| policy.text().len()).map_err(|error| error.code())
+        };
+        let too_long = Err("policy-too-long");
+        for (length, expected) in
+            [(POLICY_BYTES_MOST, Ok(POLICY_BYTES_MOST)), (POLICY_BYTES_MOST + 1, too_long)]
+        {
+            let text = format!("{POLICY}{}\n", "#".repeat(length - POLICY.len() - 1));
+            let crlf = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+            let utf16: Vec<u8> = crlf.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            for saved in [text.as_bytes(), crlf.as_bytes(), &utf16] {
+                assert_eq!(read(saved), expected);
+            }
+        }
+        assert_eq!(read(&vec![b'#'; FILE_BYTES_MAX + 1]), too_long);
     }
 
     #[test]
