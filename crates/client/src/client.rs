@@ -148,7 +148,7 @@ impl Client {
     ///
     /// # Errors
     /// The most relevant [`SendError`]: the last unverified response, or else the last refusal, or
-    /// else the last other error.
+    /// else the last other error. If the deadline allows no attempt, the error is a timeout.
     pub async fn send(&self, call: Call) -> Result<Answer, SendError> {
         let answer = self.send_prepared(self.prepare(call.clone())?).await?;
         if self.signer.is_none() || !is_outside_window(&answer) {
@@ -165,7 +165,12 @@ impl Client {
     /// # Errors
     /// As for [`Self::send`].
     pub async fn send_prepared(&self, sent: SentRequest) -> Result<Answer, SendError> {
-        self.ask(&self.endpoints, sent).await.map_err(most_relevant_error)
+        self.ask(&self.endpoints, sent).await.map_err(|failures| {
+            most_relevant_error(failures).unwrap_or_else(|| match self.endpoints[..] {
+                [] => Unsendable::Nowhere.into(),
+                _ => TransportError::TimedOut(self.options.deadline).into(),
+            })
+        })
     }
 
     /// Like [`Self::send_prepared`], but tries the given gateways, in order.
@@ -393,14 +398,14 @@ impl Round {
 
 /// Chooses the error to report: an unverified response before a refusal, and a refusal before any
 /// other error. Among equals, it chooses the latest.
-fn most_relevant_error(passed_over: Vec<(Endpoint, SendError)>) -> SendError {
+fn most_relevant_error(passed_over: Vec<(Endpoint, SendError)>) -> Option<SendError> {
     let weight = |error: &SendError| match error {
         SendError::NotVerified(_) => 2,
         SendError::Refused(_) => 1,
         _ => 0,
     };
     let errors = passed_over.into_iter().map(|(_, error)| error);
-    errors.max_by_key(weight).unwrap_or(SendError::Unsendable(Unsendable::Nowhere))
+    errors.max_by_key(weight)
 }
 
 /// Adds `Content-Digest`, and `Signature-Input` and `Signature` with the label `quorate`.

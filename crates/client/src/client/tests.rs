@@ -1,4 +1,4 @@
-//! Tests how long a client waits for large bodies.
+//! Tests how long a client waits.
 
 use super::*;
 use crate::Url;
@@ -56,4 +56,14 @@ async fn received_bytes_extend_the_timeout() {
     );
     assert_eq!(default, Err(TransportError::TimedOut(Duration::from_secs(3))));
     assert_eq!(extended, Ok(MEBIBYTE + 1));
+}
+
+#[tokio::test]
+async fn a_deadline_that_allows_no_attempt_is_a_timeout() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut client = client(Duration::from_secs(1));
+    client.options.deadline = Duration::ZERO;
+    assert_eq!(client.send(Call::get("/", "?")).await.unwrap_err().code(), "no-gateway");
+    client.endpoints.push(Endpoint::parse(&listener.local_addr().unwrap().to_string()).unwrap());
+    assert_eq!(client.send(Call::get("/", "?")).await.unwrap_err().code(), "timed-out");
 }
