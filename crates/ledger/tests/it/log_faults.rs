@@ -157,11 +157,18 @@ fn a_failed_read_is_an_error_and_not_a_missing_entry() {
     disk.inject_after(0, InjectedFault::ReadError);
     assert_eq!(log.reader().entry(Index(1)).unwrap_err().code(), "disk-failed");
     assert_eq!(log.reader().entry(Index(1)).unwrap(), Some(item(1).entry));
-    for reads in 0..12 {
-        disk.inject_after(reads, InjectedFault::ReadError);
-        if let Err(error) = Log::open(disk.fork(), owner()) {
-            assert_eq!(error.code(), "disk-failed");
+    for reads in 0.. {
+        // A fork has no faults, so inject the fault afterwards.
+        let next = disk.fork();
+        next.inject_after(reads, InjectedFault::ReadError);
+        let opened = Log::open(next.clone(), owner());
+        if next.take_fault_counts().is_empty() {
+            assert!(reads > 5, "opening took only {reads} reads");
+            assert_eq!(opened.unwrap().log.size(), 5);
+            break;
         }
+        assert_eq!(opened.unwrap_err().code(), "disk-failed", "read {reads}");
+        assert_has_items(&open_log(&next), 5);
     }
 }
 
