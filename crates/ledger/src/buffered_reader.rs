@@ -29,10 +29,6 @@ impl<'d, D: Disk> BufferedReader<'d, D> {
         Self { disk, file, offset, read_size, buffer, consumed: 0, at_eof: false }
     }
 
-    pub(crate) fn file(&self) -> &'d str {
-        self.file
-    }
-
     /// Returns the next `count` bytes without consuming them, or `None` if the file is too short.
     pub(crate) fn peek(&mut self, count: usize) -> Result<Option<&[u8]>, DiskError> {
         if self.buffer.len() - self.consumed < count && !self.at_eof {

@@ -20,6 +20,9 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
+/// The file name in an error about hashes whose level is unknown.
+const ANY_TILES: &str = "log-tiles-*";
+
 /// The state that the writer and the readers share.
 #[derive(Debug)]
 pub(super) struct Shared<D> {
@@ -188,7 +191,7 @@ impl<D: Disk> LogReader<D> {
         if root_from_path(&leaf, index.0, head.size, &path) == Some(head.root) {
             return Ok(Some(path));
         }
-        Err(corrupt(TILES[0], index.0, "its path does not lead to the head"))
+        Err(corrupt(ANY_TILES, index.0, "its path does not lead to the head"))
     }
 
     /// Returns the root over the first `size` entries, or `None` if the log is shorter.
@@ -204,7 +207,7 @@ impl<D: Disk> LogReader<D> {
     pub fn frontier(&self, size: u64) -> Result<Frontier, LogError> {
         let peaks = subtree_roots(&self.0.disk, 0, size)?;
         Frontier::from_peaks(size, peaks)
-            .ok_or_else(|| corrupt(TILES[0], size, "hashes are missing"))
+            .ok_or_else(|| corrupt(ANY_TILES, size, "hashes are missing"))
     }
 
     /// Returns the first entry at which the exchanges from `first` on add up to at least `bytes`,
@@ -237,7 +240,8 @@ impl<D: Disk> LogReader<D> {
             && n < hashes_in_level(size, above)
             && subtree_root(&tile) != read_hashes(&self.0.disk, above, n, 1)?.first().copied()
         {
-            return Err(corrupt(TILES[0], first, "a tile does not hash to its parent"));
+            let file = TILES[usize::from(level)];
+            return Err(corrupt(file, first, "a tile does not hash to its parent"));
         }
         Ok(Some(tile.iter().flat_map(|hash| hash.0).collect()))
     }
@@ -305,24 +309,27 @@ impl<D: Disk> LogReader<D> {
         let mut frontier = Frontier::new();
         let mut items = self.items(Index(0))?;
         let disk = &self.0.disk;
-        let mut files = [ENTRY_ENDS, EXCHANGE_ENDS].map(|file| BufferedReader::new(disk, file, 0));
+        let mut files =
+            [ENTRY_ENDS, EXCHANGE_ENDS].map(|it| (it, BufferedReader::new(disk, it, 0)));
         while let Some(item) = items.next() {
             let (index, size) = (items.next - 1, items.size);
             visit(item?);
             frontier.push(items.leaf);
-            for (ends, found) in files.iter_mut().zip(items.ends) {
+            for ((file, ends), found) in files.iter_mut().zip(items.ends) {
                 let end = ends.take(END_BYTES as usize)?.map(|end| u64_at(end, 0));
                 // The end offset of a pruned exchange is never used.
-                let is_pruned = ends.file() == EXCHANGE_ENDS && index < items.pruned.below;
+                let is_pruned = *file == EXCHANGE_ENDS && index < items.pruned.below;
                 if end != Some(found) && !is_pruned {
-                    return Err(corrupt(ENTRY_ENDS, index, "its offsets are invalid"));
+                    return Err(corrupt(file, index, "its offsets are invalid"));
                 }
             }
             // Check the higher levels at the end of each tile, and at the end of the log.
             if (index + 1) % TILE_WIDTH == 0 || index + 1 == size {
                 let root = range_root(disk, 0, index + 1)?;
                 if root != frontier.root() {
-                    return Err(corrupt(TILES[0], index, "the tile levels do not match"));
+                    // Earlier checks covered all subtrees but the last, which is the smallest.
+                    let file = TILES[(index + 1).trailing_zeros() as usize / 8];
+                    return Err(corrupt(file, index, "the tile levels do not match"));
                 }
             }
         }
@@ -620,5 +627,5 @@ fn read_node<D: Disk>(disk: &D, height: u32, k: u64) -> Result<Digest, LogError>
     let level = u8::try_from(height / 8).unwrap_or(0);
     let height_in_tile = height % 8;
     let row = read_hashes(disk, level, k << height_in_tile, 1 << height_in_tile)?;
-    subtree_root(&row).ok_or_else(|| corrupt(TILES[0], k << height, "hashes are missing"))
+    subtree_root(&row).ok_or_else(|| corrupt(ANY_TILES, k << height, "hashes are missing"))
 }

@@ -308,6 +308,18 @@ fn a_full_tile_with_bit_rot_is_not_served() {
 }
 
 #[test]
+fn verification_names_the_damaged_derived_file() {
+    let disk = disk_with_log(0, 600);
+    let reader = open_log(&disk).reader();
+    for file in ["log-entries-ends", "log-exchanges-ends", "log-tiles-1"] {
+        disk.flip(file, 40, 0);
+        let error = reader.verify().unwrap_err().to_string();
+        assert!(error.starts_with(&format!("{file} is damaged")), "{error}");
+        disk.flip(file, 40, 0);
+    }
+}
+
+#[test]
 fn data_of_another_cluster_or_replica_is_refused_and_its_owner_is_named() {
     let disk = disk_with_log(5, 6);
     let other_chain = Owner { chain: Chain::parse("00000000000000aa").unwrap(), ..owner() };
