@@ -416,13 +416,11 @@ impl CometBft {
             self.choose_proposer(out);
         }
         let late = |own: &OwnCommand| now.since(own.since) >= GIVE_UP_AFTER;
-        let given_up: Vec<Digest> =
-            self.own.iter().filter(|(_, own)| late(own)).map(|(digest, _)| *digest).collect();
-        for digest in &given_up {
-            let own = self.own.remove(digest);
-            out.extend(own.map(|own| Effect::Returned(own.batch)));
-        }
-        if !given_up.is_empty() && self.is_available {
+        let before = self.own.len();
+        let given_up = self.own.values().filter(|own| late(own));
+        out.extend(given_up.map(|own| Effect::Returned(own.batch.clone())));
+        self.own.retain(|_, own| !late(own));
+        if self.own.len() < before && self.is_available {
             self.stuck = true;
             self.choose_proposer(out);
         }
@@ -465,9 +463,7 @@ impl Protocol for CometBft {
                 self.forget(out);
                 self.judge_next(out);
             }
-            Input::FromOrderer(FromOrderer::Available(is_available)) => {
-                self.on_availability(is_available, out)
-            }
+            Input::FromOrderer(FromOrderer::Available(is_up)) => self.on_availability(is_up, out),
             Input::FromOrderer(FromOrderer::Decided(block)) => self.on_block(block, out),
             Input::Verdict { slot, digest, verdict, .. } => {
                 self.on_verdict(slot, digest, verdict, out)

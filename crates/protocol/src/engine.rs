@@ -9,11 +9,11 @@ use crate::{
     hybster::{CounterVoting, Hybster, TrustedCounter, VoteRoute},
     ordering::{self, OrderingConfig, SlotEngine, Voting},
     pbft::{Pbft, PbftVoting},
-    protocol::delegate,
     wire::{self, Tagged},
 };
 use quorate_crypto::VoteSigner;
 use quorate_types::{Batch, FaultModel, Moment, QueueUsage, ReplicaId, Slot, View, bug};
+use std::convert::identity;
 
 /// PBFT in lanes: every replica proposes.
 pub type DqPbft = Dqbft<PbftVoting>;
@@ -238,8 +238,16 @@ impl Protocol for Engine {
     fn handle(&mut self, at: Moment, input: Input<Self>, out: &mut Outbox<Self>) {
         each!(self, it =>
             one: handle_without_lanes(it, at, input, out),
-            lanes: delegate(&mut **it, at, input, out),
-            program: handle_cometbft(it, at, input, out)
+            lanes: {
+                let mut effects = run(&mut **it, at, input.map(identity, Some));
+                out.extend(effects.drain().map(|effect| effect.map(identity, identity)));
+            },
+            program: {
+                // CometBFT's engine has only one timer, which is `Timer::Watch` here.
+                let input = input.map(identity, |_| Some(cometbft::Timer));
+                let mut effects = run(&mut **it, at, input);
+                out.extend(effects.drain().map(|effect| effect.map(identity, |_| Timer::Watch)));
+            }
         );
         // A seeded bug must reach the harm that it does, so that the outer checks are tested.
         if cfg!(debug_assertions) && !bug::is_any_seeded() {
@@ -270,22 +278,16 @@ fn handle_without_lanes<V: Voting>(
         Timer::Of(_, timer) => Some(timer),
         Timer::Watch | Timer::Status | Timer::Gather => None,
     };
-    let Some(input) = input.map(|tagged| tagged.record, timer) else { return };
-    let mut inner = Outbox::new();
-    engine.handle(at, input, &mut inner);
+    let mut effects = run(engine, at, input.map(|tagged| tagged.record, timer));
     let tag = |record| Tagged { instance: 0, record };
-    out.extend(inner.drain().map(|it| it.map(tag, |timer| Timer::Of(0, timer))));
+    out.extend(effects.drain().map(|it| it.map(tag, |timer| Timer::Of(0, timer))));
 }
 
-/// Passes an input to CometBFT's engine, whose only timer is [`Timer::Watch`] here.
-fn handle_cometbft(
-    engine: &mut CometBft,
-    at: Moment,
-    input: Input<Engine>,
-    out: &mut Outbox<Engine>,
-) {
-    let Some(input) = input.map(|record| record, |_| Some(cometbft::Timer)) else { return };
-    let mut inner = Outbox::new();
-    engine.handle(at, input, &mut inner);
-    out.extend(inner.drain().map(|it| it.map(|record| record, |_| Timer::Watch)));
+/// Passes a converted input to an engine, and returns the effects.
+fn run<P: Protocol>(engine: &mut P, at: Moment, input: Option<Input<P>>) -> Outbox<P> {
+    let mut effects = Outbox::new();
+    if let Some(input) = input {
+        engine.handle(at, input, &mut effects);
+    }
+    effects
 }

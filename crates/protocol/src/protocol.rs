@@ -365,18 +365,6 @@ impl<P: Protocol> Outbox<P> {
     }
 }
 
-/// Passes an input to an inner engine that has the same messages, records and timers.
-pub(crate) fn delegate<P, Q>(engine: &mut Q, at: Moment, input: Input<P>, out: &mut Outbox<P>)
-where
-    P: Protocol,
-    Q: Protocol<Command = P::Command, Message = P::Message, Record = P::Record, Timer = P::Timer>,
-{
-    let Some(input) = input.map(|record| record, Some) else { return };
-    let mut inner = Outbox::new();
-    engine.handle(at, input, &mut inner);
-    out.extend(inner.drain().map(|it| it.map(|record| record, |timer| timer)));
-}
-
 impl<P: Protocol> Input<P> {
     /// Converts the input for an engine with other records and timers. Returns `None` for a timer
     /// that the other engine lacks.

@@ -48,9 +48,6 @@ impl std::error::Error for AssembleError {}
 ///
 /// The membership and the engine's kind override `committee`, `policy`, `lanes` and `collects` in
 /// `config`.
-///
-/// # Errors
-/// [`AssembleError`] if a key is invalid or the trusted counter is missing.
 pub fn assemble(
     membership: &Membership,
     config: Config,

@@ -191,10 +191,7 @@ pub enum StateMap {
 }
 
 impl<M> Message<M> {
-    /// Extracts the engine's message.
-    ///
-    /// # Errors
-    /// The unchanged message, if it is not the engine's.
+    /// Extracts the engine's message, or returns any other message as the error.
     pub fn into_engine(self) -> Result<M, Self> {
         match self {
             Self::Engine(message) => Ok(message),
@@ -209,18 +206,7 @@ impl<M: Claims> Claims for Message<M> {
             Self::Engine(message) => message.signer(),
             Self::Report(report) => Some(report.reporter),
             // A rejoin report names its signer, but `Rejoining` verifies it only when it counts it.
-            Self::Forward(_)
-            | Self::Cosign(_)
-            | Self::Progress(_)
-            | Self::Sync(_)
-            | Self::RejoinAsk { .. }
-            | Self::RejoinReport { .. }
-            | Self::RejoinOffer(_)
-            | Self::OutcomeReports(_)
-            | Self::AskAnswer { .. }
-            | Self::Answer { .. }
-            | Self::ExecProof(_)
-            | Self::Greeting(_) => None,
+            _ => None,
         }
     }
 

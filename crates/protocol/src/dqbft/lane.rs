@@ -223,8 +223,8 @@ impl<V: Voting> Dqbft<V> {
         let pending = self.pending_verdicts.values().next()?;
         let Body::PrePrepare(PrePrepare { vote, command }) = &message.body else { return None };
         let (instance, Header { view, slot, digest }) = (message.instance, vote.header);
-        let (lane, reference) =
-            (self.lane(instance)?, Reference { instance, number: slot, digest });
+        let lane = self.lane(instance)?;
+        let reference = Reference { instance, number: slot, digest };
         let is_awaited = vote.signer == lane.engine.state().primary(view)
             && V::can_verify(&lane.engine.state().config, vote)
             && references(Some(&pending.batch)).any(|(it, _)| *it == reference)

@@ -565,9 +565,8 @@ impl<V: Voting> Dqbft<V> {
         {}
         self.fill_referenced(at, out);
         self.arm_watch_timer(out);
-        let has_entered_view = |lane: &Lane<V>| lane.has_entered_view();
         self.bootstrap_deadline
-            .take_if(|until| at.now >= *until || self.lanes.iter().all(has_entered_view));
+            .take_if(|until| at.now >= *until || self.lanes.iter().all(Lane::has_entered_view));
         self.announce(out);
         self.send_statuses(out);
     }

@@ -116,10 +116,8 @@ impl<V: Voting> Dqbft<V> {
         let mut ignored = false;
         for (at, lane) in self.lanes.iter_mut().enumerate() {
             let next = unreferenced.as_ref().and_then(|all| *all.get(at)?);
-            lane.unreferenced_since = next.map(|next| match lane.unreferenced_since {
-                Some(unreferenced_since) if unreferenced_since.0 == next => unreferenced_since,
-                _ => (next, now, committed),
-            });
+            let known = lane.unreferenced_since.filter(|(position, ..)| Some(*position) == next);
+            lane.unreferenced_since = known.or(next.map(|next| (next, now, committed)));
             let is_ignored = |(_, since, then): (Slot, Time, Slot)| {
                 let passed_over = committed.0.saturating_sub(then.0) > turns;
                 now.since(since) >= timeout && (idle || passed_over)

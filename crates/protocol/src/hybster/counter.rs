@@ -62,11 +62,8 @@ impl OwnCounter {
     }
 
     /// Stores the certificate of a move to a higher view.
-    pub(super) fn on_moved(
-        &mut self,
-        to: View,
-        CounterCertificate { old, signature }: CounterCertificate,
-    ) {
+    pub(super) fn on_moved(&mut self, to: View, certificate: CounterCertificate) {
+        let CounterCertificate { old, signature } = certificate;
         if self.moves.last().is_none_or(|last| last.to < to) {
             self.moves.push(CounterMove { from: old, to, signature });
         }

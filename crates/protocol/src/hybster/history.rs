@@ -136,12 +136,11 @@ impl HistoryRules {
     pub(super) fn open(&self, new_view: &HybsterNewView) -> Option<OpenedView> {
         let HybsterNewView { view, view_changes, signer, .. } = new_view;
         let mut tally = Tally::new(self.committee);
-        let is_well_formed = *signer == self.committee.primary(*view)
-            && view_changes.iter().all(|view_change| {
-                view_change.view == *view
-                    && tally.add(view_change.signer)
-                    && self.is_valid(view_change)
-            });
+        let is_valid = |message: &Arc<HybsterViewChange>| {
+            message.view == *view && tally.add(message.signer) && self.is_valid(message)
+        };
+        let is_well_formed =
+            *signer == self.committee.primary(*view) && view_changes.iter().all(is_valid);
         if !is_well_formed {
             return None;
         }
@@ -183,8 +182,7 @@ impl HistoryRules {
         let highest = view_changes.iter().max_by_key(|view_change| view_change.stable);
         let stable = highest.map_or(Slot(0), |view_change| view_change.stable);
         let mut best: BTreeMap<Slot, (View, Weight, Digest)> = BTreeMap::new();
-        for (slot, candidate) in view_changes.iter().flat_map(|view_change| candidates(view_change))
-        {
+        for (slot, candidate) in view_changes.iter().flat_map(|it| candidates(it)) {
             if slot > stable {
                 let known = best.entry(slot).or_insert(candidate);
                 *known = candidate.max(*known);
@@ -215,11 +213,8 @@ impl HybsterViewChange {
         let voted = first.from.view == base.summary.view;
         let last = if voted { first.from.slot } else { self.stable };
         let certified = last.0.saturating_sub(self.stable.0);
-        let listed = self
-            .entries
-            .iter()
-            .filter(|it| it.header.slot <= last && !is_uncertified(it, self.signer));
-        let listed = listed.count();
+        let entries = self.entries.iter().filter(|it| it.header.slot <= last);
+        let listed = entries.filter(|it| !is_uncertified(it, self.signer)).count();
         base.summary.key(self.signer) == Some(self.key)
             && first.from.view <= base.summary.view
             && chained
@@ -281,9 +276,7 @@ fn with_changed_keys(
     newest: Option<&Established>,
 ) -> BTreeSet<ReplicaId> {
     let Some(Established { summary, .. }) = newest else { return BTreeSet::new() };
-    let later = view_changes
-        .iter()
-        .flat_map(|view_change| &view_change.pending_keys)
-        .filter(|it| it.view > summary.view);
+    let announced = view_changes.iter().flat_map(|view_change| &view_change.pending_keys);
+    let later = announced.filter(|it| it.view > summary.view);
     later.filter(|it| summary.key(it.signer) != Some(it.key)).map(|it| it.signer).collect()
 }

@@ -152,9 +152,8 @@ impl Views {
         self.vetting.forget_verdicts();
         self.counter.pending_moves.push(to);
         state.persist(Record::Leaving(to));
-        state
-            .out
-            .push(Effect::Attest(move_request(state.config.instance, CounterValue::start_of(to))));
+        let request = move_request(state.config.instance, CounterValue::start_of(to));
+        state.out.push(Effect::Attest(request));
     }
 
     /// Leaves a view that does not list this replica's counter, to get the new key accepted.

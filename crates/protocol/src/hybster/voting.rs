@@ -232,9 +232,7 @@ impl Voting for CounterVoting {
             Event::StableRaised => views.leave_if_now_complete(state),
             // The proposal is the primary's vote, and may complete a quorum.
             Event::Proposal(slot) => return self.try_decide(state, slot),
-            Event::Attested(request, answer) => {
-                return self.on_attested(state, &request, answer);
-            }
+            Event::Attested(request, answer) => return self.on_attested(state, &request, answer),
             Event::Vetted(header, verdict) => return views.on_vetted(state, header, verdict),
             Event::Payload => {
                 return views.try_new_view(state).or_else(|| views.acknowledge(state));

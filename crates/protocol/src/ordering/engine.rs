@@ -120,9 +120,7 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
             Input::Start { .. } | Input::FromOrderer(_) => {}
             Input::Message { via, message, .. } => self.on_message(via, message.into_inner()),
             Input::Attested { request, .. } if request.instance != own_instance => return,
-            Input::Attested { request, answer } => {
-                self.notify(Event::Attested(request, answer));
-            }
+            Input::Attested { request, answer } => self.notify(Event::Attested(request, answer)),
             Input::Timer(Timer::Progress) => self.on_progress_timer(),
             Input::Timer(Timer::Status) => self.on_status_timer(),
             Input::Timer(Timer::Voting(number)) => self.notify(Event::Timer(number)),
@@ -364,14 +362,8 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
             None => {
                 proposal.judgement = Judgement::Asked;
                 let Some(proposal) = known.command(&digest, &noop) else { return };
-                self.state.out.push(Effect::Judge {
-                    instance,
-                    slot,
-                    view,
-                    digest,
-                    proposal,
-                    fresh,
-                });
+                let judge = Effect::Judge { instance, slot, view, digest, proposal, fresh };
+                self.state.out.push(judge);
             }
         }
     }

@@ -53,16 +53,11 @@ pub(super) fn read<C: Command, V: Voting>(
 
 /// Asks the replica to judge again each uncommitted proposal that it had accepted.
 pub(super) fn judge_again<C: Command, V: Voting>(state: &mut OrderingState<C, V>) {
-    for (number, slot) in state.slots.range(state.window.committed().next()..) {
-        let Some(proposal) = slot.accepted(&state.noop) else { continue };
-        state.out.push(Effect::Judge {
-            instance: state.config.instance,
-            slot: *number,
-            view: state.view,
-            digest: proposal.vote.header.digest,
-            proposal: proposal.command,
-            fresh: !state.implied.contains_key(number),
-        });
+    let (instance, view) = (state.config.instance, state.view);
+    for (&slot, known) in state.slots.range(state.window.committed().next()..) {
+        let Some(PrePrepare { vote, command }) = known.accepted(&state.noop) else { continue };
+        let (digest, fresh) = (vote.header.digest, !state.implied.contains_key(&slot));
+        state.out.push(Effect::Judge { instance, slot, view, digest, proposal: command, fresh });
     }
 }
 

@@ -324,11 +324,8 @@ impl<C: Command, V: Voting> OrderingState<C, V> {
 
     /// Accuses a replica of a message that no correct replica sends. This proves nothing to others.
     pub(crate) fn accuse_malformed(&mut self, replica: ReplicaId) {
-        self.out.push(Effect::Accuse(Accusation {
-            replica,
-            charge: "malformed",
-            evidence: Vec::new(),
-        }));
+        let accusation = Accusation { replica, charge: "malformed", evidence: Vec::new() };
+        self.out.push(Effect::Accuse(accusation));
     }
 
     /// Stops the engine, because peers hold a vote of this replica that its records lack. Somebody

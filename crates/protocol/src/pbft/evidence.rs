@@ -49,13 +49,10 @@ pub fn is_valid_evidence(
     domain: &Domain,
     check: impl Fn(&[Claim]) -> bool,
 ) -> bool {
-    let votes: Result<Vec<_>, _> = accusation
-        .evidence
-        .iter()
-        .map(|bytes| SignedVote::from_wire(bytes, SignedVote::BYTES_MAX))
-        .collect();
-    let Ok([first, second]) = votes.as_deref() else { return false };
-    let position = |it: &SignedVote| {
+    let [first, second] = &accusation.evidence[..] else { return false };
+    let read = |bytes| SignedVote::from_wire(bytes, SignedVote::BYTES_MAX);
+    let (Ok(first), Ok(second)) = (read(first), read(second)) else { return false };
+    let position = |it: SignedVote| {
         (it.instance, it.phase, it.vote.header.view, it.vote.header.slot, it.vote.signer)
     };
     let claims = [first, second].map(|it| it.vote.claim(domain, it.instance, it.phase));

@@ -267,9 +267,8 @@ impl Bodies {
 impl Peer {
     fn tick(&mut self, now: Time) {
         (self.delivered, self.served) = (0, 0);
-        if let Some(silent) =
-            self.transfer.as_mut().filter(|it| now.since(it.last_piece_at) >= PIECE_TIMEOUT)
-        {
+        let is_silent = |it: &&mut Transfer| now.since(it.last_piece_at) >= PIECE_TIMEOUT;
+        if let Some(silent) = self.transfer.as_mut().filter(is_silent) {
             (silent.asked, silent.last_piece_at) = (silent.bytes.len(), now);
             silent.timeouts += 1;
             if silent.timeouts > TIMEOUTS_MAX {
@@ -297,14 +296,8 @@ impl Peer {
 
 impl Transfer {
     fn new(now: Time, name: Name) -> Self {
-        Self {
-            name,
-            bytes: Vec::new(),
-            hash: Sha256::new(),
-            asked: 0,
-            last_piece_at: now,
-            timeouts: 0,
-        }
+        let (bytes, hash) = (Vec::new(), Sha256::new());
+        Self { name, bytes, hash, asked: 0, last_piece_at: now, timeouts: 0 }
     }
 
     fn is_complete(&self) -> bool {

@@ -151,10 +151,7 @@ impl Whole {
         &self.bodies
     }
 
-    /// Reads the message.
-    ///
-    /// # Errors
-    /// Why the bytes are not exactly one value.
+    /// Reads the message. The bytes must be exactly one value.
     pub fn decode<M: BorshDeserialize>(self) -> io::Result<M> {
         let pairs = self.outline.parts.into_iter().zip(self.bodies);
         let parts = pairs.flat_map(|((before, _), body)| [before, body.bytes]);

@@ -60,20 +60,15 @@ pub struct Scope {
 }
 
 impl Scope {
-    /// Checks that the scope can be ordered.
-    ///
-    /// # Errors
-    /// A sentence that says what is wrong.
+    /// Checks that the scope can be ordered. The error is a sentence for the operator.
     pub fn check(&self) -> Result<(), String> {
         let is_method = |method: &String| {
             (1..=METHOD_BYTES_MAX).contains(&method.len())
                 && method.bytes().all(|byte| byte.is_ascii_graphic())
         };
-        if self.entry == Index(0) || self.entry > self.through {
-            Err(format!(
-                "the log has requests in entries 1 to {}, not {}",
-                self.through, self.entry
-            ))
+        let Self { entry, through, .. } = *self;
+        if entry == Index(0) || entry > through {
+            Err(format!("the log has requests in entries 1 to {through}, not {entry}"))
         } else if !self.parts.is_valid() {
             Err("name at least one known part of a response".to_owned())
         } else if self.methods.len() > METHODS_MAX || !self.methods.iter().all(is_method) {

@@ -157,12 +157,9 @@ impl Outcomes {
         let (n, slots) = (self.config.committee.n() as u64, Self::slots_max(&self.config));
         let reports = self.slots.values().map(|it| it.reports.len()).max().unwrap_or(0);
         let fetched = self.awaited.as_ref().map_or(0, |it| it.fetched.len());
+        let known_max = slots.saturating_add(KEPT_BELOW_STABLE);
         [
-            QueueUsage::new(
-                "copies.known",
-                self.slots.len(),
-                slots.saturating_add(KEPT_BELOW_STABLE),
-            ),
+            QueueUsage::new("copies.known", self.slots.len(), known_max),
             QueueUsage::new("copies.reports-of-a-slot", reports, n),
             QueueUsage::new("copies.ordered", self.ordered.len(), slots),
             QueueUsage::new("copies.fetched", fetched, self.config.limits.batch_items_max as u64),
@@ -197,10 +194,7 @@ impl Outcomes {
             Record::Settled { slot, answers, reports } if slot > stable => {
                 self.slots.entry(slot).or_default().restore(answers, reports);
             }
-            Record::Engine(_)
-            | Record::Report { .. }
-            | Record::Settled { .. }
-            | Record::Disks(_) => {}
+            _ => {}
         }
     }
 

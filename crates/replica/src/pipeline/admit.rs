@@ -77,10 +77,7 @@ impl Admission {
         Self { config: config.clone() }
     }
 
-    /// Admits one request.
-    ///
-    /// # Errors
-    /// The refusal to answer with.
+    /// Admits one request, or returns the refusal to answer with.
     pub fn admit(&self, proposal: Proposal) -> Result<Admitted, Refusal> {
         let (request, Config { rules, coverage, limits, .. }) = (&proposal.0, &self.config);
         if request.body.len() > limits.body_max {
@@ -114,10 +111,8 @@ impl Admission {
         let timely = clock.is_none_or(|clock| batch.time.distance(clock) <= clock_skew_max);
         let fits = batch.bytes() <= batch_bytes_max || batch.items.len() == 1;
         let sized = !batch.items.is_empty() && batch.items.len() <= batch_items_max && fits;
-        match sized
-            && has_no_repeated_item(batch)
-            && batch.items.iter().all(|item| self.may_order(item))
-        {
+        let may_order_all = || batch.items.iter().all(|item| self.may_order(item));
+        match sized && has_no_repeated_item(batch) && may_order_all() {
             false => Verdict::Refused,
             true if timely => Verdict::Accepted,
             true => Verdict::Untimely,

@@ -31,6 +31,7 @@ use quorate_types::{
 };
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
     time::Duration,
 };
 
@@ -392,15 +393,10 @@ impl Batcher {
         &mut self,
         answered: impl Fn(&Request) -> Option<Index>,
     ) -> Vec<(Ticket, Index)> {
-        let found: Vec<_> = self
-            .waiting
-            .values()
-            .filter_map(|w| Some((w.admitted.request().clone(), answered(w.admitted.request())?)))
-            .collect();
-        found
-            .into_iter()
-            .filter_map(|(request, index)| Some((self.remove(&request)?.ticket?, index)))
-            .collect()
+        let requests = self.waiting.values().map(|waiting| waiting.admitted.request());
+        let found: Vec<_> = requests.filter_map(|it| Some((it.clone(), answered(it)?))).collect();
+        let take = |(request, index): (Arc<_>, _)| Some((self.remove(&request)?.ticket?, index));
+        found.into_iter().filter_map(take).collect()
     }
 
     /// Notes that a gateway no longer waits for a ticket.

@@ -73,10 +73,7 @@ impl Collectors {
 
     pub(crate) fn check_invariants(&self) {
         let is_unused = self.routes.is_empty() && self.received.is_empty() && self.deputies == 0;
-        assert!(
-            self.config.has_collectors || is_unused,
-            "without collectors, all get each cosignature"
-        );
+        assert!(self.config.has_collectors || is_unused, "only collectors need routes");
         assert!(self.deputies == 0 || self.deputy_ticks > 0, "deputies serve for a limited time");
     }
 

@@ -245,18 +245,18 @@ impl Demand {
         }
         // Any entry that answers the request has at least this index.
         let since = Index(log.certifier().stable().map_or(0, |stable| stable.head.size));
-        match self.batcher.add(now, Source::Gateway(ticket), admitted, since) {
-            Ok(()) => Ok(Asked { request, since }),
-            Err(NotAdded::Known | NotAdded::KeyRunning) => Err(Reply::Refused(Refusal::new(
-                409,
-                "request-running",
-                "a request under this Idempotency-Key is still running; retry later",
-            ))),
-            Err(NotAdded::Full) => Err(Reply::Refused(
-                Refusal::new(503, "overloaded", "too many requests are waiting to be ordered")
-                    .retry_after(1),
-            )),
-        }
+        let refusal = match self.batcher.add(now, Source::Gateway(ticket), admitted, since) {
+            Ok(()) => return Ok(Asked { request, since }),
+            Err(NotAdded::Known | NotAdded::KeyRunning) => {
+                let detail = "a request under this Idempotency-Key is still running; retry later";
+                Refusal::new(409, "request-running", detail)
+            }
+            Err(NotAdded::Full) => {
+                let detail = "too many requests are waiting to be ordered";
+                Refusal::new(503, "overloaded", detail).retry_after(1)
+            }
+        };
+        Err(Reply::Refused(refusal))
     }
 
     /// Takes requests that a peer forwarded.
@@ -345,11 +345,9 @@ impl Demand {
         for asked in expired {
             let waiting = self.batcher.expire(asked);
             let Some(ticket) = waiting.and_then(|waiting| waiting.ticket) else { continue };
-            let reply = Reply::Refused(Refusal::new(
-                504,
-                "request-expired",
-                "the request waited longer than responses are remembered; its result is unknown",
-            ));
+            let detail =
+                "the request waited longer than responses are remembered; its result is unknown";
+            let reply = Reply::Refused(Refusal::new(504, "request-expired", detail));
             out.push(Effect::Reply { ticket, reply });
         }
     }

@@ -209,10 +209,7 @@ impl Execution {
         Self { service, state, replay, signatures, record, rules }
     }
 
-    /// Restores the state from a snapshot.
-    ///
-    /// # Errors
-    /// The reason, if the maps do not have the roots that the record names.
+    /// Restores the state from a snapshot, whose maps must have the roots that the record names.
     pub fn restore(
         service: Box<dyn Service>,
         rules: ExecutionRules,
@@ -348,16 +345,16 @@ impl Execution {
     /// The entry that answered the same request before, found by its key or by its salt.
     #[must_use]
     pub fn find_answer(&self, request: &Request) -> Option<Index> {
-        let [asked, whole] = self.fingerprints(request);
+        let [fingerprint, full] = self.fingerprints(request);
         let mut seen = self.keys_of(request).into_iter().filter_map(|key| self.replay.lookup(&key));
-        seen.find(|seen| self.replay.matches(seen, &asked, &whole)[1]).map(|seen| seen.index)
+        seen.find(|seen| self.replay.matches(seen, &fingerprint, &full)[1]).map(|seen| seen.index)
     }
 
     /// The entry under the request's key, if it answered the same request.
     pub(crate) fn first_of_key(&self, request: &Request) -> Option<Index> {
-        let [asked, whole] = self.fingerprints(request);
+        let [fingerprint, full] = self.fingerprints(request);
         let seen = self.replay.lookup(&self.keys_of(request)[0])?;
-        self.replay.matches(&seen, &asked, &whole)[1].then_some(seen.index)
+        self.replay.matches(&seen, &fingerprint, &full)[1].then_some(seen.index)
     }
 
     /// Whether this attempt, identified by its salt, was answered.
@@ -389,9 +386,6 @@ impl Execution {
 
     /// Like [`Self::replay_slot`], with the hash of the engine's state after the slot. The hash is
     /// accepted only if it leads to the state that the entries name.
-    ///
-    /// # Errors
-    /// See [`Self::replay_slot`].
     pub fn replay_slot_with(
         &mut self,
         items: &[LogItem],
@@ -495,18 +489,19 @@ impl Execution {
         answers: &mut Answers<'_>,
         fresh: &mut Vec<Fresh>,
     ) -> RequestResult {
-        let [asked, whole] = self.fingerprints(request);
+        let [fingerprint, full] = self.fingerprints(request);
         let [mut key, salted] = self.keys_of(request);
         let first = self.replay.lookup(&key);
         let [same, same_credentials] =
-            first.map_or([true; 2], |first| self.replay.matches(&first, &asked, &whole));
+            first.map_or([true; 2], |first| self.replay.matches(&first, &fingerprint, &full));
         let reused = !same && !seeded(Bug::ReusedKeyExecutes);
         // The first answer's proof covers other credentials, so this retry gets its own entry.
-        let retry_response = first.filter(|_| same && !same_credentials).map(|first| first.index);
+        let retry_of = first.filter(|_| same && !same_credentials).map(|first| first.index);
         let late = first.is_none()
             && !created_in_window(request, time)
             && !seeded(Bug::OldSignatureAccepted);
-        let seen = if reused || late || retry_response.is_some() {
+        let is_salted = reused || late || retry_of.is_some();
+        let seen = if is_salted {
             // Record this answer under the salt, so that the key still leads to its first request.
             key = salted;
             self.replay.lookup(&key)
@@ -514,15 +509,15 @@ impl Execution {
             first
         };
         let again = |seen: &SeenRequest| {
-            self.replay.matches(seen, &asked, &whole)[1] && !seeded(Bug::RetryExecutesAgain)
+            self.replay.matches(seen, &fingerprint, &full)[1] && !seeded(Bug::RetryExecutesAgain)
         };
         if let Some(seen) = seen.filter(again) {
             return RequestResult { request: request.clone(), index: seen.index, fresh: false };
         }
         let index = self.record.next_index;
         let signed = request.signature.is_some();
-        let full = signed && self.replay.is_full(time);
-        let response = match (reused, late, full, retry_response) {
+        let has_no_room = signed && self.replay.is_full(time);
+        let response = match (reused, late, has_no_room, retry_of) {
             (true, ..) => key_reused(),
             (_, true, ..) => signature_outside_window(),
             (.., Some(first)) => self.retry_response(first),
@@ -530,26 +525,18 @@ impl Execution {
             _ => self.serve(request, index, time, answers),
         };
         let response = self.within_slot(request, response, fresh);
-        let find_answer = reused || late || retry_response.is_some();
-        let executed = !(find_answer || full);
+        let executed = !(is_salted || has_no_room);
         let (exchange, digest) = self.exchange(request, response);
         if executed && self.rules.has_instances {
             self.chain(index, &digest);
         }
         // The table never replaces a record. A request refused for lack of room may come again.
-        if seen.is_none() && (executed || find_answer) {
+        if seen.is_none() && (executed || is_salted) {
             let salt = request.salt;
-            let whole = if self.rules.version == ChainRules::V1 { digest } else { whole };
+            let full_fingerprint = if self.rules.version == ChainRules::V1 { digest } else { full };
             // An answer under the salt executed nothing, so the table need not keep it for long.
             let signed = signed && executed;
-            let seen = SeenRequest {
-                index,
-                time,
-                salt,
-                fingerprint: asked,
-                full_fingerprint: whole,
-                signed,
-            };
+            let seen = SeenRequest { index, time, salt, fingerprint, full_fingerprint, signed };
             self.replay.insert(key, &seen);
             if executed && self.may_be_repeated(request) {
                 self.replay.keep_answer(index, &exchange.response);
@@ -589,14 +576,9 @@ impl Execution {
 
     /// The response to a retry with other credentials: the first answer, or else its index.
     fn retry_response(&self, first: Index) -> Response {
-        let gone = || {
-            Response::problem(
-                409,
-                "answered-before",
-                "the request took effect once, in the entry that First-Answer names; ask for its \
-                 answer with the credentials of then",
-            )
-        };
+        let detail = "the request took effect once, in the entry that First-Answer names; ask for \
+                      its answer with the credentials of then";
+        let gone = || Response::problem(409, "answered-before", detail);
         let answer = self.replay.answer(first).unwrap_or_else(gone);
         answer.with_field(FIRST_ANSWER, first.to_string())
     }
@@ -615,9 +597,7 @@ impl Execution {
         match answers {
             Answers::Service => {}
             // There is one answer per call, because the calls were listed from the same state.
-            Answers::Given(answers) => {
-                return answers.next().unwrap_or_else(|| Response::new(500));
-            }
+            Answers::Given(answers) => return answers.next().unwrap_or_else(|| Response::new(500)),
             Answers::Listed(calls) => {
                 calls.push(Call { index, time, seed, request: request.clone() });
                 return Response::new(204);
@@ -695,35 +675,22 @@ fn created_in_window(request: &Request, time: UnixMillis) -> bool {
 }
 
 fn uncoverable() -> Response {
-    Response::problem(
-        500,
-        "response-not-coverable",
-        "the service gave a response that no proof can cover",
-    )
+    let detail = "the service gave a response that no proof can cover";
+    Response::problem(500, "response-not-coverable", detail)
 }
 
 pub(crate) fn key_reused() -> Response {
-    Response::problem(
-        422,
-        "idempotency-key-reused",
-        "another request was made under this Idempotency-Key",
-    )
+    let detail = "another request was made under this Idempotency-Key";
+    Response::problem(422, "idempotency-key-reused", detail)
 }
 
 pub(crate) fn signature_outside_window() -> Response {
-    Response::problem(
-        401,
-        "signature-outside-window",
-        "the signature was created more than 300 s from the agreed time",
-    )
-    .with_field("www-authenticate", "Signature")
+    let detail = "the signature was created more than 300 s from the agreed time";
+    Response::problem(401, "signature-outside-window", detail)
+        .with_field("www-authenticate", "Signature")
 }
 
 pub(crate) fn replay_table_full() -> Response {
-    Response::problem(
-        503,
-        "replay-table-full",
-        "too many signed requests within 600 s; nothing was executed, try again later",
-    )
-    .with_field("retry-after", "10")
+    let detail = "too many signed requests within 600 s; nothing was executed, try again later";
+    Response::problem(503, "replay-table-full", detail).with_field("retry-after", "10")
 }

@@ -68,10 +68,8 @@ impl NoOps {
         let through = self.for_rejoin.min(log.last_unreserved());
         let mut owed = (log.executed().next().0..=through.0).map(Slot);
         let first = owed.find(|slot| !log.is_decided(*slot));
-        self.first_owed = first.map(|first| match self.first_owed {
-            Some((known, since)) if known == first => (known, since),
-            _ => (first, now),
-        });
+        let known = self.first_owed.filter(|(slot, _)| Some(*slot) == first);
+        self.first_owed = known.or(first.map(|slot| (slot, now)));
         self.first_owed.map(|(_, since)| since)
     }
 }

@@ -78,9 +78,8 @@ impl Log {
     /// Verifies a certificate's cosignatures, and its path to the state record.
     pub(crate) fn verify(&self, certificate: &StableCertificate) -> Result<(), String> {
         let verifier = self.certifier.verifier();
-        verify_stable(verifier.policy(), verifier, certificate)
-            .map(drop)
-            .map_err(|it| it.to_string())
+        let verified = verify_stable(verifier.policy(), verifier, certificate);
+        verified.map(drop).map_err(|error| error.to_string())
     }
 
     /// The right edge of the Merkle log.

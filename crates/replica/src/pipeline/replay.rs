@@ -233,16 +233,10 @@ impl ReplayTable {
     }
 
     /// Whether a record matches a request's fingerprints, without and with credentials.
-    pub(crate) fn matches(
-        &self,
-        seen: &SeenRequest,
-        asked: &Digest,
-        full_fingerprint: &Digest,
-    ) -> [bool; 2] {
-        let same = seen.fingerprint == record::short(self.chain, asked);
-        let full_fingerprint =
-            seen.full_fingerprint == record::short_full_fingerprint(self.chain, full_fingerprint);
-        [same, same && (full_fingerprint || self.chain == ChainRules::V1)]
+    pub(crate) fn matches(&self, seen: &SeenRequest, plain: &Digest, full: &Digest) -> [bool; 2] {
+        let same = seen.fingerprint == record::short(self.chain, plain);
+        let same_full = seen.full_fingerprint == record::short_full_fingerprint(self.chain, full);
+        [same, same && (same_full || self.chain == ChainRules::V1)]
     }
 
     /// Keeps an answer for retries with other credentials.

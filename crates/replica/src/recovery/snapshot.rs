@@ -59,16 +59,11 @@ impl Snapshot {
 
     /// The bytes of all chunks in order, the service's first, for the disk.
     pub fn chunks(&self) -> impl Iterator<Item = Bytes> + '_ {
-        [&self.service, &self.replay]
-            .into_iter()
-            .flat_map(|map| map.chunks().map(|items| chunk(&items)))
+        self.service.chunks().chain(self.replay.chunks()).map(|items| chunk(&items))
     }
 
-    /// Reads what [`Self::manifest`] and [`Self::chunks`] wrote.
-    ///
-    /// # Errors
-    /// [`SnapshotError`] if the bytes are not a snapshot. The replica checks the roots against the
-    /// certificate later, when it installs the snapshot.
+    /// Reads what [`Self::manifest`] and [`Self::chunks`] wrote. The replica checks the roots
+    /// against the certificate later, when it installs the snapshot.
     pub fn read(manifest: &[u8], chunks: &[impl AsRef<[u8]>]) -> Result<Self, SnapshotError> {
         let description = Description::from_wire(manifest, 1 << 20)
             .map_err(|_| SnapshotError("its manifest is malformed"))?;

@@ -59,10 +59,7 @@ pub(crate) fn read_page(
             break;
         }
     }
-    let last = from.0.checked_add(items.len() as u64)?.checked_sub(1)?;
-    if items.is_empty() {
-        return None;
-    }
+    let last = from.0.checked_add(items.len().checked_sub(1)? as u64)?;
     let path = path(Index(last), size)?;
     Some(Page { from, size, items, path })
 }
@@ -79,9 +76,6 @@ pub enum PageFault {
 /// Checks that a page continues the log that ends at `frontier`, under a certified head.
 ///
 /// The left-hand hashes in the last item's inclusion path determine all earlier entries.
-///
-/// # Errors
-/// [`PageFault`] says whose log is wrong.
 pub fn check_page(frontier: &Frontier, page: &Page, head: &Head) -> Result<(), PageFault> {
     let (Some((last, before)), true) =
         (page.items.split_last(), page.from.0 == frontier.size() && page.size == head.size)
@@ -357,9 +351,7 @@ impl Syncer {
 
     /// Takes a page, and returns the slots that it completes.
     pub(crate) fn page(&mut self, from: ReplicaId, page: Page) -> Step {
-        let Some(session) = self.session_with(from) else {
-            return Step::Idle;
-        };
+        let Some(session) = self.session_with(from) else { return Step::Idle };
         // A page for another size answers an earlier request, perhaps from before a restart.
         let expected = page.from == session.next() && page.size == session.target.head.size;
         if !expected && seeded(Bug::LateAnswerAccused) {
@@ -393,9 +385,7 @@ impl Syncer {
     /// Takes entries whose exchanges the peer has pruned.
     pub(crate) fn entries(&mut self, from: ReplicaId, entries: Entries) -> Step {
         let Entries { mut page, signatures } = entries;
-        let Some(session) = self.session_with(from) else {
-            return Step::Idle;
-        };
+        let Some(session) = self.session_with(from) else { return Step::Idle };
         if page.from != session.next() || page.size != session.target.head.size {
             return Step::Idle;
         }
@@ -532,13 +522,9 @@ impl Syncer {
         cursor: Cursor,
         page: quorate_service::Page,
     ) -> Step {
-        let Some(session) = self.session_with(from) else {
-            return Step::Idle;
-        };
+        let Some(session) = self.session_with(from) else { return Step::Idle };
         let target = session.target.clone();
-        let Phase::State { known, service, replay } = &mut session.phase else {
-            return Step::Idle;
-        };
+        let Phase::State { known, service, replay } = &mut session.phase else { return Step::Idle };
         let Opened { signatures, table } = *known;
         let (assembly, root) = match map {
             StateMap::Service => (service, &target.record.service),

@@ -76,20 +76,13 @@ impl Remembered {
             return Self::deserialize(rest).ok();
         }
         let [offset] = take(rest)?;
-        let index = number.checked_mul(BLOCK)?.checked_add(offset.into())?;
+        let index = Index(number.checked_mul(BLOCK)?.checked_add(offset.into())?);
         let key = take::<HASH_BYTES>(rest)?;
         let salt = Salt(take(rest)?);
-        let (fingerprint, whole) =
-            (take::<HASH_BYTES>(rest)?, take::<FULL_FINGERPRINT_BYTES>(rest)?);
-        let time = if signed { u64::from_be_bytes(take(rest)?) } else { 0 };
-        let seen = SeenRequest {
-            index: Index(index),
-            time: UnixMillis(time),
-            salt,
-            fingerprint: widened(&fingerprint),
-            full_fingerprint: widened(&whole),
-            signed,
-        };
+        let fingerprint = widened(&take::<HASH_BYTES>(rest)?);
+        let full_fingerprint = widened(&take::<FULL_FINGERPRINT_BYTES>(rest)?);
+        let time = UnixMillis(if signed { u64::from_be_bytes(take(rest)?) } else { 0 });
+        let seen = SeenRequest { index, time, salt, fingerprint, full_fingerprint, signed };
         (u64::from(offset) < BLOCK).then_some(Self { key: ReplayKey(widened(&key)), seen })
     }
 }
