@@ -33,7 +33,7 @@
 use crate::{
     Effect, Input, Outbox, Protocol, Stable, Verdict,
     orderer::{Backlog, Block, FromOrderer, ToOrderer},
-    wire::{self, Body, Message, Payload, Tagged, digest_of},
+    wire::{self, Message, Tagged, digest_of},
 };
 use quorate_types::{
     Batch, Committee, Digest, Moment, QueueUsage, ReplicaId, Slot, StableCertificate, Time, View,
@@ -344,11 +344,8 @@ impl CometBft {
             self.slot = slot;
             self.settled = self.settled.max(Backlog::settled_by(&command));
             self.position = BlockPosition { block: open.block.number, commands: open.examined };
-            // No peer needs this proof, because CometBFT delivers missing blocks itself.
-            let payload = Payload { slot, command: command.clone(), digest };
-            let decided = Message { instance: 0, body: Body::Payload(payload) };
             let (state, command) = (Arc::from(self.position.to_string()), Some(command));
-            out.push(Effect::Commit { slot, digest, command, state, own, decided });
+            out.push(Effect::Commit { slot, digest, command, state, own });
         }
         if own {
             self.report_room(out);

@@ -263,8 +263,6 @@ pub enum Effect<P: Protocol> {
         /// Whether the slot may hold a proposal of this replica, which then has one fewer in
         /// progress.
         own: bool,
-        /// A message that proves the decision to any member.
-        decided: P::Message,
     },
     /// This replica works in a view, led by `primary`.
     Enter {
@@ -416,8 +414,8 @@ impl<P: Protocol> Effect<P> {
             Self::Vet { instance, slot, view, digest, proposal } => {
                 Effect::Vet { instance, slot, view, digest, proposal }
             }
-            Self::Commit { slot, digest, command, state, own, decided } => {
-                Effect::Commit { slot, digest, command, state, own, decided }
+            Self::Commit { slot, digest, command, state, own } => {
+                Effect::Commit { slot, digest, command, state, own }
             }
             Self::Enter { view, primary, proposer } => Effect::Enter { view, primary, proposer },
             Self::Leave { to, proposer } => Effect::Leave { to, proposer },

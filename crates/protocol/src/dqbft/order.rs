@@ -1,6 +1,6 @@
 //! Proposes references, judges them, and assembles decided slots from the lanes' batches.
 
-use super::{Dqbft, Inputs, LaneEffect, Message, Out, RETIRED_MAX, Retired, Timer, tag_effect};
+use super::{Dqbft, Inputs, LaneEffect, Out, RETIRED_MAX, Retired, Timer, tag_effect};
 use crate::{Effect, Input, Stable, Verdict, ordering::Voting};
 use quorate_types::{
     Batch, Digest, FaultModel, Item, Lanes, Moment, Reference, ReplicaId, Slot, Time, UnixMillis,
@@ -15,7 +15,6 @@ use std::{collections::BTreeSet, sync::Arc};
 pub(super) struct Decided {
     pub(super) digest: Digest,
     pub(super) command: Option<Arc<Batch>>,
-    pub(super) proof: Message,
 }
 
 /// A proposal of the order that waits for its verdict.
@@ -72,8 +71,8 @@ impl<V: Voting> Dqbft<V> {
                 let verdict = self.vet(at, slot, &batch);
                 inputs.push_back((0, Input::Verdict { instance, slot, view, digest, verdict }));
             }
-            Effect::Commit { slot, digest, command, decided: proof, .. } => {
-                self.decided.insert(slot, Decided { digest, command, proof });
+            Effect::Commit { slot, digest, command, .. } => {
+                self.decided.insert(slot, Decided { digest, command });
             }
             Effect::Enter { view, primary, .. } => {
                 (self.view, self.primary) = (view, Some(primary));
@@ -101,11 +100,11 @@ impl<V: Voting> Dqbft<V> {
         let Some(decided) = self.decided.get(&slot) else { return false };
         let Some(assembled) = self.assemble(decided.command.as_deref()) else { return false };
         let AssembledSlot { command, lanes, skips_own_batch } = assembled;
-        let Some(Decided { digest, proof, .. }) = self.decided.remove(&slot) else { return false };
+        let Some(Decided { digest, .. }) = self.decided.remove(&slot) else { return false };
         let state = Arc::from(lanes.to_string());
         let me = self.config.me.position();
         let own = lanes.positions.get(me) != self.state.positions.get(me);
-        out.push(Effect::Commit { slot, digest, command, state, own, decided: proof });
+        out.push(Effect::Commit { slot, digest, command, state, own });
         let before = std::mem::replace(&mut self.state, lanes);
         // The replica proposes a skipped batch again.
         self.must_repropose |= skips_own_batch;

@@ -449,8 +449,8 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
                 slot = decided.next().map_or(slot, |(slot, _)| *slot);
             }
             let Some(known) = state.slots.get_mut(&slot) else { break };
-            let Some(decision) = known.decision(&state.noop) else { break };
-            let (digest, command) = (decision.header.digest, decision.command.clone());
+            let Some(digest) = known.decided_digest() else { break };
+            let Some(command) = known.command(&digest, &state.noop) else { break };
             if V::must_persist_decision(known) {
                 state.persist_payload(slot, digest);
                 state.persist_decision(slot);
@@ -461,9 +461,7 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
             }
             state.window.raise_committed(slot);
             state.progress.on_commit(state.now);
-            let decided = state.message(Body::Decided(decision));
-            let (out, state) = (&mut state.out, Arc::from(""));
-            out.push(Effect::Commit { slot, digest, command, state, own: true, decided });
+            state.out.push(Effect::Commit { slot, digest, command, state: "".into(), own: true });
         }
         self.move_window();
     }

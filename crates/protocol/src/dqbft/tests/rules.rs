@@ -1,7 +1,7 @@
 //! One test for each rule.
 
 use super::{super::order::Decided, *};
-use crate::wire::{Fetch, Record};
+use crate::wire::Record;
 
 #[test]
 fn every_replica_proposes_and_all_get_one_log() {
@@ -285,9 +285,8 @@ fn an_accepted_proposal_is_ordered_whatever_its_lane_decides() {
 fn a_lanes_leader_fills_the_positions_that_decided_slots_refer_to() {
     let (mut engine, reference) = engine_with_proposal();
     let own = Reference { instance: engine.state.instance(ReplicaId(1)), ..reference };
-    let body = Body::Fetch(Fetch { slot: Slot(1), digest: own.digest });
     let command = Some(pending_verdict(own).batch);
-    let decided = Decided { digest: own.digest, command, proof: Message { instance: 0, body } };
+    let decided = Decided { digest: own.digest, command };
     engine.decided.insert(Slot(1), decided);
     let mut out = Outbox::new();
     engine.fill_referenced(Time(0).into(), &mut out);

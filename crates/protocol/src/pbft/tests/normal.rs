@@ -108,16 +108,14 @@ fn commits_come_in_slot_order_however_they_are_decided() {
 }
 
 #[test]
-fn the_proof_that_comes_with_a_commit_convinces_any_other_engine() {
+fn the_proof_of_a_committed_slot_convinces_any_other_engine() {
     let mut rig = Rig::new(4, 1);
     rig.accept(0, 1, 5);
     rig.receive(2, rig.prepare(2, 0, 1, 5));
     rig.receive(2, rig.commit(2, 0, 1, 5));
-    let effects = rig.receive(3, rig.commit(3, 0, 1, 5));
-    let Some(Effect::Commit { decided, .. }) = effects.last() else {
-        panic!("{}", summary(&effects))
-    };
-    let body = decided.body.clone();
+    assert_eq!(commits(&rig.receive(3, rig.commit(3, 0, 1, 5))), [(1, Some(5))]);
+    let effects = rig.receive(0, Body::Status(Status { pull: true, ..rig.status() }));
+    let body = sent(&effects).into_iter().find(|body| matches!(body, Body::Decided(_))).unwrap();
     // Use a replica that did not vote. A voter would recognise its own vote.
     let mut other = Rig::new(4, 0);
     other.handle(Input::Change { to: View(9) });

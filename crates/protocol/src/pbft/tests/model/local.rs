@@ -398,9 +398,7 @@ impl Transition<'_> {
                 let verdict = self.verdict;
                 self.inputs.push_back(Input::Verdict { instance: 0, slot, view, digest, verdict });
             }
-            Effect::Commit { slot, command, decided, .. } => {
-                self.commit(slot, command.as_deref(), &decided);
-            }
+            Effect::Commit { slot, command, .. } => self.commit(slot, command.as_deref()),
             Effect::Accuse(accusation) => {
                 let convicted = accusation.replica == self.setting.byzantine;
                 let cluster = &self.setting.cluster;
@@ -449,21 +447,20 @@ impl Transition<'_> {
         self.local.sent.insert(number);
     }
 
-    fn commit(
-        &mut self,
-        slot: Slot,
-        command: Option<&TestCommand>,
-        decided: &Message<TestCommand>,
-    ) {
-        let Body::Decided(decided) = &decided.body else { return };
-        let (view, digest) = (decided.header.view, digest_of(command));
+    fn commit(&mut self, slot: Slot, command: Option<&TestCommand>) {
+        let decided = self.local.records.iter().rev().find_map(|record| match record {
+            Record::Decided(header, _) if header.slot == slot => Some(*header),
+            _ => None,
+        });
+        let decided = decided.expect("the engine records a decision before it commits the slot");
+        let (view, digest) = (decided.view, digest_of(command));
         let local = &mut self.local;
         let last = local.committed.last_key_value().map_or(Slot(0), |(slot, _)| *slot);
         match local.committed.get(&slot) {
             // The replica restarts.
             Some((_, known)) if *known == digest => return,
             Some(_) => local.violation = Some(Violation::CommitsConflicting),
-            None if slot != last.next() || decided.header.digest != digest => {
+            None if slot != last.next() || decided.digest != digest => {
                 local.violation = Some(Violation::LeavesAGap);
             }
             None => {}
