@@ -136,6 +136,7 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
             Input::Fill { through } => self.on_fill(through),
             Input::Renew { below } => restart::renew(&mut self.state, &self.voting, below),
         }
+        bounds::drop_excess_slots(&mut self.state);
         self.settle();
         #[cfg(test)]
         self.check_all_slots();

@@ -1,6 +1,6 @@
 //! Checks the invariants that hold for every [`Voting`].
 
-use super::{OrderingState, SlotState, SlotVotes, Voting, bounds::SLOTS_WINDOWS};
+use super::{OrderingState, SlotState, Voting, bounds};
 use crate::wire::Command;
 use quorate_types::Slot;
 
@@ -9,14 +9,10 @@ pub(super) fn check<C: Command, V: Voting>(state: &OrderingState<C, V>, voting: 
     let window = &state.window;
     assert!(window.stable().slot <= window.known().slot, "the stable slot is not certified");
     assert!(state.active || state.implied.is_empty(), "a view that was left implies proposals");
-    let slots_max = usize::try_from(window.size().saturating_mul(SLOTS_WINDOWS));
+    let slots_max = usize::try_from(window.size().saturating_mul(bounds::SLOTS_WINDOWS));
     let fits = |count| slots_max.ok().is_none_or(|max| count <= max);
-    // A lagging replica also fetches the payloads that a view change names, however far above its
-    // own window they are. Slots that exist only for that do not count.
-    let counted = state.slots.iter().filter(|(number, slot)| {
-        **number <= window.highest_kept() || slot.decided.is_some() || slot.votes.vote_count() > 0
-    });
-    assert!(fits(state.slots.len()) || fits(counted.count()), "too many slots");
+    let counted = || state.slots.len().saturating_sub(bounds::payload_slots(state).count());
+    assert!(fits(state.slots.len()) || fits(counted()), "too many slots");
     voting.check_invariants(state);
     let next = window.committed().next();
     if let Some(slot) = state.slots.get(&next) {

@@ -120,6 +120,11 @@ impl<C: Clone, S: SlotVotes> SlotState<C, S> {
         first.then(|| Record::Decided(*header, votes.clone()))
     }
 
+    /// Whether the slot holds a proposal, a vote or a certificate.
+    pub(super) fn has_votes(&self) -> bool {
+        self.prepared.is_some() || self.decided.is_some() || self.votes.vote_count() > 0
+    }
+
     pub(super) fn payload_count(&self) -> usize {
         self.payloads.len()
     }

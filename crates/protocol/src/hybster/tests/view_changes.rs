@@ -220,7 +220,7 @@ fn no_view_takes_over_a_proposal_that_nobody_would_vote_for() {
 
 /// r2 leads views 5 and 8. It fetches what r0's messages name, far above its own window.
 #[test]
-fn a_lagging_primary_that_fetches_many_payloads_breaks_no_invariant() {
+fn a_lagging_primary_that_fetches_many_payloads_keeps_only_the_highest_slots() {
     let mut harness = Harness::new();
     for (view, stable) in [(5, 100), (8, 200)] {
         harness.handle(Input::Change { to: View(view) });
@@ -237,6 +237,8 @@ fn a_lagging_primary_that_fetches_many_payloads_breaks_no_invariant() {
         message.signature = fixture.cluster.key(signer).sign(&statement);
         harness.receive(Body::HybsterViewChange(Arc::new(message)));
     }
-    assert_eq!(harness.engine.state().slots.len(), 64, "eight windows");
+    let kept = harness.engine.state().slots.keys().map(|slot| slot.0);
+    assert!(kept.eq((109..=132).chain(201..=232)), "seven of the eight windows are kept");
+    assert!(!harness.engine.queue_usage().iter().any(|usage| usage.is_over()));
     harness.engine.check_invariants();
 }
