@@ -1,6 +1,9 @@
 //! Reads and rewrites records, so that a restarted replica never contradicts its earlier messages.
 
-use super::{OrderingState, Voting};
+use super::{
+    OrderingState, Voting,
+    slot::{Judgement, Proposal},
+};
 use crate::{
     Effect, Stable,
     wire::{Command, PrePrepare, Record, Vote},
@@ -22,6 +25,8 @@ pub(super) fn read<C: Command, V: Voting>(
                     slot.keep_payload(vote.header.digest, command);
                 }
                 let _ = slot.record_payload(vote.header.digest);
+                // This keeps the slot's later payloads from evicting the proposal's.
+                slot.proposal = Some(Proposal { vote, judgement: Judgement::Accepted });
                 proposals.push(vote);
             }
             Record::Payload(payload) => {
@@ -48,6 +53,8 @@ pub(super) fn read<C: Command, V: Voting>(
             other => others.push(other),
         }
     }
+    // The voting restores the proposals that belong to the current view.
+    state.slots.values_mut().for_each(|slot| slot.proposal = None);
     (proposals, others)
 }
 

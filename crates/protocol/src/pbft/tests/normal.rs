@@ -311,3 +311,15 @@ fn the_invariant_check_notices_a_certificate_without_a_quorum() {
     rig.records.push(Record::Prepared(prepared));
     rig.restart();
 }
+
+#[test]
+fn a_restart_keeps_the_payload_of_a_proposal_however_many_others_follow_it() {
+    let mut rig = Rig::new(4, 1);
+    rig.accept(0, 1, 5);
+    rig.records.extend((10..30).map(|word| {
+        let command = Arc::new(TestCommand(word));
+        Record::Payload(Payload { slot: Slot(1), command, digest: digest(word) })
+    }));
+    let effects = summary(&rig.restart());
+    assert!(effects.contains("judge(1)"), "{effects}");
+}
