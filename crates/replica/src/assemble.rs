@@ -46,8 +46,8 @@ impl std::error::Error for AssembleError {}
 
 /// Builds a replica whose engine, verifier, certifier and collectors all use one membership.
 ///
-/// The membership and the engine's kind override `committee`, `policy`, `lanes` and `collects` in
-/// `config`.
+/// The membership and the engine's kind override `committee`, `policy`, `has_lanes` and
+/// `has_collectors` in `config`.
 pub fn assemble(
     membership: &Membership,
     config: Config,

@@ -310,12 +310,12 @@ impl<V: Voting> Dqbft<V> {
     /// The size of each queue with its bound, for the instance in which it is fullest.
     #[must_use]
     pub fn queue_usage(&self) -> Vec<QueueUsage> {
-        let mut held = self.order.queue_usage();
+        let mut usage = self.order.queue_usage();
         for lane in &self.lanes {
-            let pairs = held.iter_mut().zip(lane.engine.queue_usage());
-            pairs.filter(|(limit, it)| it.count > limit.count).for_each(|(limit, it)| *limit = it);
+            let pairs = usage.iter_mut().zip(lane.engine.queue_usage());
+            pairs.filter(|(max, it)| it.count > max.count).for_each(|(max, it)| *max = it);
         }
-        held
+        usage
     }
 
     /// Checks the engine's invariants. Of the instances it checks only the one that got the last

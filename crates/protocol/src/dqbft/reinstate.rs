@@ -149,8 +149,8 @@ impl<V: Voting> Dqbft<V> {
         let reinstatements = self.proposer().map_or(0, |_| lane.votes.reinstatements(now));
         let wait = REINSTATE_AFTER.saturating_mul(1 << reinstatements.min(REINSTATE_DOUBLINGS_MAX));
         let (last, since) = self.last_heard.get(lane.owner.position()).copied().unwrap_or_default();
-        let is_there = now.since(last) <= ABSENT_AFTER && now.since(since) >= wait;
-        (is_there || lane.owner == self.config.me) && now.since(lane.votes.last) >= wait
+        let is_present = now.since(last) <= ABSENT_AFTER && now.since(since) >= wait;
+        (is_present || lane.owner == self.config.me) && now.since(lane.votes.last) >= wait
     }
 }
 

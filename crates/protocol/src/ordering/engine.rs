@@ -61,9 +61,9 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
     /// The size of each queue, map and set, with its bound.
     #[must_use]
     pub fn queue_usage(&self) -> Vec<QueueUsage> {
-        let mut held = bounds::queue_usage(&self.state);
-        held.extend(self.voting.queue_usage(&self.state.config));
-        held
+        let mut usage = bounds::queue_usage(&self.state);
+        usage.extend(self.voting.queue_usage(&self.state.config));
+        usage
     }
 
     /// Checks the invariants of the engine and its voting. Of the slots it checks only the one that

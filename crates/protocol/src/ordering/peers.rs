@@ -156,7 +156,7 @@ impl Peers {
     }
 
     /// Notes that this replica leaves for the view `to`. It stops following a peer, unless that one
-    /// is further ahead and its pursuit is not over.
+    /// is further ahead and has views left to be followed through.
     pub(super) fn leave_view(&mut self, to: View) {
         for peer in self.peers.values_mut() {
             if peer.views_to_follow > 0 && peer.view > to {

@@ -8,7 +8,7 @@ use std::time::Duration;
 pub(crate) struct ViewTimeout {
     base: Duration,
     failed: u32,
-    on_decision: bool,
+    has_decided: bool,
 }
 
 impl ViewTimeout {
@@ -18,7 +18,7 @@ impl ViewTimeout {
 
     /// A timeout that starts at `base`.
     pub(crate) fn new(base: Duration) -> Self {
-        Self { base, failed: 0, on_decision: true }
+        Self { base, failed: 0, has_decided: true }
     }
 
     /// How long to wait now.
@@ -28,14 +28,14 @@ impl ViewTimeout {
 
     /// Notes that the current view has decided a slot.
     pub(crate) fn on_decision(&mut self) {
-        self.on_decision = true;
+        self.has_decided = true;
         self.failed = 0;
     }
 
     /// Notes that this replica leaves the current view.
     pub(crate) fn on_leave(&mut self) {
-        self.failed = if self.on_decision { 0 } else { self.failed.saturating_add(1) };
-        self.on_decision = false;
+        self.failed = if self.has_decided { 0 } else { self.failed.saturating_add(1) };
+        self.has_decided = false;
     }
 }
 

@@ -6,14 +6,14 @@ use quorate_types::Slot;
 /// The range of slots that an engine works on.
 ///
 /// ```text
-///      lowest kept        stable                 high                    far
+///      lowest kept        stable                 high               highest kept
 ///  ---------|---------------|----------------------|-----------------------|----->
 ///           ^ one window    ^ a quorum holds the   ^ this replica votes    ^ it keeps others'
 ///             for laggards    state here             up to here              votes up to here
 /// ```
 ///
-/// `committed` is this replica's own position, anywhere up to `far`. It is below `stable` when the
-/// replica lags by more than a window.
+/// `committed` is this replica's own position, anywhere up to the highest kept slot. It is below
+/// `stable` when the replica lags by more than a window.
 ///
 /// A certificate says that a quorum *held* the state. After all replicas lose power, none may hold
 /// it, and the slots below it need another vote. So `stable` follows what this replica committed.
@@ -115,11 +115,11 @@ impl Window {
     /// is missing.
     pub(crate) fn learn(&mut self, stable: Stable) -> bool {
         let is_held = stable.slot <= self.committed;
-        let news = stable.slot > self.known.slot || (stable.slot > self.stable.slot && is_held);
+        let is_new = stable.slot > self.known.slot || (stable.slot > self.stable.slot && is_held);
         let jumped = self.stable.slot > self.committed;
         let comes_back =
             jumped && is_held && !self.needs_state_transfer(stable.slot, self.known.slot);
-        if !(news || comes_back) || stable.certificate.is_none() {
+        if !(is_new || comes_back) || stable.certificate.is_none() {
             return false;
         }
         if comes_back {

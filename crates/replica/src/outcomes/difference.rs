@@ -93,7 +93,7 @@ pub struct Difference {
 }
 
 impl Difference {
-    /// Compares the answer in the log with another one, as [`crate::departure`] returns it.
+    /// Compares the answer in the log with the one that [`crate::differing_answer`] returns.
     #[must_use]
     pub fn between(entry: Index, logged: &Exchange, answer: &Response) -> Self {
         let old = &logged.response;

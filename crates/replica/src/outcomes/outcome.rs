@@ -104,8 +104,8 @@ pub(crate) fn is_conclusive(outcome: &Outcome, committee: Committee) -> bool {
     let is_settled = |call: usize| {
         let answers = || reports.iter().filter_map(|report| *report.answers.get(call)?);
         let equal = answers().map(|one| answers().filter(|other| *other == one).count());
-        let limit = equal.max().unwrap_or(0);
-        limit > f || reports.len() - limit > f
+        let most = equal.max().unwrap_or(0);
+        most > f || reports.len() - most > f
     };
     reports.len().max(committee.quorum()) > 2 * f
         || (0..reports.first().map_or(0, |it| it.answers.len())).all(is_settled)

@@ -593,7 +593,7 @@ impl Batcher {
         self.waiting.is_empty()
     }
 
-    /// At most `most` waiting requests, oldest first.
+    /// At most `limit` waiting requests, oldest first.
     pub(crate) fn oldest(&self, limit: usize) -> Vec<Asked> {
         let mut waiting: Vec<_> = self.waiting.values().collect();
         waiting.sort_by_key(|waiting| waiting.since);

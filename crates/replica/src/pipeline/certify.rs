@@ -191,12 +191,12 @@ impl Certifier {
         let early = self.window.saturating_mul(EARLY_WINDOWS).saturating_mul(others);
         let tickets = self.open.values().map(|open| open.tickets.len()).sum();
         let signed = self.open.values().map(|it| it.signed.len() + it.different.len()).max();
-        let early_held = self.early.values().map(BTreeMap::len).sum();
+        let early_count = self.early.values().map(BTreeMap::len).sum();
         [
             QueueUsage::new("certify.open", self.open.len(), open),
             QueueUsage::new("certify.tickets", tickets, open.saturating_mul(items_max)),
             QueueUsage::new("certify.signed-of-a-slot", signed.unwrap_or(0), n),
-            QueueUsage::new("certify.early", early_held, early),
+            QueueUsage::new("certify.early", early_count, early),
             QueueUsage::new("certify.proven", self.proven.len(), self.window),
             QueueUsage::new("certify.recent", self.recent.len(), self.window),
             QueueUsage::new("certify.accused", self.accused.len(), others),

@@ -68,12 +68,12 @@ impl Judge {
     pub(crate) fn answer<P: Protocol<Command = Batch>>(
         &mut self,
         at: Moment,
-        question: Effect<P>,
+        request: Effect<P>,
         batcher: &Batcher,
         outcomes: &Outcomes,
         log: &Log,
     ) -> Option<Input<P>> {
-        match question {
+        match request {
             Effect::Judge { instance, slot, view, digest, proposal, fresh } => {
                 let batch = proposal.as_deref();
                 let clock = batch.filter(|_| fresh).map(|it| batcher.clock_for(it, at.clock));

@@ -29,12 +29,12 @@ pub struct EntriesRequest {
 /// returns the item at an index, `path` an inclusion path in the log of a given size, and `seal`
 /// the first seal after an index. Returns `None` if the log is too short.
 pub fn answer(
-    question: EntriesRequest,
+    request: EntriesRequest,
     mut item: impl FnMut(Index) -> Option<LogItem>,
     path: impl FnOnce(Index, u64) -> Option<Vec<Digest>>,
     seal: impl FnOnce(u64) -> Option<(u64, Signatures)>,
 ) -> Option<Sync> {
-    let EntriesRequest { from, size, entries } = question;
+    let EntriesRequest { from, size, entries } = request;
     if from.0 >= size {
         return None;
     }
@@ -45,12 +45,12 @@ pub fn answer(
     }
     let seal = seal(from.0).filter(|(end, _)| *end <= size);
     let end = seal.map_or(size, |(end, _)| end);
-    let alone = |index: Index| {
+    let entry_only = |index: Index| {
         let LogItem { entry, opening, .. } = item(index)?;
         let opening = opening.filter(|_| index.0 + 1 == end);
         Some(LogItem { entry, exchange: None, opening })
     };
-    let page = sync::read_page(from, end, size, alone, |_| true, path)?;
+    let page = sync::read_page(from, end, size, entry_only, |_| true, path)?;
     let reached = page.from.0 + page.items.len() as u64 == end;
     let is_open = page.items.last().is_some_and(|last| last.opening.is_some());
     let signatures = seal.map(|(_, signatures)| signatures).filter(|_| reached && is_open);

@@ -298,7 +298,7 @@ impl Syncer {
     pub(crate) fn next_request(&self) -> Option<(ReplicaId, Sync)> {
         let session = self.session.as_ref()?;
         let (from, size) = (session.next(), session.target.head.size);
-        let question = match &session.phase {
+        let request = match &session.phase {
             Phase::Store if matches!(session.stored, Some(Stored::Entries)) => {
                 Sync::AskEntries { from, size }
             }
@@ -311,7 +311,7 @@ impl Syncer {
                 Sync::AskState { slot: session.target.slot(), map, from }
             }
         };
-        Some((session.peer, question))
+        Some((session.peer, request))
     }
 
     /// Whether no peer could continue the transfer, so that it must be aborted. All replicas may
