@@ -75,7 +75,7 @@ impl Rig {
             for effect in out.drain() {
                 words.extend(match effect {
                     Effect::Judge { instance, slot, view, digest, proposal, fresh } => {
-                        assert!(!fresh, "no clock decides");
+                        assert!(!fresh, "a block's time is not checked against a clock");
                         // The digest identifies the batch, so its proposed time does not matter.
                         assert!(proposal.unwrap().time.0 > 1_000);
                         let odd = (1..100).step_by(2);
@@ -140,14 +140,18 @@ fn only_the_valid_commands_of_a_block_fill_slots() {
     assert_eq!(rig.block(2, &[2, 0, 3, 4]), "1=2 1, 2=2 4, passed(2)");
     assert_eq!(rig.block(3, &[0, 5]), "passed(3)");
     assert_eq!(rig.block(4, &[6]), "3=4 1, passed(4)");
-    assert_eq!(rig.block(4, &[6]), "passed(4)", "it came again");
+    assert_eq!(rig.block(4, &[6]), "passed(4)", "a repeated block is only confirmed");
 }
 
 #[test]
 fn a_block_waits_for_certificates_and_is_confirmed_when_it_is_fully_processed() {
     let mut rig = Rig::started(1, Stable::genesis());
     assert_eq!(rig.block(1, &[2, 4, 6, 8]), "1=1 1, 2=1 2");
-    assert_eq!(rig.block(1, &[2, 4, 6, 8]), "", "CometBFT started again meanwhile");
+    assert_eq!(
+        rig.block(1, &[2, 4, 6, 8]),
+        "",
+        "a block that is still open is not processed twice"
+    );
     assert_eq!(rig.handle(Input::Stable(certified(1, "cometbft 1 1"))), "forget(0), 3=1 3");
     let output = rig.handle(Input::Stable(certified(3, "cometbft 1 3")));
     assert_eq!(output, "forget(2), 4=1 4, passed(1)");
@@ -198,7 +202,11 @@ fn a_command_is_submitted_until_it_is_decided_or_times_out() {
     assert_eq!(rig.handle(Input::Suspect), "enter(0, r0)");
     assert_eq!(rig.handle(Input::Suspect), "enter(0, r2)");
     assert_eq!(rig.handle(is_available(true)), "enter(0, r1), order(2)");
-    assert_eq!(rig.wait(30), "returned(2), enter(0, r2)", "it decides on nothing");
+    assert_eq!(
+        rig.wait(30),
+        "returned(2), enter(0, r2)",
+        "the engine gives up when CometBFT decides nothing"
+    );
     assert_eq!(rig.block(2, &[]), "enter(0, r1), passed(2)");
 }
 

@@ -26,7 +26,7 @@ fn run_with_faults<S: Subject>(subject: S, seed: u64) -> Network<S> {
     network.start(ReplicaId(0));
     network.conditions = Conditions::RELIABLE;
     let done = network.run_until(LONG, |it| it.is_served() && it.is_caught_up());
-    assert!(done, "seed {seed}: it gets stuck");
+    assert!(done, "seed {seed}: the cluster is stuck");
     network
 }
 
@@ -149,7 +149,7 @@ pub fn survives_garbage<S: Subject>(subject: &S, seed: u64) {
         network.run_for(Duration::from_millis(20));
     }
     let done = network.run_until(LONG, |it| it.is_served() && it.is_caught_up());
-    assert!(done, "seed {seed}: garbage stops it");
+    assert!(done, "seed {seed}: garbage stops the cluster");
 }
 
 /// Checks that a verdict for another view, slot or digest has no effect.
@@ -161,5 +161,5 @@ pub fn ignores_stale_verdicts<S: Subject>(subject: &S, seed: u64) {
     network.stale_verdicts = true;
     network.submit(0..20);
     let done = network.run_until(LONG, |it| it.is_served() && it.is_caught_up());
-    assert!(done, "seed {seed}: a stale verdict stops it");
+    assert!(done, "seed {seed}: a stale verdict stops the cluster");
 }

@@ -130,7 +130,7 @@ mod tests {
                 && !view_changes.insert(ReplicaId(1), View(3), 3)
         );
         assert!(view_changes.insert(ReplicaId(1), View(5), 5));
-        assert!(!view_changes.insert(ReplicaId(7), View(5), 5), "no member");
+        assert!(!view_changes.insert(ReplicaId(7), View(5), 5), "the sender is not a member");
         assert_eq!(view_changes.of(ReplicaId(1)), Some(&5));
     }
 

@@ -256,7 +256,10 @@ mod tests {
     fn a_stable_slot_that_nobody_holds_is_given_up_for_one_that_is_held() {
         let mut window = Window::new(8);
         window.learn(stable(10));
-        assert!(window.settle() && window.stable().slot == Slot(10), "it may be up to date soon");
+        assert!(
+            window.settle() && window.stable().slot == Slot(10),
+            "the stable slot jumps to a distant certificate"
+        );
         window.raise_committed(Slot(9));
         assert!(!window.learn(stable(1)), "more than a window below, records may be gone");
         assert!(window.learn(stable(8)) && !window.settle());
@@ -275,7 +278,10 @@ mod tests {
         let mut window = Window::new(8);
         window.raise_committed(Slot(2));
         window.learn(stable(40));
-        assert!(window.settle() && window.stable().slot == Slot(40), "beyond its records");
+        assert!(
+            window.settle() && window.stable().slot == Slot(40),
+            "the stable slot jumps beyond the kept records"
+        );
         assert_eq!(window.lowest_kept(), Slot(25));
         assert!(!window.is_known(Slot(24)) && window.is_known(Slot(25)));
         window.raise_committed(Slot(30));

@@ -63,7 +63,10 @@ fn a_difference_is_accepted_by_a_quorum_whose_scopes_need_not_be_equal() {
     assert_eq!(acceptances.accepted_by(Index(7), &clock, Parts::BODY), [0, 2].map(ReplicaId));
     acceptances.read(Index(61), &signed(3, 3, &one));
     assert!(acceptances.is_accepted(Index(7), &clock, Parts::BODY));
-    assert!(!acceptances.is_accepted(Index(8), &clock, Parts::BODY), "only two cover it");
+    assert!(
+        !acceptances.is_accepted(Index(8), &clock, Parts::BODY),
+        "only two operators cover the entry"
+    );
 }
 
 #[test]
@@ -85,9 +88,15 @@ fn a_scope_covers_only_the_entries_and_parts_that_it_names() {
 fn forged_repeated_and_premature_acceptances_count_for_nothing() {
     let (mut acceptances, one) =
         (Acceptances::new(signed_policy()), scope(7, Parts::BODY, &[], "/"));
-    assert!(!acceptances.read(Index(60), &signed(1, 0, &one)), "another replica's key");
-    assert!(!acceptances.read(Index(60), &signed(4, 4, &one)), "no member");
-    assert!(!acceptances.read(Index(50), &signed(1, 1, &one)), "it names entries after itself");
+    assert!(
+        !acceptances.read(Index(60), &signed(1, 0, &one)),
+        "the scope is signed with another replica's key"
+    );
+    assert!(!acceptances.read(Index(60), &signed(4, 4, &one)), "the signer is not a member");
+    assert!(
+        !acceptances.read(Index(50), &signed(1, 1, &one)),
+        "the scope covers entries that follow it"
+    );
     assert!(acceptances.read(Index(60), &signed(1, 1, &one)));
     assert!(!acceptances.read(Index(61), &signed(1, 1, &one)));
     assert_eq!(acceptances.all().count(), 1);

@@ -44,7 +44,11 @@ fn a_fresh_proposal_far_from_the_clock_is_refused_and_a_re_proposal_is_exempt() 
     let early = batch(997_999, vec![put(1, "a", "v")]);
     assert_eq!(admission().judge(&early, Some(clock)), Verdict::Untimely);
     let empty = batch(997_999, vec![]);
-    assert_eq!(admission().judge(&empty, Some(clock)), Verdict::Refused, "wrong at any time");
+    assert_eq!(
+        admission().judge(&empty, Some(clock)),
+        Verdict::Refused,
+        "an empty batch is always refused"
+    );
 }
 
 #[test]

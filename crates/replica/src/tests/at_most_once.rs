@@ -142,7 +142,10 @@ fn a_signed_request_outlives_the_window_and_its_signature_expires_before_it_is_f
     slot(&mut execution, 1, &[signed(1, now_s)]);
     let filler: Vec<_> = (10..40).map(|n| put(n, "b", "w")).collect();
     slot(&mut execution, 2, &filler);
-    assert!(!slot(&mut execution, 3, &[signed(1, now_s)]).results[0].fresh, "still known");
+    assert!(
+        !slot(&mut execution, 3, &[signed(1, now_s)]).results[0].fresh,
+        "the request is still remembered"
+    );
     // After 600 s it is forgotten, and its signature is long outside the window.
     slot(&mut execution, 601_000, &[put(50, "b", "w")]);
     let replayed = slot(&mut execution, 602_000, &[signed(1, now_s)]);

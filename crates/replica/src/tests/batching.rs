@@ -82,7 +82,7 @@ fn gathering() -> Batcher {
 #[test]
 fn the_next_batch_waits_briefly_for_the_clients_that_were_just_answered() {
     let mut batcher = gathering();
-    assert_eq!(batcher.pause_timer(), None, "it runs");
+    assert_eq!(batcher.pause_timer(), None, "the timer is already running");
     enqueue(&mut batcher, 5);
     batcher.end_pause();
     assert_eq!(next(&mut batcher), Some(2));
@@ -180,7 +180,11 @@ fn requests_gather_until_the_instances_begin_the_last_slot_that_was_decided_befo
     assert_eq!(behind(&mut batcher, 2, 5), None);
     assert_eq!(behind(&mut batcher, 3, 9), Some(2), "later slots do not delay its turn");
     enqueue(&mut batcher, 3);
-    assert_eq!(behind(&mut batcher, 9, 9), None, "its own batch is to follow");
+    assert_eq!(
+        behind(&mut batcher, 9, 9),
+        None,
+        "the request waits for this replica's undecided batch"
+    );
     batcher.on_decided(DECIDED);
     assert_eq!(behind(&mut batcher, 9, 10), None);
     assert_eq!(behind(&mut batcher, 10, 10), Some(1));
@@ -242,7 +246,7 @@ fn a_full_batch_does_not_wait() {
     let mut batcher = batcher();
     (1..=5).for_each(|n| enqueue(&mut batcher, n));
     assert_eq!(next(&mut batcher), Some(3));
-    assert_eq!(next(&mut batcher), None, "two more are no full batch");
+    assert_eq!(next(&mut batcher), None, "two more requests do not fill a batch");
     enqueue(&mut batcher, 6);
     assert_eq!(next(&mut batcher), Some(3));
 }
@@ -368,7 +372,10 @@ fn the_newer_of_two_claims_about_the_age_of_a_request_counts() {
     let other = admitted(Request { body: Bytes::from_static(b"w"), ..put(1, "a", "v") });
     assert_eq!(batcher.add(Time(3), byzantine, other, Index(9)), Err(NotAdded::Known));
     let asked = |since| Asked { request: Arc::new(put(1, "a", "v")), since };
-    assert!(batcher.expire(&asked(Index(0))).is_none(), "it is younger than that");
+    assert!(
+        batcher.expire(&asked(Index(0))).is_none(),
+        "the waiting request is newer than the expired one"
+    );
     batcher.enqueue(put(1, "a", "v").salt);
     let batch = batcher.next(START, false).unwrap();
     assert_eq!(batch.items, [Item::Request(asked(AT))]);

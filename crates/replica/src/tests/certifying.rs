@@ -76,7 +76,7 @@ fn cosignatures_that_come_before_the_slot_is_executed_are_kept_within_the_window
     let early = cosign_of(1, &own, own.head);
     assert!(certifier.wants(ReplicaId(1), &early));
     assert!(add(&mut certifier, 1, early).unwrap().is_none());
-    assert!(!certifier.wants(ReplicaId(1), &early), "once is enough");
+    assert!(!certifier.wants(ReplicaId(1), &early), "a repeated cosignature is not wanted");
     assert_eq!(certifier.take_early(own.slot).len(), 1);
     let far = Cosign { slot: quorate_types::Slot(1_000), ..early };
     assert!(!certifier.wants(ReplicaId(1), &far));
@@ -108,9 +108,12 @@ fn a_wrong_result_is_evidence_that_convinces_offline_and_frames_nobody() {
         };
         assert!(holds(2, &wrong));
         assert!(!holds(1, &wrong), "another replica signed it");
-        assert!(!holds(1, &cosign_of(1, &own, own.head)), "the right head is no evidence");
+        assert!(!holds(1, &cosign_of(1, &own, own.head)), "the certified head is not evidence");
         let larger = Head { size: own.head.size + 1, root: digest(1) };
-        assert!(!holds(1, &cosign_of(1, &own, larger)), "another size is no contradiction");
+        assert!(
+            !holds(1, &cosign_of(1, &own, larger)),
+            "a head of another size is not a contradiction"
+        );
     }
 }
 

@@ -67,7 +67,11 @@ fn a_version_is_deployed_once_a_quorum_accepts_it() {
         scene.order(&[acceptance(3, 1, 7, 1), acceptance(3, 3, 9, 1)]),
         [(409, None), (409, None)]
     );
-    assert_eq!(scene.order(&[acceptance(3, 2, 7, 2)]), [(409, None)], "the version that runs");
+    assert_eq!(
+        scene.order(&[acceptance(3, 2, 7, 2)]),
+        [(409, None)],
+        "this version is already running"
+    );
     assert_eq!(scene.order(&[acceptance(3, 2, 6, 3)]), [(202, None)]);
 }
 

@@ -139,15 +139,18 @@ fn the_first_outcome_for_a_slot_counts_however_far_ahead_it_came() {
 fn an_outcome_needs_a_quorum_of_distinct_reports_on_the_same_slot_and_calls() {
     let report = |replica| unsigned(replica, &[Some(1)]);
     assert!(is_accepted(3, vec![report(0), report(1), report(3)]));
-    assert!(!is_accepted(3, vec![report(0), report(1)]), "no quorum");
-    assert!(!is_accepted(4, vec![report(0), report(1), report(3)]), "another slot");
-    assert!(!is_accepted(3, vec![report(0), report(1), report(1)]), "twice the same");
-    assert!(!is_accepted(3, vec![report(1), report(0), report(3)]), "another order of the same");
-    assert!(!is_accepted(3, vec![report(0), report(1), report(9)]), "an unknown replica");
+    assert!(!is_accepted(3, vec![report(0), report(1)]), "two reports are not a quorum");
+    assert!(
+        !is_accepted(4, vec![report(0), report(1), report(3)]),
+        "the reports are on another slot"
+    );
+    assert!(!is_accepted(3, vec![report(0), report(1), report(1)]), "one replica reports twice");
+    assert!(!is_accepted(3, vec![report(1), report(0), report(3)]), "the reports are not sorted");
+    assert!(!is_accepted(3, vec![report(0), report(1), report(9)]), "a reporter is not a member");
     let longer = unsigned(3, &[Some(1), Some(1)]);
-    assert!(!is_accepted(3, vec![report(0), report(1), longer]), "unequally many");
+    assert!(!is_accepted(3, vec![report(0), report(1), longer]), "the numbers of answers differ");
     let empty = |replica| unsigned(replica, &[]);
-    assert!(!is_accepted(3, vec![empty(0), empty(1), empty(3)]), "no calls");
+    assert!(!is_accepted(3, vec![empty(0), empty(1), empty(3)]), "the reports hold no answers");
     let many = |replica| unsigned(replica, &[None; 3]);
     assert!(!is_accepted(3, vec![many(0), many(1), many(3)]), "more calls than a slot may have");
     assert!(!is_accepted(3, Vec::new()));
@@ -185,13 +188,13 @@ fn two_reports_of_one_replica_about_one_slot_convict_it_and_nobody_else() {
     let accusation = outcome::charge(&first, &second);
     assert_eq!((accusation.replica, accusation.charge), (ReplicaId(2), "double-report"));
     assert!(holds(2, &first, &second));
-    assert!(!holds(1, &first, &second), "another replica");
-    assert!(!holds(2, &first, &first), "the same twice");
-    assert!(!holds(2, &first, &report(1, 2)), "of two replicas");
+    assert!(!holds(1, &first, &second), "another replica signed the reports");
+    assert!(!holds(2, &first, &first), "the reports are equal");
+    assert!(!holds(2, &first, &report(1, 2)), "the reports come from two replicas");
     let forged = Report { signature: Signature([1; 64]), ..second.clone() };
-    assert!(!holds(2, &first, &forged), "a forged one");
+    assert!(!holds(2, &first, &forged), "one report is forged");
     let elsewhere = Report { slot: Slot(4), ..second };
-    assert!(!holds(2, &first, &elsewhere), "of two slots");
+    assert!(!holds(2, &first, &elsewhere), "the reports are on two slots");
 }
 
 #[test]

@@ -138,7 +138,7 @@ fn a_peer_that_pruned_less_continues_with_exchanges_after_its_next_seal() {
     entries.page.path = path(&log, 6, log.len() as u64);
     entries.signatures = None;
     let Step::StoreEntries(items, None) = fetching.syncer.entries(peer, entries) else { panic!() };
-    assert_eq!(items.len(), 4, "the last slot may not be whole");
+    assert_eq!(items.len(), 4, "the last slot may be incomplete");
     fetching.stored.extend(items);
     fetching.syncer.retry();
     let (_, question) = fetching.syncer.next_request().unwrap();
@@ -164,7 +164,11 @@ fn a_false_seal_and_a_target_without_a_seal_are_refused() {
     assert_eq!(entries.page.items.len(), log.len() - 1);
     let (peer, _) = fetching.syncer.next_request().unwrap();
     assert!(matches!(fetching.syncer.entries(peer, entries), Step::Ask));
-    assert_ne!(fetching.syncer.next_request().unwrap().0, peer, "another one may know them");
+    assert_ne!(
+        fetching.syncer.next_request().unwrap().0,
+        peer,
+        "the replica asks another peer for the seal"
+    );
 }
 
 /// A replica that lags a little executes the log, and entries are not enough for that.
@@ -187,5 +191,5 @@ fn a_restart_executes_what_comes_before_the_first_slot_without_exchanges() {
     let mut hole = log.clone();
     hole[8].exchange = None;
     assert!(lacks_exchange(&hole[8]) && !lacks_exchange(&hole[0]));
-    assert_eq!(executable(&hole[1..]), 6, "whole slots alone");
+    assert_eq!(executable(&hole[1..]), 6, "only complete slots count");
 }

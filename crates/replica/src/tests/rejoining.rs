@@ -34,10 +34,10 @@ fn a_rejoin_needs_reports_of_a_quorum_of_others() {
         is_valid(&rejoin(reports), committee())
     };
     assert!(is_accepted(&[0, 1, 2]));
-    assert!(!is_accepted(&[0, 1]), "no quorum");
-    assert!(!is_accepted(&[0, 1, 1]), "one reporter twice");
-    assert!(!is_accepted(&[0, 1, 3]), "its own report");
-    assert!(!is_accepted(&[0, 1, 9]), "an unknown replica");
+    assert!(!is_accepted(&[0, 1]), "two reports are not a quorum");
+    assert!(!is_accepted(&[0, 1, 1]), "one replica reports twice");
+    assert!(!is_accepted(&[0, 1, 3]), "the rejoining replica reports itself");
+    assert!(!is_accepted(&[0, 1, 9]), "a reporter is not a member");
 }
 
 #[test]
@@ -120,12 +120,12 @@ fn a_report_is_taken_once_for_its_nonce_with_its_certificate_and_signature() {
     };
     add(answer(0, &nonce, Some(certificate.clone())));
     assert!(add(answer(1, &nonce, Some(Arc::new(wrong)))).is_none());
-    assert!(add(answer(1, &digest(2), None)).is_none(), "the answer to another question");
+    assert!(add(answer(1, &digest(2), None)).is_none(), "the report is for another nonce");
     let mut moved = answer(1, &nonce, None);
     moved.executed = Slot(3);
-    assert!(add(moved).is_none(), "not what was signed");
-    assert!(add(answer(0, &nonce, None)).is_none(), "the same reporter");
-    assert!(add(answer(1, &nonce, None)).is_none(), "two are no quorum");
+    assert!(add(moved).is_none(), "the report was changed after signing");
+    assert!(add(answer(0, &nonce, None)).is_none(), "this replica has already reported");
+    assert!(add(answer(1, &nonce, None)).is_none(), "two reports are not a quorum");
     let offer = add(answer(2, &nonce, Some(certificate))).expect("a quorum");
     assert!(is_valid(&offer, committee()));
     let claims: Vec<_> = offer

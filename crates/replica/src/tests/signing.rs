@@ -90,16 +90,16 @@ fn only_the_last_item_of_a_slot_has_an_opening_and_it_must_match() {
     let slot = &slots[0];
     assert!(open(slot, Signatures::NONE).is_some());
     assert_eq!(open(&[], Signatures::NONE), None);
-    assert_eq!(open(&slot[..1], Signatures::NONE), None, "half a slot");
+    assert_eq!(open(&slot[..1], Signatures::NONE), None, "the slot is incomplete");
     let mut without = slot.clone();
     without[1].opening = None;
-    assert_eq!(open(&without, Signatures::NONE), None, "none");
+    assert_eq!(open(&without, Signatures::NONE), None, "the opening is missing");
     let mut twice = slot.clone();
     twice[0].opening = twice[1].opening;
-    assert_eq!(open(&twice, Signatures::NONE), None, "a second one");
+    assert_eq!(open(&twice, Signatures::NONE), None, "the slot has two openings");
     let mut another = slot.clone();
     another[1].opening = slots[1][2].opening;
-    assert_eq!(open(&another, Signatures::NONE), None, "another slot's");
+    assert_eq!(open(&another, Signatures::NONE), None, "the opening belongs to another slot");
     for change in [
         |opening: &mut Opening| opening.slot = opening.slot.next(),
         |opening: &mut Opening| opening.service = digest(1),
@@ -112,7 +112,7 @@ fn only_the_last_item_of_a_slot_has_an_opening_and_it_must_match() {
     }
     let mut before = Signatures::NONE;
     before.add(Index(1), signed(1, 0).signature.as_ref().unwrap());
-    assert_eq!(open(slot, before), None, "other signatures before");
+    assert_eq!(open(slot, before), None, "the hash of the earlier signatures differs");
 }
 
 /// The replay table alone does not tell two signatures of one client apart.

@@ -139,7 +139,10 @@ fn stored_items_continue_the_log_as_it_is_when_the_snapshot_is_offered() {
     let certificate = certified(&last);
     let mut syncer = Syncer::new(ReplicaId(0), committee(), 4);
     assert!(syncer.begin(certificate.clone(), &frontier(&log[..3])));
-    assert!(!syncer.begin(certificate.clone(), &frontier(&log[..3])), "it runs already");
+    assert!(
+        !syncer.begin(certificate.clone(), &frontier(&log[..3])),
+        "a transfer is already running"
+    );
     let (peer, question) = syncer.next_request().unwrap();
     assert_eq!(question, Sync::AskManifest);
     let grown = frontier(&log[..7]);
@@ -158,7 +161,7 @@ fn the_next_peer_in_a_transfer_begins_with_a_whole_slot() {
     assert!(syncer.begin(certified(&last), &frontier(&log[..3])));
     let (first, _) = syncer.next_request().unwrap();
     let Step::Replay(slots) = syncer.page(first, page_of(&log, 3, 6)) else { panic!() };
-    assert_eq!(slots.concat(), log[3..5], "one slot is whole");
+    assert_eq!(slots.concat(), log[3..5], "only one slot is complete");
     let size = log.len() as u64;
     assert_eq!(syncer.next_request(), Some((first, Sync::AskPage { from: Index(6), size })));
     syncer.retry();
@@ -245,7 +248,11 @@ fn the_answer_to_an_earlier_request_causes_no_accusation() {
     assert!(syncer.begin(certified(&last), &frontier(&log[..3])));
     let (peer, question) = syncer.next_request().unwrap();
     assert!(matches!(syncer.page(peer, page_of(&log[..13], 3, 13)), Step::Idle));
-    assert_eq!(syncer.next_request(), Some((peer, question)), "it is waited for");
+    assert_eq!(
+        syncer.next_request(),
+        Some((peer, question)),
+        "the replica still waits for the same peer"
+    );
     let page = page_of(&log, 3, log.len() as u64);
     assert!(matches!(syncer.page(peer, page), Step::Replay(..)));
 }
@@ -259,7 +266,7 @@ fn a_peer_without_a_snapshot_is_skipped_at_once() {
         let (peer, question) = syncer.next_request().unwrap();
         assert_eq!(question, Sync::AskManifest);
         let other = (1..4).map(ReplicaId).find(|it| *it != peer).unwrap();
-        assert!(matches!(syncer.no_snapshot(other), Step::Idle), "it was not asked");
+        assert!(matches!(syncer.no_snapshot(other), Step::Idle), "this peer was not asked");
         assert!(matches!(syncer.no_snapshot(peer), Step::Ask));
     }
     let (_, question) = syncer.next_request().unwrap();

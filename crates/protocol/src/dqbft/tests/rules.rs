@@ -105,7 +105,7 @@ fn only_the_lanes_decision_determines_what_a_reference_executes() {
     let (mut engine, reference) = engine_with_proposal();
     approve(&mut engine, reference);
     let named = pending_verdict(reference).batch;
-    assert!(engine.assemble(Some(&named)).is_none(), "a proposal is no decision");
+    assert!(engine.assemble(Some(&named)).is_none(), "a proposal is not yet a decision");
     let batch = Some(Arc::new(Cluster::new(4).command(1)));
     engine.lanes[2].decided.insert(Slot(1), (reference.digest, batch.clone()));
     assert_eq!(engine.assemble(Some(&named)).unwrap().command, batch);
@@ -271,7 +271,11 @@ fn an_accepted_proposal_is_ordered_whatever_its_lane_decides() {
     assert_eq!(engine.verdict(Slot(1), &pending_verdict(reference)), None);
     approve(&mut engine, reference);
     let other = Reference { digest: Digest([3; 32]), ..reference };
-    assert_eq!(engine.verdict(Slot(1), &pending_verdict(other)), None, "its lane never had it");
+    assert_eq!(
+        engine.verdict(Slot(1), &pending_verdict(other)),
+        None,
+        "the lane never saw this proposal"
+    );
     assert_eq!(engine.verdict(Slot(1), &pending_verdict(reference)), Some(Verdict::Accepted));
     // The lane changed its view and decided a no-op. The vote stays, and nothing is executed.
     engine.lanes[2].decided.insert(reference.number, (Digest([9; 32]), None));
@@ -312,7 +316,10 @@ fn retired_lanes_answer_until_the_rejoin_is_certified() {
     engine.on_stable(Time(0).into(), &certificate(2), false, &mut Outbox::new());
     assert!(engine.engine(reference.instance).is_some());
     engine.on_stable(Time(0).into(), &certificate(3), false, &mut Outbox::new());
-    assert!(engine.engine(reference.instance).is_none(), "others have the state by now");
+    assert!(
+        engine.engine(reference.instance).is_none(),
+        "a retired lane is dropped once a later state is certified"
+    );
 }
 
 #[test]

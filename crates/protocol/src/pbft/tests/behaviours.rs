@@ -82,7 +82,7 @@ fn two_votes_for_one_slot_are_evidence_that_anyone_can_check() {
         assert_eq!((accusation.replica, accusation.charge), (ReplicaId(2), charge));
         let check = |claims: &[Claim]| rig.cluster.holds(claims);
         assert!(is_valid_evidence(accusation, &rig.cluster.domain, check));
-        assert_eq!(summary(&rig.receive(2, vote(&rig, 7))), "", "charged once");
+        assert_eq!(summary(&rig.receive(2, vote(&rig, 7))), "", "a replica is accused only once");
     }
 }
 
@@ -96,7 +96,11 @@ fn two_proposals_for_one_slot_are_shown_to_everyone() {
     let check = |claims: &[Claim]| rig.cluster.holds(claims);
     assert!(is_valid_evidence(&accusations(&effects)[0], &rig.cluster.domain, check));
     let body = rig.propose(0, 1, 5);
-    assert_eq!(summary(&rig.receive(2, body)), "", "the first one again, relayed, is no news");
+    assert_eq!(
+        summary(&rig.receive(2, body)),
+        "",
+        "a relayed copy of the first proposal has no effect"
+    );
 }
 
 #[test]
@@ -123,25 +127,34 @@ fn invalid_evidence_convicts_nobody() {
     for (reason, second) in seconds {
         assert!(!holds(&evidence::charge(0, Phase::Commit, first, second)), "{reason}");
     }
-    assert!(!holds(&Accusation { replica: ReplicaId(3), ..good.clone() }), "another accused");
-    assert!(!holds(&Accusation { charge: "equivocation", ..good.clone() }), "another charge");
-    assert!(!holds(&Accusation { evidence: Vec::new(), ..good.clone() }), "none");
+    assert!(
+        !holds(&Accusation { replica: ReplicaId(3), ..good.clone() }),
+        "the evidence is against another replica"
+    );
+    assert!(
+        !holds(&Accusation { charge: "equivocation", ..good.clone() }),
+        "the evidence is for another charge"
+    );
+    assert!(!holds(&Accusation { evidence: Vec::new(), ..good.clone() }), "there is no evidence");
     assert!(
         !holds(&Accusation { evidence: vec![good.evidence[0].clone()], ..good.clone() }),
-        "half"
+        "one of the two votes is missing"
     );
     let other_instance = evidence::charge(1, Phase::Commit, first, vote(2, Phase::Commit, 0, 1, 6));
     assert!(!holds(&other_instance), "signed for another instance");
     for at in 0..good.evidence[0].len() {
         let mut corrupted = good.clone();
         corrupted.evidence[0][at] ^= 1;
-        assert!(!holds(&corrupted), "byte {at}");
+        assert!(!holds(&corrupted), "byte {at} is changed");
         corrupted = good.clone();
         corrupted.evidence[1].truncate(at);
-        assert!(!holds(&corrupted), "cut at {at}");
+        assert!(!holds(&corrupted), "the second vote is cut at byte {at}");
     }
     let other_chain = Domain::new("dev.localhost/quorate/fedcba9876543210/bft");
-    assert!(!is_valid_evidence(&good, &other_chain, check), "another chain");
+    assert!(
+        !is_valid_evidence(&good, &other_chain, check),
+        "the votes were signed for another chain"
+    );
 }
 
 #[test]

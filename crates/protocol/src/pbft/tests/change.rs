@@ -170,7 +170,11 @@ fn payloads_are_served_within_a_quota_per_peer() {
         rig.receive(3, ask(digest(5)));
     }
     assert_eq!(summary(&rig.receive(3, ask(digest(5)))), "", "the quota is spent");
-    assert_eq!(summary(&rig.receive(2, ask(digest(5)))), "Payload(1)", "everyone has its own");
+    assert_eq!(
+        summary(&rig.receive(2, ask(digest(5)))),
+        "Payload(1)",
+        "each peer has its own quota"
+    );
 }
 
 #[test]
@@ -193,7 +197,11 @@ fn a_backup_accepts_only_what_the_new_view_implies() {
     assert_eq!(summary(&asked), "judge-again(1)");
     assert_eq!(summary(&rig.answer(&asked, true)), "write:Proposal Prepare(1)");
     let body = rig.propose(1, 2, 9);
-    assert_eq!(summary(&rig.receive(1, body)), "judge(2)", "above them it is the primary's choice");
+    assert_eq!(
+        summary(&rig.receive(1, body)),
+        "judge(2)",
+        "the primary chooses freely above the implied slots"
+    );
 }
 
 #[test]
@@ -208,7 +216,7 @@ fn a_new_view_moves_the_window_to_its_stable_slot_and_voting_continues() {
         assert!(!rig.wants(2, Body::Stable(Arc::new(certificate(Slot(h))))));
         assert_eq!(summary(&rig.accept(1, h + 1, 5)), format!("write:Proposal Prepare({})", h + 1));
         let body = rig.propose(1, h, 5);
-        assert_eq!(summary(&rig.receive(1, body)), "", "below it nothing is voted for");
+        assert_eq!(summary(&rig.receive(1, body)), "", "nobody votes below the view's start");
     }
 }
 
@@ -275,7 +283,7 @@ fn early_votes_are_kept_within_a_quota_and_of_one_view() {
         rig.receive(2, rig.prepare(2, 1, slot, 5));
     }
     assert!(!rig.wants(2, rig.prepare(2, 1, 33, 5)));
-    assert!(rig.wants(3, rig.prepare(3, 1, 33, 5)), "everyone has its own quota");
+    assert!(rig.wants(3, rig.prepare(3, 1, 33, 5)), "each peer has its own quota");
     assert!(rig.wants(2, rig.prepare(2, 3, 1, 5)), "a newer view replaces the older");
     rig.receive(2, rig.prepare(2, 3, 1, 5));
     assert!(!rig.wants(2, rig.prepare(2, 1, 1, 5)));
@@ -353,7 +361,11 @@ fn the_progress_timer_suspects_only_while_a_known_proposal_is_not_committed() {
     assert_eq!(summary(&rig.handle(Input::Timer(Timer::Progress))), "Status");
     rig.receive(2, Body::Decided(rig.decided(0, 2, 6)));
     rig.pass(Duration::from_secs(20));
-    assert_eq!(summary(&rig.handle(Input::Timer(Timer::Progress))), "", "idle");
+    assert_eq!(
+        summary(&rig.handle(Input::Timer(Timer::Progress))),
+        "",
+        "an idle replica suspects nobody"
+    );
 }
 
 #[test]
@@ -466,7 +478,7 @@ fn a_replica_stops_when_it_sees_an_own_vote_that_its_records_lack() {
     assert_eq!(
         summary(&rig.handle(Input::Propose(TestCommand(1)))),
         "returned(1)",
-        "and does nothing more"
+        "a halted engine does nothing"
     );
     // A NewView contains its own ViewChange.
     let mut rig = Rig::new(4, 0);
@@ -508,7 +520,7 @@ fn a_restart_resumes_the_view_change() {
     let body = rig.propose(1, 1, 6);
     assert!(
         summary(&rig.receive(1, body)).starts_with("accuse(r1, malformed)"),
-        "it knows the choice"
+        "the replica remembers what the view implies"
     );
 }
 

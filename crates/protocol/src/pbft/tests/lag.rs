@@ -16,7 +16,11 @@ fn votes_are_sent_again_to_a_peer_that_lacks_them_but_not_while_in_transit() {
     rig.accept(0, 1, 5);
     rig.receive(2, rig.prepare(2, 0, 1, 5));
     let says = |rig: &Rig, stage| Body::Status(status(rig, 0, &[stage]));
-    assert_eq!(summary(&rig.receive(3, says(&rig, Stage::Proposed))), "", "just sent");
+    assert_eq!(
+        summary(&rig.receive(3, says(&rig, Stage::Proposed))),
+        "",
+        "a vote that was just sent is not repeated"
+    );
     rig.pass(LATER);
     assert_eq!(summary(&rig.receive(3, says(&rig, Stage::Proposed))), "Prepare(1) Commit(1)");
     assert_eq!(summary(&rig.receive(3, says(&rig, Stage::Prepared))), "Commit(1)");
@@ -63,7 +67,11 @@ fn a_lagging_replica_sends_decisions_of_an_earlier_view() {
         let status = status(rig, 1, &[stage]);
         summary(&rig.receive(3, Body::Status(status)))
     };
-    assert_eq!(output(&mut rig, Stage::Prepared), "Decided(2) Status", "and asks who is ahead");
+    assert_eq!(
+        output(&mut rig, Stage::Prepared),
+        "Decided(2) Status",
+        "a status follows the decision"
+    );
     assert_eq!(output(&mut rig, Stage::Decided), "");
 }
 
@@ -74,12 +82,20 @@ fn a_lagging_replica_pulls_as_long_as_it_makes_progress() {
     let ahead = Body::Status(status(&rig, 2, &[]));
     let effects = rig.receive(2, ahead.clone());
     assert!(matches!(&sent(&effects)[..], [Body::Status(Status { pull: true, .. })]));
-    assert_eq!(summary(&rig.receive(3, ahead.clone())), "", "one at a time");
-    assert_eq!(summary(&rig.receive(2, ahead.clone())), "", "it brought nothing");
+    assert_eq!(summary(&rig.receive(3, ahead.clone())), "", "only one pull runs at a time");
+    assert_eq!(
+        summary(&rig.receive(2, ahead.clone())),
+        "",
+        "a pull without progress is not repeated"
+    );
     rig.receive(2, Body::Decided(rig.decided(0, 1, 1)));
-    assert_eq!(summary(&rig.receive(2, ahead.clone())), "Status", "it helped, so pull again");
+    assert_eq!(
+        summary(&rig.receive(2, ahead.clone())),
+        "Status",
+        "a pull that brought progress is repeated"
+    );
     rig.receive(2, Body::Decided(rig.decided(0, 2, 2)));
-    assert_eq!(summary(&rig.receive(2, ahead)), "", "level");
+    assert_eq!(summary(&rig.receive(2, ahead)), "", "the replica has caught up");
 }
 
 #[test]
@@ -108,7 +124,7 @@ fn only_a_certificate_says_that_a_state_transfer_is_needed() {
         rig.receive(2, Body::Status(Status { stable: Slot(800), ..status(&rig, 900, &[]) }));
     assert!(!summary(&effects).contains("behind"));
     let proof = |slot| Body::Stable(Arc::new(certificate(Slot(slot))));
-    assert_eq!(summary(&rig.receive(2, proof(8))), "", "within what others keep");
+    assert_eq!(summary(&rig.receive(2, proof(8))), "", "peers still keep the missing slots");
     let effects = rig.receive(2, proof(9));
     assert!(summary(&effects).starts_with("behind(9)"), "{}", summary(&effects));
     let effects = rig.handle(Input::Installed(stable(9)));
@@ -156,7 +172,7 @@ fn a_replica_cut_off_for_long_comes_back_by_a_state_transfer() {
         assert!(network.is_served());
         network.node_mut(3).cut_off = false;
         assert!(network.run_until(Duration::from_secs(5), |it| it.is_caught_up()), "seed {seed}");
-        assert_eq!(network.node(0).entered, Some(View(0)), "and costs no view");
+        assert_eq!(network.node(0).entered, Some(View(0)), "catching up causes no view change");
     }
 }
 

@@ -51,10 +51,18 @@ fn a_primary_judges_and_writes_its_own_proposal_before_it_sends_it() {
 fn six_replicas_need_four_votes_not_three() {
     let mut rig = Rig::new(6, 1);
     rig.accept(0, 1, 5);
-    assert_eq!(summary(&rig.receive(2, rig.prepare(2, 0, 1, 5))), "", "three of six");
+    assert_eq!(
+        summary(&rig.receive(2, rig.prepare(2, 0, 1, 5))),
+        "",
+        "three of six votes are not a quorum"
+    );
     assert_eq!(summary(&rig.receive(3, rig.prepare(3, 0, 1, 5))), "write:Prepared Commit(1)");
     rig.receive(2, rig.commit(2, 0, 1, 5));
-    assert_eq!(summary(&rig.receive(3, rig.commit(3, 0, 1, 5))), "", "three of six");
+    assert_eq!(
+        summary(&rig.receive(3, rig.commit(3, 0, 1, 5))),
+        "",
+        "three of six votes are not a quorum"
+    );
     assert_eq!(summary(&rig.receive(4, rig.commit(4, 0, 1, 5))), "note:Decided commit(1)");
 }
 
@@ -93,7 +101,7 @@ fn votes_may_come_before_the_proposal_and_a_decision_before_both() {
     assert_eq!(
         summary(&effects),
         "write:Payload write:Decided commit(1)",
-        "and nobody needs its vote"
+        "the replica does not vote on a decided slot"
     );
 }
 
@@ -104,7 +112,11 @@ fn commits_come_in_slot_order_however_they_are_decided() {
     assert_eq!(commits(&rig.receive(2, Body::Decided(rig.decided(0, 2, 6)))), []);
     let effects = rig.receive(2, Body::Decided(rig.decided(0, 1, 5)));
     assert_eq!(commits(&effects), [(1, Some(5)), (2, Some(6)), (3, Some(7))]);
-    assert_eq!(commits(&rig.receive(2, Body::Decided(rig.decided(0, 2, 6)))), [], "once");
+    assert_eq!(
+        commits(&rig.receive(2, Body::Decided(rig.decided(0, 2, 6)))),
+        [],
+        "a slot is committed only once"
+    );
 }
 
 #[test]
@@ -119,7 +131,11 @@ fn the_proof_of_a_committed_slot_convinces_any_other_engine() {
     // Use a replica that did not vote. A voter would recognise its own vote.
     let mut other = Rig::new(4, 0);
     other.handle(Input::Change { to: View(9) });
-    assert_eq!(commits(&other.receive(1, body)), [(1, Some(5))], "in any view, from anybody");
+    assert_eq!(
+        commits(&other.receive(1, body)),
+        [(1, Some(5))],
+        "the proof counts in any view and from any sender"
+    );
 }
 
 #[test]
@@ -179,13 +195,13 @@ fn only_the_primary_has_room_and_others_return_what_they_are_given() {
 fn a_proposal_above_the_window_waits_until_the_window_is_there() {
     let mut rig = Rig::new(4, 1);
     let body = rig.propose(0, 9, 5);
-    assert_eq!(summary(&rig.receive(0, body)), "", "kept");
+    assert_eq!(summary(&rig.receive(0, body)), "", "the proposal is kept but not judged yet");
     rig.handle(Input::Stable(stable(1)));
     let effects = rig.receive(2, Body::Decided(rig.decided(0, 1, 4)));
     assert!(summary(&effects).contains("judge(9)"), "{}", summary(&effects));
     let body = rig.propose(0, 500, 5);
     assert!(!rig.wants(0, body.clone()));
-    assert_eq!(summary(&rig.receive(0, body)), "", "not even kept");
+    assert_eq!(summary(&rig.receive(0, body)), "", "a proposal far above the window is dropped");
 }
 
 #[test]
@@ -233,7 +249,11 @@ fn an_untimely_proposal_gets_no_vote_and_is_a_suspicion_only_when_it_stays_open(
     rig.give(&asked, Verdict::Untimely);
     rig.receive(2, Body::Decided(rig.decided(0, 1, 5)));
     rig.pass(Duration::from_millis(1100));
-    assert_eq!(summary(&rig.handle(Input::Timer(Timer::Progress))), "", "it was late here alone");
+    assert_eq!(
+        summary(&rig.handle(Input::Timer(Timer::Progress))),
+        "",
+        "the proposal was late only at this replica"
+    );
 }
 
 #[test]
@@ -252,28 +272,31 @@ fn an_unneeded_message_is_not_verified() {
     let mut rig = Rig::new(4, 1);
     let old = rig.propose(0, 1, 5);
     rig.accept(0, 1, 5);
-    assert!(!rig.wants(0, old), "known");
+    assert!(!rig.wants(0, old), "the proposal is known");
     assert!(rig.wants(2, rig.prepare(2, 0, 1, 5)));
     rig.receive(2, rig.prepare(2, 0, 1, 5));
-    assert!(!rig.wants(2, rig.prepare(2, 0, 1, 5)), "repeated");
-    assert!(!rig.wants(3, rig.prepare(3, 0, 1, 5)), "prepared already");
-    assert!(rig.wants(2, rig.prepare(2, 0, 1, 6)), "evidence");
+    assert!(!rig.wants(2, rig.prepare(2, 0, 1, 5)), "the vote is repeated");
+    assert!(!rig.wants(3, rig.prepare(3, 0, 1, 5)), "the slot is already prepared");
+    assert!(rig.wants(2, rig.prepare(2, 0, 1, 6)), "a conflicting vote is evidence");
     rig.receive(2, rig.commit(2, 0, 1, 5));
     rig.receive(3, rig.commit(3, 0, 1, 5));
-    assert!(!rig.wants(0, rig.commit(0, 0, 1, 5)), "decided");
-    assert!(!rig.wants(0, Body::Decided(rig.decided(0, 1, 5))), "decided");
-    assert!(!rig.wants(2, rig.prepare(2, 0, 900, 5)), "far away");
+    assert!(!rig.wants(0, rig.commit(0, 0, 1, 5)), "the slot is decided");
+    assert!(!rig.wants(0, Body::Decided(rig.decided(0, 1, 5))), "the slot is decided");
+    assert!(!rig.wants(2, rig.prepare(2, 0, 900, 5)), "the slot is far above the window");
     assert!(!rig.wants(0, rig.prepare(0, 0, 2, 5)), "a primary does not prepare");
-    assert!(!rig.wants(1, rig.prepare(1, 0, 2, 5)), "my own");
+    assert!(!rig.wants(1, rig.prepare(1, 0, 2, 5)), "the vote is this replica's own");
     assert!(!rig.wants(2, Body::Stable(Arc::new(certificate(Slot(0))))));
     let payload = Payload { slot: Slot(2), command: Arc::new(TestCommand(1)), digest: digest(1) };
-    assert!(!rig.wants(2, Body::Payload(payload)), "never asked for");
+    assert!(!rig.wants(2, Body::Payload(payload)), "the payload was never requested");
     rig.handle(Input::Change { to: View(2) });
-    assert!(!rig.wants(2, rig.prepare(2, 1, 3, 5)), "an old view");
-    assert!(rig.wants(3, rig.prepare(3, 2, 3, 5)), "a future view");
+    assert!(!rig.wants(2, rig.prepare(2, 1, 3, 5)), "the vote is for a past view");
+    assert!(rig.wants(3, rig.prepare(3, 2, 3, 5)), "a vote for a future view is buffered");
     assert!(!rig.wants(3, Body::ViewChange(rig.view_change(3, 1, Vec::new()))));
     rig.receive(3, Body::ViewChange(rig.view_change(3, 2, Vec::new())));
-    assert!(!rig.wants(3, Body::ViewChange(rig.view_change(3, 2, Vec::new()))), "not newer");
+    assert!(
+        !rig.wants(3, Body::ViewChange(rig.view_change(3, 2, Vec::new()))),
+        "the view change is not newer"
+    );
 }
 
 #[test]
