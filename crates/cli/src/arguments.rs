@@ -1,6 +1,6 @@
 //! Parses the kinds of argument that several commands take.
 
-use crate::{failure::Failure, files};
+use crate::{Failure, files};
 use quorate_client::Url;
 use std::time::Duration;
 

@@ -23,7 +23,7 @@ pub(crate) mod walk;
 
 pub(crate) use overlay::Overlay;
 
-use crate::{console::Console, failure::Failure};
+use crate::{Console, Failure};
 use folder::DataFolder;
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_ledger::{DiskError, FileDisk, Owner};

@@ -3,7 +3,7 @@
 //! The manifest is not signed. It quickly detects, file by file, what was corrupted or lost.
 //! Deliberate changes are detected by the audit of the log and the snapshot.
 
-use crate::failure::Failure;
+use crate::Failure;
 use quorate_node::backup::BackupError;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};

@@ -33,11 +33,7 @@ mod top;
 mod verify;
 mod version;
 
-use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-    program::Program,
-};
+use crate::{Console, Exit, Failure, Program};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
@@ -46,6 +42,7 @@ pub(crate) enum Command {
     /// Create the keys, policy and configurations of a cluster
     Init(init::Init),
     /// Create one organisation's keys, and the public file that the others need
+    #[command(subcommand)]
     Member(member::MemberCommand),
     /// Run one replica in the foreground
     Start(start::Start),
@@ -78,16 +75,21 @@ pub(crate) enum Command {
     /// Restore a replica's data folder from a backup
     Restore(restore::Restore),
     /// Check whether a service is deterministic enough to replicate
+    #[command(subcommand)]
     Doctor(doctor::Doctor),
     /// Show and acknowledge a replica's evidence against other replicas
+    #[command(subcommand)]
     Evidence(evidence::Evidence),
     /// Inject a fault into a replica of a development cluster
+    #[command(subcommand)]
     Fault(fault::FaultCommand),
     /// Put a service under load, and report latency percentiles
     Bench(Box<bench::Bench>),
     /// Simulate a cluster in virtual time, with faults chosen by a seed
+    #[command(subcommand)]
     Sim(sim::SimCommand),
     /// Show, pin or forget the trusted policy of a gateway
+    #[command(subcommand)]
     Policy(policy::PolicyCommand),
     /// Create a key for signing requests
     Keygen(keygen::Keygen),

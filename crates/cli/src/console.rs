@@ -1,6 +1,6 @@
 //! Writes to standard output and standard error.
 
-use crate::failure::Failure;
+use crate::Failure;
 use serde::Serialize;
 use std::{
     io::{self, ErrorKind, IsTerminal as _, Write as _},

@@ -1,6 +1,6 @@
 //! Reads and writes the commands' files, and distinguishes mistyped paths from URLs.
 
-use crate::failure::Failure;
+use crate::Failure;
 use quorate_client::{Pins, Url};
 use quorate_config::Config;
 use quorate_proof::{ReceivedResponse, SentRequest, parse_request, parse_response};

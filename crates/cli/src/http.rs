@@ -1,6 +1,6 @@
 //! Sends plain requests to gateways and operations listeners. Their responses have no proof.
 
-use crate::{failure::Failure, trust::transport_hint};
+use crate::{Failure, trust::transport_hint};
 use bytes::Bytes;
 use quorate_client::{Authorities, Call, Endpoint, plain_with};
 use quorate_proof::ReceivedResponse;

@@ -1,6 +1,6 @@
 //! Loads a client's signing key.
 
-use crate::failure::{Exit, Failure};
+use crate::{Exit, Failure};
 use quorate_client::RequestSigner;
 use quorate_crypto::{KeyError, Role, SecretKey};
 use std::path::Path;

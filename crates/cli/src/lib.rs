@@ -43,4 +43,6 @@ mod status;
 mod trust;
 mod verdict;
 
+use console::Console;
+use failure::{Exit, Failure};
 pub use program::Program;

@@ -3,7 +3,7 @@
 //! A separate thread writes them, so a full disk, a hanging disk or a stalled reader never blocks
 //! the code that logs. Lines that cannot be written in time are dropped and counted.
 
-use crate::failure::Failure;
+use crate::Failure;
 use std::{
     fs::{File, OpenOptions},
     io::{self, IsTerminal as _, Write},

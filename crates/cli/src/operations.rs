@@ -1,6 +1,6 @@
 //! Sends an operator's requests to the operations listeners of replicas.
 
-use crate::{arguments::parse_url, failure::Failure, files, http, status, trust::transport_hint};
+use crate::{Failure, arguments::parse_url, files, http, status, trust::transport_hint};
 use quorate_client::{Authorities, Endpoint, plain};
 use quorate_types::{Committee, FaultModel};
 use serde::{Serialize, de::DeserializeOwned};

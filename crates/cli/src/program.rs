@@ -1,9 +1,9 @@
 //! A program with Quorate's command line and its own services.
 
 use crate::{
+    Console, Exit, Failure,
     command::Command,
-    console::{Console, OutputFormat, check_write_error},
-    failure::{Exit, Failure},
+    console::{OutputFormat, check_write_error},
 };
 use clap::{CommandFactory as _, FromArgMatches as _};
 use quorate_service::{Service, ServiceNameError, Services};

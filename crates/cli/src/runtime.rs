@@ -1,6 +1,6 @@
 //! Runs a command's asynchronous part, and waits for the signals that stop it.
 
-use crate::failure::Failure;
+use crate::Failure;
 use quorate_system::signals;
 
 /// Runs a command's asynchronous part on this thread.

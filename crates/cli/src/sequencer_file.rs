@@ -1,6 +1,6 @@
 //! `sequencer.toml`: the configuration of one sequencer.
 
-use crate::failure::Failure;
+use crate::Failure;
 use quorate_rollup::thresholds::Thresholds;
 use serde::{Deserialize, Serialize};
 use std::{

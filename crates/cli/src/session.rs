@@ -2,7 +2,7 @@
 
 pub(crate) mod instance;
 
-use crate::{console::Console, failure::Failure};
+use crate::{Console, Failure};
 use quorate_client::{Authorities, Endpoint};
 use quorate_session::{
     Incident, Tls,

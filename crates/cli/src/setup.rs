@@ -1,10 +1,6 @@
 //! The arguments that describe a new cluster or its program, for `init`, `dev` and `doctor`.
 
-use crate::{
-    failure::{Exit, Failure},
-    files::canonical_folder,
-    program::Program,
-};
+use crate::{Exit, Failure, Program, files::canonical_folder};
 use quorate_config::{
     AnswerRules, InitError, InstanceTable, create_service, init::ProgramSpec, is_external,
 };

@@ -1,6 +1,6 @@
 //! Fetches a replica's status, and describes the parts of it that several commands print.
 
-use crate::{failure::Failure, http};
+use crate::{Failure, http};
 use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::{DeploymentStatus, LaneSummary, Layer2Status, SequencerStatus, Status};
 use serde_json::Value;

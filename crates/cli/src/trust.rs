@@ -1,10 +1,7 @@
 //! Chooses what a command trusts. The policy comes from `--policy`, `$QUORATE_POLICY`, a pin, or
 //! first use. Certificate authorities come from `--cacert`, `$SSL_CERT_FILE`, or the system.
 
-use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-};
+use crate::{Console, Exit, Failure};
 use quorate_client::{
     Authorities, Endpoint, Ground, PinError, Pins, TransportError, TrustError, Trusted,
     trusted_policy,

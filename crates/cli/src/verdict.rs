@@ -1,6 +1,6 @@
 //! Describes a verified exchange, as text or JSON.
 
-use crate::failure::Failure;
+use crate::Failure;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_proof::{
     Origin, Verdict, digest_value,

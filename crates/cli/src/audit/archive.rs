@@ -1,7 +1,7 @@
 //! Audits an archive: the self-verifying files that `quorate archive` or a replica wrote.
 
 use super::{AuditError, AuditResult, Finding, Replayer, report, walk::LogWalk};
-use crate::{console::Console, failure::Failure};
+use crate::{Console, Failure};
 use quorate_ledger::{
     FileDisk,
     archive::{self, ArchiveError, ArchivePart, ArchiveReader},

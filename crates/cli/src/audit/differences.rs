@@ -2,7 +2,7 @@
 //! operators accepted them.
 
 use super::{AuditResult, Finding};
-use crate::failure::Failure;
+use crate::Failure;
 use quorate_proof::Policy;
 use quorate_replica::{
     acceptance::Acceptances,

@@ -6,7 +6,7 @@ use super::{
     overlay::Overlay,
     source::{Exchanges, SlotProof},
 };
-use crate::{failure::Failure, files::read_text};
+use crate::{Failure, files::read_text};
 use quorate_ledger::{
     Disk as _, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots, TileKind,
 };

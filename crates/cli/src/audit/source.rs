@@ -1,7 +1,7 @@
 //! Reads an audited log from a gateway or a folder.
 
 use super::{AuditResult, Finding, folder::DataFolder};
-use crate::{failure::Failure, http::TIMEOUT_PER_MEBIBYTE};
+use crate::{Failure, http::TIMEOUT_PER_MEBIBYTE};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{Authorities, Client, Endpoint, Options};
 use quorate_ledger::{TileKind, TilePath};

@@ -2,8 +2,8 @@
 
 use super::{AuditResult, differences::Differences};
 use crate::{
+    Failure,
     arguments::parse_instance_url,
-    failure::Failure,
     files::{create_temp_folder, load_config, remove_folder},
 };
 use quorate_client::Endpoint;

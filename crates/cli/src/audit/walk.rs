@@ -5,7 +5,7 @@ use super::{
     source::{LogSource, SlotProof},
     tiles::TileChecker,
 };
-use crate::failure::Failure;
+use crate::Failure;
 use quorate_config::AnswerRules;
 use quorate_proof::{
     Coverage, Entry, EntryKind, Frontier, Policy, Strict, digest_value, engine_digest,

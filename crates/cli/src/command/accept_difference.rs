@@ -1,8 +1,7 @@
 //! `quorate accept-difference`: an operator accepts a difference between a replay and the log.
 
 use crate::{
-    console::Console,
-    failure::{Exit, Failure},
+    Console, Exit, Failure,
     operations::{TargetReplicas, post},
     runtime::block_on,
     status,

@@ -1,9 +1,8 @@
 //! `quorate archive`: writes the certified log to files that can be verified without the cluster.
 
 use crate::{
+    Console, Exit, Failure,
     audit::{self, archive::failure},
-    console::Console,
-    failure::{Exit, Failure},
     files,
 };
 use quorate_config::Config;

@@ -1,16 +1,14 @@
 //! `quorate audit`: checks a whole log.
 
 use crate::{
+    Console, Exit, Failure, Program,
     arguments::parse_url,
     audit::{
         AuditError, AuditResult, Replayer, archive, audit, folder::DataFolder, report,
         source::LogSource, upstream::FreshInstance,
     },
     backup::Manifest,
-    console::Console,
-    failure::{Exit, Failure},
     files,
-    program::Program,
     runtime::block_on,
     trust,
     verdict::unverified,

@@ -1,11 +1,4 @@
 //! `quorate bench`: generates load, and reports throughput and latency percentiles.
-//!
-//! | file | holds |
-//! |---|---|
-//! | [`load`] | builds the requests |
-//! | [`connection`] | one keep-alive connection and its loop |
-//! | [`tally`] | the measurements and the report |
-//! | [`saved`] | writes requests to a file, for another load generator |
 
 mod connection;
 mod load;
@@ -13,9 +6,8 @@ mod saved;
 mod tally;
 
 use crate::{
+    Console, Exit, Failure,
     arguments::{parse_duration, parse_url},
-    console::Console,
-    failure::{Exit, Failure},
     keys::{key_failure, signer_of},
     runtime::block_on,
     trust,
@@ -31,7 +23,6 @@ use std::{
 };
 use tally::{Settings, Tally};
 
-/// The arguments of `quorate bench`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate bench --connections 100 --duration 10s\n  \
@@ -114,7 +105,6 @@ pub(crate) struct Bench {
 }
 
 impl Bench {
-    /// Runs the command.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let targets = self.target.iter().map(|url| Ok(parse_url(url)?.endpoint));
         let targets = targets.collect::<Result<Vec<_>, _>>()?;

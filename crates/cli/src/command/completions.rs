@@ -1,10 +1,6 @@
 //! `quorate completions SHELL`: prints a completion script.
 
-use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-    program::Program,
-};
+use crate::{Console, Exit, Failure, Program};
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \

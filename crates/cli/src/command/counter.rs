@@ -1,9 +1,6 @@
 //! `quorate counter`: runs a replica's trusted counter. The replica or a service manager starts it.
 
-use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-};
+use crate::{Console, Exit, Failure};
 use quorate_node::counter::{serve, serve_standalone};
 use std::path::PathBuf;
 

@@ -3,9 +3,8 @@
 mod layer2;
 
 use crate::{
+    Console, Exit, Failure,
     arguments::parse_url,
-    console::Console,
-    failure::{Exit, Failure},
     files,
     http::TIMEOUT_PER_MEBIBYTE,
     keys,
@@ -31,7 +30,6 @@ use std::{
     time::Duration,
 };
 
-/// The arguments of `quorate curl`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate curl -X PUT -d hello http://127.0.0.1:7400/kv/greeting\n  \

@@ -1,8 +1,7 @@
 //! `quorate deploy`: deploys a new version of the program that the replicas run.
 
 use crate::{
-    console::Console,
-    failure::{Exit, Failure},
+    Console, Exit, Failure,
     files::canonical_folder,
     operations::{TargetReplicas, post},
     runtime::block_on,

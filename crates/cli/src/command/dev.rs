@@ -20,10 +20,8 @@ mod session;
 mod unused;
 
 use crate::{
-    console::Console,
-    failure::{Exit, Failure},
+    Console, Exit, Failure, Program,
     files::{self, create_temp_folder, remove_folder},
-    program::Program,
     runtime::block_on,
     setup,
 };

@@ -16,8 +16,7 @@ mod replay;
 mod report;
 
 use crate::{
-    console::Console,
-    failure::{Exit, Failure},
+    Console, Exit, Failure,
     runtime::{block_on, stop_signal},
     setup::ProgramArguments,
 };
@@ -33,15 +32,8 @@ use std::{
     time::Duration,
 };
 
-/// The arguments of `quorate doctor`.
-#[derive(clap::Args)]
-pub(crate) struct Doctor {
-    #[command(subcommand)]
-    action: Action,
-}
-
 #[derive(clap::Subcommand)]
-enum Action {
+pub(crate) enum Doctor {
     /// Send the same requests to two instances of a service, and report how the responses differ
     Determinism(Determinism),
 }
@@ -67,7 +59,7 @@ enum Action {
     {\"method\": \"POST\", \"path\": \"/o?x=1\", \"headers\": {\"Accept\": \"*/*\"}, \
     \"body\": {\"item\": \"tea\"}}\n\
     Only the path is required. A body that is a string is sent unchanged.")]
-struct Determinism {
+pub(crate) struct Determinism {
     /// A command with `{port}` that starts an instance, or the URL of two running instances, with
     /// `{i}` in place of 0 and 1
     #[arg(long, value_name = "SERVICE", required_unless_present = "run")]
@@ -92,11 +84,9 @@ struct Determinism {
 }
 
 impl Doctor {
-    /// Runs the command.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        match self.action {
-            Action::Determinism(determinism) => determinism.run(console),
-        }
+        let Self::Determinism(determinism) = self;
+        determinism.run(console)
     }
 }
 

@@ -3,24 +3,14 @@
 
 mod accuse;
 
-use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-};
+use crate::{Console, Exit, Failure};
 use quorate_config::Config;
 use quorate_node::{EvidenceFile, evidence_in};
 use serde_json::json;
 use std::path::PathBuf;
 
-/// The arguments of `quorate evidence`.
-#[derive(clap::Args)]
-pub(crate) struct Evidence {
-    #[command(subcommand)]
-    action: Action,
-}
-
 #[derive(clap::Subcommand)]
-enum Action {
+pub(crate) enum Evidence {
     /// Show the evidence in a replica's data folder
     List(List),
     /// Acknowledge evidence: it is kept, but no longer reported as new
@@ -33,7 +23,7 @@ enum Action {
 #[command(after_help = "Examples:\n  \
     quorate evidence list --config cluster/r0/quorate.toml\n  \
     quorate verify --policy policy.txt --evidence cluster/r0/data/evidence/r2-wrong-result.json")]
-struct List {
+pub(crate) struct List {
     #[command(flatten)]
     source: Source,
 }
@@ -45,7 +35,7 @@ struct List {
     You can run this while the replica is running. Acknowledge evidence once its cause is\n\
     gone: the accused replica has been fixed, or has left. If it misbehaves again, the\n\
     evidence is reported as new again.")]
-struct Ack {
+pub(crate) struct Ack {
     #[command(flatten)]
     source: Source,
     /// The accused replica, such as r2
@@ -64,12 +54,11 @@ struct Source {
 }
 
 impl Evidence {
-    /// Runs the command.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        match self.action {
-            Action::Accuse(accuse) => accuse.run(console),
-            Action::List(List { source }) => list(&source.evidence()?, console),
-            Action::Ack(Ack { source, replica, charge }) => {
+        match self {
+            Self::Accuse(accuse) => accuse.run(console),
+            Self::List(List { source }) => list(&source.evidence()?, console),
+            Self::Ack(Ack { source, replica, charge }) => {
                 let mut chosen = source.evidence()?;
                 chosen.retain(|file| {
                     let charged = charge.as_ref().is_none_or(|charge| file.charge() == charge);

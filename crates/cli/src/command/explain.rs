@@ -8,10 +8,7 @@ macro_rules! table {
 mod codes;
 mod tiers;
 
-use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-};
+use crate::{Console, Exit, Failure};
 use std::collections::BTreeMap;
 
 #[derive(clap::Args)]

@@ -1,9 +1,8 @@
 //! `quorate fault`: injects faults into a development cluster.
 
 use crate::{
+    Console, Exit, Failure,
     arguments::{parse_replica, parse_url},
-    console::Console,
-    failure::{Exit, Failure},
     http,
     runtime::block_on,
     status,
@@ -11,14 +10,8 @@ use crate::{
 use quorate_client::{Call, Endpoint};
 use quorate_gateway::Fault;
 
-#[derive(clap::Args)]
-pub(crate) struct FaultCommand {
-    #[command(subcommand)]
-    action: Action,
-}
-
 #[derive(clap::Subcommand)]
-enum Action {
+pub(crate) enum FaultCommand {
     /// Make a replica faulty
     Set(Set),
     /// Make a replica correct again
@@ -29,7 +22,7 @@ enum Action {
 #[command(after_help = "Examples:\n  \
     quorate fault set r2 --corrupt-responses\n  \
     quorate fault set r1 --delay 250 --url http://127.0.0.1:8500")]
-struct Set {
+pub(crate) struct Set {
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -38,7 +31,7 @@ struct Set {
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate fault clear r2")]
-struct Clear {
+pub(crate) struct Clear {
     #[command(flatten)]
     target: Target,
 }
@@ -77,15 +70,15 @@ struct FaultKind {
 
 impl FaultCommand {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        match self.action {
-            Action::Set(Set { target, kind }) => {
+        match self {
+            Self::Set(Set { target, kind }) => {
                 let fault = kind.fault();
                 let body = serde_json::to_vec(&fault)
                     .map_err(|error| Failure::failed("fault-malformed", error))?;
                 block_on(target.send(http::json_call("POST", "/fault", body)))??;
                 target.print(console, Some(fault));
             }
-            Action::Clear(Clear { target }) => {
+            Self::Clear(Clear { target }) => {
                 let call = Call { method: "DELETE".to_owned(), ..Call::get("/fault", "?") };
                 block_on(target.send(call))??;
                 target.print(console, None);

@@ -1,8 +1,7 @@
 //! `quorate gate`: runs the voting gate in front of PostgreSQL.
 
 use crate::{
-    console::Console,
-    failure::{Exit, Failure},
+    Console, Exit, Failure,
     log::LogArgument,
     runtime::end_signal,
     session::{

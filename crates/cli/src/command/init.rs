@@ -1,9 +1,7 @@
 //! `quorate init`: creates the files of a new cluster.
 
 use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-    program::Program,
+    Console, Exit, Failure, Program,
     setup::{AnswerArguments, ProgramArguments, failure, service_for},
 };
 use quorate_config::{ClusterPlan, CreatedCluster, JoinedCluster};

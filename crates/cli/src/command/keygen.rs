@@ -1,11 +1,6 @@
 //! `quorate keygen FILE`: creates keys.
 
-use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-    files,
-    keys::key_failure,
-};
+use crate::{Console, Exit, Failure, files, keys::key_failure};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_crypto::{KeyError, PublicKeys, ReplicaKeys, Role, SecretKey};
 use std::{

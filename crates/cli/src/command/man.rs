@@ -1,11 +1,6 @@
 //! `quorate man`: prints or writes the manual pages.
 
-use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-    files,
-    program::Program,
-};
+use crate::{Console, Exit, Failure, Program, files};
 use clap_mangen::Man as Page;
 use std::{
     fs,

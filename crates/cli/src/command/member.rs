@@ -1,23 +1,12 @@
 //! `quorate member new`: creates one organisation's keys and public file.
 
-use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-    program::Program,
-    setup::failure,
-};
+use crate::{Console, Exit, Failure, Program, setup::failure};
 use quorate_config::NewMember;
 use serde_json::json;
 use std::path::PathBuf;
 
-#[derive(clap::Args)]
-pub(crate) struct MemberCommand {
-    #[command(subcommand)]
-    action: Action,
-}
-
 #[derive(clap::Subcommand)]
-enum Action {
+pub(crate) enum MemberCommand {
     /// Create an organisation's keys, and the public file that the others need
     New(New),
 }
@@ -29,7 +18,7 @@ enum Action {
     --member b.toml --member c.toml --member d.toml\n\n\
     The keys stay in DIR/keys. DIR/member.toml contains nothing secret: give it to the other\n\
     organisations. Use it for only one cluster.")]
-struct New {
+pub(crate) struct New {
     /// The member's name, which appears with its signatures in every proof
     #[arg(long)]
     name: String,
@@ -52,7 +41,7 @@ struct New {
 
 impl MemberCommand {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
-        let Action::New(New { name, host, port, gateway, address, dir }) = self.action;
+        let Self::New(New { name, host, port, gateway, address, dir }) = self;
         let member = NewMember { name, host, port, gateway, address, dir };
         let file = quorate_config::new_member(&member).map_err(|error| failure(&error))?;
         if console.is_json() {

@@ -1,9 +1,8 @@
 //! `quorate policy`: shows, pins and forgets trusted policies.
 
 use crate::{
+    Console, Exit, Failure,
     arguments::parse_url,
-    console::Console,
-    failure::{Exit, Failure},
     files,
     runtime::block_on,
     trust::{self, PolicyArgument, pin_failure},
@@ -16,15 +15,8 @@ use quorate_proof::{Policy, digest_value};
 use serde::Serialize;
 use std::path::PathBuf;
 
-/// The arguments of `quorate policy`.
-#[derive(clap::Args)]
-pub(crate) struct PolicyCommand {
-    #[command(subcommand)]
-    action: Action,
-}
-
 #[derive(clap::Subcommand)]
-enum Action {
+pub(crate) enum PolicyCommand {
     /// Show the trusted policy for a gateway, or the policy in a file
     Show(Show),
     /// Trust a policy for a gateway from now on, replacing any pinned one
@@ -38,7 +30,7 @@ enum Action {
     quorate policy show --policy policy.txt\n  \
     quorate policy show http://127.0.0.1:7400\n  \
     quorate policy show --raw http://127.0.0.1:7400 > policy.txt")]
-struct Show {
+pub(crate) struct Show {
     #[command(flatten)]
     policy: PolicyArgument,
     /// Print only the text of the policy
@@ -50,7 +42,7 @@ struct Show {
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate policy pin policy.txt http://127.0.0.1:7400")]
-struct Pin {
+pub(crate) struct Pin {
     /// The policy file
     file: PathBuf,
     /// The gateway's URL
@@ -59,7 +51,7 @@ struct Pin {
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate policy forget http://127.0.0.1:7400")]
-struct Forget {
+pub(crate) struct Forget {
     /// The gateway's URL
     url: String,
 }
@@ -90,12 +82,11 @@ struct Replica<'a> {
 }
 
 impl PolicyCommand {
-    /// Runs the command.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        match self.action {
-            Action::Show(show) => show.run(console),
-            Action::Pin(pin) => pin.run(console),
-            Action::Forget(forget) => forget.run(console),
+        match self {
+            Self::Show(show) => show.run(console),
+            Self::Pin(pin) => pin.run(console),
+            Self::Forget(forget) => forget.run(console),
         }
     }
 }

@@ -1,11 +1,5 @@
 //! `quorate proxy`: forwards the requests of unmodified clients, and verifies the responses.
 //!
-//! | file | holds |
-//! |---|---|
-//! | [`upstream`] | sends requests to gateways, verifies responses, and explains failures |
-//! | [`public_url`] | finds the service's public URL |
-//! | [`health`] | the order in which gateways are tried, and their metrics |
-//!
 //! `quorate_gateway::relay` serves the clients.
 
 mod health;
@@ -13,13 +7,8 @@ mod public_url;
 mod upstream;
 
 use crate::{
-    arguments::parse_url,
-    console::Console,
-    failure::{Exit, Failure},
-    http::TIMEOUT_PER_MEBIBYTE,
-    log::LogArgument,
-    runtime::end_signal,
-    trust,
+    Console, Exit, Failure, arguments::parse_url, http::TIMEOUT_PER_MEBIBYTE, log::LogArgument,
+    runtime::end_signal, trust,
 };
 use health::GatewayHealth;
 use public_url::ServiceUrl;
@@ -31,7 +20,6 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::net::TcpListener;
 use upstream::VerifyingUpstream;
 
-/// The arguments of `quorate proxy`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate proxy --policy policy.txt https://a.example https://b.example\n  \

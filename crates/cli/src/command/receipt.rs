@@ -1,12 +1,7 @@
 //! `quorate receipt`: fetches the final receipt for a sequencer's response.
 
 use crate::{
-    arguments::parse_url,
-    console::Console,
-    failure::{Exit, Failure},
-    files::read_saved,
-    http,
-    runtime::block_on,
+    Console, Exit, Failure, arguments::parse_url, files::read_saved, http, runtime::block_on,
     trust, verdict,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -23,7 +18,6 @@ use std::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The arguments of `quorate receipt`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate receipt 3f0c9a6be1d24c7f8a5b6c7d8e9f0a1b\n  \

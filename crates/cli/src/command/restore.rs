@@ -1,12 +1,9 @@
 //! `quorate restore`: creates a data folder from a backup.
 
 use crate::{
-    audit,
+    Console, Exit, Failure, Program, audit,
     backup::{Manifest, failure},
-    console::Console,
-    failure::{Exit, Failure},
     files,
-    program::Program,
     runtime::block_on,
 };
 use quorate_ledger::Owner;

@@ -1,9 +1,6 @@
 //! `quorate run-program`: the hidden command through which a replica starts its instance's program.
 
-use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-};
+use crate::{Console, Exit, Failure};
 use quorate_host::program::run_program;
 
 #[derive(clap::Args)]

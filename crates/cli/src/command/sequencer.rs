@@ -1,22 +1,10 @@
 //! `quorate sequencer`: runs one sequencer in the foreground. `quorate dev --layer2` starts two.
-//!
-//! | file | holds |
-//! |---|---|
-//! | this | the configuration and the process |
-//! | [`front`] | the sequencer's HTTP interface |
 
 mod front;
 
 use crate::{
-    arguments::parse_url,
-    console::Console,
-    failure::{Exit, Failure},
-    keys::key_failure,
-    log::LogArgument,
-    program::Program,
-    runtime::end_signal,
-    sequencer_file::SequencerFile,
-    trust,
+    Console, Exit, Failure, Program, arguments::parse_url, keys::key_failure, log::LogArgument,
+    runtime::end_signal, sequencer_file::SequencerFile, trust,
 };
 use front::SequencerFront;
 use quorate_client::Authorities;

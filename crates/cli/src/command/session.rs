@@ -1,16 +1,10 @@
 //! `quorate session`: the client side of the session tier.
-//!
-//! | file | holds |
-//! |---|---|
-//! | this | the arguments and the client side |
-//! | [`sealed`] | keys, the sidecar and saved exchanges |
 
 mod sealed;
 
 use crate::{
+    Console, Exit, Failure,
     arguments::parse_url,
-    console::Console,
-    failure::{Exit, Failure},
     log::LogArgument,
     runtime::end_signal,
     session::{

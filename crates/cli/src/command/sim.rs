@@ -19,23 +19,13 @@ mod run;
 mod swarm;
 mod table;
 
-use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-};
+use crate::{Console, Exit, Failure};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_protocol::EngineKind;
 use quorate_types::Committee;
 
-/// The arguments of `quorate sim`.
-#[derive(clap::Args)]
-pub(crate) struct SimCommand {
-    #[command(subcommand)]
-    action: Action,
-}
-
 #[derive(clap::Subcommand)]
-enum Action {
+pub(crate) enum SimCommand {
     /// Run one plan, and report what happened
     Run(Box<run::Run>),
     /// Run many seeds, and print a summary
@@ -49,14 +39,13 @@ enum Action {
 }
 
 impl SimCommand {
-    /// Runs the command.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        match self.action {
-            Action::Run(run) => run.run(console),
-            Action::Swarm(swarm) => swarm.run(console),
-            Action::CrashPoints(crash_points) => crash_points.run(console),
-            Action::Figure(figure) => figure.run(console),
-            Action::Calibrate(calibrate) => calibrate.run(console),
+        match self {
+            Self::Run(run) => run.run(console),
+            Self::Swarm(swarm) => swarm.run(console),
+            Self::CrashPoints(crash_points) => crash_points.run(console),
+            Self::Figure(figure) => figure.run(console),
+            Self::Calibrate(calibrate) => calibrate.run(console),
         }
     }
 }

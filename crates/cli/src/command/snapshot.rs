@@ -10,12 +10,9 @@
 //! `log` and `snapshots` have the layout of a data folder, so `quorate audit` can read a backup.
 
 use crate::{
-    audit,
+    Console, Exit, Failure, Program, audit,
     backup::{FORMAT, Manifest, failure, list_files},
-    console::Console,
-    failure::{Exit, Failure},
     files,
-    program::Program,
     runtime::block_on,
 };
 use quorate_config::Config;

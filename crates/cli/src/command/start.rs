@@ -1,12 +1,6 @@
 //! `quorate start`: runs one replica.
 
-use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-    files,
-    log::LogArgument,
-    program::Program,
-};
+use crate::{Console, Exit, Failure, Program, files, log::LogArgument};
 use quorate_node::{RunOptions, changed_settings};
 use std::path::PathBuf;
 

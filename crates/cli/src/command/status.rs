@@ -3,9 +3,8 @@
 mod sandbox;
 
 use crate::{
+    Console, Exit, Failure,
     arguments::parse_url,
-    console::Console,
-    failure::{Exit, Failure},
     runtime::block_on,
     status::{
         acceptances_text, evidence_text, fetch_document, heights_text, is_silent, lanes_text,

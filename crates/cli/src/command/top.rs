@@ -1,20 +1,12 @@
 //! `quorate top`: shows the live status of all replicas.
-//!
-//! | file | holds |
-//! |---|---|
-//! | this | arguments, and the loop that polls, draws and waits for a key or signal |
-//! | [`board`] | each replica's last status, and the snapshot of the cluster built from them |
-//! | [`frame`] | renders a snapshot as lines of text |
-//! | [`screen`] | sets up the terminal, draws on it and restores it |
 
 mod board;
 mod frame;
 mod screen;
 
 use crate::{
+    Console, Exit, Failure,
     arguments::{parse_duration, parse_url},
-    console::Console,
-    failure::{Exit, Failure},
     runtime::block_on,
     status,
     trust::CacertArgument,
@@ -40,7 +32,6 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time that the first refresh waits for replicas that have not answered yet.
 const FIRST_WAIT: Duration = Duration::from_secs(1);
 
-/// The arguments of `quorate top`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate top\n  \

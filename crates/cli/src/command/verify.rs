@@ -4,9 +4,7 @@ mod archive;
 mod evidence;
 
 use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-    trust,
+    Console, Exit, Failure, trust,
     verdict::{self, AnyReport, check_age, unverified},
 };
 use quorate_proof::{
@@ -20,7 +18,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The arguments of `quorate verify`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate curl --save x http://127.0.0.1:7400/kv/greeting\n  \
@@ -69,7 +66,6 @@ struct PolicyFile {
 }
 
 impl Verify {
-    /// Runs the command.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         if let Some(path) = &self.evidence {
             return evidence::run(console, &self.policy, path, self.config.as_deref());

@@ -1,10 +1,6 @@
 //! `quorate version`: prints the version and build information.
 
-use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-    program::Program,
-};
+use crate::{Console, Exit, Failure, Program};
 use quorate_protocol::EngineKind;
 use serde::Serialize;
 

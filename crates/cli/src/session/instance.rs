@@ -1,6 +1,6 @@
 //! Starts one instance of the session tier with the gate as its database, and keeps it running.
 
-use crate::{console::Console, failure::Failure};
+use crate::{Console, Failure};
 use quorate_client::Endpoint;
 use quorate_config::init::ProgramSpec;
 use quorate_host::{

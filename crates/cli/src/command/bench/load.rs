@@ -1,6 +1,6 @@
 //! Builds the requests of a benchmark.
 
-use crate::failure::Failure;
+use crate::Failure;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
 use http_body_util::Full;

@@ -2,7 +2,7 @@
 //! time on signing while it measures.
 
 use super::load::Load;
-use crate::failure::Failure;
+use crate::Failure;
 use quorate_client::Endpoint;
 use quorate_proof::write_request;
 use std::{

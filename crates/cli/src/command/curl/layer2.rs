@@ -1,11 +1,7 @@
 //! `quorate curl` on a chain with sequencers, whose responses carry a soft or a final receipt.
 
 use super::Curl;
-use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-    verdict,
-};
+use crate::{Console, Exit, Failure, verdict};
 use quorate_client::{
     Call, Client, Endpoint, Ground, SendError, Trusted, Url, plain_with, with_other_key_form,
 };

@@ -5,7 +5,7 @@ use super::{
     probe,
     process::{self, not_started},
 };
-use crate::failure::Failure;
+use crate::Failure;
 use quorate_config::Config;
 use quorate_node::cometbft;
 use quorate_system::{Child, Restart, signals::stop_signal};

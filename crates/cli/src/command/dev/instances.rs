@@ -1,7 +1,7 @@
 //! Polls and describes the replicas' service instances.
 
 use super::cluster::Replica;
-use crate::{console::Console, http};
+use crate::{Console, http};
 use quorate_client::{Endpoint, Url};
 use quorate_config::PROGRAM_SERVICE;
 use quorate_gateway::InstanceStatus;

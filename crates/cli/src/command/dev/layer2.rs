@@ -4,9 +4,7 @@ use super::{
     cluster::Replica,
     process::{self, not_started},
 };
-use crate::{
-    console::Console, failure::Failure, http, keys::key_failure, sequencer_file::SequencerFile,
-};
+use crate::{Console, Failure, http, keys::key_failure, sequencer_file::SequencerFile};
 use quorate_client::Endpoint;
 use quorate_crypto::{Role, SecretKey};
 use quorate_rollup::thresholds::Thresholds;

@@ -1,6 +1,6 @@
 //! Checks whether a port is free, and whether a replica is ready.
 
-use crate::failure::Failure;
+use crate::Failure;
 use quorate_client::{Call, Endpoint, plain};
 use std::{
     net::{SocketAddr, TcpListener},

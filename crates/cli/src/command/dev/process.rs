@@ -1,6 +1,6 @@
 //! Starts replicas and sequencers as processes of this binary.
 
-use crate::failure::Failure;
+use crate::Failure;
 use quorate_system::Restart;
 use std::{
     fs::OpenOptions,

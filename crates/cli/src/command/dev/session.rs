@@ -2,8 +2,7 @@
 
 use super::{Dev, StateFolder};
 use crate::{
-    console::Console,
-    failure::{Exit, Failure},
+    Console, Exit, Failure,
     files::remove_folder,
     runtime::stop_signal,
     session::{

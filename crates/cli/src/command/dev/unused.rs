@@ -1,7 +1,7 @@
 //! Tracks a cluster that `dev --dir` created but that never became ready, for example because its
 //! program does not start. It holds no data, so a run with other options replaces it.
 
-use crate::{audit, failure::Failure, files};
+use crate::{Failure, audit, files};
 use quorate_config::Config;
 use quorate_ledger::Log;
 use std::{

@@ -2,8 +2,8 @@
 
 use super::{cause::INSTANCE_NAMES, compare::CallResult};
 use crate::{
+    Failure,
     arguments::parse_instance_url,
-    failure::Failure,
     files::{create_temp_folder, remove_folder},
 };
 use quorate_client::Endpoint;

@@ -1,6 +1,6 @@
 //! Reads the requests that both instances receive.
 
-use crate::{failure::Failure, files::read_text};
+use crate::{Failure, files::read_text};
 use bytes::Bytes;
 use quorate_proof::Coverage;
 use quorate_types::{Request, Salt};

@@ -1,13 +1,7 @@
 //! `quorate evidence accuse`: creates evidence against a sequencer from a saved soft response.
 
 use crate::{
-    arguments::parse_url,
-    console::Console,
-    failure::{Exit, Failure},
-    files::read_saved,
-    http,
-    runtime::block_on,
-    trust,
+    Console, Exit, Failure, arguments::parse_url, files::read_saved, http, runtime::block_on, trust,
 };
 use quorate_client::Endpoint;
 use quorate_proof::{Policy, receipt::layer_members};
@@ -28,7 +22,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The arguments of `quorate evidence accuse`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate evidence accuse --policy policy.txt x      # against the quorum's outcome\n  \
@@ -36,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
     quorate verify --policy policy.txt --evidence x/evidence-s0.json\n\n\
     The command writes one file for each signer of the receipt whose misbehaviour is proven.\n\
     If there is none, it exits with 1 and the error evidence-none, which gives the reason.")]
-pub(super) struct Accuse {
+pub(crate) struct Accuse {
     /// The folder into which `quorate curl --save` wrote the soft response
     answer: PathBuf,
     /// The folder of a second soft response for the same position; the two are compared offline

@@ -1,9 +1,8 @@
 //! The sealed session tier: creates keys, runs an instance's sidecar, and checks saved exchanges.
 
 use crate::{
+    Console, Exit, Failure,
     arguments::parse_instance_url,
-    console::Console,
-    failure::{Exit, Failure},
     files::{self, create_temp_folder, remove_folder},
     runtime::end_signal,
     session::{

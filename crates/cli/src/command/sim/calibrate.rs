@@ -1,14 +1,10 @@
 //! `quorate sim calibrate`: measures the cost of operations on this machine.
 
-use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-};
+use crate::{Console, Exit, Failure};
 use quorate_sim::calibrate::calibrate;
 use serde_json::json;
 use std::{collections::BTreeMap, time::Instant};
 
-/// The arguments of `quorate sim calibrate`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate sim calibrate\n  \
@@ -17,10 +13,9 @@ use std::{collections::BTreeMap, time::Instant};
     nanoseconds on one core, with the libraries that replicas use. The fastest of several\n\
     rounds counts. Run it on an idle machine. The simulator takes its CPU costs from the\n\
     checked-in table.")]
-pub(super) struct Calibrate {}
+pub(crate) struct Calibrate {}
 
 impl Calibrate {
-    /// Runs the command.
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let started = Instant::now();
         let rows = calibrate(|| started.elapsed());

@@ -5,10 +5,7 @@ use super::{
     Engine,
     table::{row, with_commas},
 };
-use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-};
+use crate::{Console, Exit, Failure};
 use clap::builder::PossibleValuesParser;
 use quorate_protocol::EngineKind;
 use quorate_sim::{
@@ -18,7 +15,6 @@ use quorate_sim::{
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, num::NonZero, time::Instant};
 
-/// The arguments of `quorate sim crash-points`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate sim crash-points --one-in 20\n  \
@@ -28,7 +24,7 @@ use std::{collections::BTreeMap, num::NonZero, time::Instant};
     receiver, and each response. The run is then repeated for each point, and the replica\n\
     crashes there, by a process crash and by a power failure. It restarts, and all the usual\n\
     checks must pass. The exit code is 1 if any check fails.")]
-pub(super) struct CrashPoints {
+pub(crate) struct CrashPoints {
     /// Run only this scenario [default: all]
     #[arg(long, value_name = "COURSE", value_parser = courses())]
     course: Option<String>,
@@ -54,7 +50,6 @@ fn courses() -> PossibleValuesParser {
 }
 
 impl CrashPoints {
-    /// Runs the command.
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let all = std::thread::available_parallelism().unwrap_or(NonZero::<usize>::MIN);
         let threads = self.threads.unwrap_or(all);

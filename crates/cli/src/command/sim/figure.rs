@@ -1,25 +1,15 @@
 //! `quorate sim figure`: compares the engines in a table and a chart.
-//!
-//! | file | holds |
-//! |---|---|
-//! | this | arguments, and the table |
-//! | [`experiments`] | the runs behind each figure |
-//! | [`chart`] | draws the table as SVG |
 
 mod chart;
 mod experiments;
 
-use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-};
+use crate::{Console, Exit, Failure};
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use experiments::Experiment;
 use quorate_protocol::EngineKind;
 use quorate_sim::fleet::FleetConfig;
 use std::{collections::BTreeSet, path::PathBuf};
 
-/// The arguments of `quorate sim figure`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate sim figure replicas --out figures                     # 10 minutes\n  \
@@ -27,7 +17,7 @@ use std::{collections::BTreeSet, path::PathBuf};
     quorate sim figure timeline --out figures                     # 1 minute\n\n\
     Simulates each engine in ten regions of the world, with 512-byte writes and 1 Gbit/s\n\
     links. Writes throughput and latency to NAME.csv and NAME.svg.")]
-pub(super) struct Figure {
+pub(crate) struct Figure {
     /// The figure to produce
     #[arg(value_name = "NAME")]
     name: Experiment,
@@ -55,7 +45,6 @@ struct Row {
 }
 
 impl Figure {
-    /// Runs the command.
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let settings = self.settings()?;
         crate::files::prepare_folder(&self.out)?;

@@ -1,6 +1,6 @@
 //! Handles Ctrl-C, so that a command can stop early and still print its results.
 
-use crate::{failure::Failure, runtime::block_on};
+use crate::{Failure, runtime::block_on};
 use quorate_system::signals::end_signal;
 use std::sync::{
     Arc,

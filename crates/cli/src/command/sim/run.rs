@@ -4,11 +4,7 @@ use super::{
     Engine, progress_bar,
     table::{count_cells, row, with_commas},
 };
-use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-    files::read_text,
-};
+use crate::{Console, Exit, Failure, files::read_text};
 use clap::builder::{PossibleValue, PossibleValuesParser};
 use quorate_protocol::EngineKind;
 use quorate_sim::{
@@ -30,7 +26,6 @@ const TRACE_LINES: usize = 40;
 /// The default file for a minimised plan.
 const MINIMAL_PLAN_FILE: &str = "minimal.toml";
 
-/// The arguments of `quorate sim run`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate sim run view-change\n  \
@@ -43,7 +38,7 @@ const MINIMAL_PLAN_FILE: &str = "minimal.toml";
     receiver and arrival time, each replica's decisions and their reasons, the injected\n\
     faults, and the responses to clients. If a check fails, the end of the trace is printed\n\
     and the exit code is 1.")]
-pub(super) struct Run {
+pub(crate) struct Run {
     /// The scenario to run
     #[arg(value_name = "SCENARIO", value_parser = scenarios(), required_unless_present = "plan")]
     scenario: Option<String>,
@@ -117,7 +112,6 @@ fn scenarios() -> PossibleValuesParser {
 }
 
 impl Run {
-    /// Runs the command.
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let mut plan = self.build_plan()?;
         let minimised = if self.minimise { self.minimise_plan(console, &plan) } else { None };

@@ -6,10 +6,7 @@ use super::{
     progress_bar,
     table::{count_cells, row, with_commas},
 };
-use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-};
+use crate::{Console, Exit, Failure};
 use clap::builder::PossibleValuesParser;
 use indicatif::ProgressBar;
 use quorate_sim::{
@@ -35,7 +32,6 @@ const SEEDS_TO_REACH_ALL: u64 = 100;
 /// The length at which the reason on a failure's line is truncated.
 const REASON_CHARS_MAX: usize = 240;
 
-/// The arguments of `quorate sim swarm`.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate sim swarm --seeds 1000\n  \
@@ -47,7 +43,7 @@ const REASON_CHARS_MAX: usize = 240;
     faults end, every replica must recover and every client must get its response. The exit\n\
     code is 1 if any seed violates a check or gets stuck, and each failure is printed as the\n\
     command that repeats it. Ctrl-C stops early, and prints the results so far.")]
-pub(super) struct Swarm {
+pub(crate) struct Swarm {
     /// How many seeds to run
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
@@ -81,7 +77,6 @@ fn mixes() -> PossibleValuesParser {
 }
 
 impl Swarm {
-    /// Runs the command.
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let mut options = Options::new(self.first_seed, self.seeds);
         options.engine = self.engine.kind(self.replicas)?;

@@ -1,7 +1,7 @@
 //! Keeps each replica's last status, and builds a snapshot of the cluster from them.
 
 use crate::{
-    failure::Failure,
+    Failure,
     status::{evidence_text, is_silent},
 };
 use quorate_client::Endpoint;

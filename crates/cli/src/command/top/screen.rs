@@ -1,7 +1,10 @@
 //! Sets up the terminal, draws on it and restores it.
 
-use super::{board::ClusterSnapshot, frame::Style, frame::render};
-use crate::failure::Failure;
+use super::{
+    board::ClusterSnapshot,
+    frame::{Style, render},
+};
+use crate::Failure;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use std::{
     fmt::Write as _,

@@ -2,9 +2,8 @@
 
 use super::{PolicyFile, print_unverified};
 use crate::{
+    Console, Exit, Failure,
     audit::{archive::ArchiveFiles, walk::check_exchange},
-    console::Console,
-    failure::{Exit, Failure},
 };
 use quorate_proof::{Entry, EntryKind, Policy};
 use quorate_types::{Exchange, Index, LogItem};

@@ -8,10 +8,7 @@
 mod layer2;
 
 use super::{PolicyFile, print_unverified, read};
-use crate::{
-    console::Console,
-    failure::{Exit, Failure},
-};
+use crate::{Console, Exit, Failure};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_config::Config;
 use quorate_crypto::{Domain, Verifier};

@@ -1,7 +1,7 @@
 //! Checks evidence that a sequencer contradicted itself or the quorum.
 
 use super::{Conviction, malformed};
-use crate::failure::Failure;
+use crate::Failure;
 use quorate_proof::{Policy, receipt::layer_members};
 use quorate_rollup::{
     accusation::{Accusation, Contradiction, FALSE_ANSWER, TWO_ANSWERS},
