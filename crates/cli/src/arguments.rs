@@ -1,7 +1,7 @@
 //! Parses the kinds of argument that several commands take.
 
 use crate::{Failure, files};
-use quorate_client::Url;
+use quorate_client::{Endpoint, Url};
 use std::time::Duration;
 
 /// Parses a URL.
@@ -11,6 +11,11 @@ pub(crate) fn parse_url(text: &str) -> Result<Url, Failure> {
             .hint("this argument takes a URL, such as http://127.0.0.1:7400"));
     }
     Url::parse(text).map_err(|error| Failure::usage(error.code(), &error))
+}
+
+/// Parses URLs, and returns their endpoints.
+pub(crate) fn parse_endpoints(urls: &[String]) -> Result<Vec<Endpoint>, Failure> {
+    urls.iter().map(|url| Ok(parse_url(url)?.endpoint)).collect()
 }
 
 /// Parses the URL of a service instance, which must not use TLS.

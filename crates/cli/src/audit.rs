@@ -25,7 +25,7 @@ pub(crate) use overlay::Overlay;
 
 use crate::{Console, Failure};
 use folder::DataFolder;
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use quorate_ledger::{DiskError, FileDisk, Owner};
 use quorate_node::backup::Folders;
 use quorate_proof::{ChainRules, Coverage, Entry, Policy};
@@ -33,9 +33,11 @@ use quorate_replica::ExecutionRules;
 use quorate_service::Services;
 use quorate_types::{Index, UnixMillis};
 use source::{Exchanges, LogSource};
-use std::{path::Path, time::Instant};
+use std::{borrow::Cow, path::Path, time::Instant};
 use upstream::FreshInstance;
 use walk::LogWalk;
+
+const PROGRESS_TEMPLATE: &str = "{bar:40} {pos}/{len} entries, {per_sec}, {eta} left";
 
 /// A defect that an audit found in the log.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -43,7 +45,7 @@ pub(crate) struct Finding {
     /// The affected entry, if it is known.
     pub(crate) index: Option<Index>,
     /// A stable error code.
-    pub(crate) code: &'static str,
+    pub(crate) code: Cow<'static, str>,
     /// The defect, in one sentence.
     pub(crate) reason: String,
 }
@@ -60,14 +62,18 @@ pub(crate) enum AuditError {
 pub(crate) type AuditResult<T> = Result<T, AuditError>;
 
 impl Finding {
+    fn new(code: impl Into<Cow<'static, str>>, reason: impl std::fmt::Display) -> Self {
+        Self { index: None, code: code.into(), reason: reason.to_string() }
+    }
+
     fn at(index: u64, code: &'static str, reason: impl std::fmt::Display) -> Self {
-        Self { index: Some(Index(index)), code, reason: reason.to_string() }
+        Self { index: Some(Index(index)), ..Self::new(code, reason) }
     }
 
     /// Returns the failure, with exit code 3.
     pub(crate) fn failure(&self) -> Failure {
         let prefix = self.index.map_or_else(String::new, |index| format!("entry {index}: "));
-        Failure::not_verified(self.code, format!("{prefix}{}", self.reason))
+        Failure::not_verified(self.code.clone(), format!("{prefix}{}", self.reason))
     }
 }
 
@@ -145,7 +151,7 @@ pub(crate) async fn audit(
     if let Some(head) = source.snapshot_head(policy)? {
         walk.expect_head(&head, head.size.saturating_sub(1))?;
     }
-    let bar = progress_bar(console, certified.head.size);
+    let bar = console.progress_bar(certified.head.size, PROGRESS_TEMPLATE);
     let pruned = source.pruned();
     // An instance cannot start after the first request. `--config` has other uses, so without
     // `--upstream` the audit continues, and reports that nothing was executed.
@@ -247,12 +253,4 @@ async fn close_slot(
         None => None,
     };
     Ok(walk.close_slot(proof, engine)?)
-}
-
-fn progress_bar(console: &Console, size: u64) -> ProgressBar {
-    if console.is_json() || !console.shows_progress() {
-        return ProgressBar::hidden();
-    }
-    let style = ProgressStyle::with_template("{bar:40} {pos}/{len} entries, {per_sec}, {eta} left");
-    ProgressBar::new(size).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }

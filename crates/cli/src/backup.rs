@@ -100,10 +100,8 @@ impl Manifest {
                     return Err(damaged(format!("{path} has {actual} bytes, not {expected}")));
                 }
                 Some(file) => {
-                    return Err(damaged(format!(
-                        "{} does not match its hash in the manifest",
-                        file.path
-                    )));
+                    let path = &file.path;
+                    return Err(damaged(format!("{path} does not match its hash in the manifest")));
                 }
                 None => return Err(damaged(format!("{} is missing", listed.path))),
             }
@@ -177,7 +175,7 @@ fn hash_file(location: PathBuf, path: String) -> Result<ManifestFile, Failure> {
     let bytes = fs::File::open(&location)
         .and_then(|mut file| io::copy(&mut file, &mut hash))
         .map_err(|error| Failure::file(&location, &error))?;
-    let sha256 = hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+    let sha256 = format!("{:x}", hash.finalize());
     Ok(ManifestFile { path, bytes, sha256 })
 }
 

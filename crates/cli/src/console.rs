@@ -1,6 +1,7 @@
 //! Writes to standard output and standard error.
 
 use crate::Failure;
+use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use std::{
     io::{self, ErrorKind, IsTerminal as _, Write as _},
@@ -38,9 +39,13 @@ impl Console {
         self.format == OutputFormat::Json
     }
 
-    /// Returns whether standard error is a terminal, so that progress is worth showing.
-    pub(crate) fn shows_progress(&self) -> bool {
-        io::stderr().is_terminal()
+    /// Returns a progress bar, which is hidden unless a person is watching.
+    pub(crate) fn progress_bar(&self, length: u64, template: &str) -> ProgressBar {
+        if self.is_json() || !io::stderr().is_terminal() {
+            return ProgressBar::hidden();
+        }
+        let style = ProgressStyle::with_template(template);
+        ProgressBar::new(length).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
     }
 
     /// Writes raw bytes to standard output.
@@ -75,6 +80,11 @@ impl Console {
             Ok(text) => self.line(text),
             Err(error) => self.note(format_args!("the result cannot be written as JSON: {error}")),
         }
+    }
+
+    /// Writes a result in the format that the user chose.
+    pub(crate) fn result(&self, json: &impl Serialize, text: impl std::fmt::Display) {
+        if self.is_json() { self.json(json) } else { self.line(text) }
     }
 
     /// Writes one line to standard error.

@@ -5,24 +5,18 @@ use std::{borrow::Cow, fmt, process::ExitCode};
 /// The exit codes that scripts rely on.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Exit {
-    /// 0: done.
-    Done,
-    /// 1: failed, or refused.
-    Failed,
-    /// 2: the command line or a file that it names cannot be used.
-    Usage,
-    /// 3: a response, a proof, a log or a policy did not verify.
-    NotVerified,
+    Done = 0,
+    /// The command failed, or was refused.
+    Failed = 1,
+    /// The command line or a file that it names cannot be used.
+    Usage = 2,
+    /// A response, a proof, a log or a policy did not verify.
+    NotVerified = 3,
 }
 
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
-        match exit {
-            Exit::Done => Self::SUCCESS,
-            Exit::Failed => Self::from(1),
-            Exit::Usage => Self::from(2),
-            Exit::NotVerified => Self::from(3),
-        }
+        Self::from(exit as u8)
     }
 }
 

@@ -7,7 +7,8 @@ use quorate_proof::{ReceivedResponse, SentRequest, parse_request, parse_response
 use quorate_system::files::{self, Staging};
 use quorate_types::plain_text;
 use std::{
-    fs, io,
+    fs,
+    io::{self, Read as _},
     net::{Ipv4Addr, ToSocketAddrs as _},
     path::{Path, PathBuf},
     thread::sleep,
@@ -17,10 +18,23 @@ use std::{
 /// How long an exiting program may still write to its folder.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(3);
 
+pub(crate) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
+    fs::read(path).map_err(|error| Failure::file(path, &error))
+}
+
+/// Reads a file, or at most `stdin_bytes_max` bytes of standard input if the path is `-`.
+pub(crate) fn read_input(path: &Path, stdin_bytes_max: u64) -> Result<Vec<u8>, Failure> {
+    if path.as_os_str() != "-" {
+        return read(path);
+    }
+    let mut bytes = Vec::new();
+    let read = io::stdin().lock().take(stdin_bytes_max).read_to_end(&mut bytes);
+    read.map(|_| bytes).map_err(|error| Failure::file(path, &error))
+}
+
 /// Reads a text file. Accepts a BOM, UTF-16 and CRLF, as editors write them.
 pub(crate) fn read_text(path: &Path) -> Result<String, Failure> {
-    let bytes = fs::read(path).map_err(|error| Failure::file(path, &error))?;
-    plain_text(&bytes).map_err(|error| {
+    plain_text(&read(path)?).map_err(|error| {
         Failure::usage("file-encoding", format_args!("{} is {error}", path.display()))
     })
 }
@@ -153,7 +167,6 @@ fn cannot_be_host(first: &str) -> bool {
 /// Reads the exchange that `quorate curl --save` wrote into a folder.
 pub(crate) fn read_saved(dir: &Path) -> Result<(SentRequest, ReceivedResponse), Failure> {
     let (request, response) = (dir.join("request.http"), dir.join("response.http"));
-    let read = |path: &Path| fs::read(path).map_err(|error| Failure::file(path, &error));
     let invalid = |path: &Path, error: quorate_proof::SavedError| {
         Failure::not_verified(error.code(), format!("{}: {error}", path.display()))
     };

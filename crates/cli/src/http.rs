@@ -1,7 +1,6 @@
 //! Sends plain requests to gateways and operations listeners. Their responses have no proof.
 
 use crate::{Failure, trust::transport_hint};
-use bytes::Bytes;
 use quorate_client::{Authorities, Call, Endpoint, plain_with};
 use quorate_proof::ReceivedResponse;
 use std::time::Duration;
@@ -21,13 +20,8 @@ pub(crate) async fn request(
     })
 }
 
-/// Fetches a path from a listener that this command started, which does not use TLS.
-pub(crate) async fn get(endpoint: &Endpoint, path: &str) -> Result<ReceivedResponse, Failure> {
-    fetch_with(&Authorities::of_system(), endpoint, path).await
-}
-
-/// Fetches a path from a listener that the user named.
-pub(crate) async fn fetch_with(
+/// Fetches a path.
+pub(crate) async fn get(
     authorities: &Authorities,
     endpoint: &Endpoint,
     path: &str,
@@ -37,13 +31,8 @@ pub(crate) async fn fetch_with(
 
 /// Builds a request with a JSON body.
 pub(crate) fn json_call(method: &str, path: &str, body: Vec<u8>) -> Call {
-    Call {
-        method: method.to_owned(),
-        path: path.to_owned(),
-        query: "?".to_owned(),
-        fields: vec![("content-type".to_owned(), "application/json".to_owned())],
-        body: Bytes::from(body),
-    }
+    let fields = vec![("content-type".to_owned(), "application/json".to_owned())];
+    Call { method: method.to_owned(), fields, body: body.into(), ..Call::get(path, "?") }
 }
 
 /// Turns an unexpected response into a failure, with the response's own code and detail if present.

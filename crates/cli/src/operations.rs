@@ -1,6 +1,11 @@
 //! Sends an operator's requests to the operations listeners of replicas.
 
-use crate::{Failure, arguments::parse_url, files, http, status, trust::transport_hint};
+use crate::{
+    Failure,
+    arguments::parse_url,
+    files, http, status,
+    trust::{CacertArgument, transport_hint},
+};
 use quorate_client::{Authorities, Endpoint, plain};
 use quorate_types::{Committee, FaultModel};
 use serde::{Serialize, de::DeserializeOwned};
@@ -11,6 +16,28 @@ use std::{
 
 /// How long a replica may take to copy files, or to get an acceptance ordered.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The arguments that select the replicas.
+#[derive(clap::Args)]
+pub(crate) struct TargetArguments {
+    /// The quorate.toml of this organisation's replica, which runs on this machine
+    #[arg(long, value_name = "FILE", conflicts_with = "url")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    cacert: CacertArgument,
+    /// A gateway of a cluster on this machine
+    #[arg(default_value = "http://127.0.0.1:7400")]
+    url: String,
+}
+
+impl TargetArguments {
+    pub(crate) async fn replicas(&self) -> Result<TargetReplicas, Failure> {
+        match &self.config {
+            Some(path) => TargetReplicas::from_config(path),
+            None => TargetReplicas::from_cluster(&self.cacert.authorities(), &self.url).await,
+        }
+    }
+}
 
 /// The replicas that receive an operator's request.
 pub(crate) struct TargetReplicas {
@@ -24,7 +51,7 @@ pub(crate) struct TargetReplicas {
 
 impl TargetReplicas {
     /// Returns the replica of a `quorate.toml`.
-    pub(crate) fn from_config(path: &Path) -> Result<Self, Failure> {
+    fn from_config(path: &Path) -> Result<Self, Failure> {
         let config = files::load_config(path)?;
         let operations = config.file().listen.operations.to_string();
         let endpoint = Endpoint::parse(&operations)
@@ -37,10 +64,7 @@ impl TargetReplicas {
     }
 
     /// Returns all replicas of the development cluster that has a gateway at `url`.
-    pub(crate) async fn from_cluster(
-        authorities: &Authorities,
-        url: &str,
-    ) -> Result<Self, Failure> {
+    async fn from_cluster(authorities: &Authorities, url: &str) -> Result<Self, Failure> {
         let status = status::fetch(authorities, &parse_url(url)?.endpoint).await?;
         let others = status.peers.iter().map(|peer| peer.operations.as_ref());
         let all: Option<Vec<_>> = [status.operations.as_ref()].into_iter().chain(others).collect();

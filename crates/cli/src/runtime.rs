@@ -2,14 +2,32 @@
 
 use crate::Failure;
 use quorate_system::signals;
+use std::{io::ErrorKind, net::SocketAddr};
+use tokio::{
+    net::TcpListener,
+    runtime::{Builder, Runtime},
+};
 
 /// Runs a command's asynchronous part on this thread.
 pub(crate) fn block_on<F: Future>(future: F) -> Result<F::Output, Failure> {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| {
-            Failure::failed("runtime", format!("cannot start the event loop: {error}"))
-        })?;
+    let runtime = Builder::new_current_thread().enable_all().build().map_err(|error| {
+        Failure::failed("runtime", format!("cannot start the event loop: {error}"))
+    })?;
     Ok(runtime.block_on(future))
+}
+
+/// Creates the runtime of a server, with one thread per core.
+pub(crate) fn multi_threaded() -> Result<Runtime, Failure> {
+    let runtime = Builder::new_multi_thread().enable_all().build();
+    runtime.map_err(|error| Failure::failed("runtime", error))
+}
+
+/// Opens a server's listening socket.
+pub(crate) async fn listen(address: SocketAddr) -> Result<TcpListener, Failure> {
+    TcpListener::bind(address).await.map_err(|error| {
+        let code = if error.kind() == ErrorKind::AddrInUse { "port-in-use" } else { "listen" };
+        Failure::failed(code, format!("cannot listen on {address}: {error}"))
+    })
 }
 
 /// See [`signals::stop_signal`].

@@ -105,7 +105,7 @@ pub(crate) async fn serve_metrics(
 }
 
 /// Explains why a client side did not start.
-pub(crate) fn front_failure(error: &ClientSideError) -> Failure {
+pub(crate) fn client_side_failure(error: &ClientSideError) -> Failure {
     match error {
         ClientSideError::Replicas(_) => {
             Failure::usage(error.code(), error).hint("pass one --replica for each instance")

@@ -54,16 +54,16 @@ impl ProgramArguments {
 
     /// Returns the program. With `in_place`, replicas use the files where they are, by default in
     /// that folder. Without it, each replica gets a copy.
-    pub(crate) fn choice(&self, in_place: Option<&Path>) -> Result<Option<ProgramSpec>, Failure> {
+    pub(crate) fn spec(&self, in_place: Option<&Path>) -> Result<Option<ProgramSpec>, Failure> {
         let Some(run) = &self.run else { return Ok(None) };
         let files = self.files.as_deref().or(in_place).map(canonical_folder).transpose()?;
-        let (with_files, checkpoint_entries) = (in_place.is_none(), self.checkpoint_entries);
+        let (copies_files, checkpoint_entries) = (in_place.is_none(), self.checkpoint_entries);
         let wait = std::time::Duration::from_millis(self.start_wait_ms.unwrap_or(0));
         let readiness = Readiness { output: self.ready_output.clone(), wait };
         Ok(Some(ProgramSpec {
             run: run.clone(),
             files,
-            copies_files: with_files,
+            copies_files,
             checkpoint_entries,
             readiness,
         }))

@@ -27,10 +27,9 @@ pub(crate) async fn fetch_document(
     authorities: &Authorities,
     endpoint: &Endpoint,
 ) -> Result<Value, Failure> {
-    let mut response =
-        http::fetch_with(authorities, endpoint, "/.well-known/quorate/status").await?;
+    let mut response = http::get(authorities, endpoint, "/.well-known/quorate/status").await?;
     if response.status == 404 {
-        response = http::fetch_with(authorities, endpoint, "/status").await?;
+        response = http::get(authorities, endpoint, "/status").await?;
     }
     if response.status != 200 {
         return Err(http::unexpected(endpoint, &response));

@@ -22,6 +22,24 @@ pub(crate) struct PolicyArgument {
     pub(crate) cacert: Option<PathBuf>,
 }
 
+/// The trust option of commands that never use a pinned or served policy.
+#[derive(clap::Args)]
+pub(crate) struct PolicyFile {
+    /// The policy to trust [default: $QUORATE_POLICY]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) policy: Option<PathBuf>,
+}
+
+impl PolicyFile {
+    pub(crate) fn read(&self) -> Result<Policy, Failure> {
+        let path = PolicyArgument { policy: self.policy.clone(), cacert: None }.given();
+        read_policy(&path.ok_or_else(|| {
+            Failure::usage("policy-needed", "no policy was given")
+                .hint("pass one with --policy or $QUORATE_POLICY")
+        })?)
+    }
+}
+
 /// The trust option of commands that contact gateways but verify no proof.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct CacertArgument {

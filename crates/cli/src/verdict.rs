@@ -35,6 +35,9 @@ pub(crate) struct VerdictReport {
     development: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     elapsed_ms: Option<f64>,
+    /// The position in layer 2's order, if the proof is a final receipt.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    place: Option<u64>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -73,6 +76,7 @@ impl VerdictReport {
                 .map(FaultModel::as_str),
             development: verdict.development,
             elapsed_ms: None,
+            place: None,
         }
     }
 
@@ -122,14 +126,8 @@ pub(crate) struct SoftReport {
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
 pub(crate) enum AnyReport {
-    /// A quorum signed this exchange.
+    /// A quorum signed this exchange, or a batch that contains it.
     Proven(VerdictReport),
-    /// A quorum signed a batch that contains the exchange.
-    Settled {
-        #[serde(flatten)]
-        report: VerdictReport,
-        place: u64,
-    },
     /// Only sequencers signed it.
     Soft(SoftReport),
 }
@@ -138,7 +136,7 @@ impl AnyReport {
     /// Describes a final receipt.
     pub(crate) fn settled(verdict: &FinalVerdict, origin: &str, first_use: bool) -> Self {
         let report = VerdictReport::new(&verdict.verdict, origin, first_use);
-        Self::Settled { report, place: verdict.place }
+        Self::Proven(VerdictReport { place: Some(verdict.place), ..report })
     }
 
     /// Describes a soft receipt.
@@ -166,9 +164,6 @@ impl AnyReport {
     pub(crate) fn with_elapsed(self, elapsed: Duration) -> Self {
         match self {
             Self::Proven(report) => Self::Proven(report.with_elapsed(elapsed)),
-            Self::Settled { report, place } => {
-                Self::Settled { report: report.with_elapsed(elapsed), place }
-            }
             Self::Soft(report) => {
                 Self::Soft(SoftReport { elapsed_ms: Some(rounded_ms(elapsed)), ..report })
             }
@@ -178,7 +173,7 @@ impl AnyReport {
     /// Returns one line, such as `soft: sequencer s0, final by 12:00:05 UTC, 1.1 ms, receipt ID`.
     pub(crate) fn line(&self) -> String {
         match self {
-            Self::Proven(report) | Self::Settled { report, .. } => report.line(),
+            Self::Proven(report) => report.line(),
             Self::Soft(report) => report.line(),
         }
     }

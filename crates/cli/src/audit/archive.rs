@@ -1,7 +1,7 @@
 //! Audits an archive: the self-verifying files that `quorate archive` or a replica wrote.
 
 use super::{AuditError, AuditResult, Finding, Replayer, report, walk::LogWalk};
-use crate::{Console, Failure};
+use crate::{Console, Exit, Failure};
 use quorate_ledger::{
     FileDisk,
     archive::{self, ArchiveError, ArchivePart, ArchiveReader},
@@ -19,7 +19,8 @@ use std::{
 pub(crate) struct ArchiveFiles {
     folder: PathBuf,
     disk: FileDisk,
-    parts: Vec<ArchivePart>,
+    /// The files in order. There is at least one.
+    pub(crate) parts: Vec<ArchivePart>,
 }
 
 impl ArchiveFiles {
@@ -45,11 +46,6 @@ impl ArchiveFiles {
         }
         let parts = archive::covering_parts(&parts).map_err(unreadable)?;
         Ok(Some(Self { folder: folder.to_owned(), disk, parts }))
-    }
-
-    /// Returns the files in order. There is at least one.
-    pub(crate) fn parts(&self) -> &[ArchivePart] {
-        &self.parts
     }
 
     /// Opens a file.
@@ -84,18 +80,8 @@ pub(crate) fn failure(folder: &Path, error: &ArchiveError) -> Failure {
 /// Turns damage into a finding. An I/O error remains a failure.
 pub(crate) fn to_audit_error(failure: Failure) -> AuditError {
     match failure.exit {
-        crate::failure::Exit::NotVerified => {
-            Finding { index: None, code: code_of(&failure), reason: failure.message }.into()
-        }
+        Exit::NotVerified => Finding::new(failure.code, failure.message).into(),
         _ => failure.into(),
-    }
-}
-
-/// Returns the failure's code with the static lifetime that a finding needs.
-fn code_of(failure: &Failure) -> &'static str {
-    match &failure.code {
-        std::borrow::Cow::Borrowed(code) => code,
-        std::borrow::Cow::Owned(_) => "archive-damaged",
     }
 }
 
@@ -124,7 +110,7 @@ pub(crate) async fn audit(
 ) -> AuditResult<report::AuditReport> {
     let started = Instant::now();
     ChainRules::of_policy(policy.text()).map_err(|error| Failure::usage(error.code(), error))?;
-    let (Some(first), Some(last)) = (files.parts().first(), files.parts().last()) else {
+    let (Some(first), Some(last)) = (files.parts.first(), files.parts.last()) else {
         return Err(Failure::usage("audit-folder", "the archive has no files").into());
     };
     let open = |part| files.open(part, policy).map_err(to_audit_error);
@@ -140,9 +126,9 @@ pub(crate) async fn audit(
     };
     let mut walk = LogWalk::new(policy, certified.head, from, services, service.as_deref())?;
     walk.start_after(open(*first)?.start_frontier().clone());
-    let bar = super::progress_bar(console, certified.head.size);
+    let bar = console.progress_bar(certified.head.size, super::PROGRESS_TEMPLATE);
     bar.set_position(first.first);
-    for part in files.parts() {
+    for part in &files.parts {
         let archived = open(*part)?;
         let (mut in_slot, mut engine) = (false, None);
         for (index, item) in (part.first..).zip(archived.items()) {
@@ -177,7 +163,7 @@ pub(crate) async fn audit(
         let (executed, accepted) = instance.finish()?;
         (summary.executed_by, summary.accepted_differences) = (Some(executed), accepted);
     }
-    let count = files.parts().len();
+    let count = files.parts.len();
     let notes = vec![format!("{count} files of an archive; archives have no tiles to check")];
     Ok(report::AuditReport::new(policy, &certified, summary, notes, started.elapsed()))
 }

@@ -22,17 +22,13 @@ pub(super) struct Differences {
     acceptances: Acceptances,
     /// The differences that are not accepted yet, with their requests' methods and paths.
     pending: Vec<(Difference, Request)>,
-    accepted: u64,
+    /// How many differences a quorum has accepted.
+    pub(super) accepted: u64,
 }
 
 impl Differences {
     pub(super) fn new(policy: &Policy) -> Self {
         Self { acceptances: Acceptances::new(policy.clone()), pending: Vec::new(), accepted: 0 }
-    }
-
-    /// Returns how many differences a quorum has accepted.
-    pub(super) fn accepted(&self) -> u64 {
-        self.accepted
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -30,7 +30,8 @@ pub(crate) struct DataFolder {
     uncertified: u64,
     /// The slot of the snapshot that was checked.
     snapshot: Option<Slot>,
-    service: Option<String>,
+    /// The service, if the folder is a backup or is next to its replica's configuration.
+    pub(crate) service: Option<String>,
 }
 
 /// Reads `service` from the configuration next to this log's data folder. Without it, the audit
@@ -77,25 +78,14 @@ impl DataFolder {
             }
         }
         let reason = foreign.map_or_else(String::new, |error| error.to_string());
-        Err(Finding { index: None, code: "foreign-data", reason }.into())
-    }
-
-    /// Sets the service, which a backup's manifest names.
-    pub(crate) fn set_service(&mut self, service: String) {
-        self.service = Some(service);
-    }
-
-    /// Returns the service, if the folder is a backup or is next to its replica's configuration.
-    pub(super) fn service(&self) -> Option<String> {
-        self.service.clone()
+        Err(Finding::new("foreign-data", reason).into())
     }
 
     /// Returns the newest certified head.
     pub(super) fn head(&mut self, policy: &Policy) -> AuditResult<Witnessed> {
         let newest = self.reader.newest_certificate().map_err(log_error)?;
         let Some(certificate) = newest else {
-            let reason = "the folder holds no certified head".to_owned();
-            return Err(Finding { index: None, code: "audit-head", reason }.into());
+            return Err(Finding::new("audit-head", "the folder holds no certified head").into());
         };
         let size = self.reader.size();
         check_certificate(policy, &certificate, certificate.head.size.saturating_sub(1))?;
@@ -116,14 +106,13 @@ impl DataFolder {
         let loaded = snapshots.newest().map_err(snapshot_error)?;
         if let Some(damage) = loaded.warnings.first() {
             let reason = format!("{} is damaged: {}", damage.file, damage.reason);
-            return Err(Finding { index: None, code: "corrupt-snapshot", reason }.into());
+            return Err(Finding::new("corrupt-snapshot", reason).into());
         }
         let Some(stored) = loaded.snapshot else { return Ok(None) };
         let chunks = stored.all_chunks().map_err(snapshot_error)?;
-        let corrupt = |reason: String| Finding { index: None, code: "corrupt-snapshot", reason };
         let Snapshot { certificate, frontier, mut service, mut replay, signatures } =
             Snapshot::read(stored.manifest(), &chunks)
-                .map_err(|error| corrupt(error.to_string()))?;
+                .map_err(|error| Finding::new("corrupt-snapshot", error))?;
         let last = certificate.head.size.saturating_sub(1);
         check_certificate(policy, &certificate, last)?;
         let record = &certificate.record;
@@ -131,8 +120,8 @@ impl DataFolder {
             let reason = "the snapshot's frontier does not match its head";
             return Err(Finding::at(last, "audit-state", reason).into());
         }
-        let sealed = signatures.seal(&replay.root());
-        if (service.root(), sealed) != (record.service, record.replay) {
+        let replay_root = signatures.seal(&replay.root());
+        if (service.root(), replay_root) != (record.service, record.replay) {
             let reason = "the snapshot's state does not have the roots that were certified";
             return Err(Finding::at(last, "audit-state", reason).into());
         }
@@ -245,7 +234,7 @@ fn snapshot_error(error: SnapshotError) -> AuditError {
         SnapshotError::Disk(_) | SnapshotError::FsyncFailed { .. } | SnapshotError::TooLarge => {
             Failure::failed(error.code(), &error).into()
         }
-        _ => Finding { index: None, code: error.code(), reason: error.to_string() }.into(),
+        _ => Finding::new(error.code(), &error).into(),
     }
 }
 
@@ -264,10 +253,10 @@ fn log_error(error: LogError) -> AuditError {
         LogError::Corrupt { file, record, .. } => {
             // The records of this file are certificates, not entries.
             let index = (!file.contains("certificates")).then_some(Index(*record));
-            Finding { index, code: error.code(), reason: error.to_string() }.into()
+            Finding { index, ..Finding::new(error.code(), &error) }.into()
         }
         LogError::Version { .. } | LogError::Foreign { .. } => {
-            Finding { index: None, code: error.code(), reason: error.to_string() }.into()
+            Finding::new(error.code(), &error).into()
         }
         _ => Failure::failed(error.code(), &error).into(),
     }

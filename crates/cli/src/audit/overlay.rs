@@ -5,10 +5,11 @@
 //! overlay was created, and all writes stay in memory.
 
 use quorate_ledger::{Disk, DiskError, FileDisk};
+use quorate_system::locked;
 use std::{
     collections::BTreeMap,
     io,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 /// An underlying folder, plus the writes that are kept in memory.
@@ -30,18 +31,11 @@ struct OverlayFile {
 impl Overlay {
     /// Creates an overlay in which the folder's files keep their current lengths.
     pub(super) fn new(base: FileDisk) -> Result<Self, DiskError> {
-        let files = base
-            .list()?
-            .into_iter()
-            .map(|(name, base_length)| {
-                (name.clone(), OverlayFile { name, base_length, tail: Vec::new() })
-            })
-            .collect();
+        let mut files = BTreeMap::new();
+        for (name, base_length) in base.list()? {
+            files.insert(name.clone(), OverlayFile { name, base_length, tail: Vec::new() });
+        }
         Ok(Self { base, files: Arc::new(Mutex::new(files)) })
-    }
-
-    fn with_files<T>(&self, action: impl FnOnce(&mut BTreeMap<String, OverlayFile>) -> T) -> T {
-        action(&mut self.files.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -51,9 +45,7 @@ fn missing(operation: &'static str, file: &str) -> DiskError {
 
 impl Disk for Overlay {
     fn append(&self, file: &str, bytes: &[u8]) -> Result<(), DiskError> {
-        self.with_files(|files| {
-            files.entry(file.to_owned()).or_default().tail.extend_from_slice(bytes);
-        });
+        locked(&self.files).entry(file.to_owned()).or_default().tail.extend_from_slice(bytes);
         Ok(())
     }
 
@@ -62,16 +54,15 @@ impl Disk for Overlay {
     }
 
     fn read(&self, file: &str, offset: u64, out: &mut [u8]) -> Result<usize, DiskError> {
-        let (name, base_length, from_tail) = self
-            .with_files(|files| {
-                let OverlayFile { name, base_length, tail } = files.get(file)?;
-                let skipped = usize::try_from(offset.saturating_sub(*base_length)).ok()?;
-                let end = usize::try_from((offset + out.len() as u64).saturating_sub(*base_length))
-                    .ok()?;
-                let part = tail.get(skipped.min(tail.len())..end.min(tail.len()));
-                Some((name.clone(), *base_length, part.unwrap_or_default().to_vec()))
-            })
-            .ok_or_else(|| missing("read", file))?;
+        let look_up = || {
+            let files = locked(&self.files);
+            let OverlayFile { name, base_length, tail } = files.get(file)?;
+            let in_tail = |at: u64| usize::try_from(at.saturating_sub(*base_length)).ok();
+            let (start, end) = (in_tail(offset)?, in_tail(offset + out.len() as u64)?);
+            let part = tail.get(start.min(tail.len())..end.min(tail.len()));
+            Some((name.clone(), *base_length, part.unwrap_or_default().to_vec()))
+        };
+        let (name, base_length, from_tail) = look_up().ok_or_else(|| missing("read", file))?;
         let base_bytes = usize::try_from(base_length.saturating_sub(offset)).unwrap_or(usize::MAX);
         let base_bytes = base_bytes.min(out.len());
         let mut read = 0;
@@ -88,14 +79,12 @@ impl Disk for Overlay {
     }
 
     fn truncate(&self, file: &str, length: u64) -> Result<(), DiskError> {
-        self.with_files(|files| {
-            let file = files.get_mut(file).ok_or_else(|| missing("truncate", file))?;
-            let tail =
-                usize::try_from(length.saturating_sub(file.base_length)).unwrap_or(usize::MAX);
-            file.tail.truncate(tail);
-            file.base_length = file.base_length.min(length);
-            Ok(())
-        })
+        let mut files = locked(&self.files);
+        let file = files.get_mut(file).ok_or_else(|| missing("truncate", file))?;
+        let tail = usize::try_from(length.saturating_sub(file.base_length)).unwrap_or(usize::MAX);
+        file.tail.truncate(tail);
+        file.base_length = file.base_length.min(length);
+        Ok(())
     }
 
     /// Does nothing, because the overlay uses no disk space.
@@ -104,22 +93,19 @@ impl Disk for Overlay {
     }
 
     fn list(&self) -> Result<Vec<(String, u64)>, DiskError> {
-        Ok(self.with_files(|files| {
-            let length = |file: &OverlayFile| file.base_length + file.tail.len() as u64;
-            files.iter().map(|(name, file)| (name.clone(), length(file))).collect()
-        }))
+        let length = |file: &OverlayFile| file.base_length + file.tail.len() as u64;
+        Ok(locked(&self.files).iter().map(|(name, file)| (name.clone(), length(file))).collect())
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        self.with_files(|files| {
-            let file = files.remove(from).ok_or_else(|| missing("rename", from))?;
-            files.insert(to.to_owned(), file);
-            Ok(())
-        })
+        let mut files = locked(&self.files);
+        let file = files.remove(from).ok_or_else(|| missing("rename", from))?;
+        files.insert(to.to_owned(), file);
+        Ok(())
     }
 
     fn remove(&self, file: &str) -> Result<(), DiskError> {
-        self.with_files(|files| files.remove(file)).map(drop).ok_or_else(|| missing("remove", file))
+        locked(&self.files).remove(file).map(drop).ok_or_else(|| missing("remove", file))
     }
 }
 

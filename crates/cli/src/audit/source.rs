@@ -78,7 +78,7 @@ impl LogSource {
                 let document: serde_json::Value = serde_json::from_slice(&page.body).ok()?;
                 document.get("service")?.as_str().map(str::to_owned)
             }
-            Self::Folder(folder) => folder.service(),
+            Self::Folder(folder) => folder.service.clone(),
         }
     }
 
@@ -173,10 +173,8 @@ pub(crate) struct GatewaySource {
 impl GatewaySource {
     async fn head(&self, policy: &Policy) -> AuditResult<Witnessed> {
         let bytes = self.fetch_published("log/checkpoint", 0).await?;
-        let invalid = |code, reason: &dyn std::fmt::Display| Finding {
-            index: None,
-            code,
-            reason: format!("the newest head: {reason}"),
+        let invalid = |code: &'static str, reason: &dyn std::fmt::Display| {
+            Finding::new(code, format!("the newest head: {reason}"))
         };
         let text = parse_utf8(bytes, 0)?;
         let checkpoint = Checkpoint::parse(&text).map_err(|error| invalid(error.code(), &error))?;

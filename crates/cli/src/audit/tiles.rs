@@ -8,15 +8,10 @@ use quorate_types::Digest;
 /// The partial tile of each level, and the full tiles that have not been compared yet.
 #[derive(Default)]
 pub(super) struct TileChecker {
-    levels: Vec<Level>,
+    levels: Vec<Tile>,
     full: Vec<Tile>,
-    compared: u64,
-}
-
-#[derive(Default)]
-struct Level {
-    n: u64,
-    hashes: Vec<Digest>,
+    /// How many tiles were compared.
+    pub(super) compared: u64,
 }
 
 struct Tile {
@@ -37,7 +32,7 @@ impl TileChecker {
         for level in 0..8_u8 {
             let position = usize::from(level);
             if self.levels.len() == position {
-                self.levels.push(Level::default());
+                self.levels.push(Tile { level, n: 0, hashes: Vec::new() });
             }
             let Some(current) = self.levels.get_mut(position) else { return };
             current.hashes.push(hash);
@@ -58,24 +53,14 @@ impl TileChecker {
         source: &mut LogSource,
         at_end: bool,
     ) -> AuditResult<()> {
-        for tile in std::mem::take(&mut self.full) {
-            self.compare_tile(source, &tile).await?;
+        let mut tiles = std::mem::take(&mut self.full);
+        if at_end {
+            tiles.extend(self.levels.drain(..).filter(|tile| !tile.hashes.is_empty()));
         }
-        if !at_end {
-            return Ok(());
-        }
-        for (level, current) in (0..).zip(std::mem::take(&mut self.levels)) {
-            if !current.hashes.is_empty() {
-                let tile = Tile { level, n: current.n, hashes: current.hashes };
-                self.compare_tile(source, &tile).await?;
-            }
+        for tile in &tiles {
+            self.compare_tile(source, tile).await?;
         }
         Ok(())
-    }
-
-    /// Returns how many tiles were compared.
-    pub(super) fn compared(&self) -> u64 {
-        self.compared
     }
 
     async fn compare_tile(&mut self, source: &mut LogSource, tile: &Tile) -> AuditResult<()> {

@@ -152,7 +152,7 @@ impl FreshInstance {
             }
             _ => url.clone(),
         };
-        Ok((executed, self.differences.accepted()))
+        Ok((executed, self.differences.accepted))
     }
 
     /// Replays an entry's request and compares the response. Skips requests that the cluster's

@@ -205,7 +205,10 @@ impl<'a> LogWalk<'a> {
             let exchange = exchange
                 .as_ref()
                 .ok_or_else(|| Finding::at(index, "audit-exchange", "its exchange is missing"))?;
-            self.check_exchange(index, &digest, exchange)?;
+            check_exchange(self.policy, &digest, exchange)
+                .map_err(|reason| Finding::at(index, "audit-exchange", reason))?;
+            self.summary.exchanges += 1;
+            self.acceptances.read(Index(index), exchange);
         }
         let leaf = entry.leaf();
         self.frontier.push(leaf);
@@ -247,19 +250,6 @@ impl<'a> LogWalk<'a> {
             }
             _ => Ok(()),
         }
-    }
-
-    fn check_exchange(
-        &mut self,
-        index: u64,
-        digest: &Digest,
-        exchange: &Exchange,
-    ) -> Result<(), Finding> {
-        check_exchange(self.policy, digest, exchange)
-            .map_err(|reason| Finding::at(index, "audit-exchange", reason))?;
-        self.summary.exchanges += 1;
-        self.acceptances.read(Index(index), exchange);
-        Ok(())
     }
 
     /// Closes the open slot: executes it again, and checks its head. `engine` is the digest of the
@@ -384,30 +374,26 @@ impl<'a> LogWalk<'a> {
 
     pub(super) fn finish(self) -> WalkSummary {
         let acceptances = differences::notes(&self.acceptances);
-        WalkSummary { tiles: self.tiles.compared(), acceptances, ..self.summary }
+        WalkSummary { tiles: self.tiles.compared, acceptances, ..self.summary }
     }
 }
 
-/// Checks that `digest` is the digest of this exchange.
-///
-/// # Errors
-/// The mismatch, in one sentence.
+/// Checks that `digest` is the digest of this exchange. The error describes the mismatch.
 pub(crate) fn check_exchange(
     policy: &Policy,
     digest: &Digest,
     exchange: &Exchange,
 ) -> Result<(), String> {
     let Exchange { request, response } = exchange;
-    let invalid = |reason: &dyn std::fmt::Display| reason.to_string();
     let coverage = match response.field("quorate-covers") {
-        Some(value) => Coverage::parse(value).map_err(|error| invalid(&error))?,
+        Some(value) => Coverage::parse(value).map_err(|error| error.to_string())?,
         None => Coverage::default(),
     };
     let base = exchange_base(&policy.origin().name, request, response, &coverage)
-        .map_err(|error| invalid(&error))?;
+        .map_err(|error| error.to_string())?;
     match exchange_digest(&request.salt, &base) == *digest {
         true => Ok(()),
-        false => Err(invalid(&"the exchange does not match its entry's digest")),
+        false => Err("the exchange does not match its entry's digest".to_owned()),
     }
 }
 

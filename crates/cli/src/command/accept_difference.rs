@@ -2,20 +2,16 @@
 
 use crate::{
     Console, Exit, Failure,
-    operations::{TargetReplicas, post},
+    operations::{TargetArguments, TargetReplicas, post},
     runtime::block_on,
     status,
-    trust::CacertArgument,
 };
 use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::{DifferenceStatus, NewAcceptance, RecordedAcceptance, Status};
 use quorate_node::sign_acceptance;
 use quorate_replica::difference::Parts;
 use serde_json::json;
-use std::{
-    path::PathBuf,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 /// How long the command waits for the replay that follows an acceptance.
@@ -49,14 +45,8 @@ pub(crate) struct AcceptDifference {
     /// Limit --later to paths with this prefix
     #[arg(long, value_name = "PREFIX", requires = "later")]
     path: Option<String>,
-    /// The quorate.toml of this organisation's replica, which runs on this machine
-    #[arg(long, value_name = "FILE", conflicts_with = "url")]
-    config: Option<PathBuf>,
     #[command(flatten)]
-    cacert: CacertArgument,
-    /// A gateway of a cluster on this machine
-    #[arg(default_value = "http://127.0.0.1:7400")]
-    url: String,
+    target: TargetArguments,
 }
 
 /// A replica whose acceptance is in the log.
@@ -83,10 +73,7 @@ impl AcceptDifference {
     /// Records the acceptance, and waits for the replay if it takes effect.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         block_on(async {
-            let target = match &self.config {
-                Some(path) => TargetReplicas::from_config(path)?,
-                None => TargetReplicas::from_cluster(&self.cacert.authorities(), &self.url).await?,
-            };
+            let target = self.target.replicas().await?;
             let mut recorded = Vec::new();
             for (endpoint, status) in reachable_replicas(&target, console).await? {
                 let acceptance = self.record(&target, endpoint, status).await?;

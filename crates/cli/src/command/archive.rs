@@ -71,15 +71,11 @@ impl Archive {
                 None => break,
             }
         }
-        let report = ArchiveReport { archive: &self.out, first, end, files };
-        if console.is_json() {
-            console.json(&report);
-        } else if report.files.is_empty() {
-            console.line(format_args!("archived: nothing new is certified from entry {first} on"));
-        } else {
-            let (last, count) = (end - 1, report.files.len());
-            console.line(format_args!("archived: entries {first} to {last}, files: {count}"));
-        }
+        let text = match files.len() {
+            0 => format!("archived: nothing new is certified from entry {first} on"),
+            count => format!("archived: entries {first} to {}, files: {count}", end - 1),
+        };
+        console.result(&ArchiveReport { archive: &self.out, first, end, files }, text);
         Ok(Exit::Done)
     }
 

@@ -56,18 +56,14 @@ impl Audit {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         match block_on(self.audit(program, console))? {
             Ok(report) => {
-                if console.is_json() {
-                    console.json(&report);
-                } else {
-                    console.line(report.text());
-                }
+                console.result(&report, report.text());
                 Ok(Exit::Done)
             }
             Err(AuditError::Failed(failure)) => {
                 Err(files::note_missing_path(&self.source, failure))
             }
             Err(AuditError::Finding(finding)) => {
-                let (index, code) = (finding.index, finding.code);
+                let (index, code) = (finding.index, &*finding.code);
                 let failure = finding.failure();
                 if console.is_json() {
                     let mut json = unverified(&failure);
@@ -133,7 +129,7 @@ impl Audit {
                 Manifest::exists_in(path).then(|| Manifest::read_and_check(path)).transpose()?;
             let mut folder = DataFolder::open(PathBuf::from(path), &policy)?;
             if let Some(manifest) = manifest {
-                folder.set_service(manifest.service);
+                folder.service = Some(manifest.service);
             }
             return Ok((policy, LogSource::Folder(Box::new(folder))));
         }

@@ -7,7 +7,7 @@ mod tally;
 
 use crate::{
     Console, Exit, Failure,
-    arguments::{parse_duration, parse_url},
+    arguments::{parse_duration, parse_endpoints},
     keys::{key_failure, signer_of},
     runtime::block_on,
     trust,
@@ -40,12 +40,8 @@ use tally::{Settings, Tally};
     request is valid for 300 s and is executed once; a repeat gets the first response.")]
 pub(crate) struct Bench {
     /// The gateways, separated by commas; connections are spread across them
-    #[arg(
-        long,
-        value_name = "URL,..",
-        value_delimiter = ',',
-        default_value = "http://127.0.0.1:7400"
-    )]
+    #[arg(long, value_name = "URL,..", value_delimiter = ',')]
+    #[arg(default_value = "http://127.0.0.1:7400")]
     target: Vec<String>,
     /// The number of connections; each sends one request at a time
     #[arg(long, short, value_name = "C", default_value_t = 10)]
@@ -106,8 +102,7 @@ pub(crate) struct Bench {
 
 impl Bench {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        let targets = self.target.iter().map(|url| Ok(parse_url(url)?.endpoint));
-        let targets = targets.collect::<Result<Vec<_>, _>>()?;
+        let targets = parse_endpoints(&self.target)?;
         block_on(self.measure(targets, console))?
     }
 
@@ -155,11 +150,7 @@ impl Bench {
             sign: self.sign,
         };
         let report = tally.report(&settings);
-        if console.is_json() {
-            console.json(&report);
-        } else {
-            console.line(report.text().trim_end());
-        }
+        console.result(&report, report.text().trim_end());
         match (report.unverified, report.requests) {
             (1.., _) => Err(Failure::not_verified(
                 "bench-not-verified",
@@ -195,13 +186,8 @@ impl Bench {
         };
         let mut seed = [0; 16];
         getrandom::fill(&mut seed).map_err(|error| Failure::failed("no-randomness", error))?;
-        Load::new(
-            &load::Template { method: &self.method, path: &self.path, body },
-            policy,
-            signer,
-            self.verify,
-            u128::from_be_bytes(seed),
-        )
+        let template = load::Template { method: &self.method, path: &self.path, body };
+        Load::new(&template, policy, signer, self.verify, u128::from_be_bytes(seed))
     }
 }
 

@@ -4,7 +4,7 @@ mod layer2;
 
 use crate::{
     Console, Exit, Failure,
-    arguments::parse_url,
+    arguments::{parse_endpoints, parse_url},
     files,
     http::TIMEOUT_PER_MEBIBYTE,
     keys,
@@ -24,8 +24,7 @@ use quorate_proof::{
 };
 use serde::Serialize;
 use std::{
-    fs,
-    io::{IsTerminal as _, Read as _},
+    io::IsTerminal as _,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -123,10 +122,7 @@ impl Curl {
 
     async fn request(&self, url: &Url, call: Call, console: &Console) -> Result<Exit, Failure> {
         let trusted = self.policy.find(&url.endpoint).await?;
-        let mut endpoints = vec![url.endpoint.clone()];
-        for also in &self.also {
-            endpoints.push(parse_url(also)?.endpoint);
-        }
+        let endpoints = [vec![url.endpoint.clone()], parse_endpoints(&self.also)?].concat();
         let deadline = self.deadline(call.body.len());
         let authorities = self.policy.authorities();
         let options = Options { http2: self.http2, authorities, deadline, ..Options::default() };
@@ -348,15 +344,7 @@ impl Curl {
 /// Returns the bytes of a data argument: the text itself, or the file that `@FILE` names.
 fn read_data(data: &str, drop_line_ends: bool) -> Result<Vec<u8>, Failure> {
     let Some(file) = data.strip_prefix('@') else { return Ok(data.as_bytes().to_vec()) };
-    let path = Path::new(file);
-    let mut bytes = if file == "-" {
-        let mut bytes = Vec::new();
-        let read = std::io::stdin().lock().read_to_end(&mut bytes);
-        read.map_err(|error| Failure::file(path, &error))?;
-        bytes
-    } else {
-        fs::read(path).map_err(|error| Failure::file(path, &error))?
-    };
+    let mut bytes = files::read_input(Path::new(file), u64::MAX)?;
     if drop_line_ends {
         bytes.retain(|byte| !matches!(byte, b'\r' | b'\n' | 0));
     }

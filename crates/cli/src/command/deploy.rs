@@ -3,10 +3,9 @@
 use crate::{
     Console, Exit, Failure,
     files::canonical_folder,
-    operations::{TargetReplicas, post},
+    operations::{TargetArguments, TargetReplicas, post},
     runtime::block_on,
     status::{self, acceptances_text},
-    trust::CacertArgument,
 };
 use quorate_client::{Authorities, Endpoint};
 use quorate_config::START_WAIT_MS_MAX;
@@ -52,14 +51,8 @@ pub(crate) struct Deploy {
     #[arg(long, value_name = "MS")]
     #[arg(value_parser = clap::value_parser!(u64).range(..=START_WAIT_MS_MAX))]
     start_wait_ms: Option<u64>,
-    /// The quorate.toml of this organisation's replica, which runs on this machine
-    #[arg(long, value_name = "FILE", conflicts_with = "url")]
-    config: Option<PathBuf>,
     #[command(flatten)]
-    cacert: CacertArgument,
-    /// A gateway of a cluster on this machine
-    #[arg(default_value = "http://127.0.0.1:7400")]
-    url: String,
+    target: TargetArguments,
 }
 
 /// The state of a deployment.
@@ -76,10 +69,7 @@ impl Deploy {
     /// Proposes the version, or accepts it.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         block_on(async {
-            let target = match &self.config {
-                Some(path) => TargetReplicas::from_config(path)?,
-                None => TargetReplicas::from_cluster(&self.cacert.authorities(), &self.url).await?,
-            };
+            let target = self.target.replicas().await?;
             let default_files = target.keys.is_none().then_some(Path::new("."));
             let request = NewVersion {
                 run: self.run.clone(),
@@ -254,24 +244,18 @@ fn runs_version(status: &Status, version: &str) -> bool {
 
 fn print_progress(console: &Console, version: &str, progress: &Progress) {
     match progress {
-        Progress::Running(decided) if console.is_json() => {
-            console.json(&json!({ "version": version, "running": true, "decided": decided }));
-        }
-        Progress::AwaitingQuorum(status) if console.is_json() => {
-            console.json(&json!({
-                "version": version, "running": false, "accepted": status.accepted,
-                "needed": status.needed,
-            }));
-        }
-        Progress::StoredForReplay if console.is_json() => {
-            console.json(&json!({ "version": version, "running": false, "taken_in": true }));
+        Progress::Running(decided) => {
+            let json = json!({ "version": version, "running": true, "decided": decided });
+            console.result(&json, format_args!("running   decided by entry {decided}"));
         }
         Progress::StoredForReplay => {
-            console.line("stored, to replay the requests that this version executed")
+            let json = json!({ "version": version, "running": false, "taken_in": true });
+            console.result(&json, "stored, to replay the requests that this version executed");
         }
-        Progress::Running(decided) => {
-            console.line(format_args!("running   decided by entry {decided}"));
-        }
+        Progress::AwaitingQuorum(status) if console.is_json() => console.json(&json!({
+            "version": version, "running": false, "accepted": status.accepted,
+            "needed": status.needed,
+        })),
         Progress::AwaitingQuorum(status) => {
             console.line(format_args!("accepted  {}", acceptances_text(status)));
             console.note(

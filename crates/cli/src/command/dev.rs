@@ -107,7 +107,7 @@ type Processes = (Vec<Replica>, Vec<layer2::LocalSequencer>);
 impl Dev {
     /// Runs the cluster until a signal stops it.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
-        if self.session.is_enabled() {
+        if self.session.session {
             return session::run(&self, console);
         }
         let folder = StateFolder::open(self.dir.as_deref())?;
@@ -209,7 +209,7 @@ impl Dev {
             dir: dir.to_owned(),
             engine: self.engine.clone().unwrap_or_else(|| "pbft".to_owned()),
             service: setup::service_for(program, self.service.clone())?,
-            program: self.program.choice(Some(Path::new(".")))?,
+            program: self.program.spec(Some(Path::new(".")))?,
             port: self.port.unwrap_or(7400),
             hosts: Vec::new(),
             name: self.name.clone().unwrap_or_else(|| "dev.localhost".to_owned()),
@@ -240,10 +240,8 @@ impl Dev {
             Ok(Replica { path, config })
         };
         let first = load(0)?;
-        first
-            .config
-            .service(program.services())
-            .map_err(|error| Failure::config(&first.path, &error))?;
+        let service = first.config.service(program.services());
+        service.map_err(|error| Failure::config(&first.path, &error))?;
         let n = u16::try_from(first.config.committee().n()).unwrap_or(u16::MAX);
         self.check_resumed(&first.config, n, dir)?;
         let others = (1..n).map(load).collect::<Result<Vec<_>, Failure>>()?;
@@ -258,9 +256,7 @@ impl Dev {
 
     /// Returns `--service` with this replica's number filled in.
     fn service_of(&self, replica: u16) -> Option<String> {
-        self.service
-            .as_ref()
-            .map(|service| service.replace(REPLICA_PLACEHOLDER, &replica.to_string()))
+        Some(self.service.as_ref()?.replace(REPLICA_PLACEHOLDER, &replica.to_string()))
     }
 
     /// Rejects options that differ from an existing cluster's settings, rather than ignoring them.
@@ -279,17 +275,11 @@ impl Dev {
             ),
             ("--port", self.port.is_some_and(|port| port != file.listen.gateway.port())),
         ];
-        match differs.iter().find(|(_, differs)| *differs) {
-            None => Ok(()),
-            Some((option, _)) => Err(Failure::usage(
-                "dev-other-settings",
-                format_args!(
-                    "the cluster in {} was created with a different {option}",
-                    dir.display()
-                ),
-            )
-            .hint("omit the option, or choose another --dir")),
-        }
+        let Some((option, _)) = differs.iter().find(|(_, differs)| *differs) else { return Ok(()) };
+        let message =
+            format!("the cluster in {} was created with a different {option}", dir.display());
+        Err(Failure::usage("dev-other-settings", message)
+            .hint("omit the option, or choose another --dir"))
     }
 }
 
@@ -302,12 +292,8 @@ impl StateFolder {
         fs::create_dir_all(&path).map_err(|error| Failure::file(&path, &error))?;
         let path = path.canonicalize().map_err(|error| Failure::file(&path, &error))?;
         let lock = path.join("dev.lock");
-        let file = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(&lock)
-            .map_err(|error| Failure::file(&lock, &error))?;
+        let file = OpenOptions::new().create(true).truncate(false).write(true).open(&lock);
+        let file = file.map_err(|error| Failure::file(&lock, &error))?;
         flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|_| {
             let message = format!("another quorate dev is running in {}", path.display());
             Failure::failed("dev-running", message).hint("stop that one, or choose another --dir")
@@ -323,10 +309,8 @@ fn pin_policy(
     sequencers: &[layer2::LocalSequencer],
     console: &Console,
 ) -> Vec<HeldPin> {
-    let of_replicas = replicas.iter().map(|Replica { config, .. }| {
-        let url = config.members()[config.me().position()].gateway.clone();
-        (url, config.file().listen.gateway.port())
-    });
+    let of_replicas =
+        replicas.iter().map(|it| (it.gateway_url(), it.config.file().listen.gateway.port()));
     let of_sequencers = sequencers.iter().map(|it| (it.gateway.to_string(), it.gateway.port()));
     let gateways = of_replicas.zip(replicas).chain(of_sequencers.zip(replicas));
     let mut held = Vec::new();
@@ -360,11 +344,7 @@ async fn print_ready(
 ) {
     while let Some(ReadyReport { json, text }) = ready.recv().await {
         layer2::wait_until_ready(sequencers).await;
-        if console.is_json() {
-            console.json(&json);
-        } else {
-            console.line(text);
-        }
+        console.result(&json, text);
     }
 }
 
@@ -376,14 +356,9 @@ impl ReadyReport {
         replicas: &[(&Replica, u32)],
         sequencers: &[layer2::SequencerReport],
     ) -> Self {
-        let member =
-            |replica: &Replica| replica.config.members()[replica.config.me().position()].clone();
-        let gateways: Vec<_> =
-            replicas.iter().map(|(replica, _)| member(replica).gateway).collect();
-        let operations: Vec<_> = replicas
-            .iter()
-            .map(|(replica, _)| format!("http://{}", replica.config.file().listen.operations))
-            .collect();
+        let gateways: Vec<_> = replicas.iter().map(|(replica, _)| replica.gateway_url()).collect();
+        let operations = replicas.iter().map(|(it, _)| format!("http://{}", it.operations()));
+        let operations: Vec<_> = operations.collect();
         let replica_json = |(replica, pid): &(&Replica, u32)| {
             let service = &replica.config.file().service;
             json!({ "id": replica.id(), "pid": pid, "dir": replica.dir(), "service": service })
@@ -399,21 +374,7 @@ impl ReadyReport {
         if !sequencers.is_empty() {
             json["sequencers"] = json!(sequencers);
         }
-        let text =
-            Self::text(program, folder, policy, replicas, &gateways, &operations, sequencers);
-        Self { json, text }
-    }
-
-    fn text(
-        program: &Program,
-        folder: &StateFolder,
-        policy: &Path,
-        replicas: &[(&Replica, u32)],
-        gateways: &[String],
-        operations: &[String],
-        sequencers: &[layer2::SequencerReport],
-    ) -> String {
-        let Some((first, _)) = replicas.first() else { return String::new() };
+        let Some((first, _)) = replicas.first() else { return Self { json, text: String::new() } };
         let file = first.config.file();
         let pids = replicas.iter().map(|(_, pid)| *pid).chain(sequencers.iter().map(|it| it.pid));
         let pids: Vec<_> = pids.map(|pid| pid.to_string()).collect();
@@ -424,7 +385,7 @@ impl ReadyReport {
             "cart" => "cart/items",
             _ => "",
         };
-        format!(
+        let text = format!(
             "ready: {} replicas of {} under {}\n{}{}\
              gateways   {}\n\
              operations {}\n\
@@ -448,23 +409,18 @@ impl ReadyReport {
             if file.service == "kv" { "-X PUT -d hello " } else { "" },
             example_gateway.map_or(String::new(), |gateway| format!("{gateway}/{path}")),
             if folder.temporary { ", which also removes all state" } else { "" },
-        )
+        );
+        Self { json, text }
     }
 }
 
 fn print_died(console: &Console, id: u16, pid: u32, reason: &str, restart: bool) {
-    if console.is_json() {
-        console.json(&json!({ "event": "died", "id": id, "pid": pid, "reason": reason }));
-        return;
-    }
+    let json = json!({ "event": "died", "id": id, "pid": pid, "reason": reason });
     let suffix = if restart { "; starting it again in 3 s" } else { "" };
-    console.line(format_args!("r{id} (process {pid}) died: {reason}{suffix}"));
+    console.result(&json, format_args!("r{id} (process {pid}) died: {reason}{suffix}"));
 }
 
 fn print_restarted(console: &Console, id: u16, pid: u32) {
-    if console.is_json() {
-        console.json(&json!({ "event": "restarted", "id": id, "pid": pid }));
-        return;
-    }
-    console.line(format_args!("r{id} was started again (process {pid})"));
+    let json = json!({ "event": "restarted", "id": id, "pid": pid });
+    console.result(&json, format_args!("r{id} was started again (process {pid})"));
 }

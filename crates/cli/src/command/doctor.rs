@@ -17,11 +17,11 @@ mod report;
 
 use crate::{
     Console, Exit, Failure,
+    files::load_config,
     runtime::{block_on, stop_signal},
     setup::ProgramArguments,
 };
 use instances::{Launcher, Service};
-use quorate_config::Config;
 use quorate_host::CallRules;
 use quorate_system::clock::wall_clock;
 use quorate_types::Request;
@@ -92,7 +92,7 @@ impl Doctor {
 
 impl Determinism {
     fn run(self, console: &Console) -> Result<Exit, Failure> {
-        let service = match (self.program.choice(Some(Path::new(".")))?, &self.service) {
+        let service = match (self.program.spec(Some(Path::new(".")))?, &self.service) {
             (Some(program), _) => Service::Managed(program),
             (None, service) => Service::parse(service.as_deref().unwrap_or_default())?,
         };
@@ -129,15 +129,11 @@ impl Determinism {
     fn rules(&self) -> Result<CallRules, Failure> {
         let mut rules = match &self.config {
             None => instances::default_rules(self.service.is_none()),
-            Some(path) => {
-                let config = Config::load(path).map_err(|error| Failure::config(path, &error))?;
-                config.instance_rules().ok_or_else(|| {
-                    let name = path.display();
-                    let message = format!("{name} configures no service instance");
-                    Failure::usage("doctor-config", message)
-                        .hint("use the configuration of a replica whose `service` is a URL")
-                })?
-            }
+            Some(path) => load_config(path)?.instance_rules().ok_or_else(|| {
+                let message = format!("{} configures no service instance", path.display());
+                Failure::usage("doctor-config", message)
+                    .hint("use the configuration of a replica whose `service` is a URL")
+            })?,
         };
         if let Some(milliseconds) = self.call_timeout {
             rules.call_timeout = Duration::from_millis(milliseconds);

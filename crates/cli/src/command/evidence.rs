@@ -3,8 +3,7 @@
 
 mod accuse;
 
-use crate::{Console, Exit, Failure};
-use quorate_config::Config;
+use crate::{Console, Exit, Failure, files::load_config};
 use quorate_node::{EvidenceFile, evidence_in};
 use serde_json::json;
 use std::path::PathBuf;
@@ -72,9 +71,7 @@ impl Evidence {
 
 impl Source {
     fn evidence(&self) -> Result<Vec<EvidenceFile>, Failure> {
-        let config =
-            Config::load(&self.config).map_err(|error| Failure::config(&self.config, &error))?;
-        let data = config.data();
+        let data = load_config(&self.config)?.data();
         evidence_in(&data).map_err(|error| Failure::file(&data, &error))
     }
 }
@@ -105,20 +102,8 @@ fn acknowledge(replica: u16, files: Vec<EvidenceFile>, console: &Console) -> Res
 
 fn show(file: &EvidenceFile, console: &Console) {
     let EvidenceFile { path, divergent, acknowledged } = file;
-    if console.is_json() {
-        console.json(&json!({
-            "id": divergent.id,
-            "charge": file.charge(),
-            "acknowledged": acknowledged,
-            "file": path,
-        }));
-        return;
-    }
+    let (id, charge) = (divergent.id, file.charge());
+    let json = json!({ "id": id, "charge": charge, "acknowledged": acknowledged, "file": path });
     let state = if *acknowledged { "acknowledged" } else { "NEW" };
-    console.line(format_args!(
-        "r{:<4} {:<16} {state:<13} {}",
-        divergent.id,
-        file.charge(),
-        path.display()
-    ));
+    console.result(&json, format_args!("r{id:<4} {charge:<16} {state:<13} {}", path.display()));
 }

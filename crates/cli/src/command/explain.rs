@@ -34,11 +34,8 @@ impl Explain {
         let all = explanations();
         let Some(code) = self.code else {
             for entry in &all {
-                if console.is_json() {
-                    console.json(&entry.json());
-                } else {
-                    console.line(format_args!("{:<28} {}", entry.name, entry.summary()));
-                }
+                console
+                    .result(&entry.json(), format_args!("{:<28} {}", entry.name, entry.summary()));
             }
             return Ok(Exit::Done);
         };
@@ -49,17 +46,9 @@ impl Explain {
             let message = format!("there is no error code `{name}`");
             return Err(Failure::usage("code-unknown", message).hint(hint));
         };
-        if console.is_json() {
-            console.json(&explanation.json());
-        } else {
-            let status =
-                explanation.status.map_or_else(String::new, |status| format!(" (status {status})"));
-            console.line(format_args!(
-                "{}{status}\n\n{}",
-                explanation.name,
-                wrap(&explanation.paragraphs.join("\n\n"), 88)
-            ));
-        }
+        let status = explanation.status.map_or_else(String::new, |it| format!(" (status {it})"));
+        let text = wrap(&explanation.paragraphs.join("\n\n"), 88);
+        console.result(&explanation.json(), format_args!("{name}{status}\n\n{text}"));
         Ok(Exit::Done)
     }
 }

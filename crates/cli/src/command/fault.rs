@@ -134,16 +134,11 @@ impl Target {
     }
 
     fn print(&self, console: &Console, fault: Option<Fault>) {
-        if console.is_json() {
-            console.json(&serde_json::json!({ "replica": self.replica, "fault": fault }));
-            return;
-        }
-        match fault {
-            Some(fault) => {
-                console.line(format_args!("r{} is faulty now: {}", self.replica, describe(fault)));
-            }
-            None => console.line(format_args!("r{} is correct again", self.replica)),
-        }
+        let text = match fault {
+            Some(fault) => format!("r{} is faulty now: {}", self.replica, describe(fault)),
+            None => format!("r{} is correct again", self.replica),
+        };
+        console.result(&serde_json::json!({ "replica": self.replica, "fault": fault }), text);
     }
 }
 

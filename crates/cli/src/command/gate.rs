@@ -3,7 +3,7 @@
 use crate::{
     Console, Exit, Failure,
     log::LogArgument,
-    runtime::end_signal,
+    runtime::{end_signal, multi_threaded},
     session::{
         TlsArguments, gate_failure, parse_database, print_incident, read_public_keys, serve_metrics,
     },
@@ -90,9 +90,7 @@ impl Gate {
             idle_timeout: Duration::from_secs(self.idle_time),
         };
         let _log = self.log.start(console.is_json())?;
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| Failure::failed("runtime", error))?;
-        runtime.block_on(async {
+        multi_threaded()?.block_on(async {
             let stop = end_signal()?;
             options.tls = self.certificate.load()?;
             let upstream = options.upstream.to_string();

@@ -62,7 +62,7 @@ impl Init {
             dir: self.dir,
             engine: self.engine,
             service,
-            program: self.program.choice(None)?,
+            program: self.program.spec(None)?,
             port: self.port,
             hosts: self.host,
             name: self.name,

@@ -42,11 +42,8 @@ impl Keygen {
             .map_err(as_key_io)?;
         let public =
             if self.counter { key.public().to_string() } else { STANDARD.encode(key.public().0) };
-        if console.is_json() {
-            console.json(&serde_json::json!({ "file": self.file, "public": public }));
-        } else {
-            console.line(format_args!("{}: a {role} key, public {public}", self.file.display()));
-        }
+        let text = format!("{}: a {role} key, public {public}", self.file.display());
+        console.result(&serde_json::json!({ "file": self.file, "public": public }), text);
         Ok(Exit::Done)
     }
 
@@ -63,15 +60,9 @@ impl Keygen {
         files::create(&self.file, "keys", save).map_err(as_key_io)?;
         let PublicKeys { vote, cosign, log, tls } = keys.public();
         let named = [("vote", vote), ("cosign", cosign), ("log", log), ("tls", tls)];
-        if console.is_json() {
-            let public: BTreeMap<_, _> =
-                named.iter().map(|(name, key)| (*name, key.to_string())).collect();
-            console.json(&serde_json::json!({ "folder": self.file, "public": public }));
-            return Ok(Exit::Done);
-        }
-        for (name, key) in named {
-            console.line(format_args!("{name} = \"{key}\""));
-        }
+        let public = BTreeMap::from(named.map(|(name, key)| (name, key.to_string())));
+        let text = named.map(|(name, key)| format!("{name} = \"{key}\"")).join("\n");
+        console.result(&serde_json::json!({ "folder": self.file, "public": public }), text);
         Ok(Exit::Done)
     }
 }

@@ -32,11 +32,8 @@ impl Man {
         fs::create_dir_all(&dir).map_err(|error| Failure::file(&dir, &error))?;
         let mut written = Vec::new();
         write_pages(quorate, &dir, &mut written)?;
-        if console.is_json() {
-            console.json(&serde_json::json!({ "dir": dir, "pages": written }));
-        } else {
-            console.line(format_args!("{} pages in {}", written.len(), dir.display()));
-        }
+        let text = format!("{} pages in {}", written.len(), dir.display());
+        console.result(&serde_json::json!({ "dir": dir, "pages": written }), text);
         Ok(Exit::Done)
     }
 }

@@ -115,11 +115,7 @@ impl Show {
             .map_err(|error| Failure::failed(error.code(), error).hint("--raw shows the text"))?;
         let answers_text = answers.to_string();
         let report = PolicyReport::new(&policy, ground, &answers);
-        if console.is_json() {
-            console.json(&report);
-        } else {
-            console.line(report.text(&answers_text));
-        }
+        console.result(&report, report.text(&answers_text));
         Ok(Exit::Done)
     }
 }
@@ -146,13 +142,8 @@ impl Forget {
 }
 
 fn print_result(console: &Console, action: &str, pin: &std::path::Path, done: bool) {
-    if console.is_json() {
-        console.json(&serde_json::json!({ action: done, "file": pin }));
-    } else if done {
-        console.line(format_args!("{action}: {}", pin.display()));
-    } else {
-        console.line("nothing was pinned");
-    }
+    let text = if done { &format!("{action}: {}", pin.display()) } else { "nothing was pinned" };
+    console.result(&serde_json::json!({ action: done, "file": pin }), text);
 }
 
 impl<'a> PolicyReport<'a> {

@@ -7,8 +7,12 @@ mod public_url;
 mod upstream;
 
 use crate::{
-    Console, Exit, Failure, arguments::parse_url, http::TIMEOUT_PER_MEBIBYTE, log::LogArgument,
-    runtime::end_signal, trust,
+    Console, Exit, Failure,
+    arguments::parse_url,
+    http::TIMEOUT_PER_MEBIBYTE,
+    log::LogArgument,
+    runtime::{end_signal, listen, multi_threaded},
+    trust,
 };
 use health::GatewayHealth;
 use public_url::ServiceUrl;
@@ -17,7 +21,6 @@ use quorate_gateway::{GatewayConfig, Limits, Relay};
 use quorate_proof::{ChainRules, Policy};
 use serde_json::json;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
-use tokio::net::TcpListener;
 use upstream::VerifyingUpstream;
 
 #[derive(clap::Args)]
@@ -85,9 +88,7 @@ impl Proxy {
             })?;
         }
         let _log = self.log.start(console.is_json())?;
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| runtime_failure(&error))?;
-        runtime.block_on(self.serve(endpoints, policy, authorities, console))?;
+        multi_threaded()?.block_on(self.serve(endpoints, policy, authorities, console))?;
         Ok(Exit::Done)
     }
 
@@ -98,12 +99,8 @@ impl Proxy {
         authorities: Authorities,
         console: &Console,
     ) -> Result<(), Failure> {
-        let listener = TcpListener::bind(self.listen).await.map_err(|error| {
-            let in_use = error.kind() == std::io::ErrorKind::AddrInUse;
-            let code = if in_use { "port-in-use" } else { "listen" };
-            Failure::failed(code, format!("cannot listen on {}: {error}", self.listen))
-        })?;
-        let address = listener.local_addr().map_err(|error| runtime_failure(&error))?;
+        let listener = listen(self.listen).await?;
+        let address = listener.local_addr().map_err(|error| Failure::failed("runtime", error))?;
         let stop = end_signal()?;
         let url = ServiceUrl::new(&policy.origin().name, endpoints.clone(), authorities.clone());
         let deadline = self.max_time.map_or(Options::default().deadline, Duration::from_secs);
@@ -232,10 +229,6 @@ fn print_ready(console: &Console, address: SocketAddr, gateways: &[Endpoint], po
         policy.origin().name,
         gateways.join(" "),
     ));
-}
-
-fn runtime_failure(error: &std::io::Error) -> Failure {
-    Failure::failed("runtime", error)
 }
 
 #[cfg(test)]

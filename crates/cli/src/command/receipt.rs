@@ -1,7 +1,7 @@
 //! `quorate receipt`: fetches the final receipt for a sequencer's response.
 
 use crate::{
-    Console, Exit, Failure, arguments::parse_url, files::read_saved, http, runtime::block_on,
+    Console, Exit, Failure, arguments::parse_endpoints, files::read_saved, http, runtime::block_on,
     trust, verdict,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -30,12 +30,8 @@ pub(crate) struct Receipt {
     /// The receipt's id, as printed with the soft response
     id: String,
     /// The sequencers to ask, separated by commas
-    #[arg(
-        long,
-        value_name = "URL,..",
-        value_delimiter = ',',
-        default_value = "http://127.0.0.1:7404,http://127.0.0.1:7405"
-    )]
+    #[arg(long, value_name = "URL,..", value_delimiter = ',')]
+    #[arg(default_value = "http://127.0.0.1:7404,http://127.0.0.1:7405")]
     from: Vec<String>,
     /// The folder that `quorate curl --save` wrote; the receipt is verified against that exchange,
     /// and added to its response.http
@@ -55,8 +51,7 @@ impl Receipt {
     }
 
     async fn fetch(&self, console: &Console) -> Result<Exit, Failure> {
-        let from = self.from.iter().map(|url| Ok(parse_url(url)?.endpoint));
-        let from = from.collect::<Result<Vec<_>, Failure>>()?;
+        let from = parse_endpoints(&self.from)?;
         self.save.as_deref().map(crate::files::check_exists).transpose()?;
         let (endpoint, text) = self.poll(&from).await?;
         let trusted = self.policy.find(&endpoint).await?;
@@ -68,11 +63,7 @@ impl Receipt {
         if let Some(dir) = &self.save {
             let verdict = add_to_saved(dir, &receipt, policy)?;
             let report = verdict::AnyReport::settled(&verdict, policy.origin_text(), false);
-            if console.is_json() {
-                console.json(&report);
-            } else {
-                console.line(report.line());
-            }
+            console.result(&report, report.line());
         } else {
             let (_, witnessed) = receipt.batch.verify(policy, &Strict).map_err(not_verified)?;
             console.note(format_args!(
@@ -93,7 +84,7 @@ impl Receipt {
         loop {
             let (mut pending, mut first_error) = (false, None);
             for endpoint in from {
-                match http::fetch_with(&authorities, endpoint, &path).await {
+                match http::get(&authorities, endpoint, &path).await {
                     Ok(page) if page.status == 200 => {
                         let text = String::from_utf8_lossy(&page.body).into_owned();
                         return Ok((endpoint.clone(), text));

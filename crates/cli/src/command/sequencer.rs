@@ -3,8 +3,13 @@
 mod front;
 
 use crate::{
-    Console, Exit, Failure, Program, arguments::parse_url, keys::key_failure, log::LogArgument,
-    runtime::end_signal, sequencer_file::SequencerFile, trust,
+    Console, Exit, Failure, Program,
+    arguments::parse_endpoints,
+    keys::key_failure,
+    log::LogArgument,
+    runtime::{end_signal, listen},
+    sequencer_file::SequencerFile,
+    trust,
 };
 use front::SequencerFront;
 use quorate_client::Authorities;
@@ -21,15 +26,11 @@ use quorate_rollup::{
 };
 use std::{
     io::Read as _,
-    net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
-use tokio::{
-    net::TcpListener,
-    sync::{mpsc, oneshot},
-};
+use tokio::sync::{mpsc, oneshot};
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate sequencer --config cluster/s0/sequencer.toml")]
@@ -68,8 +69,7 @@ impl Sequencer {
         let policy = Arc::clone(&settings.policy);
         let (executor, instance) = self.executor(file, &mut settings, program)?;
         let coverage = executor.coverage().clone();
-        let endpoints = file.replicas.iter().map(|url| Ok(parse_url(url)?.endpoint));
-        let endpoints = endpoints.collect::<Result<Vec<_>, Failure>>()?;
+        let endpoints = parse_endpoints(&file.replicas)?;
         let base = BaseClient::new(Arc::clone(&policy), endpoints, Authorities::of_system());
         let clients = listen(file.gateway).await?;
         let listener = listen(file.link).await?;
@@ -200,12 +200,4 @@ fn gateway_config(file: &SequencerFile, policy: &Policy, coverage: Coverage) -> 
         limits,
         ..GatewayConfig::new(name)
     }
-}
-
-async fn listen(address: SocketAddr) -> Result<TcpListener, Failure> {
-    TcpListener::bind(address).await.map_err(|error| {
-        let in_use = error.kind() == std::io::ErrorKind::AddrInUse;
-        let code = if in_use { "port-in-use" } else { "listen" };
-        Failure::failed(code, format!("cannot listen on {address}: {error}"))
-    })
 }

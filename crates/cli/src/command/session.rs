@@ -6,9 +6,10 @@ use crate::{
     Console, Exit, Failure,
     arguments::parse_url,
     log::LogArgument,
-    runtime::end_signal,
+    runtime::{end_signal, multi_threaded},
     session::{
-        SessionLimits, TlsArguments, front_failure, print_incident, read_client_keys, serve_metrics,
+        SessionLimits, TlsArguments, client_side_failure, print_incident, read_client_keys,
+        serve_metrics,
     },
     trust::CacertArgument,
 };
@@ -81,9 +82,7 @@ impl Session {
         });
         let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
         let _log = self.log.start(console.is_json())?;
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| Failure::failed("runtime", error))?;
-        runtime.block_on(async {
+        multi_threaded()?.block_on(async {
             let stop = end_signal()?;
             let n = endpoints.len();
             let mut options = self.limits.options(self.listen, endpoints);
@@ -101,18 +100,16 @@ impl Session {
                 options.authorities.check().map_err(|it| Failure::usage(it.code(), it))?;
             }
             let scheme = if options.tls.is_some() { "https" } else { "http" };
-            let front = ClientSide::open(options).await.map_err(|error| front_failure(&error))?;
-            if console.is_json() {
-                console.json(&json!({ "event": "ready", "listen": front.address() }));
-            } else {
-                let address = front.address();
-                console.line(format_args!("ready: {scheme}://{address} in front of {n} instances"));
-            }
-            let counters = front.counters();
+            let client_side =
+                ClientSide::open(options).await.map_err(|error| client_side_failure(&error))?;
+            let address = client_side.address();
+            let text = format!("ready: {scheme}://{address} in front of {n} instances");
+            console.result(&json!({ "event": "ready", "listen": address }), text);
+            let counters = client_side.counters();
             serve_metrics(self.metrics, move || counters.text()).await?;
-            let mut incidents = front.incidents();
+            let mut incidents = client_side.incidents();
             let mut stop = std::pin::pin!(stop);
-            let mut serving = std::pin::pin!(front.run());
+            let mut serving = std::pin::pin!(client_side.run());
             loop {
                 tokio::select! {
                     () = &mut serving => return Ok(Exit::Done),

@@ -20,7 +20,6 @@ mod swarm;
 mod table;
 
 use crate::{Console, Exit, Failure};
-use indicatif::{ProgressBar, ProgressStyle};
 use quorate_protocol::EngineKind;
 use quorate_types::Committee;
 
@@ -48,15 +47,6 @@ impl SimCommand {
             Self::Calibrate(calibrate) => calibrate.run(console),
         }
     }
-}
-
-/// Returns a progress bar, which is hidden unless a person is watching.
-fn progress_bar(console: &Console, length: u64, template: &str) -> ProgressBar {
-    if console.is_json() || !console.shows_progress() {
-        return ProgressBar::hidden();
-    }
-    let style = ProgressStyle::with_template(template);
-    ProgressBar::new(length).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }
 
 /// The argument that selects the simulated engine.

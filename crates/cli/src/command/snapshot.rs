@@ -75,13 +75,10 @@ impl Snapshot {
         let manifest = files::create_one(&self.backup, |dir| {
             self.write_backup(&config, dir, program, console)
         })?;
-        if console.is_json() {
-            let audited = !self.no_audit;
-            console.json(&BackupReport { backup: &self.backup, manifest: &manifest, audited });
-        } else {
-            let audited = if self.no_audit { "not audited" } else { "audited" };
-            console.line(format_args!("backed up: {manifest}; {audited}"));
-        }
+        let report =
+            BackupReport { backup: &self.backup, manifest: &manifest, audited: !self.no_audit };
+        let audited = if self.no_audit { "not audited" } else { "audited" };
+        console.result(&report, format_args!("backed up: {manifest}; {audited}"));
         Ok(Exit::Done)
     }
 

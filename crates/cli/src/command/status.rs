@@ -94,9 +94,9 @@ fn text(status: &Status) -> String {
     if let Some(ahead) = status.agreed_time_ahead_ms.filter(|ahead| *ahead > AHEAD_MS_MIN) {
         line("agreed time", ahead_text(status.replica, ahead));
     }
-    if let Some(InstanceStatus { url, state: standing, next, reason, .. }) = &status.instance {
+    if let Some(InstanceStatus { url, state, next, reason, .. }) = &status.instance {
         let next = next.map_or(String::new(), |next| format!(", before entry {next}"));
-        line("copy", format!("{url}, {standing}{next}"));
+        line("copy", format!("{url}, {state}{next}"));
         for reason in reason.iter().flat_map(|reason| reason.lines()) {
             line("", reason.to_owned());
         }

@@ -6,7 +6,7 @@ mod screen;
 
 use crate::{
     Console, Exit, Failure,
-    arguments::{parse_duration, parse_url},
+    arguments::{parse_duration, parse_endpoints},
     runtime::block_on,
     status,
     trust::CacertArgument,
@@ -70,8 +70,7 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 impl Top {
     /// Shows the status until the user stops it or `--count` is reached.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        let endpoints = self.urls.iter().map(|url| Ok(parse_url(url)?.endpoint));
-        let endpoints = endpoints.collect::<Result<Vec<_>, Failure>>()?;
+        let endpoints = parse_endpoints(&self.urls)?;
         let is_interactive = !console.is_json() && std::io::stdout().is_terminal();
         block_on(async {
             let stop = stop_signal().map_err(|error| Failure::failed("signals", error))?;

@@ -4,7 +4,8 @@ mod archive;
 mod evidence;
 
 use crate::{
-    Console, Exit, Failure, trust,
+    Console, Exit, Failure, files,
+    trust::PolicyFile,
     verdict::{self, AnyReport, check_age, unverified},
 };
 use quorate_proof::{
@@ -13,10 +14,7 @@ use quorate_proof::{
     resaved::{Edit, restored},
     verify,
 };
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
@@ -57,14 +55,6 @@ pub(crate) struct Verify {
     entry: Option<u64>,
 }
 
-/// The policy argument of an offline check.
-#[derive(clap::Args)]
-struct PolicyFile {
-    /// The policy to trust [default: $QUORATE_POLICY]
-    #[arg(long, value_name = "FILE")]
-    policy: Option<PathBuf>,
-}
-
 impl Verify {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         if let Some(path) = &self.evidence {
@@ -78,11 +68,7 @@ impl Verify {
         };
         let report = self.verdict(request, response);
         let report = report.inspect_err(|failure| print_unverified(console, failure))?;
-        if console.is_json() {
-            console.json(&report);
-        } else {
-            console.line(report.line());
-        }
+        console.result(&report, report.line());
         Ok(Exit::Done)
     }
 
@@ -138,7 +124,7 @@ struct SavedMessage {
 
 impl SavedMessage {
     fn read(path: &Path) -> Result<Self, Failure> {
-        let bytes = read(path)?;
+        let bytes = files::read(path)?;
         let (bytes, edit) = match restored(&bytes) {
             Some((bytes, edit)) => (bytes, Some(edit)),
             None => (bytes, None),
@@ -153,24 +139,9 @@ impl SavedMessage {
     }
 }
 
-impl PolicyFile {
-    fn read(&self) -> Result<Policy, Failure> {
-        let argument = trust::PolicyArgument { policy: self.policy.clone(), ..Default::default() };
-        let path = argument.given().ok_or_else(|| {
-            Failure::usage("policy-needed", "no policy was given")
-                .hint("pass one with --policy or $QUORATE_POLICY")
-        })?;
-        trust::read_policy(&path)
-    }
-}
-
 /// Prints a failed verification as the result, if results are JSON.
 fn print_unverified(console: &Console, failure: &Failure) {
     if console.is_json() && failure.exit == Exit::NotVerified {
         console.json(&unverified(failure));
     }
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    fs::read(path).map_err(|error| Failure::file(path, &error))
 }

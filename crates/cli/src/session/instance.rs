@@ -54,7 +54,7 @@ impl TierInstance {
     /// Plans the instance that uses the gate's database URL `url` and the private folder `home`.
     /// The modules that it loads are written to `modules`.
     pub(crate) fn new(
-        choice: &ProgramSpec,
+        spec: &ProgramSpec,
         url: &str,
         home: PathBuf,
         modules: &Path,
@@ -67,7 +67,7 @@ impl TierInstance {
         })?;
         let [user, password, host, port, name] = parts;
         let number = user.trim_start_matches('r').parse().unwrap_or(0);
-        let typed = choice.run.replace("{database}", url);
+        let typed = spec.run.replace("{database}", url);
         let line = quorate_session::program::prepare(modules, &typed);
         let line = line.map_err(|error| Failure::file(modules, &error))?;
         let absolute = std::path::absolute(modules).map_err(|it| Failure::file(modules, &it))?;
@@ -83,7 +83,7 @@ impl TierInstance {
         let plan = ProgramPlan {
             command: line,
             number,
-            files: choice.files.clone(),
+            files: spec.files.clone(),
             inherits: None,
             home,
             // The gate is the program's only way to the database.
@@ -93,7 +93,7 @@ impl TierInstance {
             variables: variables.map(|(name, it)| (name.to_owned(), it.to_owned())).into(),
             agreed: Some(agreed),
             start_timeout: START_TIMEOUT,
-            readiness: choice.readiness.clone(),
+            readiness: spec.readiness.clone(),
             checkpoint_entries: None,
         };
         Ok(Self { plan, loader_prefix })
@@ -146,17 +146,15 @@ fn split_url(url: &str) -> Option<[&str; 5]> {
 /// Reports that an instance started or exited.
 pub(crate) fn print_event(console: &Console, event: &InstanceEvent) {
     match event {
-        _ if console.is_json() => console.json(&match event {
-            InstanceEvent::Started(id, endpoint) => {
-                json!({ "event": "instance-restored", "id": id, "url": endpoint.to_string() })
-            }
-            InstanceEvent::Ended(id, ExitReason { code, reason }) => {
-                json!({ "event": "instance-lost", "id": id, "code": code, "reason": reason })
-            }
-        }),
-        InstanceEvent::Started(id, _) => console.line(format_args!("r{id}'s instance runs again")),
-        InstanceEvent::Ended(id, ExitReason { reason, .. }) => {
-            console.line(format_args!("r{id}'s instance ended: {reason}"));
+        InstanceEvent::Started(id, endpoint) => {
+            let url = endpoint.to_string();
+            let json = json!({ "event": "instance-restored", "id": id, "url": url });
+            console.result(&json, format_args!("r{id}'s instance runs again"));
+        }
+        InstanceEvent::Ended(id, ExitReason { code, reason }) => {
+            let json =
+                json!({ "event": "instance-lost", "id": id, "code": code, "reason": reason });
+            console.result(&json, format_args!("r{id}'s instance ended: {reason}"));
         }
     }
 }
@@ -172,9 +170,9 @@ mod tests {
             let (path, url) = (folder.path(), "postgres://r0:secret@127.0.0.1:1/shop");
             // Without the common secret, every start fails before a process exists.
             let agreed = AgreedValues::at_genesis(path.to_owned(), 0);
-            let (choice, home) = (ProgramSpec::default(), path.join("home"));
+            let (spec, home) = (ProgramSpec::default(), path.join("home"));
             let instance =
-                TierInstance::new(&choice, url, home, path, agreed, Blocked::default()).unwrap();
+                TierInstance::new(&spec, url, home, path, agreed, Blocked::default()).unwrap();
             let ((events, mut receiver), (_end, ended)) = (mpsc::channel(1), watch::channel(false));
             tokio::spawn(instance.supervise(restart, events, ended));
             assert!(matches!(receiver.recv().await, Some(InstanceEvent::Ended(..))));

@@ -171,7 +171,7 @@ impl Connection {
         if let Some(code) = self.success_rule.failure_code(&head, &body) {
             return Outcome::Failed(code);
         }
-        if self.load.verifies()
+        if self.load.verify
             && let Some(sent) = prepared.sent
         {
             let text =

@@ -33,7 +33,8 @@ pub(super) struct Load {
     media_type: HeaderValue,
     policy: Option<Policy>,
     signing: Option<Client>,
-    verify: bool,
+    /// Whether responses must be verified.
+    pub(super) verify: bool,
     key: Cell<u128>,
     number: Cell<u64>,
 }
@@ -169,11 +170,6 @@ impl Load {
         *message.uri_mut() = target.parse().ok()?;
         *message.headers_mut() = headers;
         Some(message)
-    }
-
-    /// Whether responses must be verified.
-    pub(super) fn verifies(&self) -> bool {
-        self.verify
     }
 
     /// Verifies a response. The error is the code of the failed check.

@@ -199,11 +199,9 @@ impl Report<'_> {
             if *sign { ", signed" } else { "" },
             if *verify { ", every proof verified" } else { "" },
         );
-        let _ = writeln!(
-            out,
-            "requests   {} ({:.1}/s), failed {}",
-            self.requests, self.requests_per_second, self.failed
-        );
+        let Self { requests, requests_per_second, failed, .. } = self;
+        let _ =
+            writeln!(out, "requests   {requests} ({requests_per_second:.1}/s), failed {failed}");
         let Latency { mean, p50, p90, p99, p99_9, max } = self.latency_ms;
         let _ = writeln!(
             out,
@@ -217,14 +215,11 @@ impl Report<'_> {
             let _ = writeln!(out, "errors     {}", Vec::from_iter(errors).join(", "));
         }
         for target in self.per_target.iter().filter(|_| self.per_target.len() > 1) {
+            let Target { url, requests_per_second: rate, failed, .. } = target;
+            let Latency { p50, p99, .. } = target.latency_ms;
             let _ = writeln!(
                 out,
-                "{}  {:.1}/s, p50 {:.2} ms, p99 {:.2} ms, failed {}",
-                target.url,
-                target.requests_per_second,
-                target.latency_ms.p50,
-                target.latency_ms.p99,
-                target.failed
+                "{url}  {rate:.1}/s, p50 {p50:.2} ms, p99 {p99:.2} ms, failed {failed}"
             );
         }
         out

@@ -11,6 +11,7 @@ use quorate_node::cometbft;
 use quorate_system::{Child, Restart, signals::stop_signal};
 use std::{
     io::ErrorKind,
+    net::SocketAddr,
     os::unix::process::ExitStatusExt as _,
     path::{Path, PathBuf},
     pin::Pin,
@@ -45,6 +46,14 @@ impl Replica {
 
     pub(super) fn dir(&self) -> &Path {
         self.path.parent().unwrap_or(Path::new("."))
+    }
+
+    pub(super) fn gateway_url(&self) -> String {
+        self.config.members()[self.config.me().position()].gateway.clone()
+    }
+
+    pub(super) fn operations(&self) -> SocketAddr {
+        self.config.file().listen.operations
     }
 
     fn log(&self) -> PathBuf {
@@ -134,7 +143,7 @@ impl Cluster {
             if !instances::runs_program(replica) && !replica.config.file().service.contains("://") {
                 continue;
             }
-            let state = instances::fetch_state(replica.config.file().listen.operations).await;
+            let state = instances::fetch_state(replica.operations()).await;
             let keeps_differing = state.as_ref().is_some_and(|it| it.keeps_differing);
             differs |= keeps_differing;
             if instances::runs_program(replica) {
@@ -153,8 +162,7 @@ impl Cluster {
             if !instances::runs_program(replica) {
                 continue;
             }
-            let operations = replica.config.file().listen.operations;
-            let Some(state) = instances::fetch_state(operations).await else { continue };
+            let Some(state) = instances::fetch_state(replica.operations()).await else { continue };
             if state.problem.is_none() && !state.in_step {
                 continue;
             }
@@ -192,10 +200,8 @@ impl Cluster {
     fn reap_exited(&mut self, on_event: &mut impl FnMut(ClusterEvent<'_>)) -> Result<(), Failure> {
         for (replica, child) in self.replicas.iter().zip(&mut self.processes) {
             let exited = child.reap().map_err(|error| {
-                Failure::failed(
-                    "dev-wait",
-                    format_args!("cannot check the process of r{}: {error}", replica.id()),
-                )
+                let message = format!("cannot check the process of r{}: {error}", replica.id());
+                Failure::failed("dev-wait", message)
             })?;
             if let Some((pid, status)) = exited {
                 let reason = describe_exit(status, &replica.log());
@@ -219,7 +225,7 @@ impl Cluster {
 
     async fn is_ready(&self) -> bool {
         for (replica, _) in self.alive() {
-            if !probe::is_ready(replica.config.file().listen.operations).await {
+            if !probe::is_ready(replica.operations()).await {
                 return false;
             }
         }

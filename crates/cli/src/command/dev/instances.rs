@@ -1,11 +1,11 @@
 //! Polls and describes the replicas' service instances.
 
-use super::cluster::Replica;
-use crate::{Console, http};
-use quorate_client::{Endpoint, Url};
+use super::{cluster::Replica, probe::fetch_json};
+use crate::Console;
+use quorate_client::Url;
 use quorate_config::PROGRAM_SERVICE;
 use quorate_gateway::InstanceStatus;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::{
     net::{SocketAddr, TcpStream, ToSocketAddrs as _},
     time::Duration,
@@ -42,9 +42,7 @@ pub(super) fn runs_program(replica: &Replica) -> bool {
 
 /// Fetches the state of a replica's instance. Returns `None` if the replica does not report one.
 pub(super) async fn fetch_state(operations: SocketAddr) -> Option<InstanceState> {
-    let endpoint = Endpoint::parse(&operations.to_string()).ok()?;
-    let response = http::get(&endpoint, "/status").await.ok()?;
-    let status: Value = serde_json::from_slice(&response.body).ok()?;
+    let status = fetch_json(operations, "/status").await?;
     let status: InstanceStatus = serde_json::from_value(status.get("copy")?.clone()).ok()?;
     let problem =
         status.code.zip(status.reason).map(|(code, reason)| InstanceProblem { code, reason });
@@ -84,19 +82,12 @@ pub(super) fn describe(replicas: &[(&Replica, u32)]) -> (String, String) {
 
 /// Reports that an instance is out of step, or in step again.
 pub(super) fn print_change(console: &Console, id: u16, problem: Option<&InstanceProblem>) {
-    if console.is_json() {
-        let event = if problem.is_some() { "instance-lost" } else { "instance-restored" };
-        let (code, reason) = problem.map(|it| (&it.code, &it.reason)).unzip();
-        console.json(&json!({ "event": event, "id": id, "code": code, "reason": reason }));
-        return;
-    }
-    match problem {
-        Some(InstanceProblem { code, reason }) if code == "replay-differs" => {
-            console.line(format_args!("r{id}: {reason}"));
-        }
-        Some(InstanceProblem { reason, .. }) => {
-            console.line(format_args!("r{id}'s instance is being restored: {reason}"));
-        }
-        None => console.line(format_args!("r{id}'s instance is in step again")),
-    }
+    let event = if problem.is_some() { "instance-lost" } else { "instance-restored" };
+    let (code, reason) = problem.map(|it| (&it.code, &it.reason)).unzip();
+    let text = match problem {
+        Some(it) if it.code == "replay-differs" => format!("r{id}: {}", it.reason),
+        Some(it) => format!("r{id}'s instance is being restored: {}", it.reason),
+        None => format!("r{id}'s instance is in step again"),
+    };
+    console.result(&json!({ "event": event, "id": id, "code": code, "reason": reason }), text);
 }

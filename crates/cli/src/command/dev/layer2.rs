@@ -2,10 +2,10 @@
 
 use super::{
     cluster::Replica,
+    probe::fetch_json,
     process::{self, not_started},
 };
-use crate::{Console, Failure, http, keys::key_failure, sequencer_file::SequencerFile};
-use quorate_client::Endpoint;
+use crate::{Console, Failure, keys::key_failure, sequencer_file::SequencerFile};
 use quorate_crypto::{Role, SecretKey};
 use quorate_rollup::thresholds::Thresholds;
 use quorate_system::{Child, Restart};
@@ -33,7 +33,7 @@ pub(crate) struct Layer2Arguments {
     /// Run a sequencer and its standby in front of the replicas. It answers at once, and the quorum
     /// proves the response a moment later
     #[arg(long)]
-    layer2: bool,
+    pub(super) layer2: bool,
     /// Answer once both sequencers have written a request, and sync their files afterwards. This is
     /// faster, but requests are lost if both lose power
     #[arg(long, requires = "layer2")]
@@ -56,10 +56,6 @@ impl LocalSequencer {
 }
 
 impl Layer2Arguments {
-    pub(super) fn is_enabled(&self) -> bool {
-        self.layer2
-    }
-
     /// Creates the sequencers' keys, and returns the values for `layer2` in `quorate.toml`.
     pub(super) fn create_keys(&self, dir: &Path) -> Result<Vec<String>, Failure> {
         if !self.layer2 {
@@ -164,12 +160,8 @@ pub(super) async fn wait_until_ready(sequencers: &[LocalSequencer]) {
 
 async fn is_ready(sequencers: &[LocalSequencer]) -> bool {
     for sequencer in sequencers {
-        let Ok(endpoint) = Endpoint::parse(&sequencer.gateway.to_string()) else { continue };
-        let Ok(status) = http::get(&endpoint, "/.well-known/quorate/status").await else {
-            continue;
-        };
-        let status: serde_json::Value = serde_json::from_slice(&status.body).unwrap_or_default();
-        if status["role"] == "leading" && status["paired"] == true {
+        let status = fetch_json(sequencer.gateway, "/.well-known/quorate/status").await;
+        if status.is_some_and(|it| it["role"] == "leading" && it["paired"] == true) {
             return true;
         }
     }
@@ -227,12 +219,9 @@ impl<'a> SequencerProcesses<'a> {
 }
 
 fn print_event(console: &Console, event: &str, name: &str, pid: u32, reason: &str) {
-    if console.is_json() {
-        console.json(&json!({ "event": event, "sequencer": name, "pid": pid, "reason": reason }));
-        return;
-    }
+    let json = json!({ "event": event, "sequencer": name, "pid": pid, "reason": reason });
     match event {
-        "died" => console.line(format_args!("{name} (process {pid}) died: {reason}")),
-        _ => console.line(format_args!("{name} was started again (process {pid})")),
+        "died" => console.result(&json, format_args!("{name} (process {pid}) died: {reason}")),
+        _ => console.result(&json, format_args!("{name} was started again (process {pid})")),
     }
 }

@@ -1,7 +1,7 @@
-//! Checks whether a port is free, and whether a replica is ready.
+//! Checks whether a port is free, and asks the started processes for their state.
 
-use crate::Failure;
-use quorate_client::{Call, Endpoint, plain};
+use crate::{Failure, http};
+use quorate_client::{Authorities, Call, Endpoint, plain};
 use std::{
     net::{SocketAddr, TcpListener},
     thread::sleep,
@@ -34,4 +34,11 @@ pub(super) async fn is_ready(operations: SocketAddr) -> bool {
     let Ok(endpoint) = Endpoint::parse(&operations.to_string()) else { return false };
     let response = plain(&endpoint, Call::get("/readyz", "?"), READY_TIMEOUT).await;
     response.is_ok_and(|response| response.status == 200)
+}
+
+/// Fetches a JSON page from a listener that this command started.
+pub(super) async fn fetch_json(address: SocketAddr, path: &str) -> Option<serde_json::Value> {
+    let endpoint = Endpoint::parse(&address.to_string()).ok()?;
+    let response = http::get(&Authorities::of_system(), &endpoint, path).await.ok()?;
+    serde_json::from_slice(&response.body).ok()
 }

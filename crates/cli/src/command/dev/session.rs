@@ -41,7 +41,7 @@ pub(crate) struct SessionArguments {
     /// Run a web application whose instances share state only through a database: three instances,
     /// a voting gate in front of the database, and a client side that votes on responses
     #[arg(long, requires = "run", requires = "database")]
-    session: bool,
+    pub(super) session: bool,
     /// The application's PostgreSQL database. Instances get the gate's address instead, in
     /// DATABASE_URL and PGHOST, PGPORT, PGUSER, PGPASSWORD, PGDATABASE, and as `{database}` in
     /// --run
@@ -57,19 +57,13 @@ pub(crate) struct SessionArguments {
     limits: SessionLimits,
 }
 
-impl SessionArguments {
-    pub(super) fn is_enabled(&self) -> bool {
-        self.session
-    }
-}
-
 /// Runs the session tier until a signal stops it.
 pub(super) fn run(dev: &Dev, console: &Console) -> Result<Exit, Failure> {
     let inapplicable = [
         ("--engine", dev.engine.is_some()),
         ("--service", dev.service.is_some()),
         ("--name", dev.name.is_some()),
-        ("--layer2", dev.layer2.is_enabled()),
+        ("--layer2", dev.layer2.layer2),
     ];
     if let Some((option, _)) =
         inapplicable.into_iter().chain(dev.program.replay_options()).find(|it| it.1)
@@ -123,8 +117,8 @@ async fn serve(dev: &Dev, folder: &Path, console: &Console) -> Result<(), Failur
     let closed_ports = database.tcp_port().into_iter().collect();
     let options = gate_options(port + 1, database, n, folder);
     let gate = Gate::open(options).await.map_err(|error| session::gate_failure(&error))?;
-    let choice = dev.program.choice(Some(Path::new(".")))?.unwrap_or_default();
-    let planned = plan_instances(&choice, folder, &gate, n, closed_ports)?;
+    let spec = dev.program.spec(Some(Path::new(".")))?.unwrap_or_default();
+    let planned = plan_instances(&spec, folder, &gate, n, closed_ports)?;
 
     let (events, mut receiver) = mpsc::channel(64);
     let (shutdown, shutdown_receiver) = watch::channel(false);
@@ -147,21 +141,25 @@ async fn serve(dev: &Dev, folder: &Path, console: &Console) -> Result<(), Failur
             endpoints.push(sidecars.attach(id, endpoint).await?);
         }
         let mut options = dev.session.limits.options(listen, endpoints);
-        sidecars.add_client_keys(&mut options)?;
+        if let Some(keys) = &sidecars.keys {
+            options.keys = session::read_client_keys(&keys.join(CLIENT_KEYS))?;
+        }
         if let Some(folder) = &dev.session.save {
             fs::create_dir_all(folder).map_err(|error| Failure::file(folder, &error))?;
             options.save = Some(folder.clone());
         }
-        let front =
-            ClientSide::open(options).await.map_err(|error| session::front_failure(&error))?;
-        print_ready(console, &choice, folder, front.address(), &started);
-        let (mut front_incidents, set_endpoint) = (front.incidents(), front.endpoint_setter());
-        tokio::spawn(front.run());
+        let client_side = ClientSide::open(options)
+            .await
+            .map_err(|error| session::client_side_failure(&error))?;
+        print_ready(console, &spec, folder, client_side.address(), &started);
+        let (mut client_incidents, set_endpoint) =
+            (client_side.incidents(), client_side.endpoint_setter());
+        tokio::spawn(client_side.run());
         loop {
             tokio::select! {
                 () = &mut stop => return Ok(()),
                 Ok(incident) = gate_incidents.recv() => print_incident(console, &incident),
-                Ok(incident) = front_incidents.recv() => print_incident(console, &incident),
+                Ok(incident) = client_incidents.recv() => print_incident(console, &incident),
                 Some(event) = receiver.recv() => {
                     if let InstanceEvent::Started(id, endpoint) = &event {
                         set_endpoint(*id, sidecars.attach(*id, endpoint).await?);
@@ -210,17 +208,6 @@ impl Sidecars {
         }
         endpoint.map_err(|error| Failure::failed(error.code(), &error))
     }
-
-    /// Gives the client side its keys, if requests are sealed.
-    fn add_client_keys(
-        &self,
-        options: &mut quorate_session::client_side::ClientSideOptions,
-    ) -> Result<(), Failure> {
-        if let Some(keys) = &self.keys {
-            options.keys = session::read_client_keys(&keys.join(CLIENT_KEYS))?;
-        }
-        Ok(())
-    }
 }
 
 /// Waits until all instances listen. An instance that fails its first start is not retried.
@@ -244,7 +231,7 @@ async fn wait_until_started(
 /// Plans the instances. Each gets the gate as its database, and cannot reach the real database or
 /// the other instances' files.
 fn plan_instances(
-    choice: &ProgramSpec,
+    spec: &ProgramSpec,
     folder: &Path,
     gate: &Gate,
     n: u16,
@@ -266,7 +253,7 @@ fn plan_instances(
         let others = (0..n).filter(|other| *other != id).map(home);
         let paths = [folder.join("gate"), keys.clone()].into_iter().chain(others).collect();
         TierInstance::new(
-            choice,
+            spec,
             &gate.url(id).unwrap_or_default(),
             home(id),
             &modules,
@@ -279,7 +266,7 @@ fn plan_instances(
 
 fn print_ready(
     console: &Console,
-    choice: &ProgramSpec,
+    spec: &ProgramSpec,
     folder: &Path,
     address: SocketAddr,
     instances: &[Endpoint],
@@ -300,7 +287,7 @@ fn print_ready(
          audit log  {}\n\
          stop       Ctrl-C",
         instances.len(),
-        choice.run,
+        spec.run,
         urls.join(" "),
         folder.display(),
         log.display(),

@@ -153,19 +153,15 @@ fn looks_like_a_time(text: &str) -> bool {
         "tue", "wed", "thu", "fri", "sat", "sun",
     ];
     let lower = text.to_ascii_lowercase();
-    let mut alphanumeric = lower.split(|c: char| !c.is_ascii_alphanumeric());
+    let mut words = lower.split(|c: char| !c.is_ascii_alphanumeric());
     let has_digits = lower.bytes().any(|byte| byte.is_ascii_digit());
     let is_name = |word: &str| word.get(..3).is_some_and(|start| MONTHS_AND_DAYS.contains(&start));
     text.len() <= 64
         && has_digits
-        && (alphanumeric.any(is_name)
+        && (words.any(is_name)
             || has_digits_around(text, b'-')
             || has_digits_around(text, b':')
-            || {
-                ['.', '/']
-                    .iter()
-                    .any(|separator| text.matches(*separator).count() == 2 && text.len() <= 10)
-            })
+            || text.len() <= 10 && ['.', '/'].iter().any(|it| text.matches(*it).count() == 2))
 }
 
 /// Whether the separator occurs with two digits on each side.

@@ -138,9 +138,9 @@ impl Launcher {
         }
         let mut managed = None;
         let (endpoint, shell) = match service {
-            Service::Managed(choice) => {
+            Service::Managed(spec) => {
                 let program =
-                    managed.insert(ManagedProgram::new(self.plan(choice, number, start_timeout)));
+                    managed.insert(ManagedProgram::new(self.plan(spec, number, start_timeout)));
                 let started = program.restart().await;
                 (started.map_err(|error| Failure::failed(error.code(), error))?, None)
             }
@@ -173,12 +173,12 @@ impl Launcher {
     }
 
     /// Returns the plan by which the replica with this number would run the program.
-    fn plan(&self, choice: &ProgramSpec, number: usize, start_timeout: Duration) -> ProgramPlan {
+    fn plan(&self, spec: &ProgramSpec, number: usize, start_timeout: Duration) -> ProgramPlan {
         let variables = MACHINE_VARIABLES.iter();
         ProgramPlan {
-            command: choice.run.clone(),
+            command: spec.run.clone(),
             number: u16::try_from(number).unwrap_or(u16::MAX),
-            files: choice.files.clone(),
+            files: spec.files.clone(),
             inherits: None,
             home: self.dir.join(INSTANCE_NAMES[number]),
             closed: Vec::new(),
@@ -189,7 +189,7 @@ impl Launcher {
                 .collect(),
             agreed: Some(self.agreed.clone()),
             start_timeout,
-            readiness: choice.readiness.clone(),
+            readiness: spec.readiness.clone(),
             checkpoint_entries: None,
         }
     }

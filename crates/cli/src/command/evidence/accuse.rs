@@ -1,9 +1,9 @@
 //! `quorate evidence accuse`: creates evidence against a sequencer from a saved soft response.
 
 use crate::{
-    Console, Exit, Failure, arguments::parse_url, files::read_saved, http, runtime::block_on, trust,
+    Console, Exit, Failure, arguments::parse_endpoints, files::read_saved, http, runtime::block_on,
+    trust,
 };
-use quorate_client::Endpoint;
 use quorate_proof::{Policy, receipt::layer_members};
 use quorate_rollup::{
     accusation::{
@@ -34,9 +34,8 @@ pub(crate) struct Accuse {
     answer: PathBuf,
     /// The folder of a second soft response for the same position; the two are compared offline
     other: Option<PathBuf>,
-    /// The policy to trust [default: $QUORATE_POLICY]
-    #[arg(long, value_name = "FILE")]
-    policy: Option<PathBuf>,
+    #[command(flatten)]
+    policy: trust::PolicyFile,
     #[command(flatten)]
     cacert: trust::CacertArgument,
     /// The sequencers to ask for the quorum's outcome, separated by commas; one honest sequencer is
@@ -59,14 +58,9 @@ pub(crate) struct Accuse {
 impl Accuse {
     /// Creates the evidence, and writes it into the folder of the saved response.
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        let given = trust::PolicyArgument { policy: self.policy.clone(), ..Default::default() };
-        let path = given.given().ok_or_else(|| {
-            Failure::usage("policy-needed", "no policy was given")
-                .hint("pass one with --policy or $QUORATE_POLICY")
-        })?;
-        let policy = Arc::new(trust::read_policy(&path)?);
+        let policy = Arc::new(self.policy.read()?);
         block_on(async {
-            let gateways = endpoints(&self.gateways)?;
+            let gateways = parse_endpoints(&self.gateways)?;
             let base = BaseClient::new(Arc::clone(&policy), gateways, self.cacert.authorities());
             let mut accusations = self.accusations(&policy, &base).await?;
             let reason = accusations.first().and_then(|it| it.check(&policy).err());
@@ -104,15 +98,15 @@ impl Accuse {
         }
         let mut all = Vec::new();
         for (sequencer, statement) in own {
-            let computed = self.fetch_outcome(statement.position, policy).await?;
-            let accuse_with = |tie| {
-                let contradiction = Contradiction::Quorum(computed.clone(), tie);
+            let outcome = self.fetch_outcome(statement.position, policy).await?;
+            let accuse_with = |order_proof| {
+                let contradiction = Contradiction::Quorum(outcome.clone(), order_proof);
                 Accusation { sequencer, statement: statement.clone(), contradiction }
             };
             let mut accusation = accuse_with(OrderProof::Records(Vec::new()));
             if accusation.check(policy) == Err(AccusationError::OrderUnproven) {
-                let batch = base.batch(&computed.batch).await.ok_or_else(|| {
-                    let entry = computed.batch.facts.index;
+                let batch = base.batch(&outcome.batch).await.ok_or_else(|| {
+                    let entry = outcome.batch.facts.index;
                     Failure::failed("not-found", format!("no gateway returned entry {entry}"))
                         .hint("pass the replicas' gateways with --gateways")
                 })?;
@@ -130,16 +124,16 @@ impl Accuse {
         position: u64,
         policy: &Policy,
     ) -> Result<QuorumOutcome, Failure> {
-        let (from, deadline) = (endpoints(&self.from)?, Instant::now() + self.timeout());
+        let (from, deadline) = (parse_endpoints(&self.from)?, Instant::now() + self.timeout());
         let authorities = self.cacert.authorities();
         let path = format!("/.well-known/quorate/outcome/{position}");
         loop {
             for endpoint in &from {
-                if let Ok(page) = http::fetch_with(&authorities, endpoint, &path).await
-                    && let Ok(computed) = QuorumOutcome::from_wire(&page.body, 1 << 20)
-                    && computed.check(position, policy).is_ok()
+                if let Ok(page) = http::get(&authorities, endpoint, &path).await
+                    && let Ok(outcome) = QuorumOutcome::from_wire(&page.body, 1 << 20)
+                    && outcome.check(position, policy).is_ok()
                 {
-                    return Ok(computed);
+                    return Ok(outcome);
                 }
             }
             if Instant::now() > deadline {
@@ -168,23 +162,15 @@ impl Accuse {
             return Err(Failure::failed("evidence-not-taken", message)
                 .hint("pass the replicas' gateways with --gateways"));
         }
-        if console.is_json() {
-            console
-                .json(&json!({ "name": name, "charge": charge, "file": file, "struck": banned }));
-        } else {
-            let suffix = if banned { "; the replicas have banned it" } else { "" };
-            console.line(format_args!("{charge} by sequencer {name}: {}{suffix}", file.display()));
-        }
+        let json = json!({ "name": name, "charge": charge, "file": file, "struck": banned });
+        let suffix = if banned { "; the replicas have banned it" } else { "" };
+        console.result(&json, format!("{charge} by sequencer {name}: {}{suffix}", file.display()));
         Ok(())
     }
 
     fn timeout(&self) -> Duration {
         Duration::from_secs(self.max_time.into())
     }
-}
-
-fn endpoints(urls: &[String]) -> Result<Vec<Endpoint>, Failure> {
-    urls.iter().map(|url| Ok(parse_url(url)?.endpoint)).collect()
 }
 
 fn statements(dir: &Path, policy: &Policy) -> Result<Vec<(u8, Statement)>, Failure> {

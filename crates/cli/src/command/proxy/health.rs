@@ -1,10 +1,13 @@
 //! Tracks the recent results of each gateway, to order the gateways and to export metrics.
 
 use quorate_client::{Endpoint, SendError, TransportError};
-use quorate_system::metrics::{Kind, declare, sample};
+use quorate_system::{
+    locked,
+    metrics::{Kind, declare, sample},
+};
 use std::{
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -108,7 +111,7 @@ impl GatewayHealth {
         let mut order = Vec::with_capacity(self.gateways.len());
         let mut avoided = Vec::new();
         for gateway in &self.gateways {
-            let mut backoff = gateway.backoff();
+            let mut backoff = locked(&gateway.backoff);
             match backoff.until {
                 Some(until) if until > now => avoided.push(gateway.endpoint.clone()),
                 Some(_) => {
@@ -126,7 +129,7 @@ impl GatewayHealth {
     pub(super) fn record(&self, endpoint: &Endpoint, outcome: Outcome, now: Instant) {
         self.count(endpoint, outcome);
         let Some(gateway) = self.gateway(endpoint) else { return };
-        let mut backoff = gateway.backoff();
+        let mut backoff = locked(&gateway.backoff);
         if outcome == Outcome::Verified {
             *backoff = Backoff::default();
             return;
@@ -156,7 +159,7 @@ impl GatewayHealth {
 
     /// Whether any gateway did not fail its last attempt.
     pub(super) fn has_healthy_gateway(&self) -> bool {
-        self.gateways.iter().any(|gateway| gateway.backoff().failures == 0)
+        self.gateways.iter().any(|gateway| locked(&gateway.backoff).failures == 0)
     }
 
     /// Appends the metrics in the Prometheus text format.
@@ -173,7 +176,7 @@ impl GatewayHealth {
         let name = "quorate_proxy_gateway_failing";
         declare(out, name, Kind::Gauge, "Whether the last attempt at a gateway failed.");
         for gateway in &self.gateways {
-            let failing = u8::from(gateway.backoff().failures > 0);
+            let failing = u8::from(locked(&gateway.backoff).failures > 0);
             sample(out, name, &[("gateway", &gateway.endpoint.to_string())], failing);
         }
         let help = "Time from a complete request to its verified response, including retries.";
@@ -181,13 +184,6 @@ impl GatewayHealth {
         let seconds = Duration::from_micros(self.answered_us.load(Relaxed)).as_secs_f64();
         sample(out, "quorate_proxy_answer_seconds_sum", &[], seconds);
         sample(out, "quorate_proxy_answer_seconds_count", &[], self.answered.load(Relaxed));
-    }
-}
-
-impl Gateway {
-    fn backoff(&self) -> MutexGuard<'_, Backoff> {
-        // Poisoning is harmless: the two values are valid between any two statements.
-        self.backoff.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -50,8 +50,8 @@ impl SequencerFront {
 
     async fn outcome(&self, position: &str) -> Result<SequencerPage, Refusal> {
         let unknown = || codes::NOT_FOUND.refusal("this sequencer has no proof for that position");
-        let computed = self.handle.quorum_outcome(position.parse().map_err(|_| unknown())?).await;
-        let body = computed.ok_or_else(unknown)?.to_wire().into();
+        let outcome = self.handle.quorum_outcome(position.parse().map_err(|_| unknown())?).await;
+        let body = outcome.ok_or_else(unknown)?.to_wire().into();
         Ok(SequencerPage { status: 200, content_type: "application/octet-stream", body })
     }
 
@@ -71,26 +71,17 @@ impl SequencerFront {
 
     async fn status_page(&self) -> Result<SequencerPage, Refusal> {
         let status = self.status().await?;
-        let SequencerStatus {
-            role,
-            term: epoch,
-            leader,
-            paired,
-            soft,
-            settled,
-            unposted_bytes,
-            ..
-        } = status;
+        let SequencerStatus { role, term, leader, paired, soft, settled, .. } = status;
         let mut body = json!({
             "sequencer": &*self.name,
             "origin": self.policy.origin_text(),
             "role": role_name(role),
-            "epoch": epoch,
+            "epoch": term,
             "leader": leader,
             "paired": paired,
             "soft": soft,
             "final": settled,
-            "unposted_bytes": unposted_bytes,
+            "unposted_bytes": status.unposted_bytes,
             "oldest_pending_ms": status.age_ms,
             "layer_version": status.version,
         });
@@ -102,20 +93,12 @@ impl SequencerFront {
     }
 
     async fn metrics(&self) -> Result<SequencerPage, Refusal> {
-        let SequencerStatus {
-            role,
-            term: epoch,
-            paired,
-            soft,
-            settled,
-            unposted_bytes,
-            age_ms,
-            ..
-        } = self.status().await?;
+        let SequencerStatus { role, term, paired, soft, settled, unposted_bytes, age_ms, .. } =
+            self.status().await?;
         let gauges = [
             ("leading", "Whether this sequencer orders requests", u64::from(role == Role::Leading)),
             ("paired", "Whether a standby also has every answered request", u64::from(paired)),
-            ("epoch", "The leader's term", epoch),
+            ("epoch", "The leader's term", term),
             ("soft_height", "Positions that are ordered", soft),
             ("final_height", "Positions that a quorum has executed", settled),
             ("unposted_bytes", "Bytes of records that no quorum has executed yet", unposted_bytes),

@@ -4,7 +4,7 @@ use crate::{
     Console, Exit, Failure,
     arguments::parse_instance_url,
     files::{self, create_temp_folder, remove_folder},
-    runtime::end_signal,
+    runtime::{end_signal, multi_threaded},
     session::{
         BODY_BYTES_MAX, TlsArguments,
         instance::{Blocked, ExitReason, InstanceEvent, RESTART, TierInstance, print_event},
@@ -121,8 +121,7 @@ impl SealedArguments {
     ) -> Result<Exit, Failure> {
         let keys = self.key.as_deref().unwrap_or(Path::new(""));
         let key = InstanceKey::read(&keys.join(TIER_KEY)).map_err(|error| keys_failure(&error))?;
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| Failure::failed("runtime", error))?;
+        let runtime = multi_threaded()?;
         let url = runtime.block_on(self.start_relay(&key))?;
         let Some(run) = &self.run else {
             if let Some(url) = url.filter(|_| !console.is_json()) {
@@ -200,10 +199,10 @@ impl SealedArguments {
         let files = self.files.as_deref().unwrap_or(Path::new("."));
         let files = files.canonicalize().map_err(|error| Failure::file(files, &error))?;
         let keys = keys.canonicalize().map_err(|error| Failure::file(keys, &error))?;
-        let choice =
+        let spec =
             ProgramSpec { run: run.to_owned(), files: Some(files), ..ProgramSpec::default() };
         TierInstance::new(
-            &choice,
+            &spec,
             url,
             home.join("program"),
             &home.join("modules"),
@@ -248,11 +247,8 @@ async fn serve_sidecar(
         Failure::failed("session-listen", format!("{listen}: {error}"))
             .hint("choose another --listen")
     })?;
-    if console.is_json() {
-        console.json(&json!({ "event": "ready", "listen": sidecar.address() }));
-    } else {
-        console.line(format_args!("ready: {scheme}://{} in front of {program}", sidecar.address()));
-    }
+    let text = format!("ready: {scheme}://{} in front of {program}", sidecar.address());
+    console.result(&json!({ "event": "ready", "listen": sidecar.address() }), text);
     let set_endpoint = sidecar.endpoint_setter();
     let (mut serving, mut stop) = (std::pin::pin!(sidecar.run()), std::pin::pin!(stop));
     loop {
@@ -270,8 +266,7 @@ async fn serve_sidecar(
 }
 
 fn check_saved(path: &Path, keys: &[ClientKey], console: &Console) -> Result<Exit, Failure> {
-    let text = fs::read(path).map_err(|error| Failure::file(path, &error))?;
-    let saved: SavedExchange = serde_json::from_slice(&text).map_err(|error| {
+    let saved: SavedExchange = serde_json::from_slice(&files::read(path)?).map_err(|error| {
         Failure::usage("session-saved", format!("{}: {error}", path.display()))
             .hint("`quorate session --save DIR` writes such files")
     })?;

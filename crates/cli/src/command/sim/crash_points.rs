@@ -26,7 +26,7 @@ use std::{collections::BTreeMap, num::NonZero, time::Instant};
     checks must pass. The exit code is 1 if any check fails.")]
 pub(crate) struct CrashPoints {
     /// Run only this scenario [default: all]
-    #[arg(long, value_name = "COURSE", value_parser = courses())]
+    #[arg(long, value_name = "COURSE", value_parser = scenarios())]
     course: Option<String>,
     /// Test only one in N crash points
     #[arg(long, value_name = "N", default_value_t = 1)]
@@ -45,7 +45,7 @@ pub(crate) struct CrashPoints {
     engine: Engine,
 }
 
-fn courses() -> PossibleValuesParser {
+fn scenarios() -> PossibleValuesParser {
     PossibleValuesParser::new(CrashScenario::ALL.map(CrashScenario::name))
 }
 
@@ -55,35 +55,25 @@ impl CrashPoints {
         let threads = self.threads.unwrap_or(all);
         let engine = self.engine.kind(None)?;
         let (one_in, at, losses) = (self.one_in, self.at, self.losses);
-        let effort = CrashOptions { engine, one_in, at, losses, threads };
+        let options = CrashOptions { engine, one_in, at, losses, threads };
         let chosen =
             |course: &CrashScenario| self.course.as_deref().is_none_or(|it| it == course.name());
         let (started, mut total) = (Instant::now(), CrashReport::default());
         for course in CrashScenario::ALL.into_iter().filter(chosen) {
-            let report = crash_points(course, effort);
-            match console.is_json() {
-                true => console.json(&course_json(engine, course, &report)),
-                false => console.line(course_text(engine, course, &report).trim_end()),
-            }
+            let report = crash_points(course, options);
+            let text = scenario_text(engine, course, &report);
+            console.result(&scenario_json(engine, course, &report), text.trim_end());
             total.merge(report);
         }
         let seconds = (started.elapsed().as_secs_f64() * 10.0).round() / 10.0;
         let failures = total.failures.len();
-        if console.is_json() {
-            console.json(&json!({
-                "event": "done", "crashes": total.points, "places": total.passed,
-                "failures": failures, "seconds": seconds,
-            }));
-        } else {
-            let mut out = String::new();
-            let crashes = format!("{} crashes", with_commas(total.points));
-            row(
-                &mut out,
-                "total",
-                [crashes, format!("{failures} failures"), format!("{seconds} s")],
-            );
-            console.line(out.trim_end());
-        }
+        let json = json!({
+            "event": "done", "crashes": total.points, "places": total.passed,
+            "failures": failures, "seconds": seconds,
+        });
+        let (mut text, crashes) = (String::new(), format!("{} crashes", with_commas(total.points)));
+        row(&mut text, "total", [crashes, format!("{failures} failures"), format!("{seconds} s")]);
+        console.result(&json, text.trim_end());
         if total.points == 0 {
             let message = format!("there is no crash point {}", self.at.unwrap_or(0));
             return Err(Failure::usage("place-unknown", message));
@@ -97,45 +87,42 @@ impl CrashPoints {
     /// Lists the kinds of crash point that a complete run never reached.
     fn missed(&self, total: &CrashReport) -> Option<String> {
         let all = self.course.is_none() && self.at.is_none() && self.one_in == 1;
-        let missed = CrashSite::ALL.into_iter().filter(|place| !total.sites.contains_key(place));
+        let missed = CrashSite::ALL.into_iter().filter(|site| !total.sites.contains_key(site));
         let missed: Vec<&str> = missed.map(CrashSite::name).collect();
         (all && !missed.is_empty()).then(|| missed.join(", "))
     }
 }
 
-/// Formats the result of a course, with a command that repeats each failure.
-fn course_text(engine: EngineKind, course: CrashScenario, report: &CrashReport) -> String {
+/// Formats the result of a scenario, with a command that repeats each failure.
+fn scenario_text(engine: EngineKind, course: CrashScenario, report: &CrashReport) -> String {
     let (mut out, crashes) = (String::new(), with_commas(report.points));
     let summary = format!("{crashes} crashes at {} points", with_commas(report.passed));
-    let places = report.sites.iter().map(|(place, count)| format!("{} {count}", place.name()));
-    row(&mut out, course.name(), std::iter::once(summary).chain(places));
-    for (limit, power, failure) in &report.failures {
+    let sites = report.sites.iter().map(|(site, count)| format!("{} {count}", site.name()));
+    row(&mut out, course.name(), std::iter::once(summary).chain(sites));
+    for (point, power, failure) in &report.failures {
         let cause = if *power { "power failure" } else { "process crash" };
-        out.push_str(&format!(
-            "{}  # {cause}: {failure}\n",
-            repeat_command(engine, course, *limit)
-        ));
+        out += &format!("{}  # {cause}: {failure}\n", repeat_command(engine, course, *point));
     }
     out
 }
 
-fn course_json(engine: EngineKind, course: CrashScenario, report: &CrashReport) -> Value {
-    let places = report.sites.iter().map(|(place, count)| (place.name(), *count));
-    let failure = |(limit, power, failure): &(u64, bool, quorate_sim::Failure)| {
+fn scenario_json(engine: EngineKind, course: CrashScenario, report: &CrashReport) -> Value {
+    let sites = report.sites.iter().map(|(site, count)| (site.name(), *count));
+    let failure = |(point, power, failure): &(u64, bool, quorate_sim::Failure)| {
         json!({
-            "at": limit, "power": power, "check": failure.violation.check.name(),
-            "reason": failure.violation.reason, "repeat": repeat_command(engine, course, *limit),
+            "at": point, "power": power, "check": failure.violation.check.name(),
+            "reason": failure.violation.reason, "repeat": repeat_command(engine, course, *point),
         })
     };
     json!({
         "event": "course", "course": course.name(), "crashes": report.points,
-        "places": report.passed, "crashes_at": places.collect::<BTreeMap<_, _>>(),
+        "places": report.passed, "crashes_at": sites.collect::<BTreeMap<_, _>>(),
         "failures": report.failures.iter().map(failure).collect::<Vec<_>>(),
     })
 }
 
-fn repeat_command(engine: EngineKind, course: CrashScenario, limit: u64) -> String {
-    let command = format!("quorate sim crash-points --course {} --at {limit}", course.name());
+fn repeat_command(engine: EngineKind, course: CrashScenario, point: u64) -> String {
+    let command = format!("quorate sim crash-points --course {} --at {point}", course.name());
     match engine {
         EngineKind::Pbft => command,
         other => format!("{command} --engine {}", other.name()),

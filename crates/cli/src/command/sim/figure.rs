@@ -51,11 +51,11 @@ impl Figure {
         let (columns, mut rows) = (self.name.columns(), Vec::new());
         let mut table = format!("engine,{}\n", columns.join(","));
         console.line(format_args!("{:<14}  {}", "engine", columns.join("  ")));
-        for setting in settings {
-            let FleetConfig { engine, replicas, .. } = setting;
+        for config in settings {
+            let FleetConfig { engine, replicas, .. } = config;
             let name = engine.name();
             let failed = |reason| format!("{name} with {replicas} replicas: {reason}");
-            let result = self.name.run(&setting);
+            let result = self.name.run(&config);
             for numbers in result.map_err(|reason| Failure::failed("sim-figure", failed(reason)))? {
                 let mut cells: Vec<String> = numbers.iter().map(|it| format!("{it:.0}")).collect();
                 cells.resize(columns.len(), String::new());
@@ -76,11 +76,8 @@ impl Figure {
 
     fn settings(&self) -> Result<Vec<FleetConfig>, Failure> {
         let (default_sizes, clients) = self.name.defaults();
-        let sizes = BTreeSet::from_iter(if self.replicas.is_empty() {
-            default_sizes
-        } else {
-            &self.replicas
-        });
+        let sizes = if self.replicas.is_empty() { default_sizes } else { &self.replicas };
+        let sizes = BTreeSet::from_iter(sizes);
         if default_sizes.len() == 1 && sizes.len() > 1 {
             let message = format!("`{}` takes only one value of --replicas", self.name.name());
             return Err(Failure::usage("sim-figure", message));

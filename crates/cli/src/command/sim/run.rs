@@ -1,7 +1,7 @@
 //! `quorate sim run`: runs one plan, and reports what happened.
 
 use super::{
-    Engine, progress_bar,
+    Engine,
     table::{count_cells, row, with_commas},
 };
 use crate::{Console, Exit, Failure, files::read_text};
@@ -129,17 +129,13 @@ impl Run {
         let (outcome, journal) = run_recorded(plan.clone());
         self.write_trace(console, &journal, &outcome)?;
         self.draw(&journal, &plan)?;
-        if console.is_json() {
-            console.json(&report.json(&outcome));
-        } else {
-            console.line(report.outcome(&outcome).trim_end());
-        }
+        console.result(&report.json(&outcome), report.outcome(&outcome).trim_end());
         Ok(if outcome.failures.is_empty() { Exit::Done } else { Exit::Failed })
     }
 
     /// Finds the smallest plan that fails the same check, and shows a progress bar meanwhile.
     fn minimise_plan(&self, console: &Console, plan: &Plan) -> Option<Plan> {
-        let bar = progress_bar(console, self.runs.into(), "{bar:32} {pos}/{len} runs, {msg}");
+        let bar = console.progress_bar(self.runs.into(), "{bar:32} {pos}/{len} runs, {msg}");
         let minimised = minimise(plan, self.runs, |progress| {
             bar.set_position(progress.runs.into());
             let finding = if progress.fails { "still fails without" } else { "needs" };
@@ -162,14 +158,14 @@ impl Run {
         let first_call =
             journal.notes.iter().find(|note| matches!(note.kind, NoteKind::Requested { .. }));
         let first_call = first_call.map_or(0, |note| note.at.0 / 1_000_000);
-        let view = DiagramOptions {
+        let options = DiagramOptions {
             from: ms(self.drawing.from.unwrap_or(first_call)),
             until: self.drawing.until.map_or(Time(u64::MAX), ms),
             messages_max: self.drawing.messages,
             chatter: self.drawing.chatter,
             ..DiagramOptions::new(format!("{name}, seed {seed}, {n} replicas"))
         };
-        crate::files::write(path, diagram::draw(journal, &view))
+        crate::files::write(path, diagram::draw(journal, &options))
     }
 
     fn build_plan(&self) -> Result<Plan, Failure> {
@@ -246,10 +242,8 @@ impl Run {
                 let trace = journal.to_string();
                 let lines: Vec<&str> = trace.lines().collect();
                 let skipped = lines.len().saturating_sub(TRACE_LINES);
-                console.line(format_args!(
-                    "trace      {} earlier lines omitted",
-                    with_commas(skipped as u64)
-                ));
+                let count = with_commas(skipped as u64);
+                console.line(format_args!("trace      {count} earlier lines omitted"));
                 lines.iter().skip(skipped).for_each(|line| console.line(line));
                 Ok(())
             }

@@ -3,7 +3,6 @@
 use super::{
     Engine,
     interrupt::interrupt_flag,
-    progress_bar,
     table::{count_cells, row, with_commas},
 };
 use crate::{Console, Exit, Failure};
@@ -96,11 +95,7 @@ impl Swarm {
         });
         progress.bar.finish_and_clear();
         let report = SwarmReport { summary: &summary, options: &options, time: progress.time() };
-        if console.is_json() {
-            console.json(&report.json());
-        } else {
-            console.line(report.text().trim_end());
-        }
+        console.result(&report.json(), report.text().trim_end());
         if let Some(warning) = report.warning() {
             console.note(warning);
         }
@@ -129,7 +124,7 @@ struct Progress<'a> {
 impl<'a> Progress<'a> {
     fn new(console: &'a Console, seeds_total: u64) -> Self {
         let template = "{bar:32} {human_pos}/{human_len} seeds, {msg}, {eta} left";
-        let bar = progress_bar(console, seeds_total, template).with_message("no failure");
+        let bar = console.progress_bar(seeds_total, template).with_message("no failure");
         let (started, cpu) = (Instant::now(), cpu_time());
         Self { console, seeds_total, failures: 0, started, cpu, last_progress: started, bar }
     }
@@ -259,11 +254,9 @@ impl SwarmReport<'_> {
     fn warning(&self) -> Option<String> {
         let missed: Vec<_> = self.summary.missed().map(|name| name.replace('_', " ")).collect();
         let enough = self.summary.seeds >= SEEDS_TO_REACH_ALL && !missed.is_empty();
+        let missed = missed.join(", ");
         enough.then(|| {
-            format!(
-                "warning: no seed reached any of: {}; these cases were not tested",
-                missed.join(", ")
-            )
+            format!("warning: no seed reached any of: {missed}; these cases were not tested")
         })
     }
 }

@@ -30,7 +30,7 @@ pub(super) fn run(
     });
     let (files, Summary { entries, exchanges, shown }) =
         result.inspect_err(|failure| print_unverified(console, failure))?;
-    let (Some(first), Some(last)) = (files.parts().first(), files.parts().last()) else {
+    let (Some(first), Some(last)) = (files.parts.first(), files.parts.last()) else {
         return Err(Failure::usage("audit-folder", "the archive contains no file"));
     };
     match (entry, shown) {
@@ -45,13 +45,13 @@ pub(super) fn run(
             "origin": policy.origin_text(),
             "first": first.first,
             "end": last.end,
-            "files": files.parts().len(),
+            "files": files.parts.len(),
             "exchanges": exchanges,
         })),
         (None, _) => console.line(format_args!(
             "verified: {entries} entries starting at {}, {exchanges} exchanges, files: {}",
             first.first,
-            files.parts().len()
+            files.parts.len()
         )),
     }
     Ok(Exit::Done)
@@ -68,7 +68,7 @@ struct Summary {
 fn verify(files: &ArchiveFiles, policy: &Policy, entry: Option<u64>) -> Result<Summary, Failure> {
     let mut summary = Summary::default();
     let is_selected = |index: u64| entry.is_none_or(|entry| entry == index);
-    for part in files.parts() {
+    for part in &files.parts {
         if entry.is_some_and(|entry| !(part.first..part.end).contains(&entry)) {
             continue;
         }

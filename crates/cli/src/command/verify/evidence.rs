@@ -7,8 +7,8 @@
 
 mod layer2;
 
-use super::{PolicyFile, print_unverified, read};
-use crate::{Console, Exit, Failure};
+use super::{PolicyFile, print_unverified};
+use crate::{Console, Exit, Failure, files};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_config::Config;
 use quorate_crypto::{Domain, Verifier};
@@ -22,7 +22,7 @@ use quorate_replica::{is_valid_double_report, is_valid_wrong_result, message::Co
 use quorate_types::{ReplicaId, Report, StableCertificate, Wire as _};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::{io::Read as _, path::Path};
+use std::path::Path;
 
 /// The limit for standard input. A status with evidence against every replica is smaller.
 const BYTES_MAX: u64 = 64 << 20;
@@ -87,31 +87,13 @@ pub(super) fn run(
 ) -> Result<Exit, Failure> {
     let convicted = (|| {
         let policy = policy.read()?;
-        let config = config.map(load).transpose()?;
-        check_all(&read_input(evidence)?, &policy, config.as_ref())
+        let config = config.map(files::load_config).transpose()?;
+        check_all(&files::read_input(evidence, BYTES_MAX)?, &policy, config.as_ref())
     })();
     for conviction in convicted.inspect_err(|failure| print_unverified(console, failure))? {
-        if console.is_json() {
-            console.json(&conviction);
-        } else {
-            console.line(conviction.line());
-        }
+        console.result(&conviction, conviction.line());
     }
     Ok(Exit::Done)
-}
-
-fn read_input(path: &Path) -> Result<Vec<u8>, Failure> {
-    if path != Path::new("-") {
-        return read(path);
-    }
-    let mut bytes = Vec::new();
-    let input = std::io::stdin().lock();
-    input.take(BYTES_MAX).read_to_end(&mut bytes).map_err(|error| Failure::file(path, &error))?;
-    Ok(bytes)
-}
-
-fn load(path: &Path) -> Result<Config, Failure> {
-    Config::load(path).map_err(|error| Failure::config(path, &error))
 }
 
 fn malformed(reason: impl std::fmt::Display) -> Failure {

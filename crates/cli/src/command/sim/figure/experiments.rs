@@ -107,27 +107,27 @@ impl Experiment {
         }
     }
 
-    /// Runs one setting, and returns its rows.
-    pub(super) fn run(self, setting: &FleetConfig) -> Result<Vec<Vec<f64>>, String> {
-        let load = setting.run()?;
+    /// Runs one configuration, and returns its rows.
+    pub(super) fn run(self, config: &FleetConfig) -> Result<Vec<Vec<f64>>, String> {
+        let load = config.run()?;
         let varied = match self {
             Self::Timeline => {
                 return Ok((0..STEPS).map(|step| timeline_row(&load, step)).collect());
             }
-            _ if load.answers.len() < setting.requests => return Err("the run stalled".to_owned()),
-            Self::Batch => setting.batch as f64,
-            Self::Replicas | Self::Failed => setting.replicas.into(),
+            _ if load.answers.len() < config.requests => return Err("the run stalled".to_owned()),
+            Self::Batch => config.batch as f64,
+            Self::Replicas | Self::Failed => config.replicas.into(),
         };
         let p50 = milliseconds(load.median(|_| true));
         let mut row = vec![varied, load.requests_per_s(), p50, load.busiest * 100.0];
         if self != Self::Failed {
-            row.push(formula(setting));
+            row.push(formula(config));
         }
         if self == Self::Replicas {
-            let n = usize::from(setting.replicas);
-            let unloaded = FleetConfig { clients: n, requests: n * 6, ..setting.clone() }.run()?;
-            row.extend(far_and_near(setting, &unloaded));
-            row.push(far_and_near(setting, &load)[0]);
+            let n = usize::from(config.replicas);
+            let unloaded = FleetConfig { clients: n, requests: n * 6, ..config.clone() }.run()?;
+            row.extend(far_and_near(config, &unloaded));
+            row.push(far_and_near(config, &load)[0]);
         }
         Ok(vec![row])
     }
@@ -149,10 +149,10 @@ fn timeline_row(load: &LoadReport, step: u32) -> Vec<f64> {
 
 /// Returns the latency at the half of the gateways that is farther from the first replica, and at
 /// the nearer half.
-fn far_and_near(setting: &FleetConfig, load: &LoadReport) -> [f64; 2] {
-    let n = usize::from(setting.replicas);
+fn far_and_near(config: &FleetConfig, load: &LoadReport) -> [f64; 2] {
+    let n = usize::from(config.replicas);
     let mut gateways: Vec<usize> = (0..n).collect();
-    gateways.sort_by_key(|at| setting.distance(*at));
+    gateways.sort_by_key(|at| config.distance(*at));
     let (near, far) = gateways.split_at(n / 2);
     [far, near].map(|half| {
         let medians = half.iter().map(|gateway| load.median(|at| at == *gateway));
@@ -162,16 +162,16 @@ fn far_and_near(setting: &FleetConfig, load: &LoadReport) -> [f64; 2] {
 
 /// Returns the requests per second that the bandwidth allows, by figure 2 of arXiv 2109.00097. Sent
 /// and received bytes share the bandwidth.
-fn formula(setting: &FleetConfig) -> f64 {
-    let n = f64::from(setting.replicas);
+fn formula(config: &FleetConfig) -> f64 {
+    let n = f64::from(config.replicas);
     let faults = |replicas_per_fault: f64| ((n - 1.0) / replicas_per_fault).floor();
-    let hybrid = setting.engine.fault_model() == FaultModel::Hybrid;
+    let hybrid = config.engine.fault_model() == FaultModel::Hybrid;
     let live = n - faults(if hybrid { 2.0 } else { 3.0 });
-    let batch = setting.batch as f64;
-    let payload = batch * (setting.payload as f64 + REQUEST_BYTES);
-    let (bytes_per_s, others) = (setting.bits_per_s as f64 / 8.0, n - 1.0);
+    let batch = config.batch as f64;
+    let payload = batch * (config.payload as f64 + REQUEST_BYTES);
+    let (bytes_per_s, others) = (config.bits_per_s as f64 / 8.0, n - 1.0);
     let own_batch = others * (payload + 3.0 * VOTE_BYTES);
-    let batches = match setting.engine {
+    let batches = match config.engine {
         EngineKind::Pbft | EngineKind::CometBft => bytes_per_s / own_batch,
         EngineKind::Hybster => bytes_per_s / (others * (payload + VOTE_BYTES)),
         EngineKind::LinearHybster => bytes_per_s / own_batch,

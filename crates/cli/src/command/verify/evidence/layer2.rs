@@ -57,10 +57,10 @@ fn describe(accusation: &Accusation) -> String {
         Contradiction::Own(_) => {
             format!("it signed two outcomes for position {position} in term {term}")
         }
-        Contradiction::Quorum(computed, _) => format!(
+        Contradiction::Quorum(outcome, _) => format!(
             "it signed an outcome for position {position} that differs from the quorum's in \
              entry {}",
-            computed.batch.facts.index
+            outcome.batch.facts.index
         ),
     }
 }
