@@ -137,11 +137,16 @@ impl Report {
     /// Formats the report as JSON.
     pub(super) fn json(&self) -> Value {
         let findings = self.findings.iter().map(|finding| {
+            // Programs may parse `place`, so its forms do not follow the wording of the text.
+            let place = match &finding.location {
+                Location::Byte(offset) => format!("the content from byte {offset} on"),
+                location => location.to_string(),
+            };
             json!({
                 "request": finding.request,
                 "number": finding.first,
                 "more": finding.more,
-                "place": finding.location.to_string(),
+                "place": place,
                 "cause": finding.cause,
                 "values": finding.values,
                 "cure": finding.cause.advice(),
