@@ -3,11 +3,11 @@
 use crate::Failure;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_proof::{
-    Origin, Verdict, digest_value,
-    receipt::{FinalVerdict, SoftVerdict},
+    Origin, Policy, ReceivedResponse, SentRequest, Strict, Verdict, digest_value,
+    receipt::{FinalVerdict, SoftVerdict, final_receipt, verify_final, verify_soft},
 };
 use quorate_system::clock::since_epoch;
-use quorate_types::FaultModel;
+use quorate_types::{FaultModel, UnixMillis};
 use serde::Serialize;
 use std::time::Duration;
 
@@ -133,6 +133,22 @@ pub(crate) enum AnyReport {
 }
 
 impl AnyReport {
+    /// Verifies the final receipt of a sequencer's response, or else its soft receipt.
+    pub(crate) fn verify_receipt(
+        policy: &Policy,
+        sent: &SentRequest,
+        response: &ReceivedResponse,
+        first_use: bool,
+    ) -> Result<Self, Failure> {
+        let origin = policy.origin_text();
+        let report = final_receipt(response).and_then(|receipt| match receipt {
+            Some(receipt) => verify_final(policy, &Strict, (sent, response), &receipt)
+                .map(|verdict| Self::settled(&verdict, origin, first_use)),
+            None => verify_soft(policy, &Strict, sent, response).map(|it| Self::soft(&it, origin)),
+        });
+        report.map_err(|error| Failure::not_verified(error.code(), &error))
+    }
+
     /// Describes a final receipt.
     pub(crate) fn settled(verdict: &FinalVerdict, origin: &str, first_use: bool) -> Self {
         let report = VerdictReport::new(&verdict.verdict, origin, first_use);
@@ -140,7 +156,7 @@ impl AnyReport {
     }
 
     /// Describes a soft receipt.
-    pub(crate) fn soft(verdict: &SoftVerdict, origin: &str) -> Self {
+    fn soft(verdict: &SoftVerdict, origin: &str) -> Self {
         let receipt = &verdict.receipt;
         Self::Soft(SoftReport {
             verified: false,
@@ -167,6 +183,14 @@ impl AnyReport {
             Self::Soft(report) => {
                 Self::Soft(SoftReport { elapsed_ms: Some(rounded_ms(elapsed)), ..report })
             }
+        }
+    }
+
+    /// Returns the time that the quorum agreed on, or that the sequencer signed.
+    pub(crate) fn time(&self) -> UnixMillis {
+        match self {
+            Self::Proven(report) => UnixMillis(report.time),
+            Self::Soft(report) => UnixMillis(report.time),
         }
     }
 
@@ -208,10 +232,10 @@ pub(crate) fn unverified(failure: &Failure) -> serde_json::Value {
     })
 }
 
-/// Rejects a response that was agreed more than `max_age_s` seconds ago.
-pub(crate) fn check_age(verdict: &Verdict, max_age_s: Option<u64>) -> Result<(), Failure> {
+/// Rejects a response whose time is more than `max_age_s` seconds ago.
+pub(crate) fn check_age(time: UnixMillis, max_age_s: Option<u64>) -> Result<(), Failure> {
     let Some(limit_s) = max_age_s else { return Ok(()) };
-    let age_s = since_epoch().as_secs().saturating_sub(verdict.facts.time.seconds());
+    let age_s = since_epoch().as_secs().saturating_sub(time.seconds());
     if age_s <= limit_s {
         return Ok(());
     }
@@ -223,7 +247,7 @@ pub(crate) fn check_age(verdict: &Verdict, max_age_s: Option<u64>) -> Result<(),
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_types::{Digest, EntryFacts, Epoch, Index, Salt, UnixMillis};
+    use quorate_types::{Digest, EntryFacts, Epoch, Index, Salt};
 
     fn verdict(fresh: bool, development: bool) -> Verdict {
         Verdict {

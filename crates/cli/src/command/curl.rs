@@ -165,26 +165,27 @@ impl Curl {
             console.note(format_args!("note: {endpoint}: {}: {error}", error.code()));
         }
         self.save(&answer.sent, &answer.response, &answer.endpoint)?;
-        check_age(&answer.verdict, self.max_age)?;
         let first_use = trusted.ground == Ground::FirstUse;
         let report =
             verdict::VerdictReport::new(&answer.verdict, trusted.policy.origin_text(), first_use)
                 .with_elapsed(answer.elapsed);
-        self.print(&AnyReport::Proven(report), &answer.endpoint, &answer.response, console);
+        self.print(&AnyReport::Proven(report), &answer.endpoint, &answer.response, console)?;
         trust::pin_on_first_use(trusted, &url.endpoint, console)?;
         Ok(Exit::Done)
     }
 
+    /// Prints a verified response, unless it is older than `--max-age` allows.
     fn print(
         &self,
         report: &AnyReport,
         endpoint: &Endpoint,
         response: &ReceivedResponse,
         console: &Console,
-    ) {
+    ) -> Result<(), Failure> {
+        check_age(report.time(), self.max_age)?;
         if console.is_json() {
             let body = std::str::from_utf8(&response.body).ok();
-            return console.json(&ResponseReport {
+            console.json(&ResponseReport {
                 report,
                 endpoint: endpoint.to_string(),
                 status: response.status,
@@ -192,6 +193,7 @@ impl Curl {
                 body,
                 body_base64: body.is_none().then(|| STANDARD.encode(&response.body)),
             });
+            return Ok(());
         }
         // Print the verdict first, so that it starts a line even if the body does not end one.
         console.note(report.line());
@@ -207,6 +209,7 @@ impl Curl {
         if !ends_line && std::io::stdout().is_terminal() {
             console.line("");
         }
+        Ok(())
     }
 
     /// Builds the failure for a request that got no verified response.

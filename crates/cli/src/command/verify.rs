@@ -6,11 +6,10 @@ mod evidence;
 use crate::{
     Console, Exit, Failure, files,
     trust::PolicyFile,
-    verdict::{self, AnyReport, check_age, unverified},
+    verdict::{AnyReport, VerdictReport, check_age, unverified},
 };
 use quorate_proof::{
     Policy, SavedError, Strict, parse_request, parse_response,
-    receipt::{ReceiptError, final_receipt, verify_final, verify_soft},
     resaved::{Edit, restored},
     verify,
 };
@@ -37,7 +36,7 @@ pub(crate) struct Verify {
     #[arg(required_unless_present_any = ["evidence", "archive"])]
     response: Option<PathBuf>,
     /// Reject a response whose agreed time is more than this many seconds ago
-    #[arg(long, value_name = "SECONDS")]
+    #[arg(long, value_name = "SECONDS", conflicts_with = "archive")]
     max_age: Option<u64>,
     /// Check evidence: the output of `quorate status --output json`, one element of its
     /// `divergent`, or a file of evidence against a sequencer; - reads standard input
@@ -96,22 +95,18 @@ impl Verify {
             parse_request(&saved_request.bytes).map_err(|error| malformed(saved_request, error))?;
         let received = parse_response(&saved_response.bytes, &sent.method);
         let received = received.map_err(|error| malformed(saved_response, error))?;
-        let origin = policy.origin_text();
-        let not_verified = |error: ReceiptError| Failure::not_verified(error.code(), &error);
-        if let Some(receipt) = final_receipt(&received).map_err(not_verified)? {
-            let verdict = verify_final(policy, &Strict, (&sent, &received), &receipt);
-            let verdict = verdict.map_err(not_verified)?;
-            check_age(&verdict.verdict, self.max_age)?;
-            return Ok(AnyReport::settled(&verdict, origin, false));
-        }
-        if received.fields.iter().any(|(name, _)| name.eq_ignore_ascii_case("quorate-soft")) {
-            let verdict = verify_soft(policy, &Strict, &sent, &received).map_err(not_verified)?;
-            return Ok(AnyReport::soft(&verdict, origin));
-        }
-        let verdict = verify(policy, &Strict, &sent, &received)
-            .map_err(|error| Failure::not_verified(error.code(), &error))?;
-        check_age(&verdict, self.max_age)?;
-        Ok(AnyReport::Proven(verdict::VerdictReport::new(&verdict, origin, false)))
+        let is_receipt = |name: &str| {
+            ["quorate-final", "quorate-soft"].iter().any(|it| it.eq_ignore_ascii_case(name))
+        };
+        let report = if received.fields.iter().any(|(name, _)| is_receipt(name)) {
+            AnyReport::verify_receipt(policy, &sent, &received, false)?
+        } else {
+            let verdict = verify(policy, &Strict, &sent, &received)
+                .map_err(|error| Failure::not_verified(error.code(), &error))?;
+            AnyReport::Proven(VerdictReport::new(&verdict, policy.origin_text(), false))
+        };
+        check_age(report.time(), self.max_age)?;
+        Ok(report)
     }
 }
 
@@ -143,5 +138,39 @@ impl SavedMessage {
 fn print_unverified(console: &Console, failure: &Failure) {
     if console.is_json() && failure.exit == Exit::NotVerified {
         console.json(&unverified(failure));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::{Args as _, FromArgMatches as _};
+
+    fn parse(line: &str) -> Result<Verify, clap::Error> {
+        let command = Verify::augment_args(clap::Command::new("verify"));
+        Verify::from_arg_matches(&command.try_get_matches_from(line.split(' '))?)
+    }
+
+    #[test]
+    fn a_soft_receipt_is_rejected_if_it_is_too_old() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proof/testdata/layer2");
+        let policy = crate::trust::read_policy(&dir.join("policy.txt")).unwrap();
+        let request = SavedMessage::read(&dir.join("request.http")).unwrap();
+        let (sent, mut soft) = files::read_saved(&dir).unwrap();
+        soft.fields.retain(|(name, _)| name != "quorate-final");
+        let bytes = quorate_proof::write_response(&soft, &sent.method);
+        let response = SavedMessage { path: PathBuf::new(), bytes, edit: None };
+        let check = |max_age: u64| {
+            let line = format!("verify --request a --response b --max-age {max_age}");
+            parse(&line).unwrap().check(&policy, &request, &response)
+        };
+        assert_eq!(check(60).unwrap_err().code, "too-old");
+        assert!(matches!(check(u64::MAX), Ok(AnyReport::Soft(_))));
+    }
+
+    #[test]
+    fn an_age_limit_is_refused_where_it_would_be_ignored() {
+        assert!(parse("verify --archive a").is_ok());
+        assert!(parse("verify --archive a --max-age 60").is_err());
     }
 }

@@ -1,14 +1,11 @@
 //! `quorate curl` on a chain with sequencers, whose responses carry a soft or a final receipt.
 
 use super::Curl;
-use crate::{Console, Exit, Failure, verdict};
+use crate::{Console, Exit, Failure, verdict::AnyReport};
 use quorate_client::{
     Call, Client, Endpoint, Ground, SendError, Trusted, Url, plain_with, with_other_key_form,
 };
-use quorate_proof::{
-    ReceivedResponse, SentRequest, Strict,
-    receipt::{final_receipt, verify_final, verify_soft},
-};
+use quorate_proof::{ReceivedResponse, SentRequest};
 use std::time::{Duration, Instant};
 
 /// The timeout of one attempt at one endpoint.
@@ -95,43 +92,22 @@ impl Curl {
         console: &Console,
     ) -> Result<Exit, Failure> {
         let SequencerResponse { endpoint, response, elapsed } = received;
+        let first_use = trusted.ground == Ground::FirstUse;
+        let verify = |sent: &SentRequest| {
+            AnyReport::verify_receipt(&trusted.policy, sent, &response, first_use)
+        };
         // A retry gets the original response, which covers the key in the form of the first
         // attempt.
-        let first =
-            verify_response(trusted, sent, &response).err().and_then(|_| with_other_key_form(sent));
-        let first = first.filter(|first| verify_response(trusted, first, &response).is_ok());
+        let first = verify(sent).err().and_then(|_| with_other_key_form(sent));
+        let first = first.filter(|first| verify(first).is_ok());
         let sent = first.as_ref().unwrap_or(sent);
         self.save(sent, &response, endpoint)?;
-        let report = verify_response(trusted, sent, &response)?.with_elapsed(elapsed);
-        self.print(&report, endpoint, &response, console);
+        let hint = "the response is not shown, because it has no valid receipt; try another \
+                    sequencer, or a replica's gateway";
+        let report = verify(sent).map_err(|failure| failure.hint(hint))?;
+        self.print(&report.with_elapsed(elapsed), endpoint, &response, console)?;
         crate::trust::pin_on_first_use(trusted, &url.endpoint, console)?;
         Ok(Exit::Done)
-    }
-}
-
-/// Verifies the final receipt of a sequencer's response, or else its soft receipt.
-fn verify_response(
-    trusted: &Trusted,
-    sent: &SentRequest,
-    response: &ReceivedResponse,
-) -> Result<verdict::AnyReport, Failure> {
-    let not_verified = |error: quorate_proof::receipt::ReceiptError| {
-        Failure::not_verified(error.code(), &error).hint(
-            "the response is not shown, because it has no valid receipt; try another sequencer, or \
-             a replica's gateway",
-        )
-    };
-    let (policy, first_use) = (&trusted.policy, trusted.ground == Ground::FirstUse);
-    match final_receipt(response).map_err(not_verified)? {
-        Some(receipt) => {
-            let verdict =
-                verify_final(policy, &Strict, (sent, response), &receipt).map_err(not_verified)?;
-            Ok(verdict::AnyReport::settled(&verdict, policy.origin_text(), first_use))
-        }
-        None => {
-            let verdict = verify_soft(policy, &Strict, sent, response).map_err(not_verified)?;
-            Ok(verdict::AnyReport::soft(&verdict, policy.origin_text()))
-        }
     }
 }
 
@@ -142,4 +118,36 @@ fn to_call(sent: &SentRequest) -> Call {
 
 fn has_header(response: &ReceivedResponse, name: &str) -> bool {
     response.fields.iter().any(|(header, _)| header.eq_ignore_ascii_case(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{console::OutputFormat, files::read_saved, trust::read_policy};
+    use clap::{Args as _, FromArgMatches as _};
+    use std::path::Path;
+
+    #[test]
+    fn a_sequencers_response_is_rejected_if_it_is_too_old() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proof/testdata/layer2");
+        let path = dir.join("policy.txt");
+        let trusted = Trusted { policy: read_policy(&path).unwrap(), ground: Ground::Given(path) };
+        let (sent, settled) = read_saved(&dir).unwrap();
+        let mut soft = settled.clone();
+        soft.fields.retain(|(name, _)| name != "quorate-final");
+        let url = Url::parse("http://127.0.0.1:7404").unwrap();
+        let show = |response: &ReceivedResponse, max_age| {
+            let arguments = ["curl", "--max-age", max_age, "URL"];
+            let matches =
+                Curl::augment_args(clap::Command::new("curl")).get_matches_from(arguments);
+            let curl = Curl::from_arg_matches(&matches).unwrap();
+            let (endpoint, response, elapsed) = (&url.endpoint, response.clone(), Duration::ZERO);
+            let received = SequencerResponse { endpoint, response, elapsed };
+            curl.show_response(&url, &trusted, &sent, received, &Console::new(OutputFormat::Text))
+        };
+        for response in [&soft, &settled] {
+            assert_eq!(show(response, "60").unwrap_err().code, "too-old");
+            assert_eq!(show(response, "9999999999"), Ok(Exit::Done));
+        }
+    }
 }

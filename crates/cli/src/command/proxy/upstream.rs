@@ -114,7 +114,7 @@ impl Inner {
 
     /// Accepts a verified response, unless it is too old.
     fn accept(&self, answer: &Answer) -> Result<Proven, Refusal> {
-        check_age(&answer.verdict, self.max_age_s)
+        check_age(answer.verdict.facts.time, self.max_age_s)
             .map_err(|failure| codes::ANSWER_TOO_OLD.refusal(failure.message))?;
         answer
             .proven()
