@@ -36,7 +36,7 @@ pub(super) fn run(
     match (entry, shown) {
         (Some(index), Some(exchange)) => show(console, index, exchange.as_ref()),
         (Some(index), None) => {
-            let message = format!("the archive holds entries {} to {}", first.first, last.end);
+            let message = format!("the archive holds entries {} to {}", first.first, last.end - 1);
             return Err(Failure::usage("archive-incomplete", message)
                 .hint(format!("entry {index} may be in another replica's archive")));
         }
@@ -124,4 +124,22 @@ fn show(console: &Console, index: u64, exchange: Option<&Exchange>) {
         response.body.len(),
         String::from_utf8_lossy(&response.body)
     ));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::console::OutputFormat;
+    use quorate_ledger::archive::ArchivePart;
+
+    #[test]
+    fn the_error_for_an_absent_entry_names_the_last_archived_one() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join(ArchivePart { first: 0, end: 5 }.to_string()), "").unwrap();
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/example/policy.txt");
+        let (console, policy) =
+            (Console::new(OutputFormat::Text), PolicyFile { policy: Some(path) });
+        let failure = run(&console, &policy, dir.path(), Some(5)).unwrap_err();
+        assert_eq!(failure.message, "the archive holds entries 0 to 4");
+    }
 }
