@@ -28,7 +28,7 @@ use folder::DataFolder;
 use indicatif::ProgressBar;
 use quorate_ledger::{DiskError, FileDisk, Owner};
 use quorate_node::backup::Folders;
-use quorate_proof::{ChainRules, Coverage, Entry, Policy};
+use quorate_proof::{ChainRules, Coverage, Policy};
 use quorate_replica::ExecutionRules;
 use quorate_service::Services;
 use quorate_types::{Index, UnixMillis};
@@ -142,36 +142,21 @@ pub(crate) async fn audit(
     let started = Instant::now();
     ChainRules::of_policy(policy.text()).map_err(|error| Failure::usage(error.code(), error))?;
     let certified = source.head(policy).await?;
-    let (service, mut instance) = match replayer {
-        Replayer::Service(Some(service)) => (Some(service), None),
-        Replayer::Service(None) => (source.service().await, None),
-        Replayer::Instance(instance) => (Some(instance.url().to_owned()), Some(instance)),
+    let replayer = match replayer {
+        Replayer::Service(None) => Replayer::Service(source.service().await),
+        chosen => chosen,
     };
-    let mut walk = LogWalk::new(policy, certified.head, from, services, service.as_deref())?;
+    let mut walk = LogWalk::new(policy, certified.head, from, services, replayer)?;
     if let Some(head) = source.snapshot_head(policy)? {
         walk.expect_head(&head, head.size.saturating_sub(1))?;
     }
     let bar = console.progress_bar(certified.head.size, PROGRESS_TEMPLATE);
-    let pruned = source.pruned();
-    // An instance cannot start after the first request. `--config` has other uses, so without
-    // `--upstream` the audit continues, and reports that nothing was executed.
-    if let Some(instance) = instance.take_if(|_| pruned > 0).filter(|it| it.is_external()) {
-        let url = instance.url();
-        let message =
-            format!("{url} cannot start at entry {pruned}: the earlier requests were pruned");
-        return Err(Failure::usage("audit-from", message).into());
-    }
-    walk.skip_exchanges(pruned);
+    walk.skip_exchanges(source.pruned())?;
     while walk.next_index() < certified.head.size {
-        check_bundle(source, &mut walk, policy, certified.head.size, instance.as_deref_mut(), &bar)
-            .await?;
+        check_bundle(source, &mut walk, policy, certified.head.size, &bar).await?;
     }
     bar.finish_and_clear();
-    let mut summary = walk.finish();
-    if let (Some(instance), None) = (&instance, &summary.withheld) {
-        let (executed, accepted) = instance.finish()?;
-        (summary.executed_by, summary.accepted_differences) = (Some(executed), accepted);
-    }
+    let summary = walk.finish()?;
     Ok(report::AuditReport::new(policy, &certified, summary, source.notes(), started.elapsed()))
 }
 
@@ -181,7 +166,6 @@ async fn check_bundle(
     walk: &mut LogWalk<'_>,
     policy: &Policy,
     size: u64,
-    mut instance: Option<&mut FreshInstance>,
     bar: &ProgressBar,
 ) -> AuditResult<()> {
     /// How many exchanges are in memory at once.
@@ -197,18 +181,13 @@ async fn check_bundle(
         if let Exchanges::Withheld(reason) = &exchanges {
             walk.mark_exchanges_withheld(reason);
         }
-        // A running replica may prune during the audit.
-        walk.skip_exchanges(source.pruned());
+        // A gateway reveals its pruning only now, and a replica may prune during the audit.
+        walk.skip_exchanges(source.pruned())?;
         for (position, entry) in chunk.iter().enumerate() {
             if walk.slot_ends_before(entry) {
                 close_slot(source, walk, policy).await?;
             }
-            let exchange = exchanges.get(position);
-            let parts = (instance.as_mut(), exchange.clone(), Entry::parse(entry));
-            walk.check_entry(entry.clone(), exchange)?;
-            if let (Some(instance), Some(exchange), Ok(entry)) = parts {
-                instance.replay(&entry, &exchange).await?;
-            }
+            walk.check_entry(entry.clone(), exchanges.get(position)).await?;
             bar.inc(1);
         }
     }

@@ -6,7 +6,7 @@ use quorate_ledger::{
     FileDisk,
     archive::{self, ArchiveError, ArchivePart, ArchiveReader},
 };
-use quorate_proof::{ChainRules, Entry, Policy, Witnessed};
+use quorate_proof::{ChainRules, Policy, Witnessed};
 use quorate_replica::entries::lacks_exchange;
 use quorate_service::Services;
 use quorate_types::{ReplicaId, StableCertificate};
@@ -116,15 +116,11 @@ pub(crate) async fn audit(
     let open = |part| files.open(part, policy).map_err(to_audit_error);
     let certified = witnessed(policy, open(*last)?.certificate());
     let from = from.max(first.first);
-    let (service, mut instance) = match replayer {
-        Replayer::Service(service) => (service, None),
-        Replayer::Instance(_) if from > 1 => {
-            let message = format!("an instance cannot start at entry {from}");
-            return Err(Failure::usage("audit-from", message).into());
-        }
-        Replayer::Instance(instance) => (Some(instance.url().to_owned()), Some(instance)),
-    };
-    let mut walk = LogWalk::new(policy, certified.head, from, services, service.as_deref())?;
+    if from > 1 && matches!(replayer, Replayer::Instance(_)) {
+        let message = format!("an instance cannot start at entry {from}");
+        return Err(Failure::usage("audit-from", message).into());
+    }
+    let mut walk = LogWalk::new(policy, certified.head, from, services, replayer)?;
     walk.start_after(open(*first)?.start_frontier().clone());
     let bar = console.progress_bar(certified.head.size, super::PROGRESS_TEMPLATE);
     bar.set_position(first.first);
@@ -144,13 +140,9 @@ pub(crate) async fn audit(
             engine = item.opening.map(|opening| opening.engine);
             if lacks_exchange(&item) {
                 // The replica that wrote the file had fetched this entry without its exchange.
-                walk.skip_exchanges(index + 1);
+                walk.skip_exchanges(index + 1)?;
             }
-            let executed = (instance.as_mut(), item.exchange.clone(), Entry::parse(&item.entry));
-            walk.check_entry(item.entry, item.exchange)?;
-            if let (Some(instance), Some(exchange), Ok(entry)) = executed {
-                instance.replay(&entry, &exchange).await?;
-            }
+            walk.check_entry(item.entry, item.exchange).await?;
             bar.inc(1);
         }
         let head = super::source::SlotProof::Head(archived.certificate().head);
@@ -158,11 +150,7 @@ pub(crate) async fn audit(
         walk.discard_tiles();
     }
     bar.finish_and_clear();
-    let mut summary = walk.finish();
-    if let Some(instance) = instance {
-        let (executed, accepted) = instance.finish()?;
-        (summary.executed_by, summary.accepted_differences) = (Some(executed), accepted);
-    }
+    let summary = walk.finish()?;
     let count = files.parts.len();
     let notes = vec![format!("{count} files of an archive; archives have no tiles to check")];
     Ok(report::AuditReport::new(policy, &certified, summary, notes, started.elapsed()))

@@ -1,9 +1,10 @@
 //! Checks a log entry by entry.
 
 use super::{
-    AuditResult, Finding, differences,
+    AuditResult, Finding, Replayer, differences,
     source::{LogSource, SlotProof},
     tiles::TileChecker,
+    upstream::FreshInstance,
 };
 use crate::Failure;
 use quorate_config::AnswerRules;
@@ -52,6 +53,8 @@ pub(super) struct LogWalk<'a> {
     guessed_service: Option<String>,
     /// If the service is a guess: the execution as an HTTP program, for as long as the log fits.
     as_program: Option<Execution>,
+    /// The instance that replays the log, for as long as no request is missing.
+    instance: Option<Box<FreshInstance>>,
     acceptances: Acceptances,
     /// The first entry whose exchange the source keeps.
     exchanges_from: u64,
@@ -90,9 +93,13 @@ impl<'a> LogWalk<'a> {
         head: Head,
         from: u64,
         services: &Services,
-        service: Option<&str>,
+        replayer: Replayer,
     ) -> Result<Self, Failure> {
-        let name = service.unwrap_or_else(|| services.first());
+        let (service, instance) = match replayer {
+            Replayer::Service(service) => (service, None),
+            Replayer::Instance(instance) => (Some(instance.url().to_owned()), Some(instance)),
+        };
+        let name = service.as_deref().unwrap_or_else(|| services.first());
         let guessed_service = service.is_none().then(|| name.to_owned());
         let service =
             services.make(name).map(|service| with_layer2(service, policy)).transpose()?;
@@ -121,6 +128,7 @@ impl<'a> LogWalk<'a> {
             execution: None,
             guessed_service,
             as_program: None,
+            instance,
             acceptances: Acceptances::new(policy.clone()),
             exchanges_from: 0,
             is_stateless: false,
@@ -135,7 +143,15 @@ impl<'a> LogWalk<'a> {
 
     /// Notes that the exchanges before entry `below` were pruned. Nothing can be executed then,
     /// because all later state depends on them.
-    pub(super) fn skip_exchanges(&mut self, below: u64) {
+    pub(super) fn skip_exchanges(&mut self, below: u64) -> Result<(), Failure> {
+        // An instance cannot skip requests. `--config` has other uses, so without `--upstream` the
+        // audit continues, and reports that nothing was executed.
+        if let Some(instance) = self.instance.take_if(|_| below > 0).filter(|it| it.is_external()) {
+            let url = instance.url();
+            let message =
+                format!("{url} cannot start at entry {below}: the earlier requests were pruned");
+            return Err(Failure::usage("audit-from", message));
+        }
         if below > self.exchanges_from.max(self.summary.from) {
             self.exchanges_from = below;
             // A gateway reveals the pruned range gradually, so this reason may replace itself. It
@@ -149,6 +165,7 @@ impl<'a> LogWalk<'a> {
             self.execution = None;
             self.slot.clear();
         }
+        Ok(())
     }
 
     /// Discards the collected tiles, for a source that publishes none.
@@ -190,12 +207,13 @@ impl<'a> LogWalk<'a> {
         self.last.map(|last| last.index.0).filter(|_| executes && !self.is_stateless)
     }
 
-    /// Checks the next entry, and its exchange if that is available.
-    pub(super) fn check_entry(
+    /// Checks the next entry. If its exchange is available, checks that too, and replays it on the
+    /// instance.
+    pub(super) async fn check_entry(
         &mut self,
         text: String,
         exchange: Option<Exchange>,
-    ) -> Result<(), Finding> {
+    ) -> AuditResult<()> {
         let index = self.next_index();
         let entry = Entry::parse(&text)
             .map_err(|error| Finding::at(index, error.code(), "it is not an entry"))?;
@@ -215,6 +233,9 @@ impl<'a> LogWalk<'a> {
         self.tiles.push(leaf);
         *self.summary.kinds.entry(entry.kind.word()).or_default() += 1;
         self.last = Some(entry);
+        if let (Some(instance), Some(exchange)) = (&mut self.instance, &exchange) {
+            instance.replay(&entry, exchange).await?;
+        }
         if self.summary.not_executed.is_none() {
             self.slot.push(LogItem { entry: text, exchange, opening: None });
         }
@@ -372,9 +393,15 @@ impl<'a> LogWalk<'a> {
         self.tiles.compare(source, at_end).await
     }
 
-    pub(super) fn finish(self) -> WalkSummary {
+    /// Fails if the instance gave a different response that operators have not accepted.
+    pub(super) fn finish(mut self) -> AuditResult<WalkSummary> {
+        if let (Some(instance), None) = (&self.instance, &self.summary.withheld) {
+            let (executed, accepted) = instance.finish()?;
+            (self.summary.executed_by, self.summary.accepted_differences) =
+                (Some(executed), accepted);
+        }
         let acceptances = differences::notes(&self.acceptances);
-        WalkSummary { tiles: self.tiles.compared, acceptances, ..self.summary }
+        Ok(WalkSummary { tiles: self.tiles.compared, acceptances, ..self.summary })
     }
 }
 
@@ -401,14 +428,28 @@ pub(crate) fn check_exchange(
 mod tests {
     use super::*;
 
+    #[tokio::test]
+    async fn an_instance_is_given_up_as_soon_as_a_pruned_exchange_is_noticed() {
+        let policy = Policy::parse(include_str!("../../testdata/example/policy.txt")).unwrap();
+        let (head, services) = (Head { size: 100, root: Digest::ZERO }, Services::default());
+        let instance = FreshInstance::new("http://127.0.0.1:9000", None, &policy).unwrap();
+        let replayer = Replayer::Instance(Box::new(instance));
+        let mut walk = LogWalk::new(&policy, head, 0, &services, replayer).unwrap();
+        // A gateway reports no pruning until it is asked for an exchange.
+        assert_eq!(walk.skip_exchanges(0), Ok(()));
+        assert_eq!(walk.skip_exchanges(32).unwrap_err().code, "audit-from");
+        assert_eq!(walk.finish().unwrap().executed_by, None);
+    }
+
     #[test]
     fn the_pruned_log_of_a_program_is_reported_as_pruned_without_advice_to_use_an_instance() {
         let policy = Policy::parse(include_str!("../../testdata/example/policy.txt")).unwrap();
-        let reason = |service, from, pruned| {
+        let reason = |service: &str, from, pruned| {
             let (head, services) = (Head { size: 100, root: Digest::ZERO }, Services::default());
-            let mut walk = LogWalk::new(&policy, head, from, &services, Some(service)).unwrap();
-            walk.skip_exchanges(pruned);
-            walk.finish().not_executed.unwrap()
+            let replayer = Replayer::Service(Some(service.to_owned()));
+            let mut walk = LogWalk::new(&policy, head, from, &services, replayer).unwrap();
+            walk.skip_exchanges(pruned).unwrap();
+            walk.finish().unwrap().not_executed.unwrap()
         };
         // With `--config`, the service is the URL of the instance that the audit started.
         for service in [quorate_config::PROGRAM_SERVICE, "http://127.0.0.1:9000"] {
