@@ -17,6 +17,15 @@ pub(crate) enum OutputFormat {
     Json,
 }
 
+/// Turns an error on standard output into a failure, unless the reader closed the pipe.
+pub(crate) fn check_write_error(error: &io::Error) -> Result<(), Failure> {
+    if error.kind() == ErrorKind::BrokenPipe {
+        return Ok(());
+    }
+    let message = format!("the result could not be written to standard output: {error}");
+    Err(Failure::failed("output", message).hint("the output is incomplete"))
+}
+
 /// Writes results to standard output, and notes and errors to standard error.
 ///
 /// A failed write never aborts a command. [`Self::finish`] reports it at the end, unless the reader
@@ -50,6 +59,8 @@ impl Console {
 
     /// Writes raw bytes to standard output.
     pub(crate) fn bytes(&self, bytes: &[u8]) {
+        #[cfg(test)]
+        tests::WRITTEN.with_borrow_mut(|written| written.extend_from_slice(bytes));
         if self.is_closed() {
             return;
         }
@@ -109,11 +120,42 @@ impl Console {
     }
 }
 
-/// Turns an error on standard output into a failure, unless the reader closed the pipe.
-pub(crate) fn check_write_error(error: &io::Error) -> Result<(), Failure> {
-    if error.kind() == ErrorKind::BrokenPipe {
-        return Ok(());
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::{Program, command::Command};
+    use clap::{FromArgMatches as _, Subcommand as _};
+    use serde_json::Value;
+    use std::cell::RefCell;
+
+    thread_local! {
+        /// A copy of what this thread wrote to standard output.
+        pub(super) static WRITTEN: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
     }
-    let message = format!("the result could not be written to standard output: {error}");
-    Err(Failure::failed("output", message).hint("the output is incomplete"))
+
+    /// Calls `print` with `--output json`, and returns the lines of its output. All must be JSON.
+    pub(crate) fn json_lines(print: impl FnOnce(&Console)) -> Vec<Value> {
+        WRITTEN.take();
+        print(&Console::new(OutputFormat::Json));
+        let text = String::from_utf8(WRITTEN.take()).unwrap();
+        text.lines().map(|line| serde_json::from_str(line).expect(line)).collect()
+    }
+
+    /// Runs a command line, in which `DIR` stands for a temporary folder.
+    fn run(line: &str) -> Vec<Value> {
+        let dir = tempfile::tempdir().unwrap();
+        let words = line.split(' ').map(|it| it.replace("DIR", dir.path().to_str().unwrap()));
+        let parser = Command::augment_subcommands(clap::Command::new("quorate"));
+        let command = Command::from_arg_matches(&parser.get_matches_from(words)).unwrap();
+        json_lines(|console| assert!(command.run(&Program::new(), console).is_ok(), "{line}"))
+    }
+
+    #[test]
+    fn commands_that_write_files_report_them_in_json() {
+        assert_eq!(run("quorate session --make-keys DIR/keys")[0]["replicas"], 3);
+        let rows =
+            run("quorate sim figure failed --out DIR --replicas 4 --clients 8 --engine pbft");
+        assert_eq!((&rows[0]["engine"], &rows[0]["replicas"]), (&"pbft".into(), &4.0.into()));
+        assert_eq!(run("quorate sim run swarm --commands 1 --save-plan -")[0]["event"], "plan");
+    }
 }

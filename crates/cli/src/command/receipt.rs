@@ -11,6 +11,7 @@ use quorate_proof::{
     receipt::{FinalReceipt, verify_final},
     write_response,
 };
+use serde_json::json;
 use std::{
     path::{Path, PathBuf},
     time::{Duration, Instant},
@@ -70,7 +71,12 @@ impl Receipt {
                 "position {} was executed in a batch that {} of {} replicas signed, entry {}",
                 receipt.place, witnessed.signers, witnessed.replicas, receipt.batch.facts.index
             ));
-            console.bytes(text.as_bytes());
+            if console.is_json() {
+                let index = receipt.batch.facts.index.0;
+                console.json(&json!({ "place": receipt.place, "index": index, "receipt": text }));
+            } else {
+                console.bytes(text.as_bytes());
+            }
         }
         trust::pin_on_first_use(&trusted, &endpoint, console)?;
         Ok(Exit::Done)

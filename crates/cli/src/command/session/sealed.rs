@@ -99,12 +99,17 @@ impl SealedArguments {
                 }
                 create_key_folders(staged, self.replicas)
             })?;
-            console.line(format_args!(
+            let json = json!({
+                "folder": folder, "replicas": self.replicas,
+                "client_keys": folder.join(CLIENT_KEYS), "gate_keys": folder.join(GATE_KEYS),
+            });
+            let text = format!(
                 "{0}/r0 and so on: a folder for each instance\n\
                  {0}/{CLIENT_KEYS}: for the client side\n\
                  {0}/{GATE_KEYS}: for the gate and for auditors",
                 folder.display()
-            ));
+            );
+            console.result(&json, text);
             return Ok(Exit::Done);
         }
         match (&self.check, keys) {

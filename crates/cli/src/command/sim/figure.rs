@@ -8,6 +8,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use experiments::Experiment;
 use quorate_protocol::EngineKind;
 use quorate_sim::fleet::FleetConfig;
+use serde_json::Value;
 use std::{collections::BTreeSet, path::PathBuf};
 
 #[derive(clap::Args)]
@@ -50,7 +51,9 @@ impl Figure {
         crate::files::prepare_folder(&self.out)?;
         let (columns, mut rows) = (self.name.columns(), Vec::new());
         let mut table = format!("engine,{}\n", columns.join(","));
-        console.line(format_args!("{:<14}  {}", "engine", columns.join("  ")));
+        if !console.is_json() {
+            console.line(format_args!("{:<14}  {}", "engine", columns.join("  ")));
+        }
         for config in settings {
             let FleetConfig { engine, replicas, .. } = config;
             let name = engine.name();
@@ -62,7 +65,10 @@ impl Figure {
                 table += &format!("{name},{}\n", cells.join(","));
                 let padded =
                     cells.iter().zip(columns).map(|(it, column)| format!("{it:>0$}", column.len()));
-                console.line(format_args!("{name:<14}  {}", padded.collect::<Vec<_>>().join("  ")));
+                let text = format!("{name:<14}  {}", padded.collect::<Vec<_>>().join("  "));
+                let mut json = Value::from_iter(columns.iter().copied().zip(numbers.clone()));
+                json["engine"] = name.into();
+                console.result(&json, text);
                 rows.push(Row { engine, numbers });
             }
         }

@@ -119,8 +119,12 @@ impl Run {
         let saved = self.save_plan.clone().or(minimal);
         let minimised_file = saved.clone().filter(|_| minimised.is_some());
         plan = minimised.unwrap_or(plan);
-        if let Some(path) = &saved {
-            write(console, path, &plan_text(&plan)?)?;
+        match &saved {
+            Some(path) if console.is_json() && path.as_os_str() == "-" => {
+                console.json(&json!({ "event": "plan", "text": plan_text(&plan)? }));
+            }
+            Some(path) => write(console, path, &plan_text(&plan)?)?,
+            None => {}
         }
         let report = RunReport { run: &self, plan: &plan, saved: minimised_file };
         if !console.is_json() {

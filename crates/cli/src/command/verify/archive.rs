@@ -105,8 +105,8 @@ fn check(policy: &Policy, index: u64, item: &LogItem) -> Result<bool, Failure> {
 
 fn show(console: &Console, index: u64, exchange: Option<&Exchange>) {
     let Some(exchange) = exchange else {
-        console.line(format_args!("verified: entry {index} holds no exchange"));
-        return;
+        let json = json!({ "verified": true, "index": index });
+        return console.result(&json, format_args!("verified: entry {index} holds no exchange"));
     };
     if console.is_json() {
         let mut shown = quorate_node::exchange_json(Index(index), exchange);
@@ -131,6 +131,12 @@ mod tests {
     use super::*;
     use crate::console::OutputFormat;
     use quorate_ledger::archive::ArchivePart;
+
+    #[test]
+    fn an_entry_without_an_exchange_is_shown_in_json() {
+        let lines = crate::console::tests::json_lines(|console| show(console, 0, None));
+        assert_eq!(lines, [json!({ "verified": true, "index": 0 })]);
+    }
 
     #[test]
     fn the_error_for_an_absent_entry_names_the_last_archived_one() {
