@@ -36,6 +36,12 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How many request names are remembered, so that no request is forwarded twice.
 const SEEN_MAX: usize = 1 << 20;
 
+/// The bodies that a client side may vote on, the first two only if it has no keys. They must not
+/// change, because the sidecars may run different releases.
+const TOO_LARGE: &str = "the content is too long\n";
+const FORBIDDEN: &str = "this middle tier takes new requests of its client side alone\n";
+const KEY_REUSED: &str = "the Idempotency-Key was used for another request\n";
+
 /// The sidecar in front of one instance.
 pub struct Sidecar {
     shared: Arc<Shared>,
@@ -142,7 +148,7 @@ impl Shared {
     async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Response<Bytes> {
         let (mut head, body) = request.into_parts();
         let Ok(body) = Limited::new(body, self.body_bytes_max).collect().await else {
-            return refusal(StatusCode::PAYLOAD_TOO_LARGE, "the request body is too large\n");
+            return refusal(StatusCode::PAYLOAD_TOO_LARGE, TOO_LARGE);
         };
         let body = body.to_bytes();
         let target = head.uri.path_and_query().map_or("/", PathAndQuery::as_str).to_owned();
@@ -153,8 +159,7 @@ impl Shared {
         let is_authentic = text(MAC).is_some_and(|mac| self.key.check_request(mac, &request_hash));
         let name = text("quorate-request").unwrap_or_default().to_owned();
         if !is_authentic || !self.mark_seen(&name) {
-            let reason = "this instance accepts only new requests from its client side\n";
-            return refusal(StatusCode::FORBIDDEN, reason);
+            return refusal(StatusCode::FORBIDDEN, FORBIDDEN);
         }
         let link = ChainLink::parse(method.as_str(), &target, &headers, &body)
             .ok_or("the request's name does not match its hash");
@@ -174,10 +179,7 @@ impl Shared {
                 .responses
                 .respond_once(retry.as_deref(), shared.forward(request, &target))
                 .await
-                .unwrap_or_else(|_| {
-                    let reason = "the Idempotency-Key was used for another request\n";
-                    refusal(StatusCode::UNPROCESSABLE_ENTITY, reason)
-                })
+                .unwrap_or_else(|_| refusal(StatusCode::UNPROCESSABLE_ENTITY, KEY_REUSED))
         };
         let response = match is_keyed {
             true => tokio::spawn(respond)
