@@ -4,16 +4,18 @@
 //! also signed.
 
 use crate::{
-    client_side::{Header, Reply},
-    hash_part,
+    client_side::Reply,
+    exchange::{Header, sorted_headers, target},
+    hash_part, random,
 };
+use bytes::Bytes;
 use ed25519_dalek::{Signature, Signer as _, SigningKey, VerifyingKey};
-use http::HeaderMap;
+use http::{HeaderMap, request::Parts};
 use quorate_types::{Digest, plain_text};
 use ring::hmac;
 use sha2::{Digest as _, Sha256};
 use std::{
-    fs::{self, OpenOptions},
+    fs::{self, File},
     io::{self, Write as _},
     os::unix::fs::OpenOptionsExt as _,
     path::Path,
@@ -63,42 +65,37 @@ impl KeysError {
 /// An instance's secret keys.
 #[derive(Clone)]
 pub struct InstanceKey {
-    mac: [u8; 32],
-    sign: SigningKey,
+    pub(crate) mac: MacKey,
+    signing: SigningKey,
 }
 
 /// The client side's keys for one instance.
 #[derive(Clone, Debug)]
 pub struct ClientKey {
-    mac: [u8; 32],
-    verify: PublicKey,
+    pub(crate) mac: MacKey,
+    pub(crate) public: PublicKey,
 }
+
+/// The key that the client side shares with one instance.
+#[derive(Clone, Debug)]
+pub(crate) struct MacKey([u8; 32]);
 
 /// The key that verifies an instance's signatures.
 #[derive(Clone, Copy, Debug)]
 pub struct PublicKey(VerifyingKey);
 
 /// Generates the key files: one per instance (`r0.key` and so on), one for the client side and one
-/// for the gate.
-///
-/// # Errors
-/// [`KeysError::File`], also if a file already exists.
+/// for the gate. Fails if one of them already exists.
 pub fn generate_keys(dir: &Path, replicas: u16) -> Result<(), KeysError> {
     let failed = |reason| KeysError::File { path: dir.display().to_string(), reason };
     fs::create_dir_all(dir).map_err(failed)?;
     let (mut client, mut gate) = (String::new(), String::new());
     for replica in 0..replicas {
-        let (mut mac, mut seed) = ([0; 32], [0; 32]);
-        for key in [&mut mac, &mut seed] {
-            getrandom::fill(key).map_err(|error| failed(io::Error::other(error.to_string())))?;
-        }
-        let verify = SigningKey::from_bytes(&seed).verifying_key();
-        write_key_file(
-            &dir.join(format!("r{replica}.key")),
-            &format!("{} {}\n", hex(&mac), hex(&seed)),
-        )?;
-        client.push_str(&format!("{} {}\n", hex(&mac), hex(verify.as_bytes())));
-        gate.push_str(&format!("{}\n", hex(verify.as_bytes())));
+        let (mac, seed) = (hex(&random::<32>().map_err(failed)?), random().map_err(failed)?);
+        let public = hex(SigningKey::from_bytes(&seed).verifying_key().as_bytes());
+        write_key_file(&dir.join(format!("r{replica}.key")), &format!("{mac} {}\n", hex(&seed)))?;
+        client.push_str(&format!("{mac} {public}\n"));
+        gate.push_str(&format!("{public}\n"));
     }
     write_key_file(&dir.join(GATE_KEYS), &gate)?;
     write_key_file(&dir.join(CLIENT_KEYS), &client)
@@ -106,115 +103,102 @@ pub fn generate_keys(dir: &Path, replicas: u16) -> Result<(), KeysError> {
 
 fn write_key_file(path: &Path, text: &str) -> Result<(), KeysError> {
     let failed = |reason| KeysError::File { path: path.display().to_string(), reason };
-    let mut file = OpenOptions::new();
-    let mut file = file.write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
-    file.write_all(text.as_bytes()).map_err(failed)
+    let file = File::options().write(true).create_new(true).mode(0o600).open(path);
+    file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(failed)
+}
+
+fn format_error(path: &Path) -> KeysError {
+    KeysError::Format(path.display().to_string())
 }
 
 /// Reads a file that has `N` keys on each line.
 fn read_key_file<const N: usize>(path: &Path) -> Result<Vec<[[u8; 32]; N]>, KeysError> {
-    let name = || path.display().to_string();
-    let bytes = fs::read(path).map_err(|reason| KeysError::File { path: name(), reason })?;
-    let text = plain_text(&bytes).map_err(|_| KeysError::Format(name()))?;
+    let failed = |reason| KeysError::File { path: path.display().to_string(), reason };
+    let text = plain_text(&fs::read(path).map_err(failed)?).map_err(|_| format_error(path))?;
     let keys = |line: &str| {
         line.split_whitespace().map(unhex).collect::<Option<Vec<_>>>()?.try_into().ok()
     };
     let lines: Option<Vec<_>> = text.lines().filter(|it| !it.trim().is_empty()).map(keys).collect();
-    lines.filter(|lines| !lines.is_empty()).ok_or_else(|| KeysError::Format(name()))
+    lines.filter(|lines| !lines.is_empty()).ok_or_else(|| format_error(path))
 }
 
 impl InstanceKey {
     /// Reads an instance's key file.
-    ///
-    /// # Errors
-    /// Fails if the file is unreadable or has another format.
     pub fn read(path: &Path) -> Result<Self, KeysError> {
         match read_key_file(path)?.as_slice() {
-            [[mac, seed]] => Ok(Self { mac: *mac, sign: SigningKey::from_bytes(seed) }),
-            _ => Err(KeysError::Format(path.display().to_string())),
+            [[mac, seed]] => Ok(Self { mac: MacKey(*mac), signing: SigningKey::from_bytes(seed) }),
+            _ => Err(format_error(path)),
         }
     }
 
-    pub(crate) fn check_request(&self, mac: &str, request: &Digest) -> bool {
-        check_mac(&self.mac, mac, request)
-    }
-
-    pub(crate) fn mac_reply(&self, exchange: &Digest) -> String {
-        compute_mac(&self.mac, exchange)
-    }
-
-    pub(crate) fn sign(&self, exchange: &Digest) -> String {
-        hex(&self.signature(exchange))
-    }
-
-    pub(crate) fn signature(&self, digest: &Digest) -> [u8; 64] {
-        self.sign.sign(&digest.0).to_bytes()
+    pub(crate) fn sign(&self, digest: &Digest) -> [u8; 64] {
+        self.signing.sign(&digest.0).to_bytes()
     }
 }
 
 impl ClientKey {
     /// Reads the client side's file, which has one key per instance.
-    ///
-    /// # Errors
-    /// Fails if the file is unreadable or has another format.
     pub fn read(path: &Path) -> Result<Vec<Self>, KeysError> {
-        let format = |_| KeysError::Format(path.display().to_string());
-        let key = |[mac, verify]: [[u8; 32]; 2]| {
-            Ok(Self { mac, verify: PublicKey(VerifyingKey::from_bytes(&verify).map_err(format)?) })
-        };
-        read_key_file(path)?.into_iter().map(key).collect()
-    }
-
-    pub(crate) fn mac_request(&self, request: &Digest) -> String {
-        compute_mac(&self.mac, request)
-    }
-
-    pub(crate) fn check_reply(&self, mac: &str, exchange: &Digest) -> bool {
-        check_mac(&self.mac, mac, exchange)
-    }
-
-    pub(crate) fn check_signature(&self, signature: &str, exchange: &Digest) -> bool {
-        self.verify.check_signature(signature, exchange)
+        let key =
+            |[mac, key]: [_; 2]| Some(Self { mac: MacKey(mac), public: PublicKey::new(key)? });
+        read_key_file(path)?
+            .into_iter()
+            .map(|it| key(it).ok_or_else(|| format_error(path)))
+            .collect()
     }
 }
 
 impl PublicKey {
+    fn new(bytes: [u8; 32]) -> Option<Self> {
+        VerifyingKey::from_bytes(&bytes).ok().map(Self)
+    }
+
     /// Reads one key per instance, from the gate's file or from the client side's.
-    ///
-    /// # Errors
-    /// Fails if the file is unreadable or has another format.
     pub fn read(path: &Path) -> Result<Vec<Self>, KeysError> {
         let Ok(lines) = read_key_file::<1>(path) else {
-            return Ok(ClientKey::read(path)?.into_iter().map(|it| it.verify).collect());
+            return Ok(ClientKey::read(path)?.into_iter().map(|it| it.public).collect());
         };
-        let format = |_| KeysError::Format(path.display().to_string());
-        lines.iter().map(|[key]| VerifyingKey::from_bytes(key).map(Self).map_err(format)).collect()
+        lines.into_iter().map(|[key]| Self::new(key).ok_or_else(|| format_error(path))).collect()
     }
 
-    pub(crate) fn check_signature(&self, signature: &str, exchange: &Digest) -> bool {
+    pub(crate) fn check(&self, signature: &str, digest: &Digest) -> bool {
         let Some(signature) = unhex(signature) else { return false };
-        self.0.verify_strict(&exchange.0, &Signature::from_bytes(&signature)).is_ok()
+        self.0.verify_strict(&digest.0, &Signature::from_bytes(&signature)).is_ok()
     }
 }
 
-fn compute_mac(key: &[u8; 32], digest: &Digest) -> String {
-    hex(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), &digest.0).as_ref())
+impl MacKey {
+    pub(crate) fn compute(&self, digest: &Digest) -> String {
+        hex(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), &digest.0).as_ref())
+    }
+
+    pub(crate) fn check(&self, mac: &str, digest: &Digest) -> bool {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &self.0);
+        unhex::<32>(mac).is_some_and(|mac| hmac::verify(&key, &digest.0, &mac).is_ok())
+    }
 }
 
-fn check_mac(key: &[u8; 32], mac: &str, digest: &Digest) -> bool {
-    let key = hmac::Key::new(hmac::HMAC_SHA256, key);
-    unhex::<32>(mac).is_some_and(|mac| hmac::verify(&key, &digest.0, &mac).is_ok())
+/// The part of a request that its MAC covers: everything that decides what an instance does.
+#[derive(Clone, Debug)]
+pub(crate) struct CoveredRequest {
+    pub(crate) method: String,
+    pub(crate) target: String,
+    pub(crate) headers: Vec<Header>,
+    pub(crate) body: Bytes,
 }
 
-/// Returns the digest that a request's MAC covers: everything that decides what an instance does.
-pub(crate) fn request_digest(
-    method: &str,
-    target: &str,
-    headers: &[Header],
-    body: &[u8],
-) -> Digest {
-    let line = [method.as_bytes(), target.as_bytes()];
-    message_digest("quorate-session-request/1", &line, headers, body)
+impl CoveredRequest {
+    /// Takes only the method and the target from `head`.
+    pub(crate) fn new(head: &Parts, headers: &HeaderMap, body: Bytes) -> Self {
+        const NOT_COVERED: [&str; 5] = [MAC, SIGN, "host", "content-length", "connection"];
+        let headers = sorted_headers(headers, |name| !NOT_COVERED.contains(&name));
+        Self { method: head.method.to_string(), target: target(head).to_owned(), headers, body }
+    }
+
+    pub(crate) fn digest(&self) -> Digest {
+        let line = [self.method.as_bytes(), self.target.as_bytes()];
+        message_digest("quorate-session-request/1", &line, &self.headers, &self.body)
+    }
 }
 
 /// Hashes an HTTP message: the parts of its first line, its headers and its body.
@@ -230,17 +214,6 @@ pub(crate) fn message_digest(
         hash_part(&mut hash, part);
     }
     Digest(hash.finalize().into())
-}
-
-/// Returns the headers that the MAC covers, sorted by name. Equal names keep their order.
-pub(crate) fn covered_headers(headers: &HeaderMap) -> Vec<Header> {
-    const NOT_COVERED: [&str; 5] = [MAC, SIGN, "host", "content-length", "connection"];
-    let covered = headers.iter().filter(|(name, _)| !NOT_COVERED.contains(&name.as_str()));
-    let covered =
-        covered.map(|(name, value)| (name.as_str().to_owned(), value.as_bytes().to_vec()));
-    let mut covered: Vec<_> = covered.collect();
-    covered.sort_by(|a, b| a.0.cmp(&b.0));
-    covered
 }
 
 /// Returns the digest that a reply's MAC and signature cover: the reply and its request.
@@ -276,13 +249,13 @@ mod tests {
         let instance = InstanceKey::read(&dir.path().join("r1.key")).unwrap();
         let clients = ClientKey::read(&dir.path().join(CLIENT_KEYS)).unwrap();
         let (digest, other) = (Digest([7; 32]), Digest([8; 32]));
-        assert!(instance.check_request(&clients[1].mac_request(&digest), &digest));
-        assert!(!instance.check_request(&clients[0].mac_request(&digest), &digest));
-        assert!(clients[1].check_reply(&instance.mac_reply(&digest), &digest));
-        assert!(!clients[1].check_reply(&instance.mac_reply(&digest), &other));
-        assert!(clients[1].check_signature(&instance.sign(&digest), &digest));
-        assert!(!clients[2].check_signature(&instance.sign(&digest), &digest));
-        assert!(!clients[1].check_signature("zz", &digest));
+        assert!(instance.mac.check(&clients[1].mac.compute(&digest), &digest));
+        assert!(!instance.mac.check(&clients[0].mac.compute(&digest), &digest));
+        assert!(clients[1].mac.check(&instance.mac.compute(&digest), &digest));
+        assert!(!clients[1].mac.check(&instance.mac.compute(&digest), &other));
+        assert!(clients[1].public.check(&hex(&instance.sign(&digest)), &digest));
+        assert!(!clients[2].public.check(&hex(&instance.sign(&digest)), &digest));
+        assert!(!clients[1].public.check("zz", &digest));
         assert!(generate_keys(dir.path(), 3).is_err(), "existing keys were overwritten");
     }
 }

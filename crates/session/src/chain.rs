@@ -4,10 +4,7 @@
 //! sidecar checks both. If a faulty client side sends different requests, the instances therefore
 //! use different names at the gate: their votes never add up, and the gate blames none of them.
 
-use crate::{
-    auth::{hex, request_digest},
-    client_side::Header,
-};
+use crate::auth::{CoveredRequest, hex};
 use quorate_types::Digest;
 use sha2::{Digest as _, Sha256};
 use std::collections::{HashMap, VecDeque};
@@ -28,14 +25,9 @@ const KEYED_BIT: u64 = 1 << 47;
 const CHAINS_MAX: usize = 100_000;
 
 /// Hashes a request. Through the header `Quorate-Chain`, the hash covers all earlier ones.
-pub(crate) fn request_hash(
-    method: &str,
-    target: &str,
-    mut headers: Vec<Header>,
-    body: &[u8],
-) -> Digest {
-    headers.retain(|(name, _)| !DERIVED.contains(&name.as_str()));
-    request_digest(method, target, &headers, body)
+pub(crate) fn request_hash(mut request: CoveredRequest) -> Digest {
+    request.headers.retain(|(name, _)| !DERIVED.contains(&name.as_str()));
+    request.digest()
 }
 
 /// Returns a request's name, seed and trace. The name has 32 hexadecimal digits: 12 for the time
@@ -78,20 +70,15 @@ pub(crate) struct ChainLink {
 
 impl ChainLink {
     /// Returns `None` if the request has no position, or if its name does not derive from its hash.
-    pub(crate) fn parse(
-        method: &str,
-        target: &str,
-        headers: &[Header],
-        body: &[u8],
-    ) -> Option<Self> {
+    pub(crate) fn parse(request: &CoveredRequest) -> Option<Self> {
         let text = |name: &str| {
-            let mut all = headers.iter().filter(|field| field.0 == name);
+            let mut all = request.headers.iter().filter(|header| header.0 == name);
             std::str::from_utf8(&all.next().filter(|_| all.next().is_none())?.1).ok()
         };
         let (chain, previous) = text(CHAIN)?.split_once(' ')?;
         let (chain, previous) = (u128::from_str_radix(chain, 16).ok()?, previous.to_owned());
         let number = text("quorate-session")?.split_once(' ')?.1.parse().ok()?;
-        let hash = request_hash(method, target, headers.to_vec(), body);
+        let hash = request_hash(request.clone());
         let derived = derived_headers(text("quorate-time")?.parse().ok()?, &hash, text(RETRY));
         let is_valid = derived.iter().all(|(name, value)| text(name) == Some(value));
         is_valid.then_some(Self { chain, number, previous, hash })
@@ -139,15 +126,17 @@ mod tests {
         #[test]
         fn a_name_matches_only_one_request(index in 0..6_usize, other in "[0-9a-f é]{0,40}") {
             let sent = [(CHAIN, "7 00"), ("quorate-session", "s 3"), ("quorate-time", "9")];
-            let mut headers: Vec<Header> = sent.map(|(name, it)| (name.into(), it.into())).into();
-            let hash = request_hash("POST", "/cart", headers.clone(), b"tea");
-            let derived = derived_headers(9, &hash, None);
-            headers.extend(derived.map(|(name, it)| (name.into(), it.into())));
-            prop_assert!(ChainLink::parse("POST", "/cart", &headers, b"tea").is_some());
-            prop_assert!(ChainLink::parse("POST", "/cart", &headers, other.as_bytes()).is_none());
-            prop_assume!(headers[index].1 != other.as_bytes());
-            headers[index].1 = other.into();
-            prop_assert!(ChainLink::parse("POST", "/cart", &headers, b"tea").is_none());
+            let headers = sent.map(|(name, it)| (name.into(), it.into())).into();
+            let (method, target) = ("POST".into(), "/cart".into());
+            let mut request = CoveredRequest { method, target, headers, body: "tea".into() };
+            let derived = derived_headers(9, &request_hash(request.clone()), None);
+            request.headers.extend(derived.map(|(name, it)| (name.into(), it.into())));
+            prop_assert!(ChainLink::parse(&request).is_some());
+            let other_body = CoveredRequest { body: other.clone().into(), ..request.clone() };
+            prop_assert!(ChainLink::parse(&other_body).is_none());
+            prop_assume!(request.headers[index].1 != other.as_bytes());
+            request.headers[index].1 = other.into();
+            prop_assert!(ChainLink::parse(&request).is_none());
         }
     }
 }

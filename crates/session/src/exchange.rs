@@ -1,11 +1,11 @@
-//! One HTTP exchange with a program or a sidecar, over pooled connections.
+//! One HTTP exchange with a program or a sidecar, over pooled connections, and its headers.
 //!
 //! A request that meets a closing connection cannot be sent again, since the program may have read
 //! it. So the client does not reuse a connection that the server is likely to close: one that
 //! returned a 5xx status, or was idle for long.
 
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{HeaderMap, HeaderValue, Request, Response, request::Parts};
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper_util::{
     client::legacy::{
@@ -19,6 +19,29 @@ use std::{error::Error as _, time::Duration};
 /// How long a connection may be idle. Gunicorn closes one after 2 s, a sidecar after 30 s.
 pub(crate) const PROGRAM_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const SIDECAR_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A header's name and value.
+pub(crate) type Header = (String, Vec<u8>);
+
+/// Returns a request's path and query.
+pub(crate) fn target(head: &Parts) -> &str {
+    head.uri.path_and_query().map_or("/", |it| it.as_str())
+}
+
+/// Returns the headers that `keep` accepts, sorted by name. Equal names keep their order.
+pub(crate) fn sorted_headers(headers: &HeaderMap, keep: impl Fn(&str) -> bool) -> Vec<Header> {
+    let kept = headers.iter().filter(|(name, _)| keep(name.as_str()));
+    let mut kept: Vec<Header> = kept.map(|it| (it.0.to_string(), it.1.as_bytes().into())).collect();
+    kept.sort_by(|a, b| a.0.cmp(&b.0));
+    kept
+}
+
+/// Sets a header, unless the value is invalid.
+pub(crate) fn set_header(headers: &mut HeaderMap, name: &'static str, value: &str) {
+    if let Ok(value) = HeaderValue::from_str(value) {
+        headers.insert(name, value);
+    }
+}
 
 /// A client that reads whole responses.
 pub(crate) struct HttpClient<C> {

@@ -20,7 +20,7 @@
 //! | [`saved`] | an exchange that f + 1 instances signed, which anybody can check |
 //! | [`metrics`] | metrics in Prometheus's text format |
 //! | `chain` | the hash chain over a session's requests |
-//! | `exchange` | one HTTP exchange with a program or a sidecar |
+//! | `exchange` | one HTTP exchange with a program or a sidecar, and its headers |
 //! | `retry` | one response per `Idempotency-Key` |
 //! | `listener`, `tls` | the accept loop, the HTTP server and TLS for the listeners |
 //! | `incident` | reports about instances that disagree |
@@ -43,7 +43,7 @@ pub use incident::Incident;
 pub use tls::Tls;
 
 use sha2::{Digest as _, Sha256};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::io;
 
 /// Adds bytes to a hash, after their length, so that the boundaries between parts count.
 fn hash_part(hash: &mut Sha256, part: &[u8]) {
@@ -51,9 +51,11 @@ fn hash_part(hash: &mut Sha256, part: &[u8]) {
     hash.update(part);
 }
 
-/// Locks a mutex, even if a task panicked while it held the lock.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+/// Returns random bytes from the operating system.
+fn random<const N: usize>() -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
+    Ok(bytes)
 }
 
 /// Configures a property test with this many cases, which are the same in every run.

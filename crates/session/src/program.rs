@@ -21,9 +21,6 @@ const MODULES: &[(&str, &str)] = embedded! {
 };
 
 /// Writes the modules into a folder. Returns a command line that makes the program load them.
-///
-/// # Errors
-/// Fails if the folder cannot be written, or its path has a quote, a colon or a backslash.
 pub fn prepare(dir: &Path, line: &str) -> io::Result<String> {
     for (path, text) in MODULES {
         let path = dir.join(path);

@@ -3,15 +3,16 @@
 //! The client side and each sidecar cache the response to a request with a key, and return it for a
 //! retry. If all of them have lost it, the program runs again and the gate refuses its changes.
 
-use crate::{auth::hex, client_side::sessions::COOKIE, hash_part, lock};
+use crate::{auth::hex, client_side::sessions::COOKIE, exchange::target, hash_part};
 use bytes::Bytes;
 use http::{Response, header, request::Parts};
+use quorate_system::locked;
 use sha2::{Digest as _, Sha256};
 use std::{
     collections::{HashMap, VecDeque},
     sync::{Arc, Mutex},
 };
-use tokio::sync::Mutex as Turn;
+use tokio::sync::Mutex as AsyncMutex;
 
 /// The header that marks a cached response to an earlier attempt.
 pub(crate) const REPEATED: &str = "quorate-repeated";
@@ -38,8 +39,8 @@ pub(crate) fn retry_id(head: &Parts, body: &[u8]) -> Option<String> {
     let cookies =
         hash(cookies.map(<[u8]>::trim_ascii).filter(|it| !it.starts_with(COOKIE.as_bytes())));
     let scope = if key.len() < UNIQUE_KEY_BYTES { cookies.as_bytes() } else { b"" };
-    let target = head.uri.path_and_query().map_or("/", |it| it.as_str());
-    let request = [head.method.as_str().as_bytes(), target.as_bytes(), body, cookies.as_bytes()];
+    let (method, target) = (head.method.as_str(), target(head));
+    let request = [method.as_bytes(), target.as_bytes(), body, cookies.as_bytes()];
     let is_credential = |name: &str| name.ends_with("api-key") || name.ends_with("auth-token");
     let credentials = head.headers.iter().filter(|it| is_credential(it.0.as_str()));
     let credentials = credentials.map(|it| it.1.as_bytes()).chain(all(header::AUTHORIZATION));
@@ -50,7 +51,7 @@ pub(crate) fn retry_id(head: &Parts, body: &[u8]) -> Option<String> {
 /// The key was used for another request.
 pub(crate) struct KeyReused;
 
-type Entry = Arc<Turn<Option<(String, Response<Bytes>)>>>;
+type Entry = Arc<AsyncMutex<Option<(String, Response<Bytes>)>>>;
 
 /// The cached responses, by the hash of their key.
 #[derive(Default)]
@@ -64,10 +65,9 @@ struct Inner {
 }
 
 impl ResponseCache {
-    /// Returns the key's entry, adds `bytes` to its size, and evicts the oldest entries if
-    /// necessary.
+    /// Returns the key's entry, adds `bytes` to its size, and evicts the oldest if necessary.
     fn entry(&self, key: &str, bytes: usize) -> Entry {
-        let Inner { entries, order, bytes: all } = &mut *lock(&self.0);
+        let Inner { entries, order, bytes: all } = &mut *locked(&self.0);
         let added = bytes + if entries.contains_key(key) { 0 } else { ENTRY_BYTES };
         let entry = entries.entry(key.to_owned()).or_insert_with(|| {
             order.push_back(key.to_owned());

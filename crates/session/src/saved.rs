@@ -1,8 +1,9 @@
 //! An exchange that f + 1 instances signed, saved so that anybody can check it.
 
 use crate::{
-    auth::{ClientKey, exchange_digest, request_digest},
+    auth::{ClientKey, CoveredRequest, exchange_digest},
     client_side::Reply,
+    exchange::Header,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use quorate_types::{Committee, FaultModel, ReplicaId, Tally};
@@ -22,6 +23,7 @@ pub struct SavedExchange {
     pub method: String,
     /// The request's path and query.
     pub target: String,
+    /// The request's headers and body. These names, and `fields` below, are part of the format.
     asked_fields: TextHeaders,
     asked_body: String,
     /// The reply's status.
@@ -32,34 +34,24 @@ pub struct SavedExchange {
     pub(crate) signatures: BTreeMap<u16, String>,
 }
 
-/// The part of a request that its MAC covers.
-#[derive(Clone, Debug)]
-pub(crate) struct AuthenticatedRequest {
-    pub(crate) method: String,
-    pub(crate) target: String,
-    pub(crate) headers: Vec<(String, Vec<u8>)>,
-    pub(crate) body: bytes::Bytes,
-}
-
-fn to_text(headers: &[(String, Vec<u8>)]) -> TextHeaders {
+fn to_text(headers: &[Header]) -> TextHeaders {
     let text = |value: &[u8]| value.iter().copied().map(char::from).collect();
     headers.iter().map(|(name, value)| (name.clone(), text(value))).collect()
 }
 
-fn to_bytes(headers: &TextHeaders) -> Option<Vec<(String, Vec<u8>)>> {
-    let bytes =
-        |text: &str| -> Option<Vec<u8>> { text.chars().map(|it| u8::try_from(it).ok()).collect() };
+fn to_bytes(headers: &TextHeaders) -> Option<Vec<Header>> {
+    let bytes = |text: &str| text.chars().map(|it| it.try_into().ok()).collect::<Option<_>>();
     headers.iter().map(|(name, value)| Some((name.clone(), bytes(value)?))).collect()
 }
 
 impl SavedExchange {
-    pub(crate) fn new(request: &str, authenticated: &AuthenticatedRequest, reply: &Reply) -> Self {
+    pub(crate) fn new(request: &str, covered: &CoveredRequest, reply: &Reply) -> Self {
         Self {
             request: request.to_owned(),
-            method: authenticated.method.clone(),
-            target: authenticated.target.clone(),
-            asked_fields: to_text(&authenticated.headers),
-            asked_body: BASE64.encode(&authenticated.body),
+            method: covered.method.clone(),
+            target: covered.target.clone(),
+            asked_fields: to_text(&covered.headers),
+            asked_body: BASE64.encode(&covered.body),
             status: reply.status,
             fields: to_text(&reply.headers),
             body: BASE64.encode(&reply.body),
@@ -71,20 +63,21 @@ impl SavedExchange {
     #[must_use]
     pub fn check(&self, keys: &[ClientKey]) -> Option<Vec<u16>> {
         let committee = Committee::new(u16::try_from(keys.len()).ok()?, FaultModel::Hybrid).ok()?;
-        let body = BASE64.decode(&self.asked_body).ok()?;
-        let fields = to_bytes(&self.asked_fields)?;
+        let body = BASE64.decode(&self.asked_body).ok()?.into();
+        let headers = to_bytes(&self.asked_fields)?;
         let name = ("quorate-request".to_owned(), self.request.clone().into_bytes());
-        if !fields.contains(&name) {
+        if !headers.contains(&name) {
             return None;
         }
-        let request_hash = request_digest(&self.method, &self.target, &fields, &body);
-        let (status, fields) = (self.status, to_bytes(&self.fields)?);
-        let reply = Reply { status, headers: fields, body: BASE64.decode(&self.body).ok()?.into() };
-        let digest = exchange_digest(&request_hash, &reply);
+        let (method, target) = (self.method.clone(), self.target.clone());
+        let request = CoveredRequest { method, target, headers, body };
+        let (headers, body) = (to_bytes(&self.fields)?, BASE64.decode(&self.body).ok()?.into());
+        let digest =
+            exchange_digest(&request.digest(), &Reply { status: self.status, headers, body });
         let mut tally = Tally::new(committee);
         for (replica, signature) in &self.signatures {
             let key = keys.get(usize::from(*replica));
-            if key.is_some_and(|key| key.check_signature(signature, &digest)) {
+            if key.is_some_and(|key| key.public.check(signature, &digest)) {
                 tally.add(ReplicaId(*replica));
             }
         }

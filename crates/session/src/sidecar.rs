@@ -3,25 +3,25 @@
 
 use crate::{
     Tls,
-    auth::{InstanceKey, MAC, SIGN, SIGNATURE, covered_headers, exchange_digest, request_digest},
+    auth::{CoveredRequest, InstanceKey, MAC, SIGN, SIGNATURE, exchange_digest, hex},
     chain::{ChainHeads, ChainLink, RETRY},
     client_side::Reply,
-    exchange::{HttpClient, PROGRAM_IDLE_TIMEOUT},
+    exchange::{HttpClient, PROGRAM_IDLE_TIMEOUT, set_header},
     listener::{serve_connections, serve_http},
-    lock,
     retry::ResponseCache,
 };
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, StatusCode, Uri, header, uri::PathAndQuery};
+use http::{Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::client::legacy::connect::HttpConnector;
 use quorate_client::Endpoint;
+use quorate_system::locked;
 use std::{
     collections::{HashSet, VecDeque},
     io,
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError, RwLock},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::net::TcpListener;
@@ -51,7 +51,7 @@ pub struct Sidecar {
 }
 
 struct Shared {
-    program: RwLock<Endpoint>,
+    program: Mutex<Endpoint>,
     key: InstanceKey,
     client: HttpClient<HttpConnector>,
     body_bytes_max: usize,
@@ -62,9 +62,6 @@ struct Shared {
 
 impl Sidecar {
     /// Listens on `listen` for requests to forward to `program`.
-    ///
-    /// # Errors
-    /// Fails if the address cannot be bound.
     pub async fn open(
         listen: SocketAddr,
         program: Endpoint,
@@ -76,7 +73,7 @@ impl Sidecar {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
         let client = HttpClient::new(connector, PROGRAM_IDLE_TIMEOUT, body_bytes_max);
-        let program = RwLock::new(program);
+        let program = Mutex::new(program);
         let (heads, responses, seen) = Default::default();
         let shared = Shared { program, key, client, body_bytes_max, heads, responses, seen };
         Ok(Self { shared: Arc::new(shared), listener, address, tls: None })
@@ -97,7 +94,7 @@ impl Sidecar {
     /// Returns a function that sets the program's endpoint after a restart.
     pub fn endpoint_setter(&self) -> impl Fn(Endpoint) + Send + Sync + use<> {
         let shared = Arc::clone(&self.shared);
-        move |endpoint| *shared.program.write().unwrap_or_else(PoisonError::into_inner) = endpoint
+        move |endpoint| *locked(&shared.program) = endpoint
     }
 
     /// Serves the client side until the future is dropped.
@@ -133,8 +130,7 @@ fn bad_gateway(reason: impl Into<Bytes>) -> Response<Bytes> {
 impl Shared {
     /// Records a request's name. Returns whether it is new.
     fn mark_seen(&self, name: &str) -> bool {
-        let mut seen = lock(&self.seen);
-        let (names, order) = &mut *seen;
+        let (names, order) = &mut *locked(&self.seen);
         if !names.insert(name.to_owned()) {
             return false;
         }
@@ -150,57 +146,41 @@ impl Shared {
         let Ok(body) = Limited::new(body, self.body_bytes_max).collect().await else {
             return refusal(StatusCode::PAYLOAD_TOO_LARGE, TOO_LARGE);
         };
-        let body = body.to_bytes();
-        let target = head.uri.path_and_query().map_or("/", PathAndQuery::as_str).to_owned();
-        let method = head.method.clone();
-        let headers = covered_headers(&head.headers);
-        let request_hash = request_digest(method.as_str(), &target, &headers, &body);
+        let covered = CoveredRequest::new(&head, &head.headers, body.to_bytes());
+        let request_digest = covered.digest();
         let text = |name: &str| head.headers.get(name).and_then(|it| it.to_str().ok());
-        let is_authentic = text(MAC).is_some_and(|mac| self.key.check_request(mac, &request_hash));
+        let is_authentic = text(MAC).is_some_and(|mac| self.key.mac.check(mac, &request_digest));
         let name = text("quorate-request").unwrap_or_default().to_owned();
         if !is_authentic || !self.mark_seen(&name) {
             return refusal(StatusCode::FORBIDDEN, FORBIDDEN);
         }
-        let link = ChainLink::parse(method.as_str(), &target, &headers, &body)
-            .ok_or("the request's name does not match its hash");
-        let heads = || lock(&self.heads);
-        if let Err(reason) = link.and_then(|link| heads().advance(&link)) {
+        let link = ChainLink::parse(&covered).ok_or("the request's name does not match its hash");
+        if let Err(reason) = link.and_then(|link| locked(&self.heads).advance(&link)) {
             tracing::warn!(request = name, reason, "the client side broke a session's hash chain");
             return refusal(StatusCode::CONFLICT, reason);
         }
-        let is_signed = head.headers.remove(SIGN).is_some();
+        let retry = text(RETRY).map(str::to_owned);
+        let must_sign = head.headers.remove(SIGN).is_some();
         head.headers.remove(MAC);
-        let retry = head.headers.get(RETRY).and_then(|it| it.to_str().ok()).map(str::to_owned);
+        let CoveredRequest { method, target, body, .. } = covered;
         let (shared, request) = (Arc::clone(&self), Request::from_parts(head, Full::new(body)));
-        // The response is cached for a retry even if the client side gives up.
         let is_keyed = retry.is_some();
         let respond = async move {
-            shared
-                .responses
-                .respond_once(retry.as_deref(), shared.forward(request, &target))
-                .await
-                .unwrap_or_else(|_| refusal(StatusCode::UNPROCESSABLE_ENTITY, KEY_REUSED))
+            let forward = shared.forward(request, &target);
+            let response = shared.responses.respond_once(retry.as_deref(), forward).await;
+            response.unwrap_or_else(|_| refusal(StatusCode::UNPROCESSABLE_ENTITY, KEY_REUSED))
         };
-        let response = match is_keyed {
-            true => tokio::spawn(respond)
-                .await
-                .unwrap_or_else(|_| bad_gateway("the sidecar is stopping\n")),
-            false => respond.await,
-        };
+        // In its own task, the response is cached for a retry even if the client side gives up.
+        let response = if is_keyed { tokio::spawn(respond).await } else { Ok(respond.await) };
+        let response = response.unwrap_or_else(|_| bad_gateway("the sidecar is stopping\n"));
         if response.extensions().get::<Unauthenticated>().is_some() {
             return response;
         }
         let (mut head, body) = response.into_parts();
-        let digest =
-            exchange_digest(&request_hash, &Reply::new(method.as_str(), &head, body.clone()));
-        let mut auth_headers = vec![(MAC, self.key.mac_reply(&digest))];
-        if is_signed {
-            auth_headers.push((SIGNATURE, self.key.sign(&digest)));
-        }
-        for (name, value) in auth_headers {
-            if let Ok(value) = HeaderValue::from_str(&value) {
-                head.headers.insert(name, value);
-            }
+        let digest = exchange_digest(&request_digest, &Reply::new(&method, &head, body.clone()));
+        set_header(&mut head.headers, MAC, &self.key.mac.compute(&digest));
+        if must_sign {
+            set_header(&mut head.headers, SIGNATURE, &hex(&self.key.sign(&digest)));
         }
         head.headers.remove(header::TRANSFER_ENCODING);
         head.headers.remove(header::CONNECTION);
@@ -208,7 +188,7 @@ impl Shared {
     }
 
     async fn forward(&self, mut request: Request<Full<Bytes>>, target: &str) -> Response<Bytes> {
-        let program = self.program.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let program = locked(&self.program).clone();
         let uri = Uri::builder().scheme("http").authority(program.address());
         let Ok(uri) = uri.path_and_query(target).build() else {
             return bad_gateway("the path is invalid\n");

@@ -2,36 +2,30 @@
 //!
 //! It sends each request to all instances, in the order of its session. The client gets the reply
 //! on which f + 1 of them agree.
-//!
-//! | file | holds |
-//! |---|---|
-//! | this | options, the server for clients, the path of a request |
-//! | `sessions` | the session of each request, and the order in which instances get it |
-//! | `request` | the request that all instances get |
-//! | `instance` | the exchange with one instance |
-//! | `reply` | the canonical form of a reply, and the vote |
 
 mod instance;
 mod reply;
 mod request;
 pub(crate) mod sessions;
 
-pub use reply::{Header, Reply};
+pub(crate) use reply::Reply;
 
 use crate::{
     Incident, Tls,
     auth::ClientKey,
+    exchange::set_header,
     listener::{serve_connections, serve_http},
     metrics::{PerReplica, write_counter},
     retry::{KeyReused, ResponseCache, retry_id},
     saved::SavedExchange,
 };
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, StatusCode, header};
+use http::{HeaderValue, Request, Response, StatusCode, header, request::Parts};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use instance::Instance;
 use quorate_client::{Authorities, Endpoint};
+use quorate_system::locked;
 use quorate_types::{Committee, CommitteeError, FaultModel, ReplicaId, Tally};
 use reply::{BallotState, ReplyBallot};
 use request::OutgoingRequest;
@@ -92,21 +86,11 @@ pub enum ClientSideError {
     #[error("{0}")]
     Replicas(CommitteeError),
     /// There is not exactly one key per instance.
-    #[error("there are {keys} keys for {replicas} instances")]
-    Keys {
-        /// The number of keys.
-        keys: usize,
-        /// The number of instances.
-        replicas: usize,
-    },
+    #[error("there are {0} keys for {1} instances")]
+    Keys(usize, usize),
     /// The address cannot be bound.
-    #[error("{address}: {reason}")]
-    Listen {
-        /// The address.
-        address: SocketAddr,
-        /// The operating system's error.
-        reason: io::Error,
-    },
+    #[error("{0}: {1}")]
+    Listen(SocketAddr, io::Error),
 }
 
 impl ClientSideError {
@@ -115,8 +99,8 @@ impl ClientSideError {
     pub fn code(&self) -> &'static str {
         match self {
             Self::Replicas(_) => "session-replicas",
-            Self::Keys { .. } => "session-keys",
-            Self::Listen { .. } => "session-listen",
+            Self::Keys(..) => "session-keys",
+            Self::Listen(..) => "session-listen",
         }
     }
 }
@@ -155,15 +139,11 @@ pub struct ClientSide {
 }
 
 struct Shared {
+    options: ClientSideOptions,
     committee: Committee,
     instances: Vec<Arc<Instance>>,
     sessions: Sessions,
     concurrency: Semaphore,
-    timeout: Duration,
-    body_bytes_max: usize,
-    save: Option<PathBuf>,
-    votes: bool,
-    tls: Option<Tls>,
     responses: ResponseCache,
     counters: Arc<ClientSideCounters>,
     incidents: broadcast::Sender<Incident>,
@@ -171,46 +151,30 @@ struct Shared {
 
 impl ClientSide {
     /// Checks the options and binds the address.
-    ///
-    /// # Errors
-    /// [`ClientSideError`] names the cause.
     pub async fn open(options: ClientSideOptions) -> Result<Self, ClientSideError> {
         let n = u16::try_from(options.replicas.len()).unwrap_or(u16::MAX);
         let committee = Committee::new(n, FaultModel::Hybrid).map_err(ClientSideError::Replicas)?;
-        let listen = |reason| ClientSideError::Listen { address: options.listen, reason };
+        let listen = |reason| ClientSideError::Listen(options.listen, reason);
         let listener = TcpListener::bind(options.listen).await.map_err(listen)?;
         let address = listener.local_addr().map_err(listen)?;
-        let body_bytes_max = options.body_bytes_max;
         if !options.keys.is_empty() && options.keys.len() != committee.n() {
-            return Err(ClientSideError::Keys {
-                keys: options.keys.len(),
-                replicas: committee.n(),
-            });
+            return Err(ClientSideError::Keys(options.keys.len(), committee.n()));
         }
-        let (mut keys, must_sign) = (options.keys.into_iter(), options.save.is_some());
-        let instance = |endpoint| {
-            Instance::new(endpoint, keys.next(), must_sign, body_bytes_max, &options.authorities)
-        };
-        let instances = options.replicas.into_iter().map(instance).map(Arc::new).collect();
-        let shared = Arc::new(Shared {
+        let mut keys = options.keys.iter().cloned();
+        let instance = |it: &Endpoint| Arc::new(Instance::new(it.clone(), keys.next(), &options));
+        let (agreed, failed) = Default::default();
+        let deviations = PerReplica::new(committee.n());
+        let shared = Shared {
             committee,
-            instances,
+            instances: options.replicas.iter().map(instance).collect(),
             sessions: Sessions::new(committee.n()),
             concurrency: Semaphore::new(options.concurrency.max(1)),
-            timeout: options.timeout,
-            body_bytes_max,
-            save: options.save,
-            votes: options.votes,
-            tls: options.tls,
             responses: ResponseCache::default(),
-            counters: Arc::new(ClientSideCounters {
-                agreed: AtomicU64::new(0),
-                failed: AtomicU64::new(0),
-                deviations: PerReplica::new(committee.n()),
-            }),
+            counters: Arc::new(ClientSideCounters { agreed, failed, deviations }),
             incidents: broadcast::channel(1000).0,
-        });
-        Ok(Self { shared, listener, address })
+            options,
+        };
+        Ok(Self { shared: Arc::new(shared), listener, address })
     }
 
     /// Returns the address on which the client side listens.
@@ -236,7 +200,7 @@ impl ClientSide {
         let shared = Arc::clone(&self.shared);
         move |replica, endpoint| {
             if let Some(instance) = shared.instances.get(usize::from(replica)) {
-                instance.set_endpoint(endpoint);
+                *locked(&instance.endpoint) = endpoint;
             }
         }
     }
@@ -249,7 +213,7 @@ impl ClientSide {
 }
 
 async fn serve(shared: Arc<Shared>, socket: TcpStream) {
-    let Ok(socket) = crate::tls::accept(shared.tls.as_ref(), socket).await else { return };
+    let Ok(socket) = crate::tls::accept(shared.options.tls.as_ref(), socket).await else { return };
     serve_http(socket, HEADER_TIMEOUT, true, |request| shared.handle(request)).await;
 }
 
@@ -268,8 +232,7 @@ fn problem(status: StatusCode, code: &str, detail: &str) -> Response<Bytes> {
     });
     let mut response = Response::new(body.to_string().into());
     *response.status_mut() = status;
-    let kind = HeaderValue::from_static("application/problem+json");
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    set_header(response.headers_mut(), "content-type", "application/problem+json");
     response
 }
 
@@ -284,17 +247,13 @@ impl Shared {
             let detail = "WebSockets cannot be voted on";
             return problem(StatusCode::NOT_IMPLEMENTED, "session-upgrade", detail);
         }
-        let body = match Limited::new(body, self.body_bytes_max).collect().await {
-            Ok(body) => body.to_bytes(),
-            Err(_) => {
-                let detail =
-                    format!("the request body is larger than {} bytes", self.body_bytes_max);
-                let status = StatusCode::PAYLOAD_TOO_LARGE;
-                return problem(status, "session-too-large", &detail);
-            }
+        let bytes_max = self.options.body_bytes_max;
+        let Ok(body) = Limited::new(body, bytes_max).collect().await.map(|it| it.to_bytes()) else {
+            let detail = format!("the request body is larger than {bytes_max} bytes");
+            return problem(StatusCode::PAYLOAD_TOO_LARGE, "session-too-large", &detail);
         };
-        if self.tls.is_some() {
-            head.headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
+        if self.options.tls.is_some() {
+            set_header(&mut head.headers, "x-forwarded-proto", "https");
         }
         let (retry, shared) = (retry_id(&head, &body), Arc::clone(self));
         // If the client disconnects, its request still counts against `concurrency` while instances
@@ -317,7 +276,7 @@ impl Shared {
     /// Appends a request to its session, and returns the response.
     async fn send(
         self: &Arc<Self>,
-        head: &http::request::Parts,
+        head: &Parts,
         body: Bytes,
         retry: Option<&str>,
     ) -> Response<Bytes> {
@@ -329,13 +288,11 @@ impl Shared {
         let cookie = cookies.filter_map(|it| session_cookie(it.to_str().ok()?)).next();
         let (session, is_new) = self.sessions.get_or_create(cookie, &name);
         let mut state = session.state.lock().await;
-        let Ok(_permit) = self.concurrency.acquire().await else {
-            return stopping();
-        };
+        let Ok(_permit) = self.concurrency.acquire().await else { return stopping() };
         let request = OutgoingRequest::next(head, body, &session.name, &mut state, time, retry);
         let mut response = self.broadcast(request, &mut state).await;
         if is_new {
-            let secure = if self.tls.is_some() { "; Secure" } else { "" };
+            let secure = if self.options.tls.is_some() { "; Secure" } else { "" };
             let cookie =
                 format!("{COOKIE}={}; Path=/; HttpOnly; SameSite=Lax{secure}", session.name);
             if let Ok(cookie) = HeaderValue::from_str(&cookie) {
@@ -353,7 +310,7 @@ impl Shared {
         state: &mut SessionState,
     ) -> Response<Bytes> {
         let request = Arc::new(request);
-        let deadline = Instant::now() + self.timeout;
+        let deadline = Instant::now() + self.options.timeout;
         let (sender, mut receiver) = mpsc::channel(self.instances.len());
         for (index, instance) in self.instances.iter().enumerate() {
             let (previous, done) = state.enqueue(index);
@@ -389,7 +346,7 @@ impl Shared {
             let (reply, signature) = answer.map(|it| (it.reply, it.signature)).unzip();
             signed.extend(signature.flatten().map(|signature| (replica, signature)));
             match ballot.add(replica, reply) {
-                BallotState::Open if self.votes => {}
+                BallotState::Open if self.options.votes => {}
                 BallotState::Agreed | BallotState::Open => {
                     self.counters.agreed.fetch_add(1, Ordering::Relaxed);
                     let response = accepted_response(&ballot, &request);
@@ -399,9 +356,8 @@ impl Shared {
                         while let Some((replica, answer)) = receiver.recv().await {
                             ballot.add(replica, answer.ok().map(|it| it.reply));
                         }
-                        // An instance that lost the cached reply runs the retry alone, and must
-                        // fail.
-                        if !repeated.has_one_correct() {
+                        // A retry must fail on an instance that lost the cached reply.
+                        if !repeated.has_one_correct() && shared.options.votes {
                             shared.report_deviations(&ballot, &request);
                         }
                     });
@@ -423,8 +379,10 @@ impl Shared {
         request: &OutgoingRequest,
         signed: Vec<(ReplicaId, String)>,
     ) {
-        let (Some(dir), Some((reply, voters))) = (&self.save, ballot.agreed()) else { return };
-        let mut saved = SavedExchange::new(&request.name, &request.authenticated, reply);
+        let Some((dir, (reply, voters))) = self.options.save.as_ref().zip(ballot.agreed()) else {
+            return;
+        };
+        let mut saved = SavedExchange::new(&request.name, &request.covered, reply);
         let signatures = signed.iter().filter(|(replica, _)| voters.contains(*replica));
         saved.signatures = signatures.map(|(it, signature)| (it.0, signature.clone())).collect();
         let path = dir.join(format!("{}.json", request.name));
@@ -436,9 +394,6 @@ impl Shared {
 
     /// Reports the instances whose replies differ from the accepted one.
     fn report_deviations(&self, ballot: &ReplyBallot, request: &OutgoingRequest) {
-        if !self.votes {
-            return;
-        }
         for (replica, reason) in ballot.deviations() {
             self.counters.deviations.add(replica);
             tracing::warn!(replica, request = request.name, reason, "a reply differs");
@@ -447,7 +402,7 @@ impl Shared {
     }
 
     fn report_incident(&self, replica: Option<u16>, request: &OutgoingRequest, reason: String) {
-        let about = format!("{} {}", request.authenticated.method, request.authenticated.target);
+        let about = format!("{} {}", request.covered.method, request.covered.target);
         let request = request.name.clone();
         // Sending fails only if there is no subscriber.
         let _ = self.incidents.send(Incident { replica, request, about, reason });
@@ -462,13 +417,8 @@ fn accepted_response(ballot: &ReplyBallot, request: &OutgoingRequest) -> Respons
     *response.status_mut() = StatusCode::from_u16(reply.status).unwrap_or(StatusCode::BAD_GATEWAY);
     *response.headers_mut() = reply.header_map();
     let voters: Vec<String> = voters.members().map(|it| format!("r{}", it.0)).collect();
-    let extra_headers =
-        [("quorate-request", request.name.clone()), ("quorate-agreed", voters.join(" "))];
-    for (name, value) in extra_headers {
-        if let Ok(value) = HeaderValue::from_str(&value) {
-            response.headers_mut().insert(name, value);
-        }
-    }
+    set_header(response.headers_mut(), "quorate-request", &request.name);
+    set_header(response.headers_mut(), "quorate-agreed", &voters.join(" "));
     response
 }
 

@@ -1,26 +1,23 @@
 //! The canonical form of an instance's reply, and the vote on replies.
 
-use crate::auth::message_digest;
+use crate::{
+    auth::message_digest,
+    exchange::{Header, sorted_headers},
+};
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, header, response::Parts};
+use http::{HeaderMap, HeaderValue, response::Parts};
 use quorate_proof::passing::response_field_passes;
 use quorate_types::{Committee, Digest, ReplicaId, Tally};
 
 /// How many bytes of a difference are shown.
 const EXCERPT_BYTES_MAX: usize = 60;
 
-/// A header's name and value.
-pub type Header = (String, Vec<u8>);
-
 /// The part of a response that is voted on and passed to the client.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Reply {
-    /// The status code.
-    pub status: u16,
-    /// The headers, sorted by name. Several with the same name keep their order.
-    pub headers: Vec<Header>,
-    /// The body.
-    pub body: Bytes,
+pub(crate) struct Reply {
+    pub(crate) status: u16,
+    pub(crate) headers: Vec<Header>,
+    pub(crate) body: Bytes,
 }
 
 impl Reply {
@@ -33,31 +30,17 @@ impl Reply {
                 || matches!(name, "set-cookie" | "content-encoding")
                 || name == "content-length" && method == "HEAD"
         };
-        let mut headers: Vec<_> = head
-            .headers
-            .iter()
-            .filter(|(name, _)| passes(name.as_str()))
-            .map(|(name, value)| (name.as_str().to_owned(), value.as_bytes().to_vec()))
-            .collect();
-        headers.sort_by(|a, b| a.0.cmp(&b.0));
-        Self { status: head.status.as_u16(), headers, body }
+        Self { status: head.status.as_u16(), headers: sorted_headers(&head.headers, passes), body }
     }
 
     /// Returns the digest by which replies are compared.
-    #[must_use]
-    pub fn digest(&self) -> Digest {
+    pub(crate) fn digest(&self) -> Digest {
         message_digest("quorate-reply/1", &[&self.status.to_be_bytes()], &self.headers, &self.body)
     }
 
     pub(crate) fn header_map(&self) -> HeaderMap {
-        let mut headers = HeaderMap::new();
-        for (name, value) in &self.headers {
-            let name = header::HeaderName::from_bytes(name.as_bytes());
-            if let (Ok(name), Ok(value)) = (name, HeaderValue::from_bytes(value)) {
-                headers.append(name, value);
-            }
-        }
-        headers
+        let parse = |it: &Header| Some((it.0.parse().ok()?, HeaderValue::from_bytes(&it.1).ok()?));
+        self.headers.iter().filter_map(parse).collect()
     }
 
     /// Describes briefly how `other` differs from this reply.
@@ -124,9 +107,9 @@ impl ReplyBallot {
                 self.votes[index].2.add(replica);
             }
         }
-        let most = self.votes.iter().map(|vote| vote.2.count()).max().unwrap_or(0);
-        let counted =
-            self.votes.iter().map(|vote| vote.2.count()).sum::<usize>() + self.silent.count();
+        let counts = self.votes.iter().map(|vote| vote.2.count());
+        let most = counts.clone().max().unwrap_or(0);
+        let counted = counts.sum::<usize>() + self.silent.count();
         match most + self.committee.n().saturating_sub(counted) {
             _ if most >= self.committee.one_correct() => BallotState::Agreed,
             possible if possible >= self.committee.one_correct() => BallotState::Open,
@@ -148,12 +131,9 @@ impl ReplyBallot {
     /// Returns each instance that replied differently, with the difference.
     pub(crate) fn deviations(&self) -> Vec<(u16, String)> {
         let Some((agreed, _)) = self.agreed() else { return Vec::new() };
-        let deviations = self.votes.iter().filter(|vote| !vote.2.has_one_correct());
-        deviations
-            .flat_map(|(_, reply, voters)| {
-                voters.members().map(|it| (it.0, agreed.difference(reply))).collect::<Vec<_>>()
-            })
-            .collect()
+        let others = self.votes.iter().filter(|vote| !vote.2.has_one_correct());
+        let replies = others.flat_map(|vote| vote.2.members().map(|it| (it.0, &vote.1)));
+        replies.map(|(replica, reply)| (replica, agreed.difference(reply))).collect()
     }
 
     /// Explains why there is no agreement.

@@ -1,14 +1,16 @@
 //! Finds the session of each request, and keeps a session's requests in order for each instance.
 
-use crate::lock;
-use quorate_system::clock::wall_clock;
+use quorate_system::{clock::wall_clock, locked};
 use quorate_types::Digest;
 use std::{
     collections::{HashMap, VecDeque},
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
-use tokio::sync::{Mutex as Turn, oneshot};
+use tokio::sync::{
+    Mutex as AsyncMutex,
+    oneshot::{self, Receiver, Sender},
+};
 
 /// How many sessions are remembered, and for how long without a request.
 const SESSIONS_MAX: usize = 100_000;
@@ -18,11 +20,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 pub(crate) const COOKIE: &str = "quorate-session";
 
 /// Returns a new session name and the time in it: the first 12 of its 32 hexadecimal digits.
-pub(crate) fn random_name() -> Result<(String, u64), getrandom::Error> {
+pub(crate) fn random_name() -> std::io::Result<(String, u64)> {
     let time = wall_clock().0 & 0xffff_ffff_ffff;
-    let mut random = [0; 16];
-    getrandom::fill(&mut random)?;
-    let random = u128::from_be_bytes(random) >> 48;
+    let random = u128::from_be_bytes(crate::random()?) >> 48;
     Ok((format!("{time:012x}{random:020x}"), time))
 }
 
@@ -32,7 +32,7 @@ pub(crate) struct Session {
     /// The value of its cookie.
     pub(crate) name: String,
     /// The lock serialises the session's requests.
-    pub(crate) state: Turn<SessionState>,
+    pub(crate) state: AsyncMutex<SessionState>,
 }
 
 /// A session's hash chain, and each instance's progress in it.
@@ -45,19 +45,15 @@ pub(crate) struct SessionState {
     /// The hash of the last request.
     pub(crate) head: Digest,
     /// For each instance, a channel that closes when it has finished the previous request.
-    pending: Vec<Option<oneshot::Receiver<()>>>,
+    pending: Vec<Option<Receiver<()>>>,
 }
 
 impl SessionState {
     /// Queues a request for an instance. The caller awaits the receiver before it sends the
     /// request, and drops the sender when it is done.
-    pub(crate) fn enqueue(
-        &mut self,
-        replica: usize,
-    ) -> (Option<oneshot::Receiver<()>>, Option<oneshot::Sender<()>>) {
-        let Some(previous) = self.pending.get_mut(replica) else { return (None, None) };
+    pub(crate) fn enqueue(&mut self, replica: usize) -> (Option<Receiver<()>>, Sender<()>) {
         let (done, next) = oneshot::channel();
-        (previous.replace(next), Some(done))
+        (self.pending.get_mut(replica).and_then(|it| it.replace(next)), done)
     }
 }
 
@@ -83,8 +79,7 @@ impl Sessions {
     /// Returns the session that the cookie names, and whether the client needs a new cookie. A
     /// client without a valid cookie gets a session named `fresh`.
     pub(crate) fn get_or_create(&self, cookie: Option<&str>, fresh: &str) -> (Arc<Session>, bool) {
-        let mut inner = lock(&self.inner);
-        let Inner { live, order } = &mut *inner;
+        let Inner { live, order } = &mut *locked(&self.inner);
         // Evict the oldest sessions if they are idle, or if the table is full.
         for _ in 0..2 {
             let Some(oldest) = order.pop_front() else { break };
@@ -103,13 +98,10 @@ impl Sessions {
         let is_name = |it: &&str| it.len() == 32 && it.bytes().all(|byte| byte.is_ascii_hexdigit());
         let reused = cookie.filter(is_name);
         let name = reused.unwrap_or(fresh).to_owned();
-        let initial = SessionState {
-            next: 0,
-            chain: fresh.to_owned(),
-            head: Digest([0; 32]),
-            pending: (0..self.replicas).map(|_| None).collect(),
-        };
-        let session = Arc::new(Session { name: name.clone(), state: Turn::new(initial) });
+        let pending = (0..self.replicas).map(|_| None).collect();
+        let initial =
+            SessionState { next: 0, chain: fresh.to_owned(), head: Digest::ZERO, pending };
+        let session = Arc::new(Session { name: name.clone(), state: AsyncMutex::new(initial) });
         live.insert(name.clone(), (Arc::clone(&session), Instant::now()));
         order.push_back(name);
         (session, reused.is_none())

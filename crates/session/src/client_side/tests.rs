@@ -169,7 +169,7 @@ async fn a_sidecar_detects_a_client_side_that_sends_different_requests() {
     let endpoint = Endpoint::parse(&sidecar.address().to_string()).unwrap();
     tokio::spawn(sidecar.run());
     let key = ClientKey::read(&folder.path().join(CLIENT_KEYS)).unwrap().pop();
-    let instance = Instance::new(endpoint, key, false, 1000, &Default::default());
+    let instance = Instance::new(endpoint, key, &options(Vec::new()));
     let chain = |paths: [&str; 5]| {
         let session = Sessions::new(3).get_or_create(None, "ab").0;
         let mut state = session.state.try_lock().unwrap();

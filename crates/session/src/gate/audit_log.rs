@@ -9,8 +9,8 @@
 //! continues by itself once there is space.
 
 use super::{idempotency_keys::IdempotencyKeys, signed::check_line};
-use crate::{auth::PublicKey, lock};
-use quorate_system::{clock::wall_clock, files::sync_parent};
+use crate::auth::PublicKey;
+use quorate_system::{clock::wall_clock, files::sync_parent, locked};
 use quorate_types::Digest;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
@@ -20,7 +20,7 @@ use std::{
     io::{self, BufRead as _, BufReader, Write},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex},
     thread,
 };
 use thiserror::Error;
@@ -45,29 +45,14 @@ pub const AUDIT_LOG: &str = "audit.log";
 #[derive(Debug, Error)]
 pub enum AuditLogError {
     /// The file cannot be read or written.
-    #[error("{}: {reason}", path.display())]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// The operating system's error.
-        reason: io::Error,
-    },
-    /// The hash chain is broken.
-    #[error("{}: the hash chain is broken at line {line}", path.display())]
-    Changed {
-        /// The file.
-        path: PathBuf,
-        /// The line's number, from 1.
-        line: u64,
-    },
-    /// An operation lacks the signatures of f + 1 instances.
-    #[error("{}: f + 1 instances did not sign the operation in line {line}", path.display())]
-    Unsigned {
-        /// The file.
-        path: PathBuf,
-        /// The line's number, from 1.
-        line: u64,
-    },
+    #[error("{path}: {1}", path = .0.display())]
+    File(PathBuf, io::Error),
+    /// The hash chain is broken at this line. The first line has the number 1.
+    #[error("{path}: the hash chain is broken at line {1}", path = .0.display())]
+    Changed(PathBuf, u64),
+    /// The operation in this line lacks the signatures of f + 1 instances.
+    #[error("{path}: f + 1 instances did not sign the operation in line {1}", path = .0.display())]
+    Unsigned(PathBuf, u64),
 }
 
 /// The summary of an audit log.
@@ -106,11 +91,7 @@ pub(crate) struct TransactionId {
 }
 
 impl AuditSummary {
-    /// Reads a whole log and checks its hash chain.
-    ///
-    /// # Errors
-    /// Fails if the log cannot be read or was changed. An incomplete last line is not an error: a
-    /// crash cut it off.
+    /// Reads a whole log and checks its hash chain. Ignores a last line that a crash cut off.
     pub fn read(path: &Path) -> Result<Self, AuditLogError> {
         Self::check(path, &[])
     }
@@ -118,12 +99,9 @@ impl AuditSummary {
     /// As [`Self::read`], and checks the signatures of every operation from the first signed one
     /// on. Earlier ones are from before the gate had keys. `keys` has each key set that the gate
     /// has used, oldest first. A set no longer counts once a later one has signed.
-    ///
-    /// # Errors
-    /// Also fails if an operation lacks f + 1 valid signatures.
     pub fn check(path: &Path, mut keys: &[Vec<PublicKey>]) -> Result<Self, AuditLogError> {
         let mut nonces = HashSet::new();
-        let file_error = |reason| AuditLogError::File { path: path.to_owned(), reason };
+        let file_error = |reason| AuditLogError::File(path.to_owned(), reason);
         let mut reader = BufReader::new(File::open(path).map_err(file_error)?);
         let (mut summary, mut line) = (Self::default(), Vec::new());
         loop {
@@ -134,7 +112,7 @@ impl AuditSummary {
             summary.lines += 1;
             let value: Map<String, Value> = serde_json::from_slice(text).unwrap_or_default();
             if value.get("previous") != Some(&json!(summary.head)) {
-                return Err(AuditLogError::Changed { path: path.to_owned(), line: summary.lines });
+                return Err(AuditLogError::Changed(path.to_owned(), summary.lines));
             }
             let is_operation = value.get("do") == Some(&json!("operation")) && !keys.is_empty();
             if is_operation && (summary.signed > 0 || value.contains_key("signatures")) {
@@ -145,8 +123,7 @@ impl AuditSummary {
                 let (index, used) = keys.iter().enumerate().find_map(check).unzip();
                 keys = &keys[index.unwrap_or(0)..];
                 if !used.is_some_and(|used| used.into_iter().all(|it| nonces.insert(it))) {
-                    let (path, line) = (path.to_owned(), summary.lines);
-                    return Err(AuditLogError::Unsigned { path, line });
+                    return Err(AuditLogError::Unsigned(path.to_owned(), summary.lines));
                 }
                 summary.signed += 1;
             }
@@ -178,9 +155,7 @@ impl AuditSummary {
                 let _ = self.keys.claim(&session);
                 self.unsettled.remove(&position);
             }
-            "aborted" => {
-                self.unsettled.remove(&position);
-            }
+            "aborted" => drop(self.unsettled.remove(&position)),
             "deviation" => self.deviations += 1,
             _ => {}
         }
@@ -192,7 +167,7 @@ impl AuditSummary {
 pub(crate) struct AuditLog {
     file: Arc<File>,
     /// The hash of the last line, or the error that stopped the log.
-    head: Mutex<Result<String, String>>,
+    pub(super) head: Mutex<Result<String, String>>,
     /// The bytes that are not written yet. Lock this after `head`.
     unwritten: Mutex<Vec<u8>>,
     syncs: mpsc::Sender<oneshot::Sender<Result<(), String>>>,
@@ -201,7 +176,7 @@ pub(crate) struct AuditLog {
 impl AuditLog {
     /// Opens or creates a log.
     pub(crate) fn open(path: &Path) -> Result<(Self, AuditSummary), AuditLogError> {
-        let file_error = |reason| AuditLogError::File { path: path.to_owned(), reason };
+        let file_error = |reason| AuditLogError::File(path.to_owned(), reason);
         let file = OpenOptions::new().append(true).create(true).open(path).map_err(file_error)?;
         if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
             return Err(file_error(io::Error::other("another gate uses it: use another --dir")));
@@ -217,26 +192,22 @@ impl AuditLog {
         let (syncs, waiting) = mpsc::channel(WAITING_MAX);
         let file = Arc::new(file);
         let synced = Arc::clone(&file);
-        let spawned = thread::Builder::new().name("audit-log".into());
-        spawned.spawn(move || run_syncs(&synced, waiting)).map_err(file_error)?;
+        let builder = thread::Builder::new().name("audit-log".into());
+        builder.spawn(move || run_syncs(&synced, waiting)).map_err(file_error)?;
         let head = Mutex::new(Ok(summary.head.clone()));
         Ok((Self { file, head, unwritten: Mutex::default(), syncs }, summary))
     }
 
-    pub(super) fn head(&self) -> MutexGuard<'_, Result<String, String>> {
-        lock(&self.head)
-    }
-
     /// Appends a line, which then survives a crash of this process. [`Self::check`] reports errors.
     pub(crate) fn write(&self, line: Value) {
-        let mut head = self.head();
+        let mut head = locked(&self.head);
         let (Value::Object(mut line), Ok(previous)) = (line, &*head) else { return };
         line.insert("at".to_owned(), wall_clock().0.into());
         line.insert("previous".to_owned(), previous.as_str().into());
         let mut text = Value::Object(line).to_string().into_bytes();
         let next = hash(&text);
         text.push(b'\n');
-        let mut unwritten = lock(&self.unwritten);
+        let mut unwritten = locked(&self.unwritten);
         unwritten.append(&mut text);
         *head = match drain_into(&*self.file, &mut unwritten) {
             Err(error) if unwritten.len() > UNWRITTEN_BYTES_MAX => Err(error.to_string()),
@@ -246,20 +217,15 @@ impl AuditLog {
 
     /// Retries the unwritten lines, and fails unless all lines are now in the file.
     pub(crate) fn check(&self) -> Result<(), String> {
-        self.head().as_ref().map_err(String::clone)?;
-        let mut unwritten = lock(&self.unwritten);
-        drain_into(&*self.file, &mut unwritten).map_err(|error| error.to_string())
-    }
-
-    /// Writes to a deleted file still succeed, but are lost when the gate exits.
-    fn is_deleted(&self) -> bool {
-        self.file.metadata().is_ok_and(|it| it.nlink() == 0)
+        locked(&self.head).as_ref().map_err(String::clone)?;
+        drain_into(&*self.file, &mut locked(&self.unwritten)).map_err(|error| error.to_string())
     }
 
     /// Waits until all earlier lines are on disk.
     pub(crate) async fn sync(&self) -> Result<(), String> {
         self.check()?;
-        if self.is_deleted() {
+        // Writes to a deleted file still succeed, but are lost when the gate exits.
+        if self.file.metadata().is_ok_and(|it| it.nlink() == 0) {
             return Err("it was deleted; restore it, and restart the gate".to_owned());
         }
         let (done, waiting) = oneshot::channel();

@@ -1,7 +1,7 @@
 //! Cancel requests. A statement that runs after a vote is cancelled once f + 1 instances ask.
 
 use super::upstream::CancelKey;
-use crate::lock;
+use quorate_system::locked;
 use std::{
     collections::HashMap,
     sync::{
@@ -27,18 +27,16 @@ pub(super) struct CancelListener {
 }
 
 impl CancelRegistry {
-    pub(super) fn register(self: &Arc<Self>) -> Result<CancelListener, getrandom::Error> {
-        let mut secret = [0; 4];
-        getrandom::fill(&mut secret)?;
-        let number = self.next.fetch_add(1, Ordering::Relaxed) & i32::MAX;
-        let key = CancelKey { process_id: number, secret: i32::from_be_bytes(secret) };
+    pub(super) fn register(self: &Arc<Self>) -> std::io::Result<CancelListener> {
+        let process_id = self.next.fetch_add(1, Ordering::Relaxed) & i32::MAX;
+        let key = CancelKey { process_id, secret: i32::from_be_bytes(crate::random()?) };
         let (sender, receiver) = watch::channel(());
-        lock(&self.connections).insert(key, sender);
+        locked(&self.connections).insert(key, sender);
         Ok(CancelListener { key, receiver, registry: Arc::clone(self) })
     }
 
     pub(super) fn cancel(&self, key: CancelKey) {
-        if let Some(connection) = lock(&self.connections).get(&key) {
+        if let Some(connection) = locked(&self.connections).get(&key) {
             connection.send_replace(());
         }
     }
@@ -57,6 +55,6 @@ impl CancelListener {
 
 impl Drop for CancelListener {
     fn drop(&mut self) {
-        lock(&self.registry.connections).remove(&self.key);
+        locked(&self.registry.connections).remove(&self.key);
     }
 }

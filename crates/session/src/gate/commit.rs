@@ -12,16 +12,14 @@ use super::{
     audit_log::TransactionId,
     catalog::Risk,
     core::Core,
-    execute::database_error,
-    operation::{Action, Batch, Operation, Outcome, Phase},
+    operation::{Action, Batch, Outcome, Phase},
     signed::log_signatures,
     slots::Slot,
     sql::{SqlForm, WRITING_FORMS},
     upstream::{Upstream, row_texts},
-    vote::{OperationError, Position, Vote},
-    wire::{error_message, frames, put, put_complete, put_ready},
+    vote::{Decision, OperationError, OperationResult},
+    wire::{error_message, frames, put},
 };
-use bytes::BytesMut;
 use serde_json::{Value, json};
 use std::{
     io,
@@ -82,17 +80,12 @@ fn log_error(reason: String) -> OperationError {
 }
 
 impl Core {
-    pub(super) fn check_log(&self) -> Result<(), OperationError> {
+    pub(super) fn check_log(&self) -> OperationResult<()> {
         self.audit_log.check().map_err(log_error)
     }
 
-    pub(super) fn log_operation(
-        &self,
-        audit: &AuditState,
-        position: Position,
-        operation: &Operation,
-        votes: &[Vote],
-    ) {
+    pub(super) fn log_operation(&self, audit: &AuditState, decision: &Decision) {
+        let Decision { position, operation, votes } = decision;
         let logged = operation.batch.logged();
         let prelude = operation.prelude.iter().filter(|_| position.step == 0);
         let begin: Vec<_> = prelude.flat_map(|it| it.logged()).map(|it| it.0).collect();
@@ -119,7 +112,7 @@ impl Core {
         slot: &mut Slot,
         batch: &Batch,
         risk: Risk,
-    ) -> Result<CommitPlan, OperationError> {
+    ) -> OperationResult<CommitPlan> {
         use SqlForm::{Ambiguous, Begin, Commit, Cursor, Other, Query, Rollback, Write};
         let (upstream, forms) = (&slot.pooled.upstream, batch.forms());
         let calls =
@@ -165,7 +158,7 @@ impl Core {
         slot: &mut Slot,
         batch: &Batch,
         changes: bool,
-    ) -> Result<(), OperationError> {
+    ) -> OperationResult<()> {
         use SqlForm::{Begin, Commit, Copy, Query, Write};
         let (upstream, forms) = (&mut slot.pooled.upstream, batch.forms());
         let rest = forms.strip_prefix(&[Begin]).unwrap_or(&forms);
@@ -180,9 +173,8 @@ impl Core {
         let mut row = Some(vec![String::new(); 2]);
         if is_plain && !is_failed {
             slot.audit.is_implicit = upstream.is_idle() && forms.first() != Some(&Begin);
-            let result =
-                query_unsynced(upstream, if changes { ASSIGN_XID } else { XID_IF_ASSIGNED }).await;
-            row = result.map_err(|error| database_error(&error))?;
+            let sql = if changes { ASSIGN_XID } else { XID_IF_ASSIGNED };
+            row = query_unsynced(upstream, sql).await?;
         }
         self.log_changes(slot, row);
         Ok(())
@@ -203,7 +195,7 @@ impl Core {
         batch: &Arc<Batch>,
         plan: CommitPlan,
         cancelled: impl Future<Output = ()>,
-    ) -> Result<Outcome, OperationError> {
+    ) -> OperationResult<Outcome> {
         let upstream = &mut slot.pooled.upstream;
         let (was_failed, is_implicit) = (upstream.has_failed, &mut slot.audit.is_implicit);
         let result = async {
@@ -227,15 +219,14 @@ impl Core {
         };
         let (outcome, row) = match result.await {
             Ok(result) => result,
-            Err(error) if plan.may_commit => return self.recover(slot, batch, &error).await,
-            Err(error) => return Err(database_error(&error)),
+            Err(error) if plan.may_commit => return self.recover(slot, batch, error).await,
+            Err(error) => return Err(error.into()),
         };
         self.log_changes(slot, row);
         let forms = batch.forms();
-        let ends =
-            forms.iter().filter(|it| matches!(it, SqlForm::Commit | SqlForm::Rollback)).count();
-        let is_single_transaction = ends == 0
-            || ends == 1 && matches!(forms.last(), Some(SqlForm::Commit | SqlForm::Rollback));
+        let is_end = |form: &SqlForm| matches!(form, SqlForm::Commit | SqlForm::Rollback);
+        let ends = forms.iter().filter(|it| is_end(it)).count();
+        let is_single_transaction = ends == 0 || ends == 1 && forms.last().is_some_and(is_end);
         if outcome.is_idle() || ends > 0 && outcome.failed.is_none() {
             let tags = outcome.parts.iter().flat_map(frames).filter(|it| it.tag() == b'C');
             let is_rollback = tags.last().is_some_and(|it| it.body().starts_with(b"ROLLBACK"));
@@ -254,7 +245,7 @@ impl Core {
         Ok(outcome)
     }
 
-    fn log_end(&self, audit: &mut AuditState, event: &str) {
+    pub(super) fn log_end(&self, audit: &mut AuditState, event: &str) {
         let has_claimed = std::mem::take(&mut audit.has_claimed);
         if event == "aborted" && has_claimed {
             self.idempotency_keys.release(&audit.request);
@@ -264,24 +255,19 @@ impl Core {
         }
     }
 
-    pub(super) fn log_aborted(&self, audit: &mut AuditState) {
-        self.log_end(audit, "aborted");
-    }
-
-    /// Asks the database for the outcome of a batch that may have committed, but whose reply is
-    /// lost.
+    /// Asks the database for the outcome of a batch that may have committed but has no reply.
     async fn recover(
         &self,
         slot: &mut Slot,
         batch: &Arc<Batch>,
-        error: &io::Error,
-    ) -> Result<Outcome, OperationError> {
-        let Some(xid) = slot.audit.pending_xid.clone() else { return Err(database_error(error)) };
+        error: io::Error,
+    ) -> OperationResult<Outcome> {
+        let Some(xid) = slot.audit.pending_xid.clone() else { return Err(error.into()) };
         slot.pooled.upstream.close();
         let Ok(event) = self.settle(&xid).await else {
             // The line keeps no outcome, so the gate asks again at its next start.
             (slot.audit.pending_xid, slot.audit.has_claimed) = (None, false);
-            return Err(database_error(error));
+            return Err(error.into());
         };
         self.log_end(&mut slot.audit, event);
         match (event, batch.0.as_slice(), batch.forms().as_slice()) {
@@ -289,7 +275,7 @@ impl Core {
                 slot.custom = None;
                 Ok(Outcome::completed(batch, "COMMIT"))
             }
-            ("aborted", ..) => Err(database_error(error)),
+            ("aborted", ..) => Err(error.into()),
             _ => Err(OperationError::Database(format!(
                 "{error}; the transaction's outcome: {event}"
             ))),
@@ -332,21 +318,6 @@ impl Core {
                 }
                 _ => sleep(Duration::from_millis(100)).await,
             }
-        }
-    }
-}
-
-impl Outcome {
-    /// Builds the reply to a Query that ends its transaction with this tag.
-    pub(crate) fn completed(batch: &Arc<Batch>, tag: &str) -> Self {
-        let mut part = BytesMut::new();
-        put_complete(&mut part, tag);
-        put_ready(&mut part, b'I');
-        Self {
-            batch: Arc::clone(batch),
-            parts: vec![part.freeze()],
-            status: b'I',
-            ..Self::default()
         }
     }
 }

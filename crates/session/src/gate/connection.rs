@@ -9,23 +9,19 @@ use super::{
     handshake::Accepted,
     listen::Subscriptions,
     operation::{Action, Batch, Outcome, Phase},
-    plan::{BatchPlan, DriverNames, StepKind, TextEdits, ends_batch},
+    plan::{BatchPlan, DriverNames, Step, StepKind, TextEdits, ends_batch},
     private::PrivateConnection,
     settings::{Settings, StartupSettings},
     signed::{CopyChunks, SignedStatements},
     sql::{Effect, HIDDEN_LISTEN, Namespace, Script, SqlForm},
     state::LocalState,
     transaction::Transaction,
-    wire::{FrameReader, MESSAGE_BYTES_MAX, PgMessage, Value, error, frames, put_ready},
+    wire::{MESSAGE_BYTES_MAX, PgMessage, Reader, Value, Writer, error, frames, put_ready},
 };
-use crate::tls::Socket;
 use bytes::{Bytes, BytesMut};
 use quorate_types::ReplicaId;
 use std::{io, sync::Arc};
-use tokio::{
-    io::{AsyncWriteExt as _, ReadHalf, WriteHalf},
-    time::sleep,
-};
+use tokio::{io::AsyncWriteExt as _, time::sleep};
 
 /// A batch ends without a Sync after this many executions, or this many messages.
 const EXECUTIONS_MAX: usize = 1_000;
@@ -41,8 +37,8 @@ pub(super) enum Disconnect {
 }
 
 impl Disconnect {
-    pub(super) fn fatal(code: &str, error_text: &str, hint: &str) -> Self {
-        Self::Fatal(error("FATAL", code, error_text, hint))
+    pub(super) fn fatal(code: &str, message: &str, hint: &str) -> Self {
+        Self::Fatal(error("FATAL", code, message, hint))
     }
 }
 
@@ -77,10 +73,10 @@ pub(super) struct Connection {
     pub(super) running: Option<(Arc<Script>, usize)>,
     pub(super) listening: Subscriptions,
     pub(super) cancel: CancelListener,
-    pub(super) claims: SignedStatements,
+    pub(super) signed: SignedStatements,
     pub(super) out: BytesMut,
-    frames: FrameReader<ReadHalf<Box<dyn Socket>>>,
-    socket: WriteHalf<Box<dyn Socket>>,
+    frames: Reader,
+    socket: Writer,
     /// A Parse that took a snapshot, until the driver's next Sync.
     prepared: Option<Arc<Batch>>,
     /// The settings that PostgreSQL reported at a Sync that the gate added.
@@ -88,14 +84,16 @@ pub(super) struct Connection {
     peeked: Option<PgMessage>,
     /// After an error, messages are ignored until Sync.
     is_skipping: bool,
-    _defaults: Arc<StartupSettings>,
+    /// Keeps the connection's startup settings registered.
+    _registration: Arc<StartupSettings>,
 }
 
 impl Connection {
     pub(super) fn new(core: Arc<Core>, accepted: Accepted) -> Self {
-        let Accepted { replica, frames, socket, defaults, settings, request, cancel } = accepted;
+        let Accepted { replica, frames, socket, registration, settings, request, cancel } =
+            accepted;
         Self {
-            claims: SignedStatements::new(core.verifying_keys.get(replica.position()).copied()),
+            signed: SignedStatements::new(core.verifying_keys.get(replica.position()).copied()),
             core,
             replica,
             settings,
@@ -118,7 +116,7 @@ impl Connection {
             parameter_status: BytesMut::new(),
             peeked: None,
             is_skipping: false,
-            _defaults: defaults,
+            _registration: registration,
         }
     }
 
@@ -166,21 +164,14 @@ impl Connection {
                     return Err(Disconnect::fatal("25P03", reason, "see the gate's --idle-time"));
                 }
             };
-            let error_text = format!("invalid message of type `{}`", char::from(frame.tag()));
+            let message = format!("invalid message of type `{}`", char::from(frame.tag()));
+            let invalid = |hint| Disconnect::fatal("08P01", &message, hint);
             match PgMessage::parse(&frame) {
                 Ok(PgMessage::Terminate) => return Err(Disconnect::Socket),
-                Ok(PgMessage::Signature(signature)) => self.claims.add_signature(signature),
-                Ok(PgMessage::Other(tag)) if tag != b'F' => {
-                    return Err(Disconnect::fatal("08P01", &error_text, ""));
-                }
+                Ok(PgMessage::Signature(signature)) => self.signed.add_signature(signature),
+                Ok(PgMessage::Other(tag)) if tag != b'F' => return Err(invalid("")),
                 Ok(message) => return Ok(message),
-                Err(_) => {
-                    return Err(Disconnect::fatal(
-                        "08P01",
-                        &error_text,
-                        "strings must be valid UTF-8",
-                    ));
-                }
+                Err(_) => return Err(invalid("strings must be valid UTF-8")),
             }
         }
     }
@@ -205,16 +196,7 @@ impl Connection {
             let mut ready = BytesMut::new();
             put_ready(&mut ready, status);
             let parts = vec![ready.freeze(); batch.0.len()];
-            Ok((
-                Arc::new(Outcome {
-                    batch: Arc::clone(&batch),
-                    parts,
-                    status,
-                    phase,
-                    ..Outcome::default()
-                }),
-                false,
-            ))
+            Ok((Arc::new(Outcome::local(&batch, parts, status, phase)), false))
         } else {
             self.cancel.clear_pending();
             self.route(&batch).await?
@@ -262,8 +244,8 @@ impl Connection {
             self.out.extend_from_slice(&self.parameter_status.split());
         } else if outcome.batch.is_synced() {
             let last = outcome.parts.last().into_iter().flat_map(frames);
-            last.filter(|it| it.tag() == b'S')
-                .for_each(|it| self.parameter_status.extend(it.bytes()));
+            let reported = last.filter(|it| it.tag() == b'S');
+            reported.for_each(|it| self.parameter_status.extend(it.bytes()));
         }
     }
 
@@ -286,7 +268,7 @@ impl Connection {
     }
 
     async fn end_batch(&mut self, has_failed: bool) -> Result<(), Disconnect> {
-        self.claims.clear();
+        self.signed.clear();
         self.transaction.has_failed |= has_failed;
         if !self.transaction.is_idle() {
             return Ok(());
@@ -299,9 +281,8 @@ impl Connection {
         }
         self.release_slot_of_old_request().await;
         self.listening.apply(&self.core, self.replica).await.map_err(|reason| {
-            let error_text =
-                format!("the transaction is committed, but its LISTEN failed: {reason}");
-            Disconnect::fatal("08006", &error_text, "use one connection for all channels")
+            let message = format!("the transaction is committed, but its LISTEN failed: {reason}");
+            Disconnect::fatal("08006", &message, "use one connection for all channels")
         })
     }
 
@@ -311,9 +292,8 @@ impl Connection {
         if is_other && self.transaction.voted.is_none() {
             let LocalState { temporary, has_locks, has_settings, .. } = self.leftovers.clone();
             self.lost.temporary.extend(temporary);
-            self.lost.temporary.extend(
-                self.names.aliases.iter().filter(|it| it.1.1).map(|it| (it.0.1.clone(), false)),
-            );
+            let lasting = self.names.aliases.iter().filter(|it| it.1.1);
+            self.lost.temporary.extend(lasting.map(|it| (it.0.1.clone(), false)));
             self.lost.temporary.truncate(LOST_MAX);
             self.lost.has_locks |= has_locks;
             self.lost.has_settings |= has_settings;
@@ -371,8 +351,8 @@ impl Connection {
             }
             None => return,
         };
-        let error_text = format!("{description} belonged to an earlier request, and ended with it");
-        plan.refuse("QU005", &error_text, "keep state that outlives a request in a table");
+        let message = format!("{description} belonged to an earlier request, and ended with it");
+        plan.refuse("QU005", &message, "keep state that outlives a request in a table");
     }
 
     async fn read_batch(&mut self) -> Result<BatchPlan, Disconnect> {
@@ -380,7 +360,7 @@ impl Connection {
             return self.read_copy().await;
         }
         let (mut plan, mut executions, mut bytes) = (BatchPlan::default(), 0, 0);
-        self.claims.chunks = CopyChunks::default();
+        self.signed.chunks = CopyChunks::default();
         for _ in 0..MESSAGES_MAX {
             let message = self.next().await?;
             self.is_skipping &= message != PgMessage::Sync;
@@ -401,12 +381,8 @@ impl Connection {
                     if let Some(prepared) = plan.statement(&self.names, statement) {
                         bytes += prepared.script.text.len();
                         self.inspect(&mut plan, &prepared.script, values).await;
-                        self.claims.add(
-                            &self.request,
-                            &prepared.script.text,
-                            &prepared.types,
-                            values,
-                        );
+                        let sql = &prepared.script.text;
+                        self.signed.add(&self.request, sql, &prepared.types, values);
                     }
                 }
                 _ => {}
@@ -446,7 +422,7 @@ impl Connection {
         };
         let script = Script::parse(&text);
         self.inspect(&mut plan, &script, &[]).await;
-        self.claims.add(&self.request, &text, &[], &[]);
+        self.signed.add(&self.request, &text, &[], &[]);
         plan.query(&mut self.names, script);
         if let Some(Action::Query(sql)) = plan.batch.0.last() {
             self.running = Some((Arc::clone(&sql.script), 0));
@@ -454,27 +430,24 @@ impl Connection {
         plan
     }
 
-    /// Reads the next chunk of a `COPY`. Chunks have a fixed size, however the driver splits its
-    /// data.
+    /// Reads the next chunk of a `COPY`. Its size does not depend on the driver's messages.
     async fn read_copy(&mut self) -> Result<BatchPlan, Disconnect> {
         let (data, end) = loop {
-            if let Some(data) = self.claims.chunks.next() {
+            if let Some(data) = self.signed.chunks.next() {
                 break (data, None);
             }
             match self.next().await? {
-                PgMessage::CopyData(data) => self.claims.chunks.add(&data),
-                PgMessage::CopyEnd(end) => break (self.claims.chunks.rest(), Some(end)),
+                PgMessage::CopyData(data) => self.signed.chunks.add(&data),
+                PgMessage::CopyEnd(end) => break (self.signed.chunks.rest(), Some(end)),
                 PgMessage::Flush | PgMessage::Sync => {}
-                _ => {
-                    return Err(Disconnect::fatal("08P01", "unexpected message during COPY", ""));
-                }
+                _ => return Err(Disconnect::fatal("08P01", "unexpected message during COPY", "")),
             }
         };
-        self.claims.add_data(&self.request, &data);
+        self.signed.add_data(&self.request, &data);
         let (mut plan, is_last) = (BatchPlan::default(), end.is_some());
         let part = plan.push(Action::Copy { data, end }, &TextEdits::default());
         if is_last {
-            plan.steps.push(super::plan::Step { part, kind: StepKind::Plain });
+            plan.steps.push(Step { part, kind: StepKind::Plain });
         }
         Ok(plan)
     }

@@ -8,17 +8,18 @@ use super::{
     operation::{Batch, Outcome, truncate_chars},
     pool::{Pool, PooledConnection},
     requests::Requests,
+    scram::ScramVerifier,
     settings::{OpenConnections, SettingValues, Settings},
     slots::Slots,
     vote::OperationError,
     wire::frames,
 };
 use crate::{
-    Incident,
+    Incident, Tls,
     auth::PublicKey,
-    lock,
     metrics::{PerReplica, write_counter},
 };
+use quorate_system::locked;
 use quorate_types::{Committee, Digest, ReplicaId};
 use serde_json::json;
 use std::{
@@ -30,7 +31,7 @@ use std::{
     },
     time::{Duration, Instant},
 };
-use tokio::sync::broadcast;
+use tokio::sync::{Semaphore, broadcast};
 
 /// How many characters of a statement that was not executed are logged.
 const SQL_LOGGED_MAX: usize = 1000;
@@ -112,6 +113,10 @@ pub(crate) struct Core {
     pub(crate) modes: SettingValues,
     /// Each instance's key; empty where votes need no signatures.
     pub(crate) verifying_keys: Vec<PublicKey>,
+    pub(super) verifiers: Vec<ScramVerifier>,
+    pub(super) tls: Option<Tls>,
+    /// Limits each instance's connections to the gate.
+    pub(super) connection_permits: Vec<Semaphore>,
     pub(super) connected: OpenConnections,
     /// When the gate last warned about a wrong password.
     pub(super) last_warning: Mutex<Option<Instant>>,
@@ -154,17 +159,17 @@ impl Core {
     }
 
     pub(crate) fn catalog(&self) -> Arc<Catalog> {
-        Arc::clone(&lock(&self.catalog).0)
+        Arc::clone(&locked(&self.catalog).0)
     }
 
     pub(crate) fn expire_catalog(&self) {
-        lock(&self.catalog).1 = Instant::now();
+        locked(&self.catalog).1 = Instant::now();
     }
 
     /// Reloads the catalog if the cache has expired.
     pub(crate) async fn refresh_catalog(&self) {
         {
-            let (mut catalog, now) = (lock(&self.catalog), Instant::now());
+            let (mut catalog, now) = (locked(&self.catalog), Instant::now());
             if now < catalog.1 {
                 return;
             }
@@ -179,12 +184,12 @@ impl Core {
         let mut pooled = self.catalog_connection().await?;
         let catalog = Catalog::load(&mut pooled.upstream, None).await?;
         pooled.release().await;
-        *lock(&self.catalog) = (Arc::new(catalog), Instant::now() + CATALOG_TTL);
+        *locked(&self.catalog) = (Arc::new(catalog), Instant::now() + CATALOG_TTL);
         Ok(())
     }
 
     pub(crate) fn count_read(&self, digest: Digest) {
-        let mut reads = lock(&self.reads);
+        let mut reads = locked(&self.reads);
         if reads.len() >= READS_MAX {
             reads.clear();
         }
@@ -194,25 +199,25 @@ impl Core {
 
     /// Whether f + 1 instances have sent this read before, but rarely. It may fill a cache.
     pub(crate) fn is_rare(&self, batch: &Batch) -> bool {
-        lock(&self.reads).get(&batch.digest()).is_some_and(|count| *count < COMMON_READ_COUNT)
+        locked(&self.reads).get(&batch.digest()).is_some_and(|count| *count < COMMON_READ_COUNT)
     }
 
     /// Returns PostgreSQL's last reply to this `BEGIN`.
     pub(crate) fn cached_begin(&self, batch: &Batch) -> Option<Arc<Outcome>> {
-        lock(&self.begins).get(batch.first_statement()).cloned()
+        locked(&self.begins).get(batch.first_statement()).cloned()
     }
 
     pub(crate) fn cache_begin(&self, outcome: &Arc<Outcome>) {
-        let (mut begins, title) = (lock(&self.begins), outcome.batch.first_statement());
+        let (mut begins, sql) = (locked(&self.begins), outcome.batch.first_statement());
         let is_plain =
             matches!(&outcome.parts[..], [part] if frames(part).map(|it| it.tag()).eq(*b"CZ"));
         if is_plain && begins.len() < BEGINS_MAX && outcome.batch.size() < SQL_LOGGED_MAX {
-            begins.insert(title.to_owned(), Arc::clone(outcome));
+            begins.insert(sql.to_owned(), Arc::clone(outcome));
         }
     }
 
     pub(crate) fn warn_wrong_password(&self, replica: u16) {
-        let mut last_warning = lock(&self.last_warning);
+        let mut last_warning = locked(&self.last_warning);
         if last_warning.is_none_or(|it| it.elapsed() > WARNING_PERIOD) {
             *last_warning = Some(Instant::now());
             tracing::warn!(replica, "wrong password: its --database needs this gate's URL");
@@ -233,10 +238,9 @@ impl Core {
             OperationError::NoAgreement(reason) => (None, reason),
             _ => return,
         };
-        let counters = &self.counters;
         match replica {
-            Some(replica) => counters.deviations.add(replica),
-            None => drop(counters.no_agreement.fetch_add(1, Ordering::Relaxed)),
+            Some(replica) => self.counters.deviations.add(replica),
+            None => drop(self.counters.no_agreement.fetch_add(1, Ordering::Relaxed)),
         }
         tracing::warn!(replica = sender.0, session, sql, reason, "the instances disagree");
         let event = if replica.is_some() { "deviation" } else { "no-agreement" };

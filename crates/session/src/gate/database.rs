@@ -49,9 +49,6 @@ impl fmt::Display for Database {
 impl Database {
     /// Parses `postgres://USER:PASSWORD@HOST:PORT/NAME`. A host that is a path, written with `%2F`
     /// or as `?host=/run/postgresql`, is the directory of a Unix socket.
-    ///
-    /// # Errors
-    /// [`DatabaseUrlError`] names the invalid part.
     pub fn parse(url: &str) -> Result<Self, DatabaseUrlError> {
         let invalid = |reason| DatabaseUrlError { url: without_password(url), reason };
         let rest = url.strip_prefix("postgres://").or_else(|| url.strip_prefix("postgresql://"));
@@ -111,9 +108,7 @@ impl Database {
         match socket.read_u8().await? {
             b'S' => {}
             b'N' if !self.tls.is_required() => return Ok(Box::new(socket)),
-            _ => {
-                return Err(io::Error::other("it offers no TLS, but sslmode requires it"));
-            }
+            _ => return Err(io::Error::other("it offers no TLS, but sslmode requires it")),
         }
         let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
         let secured = connector.connect(name, socket).await;
@@ -148,16 +143,10 @@ fn percent_decode(text: &str) -> String {
     let (mut out, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
     while let Some((&first, after)) = rest.split_first() {
         let pair = after.get(..2).and_then(|pair| std::str::from_utf8(pair).ok());
-        match pair.and_then(|pair| u8::from_str_radix(pair, 16).ok()) {
-            Some(byte) if first == b'%' => {
-                out.push(byte);
-                rest = &after[2..];
-            }
-            _ => {
-                out.push(first);
-                rest = after;
-            }
-        }
+        let escaped =
+            pair.and_then(|pair| u8::from_str_radix(pair, 16).ok()).filter(|_| first == b'%');
+        out.push(escaped.unwrap_or(first));
+        rest = if escaped.is_some() { &after[2..] } else { after };
     }
     String::from_utf8_lossy(&out).into_owned()
 }

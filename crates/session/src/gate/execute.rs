@@ -7,7 +7,7 @@ use super::{
     requests::Request,
     slots::Slot,
     sql::{Effect, SqlForm},
-    vote::{OperationError, Position, Task, Vote},
+    vote::{Ballot, Decision, OperationError, OperationResult, Task},
 };
 use std::{
     future::pending,
@@ -15,12 +15,13 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-pub(super) fn database_error(error: &io::Error) -> OperationError {
-    match error.kind() {
-        io::ErrorKind::FileTooLarge => OperationError::Limit(
-            "the result is longer than 64 MiB: select fewer rows, or use a cursor",
-        ),
-        _ => OperationError::Database(error.to_string()),
+impl From<io::Error> for OperationError {
+    fn from(error: io::Error) -> Self {
+        let too_long = "the result is longer than 64 MiB: select fewer rows, or use a cursor";
+        match error.kind() {
+            io::ErrorKind::FileTooLarge => Self::Limit(too_long),
+            _ => Self::Database(error.to_string()),
+        }
     }
 }
 
@@ -29,7 +30,7 @@ impl Core {
     pub(crate) fn update_ballot<T>(
         self: &Arc<Self>,
         request: &Arc<Request>,
-        update: impl FnOnce(&mut super::vote::Ballot) -> T,
+        update: impl FnOnce(&mut Ballot) -> T,
     ) -> T {
         let (result, tasks) = {
             let mut ballot = request.touch();
@@ -45,15 +46,13 @@ impl Core {
 
     async fn run_task(self: Arc<Self>, request: Arc<Request>, task: Task) {
         match task {
-            Task::Execute(position, operation, votes) => {
-                let outcome = Box::pin(self.execute(&request, position, &operation, &votes)).await;
+            Task::Execute(decision) => {
+                let outcome = Box::pin(self.execute(&request, &decision)).await.map(Arc::new);
                 if let Err(failure) = &outcome {
                     let session = &request.name;
                     tracing::warn!(%session, trouble = ?failure, "an operation failed");
                 }
-                self.update_ballot(&request, |it| {
-                    it.record_outcome(position, outcome.map(Arc::new))
-                });
+                self.update_ballot(&request, |it| it.record_outcome(decision.position, outcome));
             }
             Task::Abort(id) => {
                 if let Some(slot) = self.slots.claim(id).await {
@@ -66,48 +65,35 @@ impl Core {
     /// Rolls back a slot's transaction, and takes the slot away from its request.
     pub(crate) async fn abort(&self, mut slot: Slot) {
         self.slots.remove(slot.id);
-        self.log_aborted(&mut slot.audit);
+        self.log_end(&mut slot.audit, "aborted");
         // The custom settings that the transaction defined are not known.
         slot.pooled.upstream.must_discard |= slot.custom.is_some();
         slot.pooled.release().await;
     }
 
-    async fn execute(
-        &self,
-        request: &Request,
-        position: Position,
-        operation: &Operation,
-        votes: &[Vote],
-    ) -> Result<Outcome, OperationError> {
-        let mut slot = match position.step {
-            0 => self.begin(request, position, operation).await?,
+    async fn execute(&self, request: &Request, decision: &Decision) -> OperationResult<Outcome> {
+        let mut slot = match decision.position.step {
+            0 => self.begin(request, decision).await?,
             _ => {
-                let id = request.ballot().slot(position.transaction);
+                let id = request.ballot().slot(decision.position.transaction);
                 let gone = "the transaction was open for too long, or its connection broke";
                 let slot = self.slots.claim(id.unwrap_or(u64::MAX)).await;
                 slot.ok_or_else(|| OperationError::Aborted(gone.to_owned()))?
             }
         };
-        match self.run_step(&mut slot, request, position, operation, votes).await {
-            Ok(outcome) => {
-                self.slots.park(slot).await;
-                Ok(outcome)
-            }
-            Err(failure) => {
-                slot.pooled.upstream.must_discard = true;
-                self.abort(slot).await;
-                Err(failure)
-            }
+        let outcome = self.run_step(&mut slot, request, decision).await;
+        if outcome.is_ok() {
+            self.slots.park(slot).await;
+        } else {
+            slot.pooled.upstream.must_discard = true;
+            self.abort(slot).await;
         }
+        outcome
     }
 
     /// Returns the slot for a new transaction.
-    async fn begin(
-        &self,
-        request: &Request,
-        position: Position,
-        operation: &Operation,
-    ) -> Result<Slot, OperationError> {
+    async fn begin(&self, request: &Request, decision: &Decision) -> OperationResult<Slot> {
+        let Decision { position, operation, .. } = decision;
         // While the disk is full, a new transaction would only add to the unwritten lines.
         self.check_log()?;
         let mut slot = self.slots.claim(operation.slot.unwrap_or(u64::MAX)).await;
@@ -126,7 +112,7 @@ impl Core {
             }
             None => {
                 let taken = self.pool.take_or_reclaim(&operation.settings, || self.slots.reclaim());
-                self.slots.add(taken.await.map_err(|error| database_error(&error))?)
+                self.slots.add(taken.await?)
             }
         };
         slot.audit.begin(&request.name, position.transaction);
@@ -137,22 +123,21 @@ impl Core {
         &self,
         slot: &mut Slot,
         request: &Request,
-        position: Position,
-        operation: &Operation,
-        votes: &[Vote],
-    ) -> Result<Outcome, OperationError> {
+        decision: &Decision,
+    ) -> OperationResult<Outcome> {
+        let Decision { position, operation, .. } = decision;
         if position.step == 0 {
-            self.replay_prelude(slot, operation).await.map_err(|error| database_error(&error))?;
+            self.replay_prelude(slot, operation).await?;
         }
         let batch = &operation.batch;
         let risk = self.track_state(slot, batch);
         self.counters.operations.fetch_add(1, Ordering::Relaxed);
-        self.log_operation(&slot.audit, position, operation, votes);
+        self.log_operation(&slot.audit, decision);
         let plan = self.prepare_commit(slot, batch, risk).await?;
         let cancelled = async {
             loop {
                 let changed = request.changed.notified();
-                if request.ballot().is_cancelled(position) {
+                if request.ballot().is_cancelled(*position) {
                     return;
                 }
                 changed.await;
@@ -167,7 +152,7 @@ impl Core {
         });
         if outcome.is_idle() {
             slot.has_portal = false;
-            self.read_state(slot, &mut outcome).await.map_err(|error| database_error(&error))?;
+            self.read_state(slot, &mut outcome).await?;
         }
         Ok(outcome)
     }

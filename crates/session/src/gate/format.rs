@@ -9,7 +9,7 @@ use super::{
     private::with_sync,
     sql::SqlForm,
     upstream::Upstream,
-    wire::{BodyReader, Frame, Malformed, Value, error_message, frames, put, put_value},
+    wire::{BodyReader, Frame, Malformed, Value, error_message, format_at, frames, put, put_value},
 };
 use bytes::{BufMut as _, Bytes, BytesMut};
 use std::{future::pending, io, sync::Arc};
@@ -59,8 +59,8 @@ impl Connection {
             all.iter().filter(|it| keep(it.tag())).flat_map(|it| it.bytes().to_vec()).collect()
         };
         let columns = all.iter().rfind(|it| it.tag() == b'T').map(|it| it.bytes().clone());
-        let (mut rest, ready) =
-            (select(|it| !b"12tTnSZ".contains(&it)), select(|it| b"SZ".contains(&it)));
+        let mut rest = select(|it| !b"12tTnSZ".contains(&it));
+        let ready = select(|it| b"SZ".contains(&it));
         let (parts, failed) = if driver_batch.0.len() == 1 {
             let described = columns.map(|it| with_formats(&it, &[])).transpose();
             let (columns, changes) = described.map_err(io::Error::from)?.unwrap_or_default();
@@ -127,12 +127,11 @@ impl Connection {
             }
             let outcome = pooled.upstream.run(&echo_batch(&rows, changes), pending()).await?;
             let mut replies = outcome.parts.iter().flat_map(frames);
-            let mut converted = match replies.find(|it| matches!(it.tag(), b'D' | b'E')) {
-                Some(row) if row.tag() == b'D' => read_row(&row)?.into_iter(),
-                error => {
-                    return Err(io::Error::other(error_message(&error.ok_or(Malformed)?.body())));
-                }
-            };
+            let reply = replies.find(|it| matches!(it.tag(), b'D' | b'E')).ok_or(Malformed)?;
+            if reply.tag() == b'E' {
+                return Err(io::Error::other(error_message(&reply.body())));
+            }
+            let mut converted = read_row(&reply)?.into_iter();
             for mut row in rows {
                 for change in changes {
                     *row.get_mut(change.column).ok_or(Malformed)? =
@@ -153,26 +152,15 @@ fn echo_batch(rows: &[Row], changes: &[FormatChange]) -> Arc<Batch> {
     for row in rows {
         for change in changes {
             types.push(change.type_oid);
-            values.push(Value {
-                format: change.from,
-                bytes: row.get(change.column).cloned().flatten(),
-            });
+            let bytes = row.get(change.column).cloned().flatten();
+            values.push(Value { format: change.from, bytes });
             formats.push(change.to);
         }
     }
-    let sql = Sql {
-        text: format!("SELECT {}", list.join(",")),
-        core: 0..0,
-        types,
-        inferred: None,
-        script: Arc::default(),
-    };
+    let sql = Sql { text: format!("SELECT {}", list.join(",")), types, ..Sql::default() };
+    let bind = Action::Bind { portal: String::new(), sql, values, formats };
     let execute = Action::Execute { portal: String::new(), rows: 0, script: Arc::default() };
-    Arc::new(Batch(vec![
-        Action::Bind { portal: String::new(), sql, values, formats },
-        execute,
-        Action::Sync,
-    ]))
+    Arc::new(Batch(vec![bind, execute, Action::Sync]))
 }
 
 /// Returns the types of the parameters in a statement's description.
@@ -198,12 +186,7 @@ pub(super) fn with_formats(
     for column in 0..usize::from(reader.read_u16()?) {
         let (_name, _origin) = (reader.text()?, reader.bytes(6)?);
         let (type_oid, _size) = (reader.read_i32()?.cast_unsigned(), reader.bytes(6)?);
-        let from = reader.format()?;
-        let to = match formats {
-            [] => 0,
-            [all] => *all,
-            each => *each.get(column).ok_or(Malformed)?,
-        };
+        let (from, to) = (reader.format()?, format_at(formats, column)?);
         if from != to {
             let end = columns.len() - reader.0.len();
             out[end - 2..end].copy_from_slice(&to.to_be_bytes());

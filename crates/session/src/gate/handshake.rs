@@ -3,25 +3,22 @@
 use super::{
     cancel::CancelListener,
     core::Core,
-    scram::{MECHANISM, ScramVerifier},
+    scram::MECHANISM,
     settings::{APPLICATION, SettingValues, Settings, StartupSettings},
     signed::SIGNED,
     sql,
     upstream::{CancelKey, ConnectionRefusal},
     vote::OperationError,
-    wire::{BodyReader, FrameReader, Malformed, error, put, put_ready, put_text},
+    wire::{
+        BodyReader, FrameReader, MESSAGE_BYTES_MAX, Malformed, Reader, Writer, error, put,
+        put_ready, put_text, split,
+    },
 };
-use crate::tls::{Socket, Tls, accept};
+use crate::tls::accept;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use quorate_types::ReplicaId;
 use std::{io, sync::Arc};
-use tokio::{
-    io::{AsyncWriteExt as _, ReadHalf, WriteHalf},
-    net::TcpStream,
-};
-
-type Reader = ReadHalf<Box<dyn Socket>>;
-type Writer = WriteHalf<Box<dyn Socket>>;
+use tokio::{io::AsyncWriteExt as _, net::TcpStream};
 
 /// The request codes that a first message may have instead of a protocol version.
 const CANCEL: i32 = 80_877_102;
@@ -34,9 +31,9 @@ const REQUEST_PREFIX: &str = "quorate.session=";
 /// The connection of an authenticated instance.
 pub(super) struct Accepted {
     pub(super) replica: ReplicaId,
-    pub(super) frames: FrameReader<Reader>,
+    pub(super) frames: Reader,
     pub(super) socket: Writer,
-    pub(super) defaults: Arc<StartupSettings>,
+    pub(super) registration: Arc<StartupSettings>,
     pub(super) settings: Arc<Settings>,
     pub(super) request: Option<String>,
     pub(super) cancel: CancelListener,
@@ -44,7 +41,7 @@ pub(super) struct Accepted {
 
 /// The error message for an instance that may not connect.
 #[derive(Debug)]
-pub(super) struct Rejection(Bytes);
+pub(super) struct Rejection(pub(super) Bytes);
 
 impl Rejection {
     fn new(code: &str, message: &str, hint: &str) -> Self {
@@ -78,30 +75,35 @@ struct Startup {
     unknown: Vec<String>,
 }
 
-/// Answers requests for encryption. Returns the first other message, and whether it used TLS.
-async fn negotiate_tls(
-    tls: Option<&Tls>,
-    socket: TcpStream,
-) -> io::Result<(FrameReader<Reader>, Writer, Bytes, bool)> {
+/// A connection during its handshake.
+struct Handshake<'a> {
+    core: &'a Core,
+    frames: Reader,
+    socket: Writer,
+    out: BytesMut,
+    is_secure: bool,
+}
+
+/// Answers requests for encryption, and returns the first other message.
+async fn negotiate_tls(core: &Core, mut plain: TcpStream) -> io::Result<(Handshake<'_>, Bytes)> {
     let eof = || io::Error::from(io::ErrorKind::UnexpectedEof);
-    let mut plain = socket;
     // A driver may ask for GSSAPI first.
     for _ in 0..3 {
         let mut frames = FrameReader::new(plain);
         let first = frames.first().await?.ok_or_else(eof)?;
         plain = frames.into_socket().ok_or(Malformed)?;
         let kind = BodyReader(first.clone()).read_i32()?;
-        let tls = tls.filter(|_| kind == SSL);
+        let tls = core.tls.as_ref().filter(|_| kind == SSL);
         if matches!(kind, SSL | GSS) {
             plain.write_all(if tls.is_some() { b"S" } else { b"N" }).await?;
             if tls.is_none() {
                 continue;
             }
         }
-        let (read, socket) = tokio::io::split(accept(tls, plain).await?);
-        let mut frames = FrameReader::new(read);
+        let (mut frames, socket) = split(accept(tls, plain).await?);
         let first = if tls.is_some() { frames.first().await?.ok_or_else(eof)? } else { first };
-        return Ok((frames, socket, first, tls.is_some()));
+        let (out, is_secure) = (BytesMut::new(), tls.is_some());
+        return Ok((Handshake { core, frames, socket, out, is_secure }, first));
     }
     Err(Malformed.into())
 }
@@ -109,27 +111,19 @@ async fn negotiate_tls(
 /// Performs the handshake. Returns `None` after a cancel request or a rejection.
 pub(super) async fn accept_instance(
     core: &Core,
-    verifiers: &[ScramVerifier],
-    tls: Option<&Tls>,
     socket: TcpStream,
 ) -> io::Result<Option<Accepted>> {
-    let (mut frames, mut socket, first, is_secure) = negotiate_tls(tls, socket).await?;
+    let (mut handshake, first) = negotiate_tls(core, socket).await?;
     let mut reader = BodyReader(first);
     let version = reader.read_i32()?;
     if version == CANCEL {
-        core.cancels
-            .cancel(CancelKey { process_id: reader.read_i32()?, secret: reader.read_i32()? });
+        core.cancels.cancel(CancelKey::read(&mut reader)?);
         return Ok(None);
     }
-    let mut out = BytesMut::new();
     let accepted = async {
-        if tls.is_some() && !is_secure {
-            let hint = "add sslmode=verify-full to the URL";
-            return Err(Rejection::new(
-                "28000",
-                "this gate accepts only connections with TLS",
-                hint,
-            ));
+        if core.tls.is_some() && !handshake.is_secure {
+            let message = "this gate accepts only connections with TLS";
+            return Err(Rejection::new("28000", message, "add sslmode=verify-full to the URL"));
         }
         let startup = parse_startup(&mut reader)?;
         if version >> 16 != 3 {
@@ -137,30 +131,28 @@ pub(super) async fn accept_instance(
             return Err(Rejection::new("0A000", "only protocol version 3 is supported", hint));
         }
         if version & 0xffff > 0 || !startup.unknown.is_empty() {
-            put(&mut out, b'v', |out| {
+            put(&mut handshake.out, b'v', |out| {
                 out.put_i32(3 << 16);
                 out.put_i32(startup.unknown.len().try_into().unwrap_or(0));
                 startup.unknown.iter().for_each(|name| put_text(out, name));
             });
         }
-        let replica = authenticate(core, verifiers, &startup, &mut frames, &mut socket, &mut out);
-        let replica = replica.await?;
-        let defaults = check_settings(core, replica, startup.settings.clone()).await?;
+        let replica = handshake.authenticate(&startup).await?;
+        let registration = check_settings(core, replica, startup.settings.clone()).await?;
         let settings = Arc::new(Settings { startup: startup.settings, ..Settings::default() });
-        let cancel =
-            core.cancels.register().map_err(|error| io::Error::other(error.to_string()))?;
-        send_greeting(core, replica, &settings, cancel.key, &mut out).await?;
-        Ok((replica, defaults, settings, startup.session, cancel))
+        let cancel = core.cancels.register()?;
+        handshake.greet(replica, &settings, cancel.key).await?;
+        Ok((replica, registration, settings, startup.session, cancel))
     };
     let accepted = accepted.await;
     if let Err(Rejection(error)) = &accepted {
-        out.extend_from_slice(error);
+        handshake.out.extend_from_slice(error);
     }
-    socket.write_all(&out).await?;
-    socket.flush().await?;
-    frames.allow_messages();
-    let Ok((replica, defaults, settings, request, cancel)) = accepted else { return Ok(None) };
-    Ok(Some(Accepted { replica, frames, socket, defaults, settings, request, cancel }))
+    handshake.flush().await?;
+    let Handshake { mut frames, socket, .. } = handshake;
+    frames.bytes_max = MESSAGE_BYTES_MAX;
+    let Ok((replica, registration, settings, request, cancel)) = accepted else { return Ok(None) };
+    Ok(Some(Accepted { replica, frames, socket, registration, settings, request, cancel }))
 }
 
 /// Returns the request that a startup message names, or an empty name.
@@ -175,20 +167,13 @@ async fn check_settings(
     replica: ReplicaId,
     settings: SettingValues,
 ) -> Result<Arc<StartupSettings>, Rejection> {
-    match core.connected.admit(core.committee, replica, settings).await {
-        Ok(defaults) => Ok(defaults),
-        Err(reason) => {
-            let hint = "give all instances the same settings: check their URLs, PGOPTIONS and PGTZ";
-            let rejection = Rejection::new("22023", &reason, hint);
-            core.report_disagreement(
-                replica,
-                "none",
-                "the start of a connection",
-                &OperationError::Deviation(reason),
-            );
-            Err(rejection)
-        }
-    }
+    core.connected.admit(core.committee, replica, settings).await.map_err(|reason| {
+        let hint = "give all instances the same settings: check their URLs, PGOPTIONS and PGTZ";
+        let rejection = Rejection::new("22023", &reason, hint);
+        let deviation = OperationError::Deviation(reason);
+        core.report_disagreement(replica, "none", "the start of a connection", &deviation);
+        rejection
+    })
 }
 
 fn parse_startup(reader: &mut BodyReader) -> Result<Startup, Rejection> {
@@ -249,119 +234,100 @@ fn apply_parameter(name: &str, value: String, startup: &mut Startup) -> Result<(
     }
     let name = name.to_ascii_lowercase();
     match name.as_str() {
-        "client_encoding" => {
-            if !is_utf8(&value) {
-                let message = format!("client_encoding is {value}, but the gate requires UTF-8");
-                return Err(Rejection::new("22023", &message, "set client_encoding to UTF8"));
-            }
-        }
+        "client_encoding" => check_encoding(&value)?,
         APPLICATION if value.starts_with(REQUEST_PREFIX) => {
-            startup.session = startup
-                .session
-                .take()
-                .or_else(|| value.strip_prefix(REQUEST_PREFIX).map(str::to_owned));
+            startup.session.get_or_insert_with(|| value[REQUEST_PREFIX.len()..].to_owned());
         }
         sql::SESSION => startup.session = Some(value).filter(|it| !it.is_empty()),
         "user" | "database" | "options" | "replication" => return Err(Malformed.into()),
-        _ => {
-            startup.settings.insert(name, value);
-        }
+        _ => drop(startup.settings.insert(name, value)),
     }
     Ok(())
 }
 
-/// Whether this is one of the names of UTF-8.
-pub(super) fn is_utf8(encoding: &str) -> bool {
+/// Refuses every encoding except UTF-8, under any of its names.
+pub(super) fn check_encoding(encoding: &str) -> Result<(), Rejection> {
     let plain: String = encoding.chars().filter(char::is_ascii_alphanumeric).collect();
-    matches!(plain.to_ascii_uppercase().as_str(), "UTF8" | "UNICODE")
+    if matches!(plain.to_ascii_uppercase().as_str(), "UTF8" | "UNICODE") {
+        return Ok(());
+    }
+    let message = format!("client_encoding is {encoding}, but the gate requires UTF-8");
+    Err(Rejection::new("22023", &message, "set client_encoding to UTF8"))
 }
 
-async fn authenticate(
-    core: &Core,
-    verifiers: &[ScramVerifier],
-    startup: &Startup,
-    frames: &mut FrameReader<Reader>,
-    socket: &mut Writer,
-    out: &mut BytesMut,
-) -> Result<ReplicaId, Rejection> {
-    let denied = || {
-        let hint = "each instance has its own user and password: see the gate's output";
-        let message = format!("password authentication failed for user \"{}\"", startup.user);
-        Rejection::new("28P01", &message, hint)
-    };
-    let number = startup.user.strip_prefix('r').and_then(|it| it.parse::<u16>().ok());
-    let verifier = number.and_then(|it| verifiers.get(usize::from(it)));
-    let (Some(number), Some(verifier)) = (number, verifier) else { return Err(denied()) };
-    put(out, b'R', |out| {
-        out.put_i32(10);
-        put_text(out, MECHANISM);
-        out.put_u8(0);
-    });
-    let first = exchange_message(frames, socket, out).await?;
-    let mut reader = BodyReader(first);
-    let _mechanism = reader.text()?;
-    let length = usize::try_from(reader.read_i32()?).map_err(|_| Malformed)?;
-    let first = String::from_utf8(reader.bytes(length)?.into()).map_err(|_| Malformed)?;
-    let (exchange, challenge) = verifier.challenge(&first).ok_or_else(denied)?;
-    put(out, b'R', |out| {
-        out.put_i32(11);
-        out.put_slice(challenge.as_bytes());
-    });
-    let last = String::from_utf8(exchange_message(frames, socket, out).await?.into());
-    let Some(proof) = exchange.finish(&last.map_err(|_| Malformed)?) else {
-        core.warn_wrong_password(number);
-        return Err(denied());
-    };
-    put(out, b'R', |out| {
-        out.put_i32(12);
-        out.put_slice(proof.as_bytes());
-    });
-    put(out, b'R', |out| out.put_i32(0));
-    if let Some(name) = startup.database.as_deref().filter(|it| *it != core.pool.database().name())
-    {
-        let message = format!("database \"{name}\" is not behind this gate");
-        let hint = format!("the gate serves `{}`", core.pool.database().name());
-        return Err(Rejection::new("3D000", &message, &hint));
+impl Handshake<'_> {
+    async fn authenticate(&mut self, startup: &Startup) -> Result<ReplicaId, Rejection> {
+        let denied = || {
+            let hint = "each instance has its own user and password: see the gate's output";
+            let message = format!("password authentication failed for user \"{}\"", startup.user);
+            Rejection::new("28P01", &message, hint)
+        };
+        let number = startup.user.strip_prefix('r').and_then(|it| it.parse::<u16>().ok());
+        let verifier = number.and_then(|it| self.core.verifiers.get(usize::from(it)));
+        let (Some(number), Some(verifier)) = (number, verifier) else { return Err(denied()) };
+        self.put_authentication(10, &format!("{MECHANISM}\0\0"));
+        let mut reader = BodyReader(self.exchange().await?);
+        let _mechanism = reader.text()?;
+        let length = usize::try_from(reader.read_i32()?).map_err(|_| Malformed)?;
+        let first = String::from_utf8(reader.bytes(length)?.into()).map_err(|_| Malformed)?;
+        let (exchange, challenge) = verifier.challenge(&first).ok_or_else(denied)?;
+        self.put_authentication(11, &challenge);
+        let last = String::from_utf8(self.exchange().await?.into()).map_err(|_| Malformed)?;
+        let Some(proof) = exchange.finish(&last) else {
+            self.core.warn_wrong_password(number);
+            return Err(denied());
+        };
+        self.put_authentication(12, &proof);
+        self.put_authentication(0, "");
+        let served = self.core.pool.database().name();
+        if let Some(name) = startup.database.as_deref().filter(|it| *it != served) {
+            let message = format!("database \"{name}\" is not behind this gate");
+            return Err(Rejection::new("3D000", &message, &format!("the gate serves `{served}`")));
+        }
+        Ok(ReplicaId(number))
     }
-    Ok(ReplicaId(number))
-}
 
-async fn exchange_message(
-    frames: &mut FrameReader<Reader>,
-    socket: &mut Writer,
-    out: &mut BytesMut,
-) -> Result<Bytes, Rejection> {
-    socket.write_all(out).await?;
-    socket.flush().await?;
-    out.clear();
-    match frames.next().await? {
-        Some(frame) if frame.tag() == b'p' => Ok(frame.body()),
-        _ => Err(Malformed.into()),
+    /// Writes an Authentication message: 10 to 12 are the steps of SASL, and 0 means success.
+    fn put_authentication(&mut self, kind: i32, data: &str) {
+        put(&mut self.out, b'R', |out| {
+            out.put_i32(kind);
+            out.put_slice(data.as_bytes());
+        });
     }
-}
 
-/// Writes the messages that PostgreSQL would send after a login with these settings.
-async fn send_greeting(
-    core: &Core,
-    replica: ReplicaId,
-    settings: &Arc<Settings>,
-    key: CancelKey,
-    out: &mut BytesMut,
-) -> Result<(), Rejection> {
-    let taken = core.private_pool(replica, false).take(settings).await?;
-    for (name, value) in &taken.upstream.parameters {
-        put_parameter(out, name, value);
+    async fn flush(&mut self) -> io::Result<()> {
+        self.socket.write_all(&self.out.split()).await?;
+        self.socket.flush().await
     }
-    taken.release().await;
-    if !core.verifying_keys.is_empty() {
-        put_parameter(out, SIGNED, "on");
+
+    /// Sends the output, and returns the driver's next SASL message.
+    async fn exchange(&mut self) -> Result<Bytes, Rejection> {
+        self.flush().await?;
+        Ok(self.frames.next().await?.filter(|it| it.tag() == b'p').ok_or(Malformed)?.body())
     }
-    put(out, b'K', |out| {
-        out.put_i32(key.process_id);
-        out.put_i32(key.secret);
-    });
-    put_ready(out, b'I');
-    Ok(())
+
+    /// Writes the messages that PostgreSQL would send after a login with these settings.
+    async fn greet(
+        &mut self,
+        id: ReplicaId,
+        settings: &Settings,
+        key: CancelKey,
+    ) -> io::Result<()> {
+        let pooled = self.core.private_pool(id, false).take(settings).await?;
+        for (name, value) in &pooled.upstream.parameters {
+            put_parameter(&mut self.out, name, value);
+        }
+        pooled.release().await;
+        if !self.core.verifying_keys.is_empty() {
+            put_parameter(&mut self.out, SIGNED, "on");
+        }
+        put(&mut self.out, b'K', |out| {
+            out.put_i32(key.process_id);
+            out.put_i32(key.secret);
+        });
+        put_ready(&mut self.out, b'I');
+        Ok(())
+    }
 }
 
 /// Writes a ParameterStatus message.

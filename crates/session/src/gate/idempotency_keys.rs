@@ -4,7 +4,8 @@
 //! So a retry has no second effect, even through another client side or after a restart.
 
 use super::vote::OperationError;
-use crate::{chain::key_of, lock};
+use crate::chain::key_of;
+use quorate_system::locked;
 use std::{
     collections::{HashMap, VecDeque, hash_map::Entry},
     sync::Mutex,
@@ -33,13 +34,13 @@ impl IdempotencyKeys {
     /// Whether another request owns this request's key.
     pub(crate) fn is_taken(&self, request: &str) -> bool {
         parse_name(request)
-            .is_some_and(|(key, id)| lock(&self.0).0.get(&key).is_some_and(|it| it.request != id))
+            .is_some_and(|(key, id)| locked(&self.0).0.get(&key).is_some_and(|it| it.request != id))
     }
 
     /// Claims a request's key for one more transaction.
     pub(crate) fn claim(&self, request: &str) -> Result<(), OperationError> {
         let Some((key, id)) = parse_name(request) else { return Ok(()) };
-        let (owners, order) = &mut *lock(&self.0);
+        let (owners, order) = &mut *locked(&self.0);
         if let Some(owner) = owners.get_mut(&key) {
             (owner.request == id).then_some(()).ok_or(OperationError::Repeated)?;
             owner.claims = owner.claims.saturating_add(1);
@@ -56,7 +57,7 @@ impl IdempotencyKeys {
     /// Releases the claim of a commit that failed. The key is free once it has no claims.
     pub(crate) fn release(&self, request: &str) {
         let Some((key, _)) = parse_name(request) else { return };
-        if let Entry::Occupied(mut owner) = lock(&self.0).0.entry(key) {
+        if let Entry::Occupied(mut owner) = locked(&self.0).0.entry(key) {
             owner.get_mut().claims -= 1;
             if owner.get().claims == 0 {
                 owner.remove();

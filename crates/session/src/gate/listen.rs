@@ -59,13 +59,11 @@ impl Subscriptions {
             self.pending.iter().rposition(|it| matches!(it, Effect::Savepoint(it) if it == name))
         };
         match effect {
-            Effect::RollbackTo(name) => {
-                self.pending.truncate(find(name).map_or(0, |index| index + 1))
-            }
+            Effect::RollbackTo(name) => self.pending.truncate(find(name).map_or(0, |it| it + 1)),
             Effect::Release(name) => {
-                let later = self.pending.split_off(find(name).unwrap_or(0));
-                self.pending
-                    .extend(later.into_iter().filter(|it| !matches!(it, Effect::Savepoint(_))));
+                let mut later = self.pending.split_off(find(name).unwrap_or(0));
+                later.retain(|it| !matches!(it, Effect::Savepoint(_)));
+                self.pending.extend(later);
             }
             Effect::Listen(_) | Effect::Unlisten(_) if self.pending.len() >= TRACKED_MAX => {
                 self.has_overflowed = true;

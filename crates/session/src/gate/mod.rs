@@ -68,7 +68,10 @@ pub use database::{Database, DatabaseUrlError};
 pub use relay::Relay;
 
 use self::core::Core;
-use crate::{Incident, Tls, auth::PublicKey};
+use crate::{
+    Incident, Tls,
+    auth::{PublicKey, hex},
+};
 use audit_log::AuditLog;
 use connection::Connection;
 use pool::Pool;
@@ -88,7 +91,7 @@ use std::{
 use thiserror::Error;
 use tokio::{
     net::{TcpListener, TcpStream},
-    sync::{Semaphore, broadcast},
+    sync::{OwnedSemaphorePermit, Semaphore, broadcast},
     time::timeout,
 };
 use upstream::Upstream;
@@ -147,14 +150,9 @@ pub enum GateError {
     /// The number of instances is not valid.
     #[error("{0}")]
     Replicas(CommitteeError),
-    /// The database is unreachable, or refuses the gate.
-    #[error("{database}: {reason}")]
-    Database {
-        /// The database's URL, without the password.
-        database: String,
-        /// The cause.
-        reason: io::Error,
-    },
+    /// The database is unreachable, or refuses the gate. The URL omits the password.
+    #[error("{0}: {1}")]
+    Database(String, io::Error),
     /// There is not exactly one key per instance.
     #[error("there are {0} keys, but the gate needs one per instance")]
     Keys(usize),
@@ -165,21 +163,11 @@ pub enum GateError {
     #[error("{0} is older than PostgreSQL 13, which the gate needs to know what was committed")]
     TooOld(String),
     /// The address cannot be bound.
-    #[error("{address}: {reason}")]
-    Listen {
-        /// The address.
-        address: SocketAddr,
-        /// The operating system's error.
-        reason: io::Error,
-    },
+    #[error("{0}: {1}")]
+    Listen(SocketAddr, io::Error),
     /// A file in the gate's folder cannot be used.
-    #[error("{}: {reason}", path.display())]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// The operating system's error.
-        reason: io::Error,
-    },
+    #[error("{path}: {1}", path = .0.display())]
+    File(PathBuf, io::Error),
     /// The audit log cannot be used.
     #[error(transparent)]
     Journal(#[from] AuditLogError),
@@ -191,15 +179,15 @@ impl GateError {
     pub fn code(&self) -> &'static str {
         match self {
             Self::Replicas(_) => "gate-replicas",
-            Self::Database { .. } => "gate-database",
+            Self::Database(..) => "gate-database",
             Self::Keys(_) => "session-keys",
             Self::Reader(_) => "gate-reader",
-            Self::Journal(AuditLogError::Unsigned { .. }) => "gate-log-unsigned",
+            Self::Journal(AuditLogError::Unsigned(..)) => "gate-log-unsigned",
             Self::TooOld(_) => "gate-database-old",
-            Self::Listen { .. } => "gate-listen",
-            Self::File { .. } => "file",
-            Self::Journal(AuditLogError::File { .. }) => "gate-log",
-            Self::Journal(AuditLogError::Changed { .. }) => "gate-log-changed",
+            Self::Listen(..) => "gate-listen",
+            Self::File(..) => "file",
+            Self::Journal(AuditLogError::File(..)) => "gate-log",
+            Self::Journal(AuditLogError::Changed(..)) => "gate-log-changed",
         }
     }
 }
@@ -208,35 +196,28 @@ impl GateError {
 pub struct Gate {
     core: Arc<Core>,
     listener: TcpListener,
-    verifiers: Arc<Vec<ScramVerifier>>,
     passwords: Vec<String>,
-    tls: Option<Tls>,
     address: SocketAddr,
 }
 
 impl Gate {
     /// Connects to the database, binds the address, and settles the commits that a crash left open.
-    ///
-    /// # Errors
-    /// [`GateError`] names the cause.
     pub async fn open(options: GateOptions) -> Result<Self, GateError> {
         let committee = Committee::new(options.replicas, FaultModel::Hybrid);
         let committee = committee.map_err(GateError::Replicas)?;
-        let file = |path: &Path, reason| GateError::File { path: path.to_owned(), reason };
-        fs::create_dir_all(&options.dir).map_err(|error| file(&options.dir, error))?;
         let path = options.dir.join(PASSWORDS);
-        let passwords =
-            load_or_create_passwords(&path, committee.n()).map_err(|error| file(&path, error))?;
-        let verifiers = passwords.iter().map(|it| ScramVerifier::new(it)).collect::<Result<_, _>>();
-        let verifiers =
-            verifiers.map_err(|error| file(&path, io::Error::other(error.to_string())))?;
+        fs::create_dir_all(&options.dir).map_err(|it| GateError::File(options.dir.clone(), it))?;
+        let file_error = |reason| GateError::File(path.clone(), reason);
+        let passwords = load_or_create_passwords(&path, committee.n()).map_err(file_error)?;
+        let verifiers = passwords.iter().map(|it| ScramVerifier::new(it).map_err(file_error));
+        let verifiers = verifiers.collect::<Result<_, _>>()?;
         if !options.keys.is_empty() && options.keys.len() != committee.n() {
             return Err(GateError::Keys(options.keys.len()));
         }
         let (modes, reader_settings) =
             check_database(&options.upstream, options.reader.as_ref()).await?;
         let (audit_log, summary) = AuditLog::open(&options.dir.join(AUDIT_LOG))?;
-        let listen = |reason| GateError::Listen { address: options.listen, reason };
+        let listen = |reason| GateError::Listen(options.listen, reason);
         let listener = TcpListener::bind(options.listen).await.map_err(listen)?;
         let address = listener.local_addr().map_err(listen)?;
 
@@ -259,6 +240,12 @@ impl Gate {
             reads: Mutex::default(),
             modes,
             verifying_keys: options.keys,
+            verifiers,
+            tls: options.tls,
+            connection_permits: committee
+                .replicas()
+                .map(|_| Semaphore::new(CONNECTIONS_MAX))
+                .collect(),
             connected: Default::default(),
             last_warning: Mutex::default(),
             cancels: Arc::default(),
@@ -268,7 +255,7 @@ impl Gate {
             counters: Arc::new(GateCounters::new(committee.n())),
             incidents: broadcast::channel(1000).0,
         };
-        let failed = |reason| GateError::Database { database: database.to_string(), reason };
+        let failed = |reason| GateError::Database(database.to_string(), reason);
         core.load_catalog().await.map_err(failed)?;
         for ((session, transaction), xid) in &summary.unsettled {
             let (what, xid) = (core.settle(xid).await.map_err(failed)?, &xid.number);
@@ -280,8 +267,7 @@ impl Gate {
                 let _ = core.idempotency_keys.claim(session);
             }
         }
-        let (core, verifiers) = (Arc::new(core), Arc::new(verifiers));
-        Ok(Self { core, listener, verifiers, passwords, tls: options.tls, address })
+        Ok(Self { core: Arc::new(core), listener, passwords, address })
     }
 
     /// Returns the address on which the gate listens.
@@ -295,7 +281,7 @@ impl Gate {
     pub fn url(&self, replica: u16) -> Option<String> {
         let password = self.passwords.get(usize::from(replica))?;
         let name = self.core.pool.database().name();
-        let tls = if self.tls.is_some() { "?sslmode=verify-full" } else { "" };
+        let tls = if self.core.tls.is_some() { "?sslmode=verify-full" } else { "" };
         Some(format!("postgres://r{replica}:{password}@{}/{name}{tls}", self.address))
     }
 
@@ -324,34 +310,22 @@ impl Gate {
 
     async fn accept(&self) {
         let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
-        let limits = (0..self.core.committee.n()).map(|_| Semaphore::new(CONNECTIONS_MAX));
-        let limits: Arc<Vec<_>> = Arc::new(limits.collect());
         loop {
             let socket = crate::listener::accept(&self.listener).await;
             let Ok(permit) = Arc::clone(&handshakes).try_acquire_owned() else { continue };
-            let (core, verifiers) = (Arc::clone(&self.core), Arc::clone(&self.verifiers));
-            let (limits, tls) = (Arc::clone(&limits), self.tls.clone());
-            tokio::spawn(async move {
-                serve(core, &verifiers, tls.as_ref(), &limits, socket, permit).await;
-            });
+            tokio::spawn(serve(Arc::clone(&self.core), socket, permit));
         }
     }
 }
 
-async fn serve(
-    core: Arc<Core>,
-    verifiers: &[ScramVerifier],
-    tls: Option<&Tls>,
-    limits: &[Semaphore],
-    socket: TcpStream,
-    permit: tokio::sync::OwnedSemaphorePermit,
-) {
-    let handshake = Box::pin(handshake::accept_instance(&core, verifiers, tls, socket));
+async fn serve(core: Arc<Core>, socket: TcpStream, handshake_permit: OwnedSemaphorePermit) {
+    let handshake = Box::pin(handshake::accept_instance(&core, socket));
     let accepted = timeout(HANDSHAKE_TIMEOUT, handshake).await;
-    drop(permit);
+    drop(handshake_permit);
     let Ok(Ok(Some(accepted))) = accepted else { return };
-    if let Some(Ok(_permit)) = limits.get(accepted.replica.position()).map(Semaphore::try_acquire) {
-        Connection::new(core, accepted).run().await;
+    let permits = core.connection_permits.get(accepted.replica.position());
+    if let Some(Ok(_permit)) = permits.map(Semaphore::try_acquire) {
+        Connection::new(Arc::clone(&core), accepted).run().await;
     } else {
         tracing::warn!(replica = accepted.replica.0, "an instance has too many connections");
     }
@@ -373,7 +347,7 @@ async fn check_database(
     database: &Database,
     reader: Option<&Database>,
 ) -> Result<(SettingValues, SettingValues), GateError> {
-    let failed = |reason| GateError::Database { database: database.to_string(), reason };
+    let failed = |reason| GateError::Database(database.to_string(), reason);
     let mut upstream = Upstream::connect(database).await.map_err(failed)?;
     let version = upstream.query_text("SHOW server_version_num").await.map_err(failed)?;
     if version.and_then(|it| it.parse().ok()).unwrap_or(0) < 130_000 {
@@ -388,7 +362,7 @@ async fn check_database(
         rows.flat_map(<[String; 2]>::try_from).map(Into::into).collect();
     // Row security would show this login different rows, which is worse than an error.
     settings.insert("row_security".to_owned(), "off".to_owned());
-    let failed = |reason| GateError::Database { database: reader.to_string(), reason };
+    let failed = |reason| GateError::Database(reader.to_string(), reason);
     let mut reading = Upstream::connect(reader).await.map_err(failed)?;
     if reading.server_start != upstream.server_start || reader.name() != database.name() {
         return Err(GateError::Reader(format!("{reader} is not the same database as {database}")));
@@ -408,9 +382,7 @@ fn load_or_create_passwords(path: &Path, n: usize) -> io::Result<Vec<String>> {
     let mut passwords: Vec<String> = text.lines().map(str::to_owned).collect();
     let known = passwords.len();
     while passwords.len() < n {
-        let mut random = [0; 16];
-        getrandom::fill(&mut random).map_err(|error| io::Error::other(error.to_string()))?;
-        passwords.push(format!("{:032x}", u128::from_be_bytes(random)));
+        passwords.push(hex(&crate::random::<16>()?));
     }
     if known < n {
         // A crash must not leave half a password, nor lose those that instances already have.

@@ -8,10 +8,10 @@ use super::{
     settings::Settings,
     sql::{Script, SqlForm},
     state::ConnectionState,
-    wire::Value,
+    wire::{Value, put, put_ready, put_text},
 };
 use crate::hash_part;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use quorate_types::Digest;
 use sha2::{Digest as _, Sha256};
 use std::{borrow::Cow, ops::Range, sync::Arc};
@@ -23,7 +23,7 @@ pub(crate) const DISPLAY_CHARS_MAX: usize = 80;
 pub(crate) type LoggedStatement = (String, Vec<Option<String>>);
 
 /// A text in the form that is sent to PostgreSQL.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Sql {
     pub(crate) text: String,
     /// The part that is voted on: the comments around it may differ between instances.
@@ -43,33 +43,26 @@ impl Sql {
 /// One step of a batch. Each has a fixed number of replies: see [`Action::reply_end_tags`].
 #[derive(Clone, Debug)]
 pub(crate) enum Action {
+    /// A Query of the simple protocol.
     Query(Sql),
     /// Parse and Describe.
     Prepare(Sql),
     /// Parse, Describe, Bind, and Describe of the portal. The vote does not cover the formats.
-    Bind {
-        portal: String,
-        sql: Sql,
-        values: Vec<Value>,
-        formats: Vec<i16>,
-    },
+    Bind { portal: String, sql: Sql, values: Vec<Value>, formats: Vec<i16> },
+    /// Describes a portal.
     Describe(String),
-    Execute {
-        portal: String,
-        rows: i32,
-        script: Arc<Script>,
-    },
+    /// Fetches at most `rows` rows from a portal; 0 means all.
+    Execute { portal: String, rows: i32, script: Arc<Script> },
+    /// Closes a portal.
     Close(String),
     /// Creates a placeholder for `DEALLOCATE` to remove, since the gate holds the real statement.
     Define(String),
     /// Fails in PostgreSQL, so that an error of the gate has the effect of any other error.
     Fail,
+    /// Ends a group of messages.
     Sync,
     /// Data for `COPY`. The last chunk has the CopyDone or CopyFail message.
-    Copy {
-        data: Bytes,
-        end: Option<Bytes>,
-    },
+    Copy { data: Bytes, end: Option<Bytes> },
 }
 
 impl Action {
@@ -224,8 +217,7 @@ impl Batch {
     }
 
     /// Returns its only statement, if that has no parameters and runs to its end. Drivers send such
-    /// a statement as a Query until they have prepared it, so both ways count as the same
-    /// operation.
+    /// a statement as a Query until they have prepared it, so both ways are the same operation.
     pub(crate) fn single_statement(&self) -> Option<&Sql> {
         let sql = match &self.0[..] {
             [Action::Query(sql)] => sql,
@@ -258,9 +250,7 @@ impl Batch {
         self.0.len() == other.0.len()
             && self.0.iter().zip(&other.0).all(|pair| {
                 let has_formats = match pair {
-                    (Action::Bind { formats, .. }, Action::Bind { formats: theirs, .. }) => {
-                        formats == theirs
-                    }
+                    (Action::Bind { formats: a, .. }, Action::Bind { formats: b, .. }) => a == b,
                     _ => true,
                 };
                 let [ours, theirs] =
@@ -330,11 +320,8 @@ fn merge(batch: &mut Arc<Batch>, other: &Batch) {
         query.merge(&Action::Query(theirs.clone()));
         *batch = Arc::new(Batch(vec![query]));
     } else if !batch.is_identical(other) {
-        Arc::make_mut(batch)
-            .0
-            .iter_mut()
-            .zip(&other.0)
-            .for_each(|(ours, theirs)| ours.merge(theirs));
+        let pairs = Arc::make_mut(batch).0.iter_mut().zip(&other.0);
+        pairs.for_each(|(ours, theirs)| ours.merge(theirs));
     }
 }
 
@@ -359,6 +346,11 @@ pub(crate) struct Operation {
 }
 
 impl Operation {
+    /// Creates an operation without a context.
+    pub(crate) fn of(batch: &Arc<Batch>) -> Self {
+        Self { batch: Arc::clone(batch), ..Self::default() }
+    }
+
     /// Returns a digest that is equal for transactions that begin in the same way.
     pub(crate) fn context(&self) -> Digest {
         let mut hash = Sha256::new_with_prefix("quorate-context/1");
@@ -371,10 +363,8 @@ impl Operation {
     /// Returns the batches of the prelude, each with the digest that the vote covers.
     fn voted_prelude(&self) -> impl Iterator<Item = (Digest, &Batch)> {
         self.prelude.iter().enumerate().map(|(index, batch)| {
-            match index == 0 && self.has_default_begin {
-                true => (Digest([0; 32]), &**batch),
-                false => (batch.digest(), &**batch),
-            }
+            let is_default_begin = index == 0 && self.has_default_begin;
+            (if is_default_begin { Digest::ZERO } else { batch.digest() }, &**batch)
         })
     }
 
@@ -497,6 +487,19 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
+    /// Builds the outcome of a batch that the gate answers itself.
+    pub(crate) fn local(batch: &Arc<Batch>, parts: Vec<Bytes>, status: u8, phase: Phase) -> Self {
+        Self { batch: Arc::clone(batch), parts, status, phase, ..Self::default() }
+    }
+
+    /// Builds the reply to a Query that ends its transaction with this tag.
+    pub(crate) fn completed(batch: &Arc<Batch>, tag: &str) -> Self {
+        let mut part = BytesMut::new();
+        put(&mut part, b'C', |out| put_text(out, tag));
+        put_ready(&mut part, b'I');
+        Self::local(batch, vec![part.freeze()], b'I', Phase::Ready)
+    }
+
     pub(crate) fn is_idle(&self) -> bool {
         self.status == b'I' && self.phase == Phase::Ready
     }

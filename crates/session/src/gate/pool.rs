@@ -1,7 +1,7 @@
 //! A pool of database connections, which are reset between uses.
 
 use super::{database::Database, settings::Settings, upstream::Upstream};
-use crate::lock;
+use quorate_system::locked;
 use std::{
     collections::BTreeMap,
     io,
@@ -45,19 +45,15 @@ struct Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        lock(&self.pool.0.in_use).remove(&self.process);
+        locked(&self.pool.0.in_use).remove(&self.process);
     }
 }
 
 impl Pool {
     pub(crate) fn new(database: &Database, connections_max: usize) -> Self {
         let (permits, database) = (Arc::new(Semaphore::new(connections_max)), database.clone());
-        Self(Arc::new(Inner {
-            database,
-            permits,
-            idle: Mutex::default(),
-            in_use: Mutex::default(),
-        }))
+        let (idle, in_use) = Default::default();
+        Self(Arc::new(Inner { database, permits, idle, in_use }))
     }
 
     pub(crate) fn database(&self) -> &Database {
@@ -100,15 +96,15 @@ impl Pool {
         };
         upstream.apply(settings).await?;
         let process = upstream.cancel_key.process_id;
-        lock(&self.0.in_use).insert(process, Instant::now());
+        locked(&self.0.in_use).insert(process, Instant::now());
         let lease = Lease { pool: self.clone(), process, _permit: permit };
         Ok(PooledConnection { upstream, lease })
     }
 
-    /// Takes a matching idle connection. A reset keeps the startup settings and custom settings'
-    /// names.
+    /// Takes a matching idle connection. A reset keeps the startup settings and the names of
+    /// custom settings.
     fn take_idle(&self, settings: &Settings) -> Option<Upstream> {
-        let mut idle = lock(&self.0.idle);
+        let mut idle = locked(&self.0.idle);
         let fits = |it: &Upstream| {
             it.settings.startup == settings.startup
                 && it.settings.defined.is_subset(&settings.defined)
@@ -125,7 +121,7 @@ impl Pool {
 
     /// Returns the server processes that have been in use for longer than this.
     pub(crate) fn in_use(&self, longer_than: Duration) -> Vec<i32> {
-        let in_use = lock(&self.0.in_use);
+        let in_use = locked(&self.0.in_use);
         in_use.iter().filter(|it| it.1.elapsed() > longer_than).map(|it| *it.0).collect()
     }
 }
@@ -137,7 +133,7 @@ impl PooledConnection {
         // A Sync would commit what an unsynced connection did.
         let is_usable = upstream.phase == super::operation::Phase::Ready && !upstream.must_discard;
         if is_usable && upstream.reset().await.is_ok() {
-            lock(&lease.pool.0.idle).push(upstream);
+            locked(&lease.pool.0.idle).push(upstream);
         }
     }
 }

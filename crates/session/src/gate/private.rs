@@ -26,7 +26,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// How long a statement without a vote may run, and how long on a borrowed connection.
 const RUN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -111,10 +111,7 @@ impl PrivateConnection {
         }
         let lower = is_serializable.then_some("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ");
         self.guard = Some(true);
-        upstream
-            .query_all(&lower.into_iter().chain([SAVEPOINT, READ_ONLY]).collect::<Vec<_>>())
-            .await
-            .map(drop)
+        upstream.execute(&lower.into_iter().chain([SAVEPOINT, READ_ONLY]).collect::<Vec<_>>()).await
     }
 
     /// Ends read-only mode after a Sync, and queries the settings after a transaction.
@@ -124,7 +121,7 @@ impl PrivateConnection {
             && self.guard.take() == Some(true)
             && outcome.status == b'T'
         {
-            upstream.query_all(&["RELEASE quorate"]).await?;
+            upstream.execute(&["RELEASE quorate"]).await?;
         }
         if !outcome.is_idle() || self.custom.is_none() && !is_kept {
             return Ok(());
@@ -176,11 +173,8 @@ impl Connection {
     async fn acquire_private(&mut self, reads: bool) -> io::Result<PrivateConnection> {
         let is_reader = reads && self.core.has_reader();
         self.transaction.has_read_unvoted |= reads;
-        if self
-            .private
-            .as_mut()
-            .is_some_and(|it| is_reader && !it.is_reader || it.pooled.upstream.is_closed())
-        {
+        let held = self.private.as_mut();
+        if held.is_some_and(|it| is_reader && !it.is_reader || it.pooled.upstream.is_closed()) {
             self.release_private().await;
             if self.transaction.is_opaque || self.transaction.is_isolated && !is_reader {
                 return Err(io::Error::other("the transaction lost its connection"));
@@ -271,9 +265,7 @@ impl Connection {
             private.make_read_only(reads && self.transaction.is_serializable).await?;
         }
         self.core.counters.private.fetch_add(1, Ordering::Relaxed);
-        let interrupt = async {
-            tokio::select! { () = sleep(RUN_TIMEOUT) => {} () = self.cancel.requested() => {} }
-        };
+        let interrupt = async { drop(timeout(RUN_TIMEOUT, self.cancel.requested()).await) };
         let mut outcome = private.run(batch, interrupt).await?;
         let has_cursors = self.request.is_none()
             && self.leftovers.is_empty()
@@ -352,27 +344,21 @@ impl Connection {
         let is_checked =
             reads && self.transaction.has_changed && state == Some(TransactionState::Open);
         if is_checked && private.pooled.upstream.is_idle() {
-            private.pooled.upstream.query_all(&["BEGIN"]).await?;
+            private.pooled.upstream.execute(&["BEGIN"]).await?;
         }
         if reads || batch.only_prepares() {
             private.make_read_only(reads && self.transaction.is_serializable).await?;
         }
         if state == Some(TransactionState::Open) && private.guard == Some(true) {
             // The driver's own transaction may hold the lock.
-            private.pooled.upstream.query_all(&["SET LOCAL lock_timeout = 200"]).await?;
+            private.pooled.upstream.execute(&["SET LOCAL lock_timeout = 200"]).await?;
         }
-        let interrupt = async {
-            tokio::select! { () = sleep(RUN_TIMEOUT) => {} () = self.cancel.requested() => {} }
-        };
+        let interrupt = async { drop(timeout(RUN_TIMEOUT, self.cancel.requested()).await) };
         let mut outcome = private.run(&with_sync(batch), interrupt).await?;
         let mut is_valid = true;
         if let Some(process) = process.filter(|_| is_checked && outcome.failed.is_none()) {
-            is_valid = private
-                .pooled
-                .upstream
-                .query(OVERLAPS, &[Some(&process.to_string())])
-                .await?
-                .is_empty();
+            let process = process.to_string();
+            is_valid = private.pooled.upstream.query(OVERLAPS, &[Some(&process)]).await?.is_empty();
         }
         // The transaction may have ended meanwhile, and its locks with it.
         let now = self.transaction.voted_state();
@@ -421,14 +407,14 @@ impl Connection {
         };
         let mut is_interrupted = false;
         let result = async {
-            upstream.query_all(before).await?;
+            upstream.execute(before).await?;
             let interrupt = async {
                 let _ =
                     timeout(BORROW_TIMEOUT, self.core.slots.wait_for_claim(id, self.replica)).await;
                 is_interrupted = true;
             };
             let outcome = upstream.run_bounded(&with_sync(batch), interrupt).await?;
-            upstream.query_all(after).await.map(|_| outcome)
+            upstream.execute(after).await.map(|()| outcome)
         };
         let Ok(outcome) = result.await else {
             slot.pooled.upstream.must_discard = true;
@@ -436,9 +422,8 @@ impl Connection {
             return None;
         };
         self.core.slots.park(slot).await;
-        outcome
-            .filter(|it| !is_interrupted || it.failed.is_none())
-            .map(|it| Outcome { slot: Some(id), ..it })
+        let outcome = outcome.filter(|it| !is_interrupted || it.failed.is_none())?;
+        Some(Outcome { slot: Some(id), ..outcome })
     }
 }
 

@@ -8,9 +8,11 @@ use super::{
     database::Database,
     handshake::{GSS, SSL, named_request},
     operation::{LoggedStatement, display_values, logged_chunk},
-    signed::{CopyChunks, NONCE_BYTES, SIGNED, vote_digest},
-    sql::{Script, truncate_name},
-    wire::{BodyReader, Frame, FrameReader, PgMessage, SIGNATURE, Value, error, put},
+    signed::{CopyChunks, SIGNED, vote_digest},
+    sql::{Effect, Script, truncate_name},
+    wire::{
+        BodyReader, Frame, FrameReader, PgMessage, RESULT_BYTES_MAX, SIGNATURE, Value, error, put,
+    },
 };
 use crate::{
     auth::{InstanceKey, hex},
@@ -47,19 +49,13 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// Listens on `listen`.
-    ///
-    /// # Errors
-    /// Fails if the address cannot be bound, or the certificates that the URL names are unusable.
+    /// Checks the certificates that the gate's URL names, and listens on `listen`.
     pub async fn open(listen: SocketAddr, gate: Database, key: InstanceKey) -> io::Result<Self> {
         gate.check_tls()?;
         Ok(Self { listener: TcpListener::bind(listen).await?, shared: Arc::new((gate, key)) })
     }
 
     /// Returns the database URL for the program.
-    ///
-    /// # Errors
-    /// Fails if the socket's address cannot be read.
     pub fn url(&self) -> io::Result<String> {
         let ((user, password), name) = (self.shared.0.login(), self.shared.0.name());
         Ok(format!("postgres://{user}:{password}@{}/{name}", self.listener.local_addr()?))
@@ -99,9 +95,7 @@ async fn relay(socket: TcpStream, gate: &Database, key: &InstanceKey) -> io::Res
     let length = u32::try_from(first.len() + 4).unwrap_or(0).to_be_bytes();
     socket.write_all(&[&length[..], &first].concat()).await?;
     socket.flush().await?;
-    let mut nonce = [0; NONCE_BYTES];
-    getrandom::fill(&mut nonce).map_err(|error| io::Error::other(error.to_string()))?;
-    let (request, nonce) = (named_request(&first), u128::from_be_bytes(nonce));
+    let (request, nonce) = (named_request(&first), u128::from_be_bytes(crate::random()?));
     let mut signer =
         Signer { key, request, nonce, statements: HashMap::new(), chunks: CopyChunks::default() };
     let must_sign = AtomicBool::new(false);
@@ -125,7 +119,7 @@ async fn forward(
     mut to: impl AsyncWrite + Unpin,
     mut before: impl FnMut(&Frame, &mut BytesMut),
 ) -> io::Result<()> {
-    from.allow_results();
+    from.bytes_max = RESULT_BYTES_MAX;
     let mut out = BytesMut::new();
     while let Some(frame) = from.next().await? {
         before(&frame, &mut out);
@@ -157,14 +151,12 @@ impl Signer<'_> {
                     self.request = request;
                 }
                 if self.statements.len() < STATEMENTS_MAX {
-                    self.statements
-                        .insert(truncate_name(&name).to_owned(), (Arc::new(script), types));
+                    self.statements.insert(truncate_name(&name).into(), (script.into(), types));
                 }
             }
             Ok(PgMessage::Bind { statement, values, .. }) => {
-                if let Some((script, types)) =
-                    self.statements.get(truncate_name(&statement)).cloned()
-                {
+                let prepared = self.statements.get(truncate_name(&statement)).cloned();
+                if let Some((script, types)) = prepared {
                     self.sign_sql(&script, &types, &values, out);
                 }
             }
@@ -190,7 +182,7 @@ impl Signer<'_> {
             self.request = request;
         }
         for statement in &script.statements {
-            if let super::sql::Effect::Deallocate(Some(name)) = &statement.effect {
+            if let Effect::Deallocate(Some(name)) = &statement.effect {
                 self.statements.remove(name);
             }
         }
@@ -200,7 +192,7 @@ impl Signer<'_> {
     fn put_signature(&mut self, logged: &LoggedStatement, out: &mut BytesMut) {
         self.nonce = self.nonce.wrapping_add(1);
         let nonce = self.nonce.to_be_bytes();
-        let signature = self.key.signature(&vote_digest(&self.request, &hex(&nonce), logged));
+        let signature = self.key.sign(&vote_digest(&self.request, &hex(&nonce), logged));
         put(out, SIGNATURE, |out| {
             out.put_slice(&nonce);
             out.put_slice(&signature);

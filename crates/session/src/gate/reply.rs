@@ -7,7 +7,7 @@ use super::{
     operation::{Outcome, Phase},
     plan::{BatchPlan, Portal, PreparedStatement, Step, StepKind},
     sql::{Effect, Namespace, Script, SqlForm},
-    wire::{Frame, error, error_fields, frames, put_fields},
+    wire::{Frame, error_fields, frames, put_fields},
 };
 use bytes::Bytes;
 use std::sync::Arc;
@@ -101,15 +101,11 @@ impl Connection {
     fn check_columns(&self, statement: &str, now: &Bytes) -> Result<(), Disconnect> {
         let prepared = self.names.statements.get(statement).and_then(|it| it.description.as_ref());
         let types = |it| (parameter_types(it), column_types(it));
-        match prepared.is_none_or(|prepared| prepared == now || types(prepared) == types(now)) {
-            true => Ok(()),
-            false => Err(Disconnect::Fatal(error(
-                "FATAL",
-                "0A000",
-                "cached plan must not change result type",
-                "the statement ran, but its types changed since it was prepared: connect again",
-            ))),
+        if prepared.is_none_or(|prepared| prepared == now || types(prepared) == types(now)) {
+            return Ok(());
         }
+        let hint = "the statement ran, but its types changed since it was prepared: connect again";
+        Err(Disconnect::fatal("0A000", "cached plan must not change result type", hint))
     }
 
     /// Forwards a reply. Errors and notices get the instance's own names and positions.
@@ -167,9 +163,7 @@ impl Connection {
     /// Tracks the statements of a reply. Each one that completed has a CommandComplete message.
     fn track_statements(&mut self, step: &Step, part: &Bytes, has_failed: bool) {
         match &step.kind {
-            StepKind::Query => {
-                self.names.portals.remove("");
-            }
+            StepKind::Query => drop(self.names.portals.remove("")),
             StepKind::Execute(_, script) => self.running = Some((Arc::clone(script), 0)),
             _ if matches!(self.transaction.phase, Phase::Copying { .. }) => {}
             _ => return,
@@ -199,9 +193,7 @@ impl Connection {
             // A later statement of the same text may create the name again.
             let is_recreated =
                 |name: &String| script.names.iter().any(|it| it.is_new && it.name == *name);
-            names
-                .aliases
-                .retain(|(kind, it), _| *kind != space || !matches(it) || is_recreated(it));
+            names.aliases.retain(|it, _| it.0 != space || !matches(&it.1) || is_recreated(&it.1));
             match space {
                 Namespace::Statement => names.statements.retain(|it, _| !matches(it)),
                 _ => names.portals.retain(|it, _| !matches(it)),

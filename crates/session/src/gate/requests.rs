@@ -3,9 +3,8 @@
 //! The gate keeps outcomes for slow instances for a while. Once it drops a request that executed
 //! something, it refuses the name: a lagging instance and a Byzantine one could repeat the request.
 
-use super::vote::{Ballot, OperationError};
-use crate::lock;
-use quorate_system::clock::wall_clock;
+use super::vote::{Ballot, OperationError, OperationResult};
+use quorate_system::{clock::wall_clock, locked};
 use quorate_types::{Committee, ReplicaId};
 use sha2::{Digest as _, Sha256};
 use std::{
@@ -51,12 +50,12 @@ pub(crate) struct Request {
 
 impl Request {
     pub(crate) fn ballot(&self) -> MutexGuard<'_, Ballot> {
-        lock(&self.ballot)
+        locked(&self.ballot)
     }
 
     /// Locks the ballot, and marks the request as used.
     pub(crate) fn touch(&self) -> MutexGuard<'_, Ballot> {
-        *lock(&self.last_used) = Instant::now();
+        *locked(&self.last_used) = Instant::now();
         self.ballot()
     }
 }
@@ -94,10 +93,6 @@ impl Requests {
         Self { committee, bytes_max, added, swept: Notify::new(), inner: Mutex::new(inner) }
     }
 
-    fn inner(&self) -> MutexGuard<'_, Inner> {
-        lock(&self.inner)
-    }
-
     /// Waits until an instance may add this many bytes.
     pub(crate) async fn throttle(&self, replica: ReplicaId, bytes: usize) {
         let Some(added) = self.added.get(replica.position()) else { return };
@@ -116,8 +111,8 @@ impl Requests {
         &self,
         name: &str,
         replica: ReplicaId,
-    ) -> Result<Arc<Request>, OperationError> {
-        let mut inner = self.inner();
+    ) -> OperationResult<Arc<Request>> {
+        let mut inner = locked(&self.inner);
         if let Some(request) = inner.live.get(name) {
             return Ok(Arc::clone(request));
         }
@@ -135,12 +130,8 @@ impl Requests {
         self.added.get(replica.position()).map(|it| it.fetch_add(REQUEST_BYTES, Ordering::Relaxed));
         let name: Arc<str> = name.into();
         let (ballot, last_used) = (Mutex::new(Ballot::new(self.committee)), Instant::now().into());
-        let request = Arc::new(Request {
-            name: Arc::clone(&name),
-            ballot,
-            last_used,
-            changed: Notify::new(),
-        });
+        let changed = Notify::new();
+        let request = Arc::new(Request { name: Arc::clone(&name), ballot, last_used, changed });
         inner.live.insert(Arc::clone(&name), Arc::clone(&request));
         inner.order.push_back(name);
         Ok(request)
@@ -150,7 +141,7 @@ impl Requests {
     pub(crate) fn sweep(&self) {
         self.added.iter().for_each(|added| added.store(0, Ordering::Relaxed));
         self.swept.notify_waiters();
-        let mut inner = self.inner();
+        let mut inner = locked(&self.inner);
         let size = |inner: &Inner| inner.live.values().map(|it| it.ballot().size).sum::<usize>();
         let mut bytes = size(&inner);
         if bytes > self.bytes_max {
@@ -160,10 +151,10 @@ impl Requests {
         for _ in 0..inner.order.len() {
             let Some(name) = inner.order.pop_front() else { break };
             let Some(request) = inner.live.get(&name).cloned() else { continue };
-            let (age, size, is_executed) = {
-                let age = lock(&request.last_used).elapsed();
+            let age = locked(&request.last_used).elapsed();
+            let (size, is_executed) = {
                 let ballot = request.ballot();
-                (age, ballot.size, ballot.is_executed())
+                (ballot.size, ballot.is_executed())
             };
             let ttl = if is_executed { REPLIES_TTL } else { UNEXECUTED_TTL };
             // The map and this loop hold two references. Any other is a connection that uses it.
@@ -184,10 +175,9 @@ impl Requests {
             }
         }
         let ttl = Duration::from_millis(NAME_AGE_MS_MAX);
-        while inner.ended_order.front().is_some_and(|(at, _)| at.elapsed() > ttl) {
-            if let Some((_, name)) = inner.ended_order.pop_front() {
-                inner.ended.remove(&name);
-            }
+        while let Some(&(_, name)) = inner.ended_order.front().filter(|it| it.0.elapsed() > ttl) {
+            inner.ended_order.pop_front();
+            inner.ended.remove(&name);
         }
     }
 }

@@ -18,13 +18,13 @@ use super::{
     catalog::Risk,
     class::BatchClass,
     connection::{Connection, Disconnect},
-    execute::database_error,
+    handshake::check_encoding,
     operation::{Action, Batch, Operation, Outcome, Phase},
     requests::Request,
     settings::APPLICATION,
-    sql::{Effect, Script, SqlForm},
+    sql::{Effect, Namespace, Script, SqlForm},
     transaction::{TransactionModes, failed_transaction},
-    vote::{Ballot, OperationError, Position, Ticket, Vote, VoteState},
+    vote::{Ballot, OperationError, OperationResult, Position, Ticket, Vote, VoteState},
     wire::{BodyReader, error, frames},
 };
 use bytes::Bytes;
@@ -123,9 +123,9 @@ impl Connection {
         let is_naming = batch.bound().next().is_some_and(|it| it.0.only_names_the_request(it.1));
         let deallocates =
             |it: &Script| it.statements.iter().any(|it| matches!(it.effect, Effect::Deallocate(_)));
-        let has_aliases =
-            self.names.aliases.keys().any(|it| it.0 == super::sql::Namespace::Statement);
+        let has_aliases = self.names.aliases.keys().any(|it| it.0 == Namespace::Statement);
         let defines = batch.0.iter().any(|it| matches!(it, Action::Define(_)));
+        // A driver evicts a prepared statement from its own cache.
         let is_eviction = batch.any(deallocates)
             && status != b'E'
             && !has_aliases
@@ -153,7 +153,7 @@ impl Connection {
     ) -> Result<Arc<Outcome>, Bytes> {
         match self.run_separately(batch, before).await {
             Ok(outcome) => Ok(self.with_driver_status(outcome, batch)),
-            Err(cause) => Err(self.fail(batch, &database_error(&cause)).await),
+            Err(cause) => Err(self.fail(batch, &cause.into()).await),
         }
     }
 
@@ -173,9 +173,8 @@ impl Connection {
             return None;
         }
         if let Some((request, position)) = self.transaction.voted.clone() {
-            let operation =
-                Arc::new(Operation { batch: Arc::clone(batch), ..Operation::default() });
-            let signatures = self.claims.check().ok()?;
+            let operation = Arc::new(Operation::of(batch));
+            let signatures = self.signed.check().ok()?;
             let (replica, position) = (self.replica, Some(position));
             let vote = Vote { replica, position, operation, counts: true, signatures };
             self.core.update_ballot(&request, |ballot| ballot.submit(vote, true)).ok()?;
@@ -211,9 +210,7 @@ impl Connection {
                 self.break_transaction(batch).await;
                 return Ok(Err(error("ERROR", "QU001", message, hint)));
             }
-            Err(cause) => {
-                return Ok(Err(self.fail(batch, &database_error(&cause)).await));
-            }
+            Err(cause) => return Ok(Err(self.fail(batch, &cause.into()).await)),
         };
         if is_begin {
             self.core.cache_begin(&outcome);
@@ -241,9 +238,8 @@ impl Connection {
                 // The voters had different application names, so the batch ran without one.
                 let settings = Arc::make_mut(&mut self.settings);
                 settings.startup.clone_from(&before.startup);
-                settings.values.extend(
-                    before.values.get_key_value(APPLICATION).map(|it| (it.0.clone(), it.1.clone())),
-                );
+                let name = before.values.get(APPLICATION).cloned();
+                settings.values.extend(name.map(|it| (APPLICATION.to_owned(), it)));
             }
             if outcome.slot.is_some() {
                 self.leftovers.clone_from(&state.leftovers);
@@ -252,11 +248,8 @@ impl Connection {
         let statuses =
             outcome.parts.last().into_iter().flat_map(frames).filter(|it| it.tag() == b'S');
         for mut parts in statuses.map(|it| BodyReader(it.body())) {
-            if let (Ok("client_encoding"), Ok(value)) = (parts.text().as_deref(), parts.text())
-                && !super::handshake::is_utf8(&value)
-            {
-                let message = format!("client_encoding is {value}, but the gate requires UTF-8");
-                return Err(Disconnect::fatal("22023", &message, "set client_encoding to UTF8"));
+            if let (Ok("client_encoding"), Ok(value)) = (parts.text().as_deref(), parts.text()) {
+                check_encoding(&value).map_err(|it| Disconnect::Fatal(it.0))?;
             }
         }
         Ok(())
@@ -311,13 +304,8 @@ impl Connection {
     }
 
     async fn vote(&mut self, batch: &Arc<Batch>, class: BatchClass, is_read: bool) -> Routed {
-        let signatures = self.claims.check().map_err(|reason| {
-            Disconnect::fatal(
-                "28000",
-                reason,
-                "connect through `quorate session` with this instance's --key",
-            )
-        })?;
+        let hint = "connect through `quorate session` with this instance's --key";
+        let signatures = self.signed.check().map_err(|it| Disconnect::fatal("28000", it, hint))?;
         self.core.requests.throttle(self.replica, batch.size()).await;
         let (request, at) = match self.transaction.voted.clone() {
             Some((request, at)) => (Ok(request), Some(at)),
@@ -353,11 +341,8 @@ impl Connection {
                 let sql = batch.first_statement();
                 self.core.report_disagreement(self.replica, &request.name, sql, &failure);
                 let error = self.fail(batch, &failure).await;
-                if matches!(failure, OperationError::Deviation(_)) {
-                    Err(Disconnect::Fatal(error))
-                } else {
-                    Ok(Err(error))
-                }
+                let is_fatal = matches!(failure, OperationError::Deviation(_));
+                if is_fatal { Err(Disconnect::Fatal(error)) } else { Ok(Err(error)) }
             }
         }
     }
@@ -390,7 +375,7 @@ impl Connection {
         ticket: Ticket,
         batch: &Arc<Batch>,
         mut read: Option<BatchClass>,
-    ) -> Result<(Option<Position>, Arc<Outcome>), OperationError> {
+    ) -> OperationResult<(Option<Position>, Arc<Outcome>)> {
         let (start, core) = (Instant::now(), Arc::clone(&self.core));
         let (mut failed, deadline) = (None, start + core.vote_timeout);
         let is_first = request.ballot().is_first(self.replica) && self.transaction.is_idle();
@@ -398,8 +383,8 @@ impl Connection {
         let may_compare = read.is_none();
         loop {
             let changed = request.changed.notified();
-            let (verdict, now) = (self.poll(&mut request.ballot(), ticket, batch), Instant::now());
-            let mut failure = match verdict {
+            let (state, now) = (self.poll(&mut request.ballot(), ticket, batch), Instant::now());
+            let mut failure = match state {
                 VoteState::Done(position, outcome) => {
                     if is_first && !may_compare && position.is_some() {
                         core.count_read(batch.digest());
@@ -442,9 +427,8 @@ impl Connection {
                 continue;
             }
             if failure.is_none() {
-                let next = [read_deadline, start + COMPARE_AFTER, deadline]
-                    .into_iter()
-                    .filter(|it| *it > now);
+                let deadlines = [read_deadline, start + COMPARE_AFTER, deadline];
+                let next = deadlines.into_iter().filter(|it| *it > now);
                 tokio::select! {
                     () = changed => {}
                     () = sleep_until(next.min().unwrap_or(now + COMPARE_AFTER)) => {}
@@ -464,14 +448,13 @@ impl Connection {
 
     /// Returns a vote's state. Applies rule `never-from-the-future` to a read that others ran.
     fn poll(&self, ballot: &mut Ballot, ticket: Ticket, batch: &Batch) -> VoteState {
-        let verdict = ballot.poll(ticket);
+        let state = ballot.poll(ticket);
         let is_seen = |change: &Batch| self.core.catalog().may_overlap(batch, change);
-        if matches!(verdict, VoteState::Done(..))
-            && ballot.changes_passed(self.replica).any(is_seen)
+        if matches!(state, VoteState::Done(..)) && ballot.changes_passed(self.replica).any(is_seen)
         {
             ballot.disqualify(self.replica);
         }
-        verdict
+        state
     }
 
     /// Ends a vote with a read that began at `tick`, unless the vote has another result by now.
@@ -519,8 +502,7 @@ impl Connection {
     pub(super) async fn leave_transaction(&mut self) {
         self.release_private().await;
         if let Some((request, position)) = self.transaction.voted.take() {
-            self.core
-                .update_ballot(&request, |ballot| ballot.leave(self.replica, position.transaction));
+            self.core.update_ballot(&request, |it| it.leave(self.replica, position.transaction));
         }
     }
 
@@ -534,31 +516,31 @@ impl Connection {
         if matches!(failure, OperationError::Aborted(_) | OperationError::Database(_)) {
             self.leave_slot().await;
         }
-        let error_with = |code, message: &str, hint| error("ERROR", code, message, hint);
-        match failure {
-            OperationError::Deviation(reason) => {
+        failure.response()
+    }
+}
+
+impl OperationError {
+    /// Returns the ErrorResponse for the driver.
+    fn response(&self) -> Bytes {
+        let (code, message, hint) = match self {
+            Self::Deviation(reason) => {
                 let message = format!("the other instances sent a different operation: {reason}");
-                error("FATAL", "QU002", &message, AGREEMENT_HINT)
+                return error("FATAL", "QU002", &message, AGREEMENT_HINT);
             }
-            OperationError::NoAgreement(reason) => error_with(
-                "QU003",
-                &format!("no f + 1 instances sent the same operation: {reason}"),
-                AGREEMENT_HINT,
-            ),
-            OperationError::Aborted(reason) => {
-                error_with("QU004", &format!("the gate aborted the transaction: {reason}"), "")
+            Self::NoAgreement(reason) => {
+                let message = format!("no f + 1 instances sent the same operation: {reason}");
+                ("QU003", message, AGREEMENT_HINT)
             }
-            OperationError::Repeated => {
+            Self::Aborted(it) => ("QU004", format!("the gate aborted the transaction: {it}"), ""),
+            Self::Repeated => {
                 let message = "an earlier request with this Idempotency-Key changed the database";
-                error_with("QU006", message, "its changes remain, and this request makes none")
+                ("QU006", message.into(), "its changes remain, and this request makes none")
             }
-            OperationError::Database(reason) => {
-                error_with("08006", &format!("the database: {reason}"), "is the database up?")
-            }
-            OperationError::Limit(reason) => error_with("54000", reason, ""),
-            OperationError::Cancelled => {
-                error_with("57014", "canceling statement due to user request", "")
-            }
-        }
+            Self::Database(it) => ("08006", format!("the database: {it}"), "is the database up?"),
+            Self::Limit(reason) => ("54000", (*reason).into(), ""),
+            Self::Cancelled => ("57014", "canceling statement due to user request".into(), ""),
+        };
+        error("ERROR", code, &message, hint)
     }
 }

@@ -30,10 +30,8 @@ pub(crate) struct ScramExchange {
 }
 
 impl ScramVerifier {
-    pub(crate) fn new(password: &str) -> Result<Self, getrandom::Error> {
-        let mut salt = [0; 16];
-        getrandom::fill(&mut salt)?;
-        let mut salted = [0; 32];
+    pub(crate) fn new(password: &str) -> std::io::Result<Self> {
+        let (salt, mut salted) = (crate::random::<16>()?, [0; 32]);
         let algorithm = pbkdf2::PBKDF2_HMAC_SHA256;
         pbkdf2::derive(algorithm, ITERATIONS, &salt, password.as_bytes(), &mut salted);
         let stored_key = Sha256::digest(mac(&salted, b"Client Key")).into();
@@ -49,9 +47,7 @@ impl ScramVerifier {
             return None;
         }
         let client_nonce = bare.split(',').find_map(|part| part.strip_prefix("r="))?;
-        let mut server_nonce = [0; 18];
-        getrandom::fill(&mut server_nonce).ok()?;
-        let nonce = format!("{client_nonce}{}", BASE64.encode(server_nonce));
+        let nonce = format!("{client_nonce}{}", BASE64.encode(crate::random::<18>().ok()?));
         let answer = format!("r={nonce},s={},i={ITERATIONS}", BASE64.encode(self.salt));
         let exchange = ScramExchange {
             verifier: self.clone(),

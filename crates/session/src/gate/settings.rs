@@ -4,7 +4,7 @@
 //! first. Each vote compares the settings again.
 
 use super::operation::{DISPLAY_CHARS_MAX, truncate_chars};
-use crate::lock;
+use quorate_system::locked;
 use quorate_types::{Committee, ReplicaId, Tally};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -101,7 +101,7 @@ impl OpenConnections {
     }
 
     fn open(&self) -> MutexGuard<'_, Vec<Weak<StartupSettings>>> {
-        let mut open = lock(&self.0);
+        let mut open = locked(&self.0);
         open.retain(|it| it.strong_count() > 0);
         open
     }

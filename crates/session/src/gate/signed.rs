@@ -21,7 +21,7 @@ use std::collections::VecDeque;
 pub(crate) const SIGNED: &str = "quorate.signed";
 
 /// The length of the nonce that makes each signature unique.
-pub(crate) const NONCE_BYTES: usize = 16;
+const NONCE_BYTES: usize = 16;
 
 /// The length of a chunk of `COPY` data.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -109,7 +109,7 @@ impl SignedStatements {
             let signed = signed.as_ref().and_then(|it| it.split_at_checked(NONCE_BYTES));
             let (nonce, signature) = signed.ok_or("this gate accepts only signed votes")?;
             let (nonce, signature) = (hex(nonce), hex(signature));
-            match key.check_signature(&signature, &vote_digest(request, &nonce, logged)) {
+            match key.check(&signature, &vote_digest(request, &nonce, logged)) {
                 true => Ok(json!({
                     "nonce": nonce, "signature": signature, "session": request, "sql": logged.0,
                 })),
@@ -166,8 +166,7 @@ pub(super) fn check_line(line: &Map<String, Json>, keys: &[PublicKey]) -> Option
             let digest = vote_digest(request.unwrap_or(session), nonce, &logged);
             let is_same = signed_sql == sql
                 || Script::parse(signed_sql).shape() == Script::parse(sql).shape();
-            (is_same && key.check_signature(signed["signature"].as_str()?, &digest))
-                .then_some(())?;
+            (is_same && key.check(signed["signature"].as_str()?, &digest)).then_some(())?;
             nonces.push(format!("{voter} {nonce}"));
         }
     }

@@ -11,7 +11,7 @@
 //! [`LocalState`]: super::state::LocalState
 
 use super::{commit::AuditState, pool::PooledConnection};
-use crate::lock;
+use quorate_system::locked;
 use quorate_types::{Committee, ReplicaId, Tally};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -70,7 +70,7 @@ impl Slots {
         let process = pooled.upstream.cancel_key.process_id;
         let entry =
             Entry { slot: None, process, since: Instant::now(), left, borrower: None, barred };
-        lock(&self.entries).insert(id, entry);
+        locked(&self.entries).insert(id, entry);
         let (audit, custom, has_leftovers, has_unknown_setting, has_changed, has_portal) =
             Default::default();
         Slot {
@@ -90,7 +90,7 @@ impl Slots {
         loop {
             let changed = self.changed.notified();
             {
-                let mut entries = lock(&self.entries);
+                let mut entries = locked(&self.entries);
                 let entry = entries.get_mut(&id)?;
                 if let Some(slot) = entry.slot.take() {
                     entry.since = Instant::now();
@@ -106,12 +106,12 @@ impl Slots {
 
     /// Returns the id of a slot's server process.
     pub(crate) fn process(&self, id: u64) -> Option<i32> {
-        Some(lock(&self.entries).get(&id)?.process)
+        Some(locked(&self.entries).get(&id)?.process)
     }
 
     /// Lends an unused slot to one instance.
     pub(crate) fn borrow(&self, id: u64, replica: ReplicaId) -> Option<Slot> {
-        let mut entries = lock(&self.entries);
+        let mut entries = locked(&self.entries);
         let entry = entries.get_mut(&id).filter(|it| !it.barred.contains(replica))?;
         let slot = entry.slot.take()?;
         entry.borrower = Some(replica);
@@ -122,7 +122,7 @@ impl Slots {
     pub(crate) async fn wait_for_claim(&self, id: u64, replica: ReplicaId) {
         loop {
             let changed = self.changed.notified();
-            if lock(&self.entries).get(&id).is_none_or(|it| it.barred.contains(replica)) {
+            if locked(&self.entries).get(&id).is_none_or(|it| it.barred.contains(replica)) {
                 return;
             }
             changed.await;
@@ -132,7 +132,7 @@ impl Slots {
     /// Puts a slot back, unless its request has given it up.
     pub(crate) async fn park(&self, slot: Slot) {
         let id = slot.id;
-        if let Some(entry) = lock(&self.entries).get_mut(&id) {
+        if let Some(entry) = locked(&self.entries).get_mut(&id) {
             if entry.borrower.take().is_none() {
                 entry.since = Instant::now();
             }
@@ -144,20 +144,20 @@ impl Slots {
 
     /// Forgets a slot that its user closes or releases.
     pub(crate) fn remove(&self, id: u64) {
-        lock(&self.entries).remove(&id);
+        locked(&self.entries).remove(&id);
         self.changed.notify_waiters();
     }
 
     /// Records that an instance's connection no longer uses a slot.
     pub(crate) async fn leave(&self, id: u64, replica: ReplicaId) {
-        if let Some(entry) = lock(&self.entries).get_mut(&id) {
+        if let Some(entry) = locked(&self.entries).get_mut(&id) {
             entry.left.add(replica);
         }
         self.release_if_left(id).await;
     }
 
     async fn release_if_left(&self, id: u64) {
-        let slot = lock(&self.entries).get_mut(&id).and_then(|entry| {
+        let slot = locked(&self.entries).get_mut(&id).and_then(|entry| {
             let has_left = entry.left.has_one_correct();
             entry.slot.take_if(|slot| has_left && slot.pooled.upstream.is_idle())
         });
@@ -169,7 +169,7 @@ impl Slots {
 
     /// Takes the connection of the spare slot that has been unused the longest.
     pub(crate) fn reclaim(&self) -> Option<PooledConnection> {
-        let mut entries = lock(&self.entries);
+        let mut entries = locked(&self.entries);
         let spare = entries.iter().filter_map(|(id, entry)| {
             let slot = entry.slot.as_ref()?;
             let is_spare = slot.pooled.upstream.is_idle()
@@ -183,7 +183,7 @@ impl Slots {
 
     /// Removes and returns the slots that were not used for this long.
     pub(crate) fn expired(&self, idle_timeout: Duration) -> Vec<Slot> {
-        let mut entries = lock(&self.entries);
+        let mut entries = locked(&self.entries);
         let is_old = |it: &Entry| it.slot.is_some() && it.since.elapsed() > idle_timeout;
         let old: Vec<u64> = entries.iter().filter(|it| is_old(it.1)).map(|it| *it.0).collect();
         old.iter().filter_map(|id| entries.remove(id)?.slot).collect()

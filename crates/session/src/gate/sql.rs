@@ -150,7 +150,8 @@ impl Script {
         let mut script = Self { text: text.to_owned(), ..Self::default() };
         script.comment_request =
             comments.iter().find_map(|it| request_in_comment(&text[it.start..it.end]));
-        let mut inner = code.iter().filter(|it| it.kind != TokenKind::Symbol(b';'));
+        let is_semicolon = |it: &Token| it.kind == TokenKind::Symbol(b';');
+        let mut inner = code.iter().filter(|it| !is_semicolon(it));
         if let Some(first) = inner.next() {
             script.core = first.start..inner.next_back().unwrap_or(first).end;
         }
@@ -161,9 +162,7 @@ impl Script {
         if nests || code.last().is_some_and(|it| it.kind == TokenKind::Ambiguous) {
             all.read_ambiguous(&mut script);
         } else {
-            for tokens in
-                code.split(|it| it.kind == TokenKind::Symbol(b';')).filter(|it| !it.is_empty())
-            {
+            for tokens in code.split(is_semicolon).filter(|it| !it.is_empty()) {
                 let statement = TokenReader { text, tokens }.statement(&mut script);
                 script.statements.push(statement);
             }
@@ -290,8 +289,8 @@ impl TokenReader<'_> {
         self.tokens.get(index).map(|it| it.kind)
     }
 
-    fn text_at(&self, text_at: usize) -> &str {
-        self.tokens.get(text_at).map_or("", |it| &self.text[it.start..it.end])
+    fn text_at(&self, index: usize) -> &str {
+        self.tokens.get(index).map_or("", |it| &self.text[it.start..it.end])
     }
 
     /// Whether the token at `index` is this keyword or symbol.
@@ -354,14 +353,11 @@ impl TokenReader<'_> {
         let comma =
             index + if self.is(index + 3, ":") && self.is(index + 5, "text") { 6 } else { 3 };
         let is_plain = self.is(index + 1, "(") && self.is(comma, ",");
-        let Some(name) = self.argument(index + 2).filter(|_| is_plain) else {
+        let has_room = script.settings.len() != CUSTOM_MAX;
+        let Some(name) = self.argument(index + 2).filter(|_| is_plain && has_room) else {
             script.sets_unknown = true;
             return;
         };
-        if script.settings.len() == CUSTOM_MAX {
-            script.sets_unknown = true;
-            return;
-        }
         let value = self.argument(comma + 1).filter(|_| !self.is(comma + 2, "|"));
         let is_first = self.is(0, "select") && matches!(index, 1 | 3);
         script.only_names_request = is_first && value.is_some() && self.tokens.len() <= comma + 11;
@@ -410,35 +406,27 @@ impl TokenReader<'_> {
     }
 
     fn statement(&self, script: &mut Script) -> Statement {
+        use SqlForm::{Cursor, Savepoint, Session};
         let last = self.tokens.len() - 1;
         let first = self.text_at(0).to_ascii_lowercase();
-        let mut note = |index, space, is_new| self.record_name(index, space, is_new, script);
+        let mut name = |index, space, is_new| self.record_name(index, space, is_new, script);
         let (form, effect) = match first.as_str() {
-            "savepoint" => {
-                (SqlForm::Savepoint, note(1, Namespace::Savepoint, true).map(Effect::Savepoint))
-            }
+            "savepoint" => (Savepoint, name(1, Namespace::Savepoint, true).map(Effect::Savepoint)),
             "release" if last > 0 => {
-                (SqlForm::Savepoint, note(last, Namespace::Savepoint, false).map(Effect::Release))
+                (Savepoint, name(last, Namespace::Savepoint, false).map(Effect::Release))
             }
-            "rollback" if self.has(&["to"]) => (
-                SqlForm::Savepoint,
-                note(last, Namespace::Savepoint, false).map(Effect::RollbackTo),
-            ),
-            "close" if self.is(1, "all") => (SqlForm::Session, Some(Effect::Close(None))),
-            "close" => (
-                SqlForm::Cursor,
-                note(1, Namespace::Portal, false).map(|it| Effect::Close(Some(it))),
-            ),
-            "deallocate" if last > 0 => (
-                SqlForm::Session,
-                Some(Effect::Deallocate(note(last, Namespace::Statement, false))),
-            ),
-            "listen" => (SqlForm::Session, self.name(1).map(Effect::Listen)),
-            "unlisten" => (SqlForm::Session, Some(Effect::Unlisten(self.name(1)))),
-            "discard" if self.is(1, "all") => (SqlForm::Session, Some(Effect::DiscardAll)),
-            "discard" => {
-                (SqlForm::Session, self.is(1, "sequences").then_some(Effect::DiscardSequences))
+            "rollback" if self.has(&["to"]) => {
+                (Savepoint, name(last, Namespace::Savepoint, false).map(Effect::RollbackTo))
             }
+            "close" if self.is(1, "all") => (Session, Some(Effect::Close(None))),
+            "close" => (Cursor, name(1, Namespace::Portal, false).map(Some).map(Effect::Close)),
+            "deallocate" if last > 0 => {
+                (Session, Some(Effect::Deallocate(name(last, Namespace::Statement, false))))
+            }
+            "listen" => (Session, self.name(1).map(Effect::Listen)),
+            "unlisten" => (Session, Some(Effect::Unlisten(self.name(1)))),
+            "discard" if self.is(1, "all") => (Session, Some(Effect::DiscardAll)),
+            "discard" => (Session, self.is(1, "sequences").then_some(Effect::DiscardSequences)),
             _ => (self.form(&first, script), None),
         };
         script.sets |= effect == Some(Effect::DiscardAll);

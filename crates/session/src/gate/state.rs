@@ -13,8 +13,7 @@ const CUSTOM_MAX: usize = 1_000;
 /// How often the query is tried, since the program's `statement_timeout` applies to it.
 const TRIES_MAX: usize = 3;
 
-/// Queries the state. To compare a custom setting with its default, it resets it for this
-/// statement.
+/// Queries the state. To compare a custom setting with its default, it resets the setting locally.
 const STATE: &str = "\
     SELECT 's', pg_catalog.lower(name), setting FROM pg_catalog.pg_settings \
     WHERE source = 'session' AND setting <> reset_val AND name NOT LIKE 'transaction\\_%' \

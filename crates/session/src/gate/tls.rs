@@ -61,7 +61,9 @@ impl TlsOptions {
             ("sslmode", "verify-ca") => self.mode = Some(SslMode::VerifyCa),
             ("sslmode", "verify-full") => self.mode = Some(SslMode::VerifyFull),
             ("sslmode", _) => {
-                return Err("sslmode is disable, allow, prefer, require, verify-ca or verify-full");
+                return Err(
+                    "sslmode must be disable, allow, prefer, require, verify-ca or verify-full",
+                );
             }
             ("sslrootcert", _) => self.authorities = Some(value),
             ("sslcert", _) => self.certificate = Some(value),
@@ -108,24 +110,19 @@ impl TlsOptions {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());
         let algorithms = provider.signature_verification_algorithms;
+        let verifier = Arc::new(CertificateVerifier { mode, trusted, roots, algorithms });
         let builder = ClientConfig::builder_with_provider(provider.into())
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(CertificateVerifier {
-                mode,
-                trusted,
-                roots,
-                algorithms,
-            }));
+            .with_custom_certificate_verifier(verifier);
         let config = match (&self.certificate, &self.key) {
             (None, None) => builder.with_no_client_auth(),
             (Some(certificate), Some(path)) => {
-                let key = PrivateKeyDer::from_pem_slice(&read_pem(path)?)
-                    .map_err(|it| file_error(path, it))?;
-                builder
-                    .with_client_auth_cert(read_certificates(certificate)?, key)
-                    .map_err(|it| file_error(path, it))?
+                let key = PrivateKeyDer::from_pem_slice(&read_pem(path)?);
+                let key = key.map_err(|it| file_error(path, it))?;
+                let config = builder.with_client_auth_cert(read_certificates(certificate)?, key);
+                config.map_err(|it| file_error(path, it))?
             }
             _ => return Err(io::Error::other("sslcert and sslkey must be set together")),
         };

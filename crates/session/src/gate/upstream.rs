@@ -9,11 +9,10 @@ use super::{
     settings::{SettingValues, Settings},
     transaction::MODES,
     wire::{
-        BodyReader, Frame, FrameReader, RESULT_BYTES_MAX, Value, error_fields, error_message, put,
-        put_text, put_value,
+        BodyReader, Frame, Malformed, RESULT_BYTES_MAX, Reader, Value, Writer, error_fields,
+        error_message, put, put_text, put_value, split,
     },
 };
-use crate::tls::Socket;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use postgres_protocol::{
     authentication::{
@@ -31,7 +30,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf},
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
     time::{sleep, timeout},
 };
 
@@ -62,6 +61,12 @@ pub(crate) struct CancelKey {
     pub(crate) secret: i32,
 }
 
+impl CancelKey {
+    pub(crate) fn read(reader: &mut BodyReader) -> Result<Self, Malformed> {
+        Ok(Self { process_id: reader.read_i32()?, secret: reader.read_i32()? })
+    }
+}
+
 /// Asks the database to cancel a connection's statement, and waits until it has sent the signal.
 pub(crate) async fn cancel(database: &Database, key: CancelKey) -> io::Result<()> {
     let cancelled = timeout(CONNECT_TIMEOUT, async {
@@ -90,8 +95,8 @@ pub(crate) struct ConnectionRefusal(pub(crate) Frame);
 /// A connection to the database. It is unusable after an I/O error.
 pub(crate) struct Upstream {
     pub(crate) database: Arc<Database>,
-    frames: FrameReader<ReadHalf<Box<dyn Socket>>>,
-    socket: WriteHalf<Box<dyn Socket>>,
+    frames: Reader,
+    socket: Writer,
     pub(crate) out: BytesMut,
     /// The settings that it has when no transaction is open.
     pub(crate) settings: Arc<Settings>,
@@ -138,9 +143,8 @@ impl Upstream {
 
     /// Logs in without running a query.
     pub(crate) async fn log_in(database: &Database, startup: &SettingValues) -> io::Result<Self> {
-        let (read, socket) = tokio::io::split(database.connect().await?);
-        let mut frames = FrameReader::new(read);
-        frames.allow_results();
+        let (mut frames, socket) = split(database.connect().await?);
+        frames.bytes_max = RESULT_BYTES_MAX;
         let mut it = Self {
             database: Arc::new(database.clone()),
             frames,
@@ -172,11 +176,7 @@ impl Upstream {
         loop {
             let frame = it.next().await?;
             match frame.tag() {
-                b'K' => {
-                    let mut parts = BodyReader(frame.body());
-                    it.cancel_key =
-                        CancelKey { process_id: parts.read_i32()?, secret: parts.read_i32()? };
-                }
+                b'K' => it.cancel_key = CancelKey::read(&mut BodyReader(frame.body()))?,
                 b'Z' => return Ok(it),
                 b'E' => return Err(io::Error::other(ConnectionRefusal(frame))),
                 _ => {}
@@ -272,8 +272,7 @@ impl Upstream {
     /// Closes the socket, which ends the transaction.
     pub(crate) fn close(&mut self) {
         (self.must_discard, self.status, self.phase) = (true, b'I', Phase::Ready);
-        let (read, socket) = tokio::io::split(Box::new(tokio::io::empty()) as Box<dyn Socket>);
-        (self.frames, self.socket) = (FrameReader::new(read), socket);
+        (self.frames, self.socket) = split(Box::new(tokio::io::empty()));
     }
 
     /// Starts to reset the connection; [`Self::finish_reset`] reads the replies.
@@ -307,10 +306,10 @@ impl Upstream {
         frontend::close(b'P', PORTAL, &mut self.out)
     }
 
-    /// Runs internal statements, and returns all their rows.
-    pub(crate) async fn query_all(&mut self, statements: &[&str]) -> io::Result<Vec<Vec<String>>> {
+    /// Runs internal statements, and ignores their rows.
+    pub(crate) async fn execute(&mut self, statements: &[&str]) -> io::Result<()> {
         statements.iter().try_for_each(|sql| self.put_internal(sql, &[]))?;
-        self.sync().await
+        self.sync().await.map(drop)
     }
 
     pub(crate) async fn query(
@@ -341,20 +340,16 @@ impl Upstream {
     pub(crate) async fn rows(&mut self) -> io::Result<Vec<Vec<String>>> {
         let (mut rows, mut failed) = (Vec::new(), None);
         loop {
-            let frame = match self.next().await {
-                Err(error) => return Err(failed.map_or(error, io::Error::other)),
-                Ok(frame) => frame,
-            };
-            match (frame.tag(), &failed) {
-                (b'D', _) => rows.push(row_texts(&frame)?),
-                (b'E', _) => failed = Some(error_message(&frame.body())),
-                (b'Z', None) => return Ok(rows),
-                (b'Z', Some(it)) => {
-                    return Err(io::Error::new(io::ErrorKind::InvalidInput, it.clone()));
-                }
+            let frame =
+                self.next().await.map_err(|it| failed.take().map_or(it, io::Error::other))?;
+            match frame.tag() {
+                b'D' => rows.push(row_texts(&frame)?),
+                b'E' => failed = Some(error_message(&frame.body())),
+                b'Z' => break,
                 _ => {}
             }
         }
+        failed.map_or(Ok(rows), |it| Err(io::Error::new(io::ErrorKind::InvalidInput, it)))
     }
 
     /// Adds a batch to the output.
@@ -453,11 +448,9 @@ impl Upstream {
     async fn read_outcome(&mut self, batch: &Arc<Batch>) -> io::Result<Outcome> {
         let mut outcome = Outcome { batch: Arc::clone(batch), ..Outcome::default() };
         let mut bytes_left = RESULT_BYTES_MAX;
-        let ends = batch
-            .0
-            .iter()
-            .flat_map(|action| action.reply_end_tags().iter().map(move |it| (action, it)));
-        for (action, &ends) in ends.collect::<Vec<_>>() {
+        let actions = batch.0.iter();
+        let replies = actions.flat_map(|it| it.reply_end_tags().iter().map(move |ends| (it, ends)));
+        for (action, &ends) in replies.collect::<Vec<_>>() {
             let is_simple = self.phase == Phase::Copying { is_simple: true };
             let ends = if is_simple { b"ZG" } else { ends };
             if outcome.failed.is_some() && ends != b"Z" {

@@ -54,14 +54,14 @@ pub(crate) enum OperationError {
     Aborted(String),
     /// The database is unreachable, or refuses the gate.
     Database(String),
-    /// A limit was reached.
     Limit(&'static str),
     /// Another request with the same `Idempotency-Key` changed the database.
     Repeated,
     Cancelled,
 }
 
-pub(crate) type ExecutionResult = Result<Arc<Outcome>, OperationError>;
+pub(crate) type OperationResult<T> = Result<T, OperationError>;
+pub(crate) type ExecutionResult = OperationResult<Arc<Outcome>>;
 
 /// An instance's vote for an operation.
 #[derive(Clone, Debug)]
@@ -93,10 +93,18 @@ pub(crate) enum VoteState {
     Skipped(OperationError),
 }
 
+/// An operation that f + 1 instances voted for.
+#[derive(Clone, Debug)]
+pub(crate) struct Decision {
+    pub(crate) position: Position,
+    pub(crate) operation: Arc<Operation>,
+    pub(crate) votes: Vec<Vote>,
+}
+
 /// Work that the caller has to start after a change of the ballot.
 #[derive(Clone, Debug)]
 pub(crate) enum Task {
-    Execute(Position, Arc<Operation>, Vec<Vote>),
+    Execute(Decision),
     /// Roll back the transaction on this slot.
     Abort(u64),
 }
@@ -216,11 +224,7 @@ impl Ballot {
     }
 
     /// Adds a vote. Call [`Self::advance`] after this and every other change.
-    pub(crate) fn submit(
-        &mut self,
-        vote: Vote,
-        is_detached: bool,
-    ) -> Result<Ticket, OperationError> {
+    pub(crate) fn submit(&mut self, vote: Vote, is_detached: bool) -> OperationResult<Ticket> {
         if self.steps >= STEPS_MAX
             || vote.position.is_none() && self.transactions.len() >= TRANSACTIONS_MAX
         {
@@ -365,7 +369,7 @@ impl Ballot {
             self.changes.entry(digest).or_default().decided += 1;
         }
         tickets.into_iter().for_each(|ticket| self.join(ticket, position));
-        Some(Task::Execute(position, operation, votes))
+        Some(Task::Execute(Decision { position, operation, votes }))
     }
 
     fn abort_reason(&self, number: usize) -> Option<OperationError> {
@@ -386,7 +390,6 @@ impl Ballot {
         is_impossible.then(|| OperationError::NoAgreement(first.difference(last)))
     }
 
-    /// Records the outcome of a step.
     pub(crate) fn record_outcome(&mut self, position: Position, outcome: ExecutionResult) {
         let now = self.tick();
         let Some(transaction) = self.transactions.get_mut(position.transaction) else { return };
@@ -430,10 +433,8 @@ impl Ballot {
         let transaction = self.transactions.get(number)?;
         match self.find(waiting, number)? {
             StepMatch::Other(at) => {
-                let agreed = &transaction.steps[at].operation.batch;
-                let agreed = Operation { batch: Arc::clone(agreed), ..Operation::default() };
-                let batch = Arc::clone(&waiting.vote.operation.batch);
-                let own = Operation { batch, ..Operation::default() };
+                let agreed = Operation::of(&transaction.steps[at].operation.batch);
+                let own = Operation::of(&waiting.vote.operation.batch);
                 Some(OperationError::Deviation(agreed.difference(&own)))
             }
             StepMatch::End => transaction.aborted.clone(),
@@ -479,16 +480,13 @@ impl Ballot {
 
     /// Returns a pending vote, unless it is decided or can share an unvoted read.
     fn unanswered(&self, ticket: Ticket) -> Option<&PendingVote> {
-        self.waiting
-            .get(&ticket)
-            .filter(|it| it.step.is_none() && self.find_shared_read(it).is_none())
+        let pending = self.waiting.get(&ticket)?;
+        (pending.step.is_none() && self.find_shared_read(pending).is_none()).then_some(pending)
     }
 
     /// Answers a vote with a read that began at `started`, unless it has another result by now.
     pub(crate) fn answer(&mut self, ticket: Ticket, started: u64, outcome: &Arc<Outcome>) -> bool {
-        let Some(pending) = self.unanswered(ticket).cloned() else {
-            return false;
-        };
+        let Some(pending) = self.unanswered(ticket).cloned() else { return false };
         let (replica, ended, receivers) =
             (pending.vote.replica, self.tick(), Tally::new(self.committee));
         if outcome.failed.is_some() || self.unvoted.len() >= TRANSACTIONS_MAX {
@@ -621,7 +619,6 @@ impl Ballot {
         step.is_some_and(|it| it.cancels.has_one_correct())
     }
 
-    /// Returns whether a transaction is open, committed or aborted.
     pub(crate) fn transaction_state(&self, transaction: usize) -> TransactionState {
         let Some(it) = self.transactions.get(transaction) else { return TransactionState::Aborted };
         match it.steps.last().map(|it| &it.outcome) {
@@ -656,7 +653,6 @@ impl Ballot {
         }
     }
 
-    /// Returns the slot of a transaction.
     pub(crate) fn slot(&self, transaction: usize) -> Option<u64> {
         self.transactions.get(transaction)?.slot
     }

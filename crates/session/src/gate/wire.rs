@@ -3,9 +3,10 @@
 //! Strings must be valid UTF-8. After a lossy conversion, instances would vote on a text that no
 //! program sent.
 
+use crate::tls::Socket;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use std::io;
-use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, ReadHalf, WriteHalf};
 
 /// The size limit for a message.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 20;
@@ -38,28 +39,28 @@ impl Frame {
     }
 }
 
+/// The two directions of a connection.
+pub(crate) type Reader = FrameReader<ReadHalf<Box<dyn Socket>>>;
+pub(crate) type Writer = WriteHalf<Box<dyn Socket>>;
+
+pub(crate) fn split(socket: Box<dyn Socket>) -> (Reader, Writer) {
+    let (read, write) = tokio::io::split(socket);
+    (FrameReader::new(read), write)
+}
+
 /// Reads messages from a socket.
 #[derive(Debug)]
 pub(crate) struct FrameReader<R> {
     socket: R,
     buffer: BytesMut,
-    bytes_max: usize,
+    /// The size limit for a message.
+    pub(crate) bytes_max: usize,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Creates a reader with the size limit for an unauthenticated peer.
     pub(crate) fn new(socket: R) -> Self {
         Self { socket, buffer: BytesMut::with_capacity(8 << 10), bytes_max: STARTUP_BYTES_MAX }
-    }
-
-    /// Raises the size limit, after the peer has authenticated.
-    pub(crate) fn allow_messages(&mut self) {
-        self.bytes_max = MESSAGE_BYTES_MAX;
-    }
-
-    /// Raises the size limit to that of a result, for the database and for both ends of a relay.
-    pub(crate) fn allow_results(&mut self) {
-        self.bytes_max = RESULT_BYTES_MAX;
     }
 
     /// Returns the socket, unless unread bytes are buffered: TLS must not start after those.
@@ -167,8 +168,7 @@ impl BodyReader {
         self.0.try_get_i32().map_err(|_| Malformed)
     }
 
-    /// Reads a format: 0 is text, 1 is binary. Any other would fail the operation for all
-    /// instances.
+    /// Reads a format: 0 is text, 1 is binary. Any other would fail the operation for everyone.
     pub(crate) fn format(&mut self) -> Result<i16, Malformed> {
         Some(self.read_u16()?.cast_signed()).filter(|it| matches!(it, 0 | 1)).ok_or(Malformed)
     }
@@ -265,23 +265,24 @@ impl PgMessage {
     }
 }
 
+/// Returns the format of a value or a column. A list has no format, one for all, or one for each.
+pub(crate) fn format_at(formats: &[i16], index: usize) -> Result<i16, Malformed> {
+    match formats {
+        [] => Ok(0),
+        [all] => Ok(*all),
+        each => each.get(index).copied().ok_or(Malformed),
+    }
+}
+
 fn parse_bind(reader: &mut BodyReader) -> Result<PgMessage, Malformed> {
     let (portal, statement) = (reader.text()?, reader.text()?);
     let formats = reader.list(BodyReader::format)?;
     let values = reader.list(BodyReader::value)?;
-    let format = |index: usize| match formats.as_slice() {
-        [] => Ok(0),
-        [one] => Ok(*one),
-        each => each.get(index).copied().ok_or(Malformed),
-    };
     let values = values.into_iter().enumerate();
-    let values = values.map(|(index, bytes)| Ok(Value { format: format(index)?, bytes }));
-    Ok(PgMessage::Bind {
-        portal,
-        statement,
-        values: values.collect::<Result<_, Malformed>>()?,
-        formats: reader.list(BodyReader::format)?,
-    })
+    let values =
+        values.map(|(index, bytes)| Ok(Value { format: format_at(&formats, index)?, bytes }));
+    let values = values.collect::<Result<_, Malformed>>()?;
+    Ok(PgMessage::Bind { portal, statement, values, formats: reader.list(BodyReader::format)? })
 }
 
 /// Appends a message to the output.
@@ -310,11 +311,6 @@ pub(crate) fn put_value(out: &mut BytesMut, value: Option<&[u8]>) {
 /// Appends ReadyForQuery.
 pub(crate) fn put_ready(out: &mut BytesMut, status: u8) {
     put(out, b'Z', |out| out.put_u8(status));
-}
-
-/// Appends CommandComplete.
-pub(crate) fn put_complete(out: &mut BytesMut, tag: &str) {
-    put(out, b'C', |out| put_text(out, tag));
 }
 
 /// Returns the messages in a reply.

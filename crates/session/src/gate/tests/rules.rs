@@ -207,7 +207,7 @@ async fn votes_are_logged_before_execution_and_without_a_log_nothing_runs() {
     assert_eq!((fixture.log().committed, fixture.log().unsettled.len()), (1, 0));
 
     run_on_all(&mut replicas, "BEGIN; INSERT INTO accounts VALUES (1, 'a')").await;
-    *fixture.core.audit_log.head() = Err("the disk is full".to_owned());
+    *fixture.core.audit_log.head.lock().unwrap() = Err("the disk is full".to_owned());
     // A rollback does not undo `nextval`.
     for sql in ["COMMIT", "SELECT nextval('numbers')", "BEGIN; SELECT nextval('numbers')"] {
         for answer in run_on_all(&mut replicas, sql).await {

@@ -34,7 +34,7 @@ impl World {
     /// Lets the ballot decide, and gives instances their outcomes.
     fn settle(mut self, programs: [Program; 3]) -> Self {
         for task in self.ballot.advance() {
-            if let Task::Execute(position, operation, _) = task {
+            if let Task::Execute(Decision { position, operation, .. }) = task {
                 self.running
                     .push((position, operation.batch.first_statement().chars().next().unwrap()));
             }
