@@ -6,7 +6,7 @@ skipped() { echo "skipped: $1"; exit 0; }
 
 # Runs a command of cargo's that builds; sets ARTIFACTS to how many units it looked at, fresh ones
 # too. The format comes before any `--`, because what follows one is for rustc.
-built() {
+run_cargo() {
     local out="$LOGS/artifacts-$$.json"
     cargo "$1" --message-format=json-render-diagnostics "${@:2}" > "$out"
     ARTIFACTS=$(grep -c '"reason":"compiler-artifact"' "$out" || true)
@@ -15,7 +15,7 @@ built() {
 }
 
 # How many tests passed, by the summaries in a log.
-passed() { awk '/^test result: /{sum += $4} END {print sum + 0}' "$1"; }
+count_passed() { awk '/^test result: /{sum += $4} END {print sum + 0}' "$1"; }
 
 # Stages run side by side, and apt runs once at a time.
 install_package() {
@@ -23,18 +23,18 @@ install_package() {
         'apt-get update -q && apt-get install -q -y --no-install-recommends "$@"' sh "$@"
 }
 
-second_opinions() { python3 -c 'import cryptography, http_message_signatures' 2> /dev/null; }
+has_second_opinions() { python3 -c 'import cryptography, http_message_signatures' 2> /dev/null; }
 
 stage_tools() {
     cargo --version
     rustc --version
     python3 --version
-    if ! second_opinions; then
+    if ! has_second_opinions; then
         python3 -m venv "$LOGS/venv"
         "$LOGS/venv/bin/pip" install --quiet --requirement .ci/requirements.txt
         PATH=$LOGS/venv/bin:$PATH
     fi
-    second_opinions
+    has_second_opinions
     executed 2 "Python packages imported"
 }
 
@@ -51,7 +51,7 @@ stage_form() {
 }
 
 stage_build() {
-    built test --locked --workspace --no-run
+    run_cargo test --locked --workspace --no-run
     # What the stages of the other lanes run, so that they need not wait for cargo's lock.
     cargo xtask help > /dev/null
     executed "$ARTIFACTS" "units built for the tests"
@@ -59,7 +59,7 @@ stage_build() {
 
 # In a folder of their own, so that they do not hold the lock of the tests' build.
 stage_lints() {
-    CARGO_TARGET_DIR=$LOGS/check built clippy --locked --workspace --all-targets -- -D warnings
+    CARGO_TARGET_DIR=$LOGS/check run_cargo clippy --locked --workspace --all-targets -- -D warnings
     executed "$ARTIFACTS" "units without a warning"
 }
 
@@ -114,7 +114,7 @@ stage_tests() {
     ! has_postgres || export QUORATE_POSTGRES=required
     # The command that the README names.
     cargo test --workspace 2>&1 | tee "$LOGS/passed.log"
-    executed "$(passed "$LOGS/passed.log")" "tests passed"
+    executed "$(count_passed "$LOGS/passed.log")" "tests passed"
 }
 
 # Every state of a small committee, with the counts.
@@ -126,31 +126,31 @@ stage_model() {
 
 # Full and read-only file systems under real replicas.
 stage_mounts() {
-    local place="$LOGS/mount" private=(unshare --mount --propagation private sh -euc)
-    mkdir -p "$place"
-    "${private[@]}" 'mount -t tmpfs tmpfs "$1"' sh "$place" || skipped "nobody may mount here"
-    local without=()
-    truncate -s 8M "$place.image"
-    mkfs.ext4 -q -F "$place.image" &&
-        "${private[@]}" 'mount -o loop "$1.image" "$1"' sh "$place" || without=(--skip ext4)
-    rm -rf "$place" "$place.image"
-    [ ${#without[@]} -eq 0 ] || echo "left out: the tests on ext4, which no loop device holds here"
+    local dir="$LOGS/mount" private=(unshare --mount --propagation private sh -euc)
+    mkdir -p "$dir"
+    "${private[@]}" 'mount -t tmpfs tmpfs "$1"' sh "$dir" || skipped "nobody may mount here"
+    local skip=()
+    truncate -s 8M "$dir.image"
+    mkfs.ext4 -q -F "$dir.image" &&
+        "${private[@]}" 'mount -o loop "$1.image" "$1"' sh "$dir" || skip=(--skip ext4)
+    rm -rf "$dir" "$dir.image"
+    [ ${#skip[@]} -eq 0 ] || echo "left out: the tests on ext4, which no loop device holds here"
     # Of the whole workspace, as in `tests`: what that built has the same features.
-    cargo test --workspace --test it -- --ignored --test-threads=1 mounts:: "${without[@]}" \
+    cargo test --workspace --test it -- --ignored --test-threads=1 mounts:: "${skip[@]}" \
         2>&1 | tee "$LOGS/mounts-passed.log"
-    executed "$(passed "$LOGS/mounts-passed.log")" "tests on file systems of their own passed"
+    executed "$(count_passed "$LOGS/mounts-passed.log")" "tests on file systems of their own passed"
 }
 
 # The binary of `cargo run --release`, and the example whose instructions are counted. Some
 # crates take half of that build, and no stage measures them: only --all optimises them.
 stage_release() {
-    local quicker=() name
+    local unoptimised=() name
     for name in quorate-{cli,config,host,node,session,system} \
         clap_builder h2 proptest regex-{automata,syntax}; do
-        [ "${ALL:-}" = yes ] || quicker+=(--config "profile.release.package.$name.opt-level=0")
+        [ "${ALL:-}" = yes ] || unoptimised+=(--config "profile.release.package.$name.opt-level=0")
     done
-    built build --locked --release --package quorate-cli --package quorate-sim \
-        --bin quorate --example stages "${quicker[@]}"
+    run_cargo build --locked --release --package quorate-cli --package quorate-sim \
+        --bin quorate --example stages "${unoptimised[@]}"
     [ "$SEEDED" -eq 0 ] || { echo "the release binary can make seeded bugs"; return 1; }
     "$TARGET/release/quorate" version --verbose
     executed "$ARTIFACTS" "units built for the release binary"
@@ -159,7 +159,7 @@ stage_release() {
 # The profile that archives ship.
 stage_dist() {
     cargo xtask dist
-    serves "$BUILT/dist/quorate" PUT /kv/tea
+    check_serves "$BUILT/dist/quorate" PUT /kv/tea
     executed 1 "archive of the shipped profile made"
 }
 
@@ -183,27 +183,27 @@ install_from_git() {
 # Each way to install, from an empty folder: a repository, the archive, the packages, and a program
 # that brings its own service, as the page about that has it.
 stage_install() {
-    local place packages="$TARGET/package" binary
-    place=$(mktemp -d)
-    install_from_git "$place"
+    local dir packages="$TARGET/package" package
+    dir=$(mktemp -d)
+    install_from_git "$dir"
     cargo xtask dist --binary "$TARGET/release/quorate"
-    cp "$TARGET"/dist/quorate-*.tar.gz* "$place"
-    (cd "$place" && sha256sum --check --quiet ./*.sha256 && tar -xzf ./*.tar.gz)
-    serves "$place"/quorate-*/quorate PUT /kv/tea
+    cp "$TARGET"/dist/quorate-*.tar.gz* "$dir"
+    (cd "$dir" && sha256sum --check --quiet ./*.sha256 && tar -xzf ./*.tar.gz)
+    check_serves "$dir"/quorate-*/quorate PUT /kv/tea
 
     rm -rf "$packages"
     cargo package --locked --allow-dirty --no-verify --workspace --exclude xtask
-    mkdir -p "$place/packages/shop/src"
+    mkdir -p "$dir/packages/shop/src"
     # With the time of now: cargo takes what it built of earlier packages for these else.
-    for binary in "$packages"/*.crate; do tar -xmzf "$binary" -C "$place/packages"; done
-    packages_as_workspace "$place/packages"
-    (cd "$place/packages" && CARGO_TARGET_DIR=$LOGS/install CARGO_PROFILE_RELEASE_OPT_LEVEL=0 \
+    for package in "$packages"/*.crate; do tar -xmzf "$package" -C "$dir/packages"; done
+    packages_as_workspace "$dir/packages"
+    (cd "$dir/packages" && CARGO_TARGET_DIR=$LOGS/install CARGO_PROFILE_RELEASE_OPT_LEVEL=0 \
         cargo build --release --package quorate-cli --package shop)
-    cp "$LOGS"/install/release/{quorate,shop} "$place"
-    serves "$place/quorate" PUT /kv/tea
-    "$place/quorate" version --verbose | grep "as the package says$"
-    serves "$place/shop" POST /orders/1
-    rm -rf "$place"
+    cp "$LOGS"/install/release/{quorate,shop} "$dir"
+    check_serves "$dir/quorate" PUT /kv/tea
+    "$dir/quorate" version --verbose | grep "as the package says$"
+    check_serves "$dir/shop" POST /orders/1
+    rm -rf "$dir"
     executed 4 "ways to install tried"
 }
 
@@ -221,18 +221,18 @@ packages_as_workspace() {
         sed -n '/^\[profile/,$p' Cargo.toml
     } > "$1/Cargo.toml"
     cp Cargo.lock "$1"
-    block_of toml $page | sed 's/{ path = .* }/"*"/' > "$1/shop/Cargo.toml"
-    block_of rust $page > "$1/shop/src/main.rs"
+    first_code_block toml $page | sed 's/{ path = .* }/"*"/' > "$1/shop/Cargo.toml"
+    first_code_block rust $page > "$1/shop/src/main.rs"
 }
 
 # The first block of that language in a page.
-block_of() {
+first_code_block() {
     awk -v start="\`\`\`$1" '$0 == start && !seen {on = seen = 1; next} /^```/ {on = 0} on' "$2"
 }
 
 # Whether a program runs four replicas that take `tea` by this method at this path, and verifies it.
-serves() {
-    local home port=6900 dev said="" url
+check_serves() {
+    local home port=6900 dev output="" url
     url="http://127.0.0.1:$port$3"
     home=$(mktemp -d)
     export XDG_CONFIG_HOME="$home"
@@ -242,11 +242,11 @@ serves() {
         "$1" curl -X "$2" -d tea "$url" > /dev/null 2>&1 && break
         sleep 0.5
     done
-    said=$("$1" curl "$url") || cat "$home/dev.log"
+    output=$("$1" curl "$url") || cat "$home/dev.log"
     kill $dev
     wait $dev
     rm -rf "$home"
-    [ "$said" = tea ]
+    [ "$output" = tea ]
 }
 
 stage_tour() {
@@ -257,22 +257,22 @@ stage_tour() {
 # Clients in other languages: their own tests, and every command of their READMEs against a cluster;
 # and clients that know of nothing, behind a proxy.
 stage_clients() {
-    local here=examples/clients count
-    local readmes=("$here/python/README.md")
+    local dir=examples/clients count
+    local readmes=("$dir/python/README.md")
     if command -v curl > /dev/null; then
-        readmes+=("$here/unchanged/README.md")
+        readmes+=("$dir/unchanged/README.md")
     else
         echo "left out: unchanged clients, for curl is not installed"
     fi
-    python3 -m unittest discover "$here/python" 2>&1 | tee "$LOGS/clients.log"
+    python3 -m unittest discover "$dir/python" 2>&1 | tee "$LOGS/clients.log"
     count=$(sed -n 's/^Ran \([0-9]*\) tests.*/\1/p' "$LOGS/clients.log")
     if node -e 'process.exit(Number(parseInt(process.version.slice(1)) < 20))' 2> /dev/null; then
         node --test --test-reporter=tap crates/gateway/ui/*.test.mjs | tee "$LOGS/clients.log"
         count=$((count + $(sed -n 's/^# pass \([0-9]*\)$/\1/p' "$LOGS/clients.log")))
-        readmes+=("$here/javascript/README.md")
-        if node "$here/browser/check.mjs" --has-browser; then
-            readmes+=("$here/browser/README.md")
-            ! command -v curl > /dev/null || readmes+=("$here/unchanged/browser.md")
+        readmes+=("$dir/javascript/README.md")
+        if node "$dir/browser/check.mjs" --has-browser; then
+            readmes+=("$dir/browser/README.md")
+            ! command -v curl > /dev/null || readmes+=("$dir/unchanged/browser.md")
         else
             echo "left out: the pages, for which no Chromium is installed"
         fi
@@ -281,25 +281,25 @@ stage_clients() {
     fi
     python3 examples/check.py "$TARGET/debug/quorate" 7600 "${readmes[@]}" |
         tee "$LOGS/clients.log"
-    executed "$((count + $(done_of commands < "$LOGS/clients.log")))" \
+    executed "$((count + $(count_after commands < "$LOGS/clients.log")))" \
         "tests and commands of clients in other languages"
 }
 
 # Unchanged programs in other languages behind a quorum: every command of their READMEs.
 stage_services() {
-    local here=examples/services service
-    local readmes=("$here/python/README.md" "$here/flask/README.md" "$here/git/README.md")
+    local dir=examples/services service
+    local readmes=("$dir/python/README.md" "$dir/flask/README.md" "$dir/git/README.md")
     # Each with the command that it needs.
     for service in node:node express:npm go:go; do
         if command -v "${service#*:}" > /dev/null; then
-            readmes+=("$here/${service%:*}/README.md")
+            readmes+=("$dir/${service%:*}/README.md")
         else
             echo "left out: the service in ${service%:*}, for ${service#*:} is not installed"
         fi
     done
     python3 examples/check.py "$TARGET/debug/quorate" 8600 "${readmes[@]}" |
         tee "$LOGS/services.log"
-    executed "$(done_of commands < "$LOGS/services.log")" "commands of services in other languages"
+    executed "$(count_after commands < "$LOGS/services.log")" "commands of services in other languages"
 }
 
 has_postgres() {
@@ -329,7 +329,7 @@ stage_session() {
         QUORATE="$BUILT/debug/quorate" PYTHON="$tools/venv/bin/python" \
             NODE_MODULES="$tools/node_modules" examples/session/applications/check.sh
     fi
-    executed "$(passed "$LOGS/session-passed.log")" "tests of drivers, 3 shops, and hosts"
+    executed "$(count_passed "$LOGS/session-passed.log")" "tests of drivers, 3 shops, and hosts"
 }
 
 COMETBFT=$LOGS/comet/cometbft
@@ -349,7 +349,7 @@ stage_comet() {
     build_cometbft
     QUORATE_COMETBFT=$COMETBFT QUORATE_COMETBFT_TESTS=required \
         cargo test --locked --workspace --test it cometbft 2>&1 | tee "$LOGS/comet-passed.log"
-    executed "$(passed "$LOGS/comet-passed.log")" "tests with CometBFT"
+    executed "$(count_passed "$LOGS/comet-passed.log")" "tests with CometBFT"
 }
 
 # Real processes, in a sample of cells that touches every mode and every situation.
@@ -361,19 +361,19 @@ stage_situations() {
     # Below the ports that the tests of the other lane use.
     QUORATE_COMETBFT=$COMETBFT cargo xtask situations "${required[@]}" --port 9500 \
         --binary "$BUILT/release/quorate" | tee "$LOGS/situations-passed.log"
-    executed "$(done_of situations < "$LOGS/situations-passed.log")" "cells of the matrix passed"
+    executed "$(count_after situations < "$LOGS/situations-passed.log")" "cells of the matrix passed"
 }
 
 # The same seeds in two builds give the same runs; then many of them, which must violate nothing.
 # What campaigns find on other seeds, these do not hide: `cargo xtask campaign`.
 stage_swarm() {
     local swarm=(sim swarm --output json) first second
-    first=$("$TARGET/release/quorate" "${swarm[@]}" --seeds 30 | hash_of)
-    second=$("$TARGET/debug/quorate" "${swarm[@]}" --seeds 30 | hash_of)
+    first=$("$TARGET/release/quorate" "${swarm[@]}" --seeds 30 | swarm_hash)
+    second=$("$TARGET/debug/quorate" "${swarm[@]}" --seeds 30 | swarm_hash)
     echo "30 seeds: $first in one build, $second in another"
     [ -n "$first" ]
     [ "$first" = "$second" ]
-    seeds --first-seed 30 --seeds "${QUORATE_SWARM_SEEDS:-700}"
+    run_seeds --first-seed 30 --seeds "${QUORATE_SWARM_SEEDS:-700}"
 }
 
 # Replicas that run twice, disks that fail and lie, and copies of a service that answer as they like,
@@ -381,7 +381,7 @@ stage_swarm() {
 stage_twins() {
     local mix passed count=0
     for mix in twins disks copies; do
-        passed=$(seeds --mix $mix --seeds 250 | tee -a /dev/stderr | done_of executed)
+        passed=$(run_seeds --mix $mix --seeds 250 | tee -a /dev/stderr | count_after executed)
         count=$((count + passed))
     done
     executed $count "seeds with twins, with bad disks, or with bad copies"
@@ -391,8 +391,8 @@ stage_twins() {
 stage_engines() {
     local engine mix number passed count=0
     while read -r engine mix number; do
-        passed=$(seeds --engine "$engine" --mix "$mix" --seeds "$number" < /dev/null |
-            tee -a /dev/stderr | done_of executed)
+        passed=$(run_seeds --engine "$engine" --mix "$mix" --seeds "$number" < /dev/null |
+            tee -a /dev/stderr | count_after executed)
         count=$((count + passed))
     done << 'PLANS'
 dqpbft swarm 200
@@ -407,20 +407,20 @@ PLANS
 
 # Runs seeds, which must violate nothing, and says how many. It returns what went wrong by itself:
 # bash goes on behind an error where a command's output is taken.
-seeds() {
-    "$TARGET/release/quorate" sim swarm --output json "$@" 2> "$LOGS/seeds.said" |
+run_seeds() {
+    "$TARGET/release/quorate" sim swarm --output json "$@" 2> "$LOGS/seeds.stderr" |
         tee "$LOGS/seeds.json" | grep -v '"event":"progress"' ||
-        { cat "$LOGS/seeds.said"; return 1; }
-    cat "$LOGS/seeds.said"
-    if grep -q "^warning: no seed reached" "$LOGS/seeds.said"; then return 1; fi
+        { cat "$LOGS/seeds.stderr"; return 1; }
+    cat "$LOGS/seeds.stderr"
+    if grep -q "^warning: no seed reached" "$LOGS/seeds.stderr"; then return 1; fi
     executed "$(sed -n '/"event":"done"/s/.*"seeds":\([0-9]*\).*/\1/p' "$LOGS/seeds.json")" "seeds"
 }
 
 # The number behind a word, at the end of what a stage says.
-done_of() { sed -n "s/^$1: \([0-9]*\).*/\1/p" | tail -1; }
+count_after() { sed -n "s/^$1: \([0-9]*\).*/\1/p" | tail -1; }
 
 # What a swarm's last line says of all that happened.
-hash_of() { sed -n 's/.*"event":"done".*"hash":"\([0-9a-f]*\)".*/\1/p'; }
+swarm_hash() { sed -n 's/.*"event":"done".*"hash":"\([0-9a-f]*\)".*/\1/p'; }
 
 # One replica dies after each thing that it does, as a process and with its machine's power.
 stage_crashes() {
@@ -434,14 +434,14 @@ stage_crashes() {
 # The bugs that were made on purpose: the checks still notice them.
 stage_bugs() {
     cargo xtask bugs 2>&1 | tee "$LOGS/bugs-found.log"
-    executed "$(done_of bugs < "$LOGS/bugs-found.log")" "bugs made on purpose, and found"
+    executed "$(count_after bugs < "$LOGS/bugs-found.log")" "bugs made on purpose, and found"
 }
 
 stage_wasm() {
     local triple=wasm32-unknown-unknown
     rustup target list --installed | grep -x $triple || rustup target add $triple ||
         skipped "the target $triple cannot be installed"
-    CARGO_TARGET_DIR=$LOGS/check built build --locked --package quorate-proof --target $triple
+    CARGO_TARGET_DIR=$LOGS/check run_cargo build --locked --package quorate-proof --target $triple
     executed "$ARTIFACTS" "units built for wasm"
 }
 
@@ -474,8 +474,8 @@ stage_deploy() {
                 > "$units/$(basename "$unit")"
         done
         # What it ignores it only warns of.
-        systemd-analyze verify --man=no "$units"/*.{service,timer} 2>&1 | tee "$units/said"
-        [ ! -s "$units/said" ]
+        systemd-analyze verify --man=no "$units"/*.{service,timer} 2>&1 | tee "$units/output"
+        [ ! -s "$units/output" ]
         count=$((count + $(ls "$units"/*.service "$units"/*.timer | wc -l)))
     else
         echo "left out: the units, for there is no systemd-analyze here"
@@ -494,12 +494,12 @@ stage_deploy() {
 # One turn of each. Left out is what only measures, what the stages `tests`, `swarm` and `engines` do
 # too, and what tries every value of every byte: `cargo xtask slow` before a release.
 stage_slow() {
-    local without=()
+    local skip=()
     for name in cost_of is_measured a_hundred_writes a_thousand_seeds every_byte for_long storms; do
-        without+=(--without "$name")
+        skip+=(--without "$name")
     done
     [ ! -x "$COMETBFT" ] || export QUORATE_COMETBFT=$COMETBFT
-    QUORATE_KILL_SECONDS=1 QUORATE_SECOND_OPINIONS=required cargo xtask slow "${without[@]}" 2>&1 |
+    QUORATE_KILL_SECONDS=1 QUORATE_SECOND_OPINIONS=required cargo xtask slow "${skip[@]}" 2>&1 |
         tee "$LOGS/slow-passed.log"
     # Its own last line: those of the test binaries may share a line with cargo's.
     executed "$(sed -n 's/^slow: \([0-9]*\) passed$/\1/p' "$LOGS/slow-passed.log" | tail -1)" \
@@ -512,10 +512,10 @@ stage_fuzz() {
         skipped "cargo-fuzz cannot be installed"
     # A fixed seed: what CI finds, it finds for the change that it tries. Others: .ci/fuzz/smoke.
     local seconds=${QUORATE_FUZZ_SECONDS:-2} count=0 target
-    local how=(--fuzz-dir .ci/fuzz --codegen-units 16)
+    local options=(--fuzz-dir .ci/fuzz --codegen-units 16)
     for target in $(cargo +nightly fuzz list --fuzz-dir .ci/fuzz); do
-        echo "repeat: cargo +nightly fuzz run ${how[*]} $target -- -seed=1 -max_total_time=$seconds"
-        cargo +nightly fuzz run "${how[@]}" "$target" -- \
+        echo "repeat: cargo +nightly fuzz run ${options[*]} $target -- -seed=1 -max_total_time=$seconds"
+        cargo +nightly fuzz run "${options[@]}" "$target" -- \
             -seed=1 -max_total_time="$seconds" -verbosity=0
         count=$((count + 1))
     done

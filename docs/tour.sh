@@ -11,38 +11,38 @@ work=$(mktemp -d)
 export XDG_CONFIG_HOME=$work/config PATH="$work/bin:$PATH"
 mkdir -p "$work/bin" && ln -s "$binary" "$work/bin/quorate"
 
-dev= proxy= step= why=
+dev= proxy= step= reason=
 finish() {
   status=$?
   for process in $proxy $dev; do
     kill -TERM "$process" 2>/dev/null || true
     wait "$process" 2>/dev/null || true
   done
-  [ $status -eq 0 ] || explain
+  [ $status -eq 0 ] || report_failure
   rm -rf "$work"
 }
 # What the cluster and the last command said, and what was wrong with it.
-explain() {
+report_failure() {
   {
     for file in "$work"/{cluster/r?/replica.log,{dev,proxy}.{out,err},out,err}; do
       [ -s "$file" ] || continue
       echo "--- the end of ${file#"$work/"}"
       tail -n 10 "$file"
     done
-    echo "tour: failed${step:+ at: $step}${why:+: $why}"
+    echo "tour: failed${step:+ at: $step}${reason:+: $reason}"
   } >&2
 }
 trap finish EXIT
 
-fail() { why=$*; exit 1; }
+fail() { reason=$*; exit 1; }
 
-# known COMMAND: fails unless the page has this line.
-known() {
+# require_on_page COMMAND: fails unless the page has this line.
+require_on_page() {
   step=$1
   grep -qxF -- "$1" docs/tour.md || fail "docs/tour.md has no such line"
 }
-# placed COMMAND: a command of the page, with this run's ports and folders.
-placed() {
+# substitute COMMAND: a command of the page, with this run's ports and folders.
+substitute() {
   local command=$1
   command=${command//PID/${primary_pid:-}}
   command=${command//cluster\//$work/cluster/}
@@ -59,15 +59,15 @@ placed() {
 # step EXIT COMMAND: runs a command of the page, which must end with EXIT.
 step() {
   local expected=$1 command got=0
-  known "$2"
-  command=$(placed "$2")
+  require_on_page "$2"
+  command=$(substitute "$2")
   echo "\$ $command"
   bash -c "$command" >"$work/out" 2>"$work/err" || got=$?
   cat "$work/out" "$work/err" | cut -c1-200
   [ "$got" -eq "$expected" ] || fail "ended with $got, not $expected"
 }
-# says FILE PATTERN: what the step wrote to out or err has a line of this extended pattern.
-says() { grep -qE -- "$2" "$work/$1" || fail "$1 has no line like: $2"; }
+# expect FILE PATTERN: what the step wrote to out or err has a line of this extended pattern.
+expect() { grep -qE -- "$2" "$work/$1" || fail "$1 has no line like: $2"; }
 
 quorate dev --dir "$work/cluster" --port "$port" --output json >"$work/dev.out" 2>"$work/dev.err" &
 dev=$!
@@ -80,27 +80,27 @@ grep -q '"event":"ready"' "$work/dev.out" || fail "dev was not ready within 30 s
 
 verified='^verified: 3 of 4 replicas, entry [0-9]+, [0-9]+\.[0-9] ms \(development keys\)$'
 step 0 'quorate curl -X PUT -d hello http://127.0.0.1:7400/kv/greeting'
-says err '^verified: 3 of 4 replicas, entry 1, [0-9]+\.[0-9] ms \(development keys\)$'
+expect err '^verified: 3 of 4 replicas, entry 1, [0-9]+\.[0-9] ms \(development keys\)$'
 step 0 'quorate curl http://127.0.0.1:7401/kv/greeting'
-says out '^hello$'
-says err "$verified"
+expect out '^hello$'
+expect err "$verified"
 
 step 0 'quorate curl --save x http://127.0.0.1:7402/kv/greeting'
 step 0 'quorate verify --policy cluster/policy.txt --request x/request.http --response x/response.http'
-says out '^verified: 3 of 4 replicas, entry [0-9]+ \(development keys\)$'
+expect out '^verified: 3 of 4 replicas, entry [0-9]+ \(development keys\)$'
 step 0 'docs/verify.sh x cluster/policy.txt'
-says out 'verified'
+expect out 'verified'
 
 step 0 'quorate fault set r2 --corrupt-responses'
 step 0 'quorate curl http://127.0.0.1:7400/kv/greeting'
-says err "$verified"
+expect err "$verified"
 step 3 'quorate curl http://127.0.0.1:7402/kv/greeting'
-says err '^error\['
+expect err '^error\['
 [ ! -s "$work/out" ] || fail "an answer was shown that is not verified"
 step 0 'quorate status http://127.0.0.1:7400'
-says out '^DIVERGENT: +r2: '
+expect out '^DIVERGENT: +r2: '
 step 0 'quorate status --output json http://127.0.0.1:7400 | quorate verify --policy cluster/policy.txt --evidence -'
-says out '^convicted: r2 \(.*\) of wrong-result: '
+expect out '^convicted: r2 \(.*\) of wrong-result: '
 step 0 'quorate fault clear r2'
 
 primary=$(quorate status --output json "http://127.0.0.1:$port" | grep -oE '"primary":[0-9]+' | cut -d: -f2)
@@ -109,16 +109,16 @@ primary_pid=$(grep -oE '"pid":[0-9]+' <<<"$replica" | cut -d: -f2)
 step 0 'kill -9 PID'
 started=$SECONDS
 step 0 'quorate curl http://127.0.0.1:7401/kv/greeting'
-says err "$verified"
+expect err "$verified"
 [ $((SECONDS - started)) -le 10 ] || fail "no answer within 10 s of the primary's end"
 
 step 0 'quorate audit --policy cluster/policy.txt http://127.0.0.1:7401'
-says out '^audited: .* re-executed, all state roots equal'
+expect out '^audited: .* re-executed, all state roots equal'
 step 0 'quorate bench --target http://127.0.0.1:7401,http://127.0.0.1:7402 --connections 20 --duration 5s --verify'
-says out '^requests +[1-9][0-9]* .*failed 0$'
+expect out '^requests +[1-9][0-9]* .*failed 0$'
 
-known 'quorate proxy --policy cluster/policy.txt http://127.0.0.1:7400 http://127.0.0.1:7401'
-command=$(placed "$step")
+require_on_page 'quorate proxy --policy cluster/policy.txt http://127.0.0.1:7400 http://127.0.0.1:7401'
+command=$(substitute "$step")
 echo "\$ $command &"
 bash -c "exec $command" >"$work/proxy.out" 2>"$work/proxy.err" &
 proxy=$!
@@ -127,7 +127,7 @@ for _ in $(seq 100); do
   sleep 0.1
 done
 step 0 'curl http://127.0.0.1:8400/kv/greeting'
-says out '^hello$'
+expect out '^hello$'
 kill -TERM "$proxy" && wait "$proxy" && proxy= || fail "the proxy did not end well"
 
 kill -TERM "$dev" && wait "$dev" && dev= || fail "dev did not end well"

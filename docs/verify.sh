@@ -43,18 +43,18 @@ message() { local line n v off=0 ended=''; start=''
     v=${BASH_REMATCH[2]}; F[$n]=${F[$n]+${F[$n]}$nl}${v%"${v##*[! $tab]}"} C[$n]=$((${C[$n]-0} + 1))
   done <"$2" || die "no file $2"; clean '\t\r\n -~\200-\377' header < <(head -c "$off" "$2"); tail -c +$((off + 1)) "$2" >"$T/$1"
   [[ $ended && ! ${C[$1:transfer-encoding]-}${C[$1:content-encoding]-} ]] || die "no end, or a coding"; }
-field() { ((${C[$1]-0} < 2)) || die "repeated: $1"; v=${F[$1]-}; ((${C[$1]-0})); }
-sized() { field "$1:content-length" || v=0; num "$v"; (($(wc -c <"$T/$1") == v)) || die "Content-Length"; }
+header() { ((${C[$1]-0} < 2)) || die "repeated: $1"; v=${F[$1]-}; ((${C[$1]-0})); }
+sized() { header "$1:content-length" || v=0; num "$v"; (($(wc -c <"$T/$1") == v)) || die "Content-Length"; }
 message q "$1/request.http"; re="^($token) (/[!\"\$-~]*) HTTP/1\\.1\$"; [[ $start =~ $re ]] || die "$start"
 method=${BASH_REMATCH[1]} v=${BASH_REMATCH[2]}; path=${v%%\?*}; query=${v#"$path"}; query=${query:-?}
-field q:host || die "no Host"; sized q; message a "$1/response.http"
+header q:host || die "no Host"; sized q; message a "$1/response.http"
 [[ ${C[a:quorate-index]-} ]] || die "a refusal, or a front end's word, which nothing proves: $start $(head -c 300 "$T/a" | tr -cd ' -~')"
 [[ $start =~ ^HTTP/1\.1\ ([2-5][0-9][0-9])\  ]] || die "status: $start"; status=${BASH_REMATCH[1]}
-if [[ $method != HEAD && $status != [23]04 ]]; then sized a; elif field a:content-length; [[ -s $T/a ]]; then die content; fi
+if [[ $method != HEAD && $status != [23]04 ]]; then sized a; elif header a:content-length; [[ -s $T/a ]]; then die content; fi
 # What is covered, and the exchange.
 q=(content-type accept accept-language authorization cookie if-match if-none-match idempotency-key)
 a=(content-type etag location cache-control set-cookie quorate-covers) rest='' late='' base='' ids=''
-! field a:quorate-covers || rest="$v, "; while [[ $rest ]]; do n=${rest%%, *} rest=${rest#*, }
+! header a:quorate-covers || rest="$v, "; while [[ $rest ]]; do n=${rest%%, *} rest=${rest#*, }
   [[ $n =~ ^($lower)(\;req)?$ && $n != quorate-* && $n != content-digest?(;req) ]] || die "quorate-covers: $n"
   if [[ $n != *\;req ]]; then [[ " ${a[*]} " != *" $n "* ]] || die "covers: $n"; a+=("$n") late=1
   else n=${n%;req}; [[ ! $late && " ${q[*]} " != *" $n "* ]] || die "covers: $n"; q+=("$n"); fi; done
@@ -62,17 +62,17 @@ a=(content-type etag location cache-control set-cookie quorate-covers) rest='' l
 ascii() { [[ $1 != *[!$tab\ -~]* ]] || die "not ASCII: $1"; }
 line() { ascii "$3"; base+="\"$1\"$2: $3$nl" ids+=" \"$1\"$2"; }
 for n in "@method $method" "@authority ${origin%%/*}" "@path $path" "@query $query"; do line "${n%% *}" ';req' "${n#* }"; done
-for n in "${q[@]}"; do ! field "q:$n" || line "$n" ';req' "$v"; done
+for n in "${q[@]}"; do ! header "q:$n" || line "$n" ';req' "$v"; done
 d="sha-256=:$(sha <"$T/q"):"; [[ ! ${C[q:content-digest]-} || $(tr , '\n' <<<"${F[q:content-digest]}" | sed -n 's/^[ \t]*\(sha-256=.*[^ \t]\)[ \t]*$/\1/p' | sort -u) == "$d" ]] || die "the request's Content-Digest"
 line content-digest ';req' "$d"; line @status '' "$status"; for n in "${a[@]}"; do c=''
-  [[ $n == set-cookie ]] || { ! field "a:$n" || line "$n" '' "$v"; continue; }; [[ ${C[a:$n]-} ]] || continue
+  [[ $n == set-cookie ]] || { ! header "a:$n" || line "$n" '' "$v"; continue; }; [[ ${C[a:$n]-} ]] || continue
   while IFS= read -r v; do ascii "$v"; c+=", :$(printf %s "$v" | base64 -w0):"; done <<<"${F[a:$n]}"
   line "$n" ';bs' "${c#, }"; done
-d="sha-256=:$(sha <"$T/a"):"; field a:content-digest && [[ $v == "$d" ]] || die "the response's Content-Digest"; line content-digest '' "$d"; base+="\"@signature-params\": (${ids# });tag=\"quorate-exchange/1\""
+d="sha-256=:$(sha <"$T/a"):"; header a:content-digest && [[ $v == "$d" ]] || die "the response's Content-Digest"; line content-digest '' "$d"; base+="\"@signature-params\": (${ids# });tag=\"quorate-exchange/1\""
 # The entry, from Quorate's own fields, and the proof.
-own() { field "a:quorate-$1" && [[ $v =~ ^$2$ ]] || die "quorate-$1"; O[$1]=${BASH_REMATCH[1]}; $3 "${O[$1]}"; }
-own index '(.*)' num; own epoch '(.*)' num; own time '(.*)' num; own state "sha-256=:($b32):" :; own salt ":($b16):" :
-own proof ":($b+=*):" b64; base64 -d <<<"${O[proof]}" >"$T/proof"
+fact() { header "a:quorate-$1" && [[ $v =~ ^$2$ ]] || die "quorate-$1"; O[$1]=${BASH_REMATCH[1]}; $3 "${O[$1]}"; }
+fact index '(.*)' num; fact epoch '(.*)' num; fact time '(.*)' num; fact state "sha-256=:($b32):" :; fact salt ":($b16):" :
+fact proof ":($b+=*):" b64; base64 -d <<<"${O[proof]}" >"$T/proof"
 x=$({ base64 -d <<<"${O[salt]}"; printf %s "$base"; } | sha) index=${O[index]}
 root=$(printf '\0quorate-exchange/1\nindex %s\nepoch %s\ntime %s\nstate sha-256=:%s:\nexchange sha-256=:%s:\n' \
   "$index" "${O[epoch]}" "${O[time]}" "${O[state]}" "$x" | sha); clean '\n -~\200-\377' proof <"$T/proof"
@@ -95,6 +95,6 @@ for line in "${P[@]:i+5}"; do [[ $line =~ ^$dash([!-*,-~]+)\ ($b+=*)$ ]] || die 
     -keyform DER -inkey "$T/key" -in "$T/msg" -sigfile "$T/sig" >/dev/null 2>&1 || die "wrong: $line"; signed[$id]=1; done
 [[ $logged ]] || die "no log of the policy signed"; read -r k m <<<"$quorum"; got=0 all=0
 for n in $m; do ((++all)); [[ ! ${signed["${W["$n"]}"]-} ]] || ((++got)); done; ((got >= k)) || die "$got of $all: no quorum"
-fresh=', not fresh' dev=; re='^([]!#-[^-~]+|"([]!#-[^-~ ]|\\["\])*")$'; ! field q:idempotency-key || [[ ! $v =~ $re ]] || fresh=
+fresh=', not fresh' dev=; re='^([]!#-[^-~]+|"([]!#-[^-~ ]|\\["\])*")$'; ! header q:idempotency-key || [[ ! $v =~ $re ]] || fresh=
 [[ ${origin%%/*} != *.localhost?(:*([0-9])) ]] || dev=' (development keys)'
 echo "verified$fresh: $got of $all replicas, entry $index$dev"

@@ -16,26 +16,26 @@ import sys
 import tempfile
 import time
 
-CODES = {"not verified": 3, "refused": 1}  # how a command ends that prints this at last
-CLUSTER = ("quorate dev --dir cluster &", ["ready: 4 replicas of kv under pbft"])
-SOON = 120  # seconds
-ABOUT_A_JOB = re.compile(r"\[[0-9]+\][-+ ]+(Terminated|Killed|Done|Exit)\b")  # the shell's word
+EXIT_CODES = {"not verified": 3, "refused": 1}  # how a command ends that prints this at last
+DEFAULT_CLUSTER = ("quorate dev --dir cluster &", ["ready: 4 replicas of kv under pbft"])
+TIMEOUT_S = 120  # seconds
+JOB_NOTICE = re.compile(r"\[[0-9]+\][-+ ]+(Terminated|Killed|Done|Exit)\b")  # the shell's word
 
 
-def commands(readme):
+def parse_commands(readme):
     """The commands of a README, each with the lines below it."""
-    found, fenced = [], False
+    commands, fenced = [], False
     for line in readme.read_text().splitlines():
         if line.startswith("```"):
             fenced = not fenced
         elif fenced and line.startswith("$ "):
-            found.append((line[2:], []))
-        elif fenced and found:
-            found[-1][1].append(line)
-    return found
+            commands.append((line[2:], []))
+        elif fenced and commands:
+            commands[-1][1].append(line)
+    return commands
 
 
-def same(line):
+def normalize(line):
     """A line without what differs from run to run."""
     return re.sub(r"[0-9.]+ ms\b", "N ms", re.sub(r"(entry|slot) [0-9]+", r"\1 N", line))
 
@@ -46,13 +46,13 @@ class Shell:
     def __init__(self, binary, port, folder):
         self.folder = pathlib.Path(folder)
         self.count = 0
-        fault = f"--url http://127.0.0.1:{port + 100}"
+        fault_url = f"--url http://127.0.0.1:{port + 100}"
         # Ports stand in READMEs with a digit, `$i` or `{i}` at the end.
-        self.places = {
+        self.replacements = {
             "cluster/": f"{folder}/cluster/",
             "--dir cluster": f"--dir {folder}/cluster --port {port}",
-            "quorate fault set": f"quorate fault set {fault}",
-            "quorate fault clear": f"quorate fault clear {fault}",
+            "quorate fault set": f"quorate fault set {fault_url}",
+            "quorate fault clear": f"quorate fault clear {fault_url}",
             **{f":{740 + 10 * i}": f":{port // 10 + 10 * i}" for i in range(2)},
             **{f"{before}900": f"{before}{port // 10 + 30}" for before in (":", "PORT=", "--port ")},
             ":8400": f":{port + 310}",
@@ -61,81 +61,82 @@ class Shell:
             "venv/": f"{folder}/venv/",
             "repositories/": f"{folder}/repositories/",
         }
-        search = f"{pathlib.Path(binary).parent}:{os.environ['PATH']}"
+        search_path = f"{pathlib.Path(binary).parent}:{os.environ['PATH']}"
         self.bash = subprocess.Popen(
             ["bash", "--noprofile", "--norc"],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
-            env={**os.environ, "XDG_CONFIG_HOME": folder, "PATH": search},
+            env={**os.environ, "XDG_CONFIG_HOME": folder, "PATH": search_path},
             text=True,
         )
-        self.tell("set -m")  # so that each job is a group of processes, which ends as a whole
+        self.send("set -m")  # so that each job is a group of processes, which ends as a whole
 
-    def tell(self, command):
+    def send(self, command):
         print(command, file=self.bash.stdin, flush=True)
 
-    def place(self, text):
-        written = "|".join(map(re.escape, self.places))
-        return re.sub(written, lambda found: self.places[found[0]], text)
+    def substitute(self, text):
+        pattern = "|".join(map(re.escape, self.replacements))
+        return re.sub(pattern, lambda match: self.replacements[match[0]], text)
 
     def run(self, command, expected):
         """Runs it; what it said, and how it ended."""
         self.count += 1
         out, err = (self.folder / f"{self.count}.{name}" for name in ("out", "err"))
-        self.tell(f"{{ {self.place(command)}\n}} < /dev/null > {out} 2> {err}; echo $?")
-        until = time.monotonic() + SOON
-        readable, _, _ = select.select([self.bash.stdout], [], [], SOON)
+        self.send(f"{{ {self.substitute(command)}\n}} < /dev/null > {out} 2> {err}; echo $?")
+        deadline = time.monotonic() + TIMEOUT_S
+        readable, _, _ = select.select([self.bash.stdout], [], [], TIMEOUT_S)
         if not readable:
-            sys.exit(f"not done within {SOON} s: {command}")
+            sys.exit(f"not done within {TIMEOUT_S} s: {command}")
         code = int(self.bash.stdout.readline())
         while True:
-            said = [*out.read_text().splitlines(), *err.read_text().splitlines()]
-            said = [line for line in said if not ABOUT_A_JOB.match(line)]
-            if not goes_on(command) or not missing(said, expected) or time.monotonic() > until:
-                return said, code
+            output = [*out.read_text().splitlines(), *err.read_text().splitlines()]
+            output = [line for line in output if not JOB_NOTICE.match(line)]
+            is_waiting = is_background(command) and missing_lines(output, expected)
+            if not is_waiting or time.monotonic() > deadline:
+                return output, code
             time.sleep(0.05)
 
     def close(self):
-        self.tell("for job in $(jobs -p); do kill -- -$job; done 2> /dev/null; wait; exit")
+        self.send("for job in $(jobs -p); do kill -- -$job; done 2> /dev/null; wait; exit")
         try:
             self.bash.wait(timeout=30)
         finally:
             self.bash.kill()
 
 
-def goes_on(command):
+def is_background(command):
     return re.search(r"&($| done$)", command) is not None
 
 
-def missing(said, expected):
-    return {same(line) for line in expected} - {same(line) for line in said}
+def missing_lines(output, expected):
+    return {normalize(line) for line in expected} - {normalize(line) for line in output}
 
 
 def check(readme, shell):
-    found = commands(readme)
-    if not found:
+    commands = parse_commands(readme)
+    if not commands:
         sys.exit(f"{readme} has no command")
-    if not any(command.startswith("quorate dev ") for command, _ in found):
-        found.insert(0, CLUSTER)
-    for command, expected in found:
+    if not any(command.startswith("quorate dev ") for command, _ in commands):
+        commands.insert(0, DEFAULT_CLUSTER)
+    for command, expected in commands:
         print(f"$ {command}", flush=True)
-        expected = [shell.place(line) for line in expected]
-        said, code = shell.run(command, expected)
-        print("\n".join(said), flush=True)
-        if goes_on(command):
-            right = not missing(said, expected)
+        expected = [shell.substitute(line) for line in expected]
+        output, code = shell.run(command, expected)
+        print("\n".join(output), flush=True)
+        if is_background(command):
+            matches = not missing_lines(output, expected)
         else:
-            right = [same(line) for line in said] == [same(line) for line in expected]
-        if not right:
+            matches = list(map(normalize, output)) == list(map(normalize, expected))
+        if not matches:
             sys.exit(f"{readme}: expected {expected}")
         last = expected[-1] if expected else ""
-        right = next((code for words, code in CODES.items() if last.startswith(words)), 0)
-        if code != right:
-            sys.exit(f"{readme}: the command ended with {code}, not {right}")
-    return len(commands(readme))
+        wanted = next((code for prefix, code in EXIT_CODES.items() if last.startswith(prefix)), 0)
+        if code != wanted:
+            sys.exit(f"{readme}: the command ended with {code}, not {wanted}")
+    return len(parse_commands(readme))
 
 
-def in_a_shell(readme, binary, port):
+def check_in_shell(readme, binary, port):
     with tempfile.TemporaryDirectory() as folder:
         shell = Shell(binary, port, folder)
         try:
@@ -148,7 +149,7 @@ def main():
     binary, port, *readmes = sys.argv[1:]
     binary = os.path.abspath(binary)
     os.chdir(pathlib.Path(__file__).resolve().parents[1])
-    count = sum(in_a_shell(pathlib.Path(readme), binary, int(port)) for readme in readmes)
+    count = sum(check_in_shell(pathlib.Path(readme), binary, int(port)) for readme in readmes)
     print(f"commands: {count}")
 
 

@@ -13,20 +13,20 @@ pids=
 trap 'for pid in $pids; do kill "$pid" 2>/dev/null || true; done; wait; rm -rf "$work"' EXIT
 trap 'exit 1' INT TERM
 
-say() { printf '\n== %s\n' "$*"; }
+heading() { printf '\n== %s\n' "$*"; }
 fail() { printf 'organisations.sh: %s\n' "$*" >&2; tail -n 5 "$work"/*/log >&2 || true; exit 1; }
 
 # Tries a command until it succeeds, for a minute.
-patiently() {
+retry() {
     tries=0
-    until "$@" >"$work/tried" 2>&1; do
+    until "$@" >"$work/attempt.log" 2>&1; do
         tries=$((tries + 1))
-        [ "$tries" -lt 120 ] || { cat "$work/tried" >&2; fail "in vain: $*"; }
+        [ "$tries" -lt 120 ] || { cat "$work/attempt.log" >&2; fail "in vain: $*"; }
         sleep 0.5
     done
 }
 
-say "each makes its keys, and a public file for the others"
+heading "each makes its keys, and a public file for the others"
 i=0
 for org in a b c d; do
     mkdir "$work/$org"
@@ -38,14 +38,14 @@ for org in a b c d; do
     for other in a b c d; do cp "$work/$other/replica/member.toml" "$work/$org/$other.toml"; done
 done
 
-say "each runs the same command in its own folder, and they compare the fingerprint"
+heading "each runs the same command in its own folder, and they compare the fingerprint"
 set_up() {
     (cd "$work/$1" && "$quorate" init --name shop.example --dir replica \
         --member a.toml --member b.toml --member c.toml --member d.toml)
 }
 for org in a b c d; do
-    set_up "$org" | tee "$work/$org/said"
-    grep '^fingerprint' "$work/$org/said" >"$work/$org/fingerprint"
+    set_up "$org" | tee "$work/$org/init.out"
+    grep '^fingerprint' "$work/$org/init.out" >"$work/$org/fingerprint"
     cmp "$work/a/fingerprint" "$work/$org/fingerprint" || fail "another fingerprint at $org"
 done
 
@@ -62,29 +62,29 @@ request() {
 }
 is_ready() { "$quorate" status --output json "$(gateway "$1")" | grep -Eq '"ready": ?true'; }
 
-say "the first start needs all four; until then the others say who is missing"
+heading "the first start needs all four; until then the others say who is missing"
 for org in a b c; do start "$org"; done
-patiently grep -q 'missing: r3 (org-d.example/r0 at ' "$work/a/log"
+retry grep -q 'missing: r3 (org-d.example/r0 at ' "$work/a/log"
 start d
-for org in a b c d; do patiently is_ready "$org"; done
+for org in a b c d; do retry is_ready "$org"; done
 
-say "an order, at a; a replica is killed, started again, and knows it"
-patiently request a -X PUT -d 'two coffees'
+heading "an order, at a; a replica is killed, started again, and knows it"
+retry request a -X PUT -d 'two coffees'
 kill -9 "$pid_b"
 request c
 start b
-patiently is_ready b
+retry is_ready b
 
-say "d loses its disk, all but the keys, and runs the same command again"
+heading "d loses its disk, all but the keys, and runs the same command again"
 kill "$pid_d"
 wait "$pid_d" || true
 rm -r "$work/d/replica/data" "$work/d/replica/quorate.toml" "$work/d/replica/policy.txt"
 set_up d | grep '^fingerprint' | cmp - "$work/a/fingerprint" || fail "another fingerprint after the loss"
 start d
-patiently grep -q 'disk-lost' "$work/d/log"
-patiently is_ready d
+retry grep -q 'disk-lost' "$work/d/log"
+retry is_ready d
 
-say "its answer is verified, and once more offline, as anybody could"
+heading "its answer is verified, and once more offline, as anybody could"
 request d --save "$work/saved" | grep -q 'two coffees' || fail "d does not know the order"
 "$quorate" verify --policy "$work/b/replica/policy.txt" \
     --request "$work/saved/request.http" --response "$work/saved/response.http"

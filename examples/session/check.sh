@@ -23,14 +23,14 @@ createdb -h 127.0.0.1 -p 8290 -U shop shop
 sql() { psql -q -At -h 127.0.0.1 -p 8290 -U shop shop "$@"; }
 sql -f "$here/schema.sql"
 
-# ask METHOD PATH CONTENT: with the cookies of this client.
-ask() {
+# request METHOD PATH CONTENT: with the cookies of this client.
+request() {
     curl -sS -m 60 -X "$1" -b "$dir/cookies" -c "$dir/cookies" -H 'Content-Type: application/json' \
         ${3:+-d "$3"} "http://127.0.0.1:8200$2"
 }
 
-# said NAME PATTERN: waits for such a line of the shop's output.
-said() {
+# wait_for_line NAME PATTERN: waits for such a line of the shop's output.
+wait_for_line() {
     for _ in $(seq 600); do
         if grep -q "$2" "$dir/$1.log"; then break; fi
         sleep 0.1
@@ -38,22 +38,22 @@ said() {
     grep -m1 "$2" "$dir/$1.log" | sed "s/^/$1: right, and /"
 }
 
-# kill_below PID NAME: kills those of a process and its descendants that work in such a folder.
-kill_below() {
+# kill_in_folder PID NAME: kills those of a process and its descendants that work in such a folder.
+kill_in_folder() {
     local child children
     children=$(grep -ls "^PPid:.$1\$" /proc/[0-9]*/status | cut -d/ -f3) || true
     if [[ $(readlink "/proc/$1/cwd") == */"$2" ]]; then kill -9 "$1" 2> /dev/null || true; fi
-    for child in $children; do kill_below "$child" "$2"; done
+    for child in $children; do kill_in_folder "$child" "$2"; done
 }
 
 # check NAME FILE LIE COMMAND: instance 2 runs the file with this change.
 check() {
-    local name=$1 file=$2 lie=$3 run=$4
+    local name=$1 file=$2 patch=$3 run=$4
     for i in 0 1 2; do
         mkdir -p "$dir/$name/$i" && cp "$here/$file" "$dir/$name/$i"
         [ ! -d "${NODE_MODULES:-}" ] || ln -sfn "$NODE_MODULES" "$dir/$name/$i/node_modules"
     done
-    sed -i "$lie" "$dir/$name/2/$file"
+    sed -i "$patch" "$dir/$name/2/$file"
     ! cmp -s "$here/$file" "$dir/$name/2/$file" || { echo "$name: the lie changed nothing" && exit 1; }
     "$quorate" dev --session --run "cd {i} && $run" --files "$dir/$name" --port 8200 \
         --database postgres://shop@127.0.0.1:8290/shop > "$dir/$name.log" 2>&1 &
@@ -63,19 +63,19 @@ check() {
         sleep 0.2
     done
     # One fault at a time: three instances survive no more.
-    kill_below "${pids[-1]}" 0
-    [ "$(ask GET /items | grep -o '"price"' | wc -l)" = 50 ]
-    said "$name" "^r0's instance ended"
-    said "$name" "^r0's instance runs again" > /dev/null
+    kill_in_folder "${pids[-1]}" 0
+    [ "$(request GET /items | grep -o '"price"' | wc -l)" = 50 ]
+    wait_for_line "$name" "^r0's instance ended"
+    wait_for_line "$name" "^r0's instance runs again" > /dev/null
     rm -f "$dir/cookies"
-    ask POST /session "{\"customer\": \"$name\"}" > /dev/null
-    [ "$(ask GET /items | grep -o '"price"' | wc -l)" = 50 ]
-    ask POST /cart '{"item": 7, "quantity": 2}' > /dev/null
-    answer=$(ask POST /orders '{}')
-    [[ $answer == *'"total"'*140* ]] || { echo "$name: $answer" && cat "$dir/$name.log" && exit 1; }
+    request POST /session "{\"customer\": \"$name\"}" > /dev/null
+    [ "$(request GET /items | grep -o '"price"' | wc -l)" = 50 ]
+    request POST /cart '{"item": 7, "quantity": 2}' > /dev/null
+    response=$(request POST /orders '{}')
+    [[ $response == *'"total"'*140* ]] || { echo "$name: $response" && cat "$dir/$name.log" && exit 1; }
     rows=$(sql -c "SELECT string_agg(total::text, ' ') FROM orders WHERE customer = '$name'")
     [ "$rows" = 140 ] || { echo "$name: the database holds $rows" && exit 1; }
-    said "$name" '^r2 differs'
+    wait_for_line "$name" '^r2 differs'
     kill "${pids[-1]}" && wait "${pids[-1]}" || true
     unset 'pids[-1]'
 }

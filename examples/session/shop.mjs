@@ -44,8 +44,8 @@ app.post("/orders", async ({ session }, response) => {
       const take = "UPDATE items SET stock = stock - $1 WHERE id = $2 RETURNING price";
       total += (await client.query(take, [quantity, item])).rows[0].price * quantity;
     }
-    const place = "INSERT INTO orders (customer, total) VALUES ($1, $2) RETURNING id, total";
-    const placed = (await client.query(place, [session.customer, total])).rows[0];
+    const insert = "INSERT INTO orders (customer, total) VALUES ($1, $2) RETURNING id, total";
+    const placed = (await client.query(insert, [session.customer, total])).rows[0];
     for (const [item, quantity] of Object.entries(session.cart)) {
       const ship = 'INSERT INTO shipments ("order", item, quantity) VALUES ($1, $2, $3)';
       await client.query(ship, [placed.id, item, quantity]);

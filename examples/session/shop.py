@@ -28,8 +28,8 @@ def items():
 
 @app.post("/cart")
 def add():
-    wanted = request.get_json()
-    session["cart"] = {**session["cart"], str(wanted["item"]): wanted["quantity"]}
+    body = request.get_json()
+    session["cart"] = {**session["cart"], str(body["item"]): body["quantity"]}
     return jsonify(session["cart"])
 
 
@@ -48,8 +48,8 @@ def order():
             price = connection.execute(take, (quantity, int(item))).fetchone()["price"]
             total += price * quantity
             shipped.append((int(item), quantity))
-        place = "INSERT INTO orders (customer, total) VALUES (%s, %s) RETURNING id, total"
-        placed = connection.execute(place, (session["customer"], total)).fetchone()
+        insert = "INSERT INTO orders (customer, total) VALUES (%s, %s) RETURNING id, total"
+        placed = connection.execute(insert, (session["customer"], total)).fetchone()
         for item, quantity in shipped:
             ship = 'INSERT INTO shipments ("order", item, quantity) VALUES (%s, %s, %s)'
             connection.execute(ship, (placed["id"], item, quantity))

@@ -68,9 +68,9 @@ def items(request):
 
 def cart(request):
     if request.method == "POST":
-        wanted = json.loads(request.body)
-        known = request.session["cart"]
-        request.session["cart"] = {**known, str(wanted["item"]): wanted["quantity"]}
+        body = json.loads(request.body)
+        current = request.session["cart"]
+        request.session["cart"] = {**current, str(body["item"]): body["quantity"]}
     return JsonResponse(request.session["cart"])
 
 

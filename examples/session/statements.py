@@ -30,7 +30,7 @@ def sample(connections: list[pq.abc.PGconn], name: str) -> float:
         check(connection.exec_(request))
     waiting = {connection.socket: connection for connection in connections}
     answered = []
-    began = time.perf_counter()
+    start = time.perf_counter()
     for connection in connections:
         connection.send_query_prepared(name.encode(), [b"7"])
     while waiting:
@@ -39,7 +39,7 @@ def sample(connections: list[pq.abc.PGconn], name: str) -> float:
             while result := connection.get_result():
                 check(result)
             answered.append(time.perf_counter())
-    return (answered[len(connections) // 2] - began) * 1000
+    return (answered[len(connections) // 2] - start) * 1000
 
 
 def main() -> None:

@@ -11,28 +11,28 @@ fn owner() -> Owner {
 }
 
 /// Damages the files by what `bytes` say: an odd first byte makes the rest the whole content of
-/// one file, an even one is followed by edits of five bytes (file, place, how, value).
+/// one file, an even one is followed by edits of five bytes (file, offset, kind, value).
 fn damage(disk: &MemoryDisk, bytes: &[u8]) -> bool {
-    let Some((&how, rest)) = bytes.split_first() else { return false };
+    let Some((&kind, rest)) = bytes.split_first() else { return false };
     let files: Vec<String> = disk.list().expect("no faults").into_iter().map(|f| f.0).collect();
-    if how & 1 == 1 {
-        let file = &files[usize::from(how >> 1) % files.len()];
+    if kind & 1 == 1 {
+        let file = &files[usize::from(kind >> 1) % files.len()];
         disk.place(file, rest);
         return true;
     }
     for edit in rest.chunks_exact(5) {
-        let &[file, high, low, how, value] = edit else { continue };
+        let &[file, high, low, kind, value] = edit else { continue };
         let file = &files[usize::from(file) % files.len()];
-        let mut content = disk.bytes(file).expect("listed");
-        let place = usize::from(u16::from_be_bytes([high, low])) % (content.len() + 1);
-        match how % 4 {
-            0 => content.truncate(place),
-            1 => content.insert(place, value),
-            _ if place == content.len() => content.push(value),
-            2 => content[place] = value,
-            _ => drop(content.remove(place)),
+        let mut data = disk.bytes(file).expect("listed");
+        let offset = usize::from(u16::from_be_bytes([high, low])) % (data.len() + 1);
+        match kind % 4 {
+            0 => data.truncate(offset),
+            1 => data.insert(offset, value),
+            _ if offset == data.len() => data.push(value),
+            2 => data[offset] = value,
+            _ => drop(data.remove(offset)),
         }
-        disk.place(file, content);
+        disk.place(file, data);
     }
     false
 }
@@ -52,7 +52,7 @@ pub fn wal(bytes: &[u8]) {
     let disk = MemoryDisk::new();
     let mut log = Wal::create(disk.clone(), owner()).expect("a new disk");
     for (n, (slot, payload)) in records().iter().enumerate() {
-        log.append(*slot, payload).expect("room");
+        log.append(*slot, payload).expect("the disk has space");
         if n % 4 == 3 {
             log.sync().expect("no faults");
         }
@@ -97,7 +97,7 @@ pub fn log(bytes: &[u8]) {
     let disk = MemoryDisk::new();
     let mut log = Log::open(disk.clone(), owner()).expect("a new disk").log;
     for (n, item) in items().iter().enumerate() {
-        log.append(std::slice::from_ref(item)).expect("room");
+        log.append(std::slice::from_ref(item)).expect("the disk has space");
         if n == 6 {
             log.sync().expect("no faults");
         }
@@ -125,16 +125,16 @@ pub fn snapshot(bytes: &[u8]) {
     let disk = MemoryDisk::new();
     let mut snapshots = Snapshots::new(disk.clone(), owner());
     let chunk = |n: usize| vec![u8::try_from(n).unwrap_or(0); n * 17];
-    snapshots.save(Slot(3), b"older", (0..2).map(chunk)).expect("room");
-    snapshots.save(Slot(9), b"manifest", (0..5).map(chunk)).expect("room");
+    snapshots.save(Slot(3), b"older", (0..2).map(chunk)).expect("the disk has space");
+    snapshots.save(Slot(9), b"manifest", (0..5).map(chunk)).expect("the disk has space");
     let forged = damage(&disk, bytes);
     let Ok(loaded) = Snapshots::new(disk, owner()).newest() else { return };
     let Some(found) = loaded.snapshot else { return };
     for n in 0..found.chunks() {
-        if let Ok(Some(content)) = found.chunk(n)
+        if let Ok(Some(data)) = found.chunk(n)
             && !forged
         {
-            assert_eq!(content, chunk(n), "not what was saved as {n}");
+            assert_eq!(data, chunk(n), "not what was saved as {n}");
         }
     }
     if !forged {

@@ -19,7 +19,7 @@ assert.ok(browser, "no Chromium is installed; QUORATE_CHROMIUM may name one");
 const policy = readFileSync(policyFile, "utf8");
 
 /** The operations listener, or the gateway, of another replica. */
-const neighbour = (url, replica) => {
+const urlOfReplica = (url, replica) => {
   const { protocol, hostname, port } = new URL(url);
   return `${protocol}//${hostname}:${Number(port) + replica}`;
 };
@@ -27,13 +27,13 @@ const neighbour = (url, replica) => {
 /** Serves the repository's files to this machine. */
 async function serveFiles() {
   const root = fileURLToPath(new URL("../../../", import.meta.url));
-  const kinds = { html: "text/html", css: "text/css", mjs: "text/javascript" };
+  const types = { html: "text/html", css: "text/css", mjs: "text/javascript" };
   const server = createServer((request, response) => {
     const { pathname } = new URL(request.url, "http://localhost");
     const path = pathname.endsWith("/") ? `${pathname}index.html` : pathname;
-    const kind = kinds[path.split(".").at(-1)];
-    if (kind === undefined) return response.writeHead(404).end();
-    return response.writeHead(200, { "content-type": kind }).end(readFileSync(join(root, path)));
+    const type = types[path.split(".").at(-1)];
+    if (type === undefined) return response.writeHead(404).end();
+    return response.writeHead(200, { "content-type": type }).end(readFileSync(join(root, path)));
   });
   await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve));
   return server;
@@ -41,39 +41,39 @@ async function serveFiles() {
 
 /** Fills a form and sends it; the first line of the verdict. */
 async function submit(page, form, values) {
-  const place = `document.getElementById(${JSON.stringify(form)})`;
-  await page.run(`${place}.querySelector("output").replaceChildren()`);
+  const selector = `document.getElementById(${JSON.stringify(form)})`;
+  await page.run(`${selector}.querySelector("output").replaceChildren()`);
   for (const [name, value] of Object.entries(values)) {
-    const field = `${place}.elements.namedItem(${JSON.stringify(name)})`;
-    await page.run(`${field}.value = ${JSON.stringify(value)}`);
-    await page.run(`${field}.dispatchEvent(new Event("input"))`);
+    const input = `${selector}.elements.namedItem(${JSON.stringify(name)})`;
+    await page.run(`${input}.value = ${JSON.stringify(value)}`);
+    await page.run(`${input}.dispatchEvent(new Event("input"))`);
   }
-  await page.run(`${place}.requestSubmit()`);
-  return page.until(`${place}.querySelector("output strong")?.textContent`);
+  await page.run(`${selector}.requestSubmit()`);
+  return page.until(`${selector}.querySelector("output strong")?.textContent`);
 }
 
 /** A message as it looks in a text area. */
-function asPasted(start, fields, body) {
-  const content = new TextDecoder().decode(body);
-  const lines = [...fields, ["Content-Length", body.length]].map((field) => field.join(": "));
-  return `${[start, ...lines].join("\n")}\n\n${content}\n`;
+function asPasted(start, headers, body) {
+  const text = new TextDecoder().decode(body);
+  const lines = [...headers, ["Content-Length", body.length]].map((header) => header.join(": "));
+  return `${[start, ...lines].join("\n")}\n\n${text}\n`;
 }
 
-async function shoot(page, name) {
+async function screenshot(page, name) {
   if (folder) writeFileSync(join(folder, name), await page.screenshot());
 }
 
 async function checkExample(page) {
   const url = `${gateway}/kv/greeting`;
-  const verdict = await submit(page, "asker", { policy, url });
+  const verdict = await submit(page, "fetcher", { policy, url });
   assert.match(verdict, /^verified: 3 of 4 replicas, entry [0-9]+ \(development keys\)$/);
-  assert.equal(await page.run('document.getElementById("content").textContent'), "hello");
+  assert.equal(await page.run('document.getElementById("body").textContent'), "hello");
   console.log("the page fetches and verifies");
-  await shoot(page, "browser.png");
+  await screenshot(page, "browser.png");
 
-  const other = `${neighbour(gateway, 2)}/kv/greeting`;
-  assert.match(await submit(page, "asker", { url: other }), /^not verified: the entry is not in/);
-  assert.equal(await page.run('document.getElementById("content").textContent'), "");
+  const other = `${urlOfReplica(gateway, 2)}/kv/greeting`;
+  assert.match(await submit(page, "fetcher", { url: other }), /^not verified: the entry is not in/);
+  assert.equal(await page.run('document.getElementById("body").textContent'), "");
   console.log("the page shows nothing of what a liar says");
 }
 
@@ -101,9 +101,9 @@ async function checkOperations(page, { request, response }) {
       ([name]) => name !== "content-length"), response.body),
   };
   assert.match(await submit(page, "checker", exchange), /^verified: 3 of 4 replicas, entry/);
-  await shoot(page, "ui.png");
+  await screenshot(page, "ui.png");
   await page.dark(true);
-  await shoot(page, "ui-dark.png");
+  await screenshot(page, "ui-dark.png");
   await page.dark(false);
   const changed = { ...exchange, response: exchange.response.replace("hello", "hallo") };
   assert.equal(await submit(page, "checker", changed),
@@ -113,7 +113,7 @@ async function checkOperations(page, { request, response }) {
 
 const put = { policy, method: "PUT", body: "hello" };
 await fetchVerified(`${gateway}/kv/greeting`, put);
-const fault = (method, body) => fetch(`${neighbour(operations, 2)}/fault`, {
+const fault = (method, body) => fetch(`${urlOfReplica(operations, 2)}/fault`, {
   method, body, headers: body ? { "content-type": "application/json" } : {},
 });
 const server = await serveFiles();

@@ -4,25 +4,25 @@ import { connect, moment, pastedPolicy, show } from "../../../crates/gateway/ui/
 import { NotVerified, sentence } from "../javascript/verify.mjs";
 import { Refused, fetchVerified } from "../javascript/fetch.mjs";
 
-const asker = document.getElementById("asker");
-const output = asker.querySelector("output");
-const content = document.getElementById("content");
+const fetcher = document.getElementById("fetcher");
+const output = fetcher.querySelector("output");
+const body = document.getElementById("body");
 
-asker.addEventListener("submit", async (event) => {
+fetcher.addEventListener("submit", async (event) => {
   event.preventDefault();
-  const { policy, url } = Object.fromEntries(new FormData(asker));
-  content.textContent = "";
+  const { policy, url } = Object.fromEntries(new FormData(fetcher));
+  body.textContent = "";
   try {
     const { verdict, response } = await fetchVerified(url, { policy: pastedPolicy(policy) });
     const details = [["status", response.status], ["agreed at", moment(verdict.time)]];
     show(output, { good: true, text: sentence(verdict), details });
-    content.textContent = new TextDecoder().decode(response.body);
+    body.textContent = new TextDecoder().decode(response.body);
   } catch (error) {
-    show(output, { good: false, ...described(error) });
+    show(output, { good: false, ...describeError(error) });
   }
 });
 
-function described(error) {
+function describeError(error) {
   if (error instanceof NotVerified) {
     return { text: `not verified: ${error.message}`, details: [["code", error.code]] };
   }

@@ -11,7 +11,7 @@ import { Refused, fetchVerified } from "./fetch.mjs";
 const USAGE = "usage: client.mjs --policy FILE [-X METHOD] [-H 'NAME: VALUE'].. [-d DATA] " +
   "[--max-age SECONDS] URL";
 
-function usage() {
+function parseOptions() {
   const { values, positionals } = parseArgs({
     allowPositionals: true,
     options: {
@@ -42,7 +42,7 @@ function usage() {
 async function main() {
   let options;
   try {
-    options = usage();
+    options = parseOptions();
   } catch (error) {
     console.error(error.message);
     return 2;

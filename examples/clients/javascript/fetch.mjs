@@ -33,7 +33,7 @@ export async function fetchVerified(url, { policy, method = "GET", fields = [], 
     }),
     body: typeof body === "string" ? new TextEncoder().encode(body) : body ?? new Uint8Array(),
   };
-  const answer = await fetch(url, {
+  const fetched = await fetch(url, {
     method,
     headers: request.fields,
     body: request.body.length > 0 ? request.body : undefined,
@@ -41,15 +41,15 @@ export async function fetchVerified(url, { policy, method = "GET", fields = [], 
     redirect: "manual", // An answer that redirects is an answer, with a proof of its own.
     cache: "no-store",
   });
-  if (answer.type === "opaqueredirect") {
+  if (fetched.type === "opaqueredirect") {
     throw new NotVerified("redirect-hidden", "a redirect, which browsers hide from pages");
   }
   const response = {
-    status: answer.status,
-    fields: [...answer.headers],
-    body: new Uint8Array(await answer.arrayBuffer()),
+    status: fetched.status,
+    fields: [...fetched.headers],
+    body: new Uint8Array(await fetched.arrayBuffer()),
   };
-  throwRefusal(answer, response.body);
+  throwIfRefused(fetched, response.body);
   const verdict = await verify({ policy, request, response });
   if (maxAge !== undefined && Date.now() - Number(verdict.time) > maxAge * 1000) {
     throw new NotVerified("too-old", `answered at ${new Date(Number(verdict.time)).toISOString()}`);
@@ -64,14 +64,14 @@ function withDefaults(fields, defaults) {
 }
 
 /** A problem document that says itself that it is not proven. */
-function throwRefusal(answer, body) {
-  if (answer.headers.get("content-type") !== "application/problem+json") return;
-  if (answer.headers.has("quorate-index")) return;
+function throwIfRefused(fetched, body) {
+  if (fetched.headers.get("content-type") !== "application/problem+json") return;
+  if (fetched.headers.has("quorate-index")) return;
   let problem;
   try {
     problem = JSON.parse(new TextDecoder().decode(body));
   } catch {
     return;
   }
-  if (problem?.proven === false) throw new Refused(answer.status, problem.code, problem.detail);
+  if (problem?.proven === false) throw new Refused(fetched.status, problem.code, problem.detail);
 }

@@ -39,7 +39,7 @@ const {
  * }} Request
  */
 /** @typedef {{ status: number, fields: Fields, body: Uint8Array }} Response */
-/** @typedef {Map<string, Uint8Array>} Members */
+/** @typedef {Map<string, Uint8Array>} Sequencers */
 /** @typedef {number | bigint} Count a BigInt above 2^53 - 1 */
 /**
  * @typedef {{
@@ -55,12 +55,12 @@ const {
  * }} Soft
  */
 
-const MARK = "# quorate-layer2/";
-const BATCH = "/.well-known/quorate-layer2/batch";
-const COUNTS = /** @type {const} */ ([
+const LAYER2_PREFIX = "# quorate-layer2/";
+const BATCH_PATH = "/.well-known/quorate-layer2/batch";
+const NUMBERS = /** @type {const} */ ([
   "place", "time", "epoch", "first", "next", "clock", "end", "hold",
 ]);
-const SOFT = [
+const SOFT_MEMBERS = [
   "id", "place", "time", "salt", "path", "epoch", "first", "next", "chain", "clock", "end", "hold",
   "stored", "by", "promise", "with", "seal",
 ];
@@ -79,18 +79,18 @@ const malformed = (what) => fail("receipt-malformed", `the receipt is malformed:
 export async function verifyReceipt({ policy, request, response }) {
   const text = typeof policy === "string" ? policy : /** @type {string} */ (utf8(policy));
   const trusted = await parsePolicy(policy);
-  const members = membersOf(text);
-  members.size > 0 || fail("receipt-no-layer", "the policy names no sequencer");
-  const asked = /** @type {Request} */ (
+  const sequencers = parseSequencers(text);
+  sequencers.size > 0 || fail("receipt-no-layer", "the policy names no sequencer");
+  const sent = /** @type {Request} */ (
     request instanceof Uint8Array ? parseRequest(request) : request
   );
-  const answered = /** @type {Response} */ (
-    response instanceof Uint8Array ? parseResponse(response, asked.method) : response
+  const received = /** @type {Response} */ (
+    response instanceof Uint8Array ? parseResponse(response, sent.method) : response
   );
-  const final = single(answered.fields, "quorate-final");
-  if (final !== undefined) return await verifyFinal(trusted, final, asked, answered);
-  const soft = required(answered.fields, "quorate-soft");
-  return await verifySoft(trusted, members, soft, asked, answered);
+  const final = single(received.fields, "quorate-final");
+  if (final !== undefined) return await verifyFinal(trusted, final, sent, received);
+  const soft = required(received.fields, "quorate-soft");
+  return await verifySoft(trusted, sequencers, soft, sent, received);
 }
 
 /**
@@ -100,43 +100,43 @@ export async function verifyReceipt({ policy, request, response }) {
  */
 export function sentence(verdict) {
   const { verified, fresh, development } = verdict;
-  const more = development ? " (development keys)" : "";
+  const suffix = development ? " (development keys)" : "";
   if (verified) {
     const { signers, replicas, index } = verdict;
     const words = `verified${fresh ? "" : ", not fresh"}: ${signers} of ${replicas} replicas`;
-    return `${words}, entry ${index}${more}`;
+    return `${words}, entry ${index}${suffix}`;
   }
   // The last time that a Date has; only a sequencer that signs nonsense names a later one.
   const finalBy = Math.min(/** @type {number} */ (verdict.finalBy), 8.64e15);
   const by = `${new Date(finalBy).toISOString().slice(11, 19)} UTC`;
   const alone = verdict.standby === undefined ? " alone" : "";
   return `soft${fresh ? "" : ", not fresh"}: sequencer ${verdict.sequencer}${alone}, ` +
-    `final by ${by}, receipt ${verdict.receipt}${more}`;
+    `final by ${by}, receipt ${verdict.receipt}${suffix}`;
 }
 
 /**
  * The sequencers' keys by their names, as the policy's comments have them.
  *
  * @param {string} policy
- * @returns {Members}
+ * @returns {Sequencers}
  */
-function membersOf(policy) {
-  const members = new Map();
+function parseSequencers(policy) {
+  const sequencers = new Map();
   const seen = new Set();
-  for (const line of policy.split("\n").filter((line) => line.startsWith(MARK))) {
+  for (const line of policy.split("\n").filter((line) => line.startsWith(LAYER2_PREFIX))) {
     const [, name, encoded] =
-      /^1 ([a-z][a-z0-9-]{0,31}) (\S+)$/.exec(line.slice(MARK.length)) ?? [];
+      /^1 ([a-z][a-z0-9-]{0,31}) (\S+)$/.exec(line.slice(LAYER2_PREFIX.length)) ?? [];
     const key = unbase64(encoded ?? "");
     if (name === undefined || key?.length !== 32 || !isSoundPoint(key)) {
       fail("policy-layer2", "a line about layer 2 that is none");
     }
-    if (members.has(name) || seen.has(encoded)) {
+    if (sequencers.has(name) || seen.has(encoded)) {
       fail("policy-layer2", "a member of layer 2 stands twice");
     }
-    members.set(name, key);
+    sequencers.set(name, key);
     seen.add(encoded);
   }
-  return members;
+  return sequencers;
 }
 
 /**
@@ -147,7 +147,7 @@ function membersOf(policy) {
  * @param {Response} response
  * @param {{ place: bigint, time: bigint, salt: Uint8Array }} facts
  */
-async function outcome(policy, request, response, { place, time, salt }) {
+async function outcomeLeaf(policy, request, response, { place, time, salt }) {
   const covers = single(response.fields, "quorate-covers");
   const coverage = covers === undefined ? { request: [], response: [] } : parseCoverage(covers);
   const lines = [
@@ -170,14 +170,14 @@ async function outcome(policy, request, response, { place, time, salt }) {
  * The root that the path of a place leads to; undefined where the place is not among them.
  *
  * @param {Uint8Array} leaf
- * @param {bigint} place
+ * @param {bigint} position
  * @param {bigint} first
  * @param {bigint} size
  * @param {(Uint8Array | undefined)[]} path
  */
-async function rootAt(leaf, place, first, size, path) {
-  if (place < first || place >= first + size) return undefined;
-  const root = await rootOfPath(leaf, { index: place - first, size, path });
+async function rootAt(leaf, position, first, size, path) {
+  if (position < first || position >= first + size) return undefined;
+  const root = await rootOfPath(leaf, { index: position - first, size, path });
   return root && base64(root);
 }
 
@@ -185,54 +185,56 @@ async function rootAt(leaf, place, first, size, path) {
  * `Quorate-Soft`: the sequencer's word, and that of its standby.
  *
  * @param {Policy} policy
- * @param {Members} members
+ * @param {Sequencers} sequencers
  * @param {string} value
  * @param {Request} request
  * @param {Response} response
  * @returns {Promise<Soft>}
  */
-async function verifySoft(policy, members, value, request, response) {
+async function verifySoft(policy, sequencers, value, request, response) {
   const parts = value.split(", ").map((part) => /^([a-z]+)=(.*)$/.exec(part) ?? malformed(part));
   const names = parts.map(([, name]) => name).join(" ");
-  const isWhole = names === SOFT.join(" ") || names === SOFT.slice(0, -2).join(" ");
-  isWhole || malformed("its members");
-  const told = Object.fromEntries(parts.map(([, name, value]) => [name, value]));
-  const facts = /** @type {Record<typeof COUNTS[number], bigint> & { salt: Uint8Array }} */ ({});
-  for (const name of COUNTS) facts[name] = number(told[name]) ?? malformed(name);
+  const isComplete =
+    names === SOFT_MEMBERS.join(" ") || names === SOFT_MEMBERS.slice(0, -2).join(" ");
+  isComplete || malformed("its members");
+  const params = Object.fromEntries(parts.map(([, name, value]) => [name, value]));
+  const facts = /** @type {Record<typeof NUMBERS[number], bigint> & { salt: Uint8Array }} */ ({});
+  for (const name of NUMBERS) facts[name] = number(params[name]) ?? malformed(name);
   /** @type {(name: string, length: number) => Uint8Array} */
   const sized = (name, length) => {
-    const bytes = byteSequence(told[name]);
+    const bytes = byteSequence(params[name]);
     return bytes?.length === length ? bytes : malformed(name);
   };
   facts.salt = sized("salt", 16);
   sized("chain", 32);
-  /^"[0-9a-f]{32}"$/.test(told.id) || malformed("id");
-  /^(synced|written)$/.test(told.stored) || malformed("stored");
-  /^\(.*\)$/.test(told.path) || malformed("path");
-  const path = told.path.slice(1, -1).split(" ").filter((part) => part !== "").map(byteSequence);
+  /^"[0-9a-f]{32}"$/.test(params.id) || malformed("id");
+  /^(synced|written)$/.test(params.stored) || malformed("stored");
+  /^\(.*\)$/.test(params.path) || malformed("path");
+  const path = params.path.slice(1, -1).split(" ").filter((part) => part !== "").map(byteSequence);
   (path.length <= 32 && path.every((node) => node?.length === 32)) || malformed("path");
   const { place, time, epoch, first, next, clock, end, hold } = facts;
-  const { leaf, fresh } = await outcome(policy, request, response, facts);
+  const { leaf, fresh } = await outcomeLeaf(policy, request, response, facts);
   const root = await rootAt(leaf, place, first, next - first, path);
   root ?? fail("receipt-other", "the receipt is about another exchange");
   const seal = `${policy.origin}\nepoch ${epoch}\nfirst ${first}\nnext ${next}\n` +
-    `chain ${told.chain.slice(1, -1)}\noutcomes ${root}\nclock ${clock}\nend ${end}\n` +
-    `hold ${hold}\nstored ${told.stored}\n`;
+    `chain ${params.chain.slice(1, -1)}\noutcomes ${root}\nclock ${clock}\nend ${end}\n` +
+    `hold ${hold}\nstored ${params.stored}\n`;
   /** @type {[name: string, kind: string, signature: Uint8Array][]} */
-  const signers = [[told.by, "quorate-promise/1\n", sized("promise", 64)]];
-  if (told.with !== undefined) signers.push([told.with, "quorate-seal/1\n", sized("seal", 64)]);
-  if (told.by === told.with || signers.some(([name]) => !members.has(name))) {
+  const signers = [[params.by, "quorate-promise/1\n", sized("promise", 64)]];
+  if (params.with !== undefined) signers.push([params.with, "quorate-seal/1\n", sized("seal", 64)]);
+  if (params.by === params.with || signers.some(([name]) => !sequencers.has(name))) {
     fail("receipt-stranger", "a signer is no sequencer of the policy, or signed twice");
   }
   for (const [name, kind, signature] of signers) {
-    if (!(await isSigned(members.get(name), ascii(kind + seal), signature))) {
+    if (!(await isSigned(sequencers.get(name), ascii(kind + seal), signature))) {
       fail("receipt-signature", `the signature of ${name} is wrong`);
     }
   }
-  const left = end > clock ? end - clock : 0n;
+  const remaining = end > clock ? end - clock : 0n;
   return {
-    verified: false, fresh, development: policy.development, receipt: told.id.slice(1, -1),
-    sequencer: told.by, standby: told.with, place: plain(place), finalBy: plain(time + left),
+    verified: false, fresh, development: policy.development, receipt: params.id.slice(1, -1),
+    sequencer: params.by, standby: params.with, place: plain(place),
+    finalBy: plain(time + remaining),
   };
 }
 
@@ -248,15 +250,15 @@ async function verifySoft(policy, members, value, request, response) {
 async function verifyFinal(policy, value, request, response) {
   const text = utf8(byteSequence(value) ?? malformed("quorate-final")) ?? malformed("its text");
   const lines = text.split("\n");
-  /** @type {(head: string) => string} */
-  const next = (head) => {
+  /** @type {(prefix: string) => string} */
+  const next = (prefix) => {
     const line = lines.shift();
-    return line?.startsWith(head) ? line.slice(head.length) : malformed(head.trim());
+    return line?.startsWith(prefix) ? line.slice(prefix.length) : malformed(prefix.trim());
   };
-  /** @type {(head: string) => string[]} */
-  const taken = (head) => {
-    const count = number(next(head)) ?? malformed(head.trim());
-    (count > 0n && count < lines.length) || malformed(head.trim());
+  /** @type {(prefix: string) => string[]} */
+  const takeLines = (prefix) => {
+    const count = number(next(prefix)) ?? malformed(prefix.trim());
+    (count > 0n && count < lines.length) || malformed(prefix.trim());
     return lines.splice(0, Number(count));
   };
   /** @type {(text: string | undefined, length: number, name: string) => Uint8Array} */
@@ -270,34 +272,35 @@ async function verifyFinal(policy, value, request, response) {
   const salt = bytes(next("salt "), 16, "salt");
   const path = next("path").split(" ").slice(1).map((node) => bytes(node, 32, "path"));
   const [index, epoch, at, state, entrySalt, ...more] = next("entry ").split(" ");
-  const counts = [index, epoch, at].map((part) => number(part ?? ""));
-  (more.length === 0 && !counts.includes(undefined)) || malformed("entry");
+  const numbers = [index, epoch, at].map((part) => number(part ?? ""));
+  (more.length === 0 && !numbers.includes(undefined)) || malformed("entry");
   bytes(state, 32, "entry");
-  const exchange = taken("exchange ");
-  const answer = taken("answer ").join("\n");
+  const exchange = takeLines("exchange ");
+  const answer = takeLines("answer ").join("\n");
   const hashed = base64(
     await sha256(bytes(entrySalt, 16, "entry"), utf8Bytes(exchange.join("\n"))),
   );
   const entry = `quorate-exchange/1\nindex ${index}\nepoch ${epoch}\ntime ${at}\n` +
     `state sha-256=:${state}:\nexchange sha-256=:${hashed}:\n`;
   const proof = lines.join("\n");
-  const head = await checkProof(policy, proof, /** @type {bigint} */ (counts[0]), entry);
-  const wanted = [
-    '"@method";req: POST', `"@authority";req: ${policy.authority}`, `"@path";req: ${BATCH}`,
+  const head = await checkProof(policy, proof, /** @type {bigint} */ (numbers[0]), entry);
+  const expected = [
+    '"@method";req: POST', `"@authority";req: ${policy.authority}`, `"@path";req: ${BATCH_PATH}`,
   ];
   const digest = `"content-digest": ${await contentDigest(utf8Bytes(answer))}`;
-  const isBatch = wanted.every((line, at) => exchange[at] === line) &&
+  const isBatch = expected.every((line, at) => exchange[at] === line) &&
     exchange.includes('"@status": 200') && exchange.includes(digest);
-  const form = /^quorate-batch\/1\nresult executed\nfirst (\d+)\ncount (\d+)\noutcomes (\S+)\n/;
-  const [, first, count, outcomes] = (isBatch ? form.exec(answer) : undefined) ??
+  const format = /^quorate-batch\/1\nresult executed\nfirst (\d+)\ncount (\d+)\noutcomes (\S+)\n/;
+  const [, first, count, outcomes] = (isBatch ? format.exec(answer) : undefined) ??
     fail("receipt-not-executed", "the replicas executed no such batch");
-  const { leaf, fresh } = await outcome(policy, request, response, { place, time, salt });
+  const { leaf, fresh } = await outcomeLeaf(policy, request, response, { place, time, salt });
   const root = await rootAt(leaf, place, BigInt(first), BigInt(count), path);
   root ?? fail("receipt-not-executed", "the place is not in that batch");
   root === outcomes || fail("receipt-other", "the receipt is about another exchange");
   return {
     verified: true, fresh, development: policy.development, ...head,
-    index: plain(counts[0]), epoch: plain(counts[1]), time: plain(counts[2]), place: plain(place),
+    index: plain(numbers[0]), epoch: plain(numbers[1]), time: plain(numbers[2]),
+    place: plain(place),
   };
 }
 

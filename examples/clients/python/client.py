@@ -22,8 +22,8 @@ class Refused(Exception):
 def ask(url, request):
     """Sends a request as it stands, and gives the response as it came."""
     parts = urllib.parse.urlsplit(url)
-    kinds = {"http": http.client.HTTPConnection, "https": http.client.HTTPSConnection}
-    connection = kinds[parts.scheme](parts.netloc, timeout=30)
+    connection_types = {"http": http.client.HTTPConnection, "https": http.client.HTTPSConnection}
+    connection = connection_types[parts.scheme](parts.netloc, timeout=30)
     try:
         target = request.path + (request.query if request.query != b"?" else b"")
         method = request.method.decode("ascii")
@@ -32,9 +32,9 @@ def ask(url, request):
             connection.putheader(name, value)
         connection.putheader("Content-Length", str(len(request.body)))
         connection.endheaders(request.body)
-        answer = connection.getresponse()
-        fields = [(n.encode("latin-1"), v.encode("latin-1")) for n, v in answer.getheaders()]
-        response = Response(answer.status, fields, answer.read())
+        received = connection.getresponse()
+        fields = [(n.encode("latin-1"), v.encode("latin-1")) for n, v in received.getheaders()]
+        response = Response(received.status, fields, received.read())
     finally:
         connection.close()
     if is_refusal(response):
@@ -57,10 +57,10 @@ def is_refusal(response):
 def fetch_verified(url, policy, method="GET", fields=(), body=b"", max_age=None):
     """A verified answer to a request that no older answer fits: the verdict and the response."""
     parts = urllib.parse.urlsplit(url)
-    own = {name.lower() for name, _ in fields}
+    given = {name.lower() for name, _ in fields}
     defaults = [(b"Idempotency-Key", b'"%s"' % str(uuid.uuid4()).encode())]
     defaults += [(b"Accept", b"*/*"), (b"Prefer", b"proof=inline")]
-    fields = [*fields, *((name, value) for name, value in defaults if name.lower() not in own)]
+    fields = [*fields, *((name, value) for name, value in defaults if name.lower() not in given)]
     path, query = (parts.path or "/").encode("ascii"), b"?" + parts.query.encode("ascii")
     request = Request(method.encode("ascii"), path, query, fields, body)
     response = ask(url, request)
@@ -94,11 +94,11 @@ def main():
             options.url, Policy(options.policy.read()), method, options.header,
             options.data or b"", options.max_age,
         )
-    except NotVerified as reason:
-        print(f"not verified[{reason.code}]: {reason}", file=sys.stderr)
+    except NotVerified as error:
+        print(f"not verified[{error.code}]: {error}", file=sys.stderr)
         return 3
-    except Refused as refused:
-        print(f"refused{refused}", file=sys.stderr)
+    except Refused as refusal:
+        print(f"refused{refusal}", file=sys.stderr)
         return 1
     except (OSError, ValueError, http.client.HTTPException) as error:
         print(f"no answer: {error}", file=sys.stderr)

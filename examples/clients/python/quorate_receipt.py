@@ -75,96 +75,97 @@ class Promise:
 
 def verify_receipt(text: bytes, request: Request, response: Response) -> Verdict | Promise:
     """Checks the final receipt of a response where it has one, else the soft one."""
-    policy, members = Policy(text), members_of(text)
-    need(members, "receipt-no-layer", "the policy names no sequencer")
+    policy, sequencers = Policy(text), members_of(text)
+    need(sequencers, "receipt-no-layer", "the policy names no sequencer")
     final = single(response.fields, b"quorate-final")
     if final is not None:
         return verify_final(policy, byte_sequence(final), request, response)
     soft = required(response.fields, b"quorate-soft")
-    return verify_soft(policy, members, soft, request, response)
+    return verify_soft(policy, sequencers, soft, request, response)
 
 
 def members_of(text: bytes) -> dict[bytes, bytes]:
     """The sequencers' keys by their names, as the policy's comments have them."""
-    members: dict[bytes, bytes] = {}
+    sequencers: dict[bytes, bytes] = {}
     for line in text.split(b"\n"):
         if line.startswith(MARK):
             match = re.fullmatch(rb"1 ([a-z][a-z0-9-]{0,31}) (\S+)", line[len(MARK):])
             key = match and unbase64(match[2])
-            right = key and len(key) == 32 and is_sound(key)
-            need(right, "policy-layer2", "a line about layer 2 that is none")
+            valid = key and len(key) == 32 and is_sound(key)
+            need(valid, "policy-layer2", "a line about layer 2 that is none")
             assert match and key  # as `need` made sure; its module has no types to say so
-            fresh = match[1] not in members and key not in members.values()
-            need(fresh, "policy-layer2", "a member of layer 2 stands twice")
-            members[match[1]] = key
-    return members
+            is_new = match[1] not in sequencers and key not in sequencers.values()
+            need(is_new, "policy-layer2", "a member of layer 2 stands twice")
+            sequencers[match[1]] = key
+    return sequencers
 
 
 def outcome(
-    policy: Policy, request: Request, response: Response, place: int, time: int, salt: bytes
+    policy: Policy, request: Request, response: Response, position: int, time: int, salt: bytes
 ) -> tuple[bytes, bool]:
     """The leaf that stands for an exchange, and whether the request held a key."""
     covers = single(response.fields, b"quorate-covers")
-    more_asked, more_answered = ([], []) if covers is None else coverage(covers)
-    lines = request_lines(request, policy.authority, more_asked)
-    lines += response_lines(request, response, more_answered)
+    extra_request, extra_response = ([], []) if covers is None else coverage(covers)
+    lines = request_lines(request, policy.authority, extra_request)
+    lines += response_lines(request, response, extra_response)
     hashed = base64.b64encode(sha256(salt + exchange(response.status, lines)))
-    leaf = b"quorate-outcome/1\nplace %d\ntime %d\nexchange %s\n" % (place, time, hashed)
+    leaf = b"quorate-outcome/1\nplace %d\ntime %d\nexchange %s\n" % (position, time, hashed)
     key = single(request.fields, b"idempotency-key")
-    form = rb'[!#-\[\]-~]+|"([ !#-\[\]-~]|\\["\\])*"'
-    fresh = key is not None and bool(re.fullmatch(form, key))
+    pattern = rb'[!#-\[\]-~]+|"([ !#-\[\]-~]|\\["\\])*"'
+    fresh = key is not None and bool(re.fullmatch(pattern, key))
     return sha256(b"\x00" + leaf), fresh
 
 
 def verify_soft(
-    policy: Policy, members: dict[bytes, bytes], value: bytes, request: Request, response: Response
+    policy: Policy, keys: dict[bytes, bytes], value: bytes, request: Request, response: Response
 ) -> Promise:
     """`Quorate-Soft`: the sequencer's word, and that of its standby."""
 
-    def form(right: object, name: str) -> None:
-        need(right, "receipt-malformed", f"the receipt is malformed: {name}")
+    def check_form(valid: object, name: str) -> None:
+        need(valid, "receipt-malformed", f"the receipt is malformed: {name}")
 
     parts = [part.partition(b"=") for part in value.split(b", ")]
     names = [name for name, _, _ in parts]
-    form(names in (SOFT, SOFT[:-2]), "its members")
-    told = {name.decode(): value for name, _, value in parts}
-    counts = {}
+    check_form(names in (SOFT, SOFT[:-2]), "its members")
+    params = {name.decode(): value for name, _, value in parts}
+    numbers = {}
     for name in ("place", "time", "epoch", "first", "next", "clock", "end", "hold"):
-        counts[name] = number(told[name])
-        form(counts[name] is not None, name)
-    sized = {"salt": 16, "chain": 32, "promise": 64, **({"seal": 64} if "seal" in told else {})}
-    raw = {name: byte_sequence(told[name]) for name in sized}
+        numbers[name] = number(params[name])
+        check_form(numbers[name] is not None, name)
+    sized = {"salt": 16, "chain": 32, "promise": 64, **({"seal": 64} if "seal" in params else {})}
+    raw = {name: byte_sequence(params[name]) for name in sized}
     for name, length in sized.items():
-        form(raw[name] is not None and len(raw[name]) == length, name)
-    form(re.fullmatch(rb'"[0-9a-f]{32}"', told["id"]), "id")
-    form(told["stored"] in (b"synced", b"written"), "stored")
-    form(re.fullmatch(rb"\(.*\)", told["path"]), "path")
-    path = [byte_sequence(part) for part in told["path"][1:-1].split(b" ") if part]
-    form(len(path) <= 32 and all(node and len(node) == 32 for node in path), "path")
-    leaf, fresh = outcome(policy, request, response, counts["place"], counts["time"], raw["salt"])
-    first, after = counts["first"], counts["next"]
-    inside = first <= counts["place"] < after
-    way = SimpleNamespace(index=counts["place"] - first, size=after - first, path=path)
-    root = root_of(leaf, way) if inside else None
+        check_form(raw[name] is not None and len(raw[name]) == length, name)
+    check_form(re.fullmatch(rb'"[0-9a-f]{32}"', params["id"]), "id")
+    check_form(params["stored"] in (b"synced", b"written"), "stored")
+    check_form(re.fullmatch(rb"\(.*\)", params["path"]), "path")
+    path = [byte_sequence(part) for part in params["path"][1:-1].split(b" ") if part]
+    check_form(len(path) <= 32 and all(node and len(node) == 32 for node in path), "path")
+    position, first, after = numbers["place"], numbers["first"], numbers["next"]
+    leaf, fresh = outcome(policy, request, response, position, numbers["time"], raw["salt"])
+    inside = first <= position < after
+    inclusion = SimpleNamespace(index=position - first, size=after - first, path=path)
+    root = root_of(leaf, inclusion) if inside else None
     need(root is not None, "receipt-other", "the receipt is about another exchange")
     assert root is not None
     seal = b"%s\nepoch %d\nfirst %d\nnext %d\nchain %s\noutcomes %s\n" % (
-        policy.origin, counts["epoch"], first, after, told["chain"][1:-1], base64.b64encode(root),
+        policy.origin, numbers["epoch"], first, after, params["chain"][1:-1],
+        base64.b64encode(root),
     )
-    times = counts["clock"], counts["end"], counts["hold"]
-    seal += b"clock %d\nend %d\nhold %d\nstored %s\n" % (*times, told["stored"])
-    signers = [(told["by"], b"quorate-promise/1\n", raw["promise"])]
-    if "seal" in told:
-        signers.append((told["with"], b"quorate-seal/1\n", raw["seal"]))
-    known = all(name in members for name, _, _ in signers) and told["by"] != told.get("with")
+    times = numbers["clock"], numbers["end"], numbers["hold"]
+    seal += b"clock %d\nend %d\nhold %d\nstored %s\n" % (*times, params["stored"])
+    signers = [(params["by"], b"quorate-promise/1\n", raw["promise"])]
+    if "seal" in params:
+        signers.append((params["with"], b"quorate-seal/1\n", raw["seal"]))
+    known = all(name in keys for name, _, _ in signers) and params["by"] != params.get("with")
     need(known, "receipt-stranger", "a signer is no sequencer of the policy, or signed twice")
     for signer, kind, signature in signers:
-        right = is_signed(members[signer], kind + seal, signature)
-        need(right, "receipt-signature", f"the signature of {signer.decode()} is wrong")
+        valid = is_signed(keys[signer], kind + seal, signature)
+        need(valid, "receipt-signature", f"the signature of {signer.decode()} is wrong")
     return Promise(
-        receipt=told["id"][1:-1].decode(), sequencer=told["by"].decode(),
-        standby=told["with"].decode() if "with" in told else None, place=counts["place"],
-        final_by=counts["time"] + max(0, counts["end"] - counts["clock"]),
+        receipt=params["id"][1:-1].decode(), sequencer=params["by"].decode(),
+        standby=params["with"].decode() if "with" in params else None, place=position,
+        final_by=numbers["time"] + max(0, numbers["end"] - numbers["clock"]),
         fresh=fresh, development=policy.development,
     )
 
@@ -174,58 +175,61 @@ def verify_final(
 ) -> Verdict:
     """`Quorate-Final`: the replicas' proof of the batch, and the way from the exchange to it."""
 
-    def form(right: object, name: str) -> None:
-        need(right, "receipt-malformed", f"the receipt is malformed: {name}")
+    def check_form(valid: object, name: str) -> None:
+        need(valid, "receipt-malformed", f"the receipt is malformed: {name}")
 
     lines = (text or b"").split(b"\n")
-    form(lines[0] == b"quorate-final/1" and len(lines) > 8, "quorate-final/1")
-    heads = (b"place ", b"time ", b"salt ", b"path", b"entry ", b"exchange ")
-    for line, head in zip(lines[1:], heads):
-        form(line.startswith(head), head.decode().strip())
-    place, time, salt = number(lines[1][6:]), number(lines[2][5:]), unbase64(lines[3][5:])
-    form(place is not None and time is not None and salt and len(salt) == 16, "place, time or salt")
-    form(re.fullmatch(rb"path( \S+)*", lines[4]), "path")
+    check_form(lines[0] == b"quorate-final/1" and len(lines) > 8, "quorate-final/1")
+    prefixes = (b"place ", b"time ", b"salt ", b"path", b"entry ", b"exchange ")
+    for line, prefix in zip(lines[1:], prefixes):
+        check_form(line.startswith(prefix), prefix.decode().strip())
+    position, time, salt = number(lines[1][6:]), number(lines[2][5:]), unbase64(lines[3][5:])
+    valid = position is not None and time is not None and salt and len(salt) == 16
+    check_form(valid, "place, time or salt")
+    check_form(re.fullmatch(rb"path( \S+)*", lines[4]), "path")
     path = [unbase64(node) for node in lines[4].split(b" ")[1:]]
-    form(len(path) <= 32 and all(node and len(node) == 32 for node in path), "path")
+    check_form(len(path) <= 32 and all(node and len(node) == 32 for node in path), "path")
     entry = lines[5].split(b" ")[1:]
-    form(len(entry) == 5, "entry")
-    index, epoch, at = (number(part) for part in entry[:3])
+    check_form(len(entry) == 5, "entry")
+    index, epoch, entry_time = (number(part) for part in entry[:3])
     state, entry_salt = (unbase64(part) for part in entry[3:])
-    form(None not in (index, epoch, at) and state and len(state) == 32, "entry")
-    form(entry_salt and len(entry_salt) == 16, "entry")
+    check_form(None not in (index, epoch, entry_time) and state and len(state) == 32, "entry")
+    check_form(entry_salt and len(entry_salt) == 16, "entry")
     count = number(lines[6][9:])
-    form(count and len(lines) > 7 + count, "exchange")
-    taken, rest = lines[7 : 7 + count], lines[7 + count :]
-    form(rest[0].startswith(b"answer "), "answer")
+    check_form(count and len(lines) > 7 + count, "exchange")
+    exchange_lines, rest = lines[7 : 7 + count], lines[7 + count :]
+    check_form(rest[0].startswith(b"answer "), "answer")
     count = number(rest[0][7:])
-    form(count and len(rest) > 1 + count, "answer")
+    check_form(count and len(rest) > 1 + count, "answer")
     answer, proof = b"\n".join(rest[1 : 1 + count]), Proof(wrapped(b"\n".join(rest[1 + count :])))
-    hashed = digest(entry_salt + b"\n".join(taken))
+    hashed = digest(entry_salt + b"\n".join(exchange_lines))
     leaf = b"quorate-exchange/1\nindex %d\nepoch %d\ntime %d\nstate sha-256=:%s:\nexchange %s\n" % (
-        index, epoch, at, base64.b64encode(state), hashed,
+        index, epoch, entry_time, base64.b64encode(state), hashed,
     )
     need(proof.index == index, "index-differs", f"the proof is for entry {proof.index}")
     root = root_of(sha256(b"\x00" + leaf), proof)
     need(root == proof.root, "not-in-log", "what was answered is not what was agreed")
     names, replicas = signers_of(policy, proof)
-    asked = [
+    expected = [
         b'"@method";req: POST', b'"@authority";req: ' + policy.authority, b'"@path";req: ' + BATCH,
     ]
-    right = taken[:3] == asked and b'"@status": 200' in taken
-    right = right and b'"content-digest": ' + digest(answer) in taken
-    shape = rb"quorate-batch/1\nresult executed\nfirst (\d+)\ncount (\d+)\noutcomes (\S+)\n"
-    batch = re.match(shape, answer) if right else None
+    valid = exchange_lines[:3] == expected and b'"@status": 200' in exchange_lines
+    valid = valid and b'"content-digest": ' + digest(answer) in exchange_lines
+    pattern = rb"quorate-batch/1\nresult executed\nfirst (\d+)\ncount (\d+)\noutcomes (\S+)\n"
+    batch = re.match(pattern, answer) if valid else None
     need(batch, "receipt-not-executed", "the replicas executed no such batch")
     assert batch
     first, count, outcomes = int(batch[1]), int(batch[2]), unbase64(batch[3])
-    inside = first <= place < first + count
+    inside = first <= position < first + count
     need(inside, "receipt-not-executed", "the place is not in that batch")
-    leaf, fresh = outcome(policy, request, response, place, time, salt)
-    way = SimpleNamespace(index=place - first, size=count, path=path)
-    need(root_of(leaf, way) == outcomes, "receipt-other", "the receipt is about another exchange")
+    leaf, fresh = outcome(policy, request, response, position, time, salt)
+    inclusion = SimpleNamespace(index=position - first, size=count, path=path)
+    valid = root_of(leaf, inclusion) == outcomes
+    need(valid, "receipt-other", "the receipt is about another exchange")
     return Verdict(
-        signers=len(names), replicas=replicas, names=names, index=index, epoch=epoch, time=at,
-        state=state, size=proof.size, root=root, fresh=fresh, development=policy.development,
+        signers=len(names), replicas=replicas, names=names, index=index, epoch=epoch,
+        time=entry_time, state=state, size=proof.size, root=root, fresh=fresh,
+        development=policy.development,
     )
 
 

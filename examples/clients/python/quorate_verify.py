@@ -90,9 +90,9 @@ class Verdict:
 def verify(policy, request, response):
     """Checks that a quorum of the policy answered this request with this response."""
     covers = single(response.fields, b"quorate-covers")
-    more_asked, more_answered = ([], []) if covers is None else coverage(covers)
-    lines = request_lines(request, policy.authority, more_asked)
-    lines += response_lines(request, response, more_answered)
+    extra_request, extra_response = ([], []) if covers is None else coverage(covers)
+    lines = request_lines(request, policy.authority, extra_request)
+    lines += response_lines(request, response, extra_response)
     index, epoch, time = (own_number(response.fields, name) for name in ("index", "epoch", "time"))
     state = required(response.fields, b"quorate-state")
     sized(state[8:] if state.startswith(b"sha-256=") else b"", 32, "quorate-state")
@@ -116,40 +116,40 @@ def verify(policy, request, response):
 # The exchange.
 
 
-def request_lines(request, authority, more):
+def request_lines(request, authority, extra):
     method, path, query, fields = request.method, request.path, request.query, request.fields
     need(TOKEN.fullmatch(method), "request-method", "the method is not a token")
     need(re.fullmatch(rb'/[!-"$->@-~]*', path), "request-path", "the path is not in origin form")
     need(re.fullmatch(rb'\?[!-"$-~]*', query), "request-query", "the query is not raw ASCII")
-    check_whole(fields, more=[])
+    check_whole(fields, extra=[])
     body = digest(request.body)
     given = every(fields, b"content-digest")
     members = [member.strip(b" \t") for line in given for member in line.split(b",")]
     stated = {member for member in members if member.startswith(b"sha-256=")}
-    right = not given or stated == {body}
-    need(right, "content-digest-wrong", "the request's Content-Digest is wrong")
+    valid = not given or stated == {body}
+    need(valid, "content-digest-wrong", "the request's Content-Digest is wrong")
     lines = [
         (b'"@method";req', method),
         (b'"@authority";req', authority),
         (b'"@path";req', path),
         (b'"@query";req', query),
     ]
-    for name in REQUEST_FIELDS + more:
+    for name in REQUEST_FIELDS + extra:
         value = single(fields, name)
         if value is not None:
             lines.append((b'"%s";req' % name, value))
     return lines + [(b'"content-digest";req', body)]
 
 
-def response_lines(request, response, more):
-    check_whole(response.fields, more)
-    content = has_content(request.method, response.status) or not response.body
-    need(content, "content-unexpected", "content where HEAD, 204 and 304 have none")
+def response_lines(request, response, extra):
+    check_whole(response.fields, extra)
+    allowed = has_content(request.method, response.status) or not response.body
+    need(allowed, "content-unexpected", "content where HEAD, 204 and 304 have none")
     body = digest(response.body)
     stated = required(response.fields, b"content-digest")
     need(stated == body, "content-digest-wrong", "the response's Content-Digest is wrong")
     lines = [(b'"@status"', b"%d" % response.status)]
-    for name in RESPONSE_FIELDS + more:
+    for name in RESPONSE_FIELDS + extra:
         if name == b"set-cookie":
             # Its field lines stay apart, each a byte sequence (RFC 9421, section 2.1.3).
             cookies = [covered(name, value) for value in every(response.fields, name)]
@@ -161,16 +161,16 @@ def response_lines(request, response, more):
     return lines + [(b'"content-digest"', body)]
 
 
-def check_whole(fields, more):
-    coded = single(fields, b"content-encoding")
-    need(coded is None, "content-coded", "a coded content cannot be checked")
-    part = every(fields, b"content-range") and b"content-range" not in more
-    need(not part, "content-partial", "a part of a content cannot be checked")
+def check_whole(fields, extra):
+    encoding = single(fields, b"content-encoding")
+    need(encoding is None, "content-coded", "a coded content cannot be checked")
+    is_partial = every(fields, b"content-range") and b"content-range" not in extra
+    need(not is_partial, "content-partial", "a part of a content cannot be checked")
 
 
 def covered(name, value):
-    right = re.fullmatch(rb"[\t -~]*", value)
-    need(right, "field-value", f"{name.decode()} is not trimmed ASCII")
+    valid = re.fullmatch(rb"[\t -~]*", value)
+    need(valid, "field-value", f"{name.decode()} is not trimmed ASCII")
     return value
 
 
@@ -185,21 +185,21 @@ def exchange(status, lines):
 
 def coverage(value):
     """`x-api-key;req, x-total`: the service's own further fields, of request and response."""
-    asked, answered = [], []
+    request_names, response_names = [], []
     for item in value.split(b", "):
         if item.endswith(b";req"):
-            need(not answered, "covers-order", "a request field stands after a response field")
-            asked.append(item[:-4])
+            need(not response_names, "covers-order", "a request field stands after a response field")
+            request_names.append(item[:-4])
         else:
-            answered.append(item)
-    for names, always in (asked, REQUEST_FIELDS), (answered, RESPONSE_FIELDS):
-        for at, name in enumerate(names):
-            right = TOKEN.fullmatch(name) and name == name.lower()
-            need(right, "covers-name", "not a field name in lower case")
-            ours = name.startswith(b"quorate-") or name == b"content-digest" or name in always
-            need(not ours, "covers-reserved", "covered already, or not the service's to cover")
-            need(name not in names[:at], "covers-twice", "a field is named twice")
-    return asked, answered
+            response_names.append(item)
+    for names, always in (request_names, REQUEST_FIELDS), (response_names, RESPONSE_FIELDS):
+        for position, name in enumerate(names):
+            valid = TOKEN.fullmatch(name) and name == name.lower()
+            need(valid, "covers-name", "not a field name in lower case")
+            reserved = name.startswith(b"quorate-") or name == b"content-digest" or name in always
+            need(not reserved, "covers-reserved", "covered already, or not the service's to cover")
+            need(name not in names[:position], "covers-twice", "a field is named twice")
+    return request_names, response_names
 
 
 # The proof.
@@ -215,75 +215,75 @@ class Proof:
         need(len(data) <= 65536, "proof-too-long", "the proof has more than 64 KiB")
         front, separator, note = data.partition(b"\n\n")
         lines = front.split(b"\n")
-        right = separator and lines[0] == b"c2sp.org/tlog-proof@v1" and len(lines) > 1
-        need(right and lines[1].startswith(b"index "), "proof-malformed", "not a tlog-proof")
+        valid = separator and lines[0] == b"c2sp.org/tlog-proof@v1" and len(lines) > 1
+        need(valid and lines[1].startswith(b"index "), "proof-malformed", "not a tlog-proof")
         self.index = number(lines[1][6:])
         self.path = [unbase64(line) for line in lines[2:]]
-        right = self.index is not None and len(self.path) <= 63
-        right = right and all(node is not None and len(node) == 32 for node in self.path)
-        need(right, "proof-malformed", "not a tlog-proof")
+        valid = self.index is not None and len(self.path) <= 63
+        valid = valid and all(node is not None and len(node) == 32 for node in self.path)
+        need(valid, "proof-malformed", "not a tlog-proof")
         self.read_note(note)
         need(self.index < self.size, "index-beyond-head", "the index is beyond the head")
 
     def read_note(self, note):
         """A C2SP checkpoint: the head's three lines, an empty one, and signature lines."""
 
-        def form(right):
-            need(right, "checkpoint-malformed", "not a signed head of three lines")
+        def check_form(valid):
+            need(valid, "checkpoint-malformed", "not a signed head of three lines")
 
         head, separator, rest = note.partition(b"\n\n")
         lines = head.split(b"\n")
-        form(separator and rest.endswith(b"\n") and len(lines) == 3 and is_key_name(lines[0]))
+        check_form(separator and rest.endswith(b"\n") and len(lines) == 3 and is_key_name(lines[0]))
         self.head, self.origin = head + b"\n", lines[0]
         self.size, self.root = number(lines[1]), unbase64(lines[2])
-        form(self.size is not None and self.root is not None and len(self.root) == 32)
+        check_form(self.size is not None and self.root is not None and len(self.root) == 32)
         self.signatures = []
         for line in rest[:-1].split(b"\n"):
             name, _, encoded = line.removeprefix("— ".encode()).partition(b" ")
             data = unbase64(encoded)
-            form(line.startswith("— ".encode()) and is_key_name(name) and data and len(data) > 4)
+            check_form(line.startswith("— ".encode()) and is_key_name(name) and data and len(data) > 4)
             self.signatures.append((name, data[:4], data[4:]))
-        form(len(self.signatures) <= 256)
+        check_form(len(self.signatures) <= 256)
 
 
 def root_of(leaf, proof):
     """RFC 9162, section 2.1.3.2; None where the path does not fit the place and the size."""
-    place, last, root = proof.index, proof.size - 1, leaf
+    position, last, root = proof.index, proof.size - 1, leaf
     for sibling in proof.path:
         if last == 0:
             return None
-        if place & 1 or place == last:
+        if position & 1 or position == last:
             root = sha256(b"\x01" + sibling + root)
-            while place and not place & 1:
-                place, last = place >> 1, last >> 1
+            while position and not position & 1:
+                position, last = position >> 1, last >> 1
         else:
             root = sha256(b"\x01" + root + sibling)
-        place, last = place >> 1, last >> 1
+        position, last = position >> 1, last >> 1
     return root if last == 0 else None
 
 
 def signers_of(policy, proof):
     """The head is the policy's log's, signed by one log key and by a quorum."""
     need(proof.origin == policy.origin, "origin-differs", "the head is that of another log")
-    signed, logged = set(), False
-    for name, identity, data in proof.signatures:
+    signed, is_log_signed = set(), False
+    for name, key_id, data in proof.signatures:
         # Lines of others are passed over; a wrong line of a key that is known condemns the head.
-        kind, key = policy.keys.get((name, identity), (None, None))
+        kind, key = policy.keys.get((name, key_id), (None, None))
         if kind == LOG:
-            right = len(data) == 64 and is_signed(key, proof.head, data)
-            logged = True
+            valid = len(data) == 64 and is_signed(key, proof.head, data)
+            is_log_signed = True
         elif kind == COSIGNER:
             time = int.from_bytes(data[:8], "big")
             message = b"cosignature/v1\ntime %d\n" % time + proof.head
-            right = len(data) == 72 and time < 2**63 and is_signed(key, message, data[8:])
+            valid = len(data) == 72 and time < 2**63 and is_signed(key, message, data[8:])
             signed.add(key)
-        need(kind is None or right, "signature-wrong", f"the signature of {name!r} is wrong")
-    need(logged, "log-signature-missing", "no log of the policy signed the head")
-    asked = policy.quorum.witnesses()
-    names = [name.decode() for name, key in asked if key in signed]
-    few = f"{len(names)} of {len(asked)} replicas signed, which is no quorum of the policy"
-    need(policy.quorum.is_met(signed), "quorum-missing", few)
-    return names, len(asked)
+        need(kind is None or valid, "signature-wrong", f"the signature of {name!r} is wrong")
+    need(is_log_signed, "log-signature-missing", "no log of the policy signed the head")
+    witnesses = policy.quorum.witnesses()
+    names = [name.decode() for name, key in witnesses if key in signed]
+    summary = f"{len(names)} of {len(witnesses)} replicas signed, which is no quorum of the policy"
+    need(policy.quorum.is_met(signed), "quorum-missing", summary)
+    return names, len(witnesses)
 
 
 # The policy.
@@ -320,8 +320,8 @@ class Policy:
 
     def __init__(self, text):
         need(len(text) <= 1 << 20, "policy-too-long", "the policy has more than 1 MiB")
-        plain = text.endswith(b"\n") and not re.search(rb"[\x00-\x08\x0b-\x1f\x7f]", text)
-        need(plain, "policy-malformed", "the policy is not lines of text")
+        is_text = text.endswith(b"\n") and not re.search(rb"[\x00-\x08\x0b-\x1f\x7f]", text)
+        need(is_text, "policy-malformed", "the policy is not lines of text")
         is_utf8(text, "policy-malformed", "the policy is not lines of text")
         self.origin, self.quorum = None, None
         self.keys = {}  # of (name, id) to (type, key)
@@ -346,9 +346,9 @@ class Policy:
         shape = words[0], len(words)
         if shape in ((b"log", 2), (b"log", 3)):
             name, _ = self.read_key(words[1], LOG)
-            form = rb"[!-*,-.0-@\[-~]+/quorate/[0-9a-f]{16}/(bft|hybrid)"
-            right = re.fullmatch(form, name) and self.origin in (None, name)
-            need(right, "policy-origin", "a log's name is not the one origin")
+            pattern = rb"[!-*,-.0-@\[-~]+/quorate/[0-9a-f]{16}/(bft|hybrid)"
+            valid = re.fullmatch(pattern, name) and self.origin in (None, name)
+            need(valid, "policy-origin", "a log's name is not the one origin")
             self.origin = name
         elif shape in ((b"witness", 3), (b"witness", 4)):
             name, key = self.read_key(words[2], COSIGNER)
@@ -367,14 +367,14 @@ class Policy:
         need(self.count[words[0]] <= 1024, "policy-too-many", "more than 1024 lines of a kind")
 
     def define(self, name, value):
-        right = name != b"none" and name not in self.names
-        need(right, "policy-name", "a name that stood before, or is reserved")
+        valid = name != b"none" and name not in self.names
+        need(valid, "policy-name", "a name that stood before, or is reserved")
         self.names[name] = value
 
     def group(self, stated, names):
         threshold = {b"any": 1, b"all": len(names)}.get(stated, number(stated))
-        right = threshold is not None and 1 <= threshold <= len(names)
-        need(right, "policy-threshold", "the threshold cannot be met, or asks for nothing")
+        valid = threshold is not None and 1 <= threshold <= len(names)
+        need(valid, "policy-threshold", "the threshold cannot be met, or asks for nothing")
         for name in names:
             need(name in self.names, "policy-unknown-name", "an unknown name, or `none`")
             need(name not in self.taken, "policy-member-twice", "a member of a group already")
@@ -388,17 +388,17 @@ class Policy:
         """`NAME+ID+BASE64`: a sound key of the kind asked for, that stood nowhere before."""
         name, stated, encoded = (text.split(b"+", 2) + [b"", b""])[:3]
         material = unbase64(encoded)
-        right = is_key_name(name) and material
-        need(right, "key-malformed", "not a verifier key of the form NAME+ID+BASE64")
+        valid = is_key_name(name) and material
+        need(valid, "key-malformed", "not a verifier key of the form NAME+ID+BASE64")
         need(material[0] in (LOG, COSIGNER), "key-type", "a key of another type")
         need(len(material) == 33, "key-malformed", "not an Ed25519 key")
-        identity, key = sha256(name + b"\n" + material)[:4], material[1:]
-        need(stated == identity.hex().encode(), "key-id", "the verifier key's id is wrong")
+        key_id, key = sha256(name + b"\n" + material)[:4], material[1:]
+        need(stated == key_id.hex().encode(), "key-id", "the verifier key's id is wrong")
         need(material[0] == kind, "key-type", "a key of the wrong type")
         need(is_sound(key), "key-weak", "a weak key")
-        fresh = (name, identity) not in self.keys and all(key != k for _, k in self.keys.values())
-        need(fresh, "key-twice", "a key that stood before")
-        self.keys[name, identity] = kind, key
+        is_new = (name, key_id) not in self.keys and all(key != k for _, k in self.keys.values())
+        need(is_new, "key-twice", "a key that stood before")
+        self.keys[name, key_id] = kind, key
         return name, key
 
 
@@ -408,8 +408,8 @@ class Policy:
 def parse_request(file):
     """Reads `request.http`."""
     start, fields, body = message(file)
-    form = rb'([!#$%&\'*+.^_`|~A-Za-z0-9-]+) (/[!-"$->@-~]*)(\?[!-"$-~]*)? HTTP/1\.1'
-    match = re.fullmatch(form, start)
+    pattern = rb'([!#$%&\'*+.^_`|~A-Za-z0-9-]+) (/[!-"$->@-~]*)(\?[!-"$-~]*)? HTTP/1\.1'
+    match = re.fullmatch(pattern, start)
     need(match, "file-start-line", "the request line is not one of HTTP/1.1 in origin form")
     need(len(every(fields, b"host")) == 1, "file-host", "a request has exactly one Host")
     check_length(fields, body)
@@ -427,8 +427,8 @@ def parse_response(file, method):
     if has_content(method, status):
         check_length(fields, body)
     else:
-        right = not body and len(every(fields, b"content-length")) <= 1
-        need(right, "file-content-length", "Content-Length does not fit the content")
+        valid = not body and len(every(fields, b"content-length")) <= 1
+        need(valid, "file-content-length", "Content-Length does not fit the content")
     return Response(status, fields, body)
 
 
@@ -436,24 +436,24 @@ def message(file):
     head, separator, body = file.partition(b"\r\n\r\n")
     need(separator, "file-truncated", "the header section does not end")
     start, *lines = head.split(b"\r\n")
-    plain = not any(re.search(rb"[\x00-\x08\x0a-\x1f\x7f]", line) for line in [start, *lines])
-    need(plain, "file-header-line", "a header line is malformed")
+    is_text = not any(re.search(rb"[\x00-\x08\x0a-\x1f\x7f]", line) for line in [start, *lines])
+    need(is_text, "file-header-line", "a header line is malformed")
     fields = []
     for line in lines:
         name, colon, value = line.partition(b":")
-        right = colon and TOKEN.fullmatch(name)
-        need(right, "file-header-line", "a header line is malformed")
+        valid = colon and TOKEN.fullmatch(name)
+        need(valid, "file-header-line", "a header line is malformed")
         fields.append((name, value))
-    coded = every(fields, b"transfer-encoding")
-    need(not coded, "file-transfer-encoding", "Transfer-Encoding has no place in a saved file")
+    encodings = every(fields, b"transfer-encoding")
+    need(not encodings, "file-transfer-encoding", "Transfer-Encoding has no place in a saved file")
     return start, fields, body
 
 
 def check_length(fields, body):
     values = every(fields, b"content-length")
     length = number(values[0]) if values else 0
-    right = len(values) <= 1 and length == len(body)
-    need(right, "file-content-length", "Content-Length does not fit the content")
+    valid = len(values) <= 1 and length == len(body)
+    need(valid, "file-content-length", "Content-Length does not fit the content")
 
 
 # Ed25519, by the strict rule.
@@ -493,8 +493,8 @@ def sha256(data):
     return hashlib.sha256(data).digest()
 
 
-def digest(content):
-    return b"sha-256=:" + base64.b64encode(sha256(content)) + b":"
+def digest(body):
+    return b"sha-256=:" + base64.b64encode(sha256(body)) + b":"
 
 
 def has_content(method, status):
@@ -527,8 +527,8 @@ def own_number(fields, name):
 
 def sized(value, length, name):
     data = byte_sequence(value)
-    right = data is not None and len(data) == length
-    need(right, "field-malformed", f"the field {name} is malformed")
+    valid = data is not None and len(data) == length
+    need(valid, "field-malformed", f"the field {name} is malformed")
     return data
 
 

@@ -16,13 +16,13 @@ FINAL = re.search(rb"quorate-final: [^\r]*\r\n", RESPONSE)[0]
 SOFT = re.search(rb"quorate-soft: [^\r]*\r\n", RESPONSE)[0]
 
 
-def judge(policy=POLICY, request=REQUEST, response=RESPONSE):
+def verdict_of(policy=POLICY, request=REQUEST, response=RESPONSE):
     """The verdict as one line, or the code of what is wrong."""
     try:
-        asked = parse_request(request)
-        return str(verify_receipt(policy, asked, parse_response(response, asked.method)))
-    except NotVerified as reason:
-        return reason.code
+        sent = parse_request(request)
+        return str(verify_receipt(policy, sent, parse_response(response, sent.method)))
+    except NotVerified as error:
+        return error.code
 
 
 def mutants(text: bytes) -> list[bytes]:
@@ -35,40 +35,40 @@ def mutants(text: bytes) -> list[bytes]:
 
 
 class Receipts(unittest.TestCase):
-    def test_a_final_receipt_is_a_quorums(self):
-        self.assertRegex(judge(), r"^verified: [34] of 4 replicas, entry \d+ \(development keys\)$")
+    def test_a_final_receipt_is_verified_by_a_quorum(self):
+        self.assertRegex(verdict_of(), r"^verified: [34] of 4 replicas, entry \d+ \(development keys\)$")
 
-    def test_a_soft_receipt_is_a_sequencers(self):
-        said = judge(response=RESPONSE.replace(FINAL, b""))
-        self.assertRegex(said, r"^soft: sequencer s0, final by \d\d:\d\d:\d\d UTC, receipt ")
+    def test_a_soft_receipt_is_a_sequencers_promise(self):
+        verdict = verdict_of(response=RESPONSE.replace(FINAL, b""))
+        self.assertRegex(verdict, r"^soft: sequencer s0, final by \d\d:\d\d:\d\d UTC, receipt ")
 
-    def test_a_changed_receipt_does_not_hold(self):
+    def test_a_changed_receipt_is_refused(self):
         soft = RESPONSE.replace(FINAL, b"")
-        for response, field, start in (RESPONSE, FINAL, 16), (soft, SOFT, SOFT.index(b"place=")):
-            first = response.index(field)
-            for at in range(first + start, first + len(field) - 2, 5):
-                changed = response[:at] + bytes([response[at] ^ 1]) + response[at + 1 :]
-                said = judge(response=changed)
-                self.assertFalse(said.startswith(("verified", "soft")), (at, said))
+        for response, header, start in (RESPONSE, FINAL, 16), (soft, SOFT, SOFT.index(b"place=")):
+            first = response.index(header)
+            for offset in range(first + start, first + len(header) - 2, 5):
+                changed = response[:offset] + bytes([response[offset] ^ 1]) + response[offset + 1 :]
+                verdict = verdict_of(response=changed)
+                self.assertFalse(verdict.startswith(("verified", "soft")), (offset, verdict))
 
-    def test_every_field_of_both_receipts_counts(self) -> None:
-        members = SOFT[SOFT.index(b"place=") :]
-        for changed in mutants(members):
-            said = judge(response=RESPONSE.replace(FINAL, b"").replace(members, changed))
-            self.assertFalse(said.startswith(("verified", "soft")), changed)
+    def test_every_part_of_both_receipts_is_checked(self) -> None:
+        params = SOFT[SOFT.index(b"place=") :]
+        for changed in mutants(params):
+            verdict = verdict_of(response=RESPONSE.replace(FINAL, b"").replace(params, changed))
+            self.assertFalse(verdict.startswith(("verified", "soft")), changed)
         encoded = FINAL.split(b":")[2]
         # The head's signatures are those of any proof, and have tests of their own.
         text, gap, signatures = base64.b64decode(encoded).rpartition(b"\n\n")
         for changed in mutants(text):
             whole = base64.b64encode(changed + gap + signatures)
-            said = judge(response=RESPONSE.replace(encoded, whole))
-            self.assertFalse(said.startswith(("verified", "soft")), changed)
+            verdict = verdict_of(response=RESPONSE.replace(encoded, whole))
+            self.assertFalse(verdict.startswith(("verified", "soft")), changed)
 
-    def test_a_receipt_is_about_one_exchange_and_one_chain(self):
+    def test_a_receipt_is_valid_only_for_one_exchange_and_one_chain(self):
         other = REQUEST.replace(b"/kv/", b"/kv/x", 1)
-        self.assertEqual(judge(request=other), "receipt-other")
+        self.assertEqual(verdict_of(request=other), "receipt-other")
         plain = re.sub(rb"# quorate-layer2/[^\n]*\n", b"", POLICY)
-        self.assertEqual(judge(policy=plain), "receipt-no-layer")
+        self.assertEqual(verdict_of(policy=plain), "receipt-no-layer")
 
 
 if __name__ == "__main__":

@@ -25,17 +25,17 @@ POLICY, REQUEST, RESPONSE = (
 VERIFIED = "verified: 3 of 4 replicas, entry 5"
 
 
-def judge(policy=POLICY, request=REQUEST, response=RESPONSE):
+def verdict_of(policy=POLICY, request=REQUEST, response=RESPONSE):
     """The verdict as one line, or the code of what is wrong."""
     try:
         policy = policy if isinstance(policy, Policy) else Policy(policy)
-        asked = request if isinstance(request, Request) else parse_request(request)
-        answered = response
+        sent = request if isinstance(request, Request) else parse_request(request)
+        received = response
         if not isinstance(response, Response):
-            answered = parse_response(response, asked.method)
-        return str(verify(policy, asked, answered))
-    except NotVerified as reason:
-        return reason.code
+            received = parse_response(response, sent.method)
+        return str(verify(policy, sent, received))
+    except NotVerified as error:
+        return error.code
 
 
 def replaced(file, old, new):
@@ -47,28 +47,28 @@ CHANGES = {
     "a bit": lambda byte: bytes([byte ^ 1]),
     "case": lambda byte: bytes([byte ^ 0x20]),
     "the high bit": lambda byte: bytes([byte ^ 0x80]),
-    "gone": lambda byte: b"",
+    "removed": lambda byte: b"",
     "doubled": lambda byte: bytes([byte, byte]),
-    "a blank before": lambda byte: bytes([0x20, byte]),
+    "a space before": lambda byte: bytes([0x20, byte]),
     "a NUL": lambda byte: b"\0",
 }
 
 
 def changes(file):
-    for at, byte in enumerate(file):
-        for how, change in CHANGES.items():
-            yield at, how, file[:at] + change(byte) + file[at + 1 :]
+    for offset, byte in enumerate(file):
+        for label, change in CHANGES.items():
+            yield offset, label, file[:offset] + change(byte) + file[offset + 1 :]
 
 
-def meaning(file):
+def covered_parts(file):
     """A message without what nothing covers: free fields, Host, case of names, outer blanks."""
     head, _, body = file.partition(b"\r\n\r\n")
     start, *lines = head.split(b"\r\n")
     start = re.sub(rb"^(HTTP/1\.1 201 ).*", rb"\1", start)
     pairs = (line.partition(b":")[::2] for line in lines)
-    fields = [(name.lower(), value.strip(b" \t")) for name, value in pairs]
+    headers = [(name.lower(), value.strip(b" \t")) for name, value in pairs]
     known = re.compile(rb"content-|idempotency-key|location|cache-control|quorate-")
-    return start, sorted(field for field in fields if known.match(field[0])), body
+    return start, sorted(header for header in headers if known.match(header[0])), body
 
 
 class WorkedExample(unittest.TestCase):
@@ -81,32 +81,32 @@ class WorkedExample(unittest.TestCase):
         self.assertTrue(verdict.fresh)
         self.assertFalse(verdict.development)
 
-    def test_rules_about_answers_in_the_policy_are_comments(self):
+    def test_answer_rules_in_the_policy_are_comments(self):
         rules = b"# quorate-answers/1 not-covered json-spelling\n# quorate-answers/1 x\n"
-        self.assertEqual(judge(rules + POLICY), VERIFIED)
+        self.assertEqual(verdict_of(rules + POLICY), VERIFIED)
 
     def test_every_changed_byte_is_refused_unless_nothing_covers_it(self):
         policy = Policy(POLICY)
         for name, file in ("request", REQUEST), ("response", RESPONSE):
             refused = 0
-            for at, how, changed in changes(file):
-                outcome = judge(policy, **{name: changed})
+            for offset, label, changed in changes(file):
+                outcome = verdict_of(policy, **{name: changed})
                 refused += outcome != VERIFIED
                 if outcome.startswith("verified"):
                     self.assertEqual(outcome, VERIFIED)
-                    self.assertEqual(meaning(changed), meaning(file), f"byte {at}, {how}")
+                    self.assertEqual(covered_parts(changed), covered_parts(file), f"byte {offset}, {label}")
             self.assertGreater(refused, 3 * len(file))
 
-    def test_every_changed_byte_of_the_policy_is_refused_or_changes_only_who_is_asked(self):
-        for at, how, changed in changes(POLICY):
-            if judge(changed).startswith("verified"):
+    def test_every_changed_byte_of_the_policy_is_refused_or_changes_only_the_threshold(self):
+        for offset, label, changed in changes(POLICY):
+            if verdict_of(changed).startswith("verified"):
                 # Blanks around words, empty lines, and a threshold of at most 3.
                 same = re.sub(rb"replicas [123] ", b"replicas 3 ", changed).split()
-                self.assertEqual(same, POLICY.split(), f"byte {at}, {how}")
+                self.assertEqual(same, POLICY.split(), f"byte {offset}, {label}")
 
 
-class Forms(unittest.TestCase):
-    def test_files_and_fields_have_one_form(self):
+class Formats(unittest.TestCase):
+    def test_files_and_headers_must_be_canonical(self):
         for part, old, new, outcome in [
             ("request", b"HTTP/1.1", b"HTTP/1.0", "file-start-line"),
             ("request", b"/orders", b"http://a/orders", "file-start-line"),
@@ -137,7 +137,7 @@ class Forms(unittest.TestCase):
         ]:
             files = {"request": REQUEST, "response": RESPONSE}
             files[part] = replaced(files[part], old, new)
-            self.assertEqual(judge(POLICY, **files), outcome, new)
+            self.assertEqual(verdict_of(POLICY, **files), outcome, new)
 
     def test_a_policy_has_one_meaning_or_is_refused(self):
         for old, new, outcome in [
@@ -158,15 +158,15 @@ class Forms(unittest.TestCase):
             (b"quorum replicas", b"group a 2 replicas replicas\nquorum a", "policy-member-twice"),
             (b"quorum replicas", b"group a 1 replicas\nquorum a", VERIFIED),
         ]:
-            self.assertEqual(judge(replaced(POLICY, old, new)), outcome, new)
-        self.assertEqual(judge(b""), "policy-malformed")
-        self.assertEqual(judge(b"#" * (1 << 20) + POLICY), "policy-too-long")
-        nested = b"".join(b"group g%d 1 g%d\n" % (at, at - 1) for at in range(1, 33))
+            self.assertEqual(verdict_of(replaced(POLICY, old, new)), outcome, new)
+        self.assertEqual(verdict_of(b""), "policy-malformed")
+        self.assertEqual(verdict_of(b"#" * (1 << 20) + POLICY), "policy-too-long")
+        nested = b"".join(b"group g%d 1 g%d\n" % (offset, offset - 1) for offset in range(1, 33))
         deep = POLICY.replace(b"quorum replicas", b"group g0 3 r0 r1 r2\n" + nested + b"quorum g30")
         deep = deep.replace(b"group replicas 3 r0 r1 r2 r3\n", b"")
-        self.assertEqual(judge(deep), "policy-nesting")
+        self.assertEqual(verdict_of(deep), "policy-nesting")
         deep = deep.replace(b"group g32 1 g31\n", b"")
-        self.assertEqual(judge(deep), "verified: 3 of 3 replicas, entry 5")
+        self.assertEqual(verdict_of(deep), "verified: 3 of 3 replicas, entry 5")
 
 
 WEAK = [
@@ -182,9 +182,9 @@ WEAK = [
 
 def vkey(name, kind, key):
     material = bytes([kind]) + key
-    identity = hashlib.sha256(name + b"\n" + material).digest()[:4]
-    text = b"%s+%s+%s" % (name, identity.hex().encode(), base64.b64encode(material))
-    return identity, text
+    key_id = hashlib.sha256(name + b"\n" + material).digest()[:4]
+    text = b"%s+%s+%s" % (name, key_id.hex().encode(), base64.b64encode(material))
+    return key_id, text
 
 
 class Signatures(unittest.TestCase):
@@ -193,19 +193,19 @@ class Signatures(unittest.TestCase):
     def setUp(self):
         self.key = Ed25519PrivateKey.generate()
         self.name = b"org-e.example/r4"
-        self.identity, text = vkey(self.name, 4, self.key.public_key().public_bytes_raw())
+        self.key_id, text = vkey(self.name, 4, self.key.public_key().public_bytes_raw())
         policy = replaced(POLICY, b"group ", b"witness r4 %s\ngroup " % text)
         self.policy = Policy(replaced(policy, b"3 r0 r1 r2 r3", b"4 r0 r1 r2 r3 r4"))
         encoded = re.search(rb"Quorate-Proof: :(.*):\r\n", RESPONSE)[1]
         self.encoded, self.proof = encoded, base64.b64decode(encoded)
         self.head = self.proof.split(b"\n\n")[1] + b"\n"
 
-    def judge(self, proof):
+    def verdict_of(self, proof):
         response = replaced(RESPONSE, self.encoded, base64.b64encode(proof))
-        return judge(self.policy, response=response)
+        return verdict_of(self.policy, response=response)
 
-    def line(self, data, name=None, identity=None):
-        encoded = base64.b64encode((identity or self.identity) + data)
+    def line(self, data, name=None, key_id=None):
+        encoded = base64.b64encode((key_id or self.key_id) + data)
         return "— ".encode() + (name or self.name) + b" " + encoded + b"\n"
 
     def cosigned(self, time=1, head=None):
@@ -214,49 +214,49 @@ class Signatures(unittest.TestCase):
 
     def test_a_quorum_of_distinct_signers_is_needed(self):
         four = "verified: 4 of 5 replicas, entry 5"
-        right, last = self.line(self.cosigned()), self.proof.splitlines(True)[-1]
+        valid, last = self.line(self.cosigned()), self.proof.splitlines(True)[-1]
         log = self.proof.splitlines(True)[-4]
         for proof, outcome in [
             (self.proof, "quorum-missing"),
             (self.proof + last, "quorum-missing"),
-            (self.proof + right, four),
-            (self.proof + right + right, four),
-            (self.proof.replace(last, b"") + right + self.line(self.cosigned(2)), "quorum-missing"),
-            (self.proof.replace(log, b"") + right, "log-signature-missing"),
-            (self.proof + right + self.line(b"x", name=b"stranger"), four),
-            (self.proof + right + self.line(b"x", identity=b"abcd"), four),
-            (self.proof + right + self.line(b"x"), "signature-wrong"),
-            (self.proof + right + self.line(self.cosigned() + b"x"), "signature-wrong"),
-            (self.proof + right + self.line(self.cosigned(head=b"x")), "signature-wrong"),
+            (self.proof + valid, four),
+            (self.proof + valid + valid, four),
+            (self.proof.replace(last, b"") + valid + self.line(self.cosigned(2)), "quorum-missing"),
+            (self.proof.replace(log, b"") + valid, "log-signature-missing"),
+            (self.proof + valid + self.line(b"x", name=b"unknown"), four),
+            (self.proof + valid + self.line(b"x", key_id=b"abcd"), four),
+            (self.proof + valid + self.line(b"x"), "signature-wrong"),
+            (self.proof + valid + self.line(self.cosigned() + b"x"), "signature-wrong"),
+            (self.proof + valid + self.line(self.cosigned(head=b"x")), "signature-wrong"),
             (self.proof + self.line(self.cosigned(2**63 - 1)), four),
             (self.proof + self.line(self.cosigned(2**63)), "signature-wrong"),
-            (self.proof + right + b"\n", "checkpoint-malformed"),
-            (self.proof + right[:-1], "checkpoint-malformed"),
-            (replaced(self.proof, b"@v1\n", b"@v1\nextra AAAA\n") + right, "proof-malformed"),
-            (replaced(self.proof, b"index 5", b"index 05") + right, "proof-malformed"),
-            (replaced(self.proof, b"\n7\n", b"\n7\nmore\n") + right, "checkpoint-malformed"),
-            (replaced(self.proof, b"\n7\n", b"\n5\n") + right, "index-beyond-head"),
-            (replaced(self.proof, b"\nshop", b"\nstop") + right, "origin-differs"),
-            (self.proof + right + self.line(b"x", name=b"stranger") * 252, "checkpoint-malformed"),
+            (self.proof + valid + b"\n", "checkpoint-malformed"),
+            (self.proof + valid[:-1], "checkpoint-malformed"),
+            (replaced(self.proof, b"@v1\n", b"@v1\nextra AAAA\n") + valid, "proof-malformed"),
+            (replaced(self.proof, b"index 5", b"index 05") + valid, "proof-malformed"),
+            (replaced(self.proof, b"\n7\n", b"\n7\nmore\n") + valid, "checkpoint-malformed"),
+            (replaced(self.proof, b"\n7\n", b"\n5\n") + valid, "index-beyond-head"),
+            (replaced(self.proof, b"\nshop", b"\nstop") + valid, "origin-differs"),
+            (self.proof + valid + self.line(b"x", name=b"unknown") * 252, "checkpoint-malformed"),
         ]:
-            self.assertEqual(self.judge(proof), outcome, proof[-200:])
+            self.assertEqual(self.verdict_of(proof), outcome, proof[-200:])
 
     def test_large_s_and_weak_points_are_refused(self):
         data = self.cosigned()
         s = int.from_bytes(data[40:], "little") + L
         self.assertEqual(
-            self.judge(self.proof + self.line(data[:40] + s.to_bytes(32, "little"))),
+            self.verdict_of(self.proof + self.line(data[:40] + s.to_bytes(32, "little"))),
             "signature-wrong",
         )
         for point in map(bytes.fromhex, WEAK):
             wrong = self.line(data[:8] + point + data[40:])
-            self.assertEqual(self.judge(self.proof + wrong), "signature-wrong", point.hex())
+            self.assertEqual(self.verdict_of(self.proof + wrong), "signature-wrong", point.hex())
 
-    def test_weak_keys_are_refused_even_where_nothing_uses_them(self):
-        beyond, none = "f0" + "ff" * 30 + "7f", "02" + "00" * 31
-        for key in [*WEAK, beyond, none]:
+    def test_weak_keys_are_refused_even_if_unused(self):
+        out_of_range, off_curve = "f0" + "ff" * 30 + "7f", "02" + "00" * 31
+        for key in [*WEAK, out_of_range, off_curve]:
             line = b"witness weak %s\n" % vkey(b"weak.example", 4, bytes.fromhex(key))[1]
-            self.assertEqual(judge(POLICY + line), "key-weak", key)
+            self.assertEqual(verdict_of(POLICY + line), "key-weak", key)
 
 
 if __name__ == "__main__":

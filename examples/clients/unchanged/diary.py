@@ -13,8 +13,8 @@ with requests.Session() as session:
     for day, text in enumerate(["Rain.", "Rain again.", "Sun!"]):
         session.put(f"{url}/kv/day-{day}", data=text).raise_for_status()
     # Content of unknown length goes out in chunks.
-    pieces = (f"page {page}\n".encode() for page in range(3))
-    session.put(f"{url}/kv/book", data=pieces).raise_for_status()
+    chunks = (f"page {page}\n".encode() for page in range(3))
+    session.put(f"{url}/kv/book", data=chunks).raise_for_status()
     book = session.get(f"{url}/kv/book")
     print(book.status_code, book.text.splitlines())
     again = session.get(f"{url}/kv/book", headers={"If-None-Match": book.headers["ETag"]})

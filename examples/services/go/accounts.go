@@ -36,71 +36,71 @@ type bank struct {
 	accounts map[string]*account
 }
 
-var named = regexp.MustCompile(`^[a-z0-9-]{1,63}$`).MatchString
+var isValidName = regexp.MustCompile(`^[a-z0-9-]{1,63}$`).MatchString
 
 func (b *bank) open(w http.ResponseWriter, r *http.Request) {
-	var asked account
-	if json.NewDecoder(r.Body).Decode(&asked) != nil || !named(asked.Name) || asked.Balance < 0 {
-		answer(w, 400, problem{"an account has a name and a balance in cents"})
-	} else if b.accounts[asked.Name] != nil {
-		answer(w, 409, problem{"there is an account of that name"})
+	var request account
+	if json.NewDecoder(r.Body).Decode(&request) != nil || !isValidName(request.Name) || request.Balance < 0 {
+		respond(w, 400, problem{"an account has a name and a balance in cents"})
+	} else if b.accounts[request.Name] != nil {
+		respond(w, 409, problem{"there is an account of that name"})
 	} else {
-		b.accounts[asked.Name] = &asked
-		w.Header().Set("Location", "/accounts/"+asked.Name)
-		answer(w, 201, asked)
+		b.accounts[request.Name] = &request
+		w.Header().Set("Location", "/accounts/"+request.Name)
+		respond(w, 201, request)
 	}
 }
 
 func (b *bank) transfer(w http.ResponseWriter, r *http.Request) {
-	var asked transfer
-	if json.NewDecoder(r.Body).Decode(&asked) != nil || asked.Amount <= 0 {
-		answer(w, 400, problem{"a transfer has from, to and an amount in cents"})
+	var request transfer
+	if json.NewDecoder(r.Body).Decode(&request) != nil || request.Amount <= 0 {
+		respond(w, 400, problem{"a transfer has from, to and an amount in cents"})
 		return
 	}
-	from, to := b.accounts[asked.From], b.accounts[asked.To]
+	from, to := b.accounts[request.From], b.accounts[request.To]
 	if from == nil || to == nil {
-		answer(w, 404, problem{"there is no such account"})
-	} else if from.Balance < asked.Amount {
-		answer(w, 409, problem{"there is not so much"})
+		respond(w, 404, problem{"there is no such account"})
+	} else if from.Balance < request.Amount {
+		respond(w, 409, problem{"there is not so much"})
 	} else {
-		from.Balance -= asked.Amount
-		to.Balance += asked.Amount
-		answer(w, 200, asked)
+		from.Balance -= request.Amount
+		to.Balance += request.Amount
+		respond(w, 200, request)
 	}
 }
 
 // A map has no order in Go, and each walk another one: what is listed is sorted.
 func (b *bank) list(w http.ResponseWriter, _ *http.Request) {
 	all := []account{}
-	for _, one := range b.accounts {
-		all = append(all, *one)
+	for _, acct := range b.accounts {
+		all = append(all, *acct)
 	}
 	sort.Slice(all, func(i, j int) bool { return all[i].Name < all[j].Name })
-	answer(w, 200, all)
+	respond(w, 200, all)
 }
 
 func (b *bank) read(w http.ResponseWriter, r *http.Request) {
-	if one := b.accounts[r.PathValue("name")]; one != nil {
-		answer(w, 200, *one)
+	if acct := b.accounts[r.PathValue("name")]; acct != nil {
+		respond(w, 200, *acct)
 	} else {
-		answer(w, 404, problem{"there is no such account"})
+		respond(w, 404, problem{"there is no such account"})
 	}
 }
 
 func (b *bank) total(w http.ResponseWriter, _ *http.Request) {
 	var total int64
-	for _, one := range b.accounts {
-		total += one.Balance
+	for _, acct := range b.accounts {
+		total += acct.Balance
 	}
-	answer(w, 200, map[string]int64{"accounts": int64(len(b.accounts)), "total": total})
+	respond(w, 200, map[string]int64{"accounts": int64(len(b.accounts)), "total": total})
 }
 
 func (b *bank) reset(w http.ResponseWriter, _ *http.Request) {
 	clear(b.accounts)
-	answer(w, 200, map[string]int{"accounts": 0})
+	respond(w, 200, map[string]int{"accounts": 0})
 }
 
-func answer(w http.ResponseWriter, status int, value any) {
+func respond(w http.ResponseWriter, status int, value any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
 	if err := json.NewEncoder(w).Encode(value); err != nil {

@@ -7,16 +7,16 @@ import { createServer } from "node:http";
 
 const names = new Map();
 
-const nothing = [404, { error: "there is no such thing" }];
+const notFound = [404, { error: "there is no such thing" }];
 
-function create(content) {
-  let asked;
+function create(body) {
+  let request;
   try {
-    asked = JSON.parse(content);
+    request = JSON.parse(body);
   } catch {
-    asked = null;
+    request = null;
   }
-  const { name, owner } = asked ?? {};
+  const { name, owner } = request ?? {};
   if (typeof name !== "string" || typeof owner !== "string" || !/^[a-z0-9-]{1,63}$/.test(name)) {
     return [400, { error: "a registration has a name and an owner" }];
   }
@@ -32,26 +32,26 @@ function read(path) {
   if (path === "/names") return [200, [...names.values()]];
   if (path === "/total") return [200, { names: names.size }];
   const found = path.startsWith("/names/") ? names.get(path.slice("/names/".length)) : undefined;
-  return found ? [200, found] : nothing;
+  return found ? [200, found] : notFound;
 }
 
-function answerTo({ method, url }, content) {
+function route({ method, url }, body) {
   if (method === "GET") return read(url);
-  if (method === "POST" && url === "/names") return create(content);
+  if (method === "POST" && url === "/names") return create(body);
   if (method === "POST" && url === "/internal/reset") {
     names.clear();
     return [200, { names: 0 }];
   }
-  return nothing;
+  return notFound;
 }
 
 const server = createServer(async (request, response) => {
-  const pieces = [];
-  for await (const piece of request) pieces.push(piece);
-  const [status, value] = answerTo(request, Buffer.concat(pieces).toString());
-  const fields = { "Content-Type": "application/json" };
-  if (status === 201) fields.Location = `/names/${value.name}`;
-  response.writeHead(status, fields).end(`${JSON.stringify(value)}\n`);
+  const chunks = [];
+  for await (const chunk of request) chunks.push(chunk);
+  const [status, value] = route(request, Buffer.concat(chunks).toString());
+  const headers = { "Content-Type": "application/json" };
+  if (status === 201) headers.Location = `/names/${value.name}`;
+  response.writeHead(status, headers).end(`${JSON.stringify(value)}\n`);
 });
 
 const [, host, port] = process.argv[2].match(/^(.*):(\d+)$/);

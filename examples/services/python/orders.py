@@ -14,10 +14,10 @@ orders = []
 lock = threading.Lock()
 
 
-def create(content):
+def create(body):
     try:
-        asked = json.loads(content)
-        item, quantity, price = asked["item"], asked["quantity"], asked["price"]
+        request = json.loads(body)
+        item, quantity, price = request["item"], request["quantity"], request["price"]
     except (ValueError, TypeError, KeyError, RecursionError):
         return 400, {"error": "an order has an item, a quantity and a price in cents"}
     if [type(item), type(quantity), type(price)] != [str, int, int] or quantity < 1 or price < 0:
@@ -33,9 +33,9 @@ def read(path):
     if path == "/total":
         total = sum(order["quantity"] * order["price"] for order in orders)
         return 200, {"orders": len(orders), "total": total}
-    named = re.fullmatch(r"/orders/([1-9][0-9]{0,8})", path)
-    if named and int(named[1]) <= len(orders):
-        return 200, orders[int(named[1]) - 1]
+    match = re.fullmatch(r"/orders/([1-9][0-9]{0,8})", path)
+    if match and int(match[1]) <= len(orders):
+        return 200, orders[int(match[1]) - 1]
     return 404, {"error": "there is no such thing"}
 
 
@@ -46,39 +46,39 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         with lock:
             if self.path == "/internal/state":
-                self.answer(200, orders)
+                self.respond(200, orders)
             else:
-                self.answer(*read(self.path))
+                self.respond(*read(self.path))
 
     def do_PUT(self):
-        content = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         with lock:
             if self.path == "/internal/state":
-                orders[:] = json.loads(content)
-                self.answer(200, {"orders": len(orders)})
+                orders[:] = json.loads(body)
+                self.respond(200, {"orders": len(orders)})
             else:
-                self.answer(404, {"error": "there is no such thing"})
+                self.respond(404, {"error": "there is no such thing"})
 
     def do_POST(self):
-        content = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         with lock:
             if self.path == "/orders":
-                self.answer(*create(content))
+                self.respond(*create(body))
             elif self.path == "/internal/reset":
                 orders.clear()
-                self.answer(200, {"orders": 0})
+                self.respond(200, {"orders": 0})
             else:
-                self.answer(404, {"error": "there is no such thing"})
+                self.respond(404, {"error": "there is no such thing"})
 
-    def answer(self, status, value):
-        content = json.dumps(value).encode() + b"\n"
+    def respond(self, status, value):
+        body = json.dumps(value).encode() + b"\n"
         self.send_response(status)
         self.send_header("Content-Type", "application/json")
-        self.send_header("Content-Length", str(len(content)))
+        self.send_header("Content-Length", str(len(body)))
         if status == 201:
             self.send_header("Location", f"/orders/{value['id']}")
         self.end_headers()
-        self.wfile.write(content)
+        self.wfile.write(body)
 
     def log_message(self, *_):
         pass

@@ -62,12 +62,12 @@ wait_for() {
     cat "$log" && return 1
 }
 
-# kill_below PID FOLDER: kills those of a process and its descendants that work in such a folder.
-kill_below() {
+# kill_in_folder PID FOLDER: kills those of a process and its descendants that work in such a folder.
+kill_in_folder() {
     local child children
     children=$(grep -ls "^PPid:.$1\$" /proc/[0-9]*/status | cut -d/ -f3) || true
     if [[ $(readlink "/proc/$1/cwd") == */"$2"/* ]]; then kill -9 "$1" 2> /dev/null || true; fi
-    for child in $children; do kill_below "$child" "$2"; done
+    for child in $children; do kill_in_folder "$child" "$2"; done
 }
 
 # round NUMBER [INSTANCE]: the instance is killed once the round's first item is stored.
@@ -78,7 +78,7 @@ round() {
         while kill -0 "$clients" 2> /dev/null && [ "$(count)" -le $((20 * ($1 - 1))) ]; do
             sleep 0.1
         done
-        kill_below "${pids[-1]}" "$2"
+        kill_in_folder "${pids[-1]}" "$2"
     fi
     wait "$clients" || { tail -n 20 "$log" "$dir/$name.tier"/r0/output.log && return 1; }
 }

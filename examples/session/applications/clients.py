@@ -24,20 +24,20 @@ class Client:
         self.opener = urllib.request.build_opener(urllib.request.HTTPCookieProcessor())
         self.headers: dict[str, str] = {}
 
-    def ask(self, path: str, body: Optional[bytes] = None, method: Optional[str] = None) -> str:
+    def fetch(self, path: str, body: Optional[bytes] = None, method: Optional[str] = None) -> str:
         request = urllib.request.Request(self.url + path, body, self.headers, method=method)
         with self.opener.open(request, timeout=120) as response:
             return str(response.read().decode())
 
     def submit(self, page: str, token: str, values: dict[str, str]) -> str:
         """Loads a form, and sends it with its token against forgery."""
-        found = re.search(f'name="{token}" value="([^"]+)"', self.ask(page))
-        assert found, f"{page} has no form"
-        return self.ask(page, urllib.parse.urlencode({token: found[1], **values}).encode())
+        match = re.search(f'name="{token}" value="([^"]+)"', self.fetch(page))
+        assert match, f"{page} has no form"
+        return self.fetch(page, urllib.parse.urlencode({token: match[1], **values}).encode())
 
     def send(self, method: str, path: str, value: object) -> str:
         self.headers["Content-Type"] = "application/json"
-        return self.ask(path, json.dumps(value).encode(), method)
+        return self.fetch(path, json.dumps(value).encode(), method)
 
 
 def django(client: Client, name: str) -> str:
@@ -48,7 +48,7 @@ def django(client: Client, name: str) -> str:
 
 def sequelize(client: Client, name: str) -> str:
     client.send("POST", "/notes", {"title": name})
-    return client.ask("/notes")
+    return client.fetch("/notes")
 
 
 def kinto(client: Client, name: str) -> str:
@@ -64,7 +64,7 @@ def kinto(client: Client, name: str) -> str:
                 raise
     client.send("PUT", f"{bucket}/collections/notes", {})
     client.send("POST", f"{bucket}/collections/notes/records", {"data": {"title": name}})
-    return client.ask(f"{bucket}/collections/notes/records")
+    return client.fetch(f"{bucket}/collections/notes/records")
 
 
 def trac(client: Client, name: str) -> str:

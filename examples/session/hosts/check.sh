@@ -51,7 +51,7 @@ stop() {
     kill "-$1" "${pid[$2]}" || fail "$2 ended"
     wait "${pid[$2]}" 2> /dev/null || [ "$1" = KILL ] || fail "$2 did not stop cleanly"
 }
-ready() {
+wait_ready() {
     for name in "$@"; do
         until grep -q ^ready "$name.log"; do
             kill -0 "${pid[$name]}" || fail "$name ended"
@@ -61,7 +61,7 @@ ready() {
 }
 gate() {
     start gate gate --listen "127.0.0.1:$((port + 1))" --keys keys/gate.keys --upstream "$database"
-    ready gate
+    wait_ready gate
 }
 url() { echo "postgres://r$1:$(sed -n "$(($1 + 1))p" gate/passwords)@127.0.0.1:$((port + 1))/postgres"; }
 sidecar() {
@@ -70,10 +70,10 @@ sidecar() {
         --database "$(url "$1")?sslmode=verify-full&sslrootcert=$dir/host.pem"
 }
 
-# ask SIDE PATH [OPTION..]: the body and the status, from one of the two client sides.
-ask() { curl -sS -m 100 -w ' %{http_code}' --cacert host.pem -X POST "${@:3}" \
+# post SIDE PATH [OPTION..]: the body and the status, from one of the two client sides.
+post() { curl -sS -m 100 -w ' %{http_code}' --cacert host.pem -X POST "${@:3}" \
     "https://127.0.0.1:$((port + 5 + $1))$2"; }
-book_all() { for path in one transaction batch copy; do expect "$path" ' 200$' "$(ask 0 /$path)"; done; }
+book_all() { for path in one transaction batch copy; do expect "$path" ' 200$' "$(post 0 /$path)"; done; }
 
 gate
 replicas=()
@@ -85,7 +85,7 @@ for i in 0 1; do
     start side$i session "${replicas[@]}" --cacert host.pem --keys keys/client.keys \
         --listen "127.0.0.1:$((port + 5 + i))"
 done
-ready r0 r1 r2 side0 side1
+wait_ready r0 r1 r2 side0 side1
 book_all
 
 refusal() { psql -X "$(url 0)?$1" -c 'SELECT 1' 2>&1 || true; }
@@ -95,18 +95,18 @@ expect "another authority" certificate \
 
 # With r1 paused, nothing happens unless the restarted r2 counts.
 stop TERM r2
-sidecar 2 && ready r2
+sidecar 2 && wait_ready r2
 kill -STOP "${pid[r1]}"
 trap 'kill -CONT "${pid[r1]}"; finish' EXIT
 book_all
 kill -CONT "${pid[r1]}"
 
 key=(-H 'Idempotency-Key: 0b5e3a52-6f0e-4a0c-9d57-1c1f6f2f7a10')
-first=$(ask 0 /one "${key[@]}")
+first=$(post 0 /one "${key[@]}")
 expect "the first attempt" ' 200$' "$first"
 stop KILL gate
 gate
-[ "$(ask 1 /one "${key[@]}")" = "$first" ] || fail "a retry through the other side differs"
+[ "$(post 1 /one "${key[@]}")" = "$first" ] || fail "a retry through the other side differs"
 book_all
 
 expect "the total" '^3664$' "$(psql -XAt "$database" -c 'SELECT sum(amount) FROM bookings')"

@@ -17,14 +17,14 @@ fn main() -> io::Result<()> {
     let checkpoint = PROOF.split_once("\n\n").map_or("", |(_, checkpoint)| checkpoint);
     let params = signature_params(1_763_658_123, &PublicKey([9; 32]));
     let lines = format!("sig1={params}\nsig1=:{}:", STANDARD.encode([7; 64]));
-    let chosen = |(choice, (_, bytes)): (usize, (&str, Vec<u8>))| {
+    let with_choice = |(choice, (_, bytes)): (usize, (&str, Vec<u8>))| {
         let choice = u8::try_from(choice).unwrap_or(u8::MAX);
         [&[choice][..], &bytes].concat()
     };
     let texts = [POLICY, PROOF.as_bytes(), checkpoint.as_bytes(), ENTRY];
     let damages = [vec![0], vec![0, 0, 0, 9, 2, 7], vec![0, 1, 0, 60, 0, 0], vec![1, 0, 0]];
     let targets: [(&str, Vec<Vec<u8>>); 16] = [
-        ("wire", wire::samples::samples().into_iter().enumerate().map(chosen).collect()),
+        ("wire", wire::samples::samples().into_iter().enumerate().map(with_choice).collect()),
         ("peer", replica::samples::messages()),
         ("record", replica::samples::records()),
         ("text", texts.map(<[u8]>::to_vec).to_vec()),

@@ -11,9 +11,9 @@ const app = express().use(express.json());
 
 app.post("/notes", async ({ body }, response) => {
   const note = await sequelize.transaction(async (transaction) => {
-    const [made] = await Note.findOrCreate({ where: { title: body.title }, transaction });
-    await Tag.create({ name: "new", noteId: made.get("id") }, { transaction });
-    return made;
+    const [created] = await Note.findOrCreate({ where: { title: body.title }, transaction });
+    await Tag.create({ name: "new", noteId: created.get("id") }, { transaction });
+    return created;
   });
   response.status(201).json(note);
 });
