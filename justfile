@@ -1,30 +1,30 @@
-# `just` alone lists what there is. Everything here is also a plain cargo command.
+# `just` lists these recipes. Each one only wraps ordinary commands.
 
 _default:
     @just --list --unsorted
 
-# four replicas on this machine, until Ctrl-C
+# run four replicas on this machine until Ctrl-C
 dev *OPTIONS:
     cargo run --release -- dev {{OPTIONS}}
 
-# the whole suite, slow tests aside
+# run all tests except the slow ones
 test:
     cargo test --workspace
 
-# the tests that are too slow for every day
+# run the tests that are too slow for daily use
 slow *OPTIONS:
     cargo xtask slow {{OPTIONS}}
 
-# what a landing must pass, in seconds: form, lints, documentation
+# run the quick checks before a merge: formatting, lints, documentation
 check:
     cargo fmt --all --check
     cargo clippy --workspace --all-targets -- -D warnings
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
 
-# the rules of the house: crates, file sizes, names, links
+# check the repository's conventions: crates, file sizes, names, links
 rules:
     cargo test --package xtask
 
-# everything that continuous integration runs
+# run everything that CI runs
 ci:
     .ci/run

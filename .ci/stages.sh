@@ -1,11 +1,12 @@
 # shellcheck shell=bash
-# What each stage of .ci/run does. A stage ends with `executed` or, if it is optional, `skipped`.
+# The stages of .ci/run. A stage ends with `executed` or, if it is optional, `skipped`.
 
 executed() { echo "executed: $1 $2"; }
 skipped() { echo "skipped: $1"; exit 0; }
 
-# Runs a command of cargo's that builds; sets ARTIFACTS to how many units it looked at, fresh ones
-# too. The format comes before any `--`, because what follows one is for rustc.
+# Runs a cargo command that builds. Sets ARTIFACTS to the number of units, including those that
+# were up to date, and SEEDED to the number of units with seeded bugs. The message format must come
+# before any `--`, because the arguments after it go to rustc.
 run_cargo() {
     local out="$LOGS/artifacts-$$.json"
     cargo "$1" --message-format=json-render-diagnostics "${@:2}" > "$out"
@@ -14,10 +15,10 @@ run_cargo() {
     rm -f "$out"
 }
 
-# How many tests passed, by the summaries in a log.
+# Adds up the passed tests in a log's summaries.
 count_passed() { awk '/^test result: /{sum += $4} END {print sum + 0}' "$1"; }
 
-# Stages run side by side, and apt runs once at a time.
+# Stages run in parallel, but only one apt process may run at a time.
 install_package() {
     flock "$LOGS/apt.lock" sh -c \
         'apt-get update -q && apt-get install -q -y --no-install-recommends "$@"' sh "$@"
@@ -52,12 +53,12 @@ stage_form() {
 
 stage_build() {
     run_cargo test --locked --workspace --no-run
-    # What the stages of the other lanes run, so that they need not wait for cargo's lock.
+    # Build xtask now, so that the stages of other lanes need not wait for cargo's lock.
     cargo xtask help > /dev/null
     executed "$ARTIFACTS" "units built for the tests"
 }
 
-# In a folder of their own, so that they do not hold the lock of the tests' build.
+# Uses a separate target folder, so that it does not hold the lock of the tests' build.
 stage_lints() {
     CARGO_TARGET_DIR=$LOGS/check run_cargo clippy --locked --workspace --all-targets -- -D warnings
     executed "$ARTIFACTS" "units without a warning"
@@ -71,12 +72,12 @@ stage_documentation() {
         "crates documented"
 }
 
-# Sources in Python and JavaScript that have types: a folder each.
+# The Python and JavaScript sources that have type annotations. Each path is checked separately.
 TYPED_PYTHON="crates/host/agreed/python crates/session/program/python examples/services/git
     examples/clients/python/quorate_receipt.py examples/session/statements.py"
 TYPED_JAVASCRIPT="crates/host/agreed/node crates/session/program/node examples/clients/javascript"
 
-# Linters read every script, tests too; type checkers read the sources above.
+# Lints every script, including tests, and checks the types of the sources above.
 stage_scripts() {
     local tools="$LOGS/types" folder typed count=0
     mkdir -p "$tools"
@@ -85,7 +86,7 @@ stage_scripts() {
     "$tools/venv/bin/pip" install --quiet --requirement .ci/types/requirements.txt
     git ls-files -z '*.py' | xargs -0 "$tools/venv/bin/ruff" check --no-cache
     for folder in $TYPED_PYTHON; do
-        # Programs have both of the first two on their path.
+        # A program has both of the first two folders on its module path.
         MYPYPATH=crates/host/agreed/python \
             "$tools/venv/bin/mypy" --strict --follow-imports silent --cache-dir "$tools/mypy" \
             "$folder"
@@ -98,7 +99,7 @@ stage_scripts() {
         for folder in $TYPED_JAVASCRIPT; do
             "$tools/node_modules/.bin/tsc" --project "$folder" \
                 --typeRoots "$tools/node_modules/@types"
-            # In a folder with older modules that have no types, those that have say so.
+            # If a folder also has untyped modules, `@ts-check` marks the typed ones.
             typed=$({ grep -l '^// @ts-check' "$folder"/*js || true; } | wc -l)
             [ "$typed" -gt 0 ] || typed=$(git ls-files "$folder/*js" | wc -l)
             count=$((count + typed))
@@ -112,19 +113,19 @@ stage_scripts() {
 stage_tests() {
     export QUORATE_SECOND_OPINIONS=required
     ! has_postgres || export QUORATE_POSTGRES=required
-    # The command that the README names.
+    # This is the command that the README gives.
     cargo test --workspace 2>&1 | tee "$LOGS/passed.log"
     executed "$(count_passed "$LOGS/passed.log")" "tests passed"
 }
 
-# Every state of a small committee, with the counts.
+# Checks every state of a small committee, and prints the number of states.
 stage_model() {
     cargo xtask model 2>&1 | tee "$LOGS/model-passed.log"
     executed "$(sed -n 's/^model: \([0-9]*\) passed$/\1/p' "$LOGS/model-passed.log" | tail -1)" \
         "checks of the model passed"
 }
 
-# Full and read-only file systems under real replicas.
+# Runs real replicas on full and read-only file systems.
 stage_mounts() {
     local dir="$LOGS/mount" private=(unshare --mount --propagation private sh -euc)
     mkdir -p "$dir"
@@ -135,14 +136,14 @@ stage_mounts() {
         "${private[@]}" 'mount -o loop "$1.image" "$1"' sh "$dir" || skip=(--skip ext4)
     rm -rf "$dir" "$dir.image"
     [ ${#skip[@]} -eq 0 ] || echo "left out: the tests on ext4, which no loop device holds here"
-    # Of the whole workspace, as in `tests`: what that built has the same features.
+    # `--workspace` selects the same features as in `tests`, so that build is reused.
     cargo test --workspace --test it -- --ignored --test-threads=1 mounts:: "${skip[@]}" \
         2>&1 | tee "$LOGS/mounts-passed.log"
     executed "$(count_passed "$LOGS/mounts-passed.log")" "tests on file systems of their own passed"
 }
 
-# The binary of `cargo run --release`, and the example whose instructions are counted. Some
-# crates take half of that build, and no stage measures them: only --all optimises them.
+# Builds the release binary, and the example whose instructions are counted. Some crates take half
+# of the build time although no stage measures them, so only --all optimises them.
 stage_release() {
     local unoptimised=() name
     for name in quorate-{cli,config,host,node,session,system} \
@@ -156,32 +157,32 @@ stage_release() {
     executed "$ARTIFACTS" "units built for the release binary"
 }
 
-# The profile that archives ship.
+# Builds an archive with the shipped profile.
 stage_dist() {
     cargo xtask dist
     check_serves "$BUILT/dist/quorate" PUT /kv/tea
     executed 1 "archive of the shipped profile made"
 }
 
-# Installs by a repository's URL alone, into this empty folder.
+# Installs from a repository's URL into the given empty folder.
 install_from_git() {
     local source="$LOGS/quorate.git" commit
-    # With what is changed here and not committed.
+    # Include uncommitted changes.
     commit=$(git -c user.name=ci -c user.email=ci@localhost stash create)
     commit=${commit:-$(git rev-parse HEAD)}
     rm -rf "$source"
     git init --quiet --bare --initial-branch=main "$source"
     git -C "$source" config receive.shallowUpdate true
     git push --quiet "$source" "$commit:refs/heads/main"
-    # Cargo would take what it built of another commit of the repository for this one's.
+    # Otherwise cargo would reuse what it built from another commit of the repository.
     rm -rf "$LOGS"/install/release/.fingerprint/quorate-*
     (cd "$1" && CARGO_TARGET_DIR=$LOGS/install CARGO_PROFILE_RELEASE_OPT_LEVEL=0 \
         cargo install --locked --git "file://$source" --root "$1")
     "$1/bin/quorate" version --verbose | grep "^commit: *$commit$"
 }
 
-# Each way to install, from an empty folder: a repository, the archive, the packages, and a program
-# that brings its own service, as the page about that has it.
+# Tries each way to install, in an empty folder: from a repository, from the archive, from the
+# packages, and as the program with its own service that the manual shows.
 stage_install() {
     local dir packages="$TARGET/package" package
     dir=$(mktemp -d)
@@ -194,7 +195,7 @@ stage_install() {
     rm -rf "$packages"
     cargo package --locked --allow-dirty --no-verify --workspace --exclude xtask
     mkdir -p "$dir/packages/shop/src"
-    # With the time of now: cargo takes what it built of earlier packages for these else.
+    # `-m` gives the files the current time. Otherwise cargo would reuse builds of earlier packages.
     for package in "$packages"/*.crate; do tar -xmzf "$package" -C "$dir/packages"; done
     packages_as_workspace "$dir/packages"
     (cd "$dir/packages" && CARGO_TARGET_DIR=$LOGS/install CARGO_PROFILE_RELEASE_OPT_LEVEL=0 \
@@ -207,8 +208,8 @@ stage_install() {
     executed 4 "ways to install tried"
 }
 
-# A workspace of unpacked packages, which use each other and not what a registry has by their names;
-# with the versions and profiles of this one, so that other packages are not built again.
+# Creates a workspace in which the unpacked packages use each other, not a registry's versions. It
+# has this workspace's lock file and profiles, so that the dependencies are not built again.
 packages_as_workspace() {
     local package name page=docs/rust-service.md
     {
@@ -225,12 +226,12 @@ packages_as_workspace() {
     first_code_block rust $page > "$1/shop/src/main.rs"
 }
 
-# The first block of that language in a page.
+# first_code_block LANGUAGE PAGE
 first_code_block() {
     awk -v start="\`\`\`$1" '$0 == start && !seen {on = seen = 1; next} /^```/ {on = 0} on' "$2"
 }
 
-# Whether a program runs four replicas that take `tea` by this method at this path, and verifies it.
+# check_serves BINARY METHOD PATH: starts four replicas, writes `tea`, and reads it back verified.
 check_serves() {
     local home port=6900 dev output="" url
     url="http://127.0.0.1:$port$3"
@@ -254,8 +255,8 @@ stage_tour() {
     executed 1 "tour walked"
 }
 
-# Clients in other languages: their own tests, and every command of their READMEs against a cluster;
-# and clients that know of nothing, behind a proxy.
+# Runs the unit tests of the Python and JavaScript clients, and every command of the clients'
+# READMEs against a cluster. This includes unmodified clients behind a proxy.
 stage_clients() {
     local dir=examples/clients count
     local readmes=("$dir/python/README.md")
@@ -285,11 +286,11 @@ stage_clients() {
         "tests and commands of clients in other languages"
 }
 
-# Unchanged programs in other languages behind a quorum: every command of their READMEs.
+# Runs every command of the READMEs of the example services.
 stage_services() {
     local dir=examples/services service
     local readmes=("$dir/python/README.md" "$dir/flask/README.md" "$dir/git/README.md")
-    # Each with the command that it needs.
+    # Each item is FOLDER:REQUIRED_COMMAND.
     for service in node:node express:npm go:go; do
         if command -v "${service#*:}" > /dev/null; then
             readmes+=("$dir/${service%:*}/README.md")
@@ -307,7 +308,7 @@ has_postgres() {
         install_package postgresql
 }
 
-# The session tier before a real PostgreSQL: each driver that it knows, then whole programs.
+# Tests the session tier with a real PostgreSQL: first each supported driver, then whole programs.
 stage_session() {
     local tools="$LOGS/session"
     has_postgres || skipped "PostgreSQL cannot be installed"
@@ -323,7 +324,7 @@ stage_session() {
     REQUIRED=1 QUORATE="$BUILT/debug/quorate" PYTHON="$tools/venv/bin/python" \
         NODE_MODULES="$tools/node_modules" examples/session/check.sh
     QUORATE="$BUILT/debug/quorate" NODE_MODULES="$tools/node_modules" examples/session/hosts/check.sh
-    # They take minutes, and so run only before a release.
+    # The applications take minutes, so they run only before a release.
     if [ "${ALL:-no}" = yes ]; then
         "$tools/venv/bin/pip" install --quiet --requirement examples/session/applications/requirements.txt
         QUORATE="$BUILT/debug/quorate" PYTHON="$tools/venv/bin/python" \
@@ -343,7 +344,7 @@ build_cometbft() {
         go install github.com/cometbft/cometbft/cmd/cometbft@v0.38.27
 }
 
-# The engine that is a program of its own: whole clusters whose processes are killed.
+# Runs whole clusters with CometBFT, which is a separate program, and kills their processes.
 stage_comet() {
     has_go || skipped "Go is not installed"
     build_cometbft
@@ -352,20 +353,20 @@ stage_comet() {
     executed "$(count_passed "$LOGS/comet-passed.log")" "tests with CometBFT"
 }
 
-# Real processes, in a sample of cells that touches every mode and every situation.
+# Runs real processes in a sample of the matrix's cells that covers every mode and every situation.
 stage_situations() {
-    # Without `--required`, it leaves out the cells that need what is missing, and names them.
+    # Without `--required`, xtask skips and lists the cells whose prerequisites are missing.
     local required=(--required)
     if has_go; then build_cometbft; else required=(); fi
     { has_postgres && unshare --mount true; } || required=()
-    # Below the ports that the tests of the other lane use.
+    # These ports are below those that the tests of the other lane use.
     QUORATE_COMETBFT=$COMETBFT cargo xtask situations "${required[@]}" --port 9500 \
         --binary "$BUILT/release/quorate" | tee "$LOGS/situations-passed.log"
     executed "$(count_after situations < "$LOGS/situations-passed.log")" "cells of the matrix passed"
 }
 
-# The same seeds in two builds give the same runs; then many of them, which must violate nothing.
-# What campaigns find on other seeds, these do not hide: `cargo xtask campaign`.
+# Checks that two builds give the same runs for the same seeds, and that many more seeds pass.
+# These seeds are fixed, so they do not replace `cargo xtask campaign`, which tries others.
 stage_swarm() {
     local swarm=(sim swarm --output json) first second
     first=$("$TARGET/release/quorate" "${swarm[@]}" --seeds 30 | swarm_hash)
@@ -376,8 +377,8 @@ stage_swarm() {
     run_seeds --first-seed 30 --seeds "${QUORATE_SWARM_SEEDS:-700}"
 }
 
-# Replicas that run twice, disks that fail and lie, and copies of a service that answer as they like,
-# more often than a swarm draws them.
+# Simulates twins (replicas that run twice), faulty disks and Byzantine service instances more
+# often than the default mix does.
 stage_twins() {
     local mix passed count=0
     for mix in twins disks copies; do
@@ -387,7 +388,7 @@ stage_twins() {
     executed $count "seeds with twins, with bad disks, or with bad copies"
 }
 
-# The other engines, under everything that a swarm draws.
+# Simulates the other engines under all kinds of faults.
 stage_engines() {
     local engine mix number passed count=0
     while read -r engine mix number; do
@@ -405,8 +406,8 @@ PLANS
     executed $count "seeds"
 }
 
-# Runs seeds, which must violate nothing, and says how many. It returns what went wrong by itself:
-# bash goes on behind an error where a command's output is taken.
+# Runs seeds, which must all pass, and prints their number. It returns errors explicitly, because
+# `set -e` has no effect inside a command substitution.
 run_seeds() {
     "$TARGET/release/quorate" sim swarm --output json "$@" 2> "$LOGS/seeds.stderr" |
         tee "$LOGS/seeds.json" | grep -v '"event":"progress"' ||
@@ -416,13 +417,13 @@ run_seeds() {
     executed "$(sed -n '/"event":"done"/s/.*"seeds":\([0-9]*\).*/\1/p' "$LOGS/seeds.json")" "seeds"
 }
 
-# The number behind a word, at the end of what a stage says.
+# count_after WORD: prints N from the last input line that starts with `WORD: N`.
 count_after() { sed -n "s/^$1: \([0-9]*\).*/\1/p" | tail -1; }
 
-# What a swarm's last line says of all that happened.
+# Prints the hash of all runs, from a swarm's last line.
 swarm_hash() { sed -n 's/.*"event":"done".*"hash":"\([0-9a-f]*\)".*/\1/p'; }
 
-# One replica dies after each thing that it does, as a process and with its machine's power.
+# Crashes one replica after each of its steps, once as a process crash and once as a power failure.
 stage_crashes() {
     "$TARGET/release/quorate" sim crash-points --output json | tee "$LOGS/crashes.json"
     "$TARGET/release/quorate" sim crash-points --engine dqpbft --one-in 10 --output json |
@@ -431,7 +432,7 @@ stage_crashes() {
         awk '{sum += $1} END {print sum}')" "crashes recovered from"
 }
 
-# The bugs that were made on purpose: the checks still notice them.
+# Checks that every seeded bug is still found.
 stage_bugs() {
     cargo xtask bugs 2>&1 | tee "$LOGS/bugs-found.log"
     executed "$(count_after bugs < "$LOGS/bugs-found.log")" "bugs made on purpose, and found"
@@ -445,7 +446,7 @@ stage_wasm() {
     executed "$ARTIFACTS" "units built for wasm"
 }
 
-# What the hot stages cost, beside what is on record.
+# Compares the instruction counts of the pipeline's hot stages with the recorded ones.
 stage_instructions() {
     command -v valgrind > /dev/null || install_package valgrind
     cargo xtask instructions --built | tee "$LOGS/instructions-counted.log"
@@ -462,18 +463,18 @@ stage_musl() {
     executed 1 "static binary built"
 }
 
-# The examples of deployment, by the validators of those who read them, where they are installed.
-# Their form is also checked by a test, which needs nothing.
+# Validates the deployment examples with systemd and Docker, if they are installed. A test also
+# checks their syntax, without these tools.
 stage_deploy() {
     local count=0 units="$LOGS/units"
     if command -v systemd-analyze > /dev/null; then
         rm -rf "$units" && mkdir -p "$units"
-        # Neither the binary nor the user is there on a machine that builds.
+        # A build machine has neither the binary nor the user.
         for unit in examples/deploy/systemd/*.{service,timer}; do
             sed 's#/usr/local/bin/quorate#/bin/true#; /^\(User\|Group\)=/d' "$unit" \
                 > "$units/$(basename "$unit")"
         done
-        # What it ignores it only warns of.
+        # systemd only warns about a setting that it ignores, so treat any output as a failure.
         systemd-analyze verify --man=no "$units"/*.{service,timer} 2>&1 | tee "$units/output"
         [ ! -s "$units/output" ]
         count=$((count + $(ls "$units"/*.service "$units"/*.timer | wc -l)))
@@ -490,9 +491,9 @@ stage_deploy() {
     executed $count "examples of deployment found valid by their own validators"
 }
 
-# Only before a release, because `tests`, `comet` and `situations` run shorter forms of these.
-# One turn of each. Left out is what only measures, what the stages `tests`, `swarm` and `engines` do
-# too, and what tries every value of every byte: `cargo xtask slow` before a release.
+# Runs one round of each slow test. This happens only before a release, because `tests`, `comet` and
+# `situations` run shorter versions. It skips tests that only measure, that repeat `tests`, `swarm`
+# or `engines`, or that try every value of every byte. Run `cargo xtask slow` for those.
 stage_slow() {
     local skip=()
     for name in cost_of is_measured a_hundred_writes a_thousand_seeds every_byte for_long storms; do
@@ -501,7 +502,7 @@ stage_slow() {
     [ ! -x "$COMETBFT" ] || export QUORATE_COMETBFT=$COMETBFT
     QUORATE_KILL_SECONDS=1 QUORATE_SECOND_OPINIONS=required cargo xtask slow "${skip[@]}" 2>&1 |
         tee "$LOGS/slow-passed.log"
-    # Its own last line: those of the test binaries may share a line with cargo's.
+    # Use xtask's total, because a test binary's summary may share a line with cargo's output.
     executed "$(sed -n 's/^slow: \([0-9]*\) passed$/\1/p' "$LOGS/slow-passed.log" | tail -1)" \
         "slow tests passed"
 }
@@ -510,7 +511,7 @@ stage_fuzz() {
     cargo +nightly --version || skipped "there is no nightly toolchain"
     cargo +nightly fuzz --version || cargo install --quiet --locked --debug cargo-fuzz ||
         skipped "cargo-fuzz cannot be installed"
-    # A fixed seed: what CI finds, it finds for the change that it tries. Others: .ci/fuzz/smoke.
+    # The seed is fixed, so that a failure comes from the change. .ci/fuzz/smoke uses random seeds.
     local seconds=${QUORATE_FUZZ_SECONDS:-2} count=0 target
     local options=(--fuzz-dir .ci/fuzz --codegen-units 16)
     for target in $(cargo +nightly fuzz list --fuzz-dir .ci/fuzz); do

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# tour.sh [BINARY [PORT]] runs the commands of docs/tour.md against a cluster of its own, with
-# gateways from PORT on (default 7400), and checks what they say. Each command must stand on that
-# page word for word; only ports and folders are replaced. PORT + 100, + 200 and + 300 have to be
-# free, too.
+# tour.sh [BINARY [PORT]] runs the commands of docs/guide/tour.md against a temporary cluster, and
+# checks their output. Each command must be on that page verbatim; only ports and folders are
+# replaced. The gateways' ports start at PORT (default 7400). PORT + 100, + 200 and + 300 must also
+# be free.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 binary=$(realpath "${1:-target/release/quorate}") port=${2:-7400}
@@ -21,7 +21,7 @@ finish() {
   [ $status -eq 0 ] || report_failure
   rm -rf "$work"
 }
-# What the cluster and the last command said, and what was wrong with it.
+# Prints the end of the cluster's logs and of the last command's output, and the reason.
 report_failure() {
   {
     for file in "$work"/{cluster/r?/replica.log,{dev,proxy}.{out,err},out,err}; do
@@ -41,7 +41,7 @@ require_on_page() {
   step=$1
   grep -qxF -- "$1" docs/tour.md || fail "docs/tour.md has no such line"
 }
-# substitute COMMAND: a command of the page, with this run's ports and folders.
+# substitute COMMAND: prints the command with this run's ports and folders.
 substitute() {
   local command=$1
   command=${command//PID/${primary_pid:-}}
@@ -56,7 +56,7 @@ substitute() {
   esac
   echo "$command"
 }
-# step EXIT COMMAND: runs a command of the page, which must end with EXIT.
+# step EXIT COMMAND: runs a command of the page, which must exit with code EXIT.
 step() {
   local expected=$1 command got=0
   require_on_page "$2"
@@ -66,7 +66,7 @@ step() {
   cat "$work/out" "$work/err" | cut -c1-200
   [ "$got" -eq "$expected" ] || fail "ended with $got, not $expected"
 }
-# expect FILE PATTERN: what the step wrote to out or err has a line of this extended pattern.
+# expect FILE PATTERN: fails unless a line of the step's `out` or `err` matches the extended regex.
 expect() { grep -qE -- "$2" "$work/$1" || fail "$1 has no line like: $2"; }
 
 quorate dev --dir "$work/cluster" --port "$port" --output json >"$work/dev.out" 2>"$work/dev.err" &

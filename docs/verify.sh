@@ -1,27 +1,27 @@
 #!/usr/bin/env bash
-# verify.sh DIR POLICY checks DIR/request.http and DIR/response.http by a flat policy, with bash,
-# coreutils and openssl 3.0 alone. It prints the verdict, or leaves with 3 and the reason.
-set -uf; export LC_ALL=C; unset IFS # docs/proof.md explains every step
-die() { echo "not verified: $*" >&2; exit 3; } # never inside $( ), which is all it would leave
+# verify.sh DIR POLICY verifies DIR/request.http and DIR/response.http against a policy without nested
+# groups. It needs only bash, coreutils and openssl 3.0. It prints the verdict, or the reason and exits with 3.
+set -uf; export LC_ALL=C; unset IFS # docs/reference/proof.md explains every step
+die() { echo "not verified: $*" >&2; exit 3; } # never call inside $( ): it would exit only the subshell
 [ $# = 2 ] || { echo "usage: verify.sh DIR POLICY" >&2; exit 2; }
 T=$(mktemp -d) || exit 1; trap 'c=$?; rm -rf "$T"; ((c == 0)) || exit 3' EXIT
 declare -A F=() C=() K=() W=() G=() O=() seen=() signed=(); tab=$'\t' nl=$'\n' dash=$'\xe2\x80\x94 '
 token="[A-Za-z0-9!#\$%&'*+.^_\`|~-]+" lower="[a-z0-9!#\$%&'*+.^_\`|~-]+" b="[A-Za-z0-9+/]"
-b32="$b{42}[AEIMQUYcgkosw048]=" b16="$b{21}[AQgw]==" # no pad bits: one spelling
-weak='^((e[c-f]|f.)f{60}[7f]f|0[01](00){30}[08]0|c7176a703d4dd84fba3c0b76|26e8958fc2b227b045c3f489)' # openssl takes them
+b32="$b{42}[AEIMQUYcgkosw048]=" b16="$b{21}[AQgw]==" # canonical base64: pad bits are zero
+weak='^((e[c-f]|f.)f{60}[7f]f|0[01](00){30}[08]0|c7176a703d4dd84fba3c0b76|26e8958fc2b227b045c3f489)' # openssl accepts these
 hex() { od -An -v -tx1 -w9999; }; sha() { openssl dgst -sha256 -binary | base64 -w0; }
 node() { { printf '\1'; base64 -d <<<"$1"; base64 -d <<<"$2"; } | sha; }
 b64() { [[ $1 && $(base64 -d <<<"$1" 2>/dev/null | base64 -w0) == "$1" ]] || die "base64: $1"; }
 num() { [[ $1 =~ ^(0|[1-9][0-9]{0,18})$ && (${#1} -lt 19 || $1 < 9223372036854775808) ]] || die "number: $1"; }
 clean() { [[ $(tr -d "$1" | wc -c) -eq 0 ]] || die "control characters, such as CR, in the $2"; }
 once() { [[ $1 != 'name none' && ! ${seen["$1"]-} ]] || die "twice: $1"; seen["$1"]=1; }
-key() { # VKEY TYPE: sets id to the key's name and id, under which K holds type and key.
+key() { # VKEY TYPE: sets id to the key's name and id, and K[id] to its type and key.
   [[ $1 =~ ^([!-*,-~]+)\+([0-9a-f]{8})\+($b{44})$ ]] || die "key: $1"
   local k=${BASH_REMATCH[3]} h; id="${BASH_REMATCH[1]} ${BASH_REMATCH[2]}"; h=$(base64 -d <<<"$k" | hex); h=${h// }
   [[ $h == "$2"* && ! ${h:2} =~ $weak ]] || die "weak key, or of another type: $1"
   [[ $({ printf '%s\n' "${id% *}"; base64 -d <<<"$k"; } | sha256sum) == "${id##* }"* ]] || die "key id: $1"
   once "key ${h:2}"; once "id $id"; K["$id"]="$2 $k"; }
-# The policy: logs of one origin, witnesses, flat groups of them, and the quorum.
+# Parse the policy: logs of one origin, witnesses, flat groups of witnesses, and the quorum.
 origin='' quorum='' id='' line='' re='^[!-*,-.0-@[-~]+/quorate/[0-9a-f]{16}/(bft|hybrid)$'
 clean '\t\n -~\200-\377' policy <"$2" || die "no policy $2"
 while IFS= read -r line; do w=($line); case "${w[0]-}/${#w[@]}" in /0 | '#'*) ;;
@@ -34,7 +34,7 @@ while IFS= read -r line; do w=($line); case "${w[0]-}/${#w[@]}" in /0 | '#'*) ;;
   quorum/2) n=${w[1]}; [[ ! $quorum && ${G["$n"]-}${W["$n"]-} ]] || die "quorum: $n"; quorum=${G["$n"]-"1 $n"} ;;
   *) die "policy: $line" ;; esac; done <"$2"
 [[ ! $line && $origin && $quorum ]] || die "policy without log, quorum or a newline at its end"
-# The files: the start line, fields in F, how often each stands in C, the content in a file.
+# Parse the request (q) and the response (a): header values go into F, their counts into C, the body into a file.
 message() { local line n v off=0 ended=''; start=''
   while IFS= read -r line; do ((off += ${#line} + 1))
     [[ $line == *$'\r' && ${line%?} != *$'\r'* ]] || die "end of line: $line"; line=${line%?}
@@ -51,7 +51,7 @@ header q:host || die "no Host"; sized q; message a "$1/response.http"
 [[ ${C[a:quorate-index]-} ]] || die "a refusal, or a front end's word, which nothing proves: $start $(head -c 300 "$T/a" | tr -cd ' -~')"
 [[ $start =~ ^HTTP/1\.1\ ([2-5][0-9][0-9])\  ]] || die "status: $start"; status=${BASH_REMATCH[1]}
 if [[ $method != HEAD && $status != [23]04 ]]; then sized a; elif header a:content-length; [[ -s $T/a ]]; then die content; fi
-# What is covered, and the exchange.
+# Find the covered headers, and build the exchange text.
 q=(content-type accept accept-language authorization cookie if-match if-none-match idempotency-key)
 a=(content-type etag location cache-control set-cookie quorate-covers) rest='' late='' base='' ids=''
 ! header a:quorate-covers || rest="$v, "; while [[ $rest ]]; do n=${rest%%, *} rest=${rest#*, }
@@ -69,7 +69,7 @@ line content-digest ';req' "$d"; line @status '' "$status"; for n in "${a[@]}"; 
   while IFS= read -r v; do ascii "$v"; c+=", :$(printf %s "$v" | base64 -w0):"; done <<<"${F[a:$n]}"
   line "$n" ';bs' "${c#, }"; done
 d="sha-256=:$(sha <"$T/a"):"; header a:content-digest && [[ $v == "$d" ]] || die "the response's Content-Digest"; line content-digest '' "$d"; base+="\"@signature-params\": (${ids# });tag=\"quorate-exchange/1\""
-# The entry, from Quorate's own fields, and the proof.
+# Build the entry from Quorate's own headers, and check its inclusion proof.
 fact() { header "a:quorate-$1" && [[ $v =~ ^$2$ ]] || die "quorate-$1"; O[$1]=${BASH_REMATCH[1]}; $3 "${O[$1]}"; }
 fact index '(.*)' num; fact epoch '(.*)' num; fact time '(.*)' num; fact state "sha-256=:($b32):" :; fact salt ":($b16):" :
 fact proof ":($b+=*):" b64; base64 -d <<<"${O[proof]}" >"$T/proof"
@@ -84,7 +84,7 @@ size=${P[i + 2]-}; num "$size"; ((i < 66 && index < size && ${#P[@]} > i + 5)) &
 f=$index s=$((size - 1)); for h in "${P[@]:2:i-2}"; do ((s)) || die "the path is too long"; if ((f & 1 || f == s))
   then root=$(node "$h" "$root"); while ((!(f & 1))); do ((f >>= 1, s >>= 1)); done
   else root=$(node "$root" "$h"); fi; ((f >>= 1, s >>= 1)); done; [[ $s == 0 && $root == "${P[i + 3]}" ]] || die "not in the log"
-# The signatures: every line of a known key must be right, each key counts once.
+# Check the signatures. Every signature of a known key must be valid, and each key counts once.
 printf '%s\n' "${P[@]:i+1:3}" >"$T/head"; logged=''; ((${#P[@]} - i <= 261)) || die "too many signatures"
 for line in "${P[@]:i+5}"; do [[ $line =~ ^$dash([!-*,-~]+)\ ($b+=*)$ ]] || die "signature line: $line"
   n=${BASH_REMATCH[1]} v=${BASH_REMATCH[2]}; b64 "$v"; h=$(base64 -d <<<"$v" | head -c 99 | hex); h=${h// }

@@ -1,10 +1,11 @@
 """python3 check.py BINARY PORT README..
 
-Runs every `$ command` of these READMEs, each README in a shell of its own, and compares what a
-command says, line by line, with what stands below it. A README that starts no cluster gets one.
-What ends in `&` goes on, and has to say what stands below it, among other things. `quorate` is
-BINARY. Ports, folders, and the numbers of entries and times are replaced; a multiple of ten is
-PORT; that and 400 ports from there on have to be free.
+Runs every `$ command` of the READMEs, in one shell per README, and compares its output with the
+lines below it. If a README starts no cluster, this script starts one. A command that ends in `&`
+keeps running, and its output only has to include those lines. `quorate` is BINARY.
+
+Ports and folders are replaced. Entry numbers, slot numbers and times are ignored. PORT must be a
+multiple of ten, and it and the next 400 ports must be free.
 """
 
 import os
@@ -16,14 +17,14 @@ import sys
 import tempfile
 import time
 
-EXIT_CODES = {"not verified": 3, "refused": 1}  # how a command ends that prints this at last
+EXIT_CODES = {"not verified": 3, "refused": 1}  # by the start of a command's last line
 DEFAULT_CLUSTER = ("quorate dev --dir cluster &", ["ready: 4 replicas of kv under pbft"])
-TIMEOUT_S = 120  # seconds
-JOB_NOTICE = re.compile(r"\[[0-9]+\][-+ ]+(Terminated|Killed|Done|Exit)\b")  # the shell's word
+TIMEOUT_S = 120
+JOB_NOTICE = re.compile(r"\[[0-9]+\][-+ ]+(Terminated|Killed|Done|Exit)\b")  # printed by bash
 
 
 def parse_commands(readme):
-    """The commands of a README, each with the lines below it."""
+    """Returns the commands of a README, each with its expected output."""
     commands, fenced = [], False
     for line in readme.read_text().splitlines():
         if line.startswith("```"):
@@ -36,18 +37,18 @@ def parse_commands(readme):
 
 
 def normalize(line):
-    """A line without what differs from run to run."""
+    """Masks the parts of a line that differ between runs."""
     return re.sub(r"[0-9.]+ ms\b", "N ms", re.sub(r"(entry|slot) [0-9]+", r"\1 N", line))
 
 
 class Shell:
-    """A shell for the commands of one README, with its jobs."""
+    """A shell that runs the commands of one README and owns their background jobs."""
 
     def __init__(self, binary, port, folder):
         self.folder = pathlib.Path(folder)
         self.count = 0
         fault_url = f"--url http://127.0.0.1:{port + 100}"
-        # Ports stand in READMEs with a digit, `$i` or `{i}` at the end.
+        # In the READMEs, a port ends with a digit, `$i` or `{i}`.
         self.replacements = {
             "cluster/": f"{folder}/cluster/",
             "--dir cluster": f"--dir {folder}/cluster --port {port}",
@@ -69,7 +70,7 @@ class Shell:
             env={**os.environ, "XDG_CONFIG_HOME": folder, "PATH": search_path},
             text=True,
         )
-        self.send("set -m")  # so that each job is a group of processes, which ends as a whole
+        self.send("set -m")  # Each job gets a process group, so it can be killed as a whole.
 
     def send(self, command):
         print(command, file=self.bash.stdin, flush=True)
@@ -79,7 +80,7 @@ class Shell:
         return re.sub(pattern, lambda match: self.replacements[match[0]], text)
 
     def run(self, command, expected):
-        """Runs it; what it said, and how it ended."""
+        """Runs a command, and returns its output lines and its exit code."""
         self.count += 1
         out, err = (self.folder / f"{self.count}.{name}" for name in ("out", "err"))
         self.send(f"{{ {self.substitute(command)}\n}} < /dev/null > {out} 2> {err}; echo $?")

@@ -1,10 +1,10 @@
 #!/bin/sh
-# Four organisations set up one cluster, each with keys that never leave its machine. Here each
+# Four organisations set up one cluster. Their private keys never leave their machines. Here each
 # "machine" is a folder, and all ports are on this host:
 #
-#   examples/organisations.sh [PORT]        # of the first gateway; 7400 without
+#   examples/organisations.sh [PORT]        # the first gateway's port (default 7400)
 #
-# QUORATE names the binary. The tests run this script, too.
+# QUORATE is the binary. The tests also run this script.
 set -eu
 quorate=${QUORATE:-quorate}
 port=${1:-7400}
@@ -16,7 +16,7 @@ trap 'exit 1' INT TERM
 heading() { printf '\n== %s\n' "$*"; }
 fail() { printf 'organisations.sh: %s\n' "$*" >&2; tail -n 5 "$work"/*/log >&2 || true; exit 1; }
 
-# Tries a command until it succeeds, for a minute.
+# Repeats a command until it succeeds, for up to a minute.
 retry() {
     tries=0
     until "$@" >"$work/attempt.log" 2>&1; do

@@ -6,7 +6,7 @@ export default [
   js.configs.recommended,
   {
     languageOptions: { globals: { ...globals.node, ...globals.browser } },
-    // The verifier names control characters in order to refuse them.
+    // The verifier's patterns contain control characters, because it must refuse them.
     rules: { "no-control-regex": "off" },
   },
 ];

@@ -1,6 +1,6 @@
-# The static binary and nothing else: enough for built-in services and for instances that run
-# elsewhere. It has no shell and no certificate authorities; for `--run`, CometBFT or `https://` URLs
-# see Dockerfile.programs. `cargo xtask musl` builds the binary; then, in this folder:
+# An image with only the static binary, which is enough for built-in and external services. It has
+# no shell and no CA certificates, so use Dockerfile.programs for `--run`, CometBFT or `https://`
+# URLs. Build the binary with `cargo xtask musl`. Then, in this folder:
 #
 #   cp ../../target/x86_64-unknown-linux-musl/dist/quorate .
 #   docker build --tag quorate .

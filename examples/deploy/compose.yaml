@@ -1,16 +1,16 @@
-# Four organisations on one machine, to try what they would run on four: each has a folder with its
-# own keys, a network of its own for its clients, and meets the others on `between` alone.
+# A trial cluster of four organisations on one machine. Each has a folder with its own keys, and its
+# own network for its clients. Replicas reach each other only on the network `between`.
 #
 #   quorate init --replicas 4 --dir cluster --name shop.localhost --host r0 --host r1 --host r2 --host r3
 #   docker compose up --detach
 #   docker compose run --rm client curl -X PUT -d hello http://r0:7400/kv/greeting
 #
-# Gateways speak plain HTTP here (--insecure-http): they are reached by this machine and by networks
-# within it alone. On machines of their own they need a certificate (`[tls]` in quorate.toml).
+# The gateways use plain HTTP (--insecure-http), because only this machine and its internal networks
+# can reach them. On separate machines they need a certificate (`[tls]` in quorate.toml).
 #
-# The image is built as the Dockerfile says. The folders must be readable and writable for the user
-# 1000. A gateway answers to its own names only: clients elsewhere than in `client` need an alias in
-# each quorate.toml, or a front end that passes one of the names on.
+# Build the image as the Dockerfile says. User 1000 must be able to read and write the folders.
+# A gateway accepts only its own host names. So clients outside the container `client` need an alias
+# in each quorate.toml, or a reverse proxy that sends one of those names.
 
 name: quorate
 
@@ -119,7 +119,7 @@ services:
       timeout: 5s
       start_period: 30s
 
-  # Somebody who uses the service, and believes the policy alone.
+  # A client of the service. It trusts only the policy.
   client:
     image: quorate
     profiles:
@@ -138,6 +138,6 @@ networks:
   org-b: {}
   org-c: {}
   org-d: {}
-  # Replicas alone; nothing leads out of it.
+  # This network connects only the replicas, and has no route to the outside.
   between:
     internal: true

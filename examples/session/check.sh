@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# The shops of this folder behind `quorate dev --session`: each unchanged, and with an instance that
-# makes orders a hundred times as dear. Another one is killed before that.
-# Clients have to see right answers, the database right rows.
+# Tests this folder's shops behind `quorate dev --session`. Two instances are unmodified, and one of
+# them is killed and restarted. The third charges a hundred times the price. Clients must get
+# correct responses, and the database must hold correct rows.
 #
-#   examples/session/check.sh                     those shops whose packages are installed
-#   REQUIRED=1 examples/session/check.sh          fails where one is missing
+#   examples/session/check.sh                     tests the shops whose packages are installed
+#   REQUIRED=1 examples/session/check.sh          fails if a package is missing
 #
 # QUORATE is the binary, PYTHON an interpreter with flask, django, gunicorn and psycopg[binary,pool],
-# NODE_MODULES a folder with express and pg. PostgreSQL 13 or newer has to be installed.
+# NODE_MODULES a folder with express and pg. PostgreSQL 13 or newer must be installed.
 
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -23,13 +23,13 @@ createdb -h 127.0.0.1 -p 8290 -U shop shop
 sql() { psql -q -At -h 127.0.0.1 -p 8290 -U shop shop "$@"; }
 sql -f "$here/schema.sql"
 
-# request METHOD PATH CONTENT: with the cookies of this client.
+# request METHOD PATH [BODY]: sends a request with this client's cookies.
 request() {
     curl -sS -m 60 -X "$1" -b "$dir/cookies" -c "$dir/cookies" -H 'Content-Type: application/json' \
         ${3:+-d "$3"} "http://127.0.0.1:8200$2"
 }
 
-# wait_for_line NAME PATTERN: waits for such a line of the shop's output.
+# wait_for_line NAME PATTERN: waits for a matching line in the shop's output.
 wait_for_line() {
     for _ in $(seq 600); do
         if grep -q "$2" "$dir/$1.log"; then break; fi
@@ -38,7 +38,7 @@ wait_for_line() {
     grep -m1 "$2" "$dir/$1.log" | sed "s/^/$1: right, and /"
 }
 
-# kill_in_folder PID NAME: kills those of a process and its descendants that work in such a folder.
+# kill_in_folder PID FOLDER: kills each process in PID's tree that runs in FOLDER.
 kill_in_folder() {
     local child children
     children=$(grep -ls "^PPid:.$1\$" /proc/[0-9]*/status | cut -d/ -f3) || true
@@ -46,7 +46,7 @@ kill_in_folder() {
     for child in $children; do kill_in_folder "$child" "$2"; done
 }
 
-# check NAME FILE LIE COMMAND: instance 2 runs the file with this change.
+# check NAME FILE PATCH COMMAND: tests one shop. PATCH is a sed script for instance 2's FILE.
 check() {
     local name=$1 file=$2 patch=$3 run=$4
     for i in 0 1 2; do
@@ -62,7 +62,7 @@ check() {
         kill -0 "${pids[-1]}" 2> /dev/null || { cat "$dir/$name.log" && exit 1; }
         sleep 0.2
     done
-    # One fault at a time: three instances survive no more.
+    # Three instances tolerate only one fault at a time.
     kill_in_folder "${pids[-1]}" 0
     [ "$(request GET /items | grep -o '"price"' | wc -l)" = 50 ]
     wait_for_line "$name" "^r0's instance ended"

@@ -1,10 +1,10 @@
-# A private PostgreSQL for a script that sources this. Whatever the script adds to `pids` ends with
-# it, the last one first, and the folder `dir` goes.
+# Gives the script that sources this file a private PostgreSQL. When the script exits, the processes
+# in `pids` are stopped in reverse order, and the folder `dir` is removed.
 
 dir=$(mktemp -d)
 pids=()
 finish() {
-    # The database goes last: the others are connected to it.
+    # The database stops last, because the others are connected to it.
     for ((i = ${#pids[@]} - 1; i >= 0; i--)); do
         kill "${pids[i]}" 2> /dev/null || true
         wait "${pids[i]}" 2> /dev/null || true
@@ -13,10 +13,10 @@ finish() {
 }
 trap finish EXIT
 
-# start_postgres PORT [OPTION..]: for the user `shop`.
+# start_postgres PORT [OPTION..]: starts a server whose superuser is `shop`.
 start_postgres() {
     local port=$1 as=()
-    # PostgreSQL refuses root.
+    # PostgreSQL refuses to run as root.
     if [ "$(id -u)" = 0 ]; then
         as=(setpriv --reuid=postgres --regid=postgres --clear-groups)
         chown postgres "$dir" && chmod 755 "$dir"

@@ -1,4 +1,4 @@
--- The tables of the shop, and what it sells.
+-- The shop's tables and items.
 CREATE TABLE items (id int PRIMARY KEY, name text NOT NULL, price int NOT NULL, stock int NOT NULL);
 CREATE TABLE orders (
   id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY,

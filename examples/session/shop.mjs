@@ -1,4 +1,4 @@
-// The same shop with Express and node-postgres. It knows nothing of a quorum.
+// The shop of shop.py, with Express and node-postgres. It knows nothing about quorums.
 //
 //   quorate dev --session --run 'node shop.mjs' --database postgres://..
 import express from "express";
@@ -34,7 +34,7 @@ app.post("/cart", ({ body, session }, response) => {
 
 app.get("/cart", ({ session }, response) => response.json(session.cart));
 
-// One transaction: stock, order and shipment, or nothing.
+// Updates the stock and inserts the order and its shipments, in one transaction.
 app.post("/orders", async ({ session }, response) => {
   const client = await pool.connect();
   try {

@@ -1,4 +1,4 @@
-"""A shop with Flask and psycopg 3. It knows nothing of a quorum.
+"""A shop with Flask and psycopg 3. It knows nothing about quorums.
 
     quorate dev --session --run 'flask --app shop run --port {port}' --database postgres://..
 """
@@ -40,7 +40,7 @@ def cart():
 
 @app.post("/orders")
 def order():
-    """One transaction: stock, order and shipment, or nothing."""
+    """Updates the stock and inserts the order and its shipments, in one transaction."""
     with pool.connection() as connection:
         total, shipped = 0, []
         for item, quantity in sorted(session["cart"].items()):

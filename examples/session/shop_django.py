@@ -1,4 +1,4 @@
-"""The same shop with Django and its ORM. It knows nothing of a quorum.
+"""The shop of shop.py, with Django and its ORM. It knows nothing about quorums.
 
     quorate dev --session --run 'gunicorn --threads 8 -b 127.0.0.1:{port} shop_django' \
         --database postgres://..
@@ -81,7 +81,7 @@ def orders(request):
             found = Item.objects.select_for_update().get(id=item)
             Item.objects.filter(id=item).update(stock=models.F("stock") - quantity)
             total += found.price * quantity
-        # Django makes the time itself, and all instances make the same.
+        # Django reads the clock for `placed`, and all instances see the same time.
         placed = Order.objects.create(customer=request.session["customer"], total=total)
     request.session["cart"] = {}
     return JsonResponse({"id": placed.id, "total": total, "placed": placed.placed}, status=201)

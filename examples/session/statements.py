@@ -1,7 +1,7 @@
-"""What the gate adds to one statement: `statements.py SAMPLES DATABASE_URL REPLICA_URL..`.
+"""Measures the gate's latency per statement: `statements.py SAMPLES DATABASE_URL REPLICA_URL..`.
 
-All replicas send the statement, and the time runs until f + 1 have their answer. Samples at the
-database itself and through the gate take turns. `bench/session.sh` runs this.
+All replicas send the statement, and a sample ends when f + 1 have the result. Direct samples and
+samples through the gate alternate. `bench/session.sh` runs this script.
 """
 
 import statistics
@@ -24,7 +24,7 @@ def check(result: pq.abc.PGresult) -> None:
 
 
 def sample(connections: list[pq.abc.PGconn], name: str) -> float:
-    """Milliseconds until most of the connections have the answer to a prepared statement."""
+    """Returns the milliseconds until a majority of the connections have the statement's result."""
     request = f"SET quorate.session TO '{uuid.uuid4()}'".encode()
     for connection in connections:
         check(connection.exec_(request))

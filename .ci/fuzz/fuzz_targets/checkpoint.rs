@@ -1,4 +1,4 @@
-//! Checkpoints, the signed notes.
+//! Fuzzes C2SP checkpoints, which are signed notes.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! `Signature-Input` and `Signature`.
+//! Fuzzes the headers `Signature-Input` and `Signature`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Entries.
+//! Fuzzes log entries.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! The log's files.
+//! Fuzzes the log's files.
 
 #![no_main]
 

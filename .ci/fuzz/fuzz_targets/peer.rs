@@ -1,4 +1,4 @@
-//! What replicas send each other.
+//! Fuzzes the messages between replicas.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Policies, beyond their text: whether any set of witnesses can be asked about.
+//! Fuzzes policies, and their quorum test for any set of witnesses.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! What a replica's engine keeps in its write-ahead log.
+//! Fuzzes an engine's records in the write-ahead log.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! `request.http`.
+//! Fuzzes `request.http`.
 
 #![no_main]
 

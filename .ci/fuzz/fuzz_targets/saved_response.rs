@@ -1,4 +1,4 @@
-//! `response.http`.
+//! Fuzzes `response.http`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! `Signature-Input` with the rest in its right form.
+//! Fuzzes `Signature-Input` in an otherwise valid request.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Snapshots.
+//! Fuzzes snapshot files.
 
 #![no_main]
 

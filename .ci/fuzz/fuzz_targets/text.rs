@@ -1,4 +1,4 @@
-//! Entries, origins, keys, checkpoints, proofs, policies and coverage.
+//! Fuzzes entries, origins, keys, checkpoints, proofs, policies and coverage.
 
 #![no_main]
 

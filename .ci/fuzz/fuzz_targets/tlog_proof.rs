@@ -1,4 +1,4 @@
-//! Proof texts: the checkpoint in one is a checkpoint.
+//! Fuzzes proof texts, including the checkpoint in them.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! A whole verification, of a response to the worked example's request.
+//! Fuzzes the verification of a response to the worked example's request.
 
 #![no_main]
 

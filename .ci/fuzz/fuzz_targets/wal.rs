@@ -1,4 +1,4 @@
-//! Segments of the write-ahead log.
+//! Fuzzes segments of the write-ahead log.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Every type of the vocabulary: the first byte chooses which.
+//! Fuzzes every wire type of `quorate-types`. The first byte selects the type.
 
 #![no_main]
 

@@ -1,5 +1,5 @@
-//! Files that were written, damaged and found again. What is read is what was written, or is
-//! refused.
+//! Oracles that write files, damage them and open them again. A read must return what was written,
+//! or fail.
 
 use quorate_ledger::{Disk as _, Log, MemoryDisk, Owner, Snapshots, Wal};
 use quorate_types::{Chain, Exchange, Index, LogItem, ReplicaId, Request, Response, Salt, Slot};
@@ -10,8 +10,8 @@ fn owner() -> Owner {
     Owner { chain, replica: ReplicaId(2) }
 }
 
-/// Damages the files by what `bytes` say: an odd first byte makes the rest the whole content of
-/// one file, an even one is followed by edits of five bytes (file, offset, kind, value).
+/// Damages the files. If the first byte is odd, the rest replaces one file, and this returns true.
+/// If it is even, edits of five bytes follow: file, offset (two bytes), kind and value.
 fn damage(disk: &MemoryDisk, bytes: &[u8]) -> bool {
     let Some((&kind, rest)) = bytes.split_first() else { return false };
     let files: Vec<String> = disk.list().expect("no faults").into_iter().map(|f| f.0).collect();
@@ -43,11 +43,11 @@ fn records() -> Vec<(Option<Slot>, Vec<u8>)> {
         .collect()
 }
 
-/// A damaged write-ahead log opens to the beginning of what was written, or not at all; once
-/// opened, it opens again to the same.
+/// Checks that a damaged write-ahead log yields a prefix of its records or fails to open, and that
+/// opening it again yields the same records.
 ///
 /// # Panics
-/// When it does not.
+/// If the check fails.
 pub fn wal(bytes: &[u8]) {
     let disk = MemoryDisk::new();
     let mut log = Wal::create(disk.clone(), owner()).expect("a new disk");
@@ -89,10 +89,10 @@ fn items() -> Vec<LogItem> {
     (0..10).map(item).collect()
 }
 
-/// A damaged log gives, of every item, what was appended, nothing, or an error.
+/// Checks that reading an item of a damaged log returns the appended item, nothing, or an error.
 ///
 /// # Panics
-/// When it gives anything else.
+/// If the check fails.
 pub fn log(bytes: &[u8]) {
     let disk = MemoryDisk::new();
     let mut log = Log::open(disk.clone(), owner()).expect("a new disk").log;
@@ -117,10 +117,10 @@ pub fn log(bytes: &[u8]) {
     let _ = reader.root(opened.log.size());
 }
 
-/// A damaged snapshot is not found, or every chunk of it is what was saved, or an error.
+/// Checks that a damaged snapshot is ignored, or that each chunk is intact or returns an error.
 ///
 /// # Panics
-/// When it is anything else.
+/// If the check fails.
 pub fn snapshot(bytes: &[u8]) {
     let disk = MemoryDisk::new();
     let mut snapshots = Snapshots::new(disk.clone(), owner());

@@ -1,4 +1,4 @@
-//! The oracles of the fuzz targets: those of the property tests, and for files those here.
+//! The fuzz targets' oracles. All except `ledger` are shared with the property tests.
 
 #[path = "../../../crates/proof/tests/oracles/mod.rs"]
 pub mod proof;

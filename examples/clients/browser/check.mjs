@@ -1,8 +1,8 @@
 // node check.mjs POLICY GATEWAY OPERATIONS [FOLDER]
 //
-// Looks at this page, and at the operations listener's, in a headless Chromium (the installed one,
-// or $QUORATE_CHROMIUM), against a development cluster of four: the gateway and the operations
-// listener of r0. With a folder it leaves screenshots there. `--has-browser` asks for one only.
+// Tests this page and the operations page in a headless Chromium (the installed one, or
+// $QUORATE_CHROMIUM). GATEWAY and OPERATIONS are r0's URLs in a development cluster of four
+// replicas. Screenshots go into FOLDER. `--has-browser` only checks whether there is a Chromium.
 
 import assert from "node:assert/strict";
 import { readFileSync, writeFileSync } from "node:fs";
@@ -18,13 +18,13 @@ if (policyFile === "--has-browser") process.exit(browser === undefined ? 1 : 0);
 assert.ok(browser, "no Chromium is installed; QUORATE_CHROMIUM may name one");
 const policy = readFileSync(policyFile, "utf8");
 
-/** The operations listener, or the gateway, of another replica. */
+/** Converts the URL of r0's gateway or operations listener into that of another replica. */
 const urlOfReplica = (url, replica) => {
   const { protocol, hostname, port } = new URL(url);
   return `${protocol}//${hostname}:${Number(port) + replica}`;
 };
 
-/** Serves the repository's files to this machine. */
+/** Serves the repository's files on loopback. */
 async function serveFiles() {
   const root = fileURLToPath(new URL("../../../", import.meta.url));
   const types = { html: "text/html", css: "text/css", mjs: "text/javascript" };
@@ -39,7 +39,7 @@ async function serveFiles() {
   return server;
 }
 
-/** Fills a form and sends it; the first line of the verdict. */
+/** Fills in a form, submits it, and returns the first line of the verdict. */
 async function submit(page, form, values) {
   const selector = `document.getElementById(${JSON.stringify(form)})`;
   await page.run(`${selector}.querySelector("output").replaceChildren()`);
@@ -52,7 +52,7 @@ async function submit(page, form, values) {
   return page.until(`${selector}.querySelector("output strong")?.textContent`);
 }
 
-/** A message as it looks in a text area. */
+/** Formats an HTTP message as a user would paste it into a text area. */
 function asPasted(start, headers, body) {
   const text = new TextDecoder().decode(body);
   const lines = [...headers, ["Content-Length", body.length]].map((header) => header.join(": "));

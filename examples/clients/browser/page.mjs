@@ -1,4 +1,4 @@
-// Fetches a resource from a gateway and shows it only if a quorum stands behind it.
+// Fetches a resource from a gateway and shows it only if its proof is valid.
 
 import { connect, moment, pastedPolicy, show } from "../../../crates/gateway/ui/checker.mjs";
 import { NotVerified, sentence } from "../javascript/verify.mjs";
@@ -29,7 +29,7 @@ function describeError(error) {
   if (error instanceof Refused) {
     return { text: `refused: ${error.message}`, details: [["code", error.code]] };
   }
-  // A browser does not tell a page why: no gateway there, or none that answers pages from here.
+  // Browsers hide the cause: the gateway is unreachable, or does not allow this page's origin.
   return { text: `no answer: ${error.message}`, details: [] };
 }
 

@@ -1,7 +1,7 @@
 // node client.mjs --policy policy.txt [-X METHOD] [-H 'name: value'].. [-d DATA] URL
 //
-// Prints the content of a verified answer, and the verdict on the standard error stream. Exit code
-// 1 for a refusal or no answer, 2 for a mistake in the command, 3 for what is not verified.
+// Prints the body of a verified response to stdout, and the verdict to stderr. The exit code is
+// 1 for a refusal or no response, 2 for a usage error, and 3 if verification fails.
 
 import { readFileSync } from "node:fs";
 import { parseArgs } from "node:util";

@@ -1,8 +1,8 @@
-// Asks a gateway and believes nothing that is not verified; for browsers and Node alike.
+// Sends a request to a gateway and verifies the response. It works in browsers and in Node.
 
 import { NotVerified, verify } from "./verify.mjs";
 
-/** The gateway answered by itself: nothing was ordered, and nothing is proven. */
+/** The gateway refused the request. It was not ordered, and the response has no proof. */
 export class Refused extends Error {
   constructor(status, code, detail) {
     super(detail);
@@ -13,9 +13,9 @@ export class Refused extends Error {
 }
 
 /**
- * Fetches `url` and verifies the answer: { verdict, request, response }, with `response.body` as
- * bytes. Throws `NotVerified`, or `Refused`. With `maxAge` (in seconds), what was answered longer
- * ago than that is not believed either.
+ * Fetches `url` and verifies the response. `fields` are the request's headers. Returns { verdict,
+ * request, response }, with `response.body` as bytes. Throws `NotVerified` or `Refused`. A response
+ * that is older than `maxAge` seconds also throws `NotVerified`.
  */
 export async function fetchVerified(url, { policy, method = "GET", fields = [], body, maxAge }) {
   const { pathname, search } = new URL(url);
@@ -23,8 +23,8 @@ export async function fetchVerified(url, { policy, method = "GET", fields = [], 
     method,
     path: pathname,
     query: search || "?",
-    // What a platform would add by itself and the exchange covers is said here, so that it is
-    // known; the key, 128 random bits, lets no old answer fit.
+    // The verifier must know every covered header, so set those that the platform would add.
+    // The random key ensures that no old response matches this request.
     fields: withDefaults(fields, {
       "accept": "*/*",
       "accept-language": "*",
@@ -37,8 +37,8 @@ export async function fetchVerified(url, { policy, method = "GET", fields = [], 
     method,
     headers: request.fields,
     body: request.body.length > 0 ? request.body : undefined,
-    credentials: "omit", // A page cannot know which cookies went with its request.
-    redirect: "manual", // An answer that redirects is an answer, with a proof of its own.
+    credentials: "omit", // A page cannot know which cookies the browser would send.
+    redirect: "manual", // A redirect is a response with its own proof.
     cache: "no-store",
   });
   if (fetched.type === "opaqueredirect") {
@@ -57,13 +57,13 @@ export async function fetchVerified(url, { policy, method = "GET", fields = [], 
   return { verdict, request, response };
 }
 
-/** `fields`, and each default whose name does not stand there. */
+/** Adds each default header that `fields` lacks. */
 function withDefaults(fields, defaults) {
   const given = new Set(fields.map(([name]) => name.toLowerCase()));
   return [...fields, ...Object.entries(defaults).filter(([name]) => !given.has(name))];
 }
 
-/** A problem document that says itself that it is not proven. */
+/** Throws `Refused` if the response is a problem document that is marked as unproven. */
 function throwIfRefused(fetched, body) {
   if (fetched.headers.get("content-type") !== "application/problem+json") return;
   if (fetched.headers.has("quorate-index")) return;

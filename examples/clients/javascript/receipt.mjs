@@ -1,13 +1,16 @@
 // @ts-check
-// Verifies what a sequencer of layer 2 answered, beside verify.mjs. docs/layer2.md has both
-// receipts.
+// Verifies the receipt of a layer 2 response, using verify.mjs. docs/guide/layer2.md explains soft
+// and final receipts.
 //
 //   import { verifyReceipt } from "./receipt.mjs";
 //   const verdict = await verifyReceipt({ policy, request, response });
 //
-// `policy` is the policy's text; `request` and `response` are as `verify` takes them. With
-// `Quorate-Final` a quorum stands behind the answer, and `verified` is true; else it is the
-// sequencer's promise, and `verified` is false. Whatever is wrong is thrown as `NotVerified`.
+// `policy` is the policy's text. `request` and `response` are the same as for `verify`. A final
+// receipt (`Quorate-Final`) is a quorum's proof, and `verified` is true. A soft receipt is only the
+// sequencer's promise, and `verified` is false. Every failure throws `NotVerified`.
+//
+// In receipts and verdicts, `place` is the request's position. In a soft receipt, `epoch` is the
+// leader's term.
 
 import { parseRequest, parseResponse, steps } from "./verify.mjs";
 
@@ -18,7 +21,7 @@ import { parseRequest, parseResponse, steps } from "./verify.mjs";
  * }} Head
  */
 /**
- * What is known of `steps` beyond what can be inferred.
+ * The type of `steps`, with the signatures that cannot be inferred.
  *
  * @typedef {Omit<typeof steps, "fail" | "parseNote"> & {
  *   fail: (code: string, message: string) => never, parseNote: (text: string) => Head,
@@ -69,7 +72,7 @@ const SOFT_MEMBERS = [
 const malformed = (what) => fail("receipt-malformed", `the receipt is malformed: ${what}`);
 
 /**
- * Checks the final receipt of a response where it has one, else the soft one.
+ * Verifies the response's final receipt if it has one, and otherwise its soft receipt.
  *
  * @param {{
  *   policy: string | Uint8Array, request: Request | Uint8Array, response: Response | Uint8Array,
@@ -94,7 +97,7 @@ export async function verifyReceipt({ policy, request, response }) {
 }
 
 /**
- * A verdict as one line, as `quorate verify` prints it.
+ * Formats a verdict as the line that `quorate verify` prints.
  *
  * @param {Final | Soft} verdict
  */
@@ -106,7 +109,7 @@ export function sentence(verdict) {
     const words = `verified${fresh ? "" : ", not fresh"}: ${signers} of ${replicas} replicas`;
     return `${words}, entry ${index}${suffix}`;
   }
-  // The last time that a Date has; only a sequencer that signs nonsense names a later one.
+  // 8.64e15 is the latest time that a Date can hold. Only a faulty sequencer signs a later one.
   const finalBy = Math.min(/** @type {number} */ (verdict.finalBy), 8.64e15);
   const by = `${new Date(finalBy).toISOString().slice(11, 19)} UTC`;
   const alone = verdict.standby === undefined ? " alone" : "";
@@ -115,7 +118,7 @@ export function sentence(verdict) {
 }
 
 /**
- * The sequencers' keys by their names, as the policy's comments have them.
+ * Parses the sequencers' names and keys from the policy's comments.
  *
  * @param {string} policy
  * @returns {Sequencers}
@@ -140,7 +143,7 @@ function parseSequencers(policy) {
 }
 
 /**
- * The leaf that stands for an exchange, and whether the request held a key.
+ * Returns the Merkle leaf of an exchange, and whether the request had an idempotency key.
  *
  * @param {Policy} policy
  * @param {Request} request
@@ -167,7 +170,7 @@ async function outcomeLeaf(policy, request, response, { place, time, salt }) {
 }
 
 /**
- * The root that the path of a place leads to; undefined where the place is not among them.
+ * Computes the root from an inclusion path. Returns undefined if the position is out of range.
  *
  * @param {Uint8Array} leaf
  * @param {bigint} position
@@ -182,7 +185,7 @@ async function rootAt(leaf, position, first, size, path) {
 }
 
 /**
- * `Quorate-Soft`: the sequencer's word, and that of its standby.
+ * Verifies `Quorate-Soft`, which has the signatures of the leader and, optionally, its standby.
  *
  * @param {Policy} policy
  * @param {Sequencers} sequencers
@@ -239,7 +242,7 @@ async function verifySoft(policy, sequencers, value, request, response) {
 }
 
 /**
- * `Quorate-Final`: the replicas' proof of the batch, and the way from the exchange to it.
+ * Verifies `Quorate-Final`: the replicas' proof of a batch, and the exchange's inclusion in it.
  *
  * @param {Policy} policy
  * @param {string} value
@@ -305,7 +308,7 @@ async function verifyFinal(policy, value, request, response) {
 }
 
 /**
- * The tlog-proof of an entry: who signed, and the head.
+ * Verifies the tlog-proof of an entry. Returns the signers and the head.
  *
  * @param {Policy} policy
  * @param {string} proof

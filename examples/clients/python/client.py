@@ -1,7 +1,7 @@
 """python3 client.py --policy policy.txt [-X METHOD] [-H 'name: value'].. [-d DATA] URL
 
-Prints the content of a verified answer, and the verdict on the standard error stream. Exit code 1
-for a refusal or no answer, 2 for a mistake in the command, 3 for what is not verified.
+Prints the body of a verified response to stdout, and the verdict to stderr. The exit code is
+1 for a refusal or no response, 2 for a usage error, and 3 if verification fails.
 """
 
 import argparse
@@ -16,11 +16,11 @@ from quorate_verify import NotVerified, Policy, Request, Response, verify
 
 
 class Refused(Exception):
-    """The gateway answered by itself: nothing was ordered, and nothing is proven."""
+    """The gateway refused the request. It was not ordered, and the response has no proof."""
 
 
 def ask(url, request):
-    """Sends a request as it stands, and gives the response as it came."""
+    """Sends the request unchanged, and returns the unverified response."""
     parts = urllib.parse.urlsplit(url)
     connection_types = {"http": http.client.HTTPConnection, "https": http.client.HTTPSConnection}
     connection = connection_types[parts.scheme](parts.netloc, timeout=30)
@@ -44,7 +44,7 @@ def ask(url, request):
 
 
 def is_refusal(response):
-    """A problem document that says itself that it is not proven."""
+    """Returns whether the response is a problem document that is marked as unproven."""
     names = {name.lower(): value for name, value in response.fields}
     if names.get(b"content-type") != b"application/problem+json" or b"quorate-index" in names:
         return False
@@ -55,7 +55,7 @@ def is_refusal(response):
 
 
 def fetch_verified(url, policy, method="GET", fields=(), body=b"", max_age=None):
-    """A verified answer to a request that no older answer fits: the verdict and the response."""
+    """Sends a request that no older response can match. Returns the verdict and the response."""
     parts = urllib.parse.urlsplit(url)
     given = {name.lower() for name, _ in fields}
     defaults = [(b"Idempotency-Key", b'"%s"' % str(uuid.uuid4()).encode())]

@@ -1,14 +1,14 @@
 # mypy: disable-error-code="no-untyped-call"
-"""Verifies what a sequencer of layer 2 answered, beside quorate_verify.
+"""Verifies the receipt of a layer 2 response, using quorate_verify.
 
     policy = open("policy.txt", "rb").read()
     request = parse_request(open("request.http", "rb").read())
     response = parse_response(open("response.http", "rb").read(), request.method)
     verdict = verify_receipt(policy, request, response)
 
-docs/layer2.md has both receipts. With `Quorate-Final` a quorum stands behind the answer, and the
-verdict is one of quorate_verify; else it is the sequencer's promise, a Promise. Whatever is wrong
-is raised as NotVerified.
+A final receipt (`Quorate-Final`) is a quorum's proof, and gives a Verdict. A soft receipt is only
+the sequencer's promise, and gives a Promise. docs/guide/layer2.md explains both. Every failure
+raises NotVerified.
 """
 
 from __future__ import annotations
@@ -51,12 +51,12 @@ SOFT = (
 
 @dataclass
 class Promise:
-    """A sequencer stands behind an answer. `str` gives the line that `quorate verify` prints."""
+    """A sequencer's signed promise. `str` gives the line that `quorate verify` prints."""
 
     receipt: str
     sequencer: str
-    standby: str | None  # None where the sequencer has the answer alone
-    place: int
+    standby: str | None  # None if no standby has stored the response
+    place: int  # the request's position
     final_by: int  # in Unix milliseconds
     fresh: bool
     development: bool
@@ -74,7 +74,7 @@ class Promise:
 
 
 def verify_receipt(text: bytes, request: Request, response: Response) -> Verdict | Promise:
-    """Checks the final receipt of a response where it has one, else the soft one."""
+    """Verifies the response's final receipt if it has one, and otherwise its soft receipt."""
     policy, sequencers = Policy(text), members_of(text)
     need(sequencers, "receipt-no-layer", "the policy names no sequencer")
     final = single(response.fields, b"quorate-final")
@@ -85,7 +85,7 @@ def verify_receipt(text: bytes, request: Request, response: Response) -> Verdict
 
 
 def members_of(text: bytes) -> dict[bytes, bytes]:
-    """The sequencers' keys by their names, as the policy's comments have them."""
+    """Parses the sequencers' names and keys from the policy's comments."""
     sequencers: dict[bytes, bytes] = {}
     for line in text.split(b"\n"):
         if line.startswith(MARK):
@@ -93,7 +93,7 @@ def members_of(text: bytes) -> dict[bytes, bytes]:
             key = match and unbase64(match[2])
             valid = key and len(key) == 32 and is_sound(key)
             need(valid, "policy-layer2", "a line about layer 2 that is none")
-            assert match and key  # as `need` made sure; its module has no types to say so
+            assert match and key  # `need` has checked this, but mypy cannot know that.
             is_new = match[1] not in sequencers and key not in sequencers.values()
             need(is_new, "policy-layer2", "a member of layer 2 stands twice")
             sequencers[match[1]] = key
@@ -103,7 +103,7 @@ def members_of(text: bytes) -> dict[bytes, bytes]:
 def outcome(
     policy: Policy, request: Request, response: Response, position: int, time: int, salt: bytes
 ) -> tuple[bytes, bool]:
-    """The leaf that stands for an exchange, and whether the request held a key."""
+    """Returns the Merkle leaf of an exchange, and whether the request had an idempotency key."""
     covers = single(response.fields, b"quorate-covers")
     extra_request, extra_response = ([], []) if covers is None else coverage(covers)
     lines = request_lines(request, policy.authority, extra_request)
@@ -119,7 +119,7 @@ def outcome(
 def verify_soft(
     policy: Policy, keys: dict[bytes, bytes], value: bytes, request: Request, response: Response
 ) -> Promise:
-    """`Quorate-Soft`: the sequencer's word, and that of its standby."""
+    """Verifies `Quorate-Soft`, which the leader and, optionally, its standby have signed."""
 
     def check_form(valid: object, name: str) -> None:
         need(valid, "receipt-malformed", f"the receipt is malformed: {name}")
@@ -173,7 +173,7 @@ def verify_soft(
 def verify_final(
     policy: Policy, text: bytes | None, request: Request, response: Response
 ) -> Verdict:
-    """`Quorate-Final`: the replicas' proof of the batch, and the way from the exchange to it."""
+    """Verifies `Quorate-Final`: the replicas' proof of a batch that includes the exchange."""
 
     def check_form(valid: object, name: str) -> None:
         need(valid, "receipt-malformed", f"the receipt is malformed: {name}")

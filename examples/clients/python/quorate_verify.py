@@ -1,12 +1,12 @@
-"""Verifies what a Quorate service answered: the standard library, and `cryptography` for Ed25519.
+"""Verifies the response of a Quorate service. It needs `cryptography`, for Ed25519.
 
     policy = Policy(open("policy.txt", "rb").read())
     request = parse_request(open("request.http", "rb").read())
     response = parse_response(open("response.http", "rb").read(), request.method)
     verdict = verify(policy, request, response)
 
-docs/proof.md explains every step. Whatever is wrong is raised as NotVerified, with a `code` that
-`quorate explain` knows. Text is bytes throughout, as it came over the wire.
+docs/reference/proof.md explains every step. Every failure raises NotVerified, with a `code` that
+`quorate explain` knows. All text is bytes, as on the wire. `fields` are HTTP headers.
 """
 
 import base64
@@ -32,7 +32,7 @@ LOG, COSIGNER = 1, 4
 
 
 class NotVerified(Exception):
-    """Nothing may be believed; `code` is a stable word, the message one sentence for a person."""
+    """The response must not be trusted. `code` is stable, and the message is for people."""
 
     def __init__(self, code, message):
         super().__init__(message)
@@ -40,13 +40,14 @@ class NotVerified(Exception):
 
 
 def need(condition, code, message):
+    """Raises NotVerified unless the condition holds."""
     if not condition:
         raise NotVerified(code, message)
 
 
 @dataclass
 class Request:
-    """A request as it was sent; `query` is b"?" and the rest, b"?" alone where there is none."""
+    """A request as it was sent. `query` starts with b"?", and is just b"?" if there is none."""
 
     method: bytes
     path: bytes
@@ -57,7 +58,7 @@ class Request:
 
 @dataclass
 class Response:
-    """A response as it came."""
+    """A response as it was received."""
 
     status: int
     fields: list  # of (name, value)
@@ -66,7 +67,7 @@ class Response:
 
 @dataclass
 class Verdict:
-    """A quorum stands behind an answer. `str` gives the line that `quorate verify` prints."""
+    """A quorum signed the response. `str` gives the line that `quorate verify` prints."""
 
     signers: int
     replicas: int
@@ -77,7 +78,7 @@ class Verdict:
     state: bytes
     size: int
     root: bytes
-    fresh: bool  # The request held a key, so that this is no answer to an older one.
+    fresh: bool  # The request had an idempotency key, so the response is not to an older request.
     development: bool  # The policy's keys protect nothing.
 
     def __str__(self):
@@ -113,7 +114,7 @@ def verify(policy, request, response):
     )
 
 
-# The exchange.
+# The exchange
 
 
 def request_lines(request, authority, extra):
@@ -151,7 +152,7 @@ def response_lines(request, response, extra):
     lines = [(b'"@status"', b"%d" % response.status)]
     for name in RESPONSE_FIELDS + extra:
         if name == b"set-cookie":
-            # Its field lines stay apart, each a byte sequence (RFC 9421, section 2.1.3).
+            # Each header line stays separate, as a byte sequence (RFC 9421, section 2.1.3).
             cookies = [covered(name, value) for value in every(response.fields, name)]
             if cookies:
                 wrapped = [b":" + base64.b64encode(value) + b":" for value in cookies]
@@ -184,7 +185,7 @@ def exchange(status, lines):
 
 
 def coverage(value):
-    """`x-api-key;req, x-total`: the service's own further fields, of request and response."""
+    """Parses the service's additional covered headers, such as `x-api-key;req, x-total`."""
     request_names, response_names = [], []
     for item in value.split(b", "):
         if item.endswith(b";req"):
@@ -202,7 +203,7 @@ def coverage(value):
     return request_names, response_names
 
 
-# The proof.
+# The proof
 
 
 class Proof:
@@ -226,7 +227,7 @@ class Proof:
         need(self.index < self.size, "index-beyond-head", "the index is beyond the head")
 
     def read_note(self, note):
-        """A C2SP checkpoint: the head's three lines, an empty one, and signature lines."""
+        """Parses a C2SP checkpoint: the head's three lines, an empty line, and signature lines."""
 
         def check_form(valid):
             need(valid, "checkpoint-malformed", "not a signed head of three lines")
@@ -247,7 +248,7 @@ class Proof:
 
 
 def root_of(leaf, proof):
-    """RFC 9162, section 2.1.3.2; None where the path does not fit the place and the size."""
+    """Computes the root (RFC 9162, section 2.1.3.2), or None if the path's length is wrong."""
     position, last, root = proof.index, proof.size - 1, leaf
     for sibling in proof.path:
         if last == 0:
@@ -263,11 +264,14 @@ def root_of(leaf, proof):
 
 
 def signers_of(policy, proof):
-    """The head is the policy's log's, signed by one log key and by a quorum."""
+    """Checks that the head belongs to the policy's log, and that a log key and a quorum signed it.
+
+    Returns the signers' names and the number of replicas.
+    """
     need(proof.origin == policy.origin, "origin-differs", "the head is that of another log")
     signed, is_log_signed = set(), False
     for name, key_id, data in proof.signatures:
-        # Lines of others are passed over; a wrong line of a key that is known condemns the head.
+        # Unknown keys are ignored. One invalid signature from a known key invalidates the head.
         kind, key = policy.keys.get((name, key_id), (None, None))
         if kind == LOG:
             valid = len(data) == 64 and is_signed(key, proof.head, data)
@@ -286,7 +290,7 @@ def signers_of(policy, proof):
     return names, len(witnesses)
 
 
-# The policy.
+# The policy
 
 
 @dataclass
@@ -316,7 +320,7 @@ class Group:
 
 
 class Policy:
-    """Whose signatures count: a C2SP tlog-policy, read strictly."""
+    """A strictly parsed C2SP tlog-policy, which defines whose signatures count."""
 
     def __init__(self, text):
         need(len(text) <= 1 << 20, "policy-too-long", "the policy has more than 1 MiB")
@@ -324,7 +328,7 @@ class Policy:
         need(is_text, "policy-malformed", "the policy is not lines of text")
         is_utf8(text, "policy-malformed", "the policy is not lines of text")
         self.origin, self.quorum = None, None
-        self.keys = {}  # of (name, id) to (type, key)
+        self.keys = {}  # maps (name, id) to (type, key)
         self.names, self.taken, self.cosigners, self.count = {}, set(), set(), {}
         for line in text[:-1].split(b"\n"):
             words = [word for word in re.split(rb"[ \t]+", line) if word]
@@ -335,7 +339,7 @@ class Policy:
 
     @property
     def authority(self):
-        """NAME of the origin, which stands for the authority in every exchange."""
+        """The origin's NAME, which is the authority in every exchange."""
         return self.origin.split(b"/")[0]
 
     @property
@@ -385,7 +389,7 @@ class Policy:
         return Group(threshold, members, depth)
 
     def read_key(self, text, kind):
-        """`NAME+ID+BASE64`: a sound key of the kind asked for, that stood nowhere before."""
+        """Parses `NAME+ID+BASE64`. The key must be valid, of this kind, and not a duplicate."""
         name, stated, encoded = (text.split(b"+", 2) + [b"", b""])[:3]
         material = unbase64(encoded)
         valid = is_key_name(name) and material
@@ -402,11 +406,11 @@ class Policy:
         return name, key
 
 
-# Saved files.
+# Saved files
 
 
 def parse_request(file):
-    """Reads `request.http`."""
+    """Parses `request.http`."""
     start, fields, body = message(file)
     pattern = rb'([!#$%&\'*+.^_`|~A-Za-z0-9-]+) (/[!-"$->@-~]*)(\?[!-"$-~]*)? HTTP/1\.1'
     match = re.fullmatch(pattern, start)
@@ -417,7 +421,7 @@ def parse_request(file):
 
 
 def parse_response(file, method):
-    """Reads `response.http`, the answer to a request with this method."""
+    """Parses `response.http`, which is the response to a request with this method."""
     start, fields, body = message(file)
     match = re.match(rb"HTTP/1\.1 ([0-9]{3}) ", start)
     need(match, "file-start-line", "the status line is not one of HTTP/1.1")
@@ -456,27 +460,27 @@ def check_length(fields, body):
     need(valid, "file-content-length", "Content-Length does not fit the content")
 
 
-# Ed25519, by the strict rule.
+# Strict Ed25519
 
 P = 2**255 - 19
 L = 2**252 + 27742317777372353535851937790883648493
 D = -121665 * pow(121666, -1, P) % P
 EIGHTH = 0x7A03AC9277FDC74EC6CC392CFA53202A0F67100D760B3CBA4FD84D3D706A17C7
-SMALL_ORDER = {0, 1, P - 1, EIGHTH, P - EIGHTH}  # the heights of the eight points
+SMALL_ORDER = {0, 1, P - 1, EIGHTH, P - EIGHTH}  # the y coordinates of the eight points
 
 
 @functools.lru_cache(maxsize=4096)
 def is_sound(encoded):
-    """The one encoding of a point of the curve that is not of small order."""
+    """Returns whether the bytes canonically encode a curve point that is not of small order."""
     y = int.from_bytes(encoded, "little") & (2**255 - 1)
     if y >= P or y in SMALL_ORDER:
         return False
-    # x^2 = (y^2 - 1) / (d y^2 + 1) has a root exactly when the product of both sides has one.
+    # x^2 = (y^2 - 1) / (d y^2 + 1) is solvable exactly if numerator times denominator is a square.
     return pow((y * y - 1) * (D * y * y + 1), (P - 1) // 2, P) == 1
 
 
 def is_signed(key, message, signature):
-    """Libraries disagree about weak points and large S, so these are looked at here."""
+    """Verifies a signature. Libraries disagree about weak points and large S, so it checks them."""
     if not is_sound(signature[:32]) or int.from_bytes(signature[32:], "little") >= L:
         return False
     try:
@@ -486,7 +490,7 @@ def is_signed(key, message, signature):
     return True
 
 
-# Small forms.
+# Helpers
 
 
 def sha256(data):
@@ -502,12 +506,12 @@ def has_content(method, status):
 
 
 def every(fields, name):
-    """The trimmed values of all fields of a name."""
+    """Returns the trimmed values of all headers with this name."""
     return [value.strip(b" \t") for other, value in fields if other.lower() == name]
 
 
 def single(fields, name):
-    """The value of a field that stands at most once."""
+    """Returns the value of a header that may occur at most once."""
     values = every(fields, name)
     need(len(values) < 2, "field-repeated", f"the field {name.decode()} is repeated")
     return values[0] if values else None
@@ -533,13 +537,13 @@ def sized(value, length, name):
 
 
 def number(text):
-    """A decimal below 2^63 without leading zeros, signs or blanks."""
+    """Parses a decimal number below 2^63 without leading zeros, signs or spaces, or gives None."""
     value = int(text) if re.fullmatch(rb"0|[1-9][0-9]{0,18}", text) else 2**63
     return value if value < 2**63 else None
 
 
 def unbase64(text):
-    """Standard base64 in its one spelling, padded, with pad bits zero; else None."""
+    """Decodes canonical base64 (padded, with zero pad bits). Returns None for other text."""
     try:
         data = base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError):
@@ -548,12 +552,12 @@ def unbase64(text):
 
 
 def byte_sequence(value):
-    """`:..:`, a byte sequence of RFC 8941."""
+    """Decodes `:..:`, which is an RFC 8941 byte sequence."""
     return unbase64(value[1:-1]) if re.fullmatch(rb":[^:]*:", value) else None
 
 
 def is_key_name(name):
-    """Not empty, no blank of Unicode's, no `+`, no control character."""
+    """Checks a C2SP key name: not empty, and without Unicode spaces, `+` or control characters."""
     return bool(re.fullmatch(r"[^\s+\x00-\x1f]+", name.decode()))
 
 

@@ -17,7 +17,7 @@ SOFT = re.search(rb"quorate-soft: [^\r]*\r\n", RESPONSE)[0]
 
 
 def verdict_of(policy=POLICY, request=REQUEST, response=RESPONSE):
-    """The verdict as one line, or the code of what is wrong."""
+    """Returns the verdict as one line, or the error code."""
     try:
         sent = parse_request(request)
         return str(verify_receipt(policy, sent, parse_response(response, sent.method)))
@@ -26,7 +26,7 @@ def verdict_of(policy=POLICY, request=REQUEST, response=RESPONSE):
 
 
 def mutants(text: bytes) -> list[bytes]:
-    """The text with each of its words changed in turn: in its first character, and left out."""
+    """Returns two mutants per word: one with its first character changed, and one without it."""
     return [
         text[: word.start()] + changed + text[word.end() :]
         for word in re.finditer(rb"[\w+/]+", text)
@@ -57,7 +57,7 @@ class Receipts(unittest.TestCase):
             verdict = verdict_of(response=RESPONSE.replace(FINAL, b"").replace(params, changed))
             self.assertFalse(verdict.startswith(("verified", "soft")), changed)
         encoded = FINAL.split(b":")[2]
-        # The head's signatures are those of any proof, and have tests of their own.
+        # The head's signatures are the same as in any proof, and have their own tests.
         text, gap, signatures = base64.b64decode(encoded).rpartition(b"\n\n")
         for changed in mutants(text):
             whole = base64.b64encode(changed + gap + signatures)

@@ -26,7 +26,7 @@ VERIFIED = "verified: 3 of 4 replicas, entry 5"
 
 
 def verdict_of(policy=POLICY, request=REQUEST, response=RESPONSE):
-    """The verdict as one line, or the code of what is wrong."""
+    """Returns the verdict as one line, or the error code."""
     try:
         policy = policy if isinstance(policy, Policy) else Policy(policy)
         sent = request if isinstance(request, Request) else parse_request(request)
@@ -61,7 +61,7 @@ def changes(file):
 
 
 def covered_parts(file):
-    """A message without what nothing covers: free fields, Host, case of names, outer blanks."""
+    """Drops what no proof covers: uncovered headers, Host, the case of names, and outer spaces."""
     head, _, body = file.partition(b"\r\n\r\n")
     start, *lines = head.split(b"\r\n")
     start = re.sub(rb"^(HTTP/1\.1 201 ).*", rb"\1", start)
@@ -100,7 +100,7 @@ class WorkedExample(unittest.TestCase):
     def test_every_changed_byte_of_the_policy_is_refused_or_changes_only_the_threshold(self):
         for offset, label, changed in changes(POLICY):
             if verdict_of(changed).startswith("verified"):
-                # Blanks around words, empty lines, and a threshold of at most 3.
+                # Only whitespace may differ, or the threshold if it is at most 3.
                 same = re.sub(rb"replicas [123] ", b"replicas 3 ", changed).split()
                 self.assertEqual(same, POLICY.split(), f"byte {offset}, {label}")
 
@@ -188,7 +188,7 @@ def vkey(name, kind, key):
 
 
 class Signatures(unittest.TestCase):
-    """A fifth witness, whose key is here, cosigns the example's head; all five are asked."""
+    """A fifth witness with a new key cosigns the example's head. The quorum is four of five."""
 
     def setUp(self):
         self.key = Ed25519PrivateKey.generate()

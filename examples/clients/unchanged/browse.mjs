@@ -1,7 +1,7 @@
 // node browse.mjs URL
 //
-// Opens the diary in a headless Chromium (the installed one, or $QUORATE_CHROMIUM), and prints what
-// stands on the page.
+// Opens the diary in a headless Chromium (the installed one, or $QUORATE_CHROMIUM), and prints the
+// page's text.
 
 import { findBrowser, openPage } from "../../../crates/gateway/ui/chromium.mjs";
 

@@ -1,6 +1,6 @@
 """python3 diary.py URL
 
-Keeps a diary in a key-value service, by the requests library; knows nothing of quorums and proofs.
+Keeps a diary in a key-value service, using `requests`. It knows nothing about quorums or proofs.
 """
 
 import sys
@@ -12,7 +12,7 @@ with requests.Session() as session:
     session.headers["Accept-Language"] = "en"
     for day, text in enumerate(["Rain.", "Rain again.", "Sun!"]):
         session.put(f"{url}/kv/day-{day}", data=text).raise_for_status()
-    # Content of unknown length goes out in chunks.
+    # A body of unknown length is sent in chunks.
     chunks = (f"page {page}\n".encode() for page in range(3))
     session.put(f"{url}/kv/book", data=chunks).raise_for_status()
     book = session.get(f"{url}/kv/book")

@@ -1,6 +1,6 @@
-# Alerts about one replica, from its own metrics alone: each organisation can evaluate them without
-# asking the others. Name this file under `rule_files` in prometheus.yml; docs/metrics.md says what
-# the metrics mean, and how to scrape them. A test compares the two.
+# Each alert uses the metrics of a single replica, so an organisation can evaluate it on its own.
+# List this file under `rule_files` in prometheus.yml. docs/reference/metrics.md explains the
+# metrics, and a test checks that the alerts use only metrics from that page.
 groups:
   - name: quorate
     rules:

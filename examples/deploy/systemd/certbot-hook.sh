@@ -1,16 +1,16 @@
 #!/bin/sh
-# Gives the replica the certificate that certbot just got: certbot's own folder is for root alone.
+# Copies a renewed certificate to the replica, because only root can read certbot's folder.
 #
 #   install -m 755 certbot-hook.sh /etc/letsencrypt/renewal-hooks/deploy/quorate
 #   RENEWED_LINEAGE=/etc/letsencrypt/live/a.example /etc/letsencrypt/renewal-hooks/deploy/quorate
 #
-# The second line is for a certificate that is there already. In quorate.toml:
+# The second command copies a certificate that already exists. In quorate.toml:
 #
 #   [tls]
 #   certificate = "/var/lib/quorate/tls/fullchain.pem"
 #   key = "/var/lib/quorate/tls/privkey.pem"
 #
-# A replica that runs takes the new certificate up by itself, within two seconds.
+# A running replica loads the new certificate automatically, within two seconds.
 set -eu
 to=${QUORATE_TLS:-/var/lib/quorate/tls}
 user=${QUORATE_USER:-quorate}

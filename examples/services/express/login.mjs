@@ -1,6 +1,6 @@
 // PORT=9000 node login.mjs
 //
-// A basket in a session of express-session, which the client's cookie names.
+// Keeps a shopping basket in an express-session session, whose id is in the client's cookie.
 
 import express from "express";
 import session from "express-session";
@@ -8,7 +8,7 @@ import { createHmac, randomUUID } from "node:crypto";
 
 const secret = "the same at all copies, so that each knows the sessions of all";
 
-// All copies have to draw the same name. Who does not know the secret cannot guess it.
+// All instances must generate the same session id. Nobody can guess it without the secret.
 const genid = (request) =>
   createHmac("sha256", secret).update(request.get("Quorate-Seed") ?? randomUUID()).digest("hex");
 

@@ -1,6 +1,6 @@
 """flask --app login run --port 9000
 
-A basket that Flask keeps in its session, which is a cookie.
+Keeps a shopping basket in Flask's session, which is a cookie.
 """
 
 import time
@@ -14,7 +14,7 @@ app.secret_key = "the same at all copies, so that each knows the sessions of all
 
 
 class AgreedTime(TimestampSigner):
-    """Flask signs the time of day with a session; copies agree on that of the request."""
+    """Flask signs a timestamp into each session. This uses the request's agreed time."""
 
     def get_timestamp(self):
         return int(request.headers.get("Quorate-Time") or time.time() * 1000) // 1000

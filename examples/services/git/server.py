@@ -1,4 +1,4 @@
-"""A server for the Git repositories below the folder in which it runs. Usage: server.py PORT
+"""Serves the Git repositories below the current directory. Usage: server.py PORT
 
 `git http-backend` does the work, as it does behind Apache or nginx.
 """
@@ -10,7 +10,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 
 class GitHandler(BaseHTTPRequestHandler):
-    """Passes each request on to the program that Git brings for it (RFC 3875)."""
+    """Passes each request to Git's CGI program (RFC 3875)."""
 
     protocol_version = "HTTP/1.1"
 

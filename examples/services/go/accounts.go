@@ -1,7 +1,7 @@
 // go run accounts.go 127.0.0.1:9000
 //
-// A little bank over HTTP, of the standard library alone: POST /accounts, POST /transfers,
-// GET /accounts, GET /accounts/ada, GET /total. It knows nothing of quorums.
+// A small HTTP bank that uses only the standard library: POST /accounts, POST /transfers,
+// GET /accounts, GET /accounts/ada, GET /total. It knows nothing about quorums.
 package main
 
 import (
@@ -69,7 +69,7 @@ func (b *bank) transfer(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// A map has no order in Go, and each walk another one: what is listed is sorted.
+// Go iterates over a map in random order, so list sorts the accounts.
 func (b *bank) list(w http.ResponseWriter, _ *http.Request) {
 	all := []account{}
 	for _, acct := range b.accounts {

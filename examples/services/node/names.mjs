@@ -1,7 +1,7 @@
 // node names.mjs 127.0.0.1:9000
 //
-// A little registry of names over HTTP, of Node's standard library alone: who comes first owns a
-// name. POST /names, GET /names, GET /names/tea, GET /total. It knows nothing of quorums.
+// A small HTTP name registry that uses only Node's standard library: POST /names, GET /names,
+// GET /names/tea, GET /total. The first to register a name owns it. It knows nothing about quorums.
 
 import { createServer } from "node:http";
 

@@ -1,7 +1,7 @@
 """python3 orders.py 127.0.0.1:9000
 
-A little order book over HTTP, of the standard library alone: POST /orders, GET /orders,
-GET /orders/1, GET /total. It knows nothing of quorums.
+A small HTTP order book that uses only the standard library: POST /orders, GET /orders,
+GET /orders/1, GET /total. It knows nothing about quorums.
 """
 
 import json

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Four applications behind `quorate dev --session`, each with 20 clients at once in three rounds:
-# while instance 0 is killed and restarted, with all instances, and with instance 1 killed for good.
-# Every request has to succeed, no instance may deviate at the gate, and the database has to hold
-# each item once.
+# Tests four applications behind `quorate dev --session`, each with 20 concurrent clients in three
+# rounds: while instance 0 is killed and restarted, with all instances, and with instance 1 killed
+# permanently. Every request must succeed, no instance may deviate at the gate, and the database
+# must hold each item once.
 #
 #   examples/session/applications/check.sh [django] [sequelize] [kinto] [trac]
 #
 # QUORATE is the binary, PYTHON an interpreter with requirements.txt, NODE_MODULES a folder with
-# express, pg and sequelize. It uses PORT (8210) and the next two.
+# express, pg and sequelize. The script uses PORT (default 8210) and the next two ports.
 
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -21,7 +21,7 @@ export PATH QUORATE_LOG=off PGHOST=127.0.0.1 PGPORT=$((port + 2)) PGUSER=shop
 source "$here/../postgres.sh"
 start_postgres "$PGPORT" -F
 
-# Each of these makes the tables and the program's files, and sets `run` and `items`.
+# Each of these functions creates the tables and the program's files, and sets `run` and `items`.
 prepare_django() {
     cp "$here/django/site_admin.py" .
     python site_admin.py migrate
@@ -62,7 +62,7 @@ wait_for() {
     cat "$log" && return 1
 }
 
-# kill_in_folder PID FOLDER: kills those of a process and its descendants that work in such a folder.
+# kill_in_folder PID FOLDER: kills each process in PID's tree that runs below FOLDER.
 kill_in_folder() {
     local child children
     children=$(grep -ls "^PPid:.$1\$" /proc/[0-9]*/status | cut -d/ -f3) || true
@@ -70,7 +70,7 @@ kill_in_folder() {
     for child in $children; do kill_in_folder "$child" "$2"; done
 }
 
-# round NUMBER [INSTANCE]: the instance is killed once the round's first item is stored.
+# round NUMBER [INSTANCE]: runs the clients, and kills INSTANCE once their first item is stored.
 round() {
     python "$here/clients.py" "$name" "http://127.0.0.1:$port" "$1" &
     local clients=$!

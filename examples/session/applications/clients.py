@@ -1,6 +1,6 @@
-"""Twenty clients of one application: `clients.py APPLICATION URL ROUND`.
+"""Runs twenty clients of one application: `clients.py APPLICATION URL ROUND`.
 
-Each client adds one item and reads it back. An answer that is not the expected one is an error.
+Each client adds one item and reads it back. An unexpected response is an error.
 """
 
 import base64
@@ -30,7 +30,7 @@ class Client:
             return str(response.read().decode())
 
     def submit(self, page: str, token: str, values: dict[str, str]) -> str:
-        """Loads a form, and sends it with its token against forgery."""
+        """Loads a form, and submits it with its CSRF token."""
         match = re.search(f'name="{token}" value="([^"]+)"', self.fetch(page))
         assert match, f"{page} has no form"
         return self.fetch(page, urllib.parse.urlencode({token: match[1], **values}).encode())
@@ -59,7 +59,7 @@ def kinto(client: Client, name: str) -> str:
             client.send("PUT", bucket, {})
             break
         except urllib.error.HTTPError as error:
-            # Kinto asks for a retry when two buckets are made in one millisecond.
+            # Kinto asks for a retry when two buckets are created in one millisecond.
             if error.code != 409 or not tries_left:
                 raise
     client.send("PUT", f"{bucket}/collections/notes", {})

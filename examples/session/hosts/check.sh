@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# The session tier as several hosts run it: a gate, three sidecars and two client sides, with TLS on
-# every connection and signed votes. The program uses postgres.js. One instance is restarted and
-# another is paused, the gate is killed, and a client repeats a request.
+# Tests the session tier as it runs on several hosts: a gate, three sidecars and two client sides,
+# with signed votes and TLS on every connection. The program uses postgres.js. The test restarts one
+# instance, pauses another, kills the gate, and repeats a client's request.
 #
 #   examples/session/hosts/check.sh
 #
 # QUORATE is the binary, NODE_MODULES a folder with the package postgres. It needs PostgreSQL 13 or
-# newer, openssl and curl, and uses PORT (8230) and the next six.
+# newer, openssl and curl, and uses PORT (default 8230) and the next six ports.
 
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -39,14 +39,14 @@ fail() { echo "hosts: $1" && tail -n 20 ./*.log && exit 1; }
 # expect WHAT PATTERN TEXT
 expect() { grep -q -- "$2" <<< "$3" || fail "$1: $3"; }
 
-# start NAME ARGUMENT..: runs a command of quorate's, and does not wait.
+# start NAME ARGUMENT..: runs a quorate command in the background.
 declare -A pid
 start() {
     : > "$1.log"
     "$quorate" "${@:2}" "${tls[@]}" >> "$1.log" 2>&1 &
     pids+=($!) pid[$1]=$!
 }
-# stop SIGNAL NAME: fails if the process has ended by itself.
+# stop SIGNAL NAME: stops a process, and fails if it has already exited.
 stop() {
     kill "-$1" "${pid[$2]}" || fail "$2 ended"
     wait "${pid[$2]}" 2> /dev/null || [ "$1" = KILL ] || fail "$2 did not stop cleanly"
@@ -70,7 +70,7 @@ sidecar() {
         --database "$(url "$1")?sslmode=verify-full&sslrootcert=$dir/host.pem"
 }
 
-# post SIDE PATH [OPTION..]: the body and the status, from one of the two client sides.
+# post SIDE PATH [OPTION..]: posts to client side 0 or 1, and prints the body and the status.
 post() { curl -sS -m 100 -w ' %{http_code}' --cacert host.pem -X POST "${@:3}" \
     "https://127.0.0.1:$((port + 5 + $1))$2"; }
 book_all() { for path in one transaction batch copy; do expect "$path" ' 200$' "$(post 0 /$path)"; done; }
@@ -93,7 +93,7 @@ expect "no TLS" 'only connections with TLS' "$(refusal sslmode=disable)"
 expect "another authority" certificate \
     "$("$quorate" gate --dir other --upstream "${database/host.pem/other.pem}" 2>&1 || true)"
 
-# With r1 paused, nothing happens unless the restarted r2 counts.
+# With r1 paused, requests succeed only if the votes of the restarted r2 count.
 stop TERM r2
 sidecar 2 && wait_ready r2
 kill -STOP "${pid[r1]}"

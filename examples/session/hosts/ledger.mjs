@@ -1,4 +1,4 @@
-// A small ledger with postgres.js: `node ledger.mjs PORT`. Each path books in another way.
+// A small ledger with postgres.js: `node ledger.mjs PORT`. Each path books in a different way.
 import { createServer } from "node:http";
 import { Readable } from "node:stream";
 import { pipeline } from "node:stream/promises";

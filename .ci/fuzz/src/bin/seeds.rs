@@ -1,4 +1,4 @@
-//! Writes what fuzzing starts from into `corpus/<target>/`: one right value of every kind.
+//! Writes the initial corpus into `corpus/<target>/`: one valid value of every kind.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_fuzz::{replica, wire};

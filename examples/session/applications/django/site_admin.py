@@ -1,4 +1,4 @@
-"""Django's admin with nothing added: `python site_admin.py migrate`, or a WSGI application."""
+"""Django's unmodified admin site. Run `python site_admin.py migrate`, or serve it with WSGI."""
 
 import os
 import sys
@@ -26,7 +26,7 @@ settings.configure(
         "django.contrib.auth.middleware.AuthenticationMiddleware",
         "django.contrib.messages.middleware.MessageMiddleware",
     ],
-    # Twenty clients log in at once on three instances.
+    # The hash must be fast, because twenty clients log in at once on three instances.
     PASSWORD_HASHERS=["django.contrib.auth.hashers.MD5PasswordHasher"],
     ROOT_URLCONF=__name__,
     SECRET_KEY="for development only",

@@ -1,4 +1,4 @@
-// Notes with Express and Sequelize: `node notes.mjs migrate`, or a server at PORT.
+// Serves notes on PORT, with Express and Sequelize. `node notes.mjs migrate` creates the tables.
 import express from "express";
 import { DataTypes, Sequelize } from "sequelize";
 
