@@ -41,14 +41,14 @@ stage_tools() {
 
 stage_lock() {
     cargo fetch --locked --quiet
-    executed "$(grep -c '^name = ' Cargo.lock)" "packages, as locked"
+    executed "$(grep -c '^name = ' Cargo.lock)" "locked packages fetched"
 }
 
 stage_form() {
     cargo fmt --all --check
     local count
     count=$(git ls-files '*.rs' | wc -l)
-    executed "$count" "sources in form"
+    executed "$count" "source files formatted"
 }
 
 stage_build() {
@@ -105,7 +105,7 @@ stage_scripts() {
             count=$((count + typed))
         done
     else
-        echo "left out: JavaScript, for npm is not installed"
+        echo "left out: JavaScript, because npm is not installed"
     fi
     executed "$count" "sources with correct types, and all scripts linted"
 }
@@ -129,17 +129,17 @@ stage_model() {
 stage_mounts() {
     local dir="$LOGS/mount" private=(unshare --mount --propagation private sh -euc)
     mkdir -p "$dir"
-    "${private[@]}" 'mount -t tmpfs tmpfs "$1"' sh "$dir" || skipped "nobody may mount here"
+    "${private[@]}" 'mount -t tmpfs tmpfs "$1"' sh "$dir" || skipped "mounting is not permitted"
     local skip=()
     truncate -s 8M "$dir.image"
     mkfs.ext4 -q -F "$dir.image" &&
         "${private[@]}" 'mount -o loop "$1.image" "$1"' sh "$dir" || skip=(--skip ext4)
     rm -rf "$dir" "$dir.image"
-    [ ${#skip[@]} -eq 0 ] || echo "left out: the tests on ext4, which no loop device holds here"
+    [ ${#skip[@]} -eq 0 ] || echo "left out: the tests on ext4, because there is no loop device"
     # `--workspace` selects the same features as in `tests`, so that build is reused.
     cargo test --workspace --test it -- --ignored --test-threads=1 mounts:: "${skip[@]}" \
         2>&1 | tee "$LOGS/mounts-passed.log"
-    executed "$(count_passed "$LOGS/mounts-passed.log")" "tests on file systems of their own passed"
+    executed "$(count_passed "$LOGS/mounts-passed.log")" "tests on private file systems passed"
 }
 
 # Builds the release binary, and the example whose instructions are counted. Some crates take half
@@ -152,7 +152,7 @@ stage_release() {
     done
     run_cargo build --locked --release --package quorate-cli --package quorate-sim \
         --bin quorate --example stages "${unoptimised[@]}"
-    [ "$SEEDED" -eq 0 ] || { echo "the release binary can make seeded bugs"; return 1; }
+    [ "$SEEDED" -eq 0 ] || { echo "the release binary contains seeded bugs"; return 1; }
     "$TARGET/release/quorate" version --verbose
     executed "$ARTIFACTS" "units built for the release binary"
 }
@@ -161,7 +161,7 @@ stage_release() {
 stage_dist() {
     cargo xtask dist
     check_serves "$BUILT/dist/quorate" PUT /kv/tea
-    executed 1 "archive of the shipped profile made"
+    executed 1 "archive built with the shipped profile"
 }
 
 # Installs from a repository's URL into the given empty folder.
@@ -205,7 +205,7 @@ stage_install() {
     "$dir/quorate" version --verbose | grep "as the package says$"
     check_serves "$dir/shop" POST /orders/1
     rm -rf "$dir"
-    executed 4 "ways to install tried"
+    executed 4 "installation methods tested"
 }
 
 # Creates a workspace in which the unpacked packages use each other, not a registry's versions. It
@@ -252,7 +252,7 @@ check_serves() {
 
 stage_tour() {
     bash docs/tour.sh "$TARGET/release/quorate"
-    executed 1 "tour walked"
+    executed 1 "tour completed"
 }
 
 # Runs the unit tests of the Python and JavaScript clients, and every command of the clients'
@@ -263,7 +263,7 @@ stage_clients() {
     if command -v curl > /dev/null; then
         readmes+=("$dir/unchanged/README.md")
     else
-        echo "left out: unchanged clients, for curl is not installed"
+        echo "left out: unmodified clients, because curl is not installed"
     fi
     python3 -m unittest discover "$dir/python" 2>&1 | tee "$LOGS/clients.log"
     count=$(sed -n 's/^Ran \([0-9]*\) tests.*/\1/p' "$LOGS/clients.log")
@@ -275,10 +275,10 @@ stage_clients() {
             readmes+=("$dir/browser/README.md")
             ! command -v curl > /dev/null || readmes+=("$dir/unchanged/browser.md")
         else
-            echo "left out: the pages, for which no Chromium is installed"
+            echo "left out: the web pages, because Chromium is not installed"
         fi
     else
-        echo "left out: the JavaScript client and the pages, for which there is no Node 20"
+        echo "left out: the JavaScript client and the web pages, because Node 20 is not installed"
     fi
     python3 examples/check.py "$TARGET/debug/quorate" 7600 "${readmes[@]}" |
         tee "$LOGS/clients.log"
@@ -295,12 +295,13 @@ stage_services() {
         if command -v "${service#*:}" > /dev/null; then
             readmes+=("$dir/${service%:*}/README.md")
         else
-            echo "left out: the service in ${service%:*}, for ${service#*:} is not installed"
+            echo "left out: the service in ${service%:*}, because ${service#*:} is not installed"
         fi
     done
     python3 examples/check.py "$TARGET/debug/quorate" 8600 "${readmes[@]}" |
         tee "$LOGS/services.log"
-    executed "$(count_after commands < "$LOGS/services.log")" "commands of services in other languages"
+    executed "$(count_after commands < "$LOGS/services.log")" \
+        "commands of services in other languages"
 }
 
 has_postgres() {
@@ -362,7 +363,7 @@ stage_situations() {
     # These ports are below those that the tests of the other lane use.
     QUORATE_COMETBFT=$COMETBFT cargo xtask situations "${required[@]}" --port 9500 \
         --binary "$BUILT/release/quorate" | tee "$LOGS/situations-passed.log"
-    executed "$(count_after situations < "$LOGS/situations-passed.log")" "cells of the matrix passed"
+    executed "$(count_after situations < "$LOGS/situations-passed.log")" "matrix cells passed"
 }
 
 # Checks that two builds give the same runs for the same seeds, and that many more seeds pass.
@@ -385,7 +386,7 @@ stage_twins() {
         passed=$(run_seeds --mix $mix --seeds 250 | tee -a /dev/stderr | count_after executed)
         count=$((count + passed))
     done
-    executed $count "seeds with twins, with bad disks, or with bad copies"
+    executed $count "seeds with twins, faulty disks or Byzantine instances"
 }
 
 # Simulates the other engines under all kinds of faults.
@@ -435,7 +436,7 @@ stage_crashes() {
 # Checks that every seeded bug is still found.
 stage_bugs() {
     cargo xtask bugs 2>&1 | tee "$LOGS/bugs-found.log"
-    executed "$(count_after bugs < "$LOGS/bugs-found.log")" "bugs made on purpose, and found"
+    executed "$(count_after bugs < "$LOGS/bugs-found.log")" "seeded bugs found"
 }
 
 stage_wasm() {
@@ -479,16 +480,16 @@ stage_deploy() {
         [ ! -s "$units/output" ]
         count=$((count + $(ls "$units"/*.service "$units"/*.timer | wc -l)))
     else
-        echo "left out: the units, for there is no systemd-analyze here"
+        echo "left out: the units, because systemd-analyze is not installed"
     fi
     if docker compose version > /dev/null 2>&1; then
         docker compose --file examples/deploy/compose.yaml config --quiet
         count=$((count + 1))
     else
-        echo "left out: the compose file, for there is no docker compose here"
+        echo "left out: the compose file, because docker compose is not installed"
     fi
     [ $count -gt 0 ] || skipped "no validator is installed"
-    executed $count "examples of deployment found valid by their own validators"
+    executed $count "deployment examples validated"
 }
 
 # Runs one round of each slow test. This happens only before a release, because `tests`, `comet` and
@@ -515,7 +516,8 @@ stage_fuzz() {
     local seconds=${QUORATE_FUZZ_SECONDS:-2} count=0 target
     local options=(--fuzz-dir .ci/fuzz --codegen-units 16)
     for target in $(cargo +nightly fuzz list --fuzz-dir .ci/fuzz); do
-        echo "repeat: cargo +nightly fuzz run ${options[*]} $target -- -seed=1 -max_total_time=$seconds"
+        echo "repeat: cargo +nightly fuzz run ${options[*]} $target --" \
+            "-seed=1 -max_total_time=$seconds"
         cargo +nightly fuzz run "${options[@]}" "$target" -- \
             -seed=1 -max_total_time="$seconds" -verbosity=0
         count=$((count + 1))

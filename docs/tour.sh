@@ -6,7 +6,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 binary=$(realpath "${1:-target/release/quorate}") port=${2:-7400}
-[ -x "$binary" ] || { echo "tour: no binary $binary; cargo build --release makes it" >&2; exit 2; }
+[ -x "$binary" ] || { echo "tour: $binary is missing; run cargo build --release" >&2; exit 2; }
 work=$(mktemp -d)
 export XDG_CONFIG_HOME=$work/config PATH="$work/bin:$PATH"
 mkdir -p "$work/bin" && ln -s "$binary" "$work/bin/quorate"
@@ -64,16 +64,16 @@ step() {
   echo "\$ $command"
   bash -c "$command" >"$work/out" 2>"$work/err" || got=$?
   cat "$work/out" "$work/err" | cut -c1-200
-  [ "$got" -eq "$expected" ] || fail "ended with $got, not $expected"
+  [ "$got" -eq "$expected" ] || fail "exited with $got instead of $expected"
 }
 # expect FILE PATTERN: fails unless a line of the step's `out` or `err` matches the extended regex.
-expect() { grep -qE -- "$2" "$work/$1" || fail "$1 has no line like: $2"; }
+expect() { grep -qE -- "$2" "$work/$1" || fail "$1 has no line that matches: $2"; }
 
 quorate dev --dir "$work/cluster" --port "$port" --output json >"$work/dev.out" 2>"$work/dev.err" &
 dev=$!
 for _ in $(seq 300); do
   grep -q '"event":"ready"' "$work/dev.out" 2>/dev/null && break
-  kill -0 "$dev" 2>/dev/null || { code=0; wait "$dev" || code=$?; fail "dev ended with $code"; }
+  kill -0 "$dev" 2>/dev/null || { code=0; wait "$dev" || code=$?; fail "dev exited with $code"; }
   sleep 0.1
 done
 grep -q '"event":"ready"' "$work/dev.out" || fail "dev was not ready within 30 s"
@@ -96,7 +96,7 @@ step 0 'quorate curl http://127.0.0.1:7400/kv/greeting'
 expect err "$verified"
 step 3 'quorate curl http://127.0.0.1:7402/kv/greeting'
 expect err '^error\['
-[ ! -s "$work/out" ] || fail "an answer was shown that is not verified"
+[ ! -s "$work/out" ] || fail "an unverified response was printed"
 step 0 'quorate status http://127.0.0.1:7400'
 expect out '^DIVERGENT: +r2: '
 step 0 'quorate status --output json http://127.0.0.1:7400 | quorate verify --policy cluster/policy.txt --evidence -'
@@ -110,7 +110,7 @@ step 0 'kill -9 PID'
 started=$SECONDS
 step 0 'quorate curl http://127.0.0.1:7401/kv/greeting'
 expect err "$verified"
-[ $((SECONDS - started)) -le 10 ] || fail "no answer within 10 s of the primary's end"
+[ $((SECONDS - started)) -le 10 ] || fail "no response within 10 s of killing the primary"
 
 step 0 'quorate audit --policy cluster/policy.txt http://127.0.0.1:7401'
 expect out '^audited: .* re-executed, all state roots equal'
@@ -128,10 +128,11 @@ for _ in $(seq 100); do
 done
 step 0 'curl http://127.0.0.1:8400/kv/greeting'
 expect out '^hello$'
-kill -TERM "$proxy" && wait "$proxy" && proxy= || fail "the proxy did not end well"
+kill -TERM "$proxy" && wait "$proxy" && proxy= || fail "the proxy did not exit cleanly"
 
-kill -TERM "$dev" && wait "$dev" && dev= || fail "dev did not end well"
+kill -TERM "$dev" && wait "$dev" && dev= || fail "dev did not exit cleanly"
 for i in 0 1 2 3; do
-  ! (exec 3<>"/dev/tcp/127.0.0.1/$((port + i))") 2>/dev/null || fail "port $((port + i)) is still served"
+  ! (exec 3<>"/dev/tcp/127.0.0.1/$((port + i))") 2>/dev/null ||
+    fail "port $((port + i)) is still open"
 done
 echo "tour: done"

@@ -87,7 +87,7 @@ class Shell:
         deadline = time.monotonic() + TIMEOUT_S
         readable, _, _ = select.select([self.bash.stdout], [], [], TIMEOUT_S)
         if not readable:
-            sys.exit(f"not done within {TIMEOUT_S} s: {command}")
+            sys.exit(f"did not finish within {TIMEOUT_S} s: {command}")
         code = int(self.bash.stdout.readline())
         while True:
             output = [*out.read_text().splitlines(), *err.read_text().splitlines()]
@@ -133,7 +133,7 @@ def check(readme, shell):
         last = expected[-1] if expected else ""
         wanted = next((code for prefix, code in EXIT_CODES.items() if last.startswith(prefix)), 0)
         if code != wanted:
-            sys.exit(f"{readme}: the command ended with {code}, not {wanted}")
+            sys.exit(f"{readme}: the command exited with {code} instead of {wanted}")
     return len(parse_commands(readme))
 
 

@@ -21,12 +21,12 @@ retry() {
     tries=0
     until "$@" >"$work/attempt.log" 2>&1; do
         tries=$((tries + 1))
-        [ "$tries" -lt 120 ] || { cat "$work/attempt.log" >&2; fail "in vain: $*"; }
+        [ "$tries" -lt 120 ] || { cat "$work/attempt.log" >&2; fail "timed out: $*"; }
         sleep 0.5
     done
 }
 
-heading "each makes its keys, and a public file for the others"
+heading "each organisation creates its keys, and a public file for the others"
 i=0
 for org in a b c d; do
     mkdir "$work/$org"
@@ -38,7 +38,7 @@ for org in a b c d; do
     for other in a b c d; do cp "$work/$other/replica/member.toml" "$work/$org/$other.toml"; done
 done
 
-heading "each runs the same command in its own folder, and they compare the fingerprint"
+heading "each runs the same command in its own folder, and they compare fingerprints"
 set_up() {
     (cd "$work/$1" && "$quorate" init --name shop.example --dir replica \
         --member a.toml --member b.toml --member c.toml --member d.toml)
@@ -46,7 +46,7 @@ set_up() {
 for org in a b c d; do
     set_up "$org" | tee "$work/$org/init.out"
     grep '^fingerprint' "$work/$org/init.out" >"$work/$org/fingerprint"
-    cmp "$work/a/fingerprint" "$work/$org/fingerprint" || fail "another fingerprint at $org"
+    cmp "$work/a/fingerprint" "$work/$org/fingerprint" || fail "the fingerprint differs at $org"
 done
 
 start() {
@@ -62,29 +62,29 @@ request() {
 }
 is_ready() { "$quorate" status --output json "$(gateway "$1")" | grep -Eq '"ready": ?true'; }
 
-heading "the first start needs all four; until then the others say who is missing"
+heading "the first start needs all four; until then, the others report which one is missing"
 for org in a b c; do start "$org"; done
 retry grep -q 'missing: r3 (org-d.example/r0 at ' "$work/a/log"
 start d
 for org in a b c d; do retry is_ready "$org"; done
 
-heading "an order, at a; a replica is killed, started again, and knows it"
+heading "a takes an order; then b is killed, restarts and catches up"
 retry request a -X PUT -d 'two coffees'
 kill -9 "$pid_b"
 request c
 start b
 retry is_ready b
 
-heading "d loses its disk, all but the keys, and runs the same command again"
+heading "d loses everything except its keys, and runs the same command again"
 kill "$pid_d"
 wait "$pid_d" || true
 rm -r "$work/d/replica/data" "$work/d/replica/quorate.toml" "$work/d/replica/policy.txt"
-set_up d | grep '^fingerprint' | cmp - "$work/a/fingerprint" || fail "another fingerprint after the loss"
+set_up d | grep '^fingerprint' | cmp - "$work/a/fingerprint" || fail "the fingerprint changed"
 start d
 retry grep -q 'disk-lost' "$work/d/log"
 retry is_ready d
 
-heading "its answer is verified, and once more offline, as anybody could"
-request d --save "$work/saved" | grep -q 'two coffees' || fail "d does not know the order"
+heading "d's response is verified, and then verified again offline, which anyone can do"
+request d --save "$work/saved" | grep -q 'two coffees' || fail "d does not have the order"
 "$quorate" verify --policy "$work/b/replica/policy.txt" \
     --request "$work/saved/request.http" --response "$work/saved/response.http"

@@ -35,7 +35,7 @@ wait_for_line() {
         if grep -q "$2" "$dir/$1.log"; then break; fi
         sleep 0.1
     done
-    grep -m1 "$2" "$dir/$1.log" | sed "s/^/$1: right, and /"
+    grep -m1 "$2" "$dir/$1.log" | sed "s/^/$1: ok: /"
 }
 
 # kill_in_folder PID FOLDER: kills each process in PID's tree that runs in FOLDER.
@@ -54,7 +54,8 @@ check() {
         [ ! -d "${NODE_MODULES:-}" ] || ln -sfn "$NODE_MODULES" "$dir/$name/$i/node_modules"
     done
     sed -i "$patch" "$dir/$name/2/$file"
-    ! cmp -s "$here/$file" "$dir/$name/2/$file" || { echo "$name: the lie changed nothing" && exit 1; }
+    ! cmp -s "$here/$file" "$dir/$name/2/$file" ||
+        { echo "$name: the patch changed nothing" && exit 1; }
     "$quorate" dev --session --run "cd {i} && $run" --files "$dir/$name" --port 8200 \
         --database postgres://shop@127.0.0.1:8290/shop > "$dir/$name.log" 2>&1 &
     pids+=($!)
@@ -72,7 +73,8 @@ check() {
     [ "$(request GET /items | grep -o '"price"' | wc -l)" = 50 ]
     request POST /cart '{"item": 7, "quantity": 2}' > /dev/null
     response=$(request POST /orders '{}')
-    [[ $response == *'"total"'*140* ]] || { echo "$name: $response" && cat "$dir/$name.log" && exit 1; }
+    [[ $response == *'"total"'*140* ]] ||
+        { echo "$name: $response" && cat "$dir/$name.log" && exit 1; }
     rows=$(sql -c "SELECT string_agg(total::text, ' ') FROM orders WHERE customer = '$name'")
     [ "$rows" = 140 ] || { echo "$name: the database holds $rows" && exit 1; }
     wait_for_line "$name" '^r2 differs'

@@ -64,9 +64,9 @@ pub fn wal(bytes: &[u8]) {
     drop(recovered.wal);
     if !forged {
         let written = records();
-        assert_eq!(found, written[..found.len()], "not what was written");
+        assert_eq!(found, written[..found.len()], "the records differ from the written ones");
     }
-    let again = Wal::open(disk, owner()).expect("what was opened opens again");
+    let again = Wal::open(disk, owner()).expect("a recovered log opens again");
     let again: Vec<_> = again.records.into_iter().map(|r| (r.slot, r.bytes)).collect();
     assert_eq!(found, again);
 }
@@ -110,7 +110,7 @@ pub fn log(bytes: &[u8]) {
         if let Ok(Some(found)) = reader.item(Index(n as u64))
             && !forged
         {
-            assert_eq!(found, item, "not what was appended at {n}");
+            assert_eq!(found, item, "item {n} differs from the appended one");
         }
     }
     let _ = reader.verify();
@@ -134,7 +134,7 @@ pub fn snapshot(bytes: &[u8]) {
         if let Ok(Some(data)) = found.chunk(n)
             && !forged
         {
-            assert_eq!(data, chunk(n), "not what was saved as {n}");
+            assert_eq!(data, chunk(n), "chunk {n} differs from the saved one");
         }
     }
     if !forged {

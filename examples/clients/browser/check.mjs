@@ -15,7 +15,7 @@ import { fetchVerified } from "../javascript/fetch.mjs";
 const [policyFile, gateway, operations, folder] = process.argv.slice(2);
 const browser = findBrowser();
 if (policyFile === "--has-browser") process.exit(browser === undefined ? 1 : 0);
-assert.ok(browser, "no Chromium is installed; QUORATE_CHROMIUM may name one");
+assert.ok(browser, "Chromium is not installed; install it, or set QUORATE_CHROMIUM");
 const policy = readFileSync(policyFile, "utf8");
 
 /** Converts the URL of r0's gateway or operations listener into that of another replica. */
@@ -74,7 +74,7 @@ async function checkExample(page) {
   const other = `${urlOfReplica(gateway, 2)}/kv/greeting`;
   assert.match(await submit(page, "fetcher", { url: other }), /^not verified: the entry is not in/);
   assert.equal(await page.run('document.getElementById("body").textContent'), "");
-  console.log("the page shows nothing of what a liar says");
+  console.log("the page hides the response of a Byzantine replica");
 }
 
 async function checkOperations(page, { request, response }) {
@@ -92,7 +92,7 @@ async function checkOperations(page, { request, response }) {
   console.log("the operations page shows replicas, view, head and entries");
 
   await page.until(`${text("divergent")}.startsWith("r2 diverged: wrong-result")`);
-  console.log("the operations page names the liar");
+  console.log("the operations page names the Byzantine replica");
 
   const { method, path, fields, body } = request;
   const exchange = {
@@ -107,8 +107,8 @@ async function checkOperations(page, { request, response }) {
   await page.dark(false);
   const changed = { ...exchange, response: exchange.response.replace("hello", "hallo") };
   assert.equal(await submit(page, "checker", changed),
-    "not verified: the response's Content-Digest is not that of its content");
-  console.log("the operations page verifies what is pasted, and refuses a changed byte");
+    "not verified: the response's Content-Digest does not match its body");
+  console.log("the operations page verifies a pasted exchange, and refuses a changed byte");
 }
 
 const put = { policy, method: "PUT", body: "hello" };

@@ -30,7 +30,7 @@ function describeError(error) {
     return { text: `refused: ${error.message}`, details: [["code", error.code]] };
   }
   // Browsers hide the cause: the gateway is unreachable, or does not allow this page's origin.
-  return { text: `no answer: ${error.message}`, details: [] };
+  return { text: `no response: ${error.message}`, details: [] };
 }
 
 connect(document.getElementById("checker"));

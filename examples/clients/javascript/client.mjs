@@ -26,7 +26,7 @@ function parseOptions() {
   if (positionals.length !== 1 || !values.policy || Number.isNaN(maxAge)) throw new Error(USAGE);
   const fields = values.header.map((line) => {
     const [, name, value] = /^([^:]+):(.*)$/.exec(line) ?? [];
-    if (name === undefined) throw new Error(`no header field: ${line}`);
+    if (name === undefined) throw new Error(`not a header: ${line}`);
     return [name, value.trim()];
   });
   return {
@@ -61,7 +61,7 @@ async function main() {
     if (error instanceof Refused) {
       console.error(`refused[${error.code}]: ${error.status}, ${error.message}`);
     } else {
-      console.error(`no answer: ${error.cause?.message || error.message}`);
+      console.error(`no response: ${error.cause?.message || error.message}`);
     }
     return 1;
   }

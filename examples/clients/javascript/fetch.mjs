@@ -42,7 +42,7 @@ export async function fetchVerified(url, { policy, method = "GET", fields = [], 
     cache: "no-store",
   });
   if (fetched.type === "opaqueredirect") {
-    throw new NotVerified("redirect-hidden", "a redirect, which browsers hide from pages");
+    throw new NotVerified("redirect-hidden", "the response is a redirect, which browsers hide");
   }
   const response = {
     status: fetched.status,
@@ -52,7 +52,8 @@ export async function fetchVerified(url, { policy, method = "GET", fields = [], 
   throwIfRefused(fetched, response.body);
   const verdict = await verify({ policy, request, response });
   if (maxAge !== undefined && Date.now() - Number(verdict.time) > maxAge * 1000) {
-    throw new NotVerified("too-old", `answered at ${new Date(Number(verdict.time)).toISOString()}`);
+    const time = new Date(Number(verdict.time)).toISOString();
+    throw new NotVerified("too-old", `the response is too old: it is from ${time}`);
   }
   return { verdict, request, response };
 }

@@ -131,10 +131,10 @@ function parseSequencers(policy) {
       /^1 ([a-z][a-z0-9-]{0,31}) (\S+)$/.exec(line.slice(LAYER2_PREFIX.length)) ?? [];
     const key = unbase64(encoded ?? "");
     if (name === undefined || key?.length !== 32 || !isSoundPoint(key)) {
-      fail("policy-layer2", "a line about layer 2 that is none");
+      fail("policy-layer2", "a layer 2 line is malformed or unknown");
     }
     if (sequencers.has(name) || seen.has(encoded)) {
-      fail("policy-layer2", "a member of layer 2 stands twice");
+      fail("policy-layer2", "two sequencers have the same name or key");
     }
     sequencers.set(name, key);
     seen.add(encoded);
@@ -199,7 +199,7 @@ async function verifySoft(policy, sequencers, value, request, response) {
   const names = parts.map(([, name]) => name).join(" ");
   const isComplete =
     names === SOFT_MEMBERS.join(" ") || names === SOFT_MEMBERS.slice(0, -2).join(" ");
-  isComplete || malformed("its members");
+  isComplete || malformed("order of members");
   const params = Object.fromEntries(parts.map(([, name, value]) => [name, value]));
   const facts = /** @type {Record<typeof NUMBERS[number], bigint> & { salt: Uint8Array }} */ ({});
   for (const name of NUMBERS) facts[name] = number(params[name]) ?? malformed(name);
@@ -218,7 +218,7 @@ async function verifySoft(policy, sequencers, value, request, response) {
   const { place, time, epoch, first, next, clock, end, hold } = facts;
   const { leaf, fresh } = await outcomeLeaf(policy, request, response, facts);
   const root = await rootAt(leaf, place, first, next - first, path);
-  root ?? fail("receipt-other", "the receipt is about another exchange");
+  root ?? fail("receipt-other", "the receipt is for a different request or response");
   const seal = `${policy.origin}\nepoch ${epoch}\nfirst ${first}\nnext ${next}\n` +
     `chain ${params.chain.slice(1, -1)}\noutcomes ${root}\nclock ${clock}\nend ${end}\n` +
     `hold ${hold}\nstored ${params.stored}\n`;
@@ -226,11 +226,11 @@ async function verifySoft(policy, sequencers, value, request, response) {
   const signers = [[params.by, "quorate-promise/1\n", sized("promise", 64)]];
   if (params.with !== undefined) signers.push([params.with, "quorate-seal/1\n", sized("seal", 64)]);
   if (params.by === params.with || signers.some(([name]) => !sequencers.has(name))) {
-    fail("receipt-stranger", "a signer is no sequencer of the policy, or signed twice");
+    fail("receipt-stranger", "a signer is not a sequencer in the policy, or signed twice");
   }
   for (const [name, kind, signature] of signers) {
     if (!(await isSigned(sequencers.get(name), ascii(kind + seal), signature))) {
-      fail("receipt-signature", `the signature of ${name} is wrong`);
+      fail("receipt-signature", `the signature of ${name} is invalid`);
     }
   }
   const remaining = end > clock ? end - clock : 0n;
@@ -295,11 +295,11 @@ async function verifyFinal(policy, value, request, response) {
     exchange.includes('"@status": 200') && exchange.includes(digest);
   const format = /^quorate-batch\/1\nresult executed\nfirst (\d+)\ncount (\d+)\noutcomes (\S+)\n/;
   const [, first, count, outcomes] = (isBatch ? format.exec(answer) : undefined) ??
-    fail("receipt-not-executed", "the replicas executed no such batch");
+    fail("receipt-not-executed", "the quorum did not execute that batch");
   const { leaf, fresh } = await outcomeLeaf(policy, request, response, { place, time, salt });
   const root = await rootAt(leaf, place, BigInt(first), BigInt(count), path);
-  root ?? fail("receipt-not-executed", "the place is not in that batch");
-  root === outcomes || fail("receipt-other", "the receipt is about another exchange");
+  root ?? fail("receipt-not-executed", "the position is not in that batch");
+  root === outcomes || fail("receipt-other", "the receipt is for a different request or response");
   return {
     verified: true, fresh, development: policy.development, ...head,
     index: plain(numbers[0]), epoch: plain(numbers[1]), time: plain(numbers[2]),
@@ -321,13 +321,13 @@ async function checkProof(policy, proof, index, entry) {
   const path = hashes.map((line) => unbase64(line));
   const isProof = first === "c2sp.org/tlog-proof@v1" && /^index \d+$/.test(second ?? "") &&
     path.length <= 63 && path.every((hash) => hash?.length === 32);
-  isProof || fail("proof-malformed", "not a tlog-proof of the form used here");
+  isProof || fail("proof-malformed", "the proof is not a tlog-proof in Quorate's format");
   second === `index ${index}` || fail("index-differs", `the proof is for ${second}`);
   const head = parseNote(proof.slice(end + 2));
   const root = index < head.size &&
     (await rootOfPath(await sha256([0], ascii(entry)), { index, size: head.size, path }));
   if (!root || base64(root) !== head.root) {
-    fail("not-in-log", "the entry is not in the log: what was answered is not what was agreed");
+    fail("not-in-log", "the entry is not in the log: this is not the agreed response");
   }
   return { ...(await checkHead(policy, head)), size: plain(head.size), root: head.root };
 }

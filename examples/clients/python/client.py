@@ -66,19 +66,20 @@ def fetch_verified(url, policy, method="GET", fields=(), body=b"", max_age=None)
     response = ask(url, request)
     verdict = verify(policy, request, response)
     if max_age is not None and time.time() - verdict.time / 1000 > max_age:
-        raise NotVerified("too-old", f"answered at {time.ctime(verdict.time / 1000)}")
+        agreed = time.ctime(verdict.time / 1000)
+        raise NotVerified("too-old", f"the response is too old: it is from {agreed}")
     return verdict, response
 
 
 def header(line):
     name, colon, value = line.partition(":")
     if not colon:
-        raise argparse.ArgumentTypeError(f"no header field: {line}")
+        raise argparse.ArgumentTypeError(f"not a header: {line}")
     return name.encode("latin-1"), value.strip(" \t").encode("latin-1")
 
 
 def main():
-    parser = argparse.ArgumentParser(description="Prints the content of a verified answer.")
+    parser = argparse.ArgumentParser(description="Prints the body of a verified response.")
     parser.add_argument("--policy", required=True, type=argparse.FileType("rb"))
     parser.add_argument("-X", "--request", metavar="METHOD")
     parser.add_argument("-H", "--header", action="append", default=[], type=header)
@@ -87,7 +88,7 @@ def main():
     parser.add_argument("url")
     options = parser.parse_args()
     if urllib.parse.urlsplit(options.url).scheme not in ("http", "https"):
-        parser.error(f"no http or https URL: {options.url}")
+        parser.error(f"not an http or https URL: {options.url}")
     method = options.request or ("GET" if options.data is None else "POST")
     try:
         verdict, response = fetch_verified(
@@ -101,7 +102,7 @@ def main():
         print(f"refused{refusal}", file=sys.stderr)
         return 1
     except (OSError, ValueError, http.client.HTTPException) as error:
-        print(f"no answer: {error}", file=sys.stderr)
+        print(f"no response: {error}", file=sys.stderr)
         return 1
     sys.stdout.buffer.write(response.body)
     print(verdict, file=sys.stderr)

@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from types import SimpleNamespace
 
 from quorate_verify import (
+    NOT_IN_LOG,
     Policy,
     Proof,
     Request,
@@ -92,10 +93,10 @@ def members_of(text: bytes) -> dict[bytes, bytes]:
             match = re.fullmatch(rb"1 ([a-z][a-z0-9-]{0,31}) (\S+)", line[len(MARK):])
             key = match and unbase64(match[2])
             valid = key and len(key) == 32 and is_sound(key)
-            need(valid, "policy-layer2", "a line about layer 2 that is none")
+            need(valid, "policy-layer2", "a layer 2 line is malformed or unknown")
             assert match and key  # `need` has checked this, but mypy cannot know that.
             is_new = match[1] not in sequencers and key not in sequencers.values()
-            need(is_new, "policy-layer2", "a member of layer 2 stands twice")
+            need(is_new, "policy-layer2", "two sequencers have the same name or key")
             sequencers[match[1]] = key
     return sequencers
 
@@ -126,7 +127,7 @@ def verify_soft(
 
     parts = [part.partition(b"=") for part in value.split(b", ")]
     names = [name for name, _, _ in parts]
-    check_form(names in (SOFT, SOFT[:-2]), "its members")
+    check_form(names in (SOFT, SOFT[:-2]), "order of members")
     params = {name.decode(): value for name, _, value in parts}
     numbers = {}
     for name in ("place", "time", "epoch", "first", "next", "clock", "end", "hold"):
@@ -146,7 +147,7 @@ def verify_soft(
     inside = first <= position < after
     inclusion = SimpleNamespace(index=position - first, size=after - first, path=path)
     root = root_of(leaf, inclusion) if inside else None
-    need(root is not None, "receipt-other", "the receipt is about another exchange")
+    need(root is not None, "receipt-other", "the receipt is for a different request or response")
     assert root is not None
     seal = b"%s\nepoch %d\nfirst %d\nnext %d\nchain %s\noutcomes %s\n" % (
         policy.origin, numbers["epoch"], first, after, params["chain"][1:-1],
@@ -158,10 +159,10 @@ def verify_soft(
     if "seal" in params:
         signers.append((params["with"], b"quorate-seal/1\n", raw["seal"]))
     known = all(name in keys for name, _, _ in signers) and params["by"] != params.get("with")
-    need(known, "receipt-stranger", "a signer is no sequencer of the policy, or signed twice")
+    need(known, "receipt-stranger", "a signer is not a sequencer in the policy, or signed twice")
     for signer, kind, signature in signers:
         valid = is_signed(keys[signer], kind + seal, signature)
-        need(valid, "receipt-signature", f"the signature of {signer.decode()} is wrong")
+        need(valid, "receipt-signature", f"the signature of {signer.decode()} is invalid")
     return Promise(
         receipt=params["id"][1:-1].decode(), sequencer=params["by"].decode(),
         standby=params["with"].decode() if "with" in params else None, place=position,
@@ -208,7 +209,7 @@ def verify_final(
     )
     need(proof.index == index, "index-differs", f"the proof is for entry {proof.index}")
     root = root_of(sha256(b"\x00" + leaf), proof)
-    need(root == proof.root, "not-in-log", "what was answered is not what was agreed")
+    need(root == proof.root, "not-in-log", NOT_IN_LOG)
     names, replicas = signers_of(policy, proof)
     expected = [
         b'"@method";req: POST', b'"@authority";req: ' + policy.authority, b'"@path";req: ' + BATCH,
@@ -217,15 +218,15 @@ def verify_final(
     valid = valid and b'"content-digest": ' + digest(answer) in exchange_lines
     pattern = rb"quorate-batch/1\nresult executed\nfirst (\d+)\ncount (\d+)\noutcomes (\S+)\n"
     batch = re.match(pattern, answer) if valid else None
-    need(batch, "receipt-not-executed", "the replicas executed no such batch")
+    need(batch, "receipt-not-executed", "the quorum did not execute that batch")
     assert batch
     first, count, outcomes = int(batch[1]), int(batch[2]), unbase64(batch[3])
     inside = first <= position < first + count
-    need(inside, "receipt-not-executed", "the place is not in that batch")
+    need(inside, "receipt-not-executed", "the position is not in that batch")
     leaf, fresh = outcome(policy, request, response, position, time, salt)
     inclusion = SimpleNamespace(index=position - first, size=count, path=path)
     valid = root_of(leaf, inclusion) == outcomes
-    need(valid, "receipt-other", "the receipt is about another exchange")
+    need(valid, "receipt-other", "the receipt is for a different request or response")
     return Verdict(
         signers=len(names), replicas=replicas, names=names, index=index, epoch=epoch,
         time=entry_time, state=state, size=proof.size, root=root, fresh=fresh,

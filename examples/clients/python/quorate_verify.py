@@ -29,6 +29,7 @@ RESPONSE_FIELDS = [
 KEY = re.compile(rb'[!#-\[\]-~]+|"([ !#-\[\]-~]|\\["\\])*"')
 TOKEN = re.compile(rb"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
 LOG, COSIGNER = 1, 4
+NOT_IN_LOG = "the entry is not in the log: this is not the exchange that the replicas agreed on"
 
 
 class NotVerified(Exception):
@@ -104,7 +105,7 @@ def verify(policy, request, response):
     proof = Proof(required(response.fields, b"quorate-proof"))
     need(proof.index == index, "index-differs", f"the proof is for entry {proof.index}")
     root = root_of(sha256(b"\x00" + entry), proof)
-    need(root == proof.root, "not-in-log", "what was answered is not what was agreed")
+    need(root == proof.root, "not-in-log", NOT_IN_LOG)
     names, replicas = signers_of(policy, proof)
     key = single(request.fields, b"idempotency-key")
     return Verdict(
@@ -121,14 +122,15 @@ def request_lines(request, authority, extra):
     method, path, query, fields = request.method, request.path, request.query, request.fields
     need(TOKEN.fullmatch(method), "request-method", "the method is not a token")
     need(re.fullmatch(rb'/[!-"$->@-~]*', path), "request-path", "the path is not in origin form")
-    need(re.fullmatch(rb'\?[!-"$-~]*', query), "request-query", "the query is not raw ASCII")
+    valid = re.fullmatch(rb'\?[!-"$-~]*', query)
+    need(valid, "request-query", "the query is not `?` and raw ASCII")
     check_whole(fields, extra=[])
     body = digest(request.body)
     given = every(fields, b"content-digest")
     members = [member.strip(b" \t") for line in given for member in line.split(b",")]
     stated = {member for member in members if member.startswith(b"sha-256=")}
     valid = not given or stated == {body}
-    need(valid, "content-digest-wrong", "the request's Content-Digest is wrong")
+    need(valid, "content-digest-wrong", "the request's Content-Digest does not match its body")
     lines = [
         (b'"@method";req', method),
         (b'"@authority";req', authority),
@@ -145,10 +147,10 @@ def request_lines(request, authority, extra):
 def response_lines(request, response, extra):
     check_whole(response.fields, extra)
     allowed = has_content(request.method, response.status) or not response.body
-    need(allowed, "content-unexpected", "content where HEAD, 204 and 304 have none")
+    need(allowed, "content-unexpected", "a 204, a 304 or a response to HEAD must not have a body")
     body = digest(response.body)
-    stated = required(response.fields, b"content-digest")
-    need(stated == body, "content-digest-wrong", "the response's Content-Digest is wrong")
+    valid = required(response.fields, b"content-digest") == body
+    need(valid, "content-digest-wrong", "the response's Content-Digest does not match its body")
     lines = [(b'"@status"', b"%d" % response.status)]
     for name in RESPONSE_FIELDS + extra:
         if name == b"set-cookie":
@@ -164,23 +166,24 @@ def response_lines(request, response, extra):
 
 def check_whole(fields, extra):
     encoding = single(fields, b"content-encoding")
-    need(encoding is None, "content-coded", "a coded content cannot be checked")
+    need(encoding is None, "content-coded", "an encoded body cannot be verified")
     is_partial = every(fields, b"content-range") and b"content-range" not in extra
-    need(not is_partial, "content-partial", "a part of a content cannot be checked")
+    need(not is_partial, "content-partial", "a partial body cannot be verified")
 
 
 def covered(name, value):
     valid = re.fullmatch(rb"[\t -~]*", value)
-    need(valid, "field-value", f"{name.decode()} is not trimmed ASCII")
+    need(valid, "field-value", f"header `{name.decode()}` is not trimmed ASCII")
     return value
 
 
 def exchange(status, lines):
-    need(200 <= status <= 599, "response-status", f"status {status} is not a final response's")
+    need(200 <= status <= 599, "response-status", f"status {status} is not a final status")
     text = b"".join(b"%s: %s\n" % (name, covered(name, value)) for name, value in lines)
     names = b" ".join(name for name, _ in lines)
     text += b'"@signature-params": (%s);tag="quorate-exchange/1"' % names
-    need(len(text) <= 65535, "exchange-too-long", f"the exchange has {len(text)} bytes")
+    size = len(text)
+    need(size <= 65535, "exchange-too-long", f"the exchange has {size} bytes; the limit is 65,535")
     return text
 
 
@@ -189,17 +192,17 @@ def coverage(value):
     request_names, response_names = [], []
     for item in value.split(b", "):
         if item.endswith(b";req"):
-            need(not response_names, "covers-order", "a request field stands after a response field")
+            need(not response_names, "covers-order", "a request header follows a response header")
             request_names.append(item[:-4])
         else:
             response_names.append(item)
     for names, always in (request_names, REQUEST_FIELDS), (response_names, RESPONSE_FIELDS):
         for position, name in enumerate(names):
             valid = TOKEN.fullmatch(name) and name == name.lower()
-            need(valid, "covers-name", "not a field name in lower case")
+            need(valid, "covers-name", "not a header name in lower case")
             reserved = name.startswith(b"quorate-") or name == b"content-digest" or name in always
-            need(not reserved, "covers-reserved", "covered already, or not the service's to cover")
-            need(name not in names[:position], "covers-twice", "a field is named twice")
+            need(not reserved, "covers-reserved", "the header is already covered, or is reserved")
+            need(name not in names[:position], "covers-twice", "a header is listed twice")
     return request_names, response_names
 
 
@@ -211,26 +214,27 @@ class Proof:
 
     def __init__(self, value):
         data = byte_sequence(value)
-        need(data is not None, "field-malformed", "the field quorate-proof is malformed")
-        is_utf8(data, "field-malformed", "the field quorate-proof is malformed")
+        need(data is not None, "field-malformed", "the header `quorate-proof` is malformed")
+        is_utf8(data, "field-malformed", "the header `quorate-proof` is malformed")
         need(len(data) <= 65536, "proof-too-long", "the proof has more than 64 KiB")
         front, separator, note = data.partition(b"\n\n")
         lines = front.split(b"\n")
         valid = separator and lines[0] == b"c2sp.org/tlog-proof@v1" and len(lines) > 1
-        need(valid and lines[1].startswith(b"index "), "proof-malformed", "not a tlog-proof")
+        valid = valid and lines[1].startswith(b"index ")
+        need(valid, "proof-malformed", "not a tlog-proof in the supported form")
         self.index = number(lines[1][6:])
         self.path = [unbase64(line) for line in lines[2:]]
         valid = self.index is not None and len(self.path) <= 63
         valid = valid and all(node is not None and len(node) == 32 for node in self.path)
-        need(valid, "proof-malformed", "not a tlog-proof")
+        need(valid, "proof-malformed", "not a tlog-proof in the supported form")
         self.read_note(note)
-        need(self.index < self.size, "index-beyond-head", "the index is beyond the head")
+        need(self.index < self.size, "index-beyond-head", "the proof's index is beyond its head")
 
     def read_note(self, note):
         """Parses a C2SP checkpoint: the head's three lines, an empty line, and signature lines."""
 
         def check_form(valid):
-            need(valid, "checkpoint-malformed", "not a signed head of three lines")
+            need(valid, "checkpoint-malformed", "not a signed log head of three lines")
 
         head, separator, rest = note.partition(b"\n\n")
         lines = head.split(b"\n")
@@ -242,7 +246,8 @@ class Proof:
         for line in rest[:-1].split(b"\n"):
             name, _, encoded = line.removeprefix("— ".encode()).partition(b" ")
             data = unbase64(encoded)
-            check_form(line.startswith("— ".encode()) and is_key_name(name) and data and len(data) > 4)
+            check_form(line.startswith("— ".encode()) and is_key_name(name))
+            check_form(data and len(data) > 4)
             self.signatures.append((name, data[:4], data[4:]))
         check_form(len(self.signatures) <= 256)
 
@@ -268,7 +273,7 @@ def signers_of(policy, proof):
 
     Returns the signers' names and the number of replicas.
     """
-    need(proof.origin == policy.origin, "origin-differs", "the head is that of another log")
+    need(proof.origin == policy.origin, "origin-differs", "the head belongs to another log")
     signed, is_log_signed = set(), False
     for name, key_id, data in proof.signatures:
         # Unknown keys are ignored. One invalid signature from a known key invalidates the head.
@@ -281,12 +286,13 @@ def signers_of(policy, proof):
             message = b"cosignature/v1\ntime %d\n" % time + proof.head
             valid = len(data) == 72 and time < 2**63 and is_signed(key, message, data[8:])
             signed.add(key)
-        need(kind is None or valid, "signature-wrong", f"the signature of {name!r} is wrong")
-    need(is_log_signed, "log-signature-missing", "no log of the policy signed the head")
+        need(kind is None or valid, "signature-wrong", f"the signature of {name!r} is invalid")
+    need(is_log_signed, "log-signature-missing", "no log key of the policy signed the head")
     witnesses = policy.quorum.witnesses()
     names = [name.decode() for name, key in witnesses if key in signed]
-    summary = f"{len(names)} of {len(witnesses)} replicas signed, which is no quorum of the policy"
-    need(policy.quorum.is_met(signed), "quorum-missing", summary)
+    summary = f"{len(names)} of {len(witnesses)} replicas signed"
+    valid = policy.quorum.is_met(signed)
+    need(valid, "quorum-missing", f"{summary}, which is not a quorum of the policy")
     return names, len(witnesses)
 
 
@@ -325,8 +331,8 @@ class Policy:
     def __init__(self, text):
         need(len(text) <= 1 << 20, "policy-too-long", "the policy has more than 1 MiB")
         is_text = text.endswith(b"\n") and not re.search(rb"[\x00-\x08\x0b-\x1f\x7f]", text)
-        need(is_text, "policy-malformed", "the policy is not lines of text")
-        is_utf8(text, "policy-malformed", "the policy is not lines of text")
+        need(is_text, "policy-malformed", "the policy has a control character or no final newline")
+        is_utf8(text, "policy-malformed", "the policy is not UTF-8")
         self.origin, self.quorum = None, None
         self.keys = {}  # maps (name, id) to (type, key)
         self.names, self.taken, self.cosigners, self.count = {}, set(), set(), {}
@@ -352,11 +358,11 @@ class Policy:
             name, _ = self.read_key(words[1], LOG)
             pattern = rb"[!-*,-.0-@\[-~]+/quorate/[0-9a-f]{16}/(bft|hybrid)"
             valid = re.fullmatch(pattern, name) and self.origin in (None, name)
-            need(valid, "policy-origin", "a log's name is not the one origin")
+            need(valid, "policy-origin", "a log's name is not an origin, or differs from another's")
             self.origin = name
         elif shape in ((b"witness", 3), (b"witness", 4)):
             name, key = self.read_key(words[2], COSIGNER)
-            need(name not in self.cosigners, "policy-name", "a cosigner's name stood before")
+            need(name not in self.cosigners, "policy-name", "a duplicate cosigner name")
             self.cosigners.add(name)
             self.define(words[1], Witness(name, key))
         elif words[0] == b"group" and len(words) >= 4:
@@ -366,22 +372,22 @@ class Policy:
             need(self.quorum is None, "policy-quorum", "a second quorum")
             self.quorum = self.names[words[1]]
         else:
-            need(False, "policy-malformed", "none of log, witness, group and quorum")
+            need(False, "policy-malformed", "not a valid log, witness, group or quorum line")
         self.count[words[0]] = self.count.get(words[0], 0) + 1
-        need(self.count[words[0]] <= 1024, "policy-too-many", "more than 1024 lines of a kind")
+        need(self.count[words[0]] <= 1024, "policy-too-many", "more than 1024 lines of one kind")
 
     def define(self, name, value):
         valid = name != b"none" and name not in self.names
-        need(valid, "policy-name", "a name that stood before, or is reserved")
+        need(valid, "policy-name", "a duplicate or reserved name")
         self.names[name] = value
 
     def group(self, stated, names):
         threshold = {b"any": 1, b"all": len(names)}.get(stated, number(stated))
         valid = threshold is not None and 1 <= threshold <= len(names)
-        need(valid, "policy-threshold", "the threshold cannot be met, or asks for nothing")
+        need(valid, "policy-threshold", "the threshold must be between 1 and the number of members")
         for name in names:
             need(name in self.names, "policy-unknown-name", "an unknown name, or `none`")
-            need(name not in self.taken, "policy-member-twice", "a member of a group already")
+            need(name not in self.taken, "policy-member-twice", "the member is already in a group")
             self.taken.add(name)
         members = [self.names[name] for name in names]
         depth = 1 + max(member.depth for member in members)
@@ -394,14 +400,14 @@ class Policy:
         material = unbase64(encoded)
         valid = is_key_name(name) and material
         need(valid, "key-malformed", "not a verifier key of the form NAME+ID+BASE64")
-        need(material[0] in (LOG, COSIGNER), "key-type", "a key of another type")
+        need(material[0] in (LOG, COSIGNER), "key-type", "the key's type is neither 0x01 nor 0x04")
         need(len(material) == 33, "key-malformed", "not an Ed25519 key")
         key_id, key = sha256(name + b"\n" + material)[:4], material[1:]
         need(stated == key_id.hex().encode(), "key-id", "the verifier key's id is wrong")
         need(material[0] == kind, "key-type", "a key of the wrong type")
         need(is_sound(key), "key-weak", "a weak key")
         is_new = (name, key_id) not in self.keys and all(key != k for _, k in self.keys.values())
-        need(is_new, "key-twice", "a key that stood before")
+        need(is_new, "key-twice", "a duplicate key")
         self.keys[name, key_id] = kind, key
         return name, key
 
@@ -414,8 +420,8 @@ def parse_request(file):
     start, fields, body = message(file)
     pattern = rb'([!#$%&\'*+.^_`|~A-Za-z0-9-]+) (/[!-"$->@-~]*)(\?[!-"$-~]*)? HTTP/1\.1'
     match = re.fullmatch(pattern, start)
-    need(match, "file-start-line", "the request line is not one of HTTP/1.1 in origin form")
-    need(len(every(fields, b"host")) == 1, "file-host", "a request has exactly one Host")
+    need(match, "file-start-line", "the request line is not valid HTTP/1.1 in origin form")
+    need(len(every(fields, b"host")) == 1, "file-host", "a request needs exactly one Host header")
     check_length(fields, body)
     return Request(match[1], match[2], match[3] or b"?", fields, body)
 
@@ -424,21 +430,21 @@ def parse_response(file, method):
     """Parses `response.http`, which is the response to a request with this method."""
     start, fields, body = message(file)
     match = re.match(rb"HTTP/1\.1 ([0-9]{3}) ", start)
-    need(match, "file-start-line", "the status line is not one of HTTP/1.1")
+    need(match, "file-start-line", "the status line is not valid HTTP/1.1")
     status = int(match[1])
-    need(not 100 <= status <= 199, "file-interim", "an interim response was saved")
-    need(200 <= status <= 599, "file-start-line", f"no status: {status}")
+    need(not 100 <= status <= 199, "file-interim", "the file holds an interim response")
+    need(200 <= status <= 599, "file-start-line", f"invalid status: {status}")
     if has_content(method, status):
         check_length(fields, body)
     else:
         valid = not body and len(every(fields, b"content-length")) <= 1
-        need(valid, "file-content-length", "Content-Length does not fit the content")
+        need(valid, "file-content-length", "Content-Length does not match the body")
     return Response(status, fields, body)
 
 
 def message(file):
     head, separator, body = file.partition(b"\r\n\r\n")
-    need(separator, "file-truncated", "the header section does not end")
+    need(separator, "file-truncated", "no empty line ends the header section")
     start, *lines = head.split(b"\r\n")
     is_text = not any(re.search(rb"[\x00-\x08\x0a-\x1f\x7f]", line) for line in [start, *lines])
     need(is_text, "file-header-line", "a header line is malformed")
@@ -449,7 +455,7 @@ def message(file):
         need(valid, "file-header-line", "a header line is malformed")
         fields.append((name, value))
     encodings = every(fields, b"transfer-encoding")
-    need(not encodings, "file-transfer-encoding", "Transfer-Encoding has no place in a saved file")
+    need(not encodings, "file-transfer-encoding", "a saved file must not have Transfer-Encoding")
     return start, fields, body
 
 
@@ -457,7 +463,7 @@ def check_length(fields, body):
     values = every(fields, b"content-length")
     length = number(values[0]) if values else 0
     valid = len(values) <= 1 and length == len(body)
-    need(valid, "file-content-length", "Content-Length does not fit the content")
+    need(valid, "file-content-length", "Content-Length does not match the body")
 
 
 # Strict Ed25519
@@ -513,26 +519,26 @@ def every(fields, name):
 def single(fields, name):
     """Returns the value of a header that may occur at most once."""
     values = every(fields, name)
-    need(len(values) < 2, "field-repeated", f"the field {name.decode()} is repeated")
+    need(len(values) < 2, "field-repeated", f"the header `{name.decode()}` is repeated")
     return values[0] if values else None
 
 
 def required(fields, name):
     value = single(fields, name)
-    need(value is not None, "field-missing", f"the field {name.decode()} is missing")
+    need(value is not None, "field-missing", f"the header `{name.decode()}` is missing")
     return value
 
 
 def own_number(fields, name):
     value = number(required(fields, b"quorate-" + name.encode()))
-    need(value is not None, "field-malformed", f"the field quorate-{name} is malformed")
+    need(value is not None, "field-malformed", f"the header `quorate-{name}` is malformed")
     return value
 
 
 def sized(value, length, name):
     data = byte_sequence(value)
     valid = data is not None and len(data) == length
-    need(valid, "field-malformed", f"the field {name} is malformed")
+    need(valid, "field-malformed", f"the header `{name}` is malformed")
     return data
 
 

@@ -36,7 +36,8 @@ def mutants(text: bytes) -> list[bytes]:
 
 class Receipts(unittest.TestCase):
     def test_a_final_receipt_is_verified_by_a_quorum(self):
-        self.assertRegex(verdict_of(), r"^verified: [34] of 4 replicas, entry \d+ \(development keys\)$")
+        pattern = r"^verified: [34] of 4 replicas, entry \d+ \(development keys\)$"
+        self.assertRegex(verdict_of(), pattern)
 
     def test_a_soft_receipt_is_a_sequencers_promise(self):
         verdict = verdict_of(response=RESPONSE.replace(FINAL, b""))

@@ -94,7 +94,8 @@ class WorkedExample(unittest.TestCase):
                 refused += outcome != VERIFIED
                 if outcome.startswith("verified"):
                     self.assertEqual(outcome, VERIFIED)
-                    self.assertEqual(covered_parts(changed), covered_parts(file), f"byte {offset}, {label}")
+                    context = f"byte {offset}, {label}"
+                    self.assertEqual(covered_parts(changed), covered_parts(file), context)
             self.assertGreater(refused, 3 * len(file))
 
     def test_every_changed_byte_of_the_policy_is_refused_or_changes_only_the_threshold(self):

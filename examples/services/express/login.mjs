@@ -6,7 +6,7 @@ import express from "express";
 import session from "express-session";
 import { createHmac, randomUUID } from "node:crypto";
 
-const secret = "the same at all copies, so that each knows the sessions of all";
+const secret = "shared by all instances, so that they accept the same sessions";
 
 // All instances must generate the same session id. Nobody can guess it without the secret.
 const genid = (request) =>

@@ -10,7 +10,7 @@ from flask.sessions import SecureCookieSessionInterface
 from itsdangerous import TimestampSigner
 
 app = Flask(__name__)
-app.secret_key = "the same at all copies, so that each knows the sessions of all"
+app.secret_key = "shared by all instances, so that they accept the same sessions"
 
 
 class AgreedTime(TimestampSigner):

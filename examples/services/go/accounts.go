@@ -40,10 +40,11 @@ var isValidName = regexp.MustCompile(`^[a-z0-9-]{1,63}$`).MatchString
 
 func (b *bank) open(w http.ResponseWriter, r *http.Request) {
 	var request account
-	if json.NewDecoder(r.Body).Decode(&request) != nil || !isValidName(request.Name) || request.Balance < 0 {
-		respond(w, 400, problem{"an account has a name and a balance in cents"})
+	err := json.NewDecoder(r.Body).Decode(&request)
+	if err != nil || !isValidName(request.Name) || request.Balance < 0 {
+		respond(w, 400, problem{"an account needs a name and a balance in cents"})
 	} else if b.accounts[request.Name] != nil {
-		respond(w, 409, problem{"there is an account of that name"})
+		respond(w, 409, problem{"the account already exists"})
 	} else {
 		b.accounts[request.Name] = &request
 		w.Header().Set("Location", "/accounts/"+request.Name)
@@ -54,14 +55,14 @@ func (b *bank) open(w http.ResponseWriter, r *http.Request) {
 func (b *bank) transfer(w http.ResponseWriter, r *http.Request) {
 	var request transfer
 	if json.NewDecoder(r.Body).Decode(&request) != nil || request.Amount <= 0 {
-		respond(w, 400, problem{"a transfer has from, to and an amount in cents"})
+		respond(w, 400, problem{"a transfer needs from, to and an amount in cents"})
 		return
 	}
 	from, to := b.accounts[request.From], b.accounts[request.To]
 	if from == nil || to == nil {
 		respond(w, 404, problem{"there is no such account"})
 	} else if from.Balance < request.Amount {
-		respond(w, 409, problem{"there is not so much"})
+		respond(w, 409, problem{"insufficient funds"})
 	} else {
 		from.Balance -= request.Amount
 		to.Balance += request.Amount

@@ -7,7 +7,7 @@ import { createServer } from "node:http";
 
 const names = new Map();
 
-const notFound = [404, { error: "there is no such thing" }];
+const notFound = [404, { error: "not found" }];
 
 function create(body) {
   let request;
@@ -18,7 +18,7 @@ function create(body) {
   }
   const { name, owner } = request ?? {};
   if (typeof name !== "string" || typeof owner !== "string" || !/^[a-z0-9-]{1,63}$/.test(name)) {
-    return [400, { error: "a registration has a name and an owner" }];
+    return [400, { error: "a registration needs a name and an owner" }];
   }
   if (names.has(name)) {
     return [409, { error: "taken", owner: names.get(name).owner }];

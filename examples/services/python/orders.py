@@ -19,9 +19,9 @@ def create(body):
         request = json.loads(body)
         item, quantity, price = request["item"], request["quantity"], request["price"]
     except (ValueError, TypeError, KeyError, RecursionError):
-        return 400, {"error": "an order has an item, a quantity and a price in cents"}
+        return 400, {"error": "an order needs an item, a quantity and a price in cents"}
     if [type(item), type(quantity), type(price)] != [str, int, int] or quantity < 1 or price < 0:
-        return 422, {"error": "nobody can order that"}
+        return 422, {"error": "invalid item, quantity or price"}
     order = {"id": len(orders) + 1, "item": item, "quantity": quantity, "price": price}
     orders.append(order)
     return 201, order
@@ -36,7 +36,7 @@ def read(path):
     match = re.fullmatch(r"/orders/([1-9][0-9]{0,8})", path)
     if match and int(match[1]) <= len(orders):
         return 200, orders[int(match[1]) - 1]
-    return 404, {"error": "there is no such thing"}
+    return 404, {"error": "not found"}
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -57,7 +57,7 @@ class Handler(BaseHTTPRequestHandler):
                 orders[:] = json.loads(body)
                 self.respond(200, {"orders": len(orders)})
             else:
-                self.respond(404, {"error": "there is no such thing"})
+                self.respond(404, {"error": "not found"})
 
     def do_POST(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
@@ -68,7 +68,7 @@ class Handler(BaseHTTPRequestHandler):
                 orders.clear()
                 self.respond(200, {"orders": 0})
             else:
-                self.respond(404, {"error": "there is no such thing"})
+                self.respond(404, {"error": "not found"})
 
     def respond(self, status, value):
         body = json.dumps(value).encode() + b"\n"

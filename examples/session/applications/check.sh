@@ -105,7 +105,7 @@ for name in "$@"; do
     wait_for "^r1's instance ended"
     [ "$(count)" = 60 ] || { echo "$name: the database holds $(count) of 60 items" && exit 1; }
     ! grep '"do":"deviation"' "$dir/$name.tier/gate/audit.log" || exit 1
-    echo "$name: right, $("$quorate" gate --check-log "$dir/$name.tier/gate/audit.log" | head -n1)"
+    echo "$name: ok, $("$quorate" gate --check-log "$dir/$name.tier/gate/audit.log" | head -n1)"
     kill "${pids[-1]}" && wait "${pids[-1]}" || true
     unset 'pids[-1]'
 done

@@ -79,7 +79,7 @@ def main() -> None:
     names = [f"item-{number}-{client}" for client in range(CLIENTS)]
     with ThreadPoolExecutor(CLIENTS) as threads:
         for name, page in zip(names, threads.map(lambda it: visit(Client(url), it), names)):
-            assert name in page, f"{name} is missing in: {page[:2000]}"
+            assert name in page, f"{name} is missing from: {page[:2000]}"
 
 
 if __name__ == "__main__":

@@ -48,13 +48,13 @@ start() {
 }
 # stop SIGNAL NAME: stops a process, and fails if it has already exited.
 stop() {
-    kill "-$1" "${pid[$2]}" || fail "$2 ended"
+    kill "-$1" "${pid[$2]}" || fail "$2 has already exited"
     wait "${pid[$2]}" 2> /dev/null || [ "$1" = KILL ] || fail "$2 did not stop cleanly"
 }
 wait_ready() {
     for name in "$@"; do
         until grep -q ^ready "$name.log"; do
-            kill -0 "${pid[$name]}" || fail "$name ended"
+            kill -0 "${pid[$name]}" || fail "$name exited"
             sleep 0.1
         done
     done
@@ -73,7 +73,9 @@ sidecar() {
 # post SIDE PATH [OPTION..]: posts to client side 0 or 1, and prints the body and the status.
 post() { curl -sS -m 100 -w ' %{http_code}' --cacert host.pem -X POST "${@:3}" \
     "https://127.0.0.1:$((port + 5 + $1))$2"; }
-book_all() { for path in one transaction batch copy; do expect "$path" ' 200$' "$(post 0 /$path)"; done; }
+book_all() {
+    for path in one transaction batch copy; do expect "$path" ' 200$' "$(post 0 /$path)"; done
+}
 
 gate
 replicas=()
@@ -90,7 +92,7 @@ book_all
 
 refusal() { psql -X "$(url 0)?$1" -c 'SELECT 1' 2>&1 || true; }
 expect "no TLS" 'only connections with TLS' "$(refusal sslmode=disable)"
-expect "another authority" certificate \
+expect "an untrusted certificate" certificate \
     "$("$quorate" gate --dir other --upstream "${database/host.pem/other.pem}" 2>&1 || true)"
 
 # With r1 paused, requests succeed only if the votes of the restarted r2 count.
@@ -110,4 +112,4 @@ gate
 book_all
 
 expect "the total" '^3664$' "$(psql -XAt "$database" -c 'SELECT sum(amount) FROM bookings')"
-echo "hosts: right, $("$quorate" gate --check-log gate/audit.log --keys keys/gate.keys | head -n1)"
+echo "hosts: ok, $("$quorate" gate --check-log gate/audit.log --keys keys/gate.keys | head -n1)"
