@@ -55,10 +55,8 @@ class Shell:
             "quorate fault set": f"quorate fault set {fault_url}",
             "quorate fault clear": f"quorate fault clear {fault_url}",
             **{f":{740 + 10 * i}": f":{port // 10 + 10 * i}" for i in range(2)},
-            **{f"{before}900": f"{before}{port // 10 + 30}" for before in (":", "PORT=", "--port ")},
+            ":900": f":{port // 10 + 30}",
             ":8400": f":{port + 310}",
-            "orders at 900": f"orders at {port // 10 + 30}",
-            "baskets at 900": f"baskets at {port // 10 + 30}",
             "venv/": f"{folder}/venv/",
             "repositories/": f"{folder}/repositories/",
         }

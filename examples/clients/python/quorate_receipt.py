@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from types import SimpleNamespace
 
 from quorate_verify import (
+    KEY,
     NOT_IN_LOG,
     Policy,
     Proof,
@@ -112,8 +113,7 @@ def outcome(
     hashed = base64.b64encode(sha256(salt + exchange(response.status, lines)))
     leaf = b"quorate-outcome/1\nplace %d\ntime %d\nexchange %s\n" % (position, time, hashed)
     key = single(request.fields, b"idempotency-key")
-    pattern = rb'[!#-\[\]-~]+|"([ !#-\[\]-~]|\\["\\])*"'
-    fresh = key is not None and bool(re.fullmatch(pattern, key))
+    fresh = key is not None and bool(KEY.fullmatch(key))
     return sha256(b"\x00" + leaf), fresh
 
 
@@ -121,10 +121,6 @@ def verify_soft(
     policy: Policy, keys: dict[bytes, bytes], value: bytes, request: Request, response: Response
 ) -> Promise:
     """Verifies `Quorate-Soft`, which the leader and, optionally, its standby have signed."""
-
-    def check_form(valid: object, name: str) -> None:
-        need(valid, "receipt-malformed", f"the receipt is malformed: {name}")
-
     parts = [part.partition(b"=") for part in value.split(b", ")]
     names = [name for name, _, _ in parts]
     check_form(names in (SOFT, SOFT[:-2]), "order of members")
@@ -175,10 +171,6 @@ def verify_final(
     policy: Policy, text: bytes | None, request: Request, response: Response
 ) -> Verdict:
     """Verifies `Quorate-Final`: the replicas' proof of a batch that includes the exchange."""
-
-    def check_form(valid: object, name: str) -> None:
-        need(valid, "receipt-malformed", f"the receipt is malformed: {name}")
-
     lines = (text or b"").split(b"\n")
     check_form(lines[0] == b"quorate-final/1" and len(lines) > 8, "quorate-final/1")
     prefixes = (b"place ", b"time ", b"salt ", b"path", b"entry ", b"exchange ")
@@ -232,6 +224,10 @@ def verify_final(
         time=entry_time, state=state, size=proof.size, root=root, fresh=fresh,
         development=policy.development,
     )
+
+
+def check_form(valid: object, name: str) -> None:
+    need(valid, "receipt-malformed", f"the receipt is malformed: {name}")
 
 
 def wrapped(data: bytes) -> bytes:
