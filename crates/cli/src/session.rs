@@ -17,7 +17,10 @@ use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
-use tokio::net::TcpListener;
+use tokio::{
+    net::TcpListener,
+    sync::broadcast::{Receiver, error::RecvError},
+};
 
 /// The largest body of a request or a response, in bytes.
 pub(crate) const BODY_BYTES_MAX: usize = 16 << 20;
@@ -154,8 +157,20 @@ pub(crate) fn parse_database(url: &str) -> Result<Database, Failure> {
     })
 }
 
+/// Prints incidents as they happen, and never returns. If they come faster than they are printed,
+/// it skips the oldest and says how many.
+pub(crate) async fn print_incidents(console: &Console, mut incidents: Receiver<Incident>) -> ! {
+    loop {
+        match incidents.recv().await {
+            Ok(incident) => print_incident(console, &incident),
+            Err(RecvError::Lagged(count)) => tracing::warn!(count, "incidents were not printed"),
+            Err(RecvError::Closed) => std::future::pending().await,
+        }
+    }
+}
+
 /// Reports an instance that differed from the others, or a vote without agreement.
-pub(crate) fn print_incident(console: &Console, incident: &Incident) {
+fn print_incident(console: &Console, incident: &Incident) {
     let Incident { replica, request, about, reason } = incident;
     if console.is_json() {
         let event = if replica.is_some() { "deviation" } else { "no-agreement" };
@@ -167,4 +182,25 @@ pub(crate) fn print_incident(console: &Console, incident: &Incident) {
     let summary =
         replica.map_or("no f+1 instances agree".to_owned(), |id| format!("r{id} differs"));
     console.line(format_args!("{summary}: {reason}\n  in {about}\n  request {request}"));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::console::tests::json_lines;
+    use std::task::{Context, Waker};
+
+    #[test]
+    fn incidents_are_still_printed_after_some_were_skipped() {
+        let (sender, incidents) = tokio::sync::broadcast::channel(2);
+        for id in 0..5 {
+            let [request, about, reason] = Default::default();
+            sender.send(Incident { replica: Some(id), request, about, reason }).unwrap();
+        }
+        let lines = json_lines(|console| {
+            let printing = std::pin::pin!(print_incidents(console, incidents));
+            assert!(printing.poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        });
+        assert_eq!(lines.iter().map(|line| &line["id"]).collect::<Vec<_>>(), [3, 4]);
+    }
 }

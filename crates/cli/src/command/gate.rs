@@ -5,7 +5,8 @@ use crate::{
     log::LogArgument,
     runtime::{end_signal, multi_threaded},
     session::{
-        TlsArguments, gate_failure, parse_database, print_incident, read_public_keys, serve_metrics,
+        TlsArguments, gate_failure, parse_database, print_incidents, read_public_keys,
+        serve_metrics,
     },
 };
 use quorate_session::{
@@ -98,15 +99,11 @@ impl Gate {
             self.print_ready(console, &gate, &upstream);
             let counters = gate.counters();
             serve_metrics(self.metrics, move || counters.text()).await?;
-            let mut incidents = gate.incidents();
-            let mut stop = std::pin::pin!(stop);
-            let mut serving = std::pin::pin!(gate.run());
-            loop {
-                tokio::select! {
-                    () = &mut serving => return Ok(Exit::Done),
-                    () = &mut stop => return Ok(Exit::Done),
-                    Ok(incident) = incidents.recv() => print_incident(console, &incident),
-                }
+            let incidents = gate.incidents();
+            tokio::select! {
+                () = gate.run() => Ok(Exit::Done),
+                () = stop => Ok(Exit::Done),
+                never = print_incidents(console, incidents) => never,
             }
         })
     }

@@ -8,7 +8,7 @@ use crate::{
     log::LogArgument,
     runtime::{end_signal, multi_threaded},
     session::{
-        SessionLimits, TlsArguments, client_side_failure, print_incident, read_client_keys,
+        SessionLimits, TlsArguments, client_side_failure, print_incidents, read_client_keys,
         serve_metrics,
     },
     trust::CacertArgument,
@@ -107,15 +107,11 @@ impl Session {
             console.result(&json!({ "event": "ready", "listen": address }), text);
             let counters = client_side.counters();
             serve_metrics(self.metrics, move || counters.text()).await?;
-            let mut incidents = client_side.incidents();
-            let mut stop = std::pin::pin!(stop);
-            let mut serving = std::pin::pin!(client_side.run());
-            loop {
-                tokio::select! {
-                    () = &mut serving => return Ok(Exit::Done),
-                    () = &mut stop => return Ok(Exit::Done),
-                    Ok(incident) = incidents.recv() => print_incident(console, &incident),
-                }
+            let incidents = client_side.incidents();
+            tokio::select! {
+                () = client_side.run() => Ok(Exit::Done),
+                () = stop => Ok(Exit::Done),
+                never = print_incidents(console, incidents) => never,
             }
         })
     }

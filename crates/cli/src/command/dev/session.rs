@@ -8,7 +8,7 @@ use crate::{
     session::{
         self, SessionLimits,
         instance::{Blocked, ExitReason, InstanceEvent, RESTART, TierInstance, print_event},
-        print_incident,
+        print_incidents,
     },
 };
 use quorate_client::Endpoint;
@@ -127,7 +127,7 @@ async fn serve(dev: &Dev, folder: &Path, console: &Console) -> Result<(), Failur
         let restart = dev.restart_policy(RESTART);
         running.spawn(instance.supervise(restart, events.clone(), shutdown_receiver.clone()));
     }
-    let mut gate_incidents = gate.incidents();
+    let mut gate_incidents = std::pin::pin!(print_incidents(console, gate.incidents()));
     tokio::spawn(gate.run());
     let result = async {
         let started = tokio::select! {
@@ -152,14 +152,14 @@ async fn serve(dev: &Dev, folder: &Path, console: &Console) -> Result<(), Failur
             .await
             .map_err(|error| session::client_side_failure(&error))?;
         print_ready(console, &spec, folder, client_side.address(), &started);
-        let (mut client_incidents, set_endpoint) =
-            (client_side.incidents(), client_side.endpoint_setter());
+        let mut incidents = std::pin::pin!(print_incidents(console, client_side.incidents()));
+        let set_endpoint = client_side.endpoint_setter();
         tokio::spawn(client_side.run());
         loop {
             tokio::select! {
                 () = &mut stop => return Ok(()),
-                Ok(incident) = gate_incidents.recv() => print_incident(console, &incident),
-                Ok(incident) = client_incidents.recv() => print_incident(console, &incident),
+                never = &mut gate_incidents => never,
+                never = &mut incidents => never,
                 Some(event) = receiver.recv() => {
                     if let InstanceEvent::Started(id, endpoint) = &event {
                         set_endpoint(*id, sidecars.attach(*id, endpoint).await?);
