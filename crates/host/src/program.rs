@@ -49,8 +49,8 @@ use super::agreed::{AgreedError, AgreedValues, PreparedCommand};
 use file_times::FileTimes;
 use guard::{GuardedJob, ProcessRole};
 use quorate_client::Endpoint;
+use quorate_system::Child;
 use quorate_types::UnixMillis;
-use rustix::process::{Pid, Signal, kill_process_group};
 use sandbox::Sandbox;
 use std::{
     io,
@@ -59,9 +59,8 @@ use std::{
 };
 use thiserror::Error;
 use tokio::{
-    io::AsyncWriteExt as _,
     net::TcpStream,
-    process::{Child, ChildStdin, Command},
+    process::Command,
     time::{Instant, sleep, timeout},
 };
 use tracing::info;
@@ -240,10 +239,6 @@ pub struct Program {
 struct RunningProgram {
     command: String,
     guard: Child,
-    /// The guard's process group.
-    group: Option<Pid>,
-    /// The guard's standard input. The guard stops the program when it is closed.
-    lifeline: Option<ChildStdin>,
     output: ProgramOutput,
     _port: Port,
     /// `None` if the system cannot report which files are written.
@@ -287,20 +282,14 @@ impl Program {
     /// Returns the error if the program has exited by itself.
     pub fn try_wait(&mut self) -> Option<ProgramError> {
         let running = self.running.as_mut()?;
-        // An error means that the guard is no longer our child, so it counts as gone.
-        let is_gone = !matches!(running.guard.try_wait(), Ok(None));
-        is_gone.then(|| running.exit_error())
+        running.guard.has_exited().then(|| running.exit_error())
     }
 
     /// Waits until the program exits by itself. Never returns if it is not running.
     pub async fn wait(&mut self) -> ProgramError {
-        match &mut self.running {
-            Some(running) => {
-                let _ = running.guard.wait().await;
-                running.exit_error()
-            }
-            None => std::future::pending().await,
-        }
+        let Some(running) = &mut self.running else { return std::future::pending().await };
+        running.guard.wait().await;
+        running.exit_error()
     }
 
     /// Stops the program and all its processes, first with `SIGTERM` and then with `SIGKILL`.
@@ -310,21 +299,17 @@ impl Program {
 
     /// Stops a program whose files are kept. It gets time to save what it has acknowledged.
     pub async fn stop_after_saving(&mut self) {
-        if let Some(lifeline) = self.running.as_mut().and_then(|it| it.lifeline.as_mut()) {
+        if let Some(running) = &mut self.running {
             // The write fails only if the guard has exited already.
-            let _ = lifeline.write_all(guard::SAVE_REQUEST).await;
+            let _ = running.guard.write_input(guard::SAVE_REQUEST).await;
         }
         self.stop_within(STOP_TIMEOUT + guard::SAVE_GRACE).await;
     }
 
     async fn stop_within(&mut self, limit: Duration) {
         let Some(mut running) = self.running.take() else { return };
-        running.lifeline = None;
-        let _ = timeout(limit, running.guard.wait()).await;
-        // This kills a guard that hangs. The sandbox's init then stops the program.
-        if let Some(group) = running.group {
-            let _ = kill_process_group(group, Signal::KILL);
-        }
+        // If the guard hangs and is killed, the sandbox's init stops the program.
+        running.guard.stop_guard(limit).await;
     }
 
     fn start_error(&self, reason: &dyn std::fmt::Display) -> ProgramError {
@@ -342,22 +327,20 @@ impl Program {
             .inspect_err(|error| info!(%error, "written files keep their real times"))
             .ok();
         let (reader, writer) = io::pipe()?;
-        let mut guard = Command::from(role.command()?)
+        let mut command = Command::from(role.command()?);
+        command
             .env_clear()
             .envs(environment::variables(&plan.home, port))
             .envs(prepared.variables.iter().map(|(name, value)| (name, value)))
             .envs(plan.variables.iter().map(|(name, value)| (name, value)))
             .current_dir(files::work(&plan.home))
             .stdout(writer.try_clone()?)
-            .stderr(writer)
-            .process_group(0)
-            .spawn()?;
-        let lifeline = guard.stdin.take();
-        let group = guard.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
+            .stderr(writer);
+        let guard = Child::start_guard(&mut command)?;
         let text = plan.readiness.output.as_deref().unwrap_or_default();
         let output = ProgramOutput::follow_and_search(reader, files::log(&plan.home), text)?;
         let command = plan.expand(&plan.command, port);
-        Ok(RunningProgram { command, guard, group, lifeline, output, _port: claimed, file_times })
+        Ok(RunningProgram { command, guard, output, _port: claimed, file_times })
     }
 
     /// Waits until a process listens on the port.

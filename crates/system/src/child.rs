@@ -7,8 +7,9 @@ use std::{
     time::Duration,
 };
 use tokio::{
+    io::AsyncWriteExt as _,
     process::{ChildStdin, Command},
-    time::{Instant, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
 
 /// Decides whether a process that has exited starts again, and after what pause.
@@ -52,101 +53,107 @@ impl Restart {
 /// process group of its own, so Ctrl-C reaches it only through [`Self::terminate`].
 #[derive(Debug)]
 pub struct Child {
-    state: State,
+    process: tokio::process::Child,
+    /// Stays known after the exit, because other processes of its group may remain.
+    pid: u32,
+    /// Kept outside `process`, whose `wait` would close it.
+    stdin: Option<ChildStdin>,
     restart: Restart,
-}
-
-#[derive(Debug)]
-enum State {
-    Running {
-        process: Box<tokio::process::Child>,
-        /// Stays known after the exit, because other processes of its group may remain.
-        pid: u32,
-        /// Kept outside `process`, whose `wait` would close it.
-        stdin: Option<ChildStdin>,
-    },
-    Exited {
-        restart_at: Option<Instant>,
-    },
+    /// Whether [`Self::reap`] has reported the exit.
+    is_reaped: bool,
+    restart_at: Option<Instant>,
 }
 
 impl Child {
     /// Starts the process.
     pub fn start(command: &mut Command, restart: Restart) -> io::Result<Self> {
-        Ok(Self { state: spawn(command.kill_on_drop(true))?, restart })
+        Self::spawn(command.kill_on_drop(true), restart)
     }
 
     /// Starts a guard: a process that stops its own children when its standard input closes.
     /// Dropping the value only closes that input, because a killed guard could stop nothing.
     pub fn start_guard(command: &mut Command) -> io::Result<Self> {
-        Ok(Self { state: spawn(command.kill_on_drop(false))?, restart: Restart::NEVER })
+        Self::spawn(command.kill_on_drop(false), Restart::NEVER)
     }
 
-    /// Returns the process id, until [`Self::reap`] has reported an exit.
+    fn spawn(command: &mut Command, restart: Restart) -> io::Result<Self> {
+        let mut process = command.stdin(Stdio::piped()).process_group(0).spawn()?;
+        let (pid, stdin) = (process.id().unwrap_or(0), process.stdin.take());
+        Ok(Self { process, pid, stdin, restart, is_reaped: false, restart_at: None })
+    }
+
+    /// Returns the process id, until the exit has been noticed.
     pub fn pid(&self) -> Option<u32> {
-        match &self.state {
-            State::Running { process, .. } => process.id(),
-            State::Exited { .. } => None,
-        }
+        self.process.id()
+    }
+
+    /// Whether the process has exited, or is no longer a child of this one. Never waits.
+    pub fn has_exited(&mut self) -> bool {
+        !matches!(self.process.try_wait(), Ok(None))
     }
 
     /// Reports an exit once, with the process id, and schedules the restart. Never waits.
     pub fn reap(&mut self) -> io::Result<Option<(u32, ExitStatus)>> {
-        let State::Running { ref mut process, pid, .. } = self.state else { return Ok(None) };
-        let Some(status) = process.try_wait()? else { return Ok(None) };
-        let restart_at = self.restart.next_pause().map(|pause| Instant::now() + pause);
-        self.state = State::Exited { restart_at };
-        Ok(Some((pid, status)))
+        let Some(status) = self.process.try_wait()?.filter(|_| !self.is_reaped) else {
+            return Ok(None);
+        };
+        (self.is_reaped, self.stdin) = (true, None);
+        self.restart_at = self.restart.next_pause().map(|pause| Instant::now() + pause);
+        Ok(Some((self.pid, status)))
     }
 
     /// Whether the process has exited and its pause is over.
     pub fn is_restart_due(&self) -> bool {
-        matches!(self.state, State::Exited { restart_at: Some(at) } if at <= Instant::now())
+        self.restart_at.is_some_and(|at| at <= Instant::now())
     }
 
     /// Starts the process again, and returns its new id.
     pub fn restart(&mut self, command: &mut Command) -> io::Result<u32> {
-        self.state = spawn(command.kill_on_drop(true))?;
-        Ok(self.pid().unwrap_or(0))
+        *self = Self::start(command, self.restart)?;
+        Ok(self.pid)
+    }
+
+    /// Writes to the process's standard input.
+    pub async fn write_input(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.write_all(bytes).await
     }
 
     /// Waits until the process exits. Safe to cancel, and leaves its standard input open.
     pub async fn wait(&mut self) {
-        if let State::Running { process, .. } = &mut self.state {
-            let _ = process.wait().await;
+        let _ = self.process.wait().await;
+    }
+
+    /// Sends SIGKILL to the process's group, even after [`Self::wait`]. Never waits.
+    pub fn kill_group(&self) {
+        if let Some(group) = to_pid(self.pid) {
+            let _ = kill_process_group(group, Signal::KILL);
         }
     }
 
-    /// Sends SIGKILL to the process's group, even after [`Self::wait`], and waits for the exit.
-    pub async fn kill_group(&mut self) {
-        if let State::Running { pid, .. } = self.state
-            && let Some(group) = pid.try_into().ok().and_then(Pid::from_raw)
-        {
-            let _ = kill_process_group(group, Signal::KILL);
-        }
-        self.wait().await;
+    /// Closes a guard's input, waits up to `limit` for its exit, and then kills its group.
+    pub async fn stop_guard(&mut self, limit: Duration) {
+        self.stdin = None;
+        let _ = timeout(limit, self.wait()).await;
+        self.kill_group();
     }
 
     /// Sends SIGTERM to all processes, and kills those that still run after `grace`.
     pub async fn terminate(children: &mut [Self], grace: Duration) {
-        for pid in children.iter().filter_map(|child| Pid::from_raw(child.pid()?.try_into().ok()?))
-        {
+        for pid in children.iter().filter_map(|child| to_pid(child.pid()?)) {
             let _ = kill_process(pid, Signal::TERM);
         }
         let deadline = Instant::now() + grace;
         for child in children {
-            let State::Running { process, stdin, .. } = &mut child.state else { continue };
-            drop(stdin.take());
-            if timeout_at(deadline, process.wait()).await.is_err() {
-                let _ = process.kill().await;
+            child.stdin = None;
+            if timeout_at(deadline, child.wait()).await.is_err() {
+                let _ = child.process.kill().await;
             }
         }
     }
 }
 
-fn spawn(command: &mut Command) -> io::Result<State> {
-    let mut process = Box::new(command.stdin(Stdio::piped()).process_group(0).spawn()?);
-    Ok(State::Running { pid: process.id().unwrap_or(0), stdin: process.stdin.take(), process })
+fn to_pid(pid: u32) -> Option<Pid> {
+    Pid::from_raw(pid.try_into().ok()?)
 }
 
 #[cfg(test)]
@@ -183,10 +190,8 @@ mod tests {
     /// Starts a guard that runs `script`. Returns it with the output of its whole group.
     fn guard(script: &str) -> (Child, io::PipeReader) {
         let (output, writer) = io::pipe().unwrap();
-        (
-            Child::start_guard(Command::new("sh").args(["-c", script]).stdout(writer)).unwrap(),
-            output,
-        )
+        let guard = Child::start_guard(Command::new("sh").args(["-c", script]).stdout(writer));
+        (guard.unwrap(), output)
     }
 
     #[tokio::test]
@@ -201,7 +206,24 @@ mod tests {
     async fn killing_the_group_reaches_processes_that_outlived_the_guard() {
         let (mut guard, output) = guard("(sleep 20; echo survived) &");
         guard.wait().await;
-        guard.kill_group().await;
+        assert!(guard.has_exited() && guard.has_exited(), "the check consumes nothing");
+        guard.kill_group();
+        assert_eq!(io::read_to_string(output).unwrap(), "");
+    }
+
+    #[tokio::test]
+    async fn a_guard_that_is_stopped_reads_its_input_and_cleans_up() {
+        let (mut guard, output) = guard("cat; echo clean");
+        guard.write_input(b"save ").await.unwrap();
+        assert!(!guard.has_exited());
+        guard.stop_guard(Duration::from_secs(60)).await;
+        assert_eq!(io::read_to_string(output).unwrap(), "save clean\n");
+    }
+
+    #[tokio::test]
+    async fn a_guard_that_hangs_is_killed_after_the_limit() {
+        let (mut guard, output) = guard("sleep 20; echo survived");
+        guard.stop_guard(Duration::from_millis(10)).await;
         assert_eq!(io::read_to_string(output).unwrap(), "");
     }
 }

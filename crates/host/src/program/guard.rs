@@ -77,12 +77,10 @@ impl ProcessRole {
     }
 }
 
-/// Returns a command that runs `line` below a guard, without a sandbox. When its standard input is
-/// closed, the guard stops everything that it started. Nothing else may use the file `lock`.
+/// Returns a command for [`quorate_system::Child::start_guard`] that runs `line` below a guard,
+/// without a sandbox. Nothing else may use the file `lock`.
 pub fn guarded_command(line: String, lock: PathBuf) -> io::Result<tokio::process::Command> {
-    let mut command = ProcessRole::Guard(GuardedJob { line, lock }, None).command()?;
-    command.process_group(0);
-    Ok(command.into())
+    Ok(ProcessRole::Guard(GuardedJob { line, lock }, None).command()?.into())
 }
 
 /// Runs this process in a role that a replica encoded as JSON. It exits with the program.

@@ -135,7 +135,8 @@ impl Supervisor {
             never = server.serve(&self.listener, id, &mut tasks) => match never {},
         };
         // A frozen process ignores gentler signals, and one whose guard was killed would stay.
-        guard.kill_group().await;
+        guard.kill_group();
+        guard.wait().await;
         tasks.shutdown().await;
         Ok(exit.unwrap_or_else(|| {
             let output = block_in_place(|| output.final_lines());
