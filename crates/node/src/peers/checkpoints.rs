@@ -19,13 +19,13 @@ use quorate_host::{
 };
 use quorate_ledger::{FileDisk, LogReader};
 use quorate_system::locked;
-use quorate_types::{Index, ReplicaId, Wire};
+use quorate_types::{Committee, Index, ReplicaId, Wire};
 use std::{
     collections::BTreeMap,
     io,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
     },
     time::Duration,
 };
@@ -67,11 +67,12 @@ enum StateMessage {
 /// Tracks which checkpoint a correct replica is known to hold.
 pub(crate) struct Checkpoints {
     versions: ProgramVersions,
-    /// How many replicas include a correct one.
-    one_correct: usize,
+    committee: Committee,
     /// The number of entries between two checkpoints.
     spacing: u64,
     vouched: AtomicU64,
+    /// Whether `vouched` reflects the announcements of a quorum. It does not just after a start.
+    has_compared: AtomicBool,
     messages: Sender<(ReplicaId, StateMessage)>,
     waiting: Mutex<Option<Receiver<(ReplicaId, StateMessage)>>>,
 }
@@ -92,34 +93,26 @@ impl Checkpoints {
     pub(crate) fn open(config: &Config) -> Option<Arc<Self>> {
         let Some(ResetMethod::Program(plan)) = &config.instance()?.reset else { return None };
         let spacing = plan.checkpoint_entries?;
-        Some(Self::new(
-            ProgramVersions::beside(&plan.home),
-            config.committee().one_correct(),
-            spacing,
-        ))
+        Some(Self::new(ProgramVersions::beside(&plan.home), config.committee(), spacing))
     }
 
-    fn new(versions: ProgramVersions, one_correct: usize, spacing: u64) -> Arc<Self> {
+    fn new(versions: ProgramVersions, committee: Committee, spacing: u64) -> Arc<Self> {
         let (messages, waiting) = channel(WAITING_MAX);
         let waiting = Mutex::new(Some(waiting));
-        Arc::new(Self {
-            versions,
-            one_correct,
-            spacing,
-            vouched: AtomicU64::new(0),
-            messages,
-            waiting,
-        })
+        let (vouched, has_compared) = Default::default();
+        Arc::new(Self { versions, committee, spacing, vouched, has_compared, messages, waiting })
     }
 
     /// Returns the entry before which no request is needed any more.
     pub(crate) fn vouched(&self) -> u64 {
-        self.vouched.load(Relaxed)
+        self.vouched.load(SeqCst)
     }
 
-    /// Whether replicas should have agreed on a checkpoint within this many entries.
-    pub(crate) fn is_overdue(&self, entries: u64) -> bool {
-        entries > self.spacing.saturating_mul(3)
+    /// Returns the entry from which requests are needed, if a log of this size should have a later
+    /// checkpoint. A checkpoint was vouched for at `pruned`, possibly before the last restart.
+    pub(crate) fn overdue_since(&self, pruned: u64, size: u64) -> Option<u64> {
+        let since = self.has_compared.load(SeqCst).then(|| self.vouched().max(pruned))?;
+        (size.saturating_sub(since) > self.spacing.saturating_mul(3)).then_some(since)
     }
 
     /// Handles a frame about checkpoints. Returns `false` for any other frame.
@@ -192,12 +185,14 @@ impl CheckpointSync {
         let own = own.await.unwrap_or_default();
         let vouched = own.iter().filter(|state| self.is_vouched(state, true)).map(|it| it.next);
         if let Some(vouched) = vouched.max() {
-            self.checkpoints.vouched.fetch_max(vouched.0, Relaxed);
+            self.checkpoints.vouched.fetch_max(vouched.0, SeqCst);
             let old = move |versions: &ProgramVersions| {
                 versions.prune_states(vouched).map_err(io::Error::other)
             };
             self.in_background(old).await;
         }
+        let has_quorum = self.announced.len() + 1 >= self.checkpoints.committee.quorum();
+        self.checkpoints.has_compared.store(has_quorum, SeqCst);
         let newest = own.last().map_or(Index(1), |state| state.next);
         let mut outgoing: Outgoing = Vec::new();
         if newest.0 < pruned {
@@ -211,7 +206,7 @@ impl CheckpointSync {
     /// Whether f + 1 replicas name a state, this one included if it holds it.
     fn is_vouched(&self, state: &PackedState, own: bool) -> bool {
         let others = self.announced.values().filter(|held| held.contains(state)).count();
-        others + usize::from(own) >= self.checkpoints.one_correct
+        others + usize::from(own) >= self.checkpoints.committee.one_correct()
     }
 
     /// Begins or continues to fetch a state that replaces the requests before entry `pruned`.
@@ -316,6 +311,7 @@ impl CheckpointSync {
 mod tests {
     use super::*;
     use quorate_proof::sha256;
+    use quorate_types::FaultModel;
 
     struct Cluster {
         folders: Vec<tempfile::TempDir>,
@@ -326,6 +322,7 @@ mod tests {
         /// Creates `n` replicas, of which the first hold the states `texts` and the others nothing.
         fn new(texts: &[&str], n: usize) -> Self {
             let folders: Vec<_> = (0..n).map(|_| tempfile::tempdir().unwrap()).collect();
+            let committee = Committee::new(4, FaultModel::Bft).unwrap();
             let replicas = folders.iter().enumerate().map(|(i, folder)| {
                 let home = folder.path().join("program");
                 let versions = match texts.get(i) {
@@ -333,7 +330,7 @@ mod tests {
                     None => ProgramVersions::beside(&home),
                 };
                 std::fs::create_dir_all(folder.path().join("versions")).unwrap();
-                CheckpointSync::new(Checkpoints::new(versions, 2, 10))
+                CheckpointSync::new(Checkpoints::new(versions, committee, 10))
             });
             Self { replicas: replicas.collect(), folders }
         }
@@ -367,6 +364,20 @@ mod tests {
         cluster.run_round(&[0; 4], |_, _| {}).await;
         cluster.run_round(&[0; 4], |_, _| {}).await;
         assert_eq!(cluster.vouched(), [9, 0, 9, 0], "one state is unique, and one is missing");
+    }
+
+    #[tokio::test]
+    async fn no_checkpoint_is_overdue_before_the_states_of_a_quorum_were_compared() {
+        let mut cluster = Cluster::new(&["tea", "coffee", "milk"], 4);
+        for expected in [None, None, Some(5)] {
+            for sync in &cluster.replicas {
+                assert_eq!(sync.checkpoints.overdue_since(5, 36), expected);
+                assert_eq!(sync.checkpoints.overdue_since(5, 35), None, "it is not late yet");
+            }
+            // The first round announces the states, and the second compares them.
+            cluster.run_round(&[0; 4], |_, _| {}).await;
+        }
+        assert_eq!(cluster.vouched(), [0; 4], "all states differ");
     }
 
     #[tokio::test]

@@ -206,14 +206,14 @@ impl Pruner {
         let Some(checkpoints) = self.checkpoints.as_ref().filter(|_| self.keep.is_limited()) else {
             return;
         };
-        // After a restart no checkpoint is vouched for yet, but one was when the log was pruned.
-        let since = checkpoints.vouched().max(self.reader.pruned_below());
-        let reason = format!(
-            "the instances need the requests since entry {since}: no later checkpoint is the same \
-             at enough replicas"
-        );
-        let is_overdue = checkpoints.is_overdue(self.reader.size().saturating_sub(since));
-        self.status.set(is_overdue.then_some(Obstacle { code: "log-needed", reason }));
+        let since = checkpoints.overdue_since(self.reader.pruned_below(), self.reader.size());
+        self.status.set(since.map(|since| Obstacle {
+            code: "log-needed",
+            reason: format!(
+                "the instances need the requests since entry {since}: no later checkpoint is the \
+                 same at enough replicas"
+            ),
+        }));
     }
 
     /// Describes an error for the operator.
