@@ -163,10 +163,8 @@ impl Driver {
         let inbound = block.batches.iter().flatten().cloned();
         let inbound = inbound.map(|message| Inbound { via, message }).collect();
         let verified = verify_batch(&self.parts.verifier, &self.parts.domain, inbound);
-        let mut verified = verified.into_iter().map(|it| it.ok().map(|it| it.message));
-        let batches = block.batches.iter();
-        let commands = batches.map(|batch| batch.as_ref().and(verified.next().flatten()));
-        let commands: Vec<_> = commands.collect();
+        let verified = verified.into_iter().map(|it| it.ok().map(|it| it.message));
+        let commands = block_commands(&block.batches, verified);
         let unread = commands.iter().filter(|command| command.is_none()).count();
         if unread > 0 {
             let block = block.number;
@@ -307,5 +305,42 @@ impl Driver {
             Effect::ToOrderer(command) => Action::ToOrderer(command),
         };
         self.steps.push(Step::Release(action));
+    }
+}
+
+/// Returns the command at each position of a block. `None` in `parsed` is junk, and `verified` has
+/// one result for each of the other positions.
+///
+/// Junk also takes a result, so `[junk, A, B]` yields `[None, B, None]` and drops `A`. This must
+/// stay: released replicas do the same, and all replicas must read a block identically during a
+/// rolling upgrade and a replay. Only a Byzantine replica causes junk, and as a proposer it could
+/// omit `A` anyway.
+fn block_commands<P, V>(
+    parsed: &[Option<P>],
+    mut verified: impl Iterator<Item = Option<V>>,
+) -> Vec<Option<V>> {
+    parsed.iter().map(|batch| batch.as_ref().and(verified.next().flatten())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::block_commands;
+
+    /// Reads a block in which `-` is junk and `x` has a wrong signature. `-` in the result is no
+    /// command.
+    fn read(block: &str) -> String {
+        let parsed: Vec<_> = block.chars().map(|it| (it != '-').then_some(it)).collect();
+        let verified = parsed.iter().flatten().map(|it| (*it != 'x').then_some(*it));
+        block_commands(&parsed, verified).into_iter().map(|it| it.unwrap_or('-')).collect()
+    }
+
+    #[test]
+    fn a_block_with_junk_is_read_as_released_replicas_read_it() {
+        assert_eq!(read("AB"), "AB");
+        assert_eq!(read("AxB"), "A-B");
+        assert_eq!(read("AB-"), "AB-");
+        assert_eq!(read("-AB"), "-B-");
+        assert_eq!(read("A-BC"), "A-C-");
+        assert_eq!(read("--ABC"), "--C--");
     }
 }
