@@ -1,606 +1,406 @@
 //! Explains the error codes of a replica, its configuration and its instance for `quorate explain`.
 
+/// Builds a slice of `(code, explanation)` pairs.
+macro_rules! table {
+    ($($code:literal: $explanation:literal;)*) => { &[$(($code, $explanation)),*] };
+}
+
 /// Each code with its explanation: what happened, and what to do about it.
-pub const EXPLANATIONS: &[(&str, &str)] = &[
-    (
-        "config-unreadable",
-        "The configuration file does not exist, is not readable, or is not UTF-8 text.",
-    ),
-    (
-        "config-syntax",
+pub const EXPLANATIONS: &[(&str, &str)] = table! {
+    "config-unreadable":
+        "The configuration file does not exist, is not readable, or is not UTF-8 text.";
+    "config-syntax":
         "The configuration is not TOML, or a key is missing, unknown or of the wrong type. The \
-         message shows the line. docs/reference/configuration.md lists every key.",
-    ),
-    ("config-value", "A key of the configuration has a value that it does not accept."),
-    ("config-out-of-bounds", "A number in the configuration is outside its allowed range."),
-    ("config-duplicate-id", "Two members have the same id. Ids count from 0."),
-    ("config-missing-id", "The members' ids have a gap. Number the members from 0, without gaps."),
-    ("config-duplicate-name", "Two members have the same cosigner name. Each needs its own."),
-    ("config-duplicate-address", "Two members or two listeners have the same address."),
-    (
-        "config-duplicate-key",
+         message shows the line. docs/reference/configuration.md lists every key.";
+    "config-value": "A key of the configuration has a value that it does not accept.";
+    "config-out-of-bounds": "A number in the configuration is outside its allowed range.";
+    "config-duplicate-id": "Two members have the same id. Ids count from 0.";
+    "config-missing-id": "The members' ids have a gap. Number the members from 0, without gaps.";
+    "config-duplicate-name": "Two members have the same cosigner name. Each needs its own.";
+    "config-duplicate-address": "Two members or two listeners have the same address.";
+    "config-duplicate-key":
         "A public key appears twice. Each replica has four keys with one purpose each, so that one \
-         leak does not expose all of them. `quorate init` creates them.",
-    ),
-    ("config-not-a-member", "`replica` is not the id of any member in the configuration."),
-    (
-        "config-no-quorum",
+         leak does not expose all of them. `quorate init` creates them.";
+    "config-not-a-member": "`replica` is not the id of any member in the configuration.";
+    "config-no-quorum":
         "The number of members is not supported. To survive a fault, a cluster needs at least 4 \
          replicas, or 3 with an engine that has trusted counters (`hybster`, `dqhybster`). The \
-         maximum is 1024. docs/operate/trusted-counters.md explains what those engines trust.",
-    ),
-    (
-        "counter-start",
+         maximum is 1024. docs/operate/trusted-counters.md explains what those engines trust.";
+    "counter-start":
         "The trusted counter, a small process beside the replica, does not start or does not \
          answer. The message has the system's error. The counter is the same program as the \
          replica, and listens on `counter.sock` in the data folder. With `counter_socket` it runs \
          separately: start `quorate counter --socket PATH --replica-user USER` with the replica's \
-         user.",
-    ),
-    (
-        "counter-lost",
+         user.";
+    "counter-lost":
         "This replica's trusted counter exited. The replica cannot vote without it, so it stopped \
          too. Restart the replica. The new counter has a new key, which counts as soon as all \
-         replicas are connected. See docs/operate/trusted-counters.md.",
-    ),
-    ("config-unknown-engine", "This build has no ordering engine of that name."),
-    (
-        "config-unknown-service",
+         replicas are connected. See docs/operate/trusted-counters.md.";
+    "config-unknown-engine": "This build has no ordering engine of that name.";
+    "config-unknown-service":
         "This program has no service of that name. A Rust service is part of its own program: use \
          that program instead of `quorate` for `start`, `dev`, `audit`, `snapshot` and `restore`. \
-         The error lists the services that this program has.",
-    ),
-    (
-        "config-not-for-development",
+         The error lists the services that this program has.";
+    "config-not-for-development":
         "`development = true` allows fault injection and makes all exchanges public. It requires a \
-         NAME that ends in .localhost, so that nobody mistakes such a cluster for a real one.",
-    ),
-    (
-        "config-policy",
-        "The members' public keys do not form a valid policy. Most likely one is weak.",
-    ),
-    (
-        "config-policy-differs",
+         NAME that ends in .localhost, so that nobody mistakes such a cluster for a real one.";
+    "config-policy":
+        "The members' public keys do not form a valid policy. Most likely one is weak.";
+    "config-policy-differs":
         "The configuration produces a different policy than the replica was created for. `policy` \
          names the original, whose hash is entry 0 of the log. It fixes the name, the members, the \
-         keys and the response rules in `[copy]`. Undo the change.",
-    ),
-    (
-        "config-answers-differ",
+         keys and the response rules in `[copy]`. Undo the change.";
+    "config-answers-differ":
         "The response rules in `[copy]` (canonical_json, volatile_fields, request_fields, \
          response_fields) differ from the policy. All members share these rules, and clients pin \
          them with the policy, so one member cannot change them. Copy the policy's values from the \
          message into `[copy]`. For other rules, create a new cluster with the options of `quorate \
-         init`.",
-    ),
-    (
-        "policy-answers",
+         init`.";
+    "policy-answers":
         "A line of the policy that begins with `# quorate-answers/` is unknown to this build, \
          appears twice, or names a header that it cannot apply to. docs/reference/proof.md lists \
-         the valid lines.",
-    ),
-    (
-        "policy-rules",
+         the valid lines.";
+    "policy-rules":
         "The policy names the rules of its chain (`# quorate-rules/N`) twice, or this build does \
-         not know them. For unknown rules, install a newer release of quorate.",
-    ),
-    ("init-exists", "`quorate init` never overwrites. Choose another folder, or move the old one."),
-    (
-        "init-ports",
+         not know them. For unknown rules, install a newer release of quorate.";
+    "init-exists": "`quorate init` never overwrites. Choose another folder, or move the old one.";
+    "init-ports":
         "With this many replicas, the ports overlap or exceed 65535. The ranges for gateways, \
-         operations and links are 100 apart.",
-    ),
-    (
-        "first-start",
+         operations and links are 100 apart.";
+    "first-start":
         "The members of this cluster created their files separately, so a replica cannot \
          distinguish its first start from a lost disk. It votes only after all other replicas have \
          confirmed that they are starting for the first time too. Start the replicas that the \
          message names, and check that their addresses are reachable. Later starts do not need the \
-         other replicas.",
-    ),
-    (
-        "keys-not-noted",
+         other replicas.";
+    "keys-not-noted":
         "The replica cannot write `keys/voted.txt`. That file records that the keys have voted, so \
          that they are never treated as new, even if all replicas lose their data at once. \
-         Everything else works. Make the folder writable for the replica when you can.",
-    ),
-    (
-        "member-file",
+         Everything else works. Make the folder writable for the replica when you can.";
+    "member-file":
         "A member file cannot be read, or has an invalid value. Ask its owner for another copy of \
          the `member.toml` that `quorate member new` wrote. It may be saved again as text, but not \
-         edited.",
-    ),
-    (
-        "member-clock",
+         edited.";
+    "member-clock":
         "A member file's creation time is in the future on this machine. The chain begins at that \
-         time, so no request could be ordered before it. Set the clocks of both machines (NTP).",
-    ),
-    (
-        "member-not-listed",
+         time, so no request could be ordered before it. Set the clocks of both machines (NTP).";
+    "member-not-listed":
         "`quorate init --member` identifies this member by the keys in DIR/keys, and none of the \
-         given files has these keys. Add this folder's own member.toml to them.",
-    ),
-    (
-        "member-used",
+         given files has these keys. Add this folder's own member.toml to them.";
+    "member-used":
         "These keys already serve a cluster with other members or settings; `keys/cluster.txt` \
          says which. Keys that voted in one cluster must not vote in another. To repair that \
          cluster, run the same command as before. If the first command had a mistake and the \
          replica never voted, move away the files that the message lists, and run the corrected \
          command; the other members change nothing. Otherwise every member runs `quorate member \
-         new` in a new folder.",
-    ),
-    (
-        "config-genesis-differs",
+         new` in a new folder.";
+    "config-genesis-differs":
         "`genesis_ms` is not the time at which the log in the data folder begins. All members \
-         share that time, and it never changes. Restore the previous value.",
-    ),
-    (
-        "link-settings-differ",
+         share that time, and it never changes. Restore the previous value.";
+    "link-settings-differ":
         "A setting that must be equal at all members differs at another member. The message names \
          it. The two replicas do not link, because they would execute or count differently. \
-         Restore the value that the other members use, and restart that replica.",
-    ),
-    (
-        "link-pace-differs",
+         Restore the value that the other members use, and restart that replica.";
+    "link-pace-differs":
         "A setting that only affects speed differs at another member. The two replicas still work \
-         together. Make the values equal when you can.",
-    ),
-    ("init-hosts", "Give `--host` once for all replicas, or once for each of them."),
-    (
-        "backup-uncertified",
+         together. Make the values equal when you can.";
+    "init-hosts": "Give `--host` once for all replicas, or once for each of them.";
+    "backup-uncertified":
         "The log has no certified head yet, so there is nothing to back up. Try again after the \
-         first request has been answered.",
-    ),
-    (
-        "backup-not-certified",
+         first request has been answered.";
+    "backup-not-certified":
         "The data to back up or restore does not match what a quorum of this cluster certified. \
-         Take a new backup, from another replica if necessary.",
-    ),
-    (
-        "restore-exists",
+         Take a new backup, from another replica if necessary.";
+    "restore-exists":
         "`quorate restore` never overwrites. If the data folder is damaged, move it away first. A \
-         replica with an intact data folder needs no backup.",
-    ),
-    (
-        "init-one-copy",
+         replica with an intact data folder needs no backup.";
+    "init-one-copy":
         "Each replica needs its own instance of an external service, but all replicas were given \
          the same one. Write {i} for the replica's number, for example `--service \
-         'http://127.0.0.1:900{i}'`.",
-    ),
-    (
-        "deploy-missing",
+         'http://127.0.0.1:900{i}'`.";
+    "deploy-missing":
         "The replicas agreed on a new version of the service's program, but this replica lacks it, \
          so its instance answers nothing. Run `quorate deploy --config quorate.toml` with the same \
-         command line and files as the others. The instance continues within half a minute.",
-    ),
-    (
-        "deploy-same-version",
+         command line and files as the others. The instance continues within half a minute.";
+    "deploy-same-version":
         "The service already runs this version: the command line and the files are the same. A \
          version covers each file's name, contents and executable bit. It excludes node_modules, \
-         .git and Python's virtual environments.",
-    ),
-    (
-        "deploy-outdated",
+         .git and Python's virtual environments.";
+    "deploy-outdated":
         "The cluster decided on another version while this one was being accepted, or the files \
-         changed meanwhile. Run `quorate deploy` again.",
-    ),
-    (
-        "deploy-malformed",
+         changed meanwhile. Run `quorate deploy` again.";
+    "deploy-malformed":
         "The request is not a valid program version, or not a valid acceptance of one. Use \
-         `quorate deploy`, which creates both.",
-    ),
-    (
-        "deploy-unanswered",
+         `quorate deploy`, which creates both.";
+    "deploy-unanswered":
         "Too few replicas answered, the acceptance was not ordered in time, or the new version is \
          slow to start. `quorate status` shows the progress. It is safe to run the same command \
-         again.",
-    ),
-    (
-        "deploy-no-program",
+         again.";
+    "deploy-no-program":
         "`quorate deploy` works only for a program that the replicas run themselves (`--run` of \
          `quorate dev` and `quorate init`), and only on chains whose policy says `# \
-         quorate-rules/2`.",
-    ),
-    (
-        "deploy-not-signed",
+         quorate-rules/2`.";
+    "deploy-not-signed":
         "Only the holder of a replica's keys may give it a new version of the program. Run \
-         `quorate deploy --config quorate.toml` as a user who may read them.",
-    ),
-    (
-        "deploy-config",
+         `quorate deploy --config quorate.toml` as a user who may read them.";
+    "deploy-config":
         "One command deploys to all replicas only in a development cluster. If each organisation \
-         runs its own replica, each accepts the version there with `--config quorate.toml`.",
-    ),
-    (
-        "cometbft-missing",
+         runs its own replica, each accepts the version there with `--config quorate.toml`.";
+    "cometbft-missing":
         "The engine `cometbft` needs the program of that name beside each replica. If Go is \
          installed, run `go install github.com/cometbft/cometbft/cmd/cometbft@v0.38.27`. Otherwise \
          give its path with `quorate dev --cometbft PROGRAM`, or in the variable QUORATE_COMETBFT \
-         for `quorate start`.",
-    ),
-    (
-        "cometbft-broken",
+         for `quorate start`.";
+    "cometbft-broken":
         "The CometBFT program does not run, or does not print its version. It may be a different \
-         program, or built for another kind of machine.",
-    ),
-    (
-        "cometbft-version",
+         program, or built for another kind of machine.";
+    "cometbft-version":
         "Replicas need CometBFT 0.38.27 or a newer 0.38, which speaks ABCI 2.0. The message has \
          the command that installs it. 0.38.27 prints `0.38.26`, so the replica reads Go's build \
-         information: give the path of the program itself, not of a wrapper script.",
-    ),
-    (
-        "cometbft-folder",
+         information: give the path of the program itself, not of a wrapper script.";
+    "cometbft-folder":
         "The replica cannot create or write `data/cometbft`, or CometBFT has no valid port. It \
-         listens on the port 100 above that of `listen.replica`.",
-    ),
-    (
-        "cometbft-ended",
+         listens on the port 100 above that of `listen.replica`.";
+    "cometbft-ended":
         "This replica's CometBFT exited. The message has its last lines, and \
          `data/cometbft/cometbft.log` has more. The replica restarts it after pauses of up to 30 \
-         s. Meanwhile other replicas submit this one's requests for ordering.",
-    ),
-    (
-        "cometbft-hangs",
+         s. Meanwhile other replicas submit this one's requests for ordering.";
+    "cometbft-hangs":
         "This replica's CometBFT did not answer, or got no block although the others are ahead, so \
          it was restarted. If this happens again, check the machine's load and disk, and that the \
-         members reach each other's CometBFT port.",
-    ),
-    (
-        "cometbft-behind",
+         members reach each other's CometBFT port.";
+    "cometbft-behind":
         "The others have pruned blocks that this replica's CometBFT lacks. It rejoins by itself at \
-         a recent block. A larger `log.keep_blocks` at the others makes this rarer.",
-    ),
-    (
-        "cometbft-damaged",
+         a recent block. A larger `log.keep_blocks` at the others makes this rarer.";
+    "cometbft-damaged":
         "CometBFT cannot start from its stores in `data/cometbft/data`. The replica removes them \
-         and rejoins as soon as f + 1 other CometBFTs run. Check the disk.",
-    ),
-    (
-        "cometbft-refuses",
+         and rejoins as soon as f + 1 other CometBFTs run. Check the disk.";
+    "cometbft-refuses":
         "CometBFT refused a batch of requests, because it is starting or its pool is full. The \
-         replica resubmits the batch until it is ordered.",
-    ),
-    (
-        "cometbft-junk",
+         replica resubmits the batch until it is ordered.";
+    "cometbft-junk":
         "A CometBFT block has transactions that are not requests, or have an invalid signature. \
          All replicas skip them. Only a member can have sent them: find out which one runs \
-         different software.",
-    ),
-    (
-        "cometbft-connection",
+         different software.";
+    "cometbft-connection":
         "A connection between the replica and its CometBFT broke. Usually CometBFT was stopped in \
-         the middle of a message. The replica restarts it.",
-    ),
-    (
-        "cometbft-stranger",
+         the middle of a message. The replica restarts it.";
+    "cometbft-stranger":
         "A process other than the replica's own CometBFT connected to the socket that delivers \
          ordered blocks, and was refused. Find that process: nothing else should run as the \
-         replica's user.",
-    ),
-    ("program-starting", "The replica is starting its service instance. Try again in a moment."),
-    (
-        "program-start",
+         replica's user.";
+    "program-starting": "The replica is starting its service instance. Try again in a moment.";
+    "program-start":
         "The system could not start the service's program (`run` in `[copy]`, or `--run`). The \
-         message has the reason.",
-    ),
-    (
-        "program-ended",
+         message has the reason.";
+    "program-ended":
         "The service's program exited. The message has its last lines, and \
          `data/program/output.log` in the replica's folder has more. The replica restarts it after \
          pauses of up to 30 s, and replays the log's requests. The program must run in the \
          foreground, and finds its files in a copy of the folder that `--files` names. If it \
          misses a file outside that folder, the sandbox hides it: add the path to `open` in \
-         `[copy]`, or to the variable QUORATE_PROGRAM_OPEN (docs/reference/sandbox.md).",
-    ),
-    (
-        "program-not-listening",
+         `[copy]`, or to the variable QUORATE_PROGRAM_OPEN (docs/reference/sandbox.md).";
+    "program-not-listening":
         "The service's program runs, but did not listen on its port within \
          `copy.start_timeout_ms`. Write `{port}` where its command line takes the port, or have it \
-         read the variable PORT.",
-    ),
-    (
-        "program-not-ready",
+         read the variable PORT.";
+    "program-not-ready":
         "The service's program listens, but has not printed the text of `copy.ready_output` within \
          `copy.start_timeout_ms`. Compare that text with its output, letter case included. If a \
-         new version prints another text, run `quorate deploy` with `--ready-output`.",
-    ),
-    (
-        "program-files",
+         new version prints another text, run `quorate deploy` with `--ready-output`.";
+    "program-files":
         "The folder of the service's program (`files` in `[copy]`, or `--files`) cannot be created \
-         or copied. The message has the reason.",
-    ),
-    (
-        "program-files-too-large",
+         or copied. The message has the reason.";
+    "program-files-too-large":
         "The folder of the service's program is too large to copy at each start. Give `--files` a \
          folder that holds only the program. node_modules, .git and Python's virtual environments \
-         are linked instead, and count as one file each.",
-    ),
-    (
-        "program-busy",
+         are linked instead, and count as one file each.";
+    "program-busy":
         "An earlier program still runs in this replica's data folder. Stop it, or wait: the \
-         replica tries again.",
-    ),
-    (
-        "program-unconfined",
+         replica tries again.";
+    "program-unconfined":
         "This system cannot keep the service's program from reading the replica's private keys. \
          That needs Linux 5.13 or later with Landlock, and a system call filter that allows \
          Landlock, as in the example unit for systemd. In development, with a NAME that ends in \
          .localhost, the program runs anyway. Otherwise run the instance as another user or on \
-         another machine, and set `service = \"http://HOST:PORT\"`.",
-    ),
-    (
-        "sandbox-gap",
+         another machine, and set `service = \"http://HOST:PORT\"`.";
+    "sandbox-gap":
         "This system cannot enforce a part of the program's sandbox, or only by restricting the \
          program further. `quorate status` lists these parts. Most need a newer Linux, or user \
-         namespaces, which containers and some distributions forbid (docs/reference/sandbox.md).",
-    ),
-    (
-        "share-differs",
+         namespaces, which containers and some distributions forbid (docs/reference/sandbox.md).";
+    "share-differs":
         "A replica sent a share of the common secret that does not match its hash in the \
          configuration (`share` in `[[members]]`). It is asked again. Its operator should check \
-         `share.key`, which was created together with the replica's keys.",
-    ),
-    (
-        "agreed-secret",
+         `share.key`, which was created together with the replica's keys.";
+    "agreed-secret":
         "The service instances derive equal random values from a secret that all replicas share: \
          `common.key` in the folder of the keys. If organisations set up a cluster together, the \
          secret is created once all replicas run at the same time, and the program starts then. A \
-         lost file is rebuilt from the other replicas' shares.",
-    ),
-    (
-        "agreed-files",
+         lost file is rebuilt from the other replicas' shares.";
+    "agreed-files":
         "The files that give the service's program agreed time and randomness cannot be written \
-         into its folder. The message names the file and the reason.",
-    ),
-    (
-        "copy-unreachable",
+         into its folder. The message names the file and the reason.";
+    "copy-unreachable":
         "This replica's service instance accepts no connection. Start it. Nothing was sent to it, \
-         but if it had executed requests before, its state is unknown.",
-    ),
-    (
-        "copy-timed-out",
+         but if it had executed requests before, its state is unknown.";
+    "copy-timed-out":
         "This replica's service instance sent no complete response within `copy.call_timeout_ms`. \
          The request is not sent again, because it may have been executed. The instance's state is \
-         unknown.",
-    ),
-    (
-        "copy-broke-off",
+         unknown.";
+    "copy-broke-off":
         "This replica's service instance closed the connection before its response was complete. \
          The request is not sent again, because it may have been executed. The instance's state is \
-         unknown.",
-    ),
-    (
-        "copy-garbage",
+         unknown.";
+    "copy-garbage":
         "This replica's service instance sent a response that is not HTTP/1.1. Most likely another \
-         program listens on its port.",
-    ),
-    (
-        "copy-replaced",
+         program listens on its port.";
+    "copy-replaced":
         "This replica's service instance was restarted: another process now listens on its port, \
          and any state that was not on disk is lost. The replica restores or fences the instance, \
-         as `copy.restore` says.",
-    ),
-    (
-        "copy-unknown",
+         as `copy.restore` says.";
+    "copy-unknown":
         "The replica restarted, and its service instance may have executed requests that the \
          replica has no record of. With `restore = \"replay\"` the instance is reset and replays \
          all requests. With `restore = \"snapshot\"` it replays those since its last saved state. \
-         Otherwise it is fenced.",
-    ),
-    (
-        "copy-differs",
+         Otherwise it is fenced.";
+    "copy-differs":
         "A replica's service instance gave a different response than f+1 instances agreed on. That \
          does not prove that the replica is Byzantine: a program that depends on its clock, \
          randomness, hash seeds or threads does the same. If the instance is this replica's own, \
-         it is restored or fenced.",
-    ),
-    (
-        "replay-differs",
+         it is restored or fenced.";
+    "replay-differs":
         "The replica's instance replayed the log and answered a request differently, so its state \
          may lack a write and it does not serve. The replica tries again with longer waits, up to \
          `start_timeout_ms`, and then stops. `quorate status` names the entry, and \
          data/differences.txt shows both answers. If the program or its environment changed, undo \
          that and restart the replica. If the difference is harmless, a quorum of operators runs \
-         `quorate accept-difference`. As a 502 it replaces `copies-silent`, and has no proof.",
-    ),
-    (
-        "difference-malformed",
+         `quorate accept-difference`. As a 502 it replaces `copies-silent`, and has no proof.";
+    "difference-malformed":
         "The acceptance names no entry of this replica's log, an unknown part of an answer, or an \
-         invalid method or path. `quorate status` prints the command to run.",
-    ),
-    (
-        "difference-none",
-        "No instance of the cluster has a replay that differs from the log. Nothing was accepted.",
-    ),
-    (
-        "difference-no-instance",
-        "The service runs inside the replicas. Only instances of an HTTP program replay the log.",
-    ),
-    (
-        "difference-needs-upgrade",
+         invalid method or path. `quorate status` prints the command to run.";
+    "difference-none":
+        "No instance of the cluster has a replay that differs from the log. Nothing was accepted.";
+    "difference-no-instance":
+        "The service runs inside the replicas. Only instances of an HTTP program replay the log.";
+    "difference-needs-upgrade":
         "More than f replicas run an earlier release. Their instances would execute the acceptance \
-         as a request, so it was not ordered. Upgrade them first.",
-    ),
-    (
-        "difference-not-signed",
+         as a request, so it was not ordered. Upgrade them first.";
+    "difference-not-signed":
         "Only the holder of a replica's keys may accept a difference for it. Run \
-         `quorate accept-difference` with that replica's --config.",
-    ),
-    (
-        "difference-unanswered",
+         `quorate accept-difference` with that replica's --config.";
+    "difference-unanswered":
         "Too few replicas answered, or the acceptance was not ordered in time. It is safe to run \
-         `quorate accept-difference` again.",
-    ),
-    ("copy-silent", "A replica's service instance gave no response, but the others agreed on one."),
-    (
-        "copy-fenced",
+         `quorate accept-difference` again.";
+    "copy-silent": "A replica's service instance gave no response, but the others agreed on one.";
+    "copy-fenced":
         "The state of this replica's service instance is unknown, and the configuration has no way \
          to restore it (`restore = \"fence\"`, the default). The replica keeps ordering and \
          records the other instances' responses, but reports none of its own. To fix this, set \
          `restore = \"replay\"` with `reset_url` or `reset_command`. An instance that the replica \
-         runs itself (`--run`) is restored without these settings.",
-    ),
-    (
-        "copy-reset-failed",
+         runs itself (`--run`) is restored without these settings.";
+    "copy-reset-failed":
         "`copy.reset_url` did not respond with 2xx, or `copy.reset_command` did not succeed, \
-         within 30 s. The replica tries again after pauses of up to 30 s.",
-    ),
-    (
-        "copy-load-failed",
+         within 30 s. The replica tries again after pauses of up to 30 s.";
+    "copy-load-failed":
         "`copy.load_url` did not answer the PUT of the instance's saved state with 2xx within 30 \
          s. The replica tries again after pauses of up to 30 s. It discards a state that the \
-         instance refuses, or with which three attempts to catch up have failed.",
-    ),
-    (
-        "copy-snapshot-failed",
+         instance refuses, or with which three attempts to catch up have failed.";
+    "copy-snapshot-failed":
         "The instance's state was not saved. Either `copy.save_url` did not answer a GET with 200 \
          and at most `copy.snapshot_bytes_max` bytes within 10 s, or the write to disk failed. The \
-         previous snapshot stays, and the replica tries again later.",
-    ),
-    (
-        "copy-snapshot-unusable",
+         previous snapshot stays, and the replica tries again later.";
+    "copy-snapshot-unusable":
         "The instance's snapshot was discarded: it was damaged, the instance refused it, or the \
          instance's responses after loading it differed from the log. If a reset is configured, \
-         the instance is reset and replays all requests. Otherwise it is fenced.",
-    ),
-    (
-        "copy-busy",
+         the instance is reset and replays all requests. Otherwise it is fenced.";
+    "copy-busy":
         "This replica's service instance lags by more slots than its queue holds. It catches up \
-         from the log.",
-    ),
-    (
-        "copy-request-unwritable",
+         from the log.";
+    "copy-request-unwritable":
         "The request was ordered, but has bytes that HTTP/1.1 cannot carry, so no service instance \
-         received it.",
-    ),
-    (
-        "key-not-listed",
-        "The private keys do not match this replica's public keys in `[[members]]`.",
-    ),
-    ("key-unusable", "The TLS key cannot be used."),
-    (
-        "tls-unreadable",
+         received it.";
+    "key-not-listed": "The private keys do not match this replica's public keys in `[[members]]`.";
+    "key-unusable": "The TLS key cannot be used.";
+    "tls-unreadable":
         "The gateway's certificate or its key cannot be read. A running replica keeps using its \
-         current certificate.",
-    ),
-    (
-        "tls-malformed",
+         current certificate.";
+    "tls-malformed":
         "The gateway's certificate or its key is not PEM, or has the wrong contents. A running \
-         replica keeps using its current certificate.",
-    ),
-    (
-        "tls-unusable",
+         replica keeps using its current certificate.";
+    "tls-unusable":
         "The gateway's certificate and key do not match, or are of an unsupported kind. This \
          appears once during a renewal that replaces one file after the other, and is then \
-         harmless. A running replica keeps using its current certificate.",
-    ),
-    ("port-in-use", "Another process listens on the port. Stop it, or choose another port."),
-    (
-        "listen",
-        "The system refuses to listen on the address. Check that it belongs to this machine.",
-    ),
-    ("runtime", "The system could not provide a thread, event loop or signal handler."),
-    (
-        "halted",
+         harmless. A running replica keeps using its current certificate.";
+    "port-in-use": "Another process listens on the port. Stop it, or choose another port.";
+    "listen": "The system refuses to listen on the address. Check that it belongs to this machine.";
+    "runtime": "The system could not provide a thread, event loop or signal handler.";
+    "halted":
         "The replica met a fault that cannot be masked, such as its own result differing from the \
          quorum's. It stopped rather than give a wrong response (rule `stop-and-explain`). The \
-         other replicas continue.",
-    ),
-    ("panic", "An invariant of the program is broken. Keep the log and report it."),
-    ("log-gap", "The log does not end at the entry where the replica wants to append."),
-    (
-        "config-data-moved",
+         other replicas continue.";
+    "panic": "An invariant of the program is broken. Keep the log and report it.";
+    "log-gap": "The log does not end at the entry where the replica wants to append.";
+    "config-data-moved":
         "`data` in quorate.toml was changed, and the new path does not lead to the replica's data. \
          Nothing was written. Correct the setting, or move the folder there. If the disk was \
-         lost, rename the old folder if it exists, and create the new one empty.",
-    ),
-    (
-        "config-data-differs",
+         lost, rename the old folder if it exists, and create the new one empty.";
+    "config-data-differs":
         "The data is intact, but was written with different settings than quorate.toml has now, \
-         such as another `service` or `engine`. Restore the setting. Do not remove the data.",
-    ),
-    (
-        "disk-lost",
-        "The vote log is gone. The replica neither votes nor leads until it has rejoined.",
-    ),
-    (
-        "log-needed",
+         such as another `service` or `engine`. Restore the setting. Do not remove the data.";
+    "disk-lost": "The vote log is gone. The replica neither votes nor leads until it has rejoined.";
+    "log-needed":
         "`[log]` limits how long requests and responses are kept, but nothing is pruned: a fresh \
          instance of an external service replays the log from its beginning. `quorate archive` \
          still writes them to files. A program that keeps all its state in files can use \
          checkpoints instead (`checkpoint_entries` in `[copy]`). If it does and this message still \
          appears, its files differ between replicas, for example by times, ids or ports that were \
-         not agreed.",
-    ),
-    (
-        "state-missing",
+         not agreed.";
+    "state-missing":
         "This replica's service instance needs requests that were pruned from the log, for example \
          after a lost disk. The replica fetches a checkpoint that f + 1 other replicas hold. This \
-         takes a few seconds once they are reachable.",
-    ),
-    (
-        "state-forged",
+         takes a few seconds once they are reachable.";
+    "state-forged":
         "A replica sent a different checkpoint than it announced. This replica discards it, and \
-         asks another one.",
-    ),
-    ("state-malformed", "A replica sent a malformed message about its checkpoints."),
-    (
-        "log-not-freed",
+         asks another one.";
+    "state-malformed": "A replica sent a malformed message about its checkpoints.";
+    "log-not-freed":
         "The data folder's file system cannot free space inside a file (`fallocate` with \
          `FALLOC_FL_PUNCH_HOLE`), so pruning the log frees nothing. ext4, XFS, Btrfs and tmpfs \
-         can.",
-    ),
-    (
-        "archive-failed",
+         can.";
+    "archive-failed":
         "The replica could not write to the archive (`archive` in `[log]`): its disk is full, \
          missing or broken. Nothing is pruned before it is archived. The replica keeps running and \
-         tries again. Free space on that disk, or repair it.",
-    ),
-    ("log-unreadable", "The log of entries cannot be read here. Ask another replica."),
-    ("forged", "A peer delivered a message with a wrong signature."),
-    ("link-refused", "A peer could not be reached, or did not hold the key that is pinned for it."),
-    (
-        "link-stranger",
+         tries again. Free space on that disk, or repair it.";
+    "log-unreadable": "The log of entries cannot be read here. Ask another replica.";
+    "forged": "A peer delivered a message with a wrong signature.";
+    "link-refused": "A peer could not be reached, or did not hold the key that is pinned for it.";
+    "link-stranger":
         "A peer without a member's key, or from another chain, dialled this replica or held a \
          handshake open. This is logged at most once per second, with the number of suppressed \
-         messages. At most 64 handshakes run at a time, and 16 per address.",
-    ),
-    (
-        "link-policy-differs",
+         messages. At most 64 handshakes run at a time, and 16 per address.";
+    "link-policy-differs":
         "A member of this chain was created for another policy: its `name`, `members` or response \
          rules in `[copy]` differ from this replica's. The two would sign different logs from \
          entry 0 on, so they do not link. Compare the output of `quorate policy show` at both, and \
-         recreate the wrong one from the cluster's `quorate.toml` and `policy.txt`.",
-    ),
-    (
-        "link-broken",
-        "A peer's link was closed, because it broke or the peer sent an invalid frame.",
-    ),
-    ("link-accept", "A link could not be accepted, most likely for lack of file descriptors."),
-    (
-        "descriptors-few",
+         recreate the wrong one from the cluster's `quorate.toml` and `policy.txt`.";
+    "link-broken": "A peer's link was closed, because it broke or the peer sent an invalid frame.";
+    "link-accept": "A link could not be accepted, most likely for lack of file descriptors.";
+    "descriptors-few":
         "The limit on open files is too low for `limits.connections_max` and the replica's own \
          needs. The replica reserves what it needs and accepts fewer clients; the others get 503. \
          Raise the limit (`LimitNOFILE=` in a systemd unit, `ulimit -Hn` in a shell) to a few \
-         hundred above `connections_max`, or lower `connections_max`.",
-    ),
-    (
-        "link-key-twice",
+         hundred above `connections_max`, or lower `connections_max`.";
+    "link-key-twice":
         "A peer's live link is replaced again and again, which means that two processes use its \
          keys. Probably a copy of its folder was started, perhaps on another host. The two can \
          cast conflicting votes, which is evidence against that replica. Tell its operator to stop \
-         one of them.",
-    ),
-    ("dev-running", "Another `quorate dev` runs in that folder."),
-    (
-        "dev-other-settings",
-        "`quorate dev --dir` resumes a cluster only with its original settings.",
-    ),
-    ("dev-no-quorum", "Too few replicas of the local cluster could be started."),
-    ("dev-spawn", "A replica's process could not be started."),
-    ("dev-wait", "The status of a replica's process could not be read."),
-];
+         one of them.";
+    "dev-running": "Another `quorate dev` runs in that folder.";
+    "dev-other-settings": "`quorate dev --dir` resumes a cluster only with its original settings.";
+    "dev-no-quorum": "Too few replicas of the local cluster could be started.";
+    "dev-spawn": "A replica's process could not be started.";
+    "dev-wait": "The status of a replica's process could not be read.";
+};
 
 #[cfg(test)]
 mod tests {
