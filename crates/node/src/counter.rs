@@ -140,9 +140,6 @@ impl CounterProcess {
     }
 
     /// Connects to the counter of a data folder. If none runs, starts one as `user`.
-    ///
-    /// # Errors
-    /// The reason why no counter could be reached or started.
     pub fn open(data: &Path, origin: &str, user: Option<&str>) -> Result<Self, String> {
         let failed = |error: io::Error| format!("{}: {error}", data.display());
         let folder = File::open(data).map_err(failed)?;
@@ -161,9 +158,6 @@ impl CounterProcess {
     }
 
     /// Connects to a counter that a service manager runs, and waits a while if that is not up yet.
-    ///
-    /// # Errors
-    /// The reason why no counter serves this chain.
     pub fn connect_managed(
         socket: &Path,
         origin: &str,
@@ -217,9 +211,6 @@ impl CounterProcess {
     }
 
     /// Has the counter sign its key with the identity in a file. Also returns the public identity.
-    ///
-    /// # Errors
-    /// The reason why the counter cannot sign.
     pub fn endorse(&self, identity: &Path) -> Result<(PublicKey, Signature), String> {
         match self.call(&CounterCommand::Endorse(identity.as_os_str().as_bytes().to_vec())) {
             Ok(CounterReply::Endorsed(reply)) => reply,
@@ -244,9 +235,6 @@ impl CounterProcess {
     }
 
     /// Does the same as [`CounterBackend::certify`], through a shared reference.
-    ///
-    /// # Errors
-    /// [`CounterError`].
     pub fn certify(&self, request: &CertifyRequest) -> Result<CounterCertificate, CounterError> {
         match self.call(&CounterCommand::Certify(request.clone()))? {
             CounterReply::Certified(reply) => reply,

@@ -2,6 +2,7 @@
 
 pub(crate) mod fatal;
 
+use quorate_ledger::{LogError, SnapshotError};
 use std::fmt;
 
 /// Why a replica did not start or has stopped. Commands print it as `error[CODE]: message`.
@@ -17,5 +18,17 @@ pub struct RunError {
 impl RunError {
     pub(crate) fn new(code: &'static str, message: impl fmt::Display) -> Self {
         Self { code, message: message.to_string() }
+    }
+}
+
+impl From<LogError> for RunError {
+    fn from(error: LogError) -> Self {
+        Self::new(error.code(), error)
+    }
+}
+
+impl From<SnapshotError> for RunError {
+    fn from(error: SnapshotError) -> Self {
+        Self::new(error.code(), error)
     }
 }

@@ -3,8 +3,8 @@
 //! The queues are separate so that none starves another (rule `cheap-checks-first`): a round takes
 //! a few messages of every peer, however many one of them has sent. Each peer has a budget in
 //! bytes, and its link is not read while that is used up. The gateway's queue is limited in
-//! requests, and refuses further ones. The driver sleeps on a condition variable, which is
-//! signalled only then.
+//! requests, and refuses further ones. The driver waits on a condition variable, which is
+//! signalled only while it sleeps.
 
 use quorate_crypto::counter::{CertifyRequest, CounterCertificate, CounterError};
 use quorate_protocol::{Engine, Protocol};

@@ -13,7 +13,7 @@ use crate::{
     driver::{
         barrier::Barrier,
         fault_filter::FaultFilter,
-        outlet::{AttestationSink, Outlet},
+        outlet::Outlet,
         replies::Replies,
         thread::{Driver, DriverParts},
     },
@@ -25,7 +25,7 @@ use crate::{
         checkpoints::Checkpoints,
         dispatch::Dispatcher,
         faults::Faults,
-        pages::{PageReader, PageSender},
+        pages::PageSender,
         secret_shares::SecretShares,
     },
     status::{
@@ -50,7 +50,7 @@ use quorate_ledger::{FileDisk, LogReader};
 use quorate_proof::{ChainRules, Coverage};
 use quorate_protocol::{Engine, EngineKind, Protocol};
 use quorate_replica::{
-    AssembleError, EngineOptions, Message, Record, Recovered, Replica, assemble,
+    AssembleError, EngineOptions, ExecutionRules, Message, Record, Recovered, Replica, assemble,
 };
 use quorate_service::Service;
 use quorate_system::signals::end_signal;
@@ -63,7 +63,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    net::TcpListener, runtime::Builder, sync::watch, task::JoinHandle as Task, time::timeout,
+    net::TcpListener, runtime::Runtime, sync::watch, task::JoinHandle as Task, time::timeout,
 };
 use tracing::{info, warn};
 
@@ -93,21 +93,19 @@ pub fn run(
 ) -> Result<(), RunError> {
     descriptors::raise_limit();
     use_small_pages();
-    let runtime = Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| RunError::new("runtime", error))?;
+    let runtime = Runtime::new().map_err(|error| RunError::new("runtime", error))?;
     let (stop, stopped) = watch::channel(false);
-    let stop = Arc::new(stop);
     if options.with_parent {
-        end_with_parent(&stop)?;
+        end_with_parent(stop.clone())?;
     }
     let fatal = Fatal::default();
     let ended = runtime.block_on(async {
         let running = Running::start(config, service, &fatal, stopped).await?;
+        let signal = end_signal().map_err(|error| RunError::new("runtime", error))?;
         tokio::select! {
-            result = wait_for_stop(&stop) => result?,
-            _ = fatal.halted() => {}
+            () = signal => {}
+            () = shutdown(stop.subscribe()) => {}
+            () = fatal.halted() => {}
         }
         if let Some(reason) = fatal.reason() {
             Fatal::force_exit_later(1);
@@ -152,7 +150,7 @@ impl Running {
         let coverage = Coverage { request, response };
         let Assembled { node, log, driver, counter } =
             Assembled::new(&config, service, &coverage, &keys, replica_listener, fatal)?;
-        let inbox = Arc::clone(&node.inner().inbox);
+        let inbox = Arc::clone(&node.inbox);
         let counter = counter.filter(|_| config.file().development);
         let limits = config.file().limits.clone();
         let allowed =
@@ -163,16 +161,13 @@ impl Running {
             public_urls: config.public_urls().to_vec(),
             chain: config.rules(),
             coverage,
-            internal_paths: config
-                .instance()
-                .map(|instance| instance.reserved_paths.clone())
-                .unwrap_or_default(),
+            internal_paths: config.instance().map_or(Vec::new(), |it| it.reserved_paths.clone()),
             limits: Limits { connections_max: allowed.gateway, ..limits.clone() },
             ..GatewayConfig::new(config.file().name.clone())
         };
         let gateway = Gateway::new(&gateway_config, node.clone())
             .map_err(|error| RunError::new("config-value", error))?;
-        node.set_gateway_counters(gateway.counters());
+        let _ = node.counters.set(gateway.counters());
         tokio::spawn(node.clone().refuse_without_quorum());
         tokio::spawn(node.clone().log_first_start());
         tokio::spawn(crate::api::ticks::order_ticks(node.clone()));
@@ -264,20 +259,20 @@ impl Assembled {
             me,
             committee,
             log: Arc::clone(&log),
-            links: links.clone(),
+            inbox: Arc::clone(&inbox),
             faults: Arc::clone(&faults),
             replies: Arc::clone(&replies),
             snapshots: saver.map_err(thread_failed)?,
             fatal: fatal.clone(),
             pages,
             host,
-            counter: trust.attestation_sink(&inbox),
+            counter: trust.counter.clone(),
             cometbft,
             metrics: Arc::clone(&metrics),
-            voted_note: config.voted_marker(),
+            voted_marker: config.voted_marker(),
         };
         if !recovered.lost {
-            outlet.note_vote();
+            outlet.mark_voted();
         }
         let barrier = Barrier::start(wal, Arc::new(outlet), metrics).map_err(thread_failed)?;
         let driver = Driver::new(DriverParts {
@@ -292,7 +287,7 @@ impl Assembled {
             filter: fault_filter(config, keys, Arc::clone(&faults)),
         });
         let driver = spawn_driver(driver, recovered, fatal)?;
-        let node = Node::new(NodeParts {
+        let node = Node(Arc::new(NodeParts {
             config: config.clone(),
             inbox,
             carrier,
@@ -307,7 +302,7 @@ impl Assembled {
             sequencers: SequencerPoller::start(config),
             counters: OnceLock::new(),
             disk_use: DiskUse::of(config.data()),
-        });
+        }));
         Ok(Self { node, log, driver, counter: trust.counter })
     }
 }
@@ -413,15 +408,15 @@ fn start_host(
     if matches!(instance.reset, Some(ResetMethod::Program(_))) {
         check_confinement(config)?;
     }
-    let replica_rules =
-        quorate_replica::ExecutionRules::from(&replica_config(config, coverage.clone()));
+    let replica_rules = ExecutionRules::from(&replica_config(config, coverage.clone()));
     // With only genesis and no vote, the instance was never called. If a disk turns out to be lost,
     // the replica tells the host.
     let is_vote = |record: &Record<_>| !matches!(record, Record::Disks(_));
     let may_be_first = !recovered.lost || config.file().bootstrap && !recovered.has_voted;
-    let fresh = recovered.log_size <= 1 && !recovered.records.iter().any(is_vote) && may_be_first;
+    let is_at_genesis =
+        recovered.log_size <= 1 && !recovered.records.iter().any(is_vote) && may_be_first;
     let inbox = Arc::clone(inbox);
-    let saves = instance.snapshots.clone().map(|plan| -> Result<_, RunError> {
+    let snapshots = instance.snapshots.clone().map(|plan| -> Result<_, RunError> {
         let disk = DataFolder::open_instance_snapshots(&config.data())
             .map_err(|error| RunError::new(error.code(), error))?;
         Ok(InstanceSnapshots::new(plan, disk, config.owner(), config.committee().n()))
@@ -431,9 +426,9 @@ fn start_host(
         layer2: Unbatcher::of(config.policy(), coverage),
         history: CallHistory { reader: reader.clone(), rules: replica_rules },
         reset: instance.reset.clone(),
-        snapshots: saves.transpose()?,
+        snapshots: snapshots.transpose()?,
         review: config.review_plan(),
-        is_at_genesis: fresh,
+        is_at_genesis,
         on_answers: Arc::new(move |slot, answers| inbox.notify(Notice::Answered { slot, answers })),
     });
     host.map(Some).map_err(thread_failed)
@@ -538,14 +533,6 @@ impl VoteTrust {
             None => Ok(Some(signature)),
         }
     }
-
-    /// Returns the counter, with a sink that passes its results to the driver.
-    fn attestation_sink(&self, inbox: &Arc<Inbox>) -> Option<(CounterProcess, AttestationSink)> {
-        let inbox = Arc::clone(inbox);
-        let attested: AttestationSink =
-            Box::new(move |request, answer| inbox.notify(Notice::Attested { request, answer }));
-        Some((self.counter.clone()?, attested))
-    }
 }
 
 /// The links to the peers, and the services that use them besides the replicas' protocol.
@@ -602,14 +589,9 @@ fn start_links(
         tokio::spawn(checkpoints.run(links.clone(), log.clone(), Arc::clone(status)));
     }
     let faults = Arc::new(Faults::new(links.clone()));
-    let (sender, filter, encoder) = (links.clone(), Arc::clone(&faults), Arc::clone(&carrier));
-    carrier.start(Box::new(move |to, frame| filter.send(&sender, to, frame)));
-    let pages = PageSender::start(PageReader {
-        reader: log.clone(),
-        links: links.clone(),
-        faults: Arc::clone(&faults),
-        encode: Box::new(move |answer| encoder.encode(&Message::Sync(answer))),
-    });
+    let sender = Arc::clone(&faults);
+    carrier.start(Box::new(move |to, frame| sender.send(to, frame)));
+    let pages = PageSender::start(log.clone(), Arc::clone(&carrier), Arc::clone(&faults));
     Ok(PeerServices { links, faults, carrier, pages: pages.map_err(thread_failed)?, checkpoints })
 }
 
@@ -619,23 +601,13 @@ async fn shutdown(mut stopped: watch::Receiver<bool>) {
     let _ = stopped.wait_for(|stop| *stop).await;
 }
 
-async fn wait_for_stop(stop: &watch::Sender<bool>) -> Result<(), RunError> {
-    let signal = end_signal().map_err(|error| RunError::new("runtime", error))?;
-    tokio::select! {
-        () = signal => {}
-        () = shutdown(stop.subscribe()) => {}
-    }
-    Ok(())
-}
-
 /// Ends this process with its parent. The kernel kills it when the parent's thread dies. It also
 /// stops when the parent's pipe closes, which works where the first method does not.
-fn end_with_parent(stop: &Arc<watch::Sender<bool>>) -> Result<(), RunError> {
+fn end_with_parent(stop: watch::Sender<bool>) -> Result<(), RunError> {
     let signal = rustix::process::Signal::KILL;
     if let Err(error) = rustix::process::set_parent_process_death_signal(Some(signal)) {
         warn!(%error, "the kernel will not signal the parent's exit");
     }
-    let stop = Arc::clone(stop);
     let watch = move || {
         let mut bytes = [0; 64];
         while matches!(std::io::stdin().lock().read(&mut bytes), Ok(1..)) {}

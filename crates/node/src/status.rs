@@ -136,32 +136,31 @@ impl NodeStatus {
     }
 
     /// Records how a replica's instance responded in a slot. Agreement clears a divergence.
-    pub(crate) fn record_response(&self, slot: Slot, replica: ReplicaId, heard: Comparison) {
+    pub(crate) fn record_response(&self, slot: Slot, replica: ReplicaId, comparison: Comparison) {
         let mut instances = locked(&self.divergent_instances);
         // An instance that is fenced for a wrong response is silent afterwards. The cause is kept.
-        if heard == Comparison::Silent
+        if comparison == Comparison::Silent
             && let Some((_, Comparison::Differs, at)) = instances.get_mut(&replica)
         {
             *at = Instant::now();
             return;
         }
-        let previous = match heard {
+        let previous = match comparison {
             Comparison::Agrees => instances.remove(&replica),
-            Comparison::Silent | Comparison::Differs => {
-                instances.insert(replica, (slot, heard, Instant::now()))
-            }
+            _ => instances.insert(replica, (slot, comparison, Instant::now())),
         };
-        if previous.map(|(_, previous, _)| previous) != Some(heard) {
-            match heard {
-                Comparison::Agrees if previous.is_none() => {}
-                Comparison::Agrees => info!(%replica, %slot, "the replica's instance agrees again"),
-                Comparison::Silent => {
-                    warn!(%replica, %slot, code = "copy-silent", "an instance gave no answer");
-                }
-                Comparison::Differs => {
-                    let code = "copy-differs";
-                    warn!(%replica, %slot, code, "an instance gave a different answer");
-                }
+        match (previous.map(|(_, previous, _)| previous), comparison) {
+            (Some(previous), _) if previous == comparison => {}
+            (None, Comparison::Agrees) => {}
+            (_, Comparison::Agrees) => {
+                info!(%replica, %slot, "the replica's instance agrees again");
+            }
+            (_, Comparison::Silent) => {
+                warn!(%replica, %slot, code = "copy-silent", "an instance gave no answer");
+            }
+            (_, Comparison::Differs) => {
+                let code = "copy-differs";
+                warn!(%replica, %slot, code, "an instance gave a different answer");
             }
         }
     }
@@ -171,8 +170,8 @@ impl NodeStatus {
     pub(crate) fn divergent(&self) -> (Vec<DivergentReplica>, Vec<DivergentReplica>) {
         let (mut divergent, acknowledged) = self.evidence.all();
         let instances = locked(&self.divergent_instances);
-        divergent.extend(instances.iter().map(|(replica, (slot, heard, _))| {
-            let how = if *heard == Comparison::Silent { "silent" } else { "differs" };
+        divergent.extend(instances.iter().map(|(replica, (slot, comparison, _))| {
+            let how = if *comparison == Comparison::Silent { "silent" } else { "differs" };
             DivergentReplica { id: replica.0, evidence: json!({ "copy": how, "slot": slot.0 }) }
         }));
         (divergent, acknowledged)
@@ -182,8 +181,8 @@ impl NodeStatus {
     pub(crate) fn recently_divergent(&self) -> Vec<ReplicaId> {
         let instances = locked(&self.divergent_instances);
         let late = self.instance().and_then(InstanceMetrics::late_slot);
-        let recent = instances.iter().filter(|(_, (slot, heard, at))| {
-            let is_harmless = *heard == Comparison::Silent && Some(*slot) == late;
+        let recent = instances.iter().filter(|(_, (slot, comparison, at))| {
+            let is_harmless = *comparison == Comparison::Silent && Some(*slot) == late;
             at.elapsed() < DIVERGENCE_TIMEOUT && !is_harmless
         });
         recent.map(|(replica, _)| *replica).collect()
@@ -271,11 +270,8 @@ impl NodeStatus {
         self.barrier.write(&mut out);
         self.write_instances(&mut out);
         let found = self.evidence.counts();
-        out.gauge(
-            "replicas_convicted",
-            "Replicas against which there is evidence",
-            found.convicted,
-        );
+        let help = "Replicas against which there is evidence";
+        out.gauge("replicas_convicted", help, found.convicted);
         let help = "Pieces of evidence that nobody acknowledged";
         out.gauge("evidence_unacknowledged", help, found.unacknowledged);
         let help = "Pieces of evidence that could not be written to the disk";

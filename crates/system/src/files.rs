@@ -104,6 +104,14 @@ fn create_temporary(path: &Path) -> io::Result<Option<(PathBuf, File)>> {
     Ok(Some((temporary, file)))
 }
 
+/// Treats the removal of something that did not exist as a success.
+pub fn ignore_not_found(removed: io::Result<()>) -> io::Result<()> {
+    match removed {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
+
 /// Makes the name of a file or folder durable.
 pub fn sync_parent(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());

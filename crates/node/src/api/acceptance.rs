@@ -9,9 +9,6 @@ use quorate_types::{Index, Refusal};
 use std::path::Path;
 
 /// Signs an operator's request to its own replica, with the keys in the folder `keys`.
-///
-/// # Errors
-/// [`KeyError`].
 pub fn sign_acceptance(new: &mut NewAcceptance, keys: &Path, origin: &str) -> Result<(), KeyError> {
     let key = SecretKey::read(&keys.join(Role::Vote.file_name()), Role::Vote)?;
     new.signature = Some(key.sign(&operator_statement(new, origin)).to_string());
@@ -44,26 +41,26 @@ impl Node {
         &self,
         new: NewAcceptance,
     ) -> Result<RecordedAcceptance, Refusal> {
-        let (inner, config) = (self.inner(), &self.inner().config);
+        let config = &self.config;
         if config.instance().is_none() {
             let detail = "the service runs inside the replicas, so no instance replays the log";
             return Err(Refusal::new(409, "difference-no-instance", detail));
         }
         let expected =
-            inner.vote_signer.sign(&operator_statement(&new, config.policy().origin_text()));
+            self.vote_signer.sign(&operator_statement(&new, config.policy().origin_text()));
         if !config.file().development && new.signature != Some(expected.to_string()) {
             let detail = "accepting a difference needs the replica's keys";
             return Err(Refusal::new(403, "difference-not-signed", detail));
         }
         // The cluster outvotes up to f replicas, so one replica's claim cannot block this.
-        let earlier = inner.links.earlier_releases();
+        let earlier = self.links.earlier_releases().count();
         if earlier > config.committee().f() {
             let detail = format!("{earlier} replicas run an earlier release; upgrade them first");
             return Err(Refusal::new(409, "difference-needs-upgrade", detail));
         }
         let malformed = |detail| Refusal::new(400, "difference-malformed", detail);
         let scope = scope(new).map_err(malformed)?;
-        let size = inner.status.latest().certificate.map_or(0, |it| it.head.size);
+        let size = self.status.latest().certificate.map_or(0, |it| it.head.size);
         if scope.through.0 >= size {
             return Err(malformed(format!("this replica's log has no entry {}", scope.through)));
         }

@@ -12,7 +12,7 @@ use crate::{
         thread::MAY_TAKE_EFFECT,
     },
     inbox::{Inbox, Notice, Submit},
-    link::Links,
+    link::{LinkState, Links},
     peers::{carrier::BodyCarrier, faults::Faults},
     status::{LatestStatus, NodeStatus, disk_use::DiskUse, reachability::names},
     storage::pruning::PruningStatus,
@@ -31,6 +31,7 @@ use quorate_replica::{ReplicaStatus, Reply, Ticket};
 use quorate_system::clock::wall_clock;
 use quorate_types::{Index, Proven, Refusal, ReplicaId, Request, Salt};
 use std::{
+    ops::Deref,
     sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
@@ -45,7 +46,7 @@ const FIRST_START_PERIOD: Duration = Duration::from_secs(1);
 
 /// A cloneable handle to the running replica.
 #[derive(Clone)]
-pub(crate) struct Node(Arc<NodeParts>);
+pub(crate) struct Node(pub(crate) Arc<NodeParts>);
 
 /// The components that a [`Node`] reads from and submits to.
 pub(crate) struct NodeParts {
@@ -67,23 +68,18 @@ pub(crate) struct NodeParts {
     pub(crate) disk_use: DiskUse,
 }
 
-impl Node {
-    pub(crate) fn new(parts: NodeParts) -> Self {
-        Self(Arc::new(parts))
-    }
+impl Deref for Node {
+    type Target = NodeParts;
 
-    pub(crate) fn inner(&self) -> &NodeParts {
+    fn deref(&self) -> &NodeParts {
         &self.0
     }
+}
 
-    /// Adds the gateway's own counters to the metrics.
-    pub(crate) fn set_gateway_counters(&self, counters: Counters) {
-        let _ = self.0.counters.set(counters);
-    }
-
+impl Node {
     /// Returns the reason why the replica could not answer a request now.
     fn not_ready_reason(&self, latest: &LatestStatus) -> Option<Refusal> {
-        let status = &self.0.status;
+        let status = &self.status;
         let not_ready = |reason: &str| Some(codes::NOT_READY.refusal(reason));
         if !status.disk_takes_writes() {
             return not_ready("the disk is full, or read-only");
@@ -102,7 +98,7 @@ impl Node {
         if !ready && status.reachability.lacks_quorum() {
             return Some(self.with_cause(status.reachability.refusal()));
         }
-        if let Some(reason) = self.0.cometbft.as_ref().and_then(|cometbft| cometbft.trouble()) {
+        if let Some(reason) = self.cometbft.as_ref().and_then(|cometbft| cometbft.problem()) {
             return not_ready(&reason);
         }
         match replica {
@@ -118,12 +114,11 @@ impl Node {
 
     /// Returns a refusal if too few service instances answer to agree on a response.
     fn instance_shortage(&self) -> Option<Refusal> {
-        let inner = &*self.0;
-        if let Some(refusal) = inner.status.instance()?.readiness_refusal() {
+        if let Some(refusal) = self.status.instance()?.readiness_refusal() {
             return Some(refusal);
         }
-        let (committee, divergent) = (inner.config.committee(), inner.status.recently_divergent());
-        let usable = committee.replicas().filter(|id| inner.status.reachability.reaches(*id));
+        let (committee, divergent) = (self.config.committee(), self.status.recently_divergent());
+        let usable = committee.replicas().filter(|id| self.status.reachability.reaches(*id));
         let usable = usable.filter(|id| !divergent.contains(id)).count();
         let needed = committee.one_correct();
         (usable < needed).then(|| {
@@ -137,15 +132,14 @@ impl Node {
 
     /// Names a peer whose policy or settings differ from this replica's, and the difference.
     fn settings_mismatch(&self) -> Option<String> {
-        let mut states = self.0.links.states();
+        let mut states = self.links.states();
         states.find_map(|state| Some(format!("no link with {}: {}", state.peer, state.mismatch?)))
     }
 
     /// Appends the cause of an outage to its refusal, if the cause is known.
     fn with_cause(&self, mut outage: Refusal) -> Refusal {
         if let Some(mismatch) = self.settings_mismatch() {
-            outage.detail.push_str("; ");
-            outage.detail.push_str(&mismatch);
+            outage.detail += &format!("; {mismatch}");
         }
         outage
     }
@@ -155,7 +149,7 @@ impl Node {
         if let Some(mismatch) = self.settings_mismatch() {
             return mismatch;
         }
-        let members = self.0.config.members();
+        let members = self.config.members();
         let names = missing.iter().filter_map(|replica| members.get(replica.position()));
         let names: Vec<String> =
             names.map(|it| format!("{} ({} at {})", it.id, it.name, it.address)).collect();
@@ -174,7 +168,7 @@ impl Node {
         let mut logged = String::new();
         loop {
             sleep(FIRST_START_PERIOD).await;
-            let Some(replica) = self.0.status.latest().replica else { continue };
+            let Some(replica) = self.status.latest().replica else { continue };
             let Some(missing) = replica.first_start else { return };
             let reason = self.first_start_reason(&missing);
             if reason != logged {
@@ -187,31 +181,37 @@ impl Node {
     /// Refuses all waiting requests whenever an outage begins. Never returns. The requests stay
     /// queued, so a quorum that comes back may still order them.
     pub(crate) async fn refuse_without_quorum(self) {
-        let inner = &*self.0;
         loop {
-            inner.status.reachability.outage_begins().await;
-            let mut refusal = inner.status.reachability.refusal();
+            self.status.reachability.outage_begins().await;
+            let mut refusal = self.status.reachability.refusal();
             warn!(reason = refusal.detail, code = refusal.code, "requests are refused");
             refusal.detail.push_str(MAY_TAKE_EFFECT);
-            for ticket in inner.replies.refuse_all(&refusal) {
-                inner.inbox.notify(Notice::Abandon(ticket));
+            for ticket in self.replies.refuse_all(&refusal) {
+                self.inbox.notify(Notice::Abandon(ticket));
             }
-            inner.status.reachability.outage_ends().await;
+            self.status.reachability.outage_ends().await;
             info!("a quorum is reachable again");
         }
     }
 
     async fn earlier_response(&self, index: Index) -> Result<Proven, Refusal> {
-        let published = self.0.published.clone();
-        // A client would mistake a 404 for the service's response.
-        blocking(move || published.earlier_response(index)).await?.map_err(|refusal| match refusal
-            .status
-        {
+        let response = self.read_log(move |log| log.earlier_response(index)).await?;
+        response.map_err(|refusal| match refusal.status {
+            // A client would mistake a 404 for the service's response.
             404 => Refusal::new(503, "not-ready", "the earlier response is not ready; try again")
                 .retry_after(1),
             410 => codes::ANSWER_PRUNED.refusal(refusal.detail),
             _ => refusal,
         })
+    }
+
+    /// Reads from the log, outside the threads that serve connections.
+    pub(crate) async fn read_log<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&PublishedLog) -> T + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let node = self.clone();
+        blocking(move || read(&node.published)).await
     }
 
     /// Submits a request that the replica itself builds from a fresh salt. Returns `None` if it is
@@ -223,13 +223,12 @@ impl Node {
         let mut salt = [0; 16];
         getrandom::fill(&mut salt)
             .map_err(|error| Refusal::new(503, "key-randomness", error.to_string()))?;
-        let limit = self.0.config.file().limits.certify_timeout();
+        let limit = self.config.file().limits.certify_timeout();
         timeout(limit, self.submit(build(Salt(salt)))).await.ok().transpose()
     }
 
     fn current_status(&self) -> Status {
-        let inner = &*self.0;
-        let (config, latest) = (&inner.config, inner.status.latest());
+        let (config, latest) = (&self.config, self.status.latest());
         let reason = self.not_ready_reason(&latest);
         let (view, primary, height, lag) = match &latest.replica {
             None => (0, 0, 0, 0),
@@ -245,7 +244,7 @@ impl Node {
             time: certificate.record.time.0,
         });
         let development = config.file().development;
-        let (divergent, acknowledged) = inner.status.divergent();
+        let (divergent, acknowledged) = self.status.divergent();
         let operations_url = format!("http://{}", config.file().listen.operations);
         Status {
             replica: config.me().0,
@@ -268,36 +267,34 @@ impl Node {
             acknowledged,
             agreed_time_ahead_ms: ahead_ms(&latest),
             instance: self.instance(),
-            deployment: deploy::status(&inner.deployments(), config.committee().quorum()),
+            deployment: deploy::status(&self.deployments(), config.committee().quorum()),
             answers: self.answers(),
             log: self.log(),
             lanes: latest.lanes.iter().map(lane).collect(),
-            layer2: inner.sequencers.as_ref().map(|it| it.status()),
+            layer2: self.sequencers.as_ref().map(|it| it.status()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             operations: development.then_some(operations_url),
         }
     }
 
     fn instance(&self) -> Option<InstanceStatus> {
-        let instance = self.0.status.instance()?;
+        let instance = self.status.instance()?;
         let state = instance.state();
         let next = match state {
             InstanceState::InStep { next } | InstanceState::Restoring { next } => Some(next.0),
             InstanceState::Stopped | InstanceState::Fenced => None,
         };
-        let url = instance.address().unwrap_or_else(|| self.0.config.file().service.clone());
+        let url = instance.address().unwrap_or_else(|| self.config.file().service.clone());
         let (code, reason) = instance.problem().map(|it| (it.code.to_owned(), it.reason)).unzip();
-        let (state, version) = (state.name().to_owned(), instance.version());
-        let version = version.map(|version| version.to_string());
-        let difference = instance.difference();
-        let sandbox = self.0.config.sandbox().ok().flatten();
+        let version = instance.version().map(|version| version.to_string());
+        let (state, difference) = (state.name().to_owned(), instance.difference());
+        let sandbox = self.config.sandbox().ok().flatten();
         Some(InstanceStatus { url, state, next, reason, code, version, difference, sandbox })
     }
 
     fn log(&self) -> Option<LogStatus> {
-        let inner = &*self.0;
-        let (kept_from, obstacle) = (inner.published.pruned(), inner.pruning.obstacle());
-        if kept_from == 0 && !inner.config.file().log.has_limit() {
+        let (kept_from, obstacle) = (self.published.pruned(), self.pruning.obstacle());
+        if kept_from == 0 && !self.config.file().log.has_limit() {
             return None;
         }
         let (code, reason) = obstacle.map(|it| (it.code.to_owned(), it.reason)).unzip();
@@ -305,20 +302,17 @@ impl Node {
     }
 
     fn answers(&self) -> Option<AnswerStatus> {
-        let rules = &self.0.config.instance()?.answers;
+        let rules = &self.config.instance()?.answers;
         (*rules != AnswerRules::default()).then(|| rules.status())
     }
 
     fn peers(&self) -> Vec<PeerStatus> {
-        let peer = |state: crate::link::LinkState| {
-            let member = self.0.config.members().get(state.peer.position());
-            PeerStatus {
-                id: state.peer.0,
-                connected: state.up,
-                operations: member.and_then(|member| member.operations.clone()),
-            }
+        let peer = |link: LinkState| {
+            let member = self.config.members().get(link.peer.position());
+            let operations = member.and_then(|member| member.operations.clone());
+            PeerStatus { id: link.peer.0, connected: link.up, operations }
         };
-        self.0.links.states().map(peer).collect()
+        self.links.states().map(peer).collect()
     }
 }
 
@@ -336,37 +330,36 @@ fn ahead_ms(latest: &LatestStatus) -> Option<u64> {
 
 /// Cancels a ticket when the gateway stops waiting for its response.
 struct TicketGuard<'a> {
-    inner: &'a NodeParts,
+    node: &'a Node,
     ticket: Ticket,
 }
 
 impl Drop for TicketGuard<'_> {
     fn drop(&mut self) {
-        if self.inner.replies.cancel(self.ticket) {
-            self.inner.inbox.notify(Notice::Abandon(self.ticket));
+        if self.node.replies.cancel(self.ticket) {
+            self.node.inbox.notify(Notice::Abandon(self.ticket));
         }
     }
 }
 
 impl Backend for Node {
     async fn submit(&self, request: Request) -> Result<TimedResponse, Refusal> {
-        let inner = &*self.0;
-        inner.status.metrics.requests.inc();
-        inner.links.check_understood(&request)?;
+        self.status.metrics.requests.inc();
+        self.links.check_understood(&request)?;
         let started = Instant::now();
         let _permit = tokio::select! {
             biased;
-            permit = inner.carrier.prepare(&request.body) => permit,
-            () = inner.status.reachability.outage_begins() => None,
+            permit = self.carrier.prepare(&request.body) => permit,
+            () = self.status.reachability.outage_begins() => None,
         };
-        let (ticket, receiver) = inner.replies.register();
-        let _guard = TicketGuard { inner, ticket };
+        let (ticket, receiver) = self.replies.register();
+        let _guard = TicketGuard { node: self, ticket };
         // This check follows the registration, so an outage that begins later finds the ticket.
-        let outage = inner.status.reachability.outage();
+        let outage = self.status.reachability.outage();
         let submit = Submit { ticket, request: Arc::new(request), refusal: outage };
-        if inner.inbox.submit(submit).is_err() {
-            inner.replies.cancel(ticket);
-            inner.status.metrics.refused.inc();
+        if self.inbox.submit(submit).is_err() {
+            self.replies.cancel(ticket);
+            self.status.metrics.refused.inc();
             let detail = "too many requests wait to be ordered";
             return Err(Refusal::new(503, "overloaded", detail).retry_after(1));
         }
@@ -375,25 +368,24 @@ impl Backend for Node {
         let (proven, timing) = match reply {
             Reply::Certified(certified) => {
                 let index = certified.facts().index;
-                let timing = inner.status.timing(index, started, at);
-                (inner.published.proven(&certified), timing)
+                let timing = self.status.timing(index, started, at);
+                (self.published.proven(&certified), timing)
             }
             Reply::Earlier(index) => (self.earlier_response(index).await?, Timing::default()),
             Reply::Refused(refusal) => {
-                inner.status.metrics.refused.inc();
+                self.status.metrics.refused.inc();
                 return Err(refusal);
             }
         };
-        let instance = inner.status.instance();
+        let instance = self.status.instance();
         if let Some(refusal) = instance.and_then(|it| it.explain_unanswered(&proven.response)) {
             return Err(refusal);
         }
-        Ok(TimedResponse { proven: inner.faults.serve(proven), timing })
+        Ok(TimedResponse { proven: self.faults.serve(proven), timing })
     }
 
     async fn fetch(&self, resource: Resource) -> Result<ResourceBody, Refusal> {
-        let published = self.0.published.clone();
-        blocking(move || published.fetch(resource)).await?
+        self.read_log(move |log| log.fetch(resource)).await?
     }
 
     async fn status(&self) -> Status {
@@ -401,7 +393,7 @@ impl Backend for Node {
     }
 
     fn policy(&self) -> Option<&quorate_proof::Policy> {
-        Some(self.0.config.policy())
+        Some(self.config.policy())
     }
 }
 
@@ -415,27 +407,26 @@ pub(crate) async fn blocking<T: Send + 'static>(
 
 impl OperationsBackend for Node {
     async fn ready(&self) -> Result<(), Refusal> {
-        self.not_ready_reason(&self.0.status.latest()).map_or(Ok(()), Err)
+        self.not_ready_reason(&self.status.latest()).map_or(Ok(()), Err)
     }
 
     fn metrics_text(&self) -> String {
-        let inner = &*self.0;
-        let (latest, committee) = (inner.status.latest(), inner.config.committee());
-        let mut metrics =
-            inner.status.exposition(&inner.links, self.not_ready_reason(&latest).is_none());
+        let (latest, committee) = (self.status.latest(), self.config.committee());
+        let is_ready = self.not_ready_reason(&latest).is_none();
+        let mut metrics = self.status.exposition(&self.links, is_ready);
         metrics.gauge("replicas", "Replicas in the cluster", committee.n());
         metrics.gauge("quorum", "Replicas needed to order a request", committee.quorum());
-        let disk = inner.disk_use.bytes();
+        let disk = self.disk_use.bytes();
         metrics.gauge("data_bytes", "Bytes that the data folder takes", disk.used);
         metrics.gauge("disk_free_bytes", "Free bytes on the data folder's disk", disk.free);
-        let pruned = inner.published.pruned();
+        let pruned = self.published.pruned();
         metrics.gauge("log_pruned", "Entries whose exchanges were pruned", pruned);
-        let stuck = u8::from(inner.pruning.obstacle().is_some());
+        let stuck = u8::from(self.pruning.obstacle().is_some());
         metrics.gauge("log_pruning_stuck", "1 while less is pruned than configured", stuck);
         let without_owner =
             latest.lanes.iter().filter(|lane| lane.leader != Some(lane.owner)).count();
         metrics.gauge("lanes_without_owner", "Lanes that their owners do not lead", without_owner);
-        let cometbft = inner.cometbft.as_ref().map(|cometbft| cometbft.get());
+        let cometbft = self.cometbft.as_ref().map(|cometbft| cometbft.get());
         let down = u8::from(cometbft.as_ref().is_some_and(|cometbft| !cometbft.works));
         let help = "1 while the CometBFT of this replica does not work";
         metrics.gauge("cometbft_down", help, down);
@@ -444,10 +435,10 @@ impl OperationsBackend for Node {
         let ahead = Duration::from_millis(ahead_ms(&latest).unwrap_or(0)).as_secs_f64();
         let help = "How far the agreed time is ahead of this clock";
         metrics.gauge("agreed_time_ahead_seconds", help, ahead);
-        quorate_host::write_metrics(inner.status.instance(), &mut metrics);
-        sequencers::write_metrics(inner.sequencers.as_ref(), &mut metrics);
+        quorate_host::write_metrics(self.status.instance(), &mut metrics);
+        sequencers::write_metrics(self.sequencers.as_ref(), &mut metrics);
         let mut text = metrics.into_text();
-        if let Some(counters) = inner.counters.get() {
+        if let Some(counters) = self.counters.get() {
             counters.write_metrics(&mut text);
         }
         text
@@ -458,7 +449,7 @@ impl OperationsBackend for Node {
     }
 
     async fn published(&self, resource: Resource) -> Result<ResourceBody, Refusal> {
-        Backend::fetch(self, resource).await
+        self.fetch(resource).await
     }
 
     async fn deploy(&self, version: NewVersion) -> Result<StagedVersion, Refusal> {
@@ -470,19 +461,18 @@ impl OperationsBackend for Node {
     }
 
     async fn set_fault(&self, fault: Option<Fault>) -> Result<(), Refusal> {
-        if !self.0.config.file().development {
+        if !self.config.file().development {
             let detail = "faults can be injected in development clusters only";
             return Err(Refusal::new(403, "faults-refused", detail));
         }
-        if self.0.cometbft.is_some() && fault == Some(Fault::Equivocate) {
+        if self.cometbft.is_some() && fault == Some(Fault::Equivocate) {
             let detail = "with CometBFT, replicas send no proposals or votes of their own";
             return Err(Refusal::new(403, "faults-refused", detail));
         }
-        tracing::warn!(?fault, "fault injection");
-        let published = self.0.published.clone();
+        warn!(?fault, "fault injection");
         let replays = fault == Some(Fault::Replay);
-        let old = blocking(move || replays.then(|| published.newest_response()).flatten()).await?;
-        self.0.faults.set(fault, old);
+        let old = self.read_log(move |log| replays.then(|| log.newest_response())?).await?;
+        self.faults.set(fault, old);
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! Handles an operator's deployment: the replica stores a copy of the program's new version, and
 //! submits its acceptance for ordering ([`quorate_replica::deploy`]).
 
-use crate::api::backend::{Node, NodeParts, blocking};
+use crate::api::backend::{Node, blocking};
 use quorate_config::START_WAIT_MS_MAX;
 use quorate_crypto::{Domain, KeyError, Role, SecretKey, acceptance_statement};
 use quorate_gateway::{AcceptedVersion, DeploymentStatus, NewVersion, StagedVersion};
@@ -22,9 +22,6 @@ const STATUS_LAG_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Signs an operator's request to its own replica, with the keys in the folder `keys`.
-///
-/// # Errors
-/// [`KeyError`].
 pub fn sign_version(version: &mut NewVersion, keys: &Path, origin: &str) -> Result<(), KeyError> {
     let key = SecretKey::read(&keys.join(Role::Vote.file_name()), Role::Vote)?;
     version.signature = Some(key.sign(&statement(&Domain::new(origin), version)).to_string());
@@ -58,12 +55,10 @@ pub(crate) fn status(deployments: &Deployments, needed: usize) -> Option<Deploym
 impl Node {
     /// Implements [`quorate_gateway::OperationsBackend::deploy`].
     pub(crate) async fn add_version(&self, new: NewVersion) -> Result<StagedVersion, Refusal> {
-        let inner = self.inner();
-        let plan = inner.check_version(&new)?;
+        let plan = self.check_version(&new)?;
         // If the log requires a version that this replica lacks, adding it proposes nothing.
-        let missing = inner.status.instance().and_then(|instance| {
-            let trouble = instance.problem().filter(|trouble| trouble.code == DEPLOY_MISSING);
-            trouble.and(instance.version())
+        let missing = self.status.instance().and_then(|instance| {
+            instance.problem().filter(|it| it.code == DEPLOY_MISSING).and(instance.version())
         });
         let (versions, run, files) = (ProgramVersions::beside(&plan.home), new.run, new.files);
         let added = blocking(move || {
@@ -75,13 +70,12 @@ impl Node {
             let saved = versions.set_readiness(&version, new.ready_output, new.start_wait_ms);
             saved.map(|()| (version, is_new))
         });
-        let added = added.await?;
         let (version, is_new) =
-            added.map_err(|error| Refusal::new(400, error.code(), error.to_string()))?;
-        let deployments = inner.deployments();
-        let running = deployments.version.or_else(|| inner.status.instance()?.version());
+            added.await?.map_err(|error| Refusal::new(400, error.code(), error.to_string()))?;
+        let deployments = self.deployments();
+        let running = deployments.version.or_else(|| self.status.instance()?.version());
         let is_running = running == Some(version) || missing == Some(version);
-        let previous = deployments.accepted.get(&inner.config.me()).copied();
+        let previous = deployments.accepted.get(&self.config.me()).copied();
         let is_accepted = previous.is_some_and(|previous| previous.version == version);
         if new.accept && !is_running && !is_accepted {
             let serial = previous.map_or(0, |previous| previous.serial.saturating_add(1));
@@ -98,11 +92,10 @@ impl Node {
         deployment: u64,
         serial: u64,
     ) -> Result<(), Refusal> {
-        let inner = self.inner();
-        let (replica, signature) = (inner.config.me(), Signature([0; 64]));
+        let (replica, signature) = (self.config.me(), Signature([0; 64]));
         let mut acceptance = Acceptance { replica, deployment, version, serial, signature };
         acceptance.signature =
-            inner.vote_signer.sign(&acceptance_statement(&inner.domain(), &acceptance));
+            self.vote_signer.sign(&acceptance_statement(&self.domain(), &acceptance));
         let response =
             self.submit_own(|salt| acceptance.into_request(salt)).await?.ok_or_else(|| {
                 let detail = "the acceptance was not ordered in time, but may still be ordered";
@@ -111,16 +104,14 @@ impl Node {
         match response.proven.response.status {
             200..=299 => Ok(()),
             // The acceptance came too late to count, but the others decided on the same version.
-            _ if inner.version_from(deployment).await == Some(version) => Ok(()),
+            _ if self.version_from(deployment).await == Some(version) => Ok(()),
             _ => {
                 let detail = "another deployment was decided meanwhile; try again";
                 Err(Refusal::new(409, "deploy-outdated", detail))
             }
         }
     }
-}
 
-impl NodeParts {
     /// Returns the deployments in the replicated state.
     pub(crate) fn deployments(&self) -> Deployments {
         self.status.latest().replica.map(|replica| replica.deployments).unwrap_or_default()
@@ -139,20 +130,16 @@ impl NodeParts {
 
     /// Checks that the operator may deploy this version. Returns the plan of the current program.
     fn check_version(&self, new: &NewVersion) -> Result<&ProgramPlan, Refusal> {
-        let plan = match self.config.instance().and_then(|instance| instance.reset.as_ref()) {
-            Some(ResetMethod::Program(plan)) => plan,
-            _ => {
-                let detail = "this replica runs no program: its `service` is not `program`";
-                return Err(Refusal::new(409, "deploy-no-program", detail));
-            }
+        let refuse = |detail: &str| Err(Refusal::new(409, "deploy-no-program", detail));
+        let reset = self.config.instance().and_then(|instance| instance.reset.as_ref());
+        let Some(ResetMethod::Program(plan)) = reset else {
+            return refuse("this replica runs no program: its `service` is not `program`");
         };
         if !self.config.layer2().is_empty() {
-            let detail = "a chain with a layer 2 keeps the program that it began with";
-            return Err(Refusal::new(409, "deploy-no-program", detail));
+            return refuse("a chain with a layer 2 keeps the program that it began with");
         }
         if !deploy::is_possible(self.config.rules()) {
-            let detail = "this chain follows version 1 of the rules, which has no deployments";
-            return Err(Refusal::new(409, "deploy-no-program", detail));
+            return refuse("this chain follows version 1 of the rules, which has no deployments");
         }
         let expected = || self.vote_signer.sign(&statement(&self.domain(), new)).to_string();
         if !self.config.file().development && new.signature != Some(expected()) {

@@ -12,18 +12,14 @@ use quorate_types::{
     EntryFacts, Exchange, Index, Proven, Refusal, ReplicaId, Signature, StableCertificate,
 };
 use serde_json::{Value, json};
-use std::sync::Arc;
 use tracing::error;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const BYTES: &str = "application/octet-stream";
 const JSON: &str = "application/json";
 
-/// A cloneable handle that reads the public parts of the log.
-#[derive(Clone)]
-pub(crate) struct PublishedLog(Arc<Inner>);
-
-struct Inner {
+/// Reads the public parts of the log.
+pub(crate) struct PublishedLog {
     me: ReplicaId,
     policy: Policy,
     cosigner: Cosigner,
@@ -36,13 +32,13 @@ impl PublishedLog {
     pub(crate) fn new(config: &Config, cosigner: Cosigner, reader: LogReader<FileDisk>) -> Self {
         let (me, policy) = (config.me(), config.policy().clone());
         let shows_exchanges = config.file().development;
-        Self(Arc::new(Inner { me, policy, cosigner, reader, shows_exchanges }))
+        Self { me, policy, cosigner, reader, shows_exchanges }
     }
 
     /// Builds the proven response to a request whose entry was just certified.
     pub(crate) fn proven(&self, certified: &Certified) -> Proven {
         let certificate = certified.certificate();
-        let checkpoint = self.0.checkpoint(certificate, *certified.log_signature());
+        let checkpoint = self.checkpoint(certificate, *certified.log_signature());
         Proven {
             response: certified.exchange().response.clone(),
             facts: *certified.facts(),
@@ -52,7 +48,7 @@ impl PublishedLog {
 
     /// Reads the proven response to an earlier request from the log, or refuses if it is not there.
     pub(crate) fn earlier_response(&self, index: Index) -> Result<Proven, Refusal> {
-        let (entry, exchange) = self.0.exchange(index)?;
+        let (entry, exchange) = self.read_exchange(index)?;
         let facts = EntryFacts {
             index,
             epoch: entry.epoch,
@@ -60,28 +56,28 @@ impl PublishedLog {
             state: entry.state,
             salt: exchange.request.salt,
         };
-        Ok(Proven { response: exchange.response, facts, proof: self.0.proof(index)? })
+        Ok(Proven { response: exchange.response, facts, proof: self.proof(index)? })
     }
 
     /// Returns the number of entries in the log.
     pub(crate) fn size(&self) -> u64 {
-        self.0.reader.size()
+        self.reader.size()
     }
 
     /// Returns the exchange of an entry, if the log has it.
     pub(crate) fn exchange(&self, index: Index) -> Option<Exchange> {
-        self.0.exchange(index).ok().map(|(_, exchange)| exchange)
+        self.read_exchange(index).ok().map(|(_, exchange)| exchange)
     }
 
     /// Returns the index of the first entry whose exchange is kept.
     pub(crate) fn pruned(&self) -> u64 {
-        self.0.reader.pruned_below()
+        self.reader.pruned_below()
     }
 
     /// Returns the newest response among the last entries of the log.
     pub(crate) fn newest_response(&self) -> Option<Proven> {
         const ENTRIES_MAX: u64 = 256;
-        let size = self.0.reader.size();
+        let size = self.reader.size();
         let indices = (size.saturating_sub(ENTRIES_MAX)..size).rev().map(Index);
         indices.filter_map(|index| self.earlier_response(index).ok()).next()
     }
@@ -92,47 +88,38 @@ impl PublishedLog {
     /// 404 for a missing resource, 410 for a pruned exchange, 403 for a private exchange, and 503
     /// if the log cannot be read.
     pub(crate) fn fetch(&self, resource: Resource) -> Result<ResourceBody, Refusal> {
-        let inner = &*self.0;
         let fetched = |content_type, body: Bytes| ResourceBody { content_type, body };
         Ok(match resource {
-            Resource::Policy => fetched(TEXT, inner.policy.text().to_owned().into()),
-            Resource::Proof(index) => fetched(TEXT, inner.proof(index)?.into()),
-            Resource::Exchange(index) => fetched(JSON, inner.exchange_json(index)?.into()),
-            Resource::Engine(index) => fetched(JSON, inner.engine_json(index)?.into()),
+            Resource::Policy => fetched(TEXT, self.policy.text().to_owned().into()),
+            Resource::Proof(index) => fetched(TEXT, self.proof(index)?.into()),
+            Resource::Exchange(index) => fetched(JSON, self.exchange_json(index)?.into()),
+            Resource::Engine(index) => fetched(JSON, self.engine_json(index)?.into()),
             Resource::Checkpoint => {
-                let newest = inner.reader.newest_certificate().map_err(unreadable)?;
+                let newest = self.reader.newest_certificate().map_err(unreadable)?;
                 let newest = newest.ok_or_else(|| not_found("no head is certified yet"))?;
-                fetched(TEXT, inner.checkpoint(&newest, inner.log_sign(&newest)).into())
+                fetched(TEXT, self.checkpoint(&newest, self.log_sign(&newest)).into())
             }
             Resource::Tile { level, n, width } => {
-                let tile = inner.reader.tile(level, n, width).map_err(unreadable)?;
+                let tile = self.reader.tile(level, n, width).map_err(unreadable)?;
                 fetched(BYTES, tile.ok_or_else(|| not_found("the log has no such tile"))?.into())
             }
             Resource::Entries { n, width } => {
-                let bundle = inner.reader.entry_bundle(n, width).map_err(unreadable)?;
-                fetched(
-                    BYTES,
-                    bundle.ok_or_else(|| not_found("the log has no such bundle"))?.into(),
-                )
+                let bundle = self.reader.entry_bundle(n, width).map_err(unreadable)?;
+                let bundle = bundle.ok_or_else(|| not_found("the log has no such bundle"))?;
+                fetched(BYTES, bundle.into())
             }
         })
     }
-}
 
-impl Inner {
     fn log_sign(&self, certificate: &StableCertificate) -> Signature {
         let text = head_text(self.policy.origin_text(), &certificate.head);
         self.cosigner.log_sign(text.as_bytes())
     }
 
     fn checkpoint(&self, certificate: &StableCertificate, log_signature: Signature) -> String {
-        checkpoint_text(
-            &self.policy,
-            &certificate.head,
-            certificate.record.time,
-            Some((self.me, log_signature)),
-            &certificate.cosignatures,
-        )
+        let StableCertificate { head, record, cosignatures, .. } = certificate;
+        let signed = Some((self.me, log_signature));
+        checkpoint_text(&self.policy, head, record.time, signed, cosignatures)
     }
 
     /// Builds the proof of an entry from the first certified head that covers it.
@@ -146,7 +133,7 @@ impl Inner {
         Ok(proof_text(index, &path, &checkpoint))
     }
 
-    fn exchange(&self, index: Index) -> Result<(Entry, Exchange), Refusal> {
+    fn read_exchange(&self, index: Index) -> Result<(Entry, Exchange), Refusal> {
         let item = self.reader.item(index).map_err(unreadable)?;
         let item = item.ok_or_else(|| not_found("the log has no such entry"))?;
         if lacks_exchange(&item) {
@@ -159,8 +146,7 @@ impl Inner {
         }
         let entry = Entry::parse(&item.entry)
             .map_err(|_| Refusal::new(503, "log-unreadable", "the entry is damaged"))?;
-        let exchange = item.exchange;
-        Ok((entry, exchange.ok_or_else(|| not_found("the entry answers no request"))?))
+        Ok((entry, item.exchange.ok_or_else(|| not_found("the entry answers no request"))?))
     }
 
     /// Returns the hash of the engine's state, from which auditors recompute the state digest.
@@ -179,7 +165,7 @@ impl Inner {
             let detail = "exchanges are private on this replica";
             return Err(Refusal::new(403, "exchange-restricted", detail));
         }
-        let (_, exchange) = self.exchange(index)?;
+        let (_, exchange) = self.read_exchange(index)?;
         Ok(exchange_json(index, &exchange).to_string())
     }
 }

@@ -1,7 +1,7 @@
 //! Polls the sequencers of layer 2 for their status. The results are unverified, and appear only in
 //! this replica's status and metrics.
 
-use quorate_client::{Authorities, Client, Endpoint, Options, Url};
+use quorate_client::{Authorities, Client, Options, Url};
 use quorate_config::Config;
 use quorate_gateway::{Layer2Status, SequencerStatus};
 use quorate_system::{locked, metrics::Exposition};
@@ -38,16 +38,16 @@ pub(crate) struct SequencerPoller(Mutex<Layer2Status>);
 impl SequencerPoller {
     /// Starts polling. Returns `None` if the configuration names no sequencers.
     pub(crate) fn start(config: &Config) -> Option<Arc<Self>> {
-        let names = config.layer2().iter().map(|member| member.name.clone());
+        let names = config.layer2().iter().map(|sequencer| sequencer.name.clone());
         let urls = config.file().sequencers.iter();
-        let members: Vec<_> = names
+        let sequencers: Vec<_> = names
             .zip(urls)
             .map(|(name, url)| SequencerStatus { name, url: url.clone(), role: None })
             .collect();
-        if members.is_empty() {
+        if sequencers.is_empty() {
             return None;
         }
-        let status = Layer2Status { sequencers: members, ..Layer2Status::default() };
+        let status = Layer2Status { sequencers, ..Layer2Status::default() };
         let poller = Arc::new(Self(Mutex::new(status)));
         let options = Options {
             authorities: Authorities::of_system(),
@@ -65,14 +65,10 @@ impl SequencerPoller {
 
     async fn poll(self: Arc<Self>, client: Client) {
         loop {
-            let members = self.status().sequencers;
-            let mut pages = Vec::with_capacity(members.len());
-            for member in &members {
-                let endpoint = Url::parse(&member.url).ok().map(|url| url.endpoint);
-                pages.push(match endpoint {
-                    Some(endpoint) => fetch_page(&client, &endpoint).await,
-                    None => None,
-                });
+            let sequencers = self.status().sequencers;
+            let mut pages = Vec::with_capacity(sequencers.len());
+            for sequencer in &sequencers {
+                pages.push(fetch_page(&client, &sequencer.url).await);
             }
             *locked(&self.0) = merge_pages(&self.status(), &pages);
             sleep(if self.status().paired { POLL_INTERVAL } else { UNPAIRED_POLL_INTERVAL }).await;
@@ -80,22 +76,23 @@ impl SequencerPoller {
     }
 }
 
-async fn fetch_page(client: &Client, endpoint: &Endpoint) -> Option<SequencerPage> {
-    let answer = timeout(POLL_INTERVAL, client.fetch(endpoint, "status")).await.ok()?.ok()?;
+async fn fetch_page(client: &Client, url: &str) -> Option<SequencerPage> {
+    let endpoint = Url::parse(url).ok()?.endpoint;
+    let answer = timeout(POLL_INTERVAL, client.fetch(&endpoint, "status")).await.ok()?.ok()?;
     serde_json::from_slice(&answer.body).ok()
 }
 
 /// Takes the figures from the leader's page. Without a leader, the previous figures stay.
 fn merge_pages(previous: &Layer2Status, pages: &[Option<SequencerPage>]) -> Layer2Status {
-    let members = previous.sequencers.iter().zip(pages);
-    let members = members.map(|(member, page)| {
+    let sequencers = previous.sequencers.iter().zip(pages);
+    let sequencers = sequencers.map(|(sequencer, page)| {
         let role = page.as_ref().map(|page| page.role.clone());
-        SequencerStatus { role, ..member.clone() }
+        SequencerStatus { role, ..sequencer.clone() }
     });
-    let members: Vec<_> = members.collect();
-    let leading = members.iter().zip(pages).filter_map(|(member, page)| {
+    let sequencers: Vec<_> = sequencers.collect();
+    let leading = sequencers.iter().zip(pages).filter_map(|(sequencer, page)| {
         let page = page.as_ref().filter(|page| page.role == "leading")?;
-        Some((member.name.clone(), page))
+        Some((sequencer.name.clone(), page))
     });
     // Two sequencers may claim to lead for a moment. The one with the later term is right.
     match leading.max_by_key(|(_, page)| page.epoch) {
@@ -107,11 +104,9 @@ fn merge_pages(previous: &Layer2Status, pages: &[Option<SequencerPage>]) -> Laye
             settled: page.settled,
             unposted_bytes: page.unposted_bytes,
             oldest_pending_ms: page.oldest_pending_ms,
-            sequencers: members,
+            sequencers,
         },
-        None => {
-            Layer2Status { leader: None, paired: false, sequencers: members, ..previous.clone() }
-        }
+        None => Layer2Status { leader: None, paired: false, sequencers, ..previous.clone() },
     }
 }
 

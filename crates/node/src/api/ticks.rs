@@ -1,6 +1,6 @@
 //! Orders ticks while forced requests of layer 2 wait. [`Ticker`] decides when.
 
-use crate::api::backend::{Node, blocking};
+use crate::api::backend::Node;
 use quorate_gateway::Backend as _;
 use quorate_rollup::ticker::{Ticker, tick};
 use quorate_types::Salt;
@@ -12,16 +12,15 @@ const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Orders ticks until the process ends. Returns at once on a chain without a layer 2.
 pub(crate) async fn order_ticks(node: Node) {
-    let (config, log) = (&node.inner().config, &node.inner().published);
-    if config.layer2().is_empty() {
+    if node.config.layer2().is_empty() {
         return;
     }
-    let (mut ticker, started) = (Ticker::new(config.me()), Instant::now());
+    let (mut ticker, started) = (Ticker::new(node.config.me()), Instant::now());
     loop {
         sleep(Duration::from_millis(ticker.pause_ms())).await;
-        let (log, now) = (log.clone(), u64::try_from(started.elapsed().as_millis()));
-        let read = blocking(move || {
-            let is_due = ticker.is_due(now.unwrap_or(u64::MAX), log.size(), |at| log.exchange(at));
+        let now_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let read = node.read_log(move |log| {
+            let is_due = ticker.is_due(now_ms, log.size(), |at| log.exchange(at));
             (ticker, is_due)
         });
         let Ok((next, is_due)) = read.await else { continue };

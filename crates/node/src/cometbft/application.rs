@@ -98,8 +98,8 @@ impl Application {
         }
     }
 
-    /// Builds the response to a decided block. Its results are equal at all validators.
-    /// No release may change them.
+    /// Builds the response to a decided block. Its results must be equal at all validators, so no
+    /// release may change them.
     pub(super) fn finalized(&self, block: &FinalizeBlock, ends_evidence: bool) -> ResponseKind {
         let tx_results = vec![ResultCode::default(); block.txs.len()];
         let parameters = ends_evidence.then_some(Parameters::NO_EVIDENCE);

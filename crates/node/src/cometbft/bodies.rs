@@ -61,7 +61,7 @@ pub(super) struct BlockBodies {
 }
 
 impl BlockBodies {
-    /// Also serves stored bodies to peers that request them.
+    /// Starts to serve stored bodies to peers that request them.
     pub(super) fn new(carrier: Arc<BodyCarrier>, store: BodyStore) -> Arc<Self> {
         let (last_skipped, last_proposed) = Default::default();
         let bodies = Arc::new(Self { carrier, store, last_skipped, last_proposed });

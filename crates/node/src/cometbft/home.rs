@@ -17,7 +17,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_config::Config;
 use quorate_crypto::{ReplicaKeys, SecretKey};
 use quorate_proof::sha256;
-use quorate_system::files::{self, write_private};
+use quorate_system::files::{self, ignore_not_found, write_private};
 use quorate_types::PublicKey;
 use rustix::fs::{FlockOperation, flock};
 use serde_json::{Value, json};
@@ -151,12 +151,10 @@ impl Home {
             }
         }
         write_private(&path.join("config/genesis.json"), genesis(config).to_string())?;
-        write_private(
-            &path.join("config/priv_validator_key.json"),
-            validator_json(&keys.vote).to_string(),
-        )?;
-        let node_id = json!({ "priv_key": private_key_json(&keys.tls) });
-        write_private(&path.join("config/node_key.json"), node_id.to_string())?;
+        let validator_key = validator_json(&keys.vote);
+        write_private(&path.join("config/priv_validator_key.json"), validator_key.to_string())?;
+        let node_key = json!({ "priv_key": private_key_json(&keys.tls) });
+        write_private(&path.join("config/node_key.json"), node_key.to_string())?;
         if !path.join(SIGNED).exists() {
             write_private(&path.join(SIGNED), r#"{"height":"0","round":0,"step":0}"#)?;
         }
@@ -256,12 +254,7 @@ impl Home {
     }
 }
 
-fn ignore_not_found(removed: io::Result<()>) -> io::Result<()> {
-    removed
-        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
-}
-
-fn invalid(reason: &dyn std::fmt::Display) -> io::Error {
+fn invalid(reason: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, reason.to_string())
 }
 
@@ -270,17 +263,15 @@ fn peers(config: &Config) -> io::Result<Vec<String>> {
     let peers = others.map(|member| {
         let (host, link_port) =
             member.address.rsplit_once(':').ok_or_else(|| invalid(&member.address))?;
-        let link_port = link_port.parse().map_err(|error| invalid(&error))?;
-        let port = port(link_port).map_err(|error| invalid(&error))?;
+        let port = port(link_port.parse::<u16>().map_err(invalid)?)?;
         Ok(format!("{}@{host}:{port}", node_id(&member.keys.tls)))
     });
     peers.collect()
 }
 
 fn configuration(config: &Config) -> io::Result<String> {
-    let link_port = config.file().listen.replica;
-    let listen =
-        SocketAddr::new(link_port.ip(), port(link_port.port()).map_err(|error| invalid(&error))?);
+    let link = config.file().listen.replica;
+    let listen = SocketAddr::new(link.ip(), port(link.port())?);
     let peers = peers(config)?.join(",");
     // After a silent proposer the votes arrive at once, so the vote timeouts are short. They grow a
     // little with each round.
@@ -298,9 +289,9 @@ fn configuration(config: &Config) -> io::Result<String> {
 }
 
 /// Returns CometBFT's port for a replica with this link port.
-fn port(link_port: u16) -> Result<u16, String> {
+fn port(link_port: u16) -> io::Result<u16> {
     link_port.checked_add(PORT_STEP).ok_or_else(|| {
-        format!("CometBFT needs the port {PORT_STEP} above {link_port}, which is none")
+        invalid(format!("CometBFT needs the port {PORT_STEP} above {link_port}, which is too high"))
     })
 }
 

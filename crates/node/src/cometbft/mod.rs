@@ -115,7 +115,7 @@ pub(crate) struct Health {
     /// How often it exited or was replaced.
     pub(crate) exits: u64,
     /// Why it does not work. The text continues "its CometBFT".
-    trouble: Option<String>,
+    problem: Option<String>,
     /// The reason for its last exit, until it works again.
     last_exit: Option<String>,
 }
@@ -126,21 +126,21 @@ impl CometBftStatus {
     }
 
     /// Returns the reason why this replica's CometBFT cannot order anything now.
-    pub(crate) fn trouble(&self) -> Option<String> {
-        let Health { works, trouble, last_exit, .. } = self.get();
-        let trouble = trouble.as_deref().unwrap_or("is starting");
+    pub(crate) fn problem(&self) -> Option<String> {
+        let Health { works, problem, last_exit, .. } = self.get();
+        let problem = problem.as_deref().unwrap_or("is starting");
         match last_exit {
             _ if works => None,
-            None => Some(format!("its CometBFT {trouble}")),
-            Some(reason) => Some(format!("its CometBFT {trouble}; its last exit: {reason}")),
+            None => Some(format!("its CometBFT {problem}")),
+            Some(reason) => Some(format!("its CometBFT {problem}; its last exit: {reason}")),
         }
     }
 
-    fn set_trouble(&self, trouble: Option<String>) {
+    fn set_problem(&self, problem: Option<String>) {
         let mut status = locked(&self.0);
-        status.works = trouble.is_none();
-        status.last_exit.take_if(|_| trouble.is_none());
-        status.trouble = trouble;
+        status.works = problem.is_none();
+        status.last_exit.take_if(|_| problem.is_none());
+        status.problem = problem;
     }
 
     fn record_exit(&self, reason: String) {

@@ -65,18 +65,10 @@ impl MissingProgram {
 
 /// Finds CometBFT: at `named`, at the path in [`VARIABLE`], on `PATH`, or where Go installs
 /// programs, in that order.
-///
-/// # Errors
-/// [`MissingProgram`], with the command that installs it.
 pub fn find(named: Option<&Path>) -> Result<PathBuf, MissingProgram> {
     let named = named.map(Path::to_owned).or_else(|| env::var_os(VARIABLE).map(PathBuf::from));
-    let path = match named {
-        Some(path) => path,
-        None => search_folders()
-            .map(|folder| folder.join(NAME))
-            .find(|path| path.is_file())
-            .ok_or(MissingProgram::Absent)?,
-    };
+    let search = || search_folders().map(|folder| folder.join(NAME)).find(|path| path.is_file());
+    let path = named.or_else(search).ok_or(MissingProgram::Absent)?;
     // The replica starts it in another folder.
     let path = std::path::absolute(&path).unwrap_or(path);
     let broken = |reason: String| MissingProgram::Broken { path: path.clone(), reason };

@@ -3,8 +3,9 @@
 //! Requests are forms, because CometBFT parses a JSON request about ten times.
 
 use super::pool::Refusal;
+use axum::BoxError;
 use bytes::Bytes;
-use http::{Method, header};
+use http::header;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
@@ -28,7 +29,7 @@ pub(super) struct Rpc {
 struct Connection {
     sender: SendRequest<Full<Bytes>>,
     /// Closes the connection when it is dropped.
-    _task: JoinSet<()>,
+    _task: JoinSet<hyper::Result<()>>,
 }
 
 /// The status that CometBFT reports.
@@ -88,11 +89,9 @@ impl Rpc {
         form: impl Into<Bytes>,
     ) -> Result<Value, String> {
         let response = timeout(RESPONSE_TIMEOUT, self.post(path, form.into())).await;
-        let response = response.unwrap_or_else(|_| Err("no answer in time".to_owned()));
-        if response.is_err() {
-            self.connection = None;
-        }
-        let mut response: Value = serde_json::from_slice(&response?)
+        let response = response.unwrap_or_else(|_| Err("no answer in time".into()));
+        let response = response.inspect_err(|_| self.connection = None);
+        let mut response: Value = serde_json::from_slice(&response.map_err(|it| it.to_string())?)
             .map_err(|error| format!("invalid response: {error}"))?;
         match response.get("error").filter(|error| !error.is_null()) {
             Some(error) => Err(format!("{} {}", error["message"], error["data"])),
@@ -100,34 +99,26 @@ impl Rpc {
         }
     }
 
-    async fn post(&mut self, path: &str, form: Bytes) -> Result<Bytes, String> {
+    async fn post(&mut self, path: &str, form: Bytes) -> Result<Bytes, BoxError> {
         if self.connection.as_ref().is_none_or(|connection| connection.sender.is_closed()) {
             self.connection = Some(self.connect().await?);
         }
-        let Some(connection) = &mut self.connection else { return Err("no connection".to_owned()) };
-        let request = http::Request::builder()
-            .method(Method::POST)
-            .uri(path)
+        let sender = &mut self.connection.as_mut().ok_or("no connection")?.sender;
+        let request = http::Request::post(path)
             .header(header::HOST, "cometbft")
             .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
-            .body(Full::new(form))
-            .map_err(|error| error.to_string())?;
-        connection.sender.ready().await.map_err(|error| error.to_string())?;
-        let response =
-            connection.sender.send_request(request).await.map_err(|error| error.to_string())?;
-        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
-        Ok(body.map_err(|error| error.to_string())?.to_bytes())
+            .body(Full::new(form))?;
+        sender.ready().await?;
+        let body = sender.send_request(request).await?.into_body();
+        Ok(Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes())
     }
 
-    async fn connect(&self) -> Result<Connection, String> {
-        let stream = UnixStream::connect(&self.socket).await.map_err(|error| error.to_string())?;
-        let result = handshake(TokioIo::new(stream)).await;
-        let (sender, connection) = result.map_err(|error| error.to_string())?;
+    async fn connect(&self) -> Result<Connection, BoxError> {
+        let stream = UnixStream::connect(&self.socket).await?;
+        let (sender, connection) = handshake(TokioIo::new(stream)).await?;
         let mut task = JoinSet::new();
-        task.spawn(async move {
-            // The pending call gets the error too.
-            let _ = connection.await;
-        });
+        // Nobody reads the task's error, because the pending call gets it too.
+        task.spawn(connection);
         Ok(Connection { sender, _task: task })
     }
 }

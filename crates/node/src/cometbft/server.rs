@@ -226,11 +226,10 @@ impl Server {
     }
 
     fn check(&self, request: &CheckTx) -> ResultCode {
+        let exchange = &self.parts.exchange;
         let check = match request.kind {
             CheckTx::RECHECK => Check::Recheck,
-            _ => {
-                Check::New { bare: !self.parts.exchange.peers(|it, now| it.are_all_upgraded(now)) }
-            }
+            _ => Check::New { bare: !exchange.peers(|peers, now| peers.are_all_upgraded(now)) },
         };
         match locked(&self.pool).check(&request.tx, check) {
             Ok(()) => ResultCode::default(),

@@ -84,7 +84,7 @@ impl Supervisor {
             }
             must_rejoin = matches!(exit, Exit::Behind | Exit::Damaged(_));
             self.parts.exchange.set_runs(false);
-            self.set_trouble(Some("restarts soon".to_owned()));
+            self.set_problem(Some("restarts soon".to_owned()));
             let Some(pause) = restart.next_pause() else { return };
             self.status.record_exit(log_exit(exit, pause));
             sleep(pause).await;
@@ -96,7 +96,7 @@ impl Supervisor {
         let ServerParts { home, exchange, .. } = &*self.parts;
         // An interrupted state sync leaves stores that CometBFT cannot open.
         while must_rejoin || home.is_rejoining() {
-            self.set_trouble(Some("asks the others where to rejoin".to_owned()));
+            self.set_problem(Some("asks the others where to rejoin".to_owned()));
             let start = match exchange.peers(|peers, now| peers.anchor_height(now)) {
                 Some(0) => Some(None),
                 Some(height) => exchange.obtain_anchor(height).await.map(Some),
@@ -127,7 +127,7 @@ impl Supervisor {
         let peers_min = self.parts.committee.quorum().saturating_sub(1);
         let watchdog = Watchdog::new(timeout, peers_min, height.unwrap_or(0));
         let (mut guard, output) = self.start()?;
-        self.set_trouble(Some("is starting".to_owned()));
+        self.set_problem(Some("is starting".to_owned()));
         let id = guard.pid().unwrap_or(0);
         let exit = tokio::select! {
             () = guard.wait() => None,
@@ -194,8 +194,8 @@ impl Supervisor {
             };
             match watchdog.observe(&observation) {
                 Verdict::Unchanged => {}
-                Verdict::Works => self.set_trouble(None),
-                Verdict::Waits(trouble) => self.set_trouble(Some(trouble)),
+                Verdict::Works => self.set_problem(None),
+                Verdict::Waits(problem) => self.set_problem(Some(problem)),
                 Verdict::Hangs(how) => return Exit::Hung(format!("it {how}, and was killed")),
                 Verdict::Behind => return Exit::Behind,
             }
@@ -203,16 +203,16 @@ impl Supervisor {
     }
 
     /// Tells the operator why CometBFT does not work, and the engine whether it does.
-    fn set_trouble(&self, trouble: Option<String>) {
-        let works = trouble.is_none();
+    fn set_problem(&self, problem: Option<String>) {
+        let works = problem.is_none();
         if self.status.get().works != works {
-            match &trouble {
-                Some(trouble) => info!("CometBFT {trouble}"),
+            match &problem {
+                Some(problem) => info!("CometBFT {problem}"),
                 None => info!("CometBFT works"),
             }
             (self.parts.notices)(CometBftNotice::Works(works));
         }
-        self.status.set_trouble(trouble);
+        self.status.set_problem(problem);
     }
 }
 

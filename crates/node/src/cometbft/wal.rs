@@ -79,12 +79,10 @@ pub(super) fn repaired(folder: &Path, height: u64) -> io::Result<Option<(PathBuf
             break;
         }
     }
-    Ok(last.filter(|(.., marker)| marker.height < height).map(
-        |(path, mut bytes, range, marker)| {
-            bytes.splice(range, Marker { height, ..marker }.to_bytes());
-            (path, bytes)
-        },
-    ))
+    let too_low = last.filter(|(.., marker)| marker.height < height);
+    let Some((path, mut bytes, range, marker)) = too_low else { return Ok(None) };
+    bytes.splice(range, Marker { height, ..marker }.to_bytes());
+    Ok(Some((path, bytes)))
 }
 
 /// CometBFT writes to `wal`, and moves full files to `wal.000`, `wal.001` and so on.

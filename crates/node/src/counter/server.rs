@@ -40,9 +40,6 @@ const CONNECTIONS_MAX: u64 = 64;
 
 /// Runs the counter that a replica started, until nobody needs it any more. Standard input is its
 /// socket, and standard output its `counter.lock`.
-///
-/// # Errors
-/// [`RunError`] when it cannot start.
 pub fn serve(origin: &str) -> Result<(), RunError> {
     hide_memory()?;
     let socket = io::stdin().as_fd().try_clone_to_owned().map_err(without_socket)?;
@@ -52,9 +49,6 @@ pub fn serve(origin: &str) -> Result<(), RunError> {
 
 /// Runs a counter that a service manager started, for the replica that runs as `replica_user`. It
 /// serves the chain that this replica names first, and ends when its `counter.lock` is removed.
-///
-/// # Errors
-/// [`RunError`] when it cannot start.
 pub fn serve_standalone(socket: &Path, replica_user: &str) -> Result<(), RunError> {
     hide_memory()?;
     let user = replica_user.parse().ok().or_else(|| Some(launch::ids_of(replica_user)?.0));

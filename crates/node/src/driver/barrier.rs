@@ -67,7 +67,7 @@ struct Shared<A> {
 
 struct Queue<A> {
     steps: Vec<Step<A>>,
-    /// The barrier's thread works on an earlier group.
+    /// Whether the barrier's thread works on an earlier group.
     busy: bool,
     closed: bool,
 }
@@ -175,9 +175,7 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
                     self.outlet.halt(error.code(), error.to_string());
                 }
                 // No later step may run.
-                let mut waiting = locked(&self.shared.waiting);
-                waiting.closed = true;
-                drop(waiting);
+                locked(&self.shared.waiting).closed = true;
                 self.shared.has_room.notify_one();
                 return;
             }
@@ -229,7 +227,7 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
 
     fn sync(&mut self, records: u64) -> Result<(), WalError> {
         let started = Instant::now();
-        let metrics = Arc::clone(&self.shared.metrics);
+        let metrics = &self.shared.metrics;
         retry_while_full(&metrics.stuck, || self.wal.sync())?;
         let elapsed_us = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
         metrics.syncs.fetch_add(1, Relaxed);

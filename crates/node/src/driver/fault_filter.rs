@@ -3,6 +3,7 @@
 use crate::{inbox::PeerMessage, peers::faults::Faults};
 use quorate_crypto::{Cosigner, Domain, VoteSigner};
 use quorate_gateway::Fault;
+use quorate_proof::{cosignature_message, head_text};
 use quorate_protocol::{
     To,
     wire::{Body, Header, Message as Pbft, Phase, PrePrepare, Vote, digest_of},
@@ -25,9 +26,13 @@ impl FaultFilter {
     /// Appends the messages that are really sent instead of `message`.
     pub(crate) fn outgoing(&self, to: To, message: PeerMessage, out: &mut Vec<(To, PeerMessage)>) {
         match (self.faults.fault(), message) {
-            (Some(Fault::CorruptResponses), Message::Cosign(cosign)) => {
-                let wrong = Faults::cosign_wrongly(cosign, self.domain.origin(), &self.cosigner);
-                out.push((to, Message::Cosign(wrong)));
+            // A signature over another head is evidence that anybody can verify.
+            (Some(Fault::CorruptResponses), Message::Cosign(mut cosign)) => {
+                cosign.head.root.0[0] ^= 1;
+                let text = head_text(self.domain.origin(), &cosign.head);
+                let statement = cosignature_message(&text, cosign.time.seconds());
+                cosign.signature = self.cosigner.cosign(&statement);
+                out.push((to, Message::Cosign(cosign)));
             }
             (Some(Fault::Equivocate), Message::Engine(message)) => {
                 self.equivocate(to, message, out);
@@ -39,8 +44,7 @@ impl FaultFilter {
     /// Sends the message to one half of the peers, and a conflicting one to the other half.
     fn equivocate(&self, to: To, message: Pbft<Batch>, out: &mut Vec<(To, PeerMessage)>) {
         let Some(other) = self.conflicting(&message).filter(|_| to == To::All) else {
-            out.push((to, Message::Engine(message)));
-            return;
+            return out.push((to, Message::Engine(message)));
         };
         let others: Vec<_> =
             self.committee.replicas().filter(|&replica| replica != self.me).collect();

@@ -5,13 +5,13 @@ use crate::{
     counter::CounterProcess,
     driver::{barrier, replies::Replies},
     error::fatal::Fatal,
-    link::Links,
+    inbox::{Inbox, Notice},
     peers::{faults::Faults, pages::PageSender},
     status::BarrierMetrics,
     storage::{full_disk::retry_while_full, log_writer::LogWriter, snapshots::SnapshotSaver},
 };
 use bytes::Bytes;
-use quorate_crypto::counter::{CertifyRequest, CounterCertificate, CounterError};
+use quorate_crypto::counter::{CertifyRequest, CounterError};
 use quorate_host::Host;
 use quorate_ledger::Seal;
 use quorate_protocol::{To, orderer::ToOrderer};
@@ -37,7 +37,7 @@ pub(crate) enum Action {
     /// Have the trusted counter certify something.
     Attest(CertifyRequest),
     /// Read a page of the log, and send it.
-    SendPage { to: ReplicaId, question: EntriesRequest },
+    SendPage { to: ReplicaId, request: EntriesRequest },
     /// Store the digest of the clients' signatures up to a size of the log.
     Seal { size: u64, signatures: Signatures },
     /// Have this replica's service instance execute a slot's calls.
@@ -56,28 +56,24 @@ pub(crate) enum Action {
     ToOrderer(ToOrderer<Batch>),
 }
 
-/// Passes the trusted counter's results to the driver.
-pub(crate) type AttestationSink =
-    Box<dyn Fn(CertifyRequest, Result<CounterCertificate, CounterError>) + Send + Sync + 'static>;
-
 /// The destinations of the replica's effects.
 pub(crate) struct Outlet {
     pub(crate) me: ReplicaId,
     pub(crate) committee: Committee,
     pub(crate) log: Arc<LogWriter>,
-    pub(crate) links: Links,
+    pub(crate) inbox: Arc<Inbox>,
     pub(crate) faults: Arc<Faults>,
     pub(crate) replies: Arc<Replies>,
     pub(crate) snapshots: SnapshotSaver,
     pub(crate) fatal: Fatal,
     pub(crate) pages: PageSender,
     pub(crate) host: Option<Host>,
-    /// The trusted counter, if the engine needs one, and the receiver of its results.
-    pub(crate) counter: Option<(CounterProcess, AttestationSink)>,
+    /// The trusted counter, if the engine needs one.
+    pub(crate) counter: Option<CounterProcess>,
     pub(crate) cometbft: Option<CometBft>,
     pub(crate) metrics: Arc<BarrierMetrics>,
     /// The file that records that the keys have voted, if there is one.
-    pub(crate) voted_note: Option<PathBuf>,
+    pub(crate) voted_marker: Option<PathBuf>,
 }
 
 impl Outlet {
@@ -87,24 +83,28 @@ impl Outlet {
             let size = log.size();
             drop(log);
             let reason = format!("the log has {size} entries, but the replica appends at {from}");
-            self.fatal.halt("log-gap", reason);
-            return;
+            return self.fatal.halt("log-gap", reason);
         }
         if let Err(error) = retry_while_full(&self.metrics.stuck, || log.append(items)) {
             self.fatal.halt(error.code(), error.to_string());
         }
         drop(log);
+        self.with_host(Host::on_log_grown);
+    }
+
+    /// Only a replica with a service instance has a host.
+    fn with_host(&self, action: impl FnOnce(&Host)) {
         if let Some(host) = &self.host {
-            host.on_log_grown();
+            action(host);
         }
     }
 
     /// Records beside the keys that they have voted. The vote log must exist first. Otherwise a
     /// crash in between would look like a lost disk, at all replicas if their power fails at once.
-    pub(crate) fn note_vote(&self) {
+    pub(crate) fn mark_voted(&self) {
         const TEXT: &str =
             "These keys have voted. Without a vote log, their replica lost its disk.\n";
-        let Some(path) = &self.voted_note else { return };
+        let Some(path) = &self.voted_marker else { return };
         match files::write_new(path, TEXT) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => {
                 // The peers know it too, unless all replicas lose their data at once.
@@ -117,20 +117,20 @@ impl Outlet {
 
     /// Without its counter a replica cannot vote, so it halts. Its next start gets a new counter.
     fn attest(&self, request: CertifyRequest) {
-        let Some((counter, attested)) = &self.counter else { return };
+        let Some(counter) = &self.counter else { return };
         match counter.certify(&request) {
             Err(CounterError::Gone(reason)) => {
                 let message = format!("the trusted counter does not answer: {reason}");
                 self.fatal.halt("counter-lost", message);
             }
-            answer => attested(request, answer),
+            answer => self.inbox.notify(Notice::Attested { request, answer }),
         }
     }
 
     fn send(&self, to: &To, bytes: &Bytes) {
         let one = |replica| {
             if replica != self.me {
-                self.faults.send(&self.links, replica, bytes.clone());
+                self.faults.send(replica, bytes.clone());
             }
         };
         match to {
@@ -168,7 +168,7 @@ impl barrier::Outlet<Action> for Outlet {
             Action::Snapshot(snapshot) => self.snapshots.save(snapshot),
             Action::Send { to, bytes } => self.send(&to, &bytes),
             Action::Attest(request) => self.attest(request),
-            Action::SendPage { to, question } => self.pages.send(to, question),
+            Action::SendPage { to, request } => self.pages.send(to, request),
             Action::Seal { size, signatures } => {
                 let seal = Seal { size, signatures: signatures.digest() };
                 if let Err(error) = self.log.lock().put_seal(seal) {
@@ -176,23 +176,10 @@ impl barrier::Outlet<Action> for Outlet {
                     debug!(%error, code = error.code(), "a seal was not stored");
                 }
             }
-            Action::Call { slot, calls } => {
-                // Only a replica with an instance emits calls.
-                if let Some(host) = &self.host {
-                    host.call(slot, calls);
-                }
-            }
-            Action::Voting => self.note_vote(),
-            Action::DiskLost => {
-                if let Some(host) = &self.host {
-                    host.on_disk_lost();
-                }
-            }
-            Action::Agreed { slot, kept_up } => {
-                if let Some(host) = &self.host {
-                    host.on_agreed(slot, kept_up);
-                }
-            }
+            Action::Call { slot, calls } => self.with_host(|host| host.call(slot, calls)),
+            Action::Voting => self.mark_voted(),
+            Action::DiskLost => self.with_host(Host::on_disk_lost),
+            Action::Agreed { slot, kept_up } => self.with_host(|it| it.on_agreed(slot, kept_up)),
             Action::Reply { ticket, reply } => self.replies.answer(ticket, reply),
             Action::Halt(reason) => self.fatal.halt("halted", reason),
             Action::ToOrderer(command) => {

@@ -61,15 +61,8 @@ pub(crate) struct Driver {
 
 impl Driver {
     pub(crate) fn new(parts: DriverParts) -> Self {
-        Self {
-            parts,
-            started: Instant::now(),
-            timers: BTreeMap::new(),
-            effects: Vec::new(),
-            steps: Vec::new(),
-            deferred: Vec::new(),
-            outgoing: Vec::new(),
-        }
+        let (timers, effects, steps, deferred, outgoing) = Default::default();
+        Self { parts, started: Instant::now(), timers, effects, steps, deferred, outgoing }
     }
 
     /// Starts the replica from its recovered state, and runs it until [`Notice::Stop`].
@@ -124,13 +117,12 @@ impl Driver {
     }
 
     fn deliver(&mut self, arrived: impl Iterator<Item = PeerInput<PeerMessage>>) {
-        let mut shares = Vec::new();
-        let mut inbound = Vec::new();
-        for PeerInput { from, message, permit: share } in arrived {
+        let (mut inbound, mut permits) = (Vec::new(), Vec::new());
+        for PeerInput { from, message, permit } in arrived {
             if self.parts.replica.wants(from, &message) {
                 inbound.push(Inbound { via: from, message });
                 // The bytes stay counted until the message was handled.
-                shares.push(share);
+                permits.push(permit);
             } else {
                 self.parts.status.metrics.messages_unwanted.inc();
             }
@@ -165,10 +157,10 @@ impl Driver {
         let verified = verify_batch(&self.parts.verifier, &self.parts.domain, inbound);
         let verified = verified.into_iter().map(|it| it.ok().map(|it| it.message));
         let commands = block_commands(&block.batches, verified);
-        let unread = commands.iter().filter(|command| command.is_none()).count();
-        if unread > 0 {
+        let invalid = commands.iter().filter(|command| command.is_none()).count();
+        if invalid > 0 {
             let block = block.number;
-            warn!(block, unread, code = "cometbft-junk", "skipped invalid transactions");
+            warn!(block, unread = invalid, code = "cometbft-junk", "skipped invalid transactions");
         }
         let block = Block { number: block.number, time: block.time, commands };
         self.feed(Input::FromOrderer(FromOrderer::Decided(block)));
@@ -236,18 +228,15 @@ impl Driver {
         let status = &self.parts.status;
         let action = match effect {
             Effect::Persist { slot, record } => {
-                self.steps.push(Step::Persist { slot, bytes: record.to_wire() });
-                return;
+                return self.steps.push(Step::Persist { slot, bytes: record.to_wire() });
             }
             Effect::Note { slot, record } => {
-                self.steps.push(Step::Note { slot, bytes: record.to_wire() });
-                return;
+                return self.steps.push(Step::Note { slot, bytes: record.to_wire() });
             }
             Effect::Forget { below } => return self.steps.push(Step::Forget { below }),
             Effect::Rejoined => {
                 self.steps.push(Step::Rejoined);
-                self.steps.push(Step::Release(Action::Voting));
-                return;
+                Action::Voting
             }
             Effect::DiskLost => {
                 let reason = "the others have voted, or know another disk of this replica";
@@ -272,8 +261,8 @@ impl Driver {
             Effect::View { view, primary } => return status.record_view(view, primary),
             Effect::Accuse(accusation) => return status.record_accusation(&accusation),
             Effect::Ready(ready) => return status.set_works(ready),
-            Effect::Compared { slot, replica, comparison: heard } => {
-                return status.record_response(slot, replica, heard);
+            Effect::Compared { slot, replica, comparison } => {
+                return status.record_response(slot, replica, comparison);
             }
             Effect::Append { from, items } => {
                 status.executed(from, items.len() as u64, self.instant(now));
@@ -286,16 +275,15 @@ impl Driver {
             }
             Effect::Snapshot(snapshot) => Action::Snapshot(snapshot),
             Effect::Attest(request) => Action::Attest(request),
-            Effect::SendPage { to, request: question } => Action::SendPage { to, question },
+            Effect::SendPage { to, request } => Action::SendPage { to, request },
             Effect::Seal { size, signatures } => Action::Seal { size, signatures },
             Effect::Call { slot, calls } => Action::Call { slot, calls },
-            Effect::Agreed { slot, matched: kept_up } => {
-                let kept_up = kept_up.into_iter().all(|kept_up| kept_up);
+            Effect::Agreed { slot, matched } => {
+                let kept_up = matched.into_iter().all(|is_match| is_match);
                 let agreed = Action::Agreed { slot, kept_up };
                 if !kept_up {
                     // The host then reads the log's entries, which a later effect appends.
-                    self.deferred.push(agreed);
-                    return;
+                    return self.deferred.push(agreed);
                 }
                 // This must precede the append, or the host would read the outcome from the log.
                 agreed
@@ -313,8 +301,8 @@ impl Driver {
 ///
 /// Junk also takes a result, so `[junk, A, B]` yields `[None, B, None]` and drops `A`. This must
 /// stay: released replicas do the same, and all replicas must read a block identically during a
-/// rolling upgrade and a replay. Only a Byzantine replica causes junk, and as a proposer it could
-/// omit `A` anyway.
+/// rolling upgrade and a replay. Only a Byzantine replica causes junk: as a proposer, which could
+/// omit `A` anyway, or by offering an outline that does not decode.
 fn block_commands<P, V>(
     parsed: &[Option<P>],
     mut verified: impl Iterator<Item = Option<V>>,

@@ -1,12 +1,8 @@
 //! Ends the process after a fault that cannot be masked (rule `stop-and-explain`).
 
 use super::RunError;
-use quorate_system::locked;
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
-use tokio::sync::Notify;
+use std::{sync::Arc, time::Duration};
+use tokio::sync::SetOnce;
 use tracing::error;
 
 /// How long an orderly shutdown may take before the process is forced to exit.
@@ -14,13 +10,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Lets any thread end the process. The first reason is kept.
 #[derive(Clone, Default)]
-pub(crate) struct Fatal(Arc<Inner>);
-
-#[derive(Default)]
-struct Inner {
-    reason: Mutex<Option<RunError>>,
-    halted: Notify,
-}
+pub(crate) struct Fatal(Arc<SetOnce<RunError>>);
 
 impl Fatal {
     /// Ends the process with exit code 1.
@@ -29,23 +19,17 @@ impl Fatal {
     /// continue until the process has ended.
     pub(crate) fn halt(&self, code: &'static str, message: String) {
         error!(code, message, "the replica halts");
-        locked(&self.0.reason).get_or_insert(RunError { code, message });
-        self.0.halted.notify_one();
+        let _ = self.0.set(RunError { code, message });
     }
 
     /// Returns the reason for the halt, if there was one.
     pub(crate) fn reason(&self) -> Option<RunError> {
-        locked(&self.0.reason).clone()
+        self.0.get().cloned()
     }
 
-    /// Waits for a halt, and returns its reason.
-    pub(crate) async fn halted(&self) -> RunError {
-        loop {
-            if let Some(reason) = self.reason() {
-                return reason;
-            }
-            self.0.halted.notified().await;
-        }
+    /// Waits for a halt.
+    pub(crate) async fn halted(&self) {
+        self.0.wait().await;
     }
 
     /// Exits the process after a timeout, because a thread may hang on the disk that failed.

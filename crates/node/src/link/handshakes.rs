@@ -51,19 +51,14 @@ impl Handshakes {
         let mut pending = locked(&self.0);
         let number = pending.next;
         pending.next += 1;
-        let same = |handshakes: &Handshake| handshakes.address == address;
-        let oldest = if pending.handshakes.iter().filter(|b| same(b)).count()
-            >= HANDSHAKES_PER_ADDRESS_MAX
-        {
-            pending.handshakes.iter().position(same)
-        } else {
-            (pending.handshakes.len() >= HANDSHAKES_MAX).then_some(0)
-        };
-        if let Some(oldest) = oldest {
-            pending.handshakes.remove(oldest);
+        let all = &mut pending.handshakes;
+        let same: Vec<_> = (0..all.len()).filter(|at| all[*at].address == address).collect();
+        if same.len() >= HANDSHAKES_PER_ADDRESS_MAX {
+            all.remove(same[0]);
+        } else if all.len() >= HANDSHAKES_MAX {
+            all.pop_front();
         }
-        pending.handshakes.push_back(Handshake { number, address, _held: held });
-        drop(pending);
+        all.push_back(Handshake { number, address, _held: held });
         Permit { all: Arc::clone(self), number, evicted }
     }
 }
@@ -77,7 +72,7 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        locked(&self.all.0).handshakes.retain(|handshakes| handshakes.number != self.number);
+        locked(&self.all.0).handshakes.retain(|handshake| handshake.number != self.number);
     }
 }
 

@@ -48,6 +48,7 @@ use tokio::{
     task::AbortHandle,
     time::{Instant, MissedTickBehavior, interval, sleep, timeout},
 };
+use tokio_rustls::client::TlsStream;
 use tracing::{debug, info, warn};
 
 /// The least and the most time between two attempts to reach a peer.
@@ -93,28 +94,17 @@ pub(crate) trait Receive: Send + Sync + 'static {
 /// All links of a replica.
 #[derive(Clone)]
 pub(crate) struct Links {
-    peers: Arc<[Option<Outgoing>]>,
+    peers: Arc<[Option<Arc<Outgoing>>]>,
 }
 
+/// The outgoing link to a peer.
 struct Outgoing {
-    queue: Arc<SendQueue>,
-    state: Arc<DialState>,
-}
-
-/// The state of the outgoing link to a peer.
-#[derive(Default)]
-struct DialState {
+    queue: SendQueue,
     up: AtomicBool,
     /// Whether the peer, when it was last reached, ran a release that accepts only quoted keys.
     needs_quoted_keys: AtomicBool,
     /// The difference in policy or settings that prevents the link, if any.
     mismatch: Mutex<Option<String>>,
-}
-
-impl DialState {
-    fn set_mismatch(&self, reason: Option<String>) {
-        *locked(&self.mismatch) = reason;
-    }
 }
 
 /// The status of a link.
@@ -125,7 +115,7 @@ pub(crate) struct LinkState {
     pub(crate) up: bool,
     /// The difference in policy or settings that prevents the link, if any.
     pub(crate) mismatch: Option<String>,
-    /// Bytes that wait for it.
+    /// The bytes that wait in its queue.
     pub(crate) waiting_bytes: usize,
     /// Frames that were dropped because the queue was full or the link was down.
     pub(crate) dropped: u64,
@@ -133,9 +123,6 @@ pub(crate) struct LinkState {
 
 impl Links {
     /// Starts to dial every peer, and to accept their links from `listener`.
-    ///
-    /// # Errors
-    /// If no TLS configuration can be built from the identity.
     pub(crate) fn start(
         listener: TcpListener,
         identity: &Identity,
@@ -143,20 +130,14 @@ impl Links {
         receive: Arc<impl Receive>,
     ) -> Result<Self, rustls::Error> {
         let size = peers.iter().map(|peer| peer.id.position() + 1).max().unwrap_or(0);
-        let mut outgoing: Vec<Option<Outgoing>> = (0..size).map(|_| None).collect();
+        let mut links = vec![None; size];
         for peer in peers {
-            let queue = Arc::new(SendQueue::new());
-            let state = Arc::new(DialState::default());
+            let (up, needs_quoted_keys, mismatch) = Default::default();
+            let link =
+                Arc::new(Outgoing { queue: SendQueue::new(), up, needs_quoted_keys, mismatch });
             let connector = identity.connector(peer.id, peer.key)?;
-            let dialling = keep_dialling(
-                peer.clone(),
-                connector,
-                queue.clone(),
-                state.clone(),
-                receive.clone(),
-            );
-            tokio::spawn(dialling);
-            outgoing[peer.id.position()] = Some(Outgoing { queue, state });
+            tokio::spawn(keep_dialling(peer.clone(), connector, link.clone(), receive.clone()));
+            links[peer.id.position()] = Some(link);
         }
         let members = peers.iter().map(|peer| (peer.id, peer.key)).collect();
         let incoming = IncomingLinks {
@@ -166,7 +147,7 @@ impl Links {
             refusals: Mutex::default(),
         };
         tokio::spawn(keep_accepting(listener, Arc::new(incoming)));
-        Ok(Self { peers: outgoing.into() })
+        Ok(Self { peers: links.into() })
     }
 
     /// Queues a frame for a peer. Never waits; see [`SendQueue`].
@@ -185,48 +166,46 @@ impl Links {
     /// # Errors
     /// `key-form` for an `Idempotency-Key` without quotes, while a cluster is being upgraded.
     pub(crate) fn check_understood(&self, request: &Request) -> Result<(), Refusal> {
-        if !has_bare_key(request) {
-            return Ok(());
-        }
-        let is_earlier = |peer: &Option<Outgoing>| {
-            peer.as_ref().is_some_and(|peer| peer.state.needs_quoted_keys.load(Relaxed))
-        };
-        self.peers.iter().position(is_earlier).map_or(Ok(()), |peer| {
+        if has_bare_key(request)
+            && let Some(ReplicaId(peer)) = self.earlier_releases().next()
+        {
             let detail = format!("the Idempotency-Key needs quotes until r{peer} is upgraded");
-            Err(KEY_FORM.refusal(detail))
-        })
+            return Err(KEY_FORM.refusal(detail));
+        }
+        Ok(())
     }
 
-    /// Counts the peers that ran an earlier release when they were last linked.
-    pub(crate) fn earlier_releases(&self) -> usize {
-        self.peers.iter().flatten().filter(|it| it.state.needs_quoted_keys.load(Relaxed)).count()
+    /// Returns the peers that ran an earlier release when they were last linked.
+    pub(crate) fn earlier_releases(&self) -> impl Iterator<Item = ReplicaId> {
+        self.outgoing().filter(|(_, it)| it.needs_quoted_keys.load(Relaxed)).map(|(peer, _)| peer)
     }
 
     /// Returns the status of each link, in the order of the peers.
     pub(crate) fn states(&self) -> impl Iterator<Item = LinkState> + '_ {
-        (0..).map(ReplicaId).zip(self.peers.iter()).filter_map(|(peer, outgoing)| {
-            let outgoing = outgoing.as_ref()?;
-            Some(LinkState {
-                peer,
-                up: outgoing.state.up.load(Relaxed),
-                mismatch: outgoing.state.mismatch.lock().ok().and_then(|reason| reason.clone()),
-                waiting_bytes: outgoing.queue.bytes(),
-                dropped: outgoing.queue.dropped(),
-            })
+        self.outgoing().map(|(peer, link)| LinkState {
+            peer,
+            up: link.up.load(Relaxed),
+            mismatch: locked(&link.mismatch).clone(),
+            waiting_bytes: link.queue.bytes(),
+            dropped: link.queue.dropped(),
         })
+    }
+
+    fn outgoing(&self) -> impl Iterator<Item = (ReplicaId, &Outgoing)> {
+        let all = (0..).map(ReplicaId).zip(self.peers.iter());
+        all.filter_map(|(peer, link)| Some((peer, link.as_deref()?)))
     }
 }
 
 async fn keep_dialling(
     peer: Peer,
     connector: Connector,
-    queue: Arc<SendQueue>,
-    state: Arc<DialState>,
+    outgoing: Arc<Outgoing>,
     receive: Arc<impl Receive>,
 ) {
     let set_up = |up| {
-        state.up.store(up, Relaxed);
-        queue.set_up(up);
+        outgoing.up.store(up, Relaxed);
+        outgoing.queue.set_up(up);
         receive.link(peer.id, up);
     };
     let mut backoff = BACKOFF.0;
@@ -235,11 +214,11 @@ async fn keep_dialling(
         match dial(&peer, &connector).await {
             Ok(link) => {
                 info!(peer = %peer.id, address = peer.address, "link up");
-                state.set_mismatch(None);
-                state.needs_quoted_keys.store(!tls::takes_bare_keys(&link), Relaxed);
+                *locked(&outgoing.mismatch) = None;
+                outgoing.needs_quoted_keys.store(!tls::takes_bare_keys(&link), Relaxed);
                 set_up(true);
                 backoff = BACKOFF.0;
-                let cause = send_all(link, &queue).await;
+                let cause = send_all(link, &outgoing.queue).await;
                 set_up(false);
                 last_reason = cause.to_string();
                 info!(peer = %peer.id, reason = last_reason, "link down");
@@ -251,7 +230,7 @@ async fn keep_dialling(
             Err(error) => {
                 last_reason = error.to_string();
                 let (address, code) = (&peer.address, code_of(&error, "link-refused"));
-                state.set_mismatch((code != "link-refused").then(|| last_reason.clone()));
+                *locked(&outgoing.mismatch) = (code != "link-refused").then(|| last_reason.clone());
                 warn!(peer = %peer.id, address, %error, code, "peer not reached");
             }
         }
@@ -260,10 +239,7 @@ async fn keep_dialling(
     }
 }
 
-async fn dial(
-    peer: &Peer,
-    connector: &Connector,
-) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
+async fn dial(peer: &Peer, connector: &Connector) -> io::Result<TlsStream<TcpStream>> {
     let connecting = async {
         let stream = TcpStream::connect(&peer.address).await?;
         stream.set_nodelay(true)?;
@@ -345,7 +321,7 @@ struct IncomingLink {
 #[derive(Default)]
 struct RefusalLog {
     logged_at: Option<Instant>,
-    untold: u64,
+    suppressed: u64,
 }
 
 async fn keep_accepting(listener: TcpListener, incoming: Arc<IncomingLinks<impl Receive>>) {
@@ -368,8 +344,7 @@ async fn keep_accepting(listener: TcpListener, incoming: Arc<IncomingLinks<impl 
                 result = timeout(HANDSHAKE_TIMEOUT, incoming.acceptor.accept(stream)) => result,
                 () = permit.evicted() => {
                     let reason = "newer handshakes evicted this one";
-                    incoming.refuse(address, UNKNOWN_PEER, reason);
-                    return;
+                    return incoming.refuse(address, UNKNOWN_PEER, reason);
                 }
             };
             drop(permit);
@@ -414,11 +389,11 @@ impl<R: Receive> IncomingLinks<R> {
     fn refuse(&self, address: SocketAddr, code: &str, reason: impl std::fmt::Display) {
         let mut refusals = locked(&self.refusals);
         if refusals.logged_at.is_some_and(|logged_at| logged_at.elapsed() < REFUSAL_LOG_INTERVAL) {
-            refusals.untold += 1;
+            refusals.suppressed += 1;
             debug!(%address, %reason, code, "a link was refused");
             return;
         }
-        let suppressed = std::mem::take(&mut refusals.untold);
+        let suppressed = std::mem::take(&mut refusals.suppressed);
         refusals.logged_at = Some(Instant::now());
         warn!(%address, %reason, untold = suppressed, code, "a link was refused");
     }

@@ -31,9 +31,7 @@ impl Takeovers {
             self.count = 0;
         }
         self.count += 1;
-        let is_due = self
-            .warned_at
-            .is_none_or(|warned_at| now.duration_since(warned_at) >= WARNING_INTERVAL);
+        let is_due = self.warned_at.is_none_or(|at| now.duration_since(at) >= WARNING_INTERVAL);
         if self.count < TAKEOVERS_MIN || !is_due {
             return false;
         }

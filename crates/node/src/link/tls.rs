@@ -7,13 +7,10 @@
 //!
 //! 1. `/bare-keys/settings` is like the next one, and also announces that this replica orders
 //!    requests whose `Idempotency-Key` has no quotes.
-//!
-//! 2. With `/settings`, both sides first compare their settings (`settings`), including the
+//! 2. With `/settings`, both sides first compare their settings ([`settings`]), including the
 //!    policy's digest. A refusal names the setting that differs. Releases up to `febc878` lack it.
-//!
 //! 3. `/POLICY` is the digest of the policy that entry 0 of the log names, which never changes.
 //!    Members with different policies share no log, and would sign different states.
-//!
 //! 4. The name without a suffix only serves to tell such members why they are refused.
 
 use super::settings::{self, POLICY_FIELD, SettingsDiffer};
@@ -137,25 +134,6 @@ impl Identity {
             key: Arc::new(CertifiedKey::new(vec![public], signer)),
             provider,
         })
-    }
-
-    /// Creates the identity of an earlier release, which names only the policy.
-    #[cfg(test)]
-    pub(crate) fn released(chain: Chain, policy: &Digest, key: &SecretKey) -> Self {
-        let settings = SharedSettings::default();
-        let mut identity = Self::new(chain, policy, settings, key).expect("a key");
-        identity.protocol.offered.drain(..2);
-        identity
-    }
-
-    /// Creates an identity that names no protocol in its handshakes.
-    #[cfg(test)]
-    pub(crate) fn without_alpn(key: &SecretKey) -> Self {
-        let chain = Chain::of(&Digest::ZERO);
-        let settings = SharedSettings::default();
-        let mut identity = Self::new(chain, &Digest::ZERO, settings, key).expect("a key");
-        identity.protocol.offered.clear();
-        identity
     }
 
     /// Builds the acceptor for links from `members`, each identified by its key.
@@ -337,4 +315,28 @@ impl ClientCertVerifier for PinnedKeys {
     }
 
     signature_methods!();
+}
+
+#[cfg(test)]
+mod fixtures {
+    use super::*;
+
+    impl Identity {
+        /// Creates the identity of an earlier release, which names only the policy.
+        pub(crate) fn released(chain: Chain, policy: &Digest, key: &SecretKey) -> Self {
+            let settings = SharedSettings::default();
+            let mut identity = Self::new(chain, policy, settings, key).expect("a key");
+            identity.protocol.offered.drain(..2);
+            identity
+        }
+
+        /// Creates an identity that names no protocol in its handshakes.
+        pub(crate) fn without_alpn(key: &SecretKey) -> Self {
+            let chain = Chain::of(&Digest::ZERO);
+            let settings = SharedSettings::default();
+            let mut identity = Self::new(chain, &Digest::ZERO, settings, key).expect("a key");
+            identity.protocol.offered.clear();
+            identity
+        }
+    }
 }

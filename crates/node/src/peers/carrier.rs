@@ -180,11 +180,8 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
     /// Sends a side message, on a chain whose replicas all read pieces.
     pub(crate) fn send_side_message(&self, to: ReplicaId, bytes: &[u8]) {
         if self.parts.outlines {
-            let name = Body::new(Bytes::new()).name();
-            self.send_to(
-                to,
-                &Message::Piece(name, SIDE_MESSAGE_OFFSET, Bytes::copy_from_slice(bytes)),
-            );
+            let (name, bytes) = (Body::new(Bytes::new()).name(), Bytes::copy_from_slice(bytes));
+            self.send_to(to, &Message::Piece(name, SIDE_MESSAGE_OFFSET, bytes));
         }
     }
 

@@ -22,7 +22,7 @@ use quorate_system::locked;
 use quorate_types::{Committee, Index, ReplicaId, Wire};
 use std::{
     collections::BTreeMap,
-    io,
+    fmt::Display,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
@@ -92,8 +92,8 @@ impl Checkpoints {
     /// Returns `None` unless the replica runs a program with checkpoints.
     pub(crate) fn open(config: &Config) -> Option<Arc<Self>> {
         let Some(ResetMethod::Program(plan)) = &config.instance()?.reset else { return None };
-        let spacing = plan.checkpoint_entries?;
-        Some(Self::new(ProgramVersions::beside(&plan.home), config.committee(), spacing))
+        let versions = ProgramVersions::beside(&plan.home);
+        Some(Self::new(versions, config.committee(), plan.checkpoint_entries?))
     }
 
     fn new(versions: ProgramVersions, committee: Committee, spacing: u64) -> Arc<Self> {
@@ -178,18 +178,12 @@ impl CheckpointSync {
     /// Announces this replica's states to the peers that are up. If it has no state that replaces
     /// the requests before entry `pruned`, it also requests one.
     async fn tick(&mut self, up: Vec<ReplicaId>, pruned: u64) -> Outgoing {
-        let own = self.in_background(|versions| {
-            versions.pack_newest().map_err(io::Error::other)?;
-            Ok(versions.states())
-        });
+        let own = self.in_background(|versions| versions.pack_newest().map(|()| versions.states()));
         let own = own.await.unwrap_or_default();
         let vouched = own.iter().filter(|state| self.is_vouched(state, true)).map(|it| it.next);
         if let Some(vouched) = vouched.max() {
             self.checkpoints.vouched.fetch_max(vouched.0, SeqCst);
-            let old = move |versions: &ProgramVersions| {
-                versions.prune_states(vouched).map_err(io::Error::other)
-            };
-            self.in_background(old).await;
+            self.in_background(move |versions| versions.prune_states(vouched)).await;
         }
         let has_quorum = self.announced.len() + 1 >= self.checkpoints.committee.quorum();
         self.checkpoints.has_compared.store(has_quorum, SeqCst);
@@ -198,12 +192,12 @@ impl CheckpointSync {
         if newest.0 < pruned {
             outgoing.extend(self.request_part(&up, Index(pruned)));
         }
-        let named: Vec<_> = own.into_iter().rev().take(ANNOUNCED_MAX).collect();
-        outgoing.extend(up.into_iter().map(|peer| (peer, StateMessage::Holds(named.clone()))));
+        let announced: Vec<_> = own.into_iter().rev().take(ANNOUNCED_MAX).collect();
+        outgoing.extend(up.into_iter().map(|peer| (peer, StateMessage::Holds(announced.clone()))));
         outgoing
     }
 
-    /// Whether f + 1 replicas name a state, this one included if it holds it.
+    /// Whether f + 1 replicas announce a state, this one included if it holds it.
     fn is_vouched(&self, state: &PackedState, own: bool) -> bool {
         let others = self.announced.values().filter(|held| held.contains(state)).count();
         others + usize::from(own) >= self.checkpoints.committee.one_correct()
@@ -222,21 +216,19 @@ impl CheckpointSync {
             }
         }
         let previous = self.fetch.take();
-        let named = self.announced.values().flatten().filter(|state| state.next >= pruned);
-        let state = *named.filter(|state| self.is_vouched(state, false)).max()?;
+        let announced = self.announced.values().flatten().filter(|state| state.next >= pruned);
+        let state = *announced.filter(|state| self.is_vouched(state, false)).max()?;
         let has =
             |peer: &&ReplicaId| self.announced.get(*peer).is_some_and(|it| it.contains(&state));
-        let mut sources = up.iter().filter(has).copied();
-        let first = sources.next()?;
-        let source = [first].into_iter().chain(sources).find(|it| Some(*it) > self.last_source);
-        let source = source.unwrap_or(first);
+        let sources = || up.iter().filter(has).copied();
+        let source = sources().find(|it| Some(*it) > self.last_source).or(sources().next())?;
         let received =
             previous.filter(|fetch| fetch.state == state).map_or(0, |fetch| fetch.received);
         if received == 0 {
             info!(next = state.next.0, bytes = state.bytes, "fetching the instance's state");
         }
-        (self.fetch, self.last_source) =
-            (Some(Fetch { state, source, received, silent_periods: 0 }), Some(source));
+        self.fetch = Some(Fetch { state, source, received, silent_periods: 0 });
+        self.last_source = Some(source);
         Some((source, StateMessage::Ask { state, from: received }))
     }
 
@@ -248,9 +240,7 @@ impl CheckpointSync {
                 Vec::new()
             }
             StateMessage::Ask { state, from: at } => {
-                let part =
-                    move |versions: &ProgramVersions| versions.read_part(&state, at, PART_BYTES);
-                let part = self.in_background(part).await;
+                let part = self.in_background(move |it| it.read_part(&state, at, PART_BYTES)).await;
                 let part = part.map(|bytes| (from, StateMessage::Part { state, from: at, bytes }));
                 part.into_iter().collect()
             }
@@ -262,9 +252,7 @@ impl CheckpointSync {
                 let length = bytes.len() as u64;
                 (fetch.received, fetch.silent_periods) = (at.saturating_add(length), 0);
                 let received = fetch.received;
-                let written =
-                    move |versions: &ProgramVersions| versions.write_fetched_part(at, &bytes);
-                if self.in_background(written).await.is_none() {
+                if self.in_background(move |it| it.write_fetched_part(at, &bytes)).await.is_none() {
                     self.fetch = None;
                     return Vec::new();
                 }
@@ -272,10 +260,7 @@ impl CheckpointSync {
                     return vec![(from, StateMessage::Ask { state, from: received })];
                 }
                 self.fetch = None;
-                let adopt = move |versions: &ProgramVersions| {
-                    versions.adopt_fetched(&state).map_err(io::Error::other)
-                };
-                match self.in_background(adopt).await {
+                match self.in_background(move |versions| versions.adopt_fetched(&state)).await {
                     Some(true) => info!(next = state.next.0, "fetched the instance's state"),
                     Some(false) => warn!(
                         %from,
@@ -290,20 +275,14 @@ impl CheckpointSync {
     }
 
     /// Runs file operations outside the task that handles frames.
-    async fn in_background<T: Send + 'static>(
+    async fn in_background<T: Send + 'static, E: Display + Send + 'static>(
         &self,
-        work: impl FnOnce(&ProgramVersions) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&ProgramVersions) -> Result<T, E> + Send + 'static,
     ) -> Option<T> {
         let versions = self.checkpoints.versions.clone();
-        match spawn_blocking(move || work(&versions)).await {
-            Ok(Ok(done)) => Some(done),
-            // Another state may have replaced this one meanwhile.
-            Ok(Err(error)) => {
-                info!(%error, "an instance's state is unavailable");
-                None
-            }
-            Err(_) => None,
-        }
+        let result = spawn_blocking(move || work(&versions)).await.ok()?;
+        // Another state may have replaced this one meanwhile.
+        result.inspect_err(|error| info!(%error, "an instance's state is unavailable")).ok()
     }
 }
 

@@ -30,13 +30,10 @@ pub(crate) struct Dispatcher<M> {
 
 impl<M: Wire + Send + 'static> Receive for Dispatcher<M> {
     async fn receive(&self, from: ReplicaId, bytes: Bytes) -> io::Result<()> {
-        if self.carrier.receive(from, &bytes) {
-            return Ok(());
-        }
-        if self.shares.as_ref().is_some_and(|shares| shares.receive(from, &bytes)) {
-            return Ok(());
-        }
-        if self.checkpoints.as_ref().is_some_and(|it| it.receive(from, &bytes)) {
+        if self.carrier.receive(from, &bytes)
+            || self.shares.as_ref().is_some_and(|shares| shares.receive(from, &bytes))
+            || self.checkpoints.as_ref().is_some_and(|it| it.receive(from, &bytes))
+        {
             return Ok(());
         }
         let message = M::from_wire(&bytes, FRAME_BYTES_MAX).map_err(|error| {

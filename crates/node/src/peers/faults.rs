@@ -5,20 +5,14 @@
 
 use crate::link::Links;
 use bytes::Bytes;
-use quorate_crypto::Cosigner;
 use quorate_gateway::Fault;
-use quorate_proof::{cosignature_message, head_text};
-use quorate_replica::message::Cosign;
 use quorate_system::locked;
 use quorate_types::{Proven, ReplicaId};
 use std::{
     collections::VecDeque,
     sync::{
         Mutex,
-        atomic::{
-            AtomicBool,
-            Ordering::{Acquire, Release},
-        },
+        atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -32,6 +26,7 @@ const DELAYED_MAX: usize = 65_536;
 
 /// The fault that is currently injected.
 pub(crate) struct Faults {
+    links: Links,
     /// Avoids taking the lock for every message while no fault is set.
     active: AtomicBool,
     state: Mutex<State>,
@@ -55,33 +50,29 @@ impl Faults {
     /// Starts without a fault. A task sends the delayed frames.
     pub(crate) fn new(links: Links) -> Self {
         let (delayed, mut receiver) = mpsc::channel::<Delayed>(DELAYED_MAX);
+        let sender = links.clone();
         tokio::spawn(async move {
             while let Some(Delayed { due, to, bytes }) = receiver.recv().await {
                 tokio::time::sleep_until(due.into()).await;
-                links.send(to, bytes);
+                sender.send(to, bytes);
             }
         });
-        Self { active: AtomicBool::new(false), state: Mutex::default(), delayed }
+        Self { links, active: AtomicBool::new(false), state: Mutex::default(), delayed }
     }
 
     /// Sets or clears the fault. `Replay` serves the response `old`, or else the next response.
     pub(crate) fn set(&self, fault: Option<Fault>, old: Option<Proven>) {
         *locked(&self.state) = State { fault, served: old, ..State::default() };
-        self.active.store(fault.is_some(), Release);
+        self.active.store(fault.is_some(), Ordering::Release);
     }
 
     pub(crate) fn fault(&self) -> Option<Fault> {
-        self.active.load(Acquire).then(|| locked(&self.state).fault).flatten()
+        self.active.load(Ordering::Acquire).then(|| locked(&self.state).fault).flatten()
     }
 
     /// Sends a frame, or drops, delays or adds an old one as the fault requires.
-    pub(crate) fn send(&self, links: &Links, to: ReplicaId, bytes: Bytes) {
-        if !self.active.load(Acquire) {
-            links.send(to, bytes);
-            return;
-        }
-        let mut state = locked(&self.state);
-        match state.fault {
+    pub(crate) fn send(&self, to: ReplicaId, bytes: Bytes) {
+        match self.fault() {
             Some(Fault::Mute) => {}
             Some(Fault::Delay { ms }) => {
                 let due = Instant::now() + Duration::from_millis(ms);
@@ -89,31 +80,20 @@ impl Faults {
                 let _ = self.delayed.try_send(Delayed { due, to, bytes });
             }
             Some(Fault::Replay) => {
+                let mut state = locked(&self.state);
                 state.sent.push_back((to, bytes.clone()));
                 if state.sent.len() > REPLAYED_MAX {
                     state.sent.pop_front();
                 }
                 let old = state.sent.front().cloned();
                 drop(state);
-                links.send(to, bytes);
+                self.links.send(to, bytes);
                 if let Some((to, bytes)) = old {
-                    links.send(to, bytes);
+                    self.links.send(to, bytes);
                 }
             }
-            Some(Fault::CorruptResponses | Fault::Equivocate) | None => {
-                drop(state);
-                links.send(to, bytes);
-            }
+            Some(Fault::CorruptResponses | Fault::Equivocate) | None => self.links.send(to, bytes),
         }
-    }
-
-    /// Signs another head than the replica's own, which is evidence that anybody can verify.
-    pub(crate) fn cosign_wrongly(cosign: Cosign, origin: &str, cosigner: &Cosigner) -> Cosign {
-        let mut wrong = cosign;
-        wrong.head.root.0[0] ^= 1;
-        let text = head_text(origin, &wrong.head);
-        wrong.signature = cosigner.cosign(&cosignature_message(&text, wrong.time.seconds()));
-        wrong
     }
 
     /// Corrupts a response, or replaces it with an old one, as the fault requires.

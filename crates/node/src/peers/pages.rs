@@ -1,10 +1,9 @@
 //! Reads pages of the log for lagging peers, on a separate thread.
 
-use crate::{link::Links, peers::faults::Faults};
-use bytes::Bytes;
+use crate::peers::{carrier::BodyCarrier, faults::Faults};
 use quorate_ledger::{FileDisk, LogReader, Seal};
 use quorate_replica::{
-    Signatures,
+    Message, Signatures,
     entries::{EntriesRequest, answer},
     message::Sync,
 };
@@ -13,7 +12,7 @@ use std::{
     io,
     sync::{
         Arc,
-        mpsc::{Receiver, SyncSender, sync_channel},
+        mpsc::{SyncSender, sync_channel},
     },
     thread,
 };
@@ -23,51 +22,41 @@ use tracing::debug;
 const WAITING_MAX: usize = 32;
 
 /// Passes requests for pages to the thread.
-pub(crate) struct PageSender(SyncSender<PageRequest>);
-
-struct PageRequest {
-    to: ReplicaId,
-    question: EntriesRequest,
-}
-
-/// Answers requests for pages.
-pub(crate) struct PageReader {
-    pub(crate) reader: LogReader<FileDisk>,
-    pub(crate) links: Links,
-    pub(crate) faults: Arc<Faults>,
-    /// Encodes a page as a frame.
-    pub(crate) encode: Box<dyn Fn(Sync) -> Bytes + Send>,
-}
+pub(crate) struct PageSender(SyncSender<(ReplicaId, EntriesRequest)>);
 
 impl PageSender {
     /// Starts the thread.
-    pub(crate) fn start(pages: PageReader) -> io::Result<Self> {
-        let (sender, receiver) = sync_channel(WAITING_MAX);
-        thread::Builder::new().name("pages".into()).spawn(move || pages.run(&receiver))?;
+    pub(crate) fn start(
+        log: LogReader<FileDisk>,
+        carrier: Arc<BodyCarrier>,
+        faults: Arc<Faults>,
+    ) -> io::Result<Self> {
+        let (sender, requests) = sync_channel(WAITING_MAX);
+        thread::Builder::new().name("pages".into()).spawn(move || {
+            for (to, request) in requests {
+                match read_page(&log, request) {
+                    Some(page) => faults.send(to, carrier.encode(&Message::Sync(page))),
+                    None => debug!(%to, question = ?request, "a requested page is not in the log"),
+                }
+            }
+        })?;
         Ok(Self(sender))
     }
 
     /// Queues a request for a page, unless too many wait.
-    pub(crate) fn send(&self, to: ReplicaId, question: EntriesRequest) {
-        if self.0.try_send(PageRequest { to, question }).is_err() {
+    pub(crate) fn send(&self, to: ReplicaId, request: EntriesRequest) {
+        if self.0.try_send((to, request)).is_err() {
             debug!(%to, "dropped a request for a page: too many wait");
         }
     }
 }
 
-impl PageReader {
-    fn run(&self, requests: &Receiver<PageRequest>) {
-        while let Ok(PageRequest { to, question }) = requests.recv() {
-            let item = |index| self.reader.item(index).ok().flatten();
-            let path = |index, size| self.reader.path(index, size).ok().flatten();
-            let seal = |position| {
-                let Seal { size, signatures } = self.reader.seal_after(position)?;
-                Some((size, Signatures::from_digest(signatures)))
-            };
-            match answer(question, item, path, seal) {
-                Some(answer) => self.faults.send(&self.links, to, (self.encode)(answer)),
-                None => debug!(%to, ?question, "a requested page is not in the log"),
-            }
-        }
-    }
+fn read_page(log: &LogReader<FileDisk>, request: EntriesRequest) -> Option<Sync> {
+    let item = |index| log.item(index).ok().flatten();
+    let path = |index, size| log.path(index, size).ok().flatten();
+    let seal = |position| {
+        let Seal { size, signatures } = log.seal_after(position)?;
+        Some((size, Signatures::from_digest(signatures)))
+    };
+    answer(request, item, path, seal)
 }

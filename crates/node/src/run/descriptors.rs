@@ -34,17 +34,17 @@ pub(crate) fn connection_limits(n: usize, connections_max: usize) -> ConnectionL
         return ConnectionLimits { gateway: connections_max, operations: connections_max };
     };
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    let connection_limits = split_limit(limit, n, connections_max);
-    if connection_limits.gateway < connections_max {
+    let allowed = split_limit(limit, n, connections_max);
+    if allowed.gateway < connections_max {
         warn!(
             limit,
             connections_max,
-            clients = connection_limits.gateway,
+            clients = allowed.gateway,
             code = "descriptors-few",
             "fewer clients than configured: the limit of open files is too low"
         );
     }
-    connection_limits
+    allowed
 }
 
 fn split_limit(limit: usize, n: usize, connections_max: usize) -> ConnectionLimits {
@@ -65,8 +65,8 @@ mod tests {
     #[test]
     fn clients_get_the_descriptors_that_the_replica_can_spare() {
         let of = |limit, n| {
-            let connection_limits = split_limit(limit, n, 8_192);
-            (connection_limits.gateway, connection_limits.operations)
+            let allowed = split_limit(limit, n, 8_192);
+            (allowed.gateway, allowed.operations)
         };
         assert_eq!(of(1 << 20, 4), (8_192, 8_192));
         assert_eq!(of(16_384, 4), (8_192, 2_026));
@@ -74,11 +74,8 @@ mod tests {
         assert_eq!(of(256, 4), (70, 10));
         assert_eq!(of(1, 4), (1, 1));
         for limit in [300, 1_024, 4_096] {
-            let connection_limits = split_limit(limit, 13, 8_192);
-            assert!(
-                limit - connection_limits.gateway - connection_limits.operations >= 212,
-                "{limit}"
-            );
+            let allowed = split_limit(limit, 13, 8_192);
+            assert!(limit - allowed.gateway - allowed.operations >= 212, "{limit}");
         }
     }
 }

@@ -45,13 +45,10 @@ impl EvidenceFile {
     /// Returns the charge against the replica.
     #[must_use]
     pub fn charge(&self) -> &str {
-        charge(&self.divergent)
+        self.divergent.evidence["charge"].as_str().unwrap_or("unknown")
     }
 
     /// Acknowledges the evidence, so that the replica no longer reports it as new.
-    ///
-    /// # Errors
-    /// If the file cannot be written.
     pub fn acknowledge(&self) -> io::Result<()> {
         write(&ack_path(&self.path), "")
     }
@@ -120,7 +117,7 @@ impl Evidence {
         if evidence.is_empty() {
             return;
         }
-        let stem = format!("r{replica}-{charge}", replica = replica.0);
+        let stem = format!("r{}-{charge}", replica.0);
         let file_name = |nth: usize| match nth {
             1 => format!("{stem}.json"),
             nth => format!("{stem}.{nth}.json"),
@@ -135,9 +132,7 @@ impl Evidence {
         let evidence = json!({ "charge": charge, "messages": messages });
         let divergent = DivergentReplica { id: replica.0, evidence };
         // The same messages prove no further offence.
-        if (1..=before)
-            .any(|nth| items.get(&file_name(nth)).is_some_and(|it| it.divergent == divergent))
-        {
+        if (1..=before).any(|nth| items[&file_name(nth)].divergent == divergent) {
             return;
         }
         let name = file_name(before + 1);
@@ -154,18 +149,18 @@ impl Evidence {
         let (acknowledged, unacknowledged): (Vec<_>, Vec<_>) =
             items.iter().partition(|(name, _)| self.is_acknowledged(name));
         let divergent = |items: Vec<(&String, &Item)>| {
-            items.into_iter().map(|(_, items)| items.divergent.clone()).collect()
+            items.into_iter().map(|(_, item)| item.divergent.clone()).collect()
         };
         (divergent(unacknowledged), divergent(acknowledged))
     }
 
     pub(crate) fn counts(&self) -> EvidenceCounts {
         let items = locked(&self.items);
-        let convicted: BTreeSet<u16> = items.values().map(|items| items.divergent.id).collect();
+        let convicted: BTreeSet<u16> = items.values().map(|item| item.divergent.id).collect();
         EvidenceCounts {
             convicted: convicted.len(),
             unacknowledged: items.keys().filter(|name| !self.is_acknowledged(name)).count(),
-            unsaved: items.values().filter(|items| !items.saved).count(),
+            unsaved: items.values().filter(|item| !item.saved).count(),
         }
     }
 
@@ -178,10 +173,6 @@ impl Evidence {
         make_folder(&self.folder)?;
         write(&self.folder.join(name), serde_json::to_vec_pretty(divergent)?)
     }
-}
-
-fn charge(divergent: &DivergentReplica) -> &str {
-    divergent.evidence.get("charge").and_then(serde_json::Value::as_str).unwrap_or("unknown")
 }
 
 /// Returns the path of the file that acknowledges a piece of evidence.

@@ -13,7 +13,7 @@
 //! A restore that is interrupted leaves an empty data folder, and can be run again.
 
 use super::notes;
-use crate::storage::keys::load_keys;
+use crate::{error::RunError, storage::keys::load_keys};
 use quorate_config::{
     Config,
     data::{DataFolder, RESTORE_LABEL},
@@ -75,13 +75,8 @@ pub enum BackupError {
     #[error("{0} already exists; restore never overwrites")]
     Exists(String),
     /// The replica's keys or its `data` setting cannot be used, or the replica runs.
-    #[error("{message}")]
-    Keys {
-        /// A stable code.
-        code: &'static str,
-        /// The cause.
-        message: String,
-    },
+    #[error(transparent)]
+    Replica(#[from] RunError),
     /// The folder cannot be created.
     #[error(transparent)]
     Disk(#[from] DiskError),
@@ -98,7 +93,7 @@ impl BackupError {
             Self::NotCertified(_) => "backup-not-certified",
             Self::SnapshotMalformed(_) => "corrupt-snapshot",
             Self::Exists(_) => "restore-exists",
-            Self::Keys { code, .. } => code,
+            Self::Replica(error) => error.code,
             Self::Disk(error) => error.code(),
         }
     }
@@ -187,10 +182,8 @@ fn copy_log<S: Disk, T: Disk>(
         Some(Signatures::from_digest(seal.signatures))
     };
     while log.size() < newest.head.size {
-        let left = newest.head.size - log.size();
-        for item in
-            items.by_ref().take(BATCH_ITEMS.min(usize::try_from(left).unwrap_or(BATCH_ITEMS)))
-        {
+        let left = usize::try_from(newest.head.size - log.size()).unwrap_or(usize::MAX);
+        for item in items.by_ref().take(left.min(BATCH_ITEMS)) {
             let item = item?;
             chain.add(&item, seal)?;
             batch.push(item);
@@ -242,10 +235,7 @@ impl SignatureChain {
         }
         self.signatures = self.signatures.or_else(|| seal(entry.index));
         let Some(signatures) = &mut self.signatures else { return Ok(()) };
-        let wrong = |what| {
-            let index = entry.index;
-            Err(BackupError::NotCertified(format!("entry {index}: {what}")))
-        };
+        let wrong = |what| Err(BackupError::NotCertified(format!("entry {}: {what}", entry.index)));
         if self.open_slot.is_some_and(|time| time != entry.time) {
             return wrong("the slot before it has no opening");
         }
@@ -277,16 +267,14 @@ impl SignatureChain {
 /// its next start as after a lost disk.
 ///
 /// # Errors
-/// [`BackupError`]; [`BackupError::Exists`] if the folder has any data, [`BackupError::Keys`] while
-/// the replica runs. A failed restore leaves nothing behind.
+/// [`BackupError::Exists`] if the folder has any data, and [`BackupError::Replica`] while the
+/// replica runs. A failed restore leaves nothing behind.
 pub fn restore<S: Disk>(config: &Config, from: &Folders<S>) -> Result<Copied, BackupError> {
     // The lock is held until the end, so that nobody starts the replica meanwhile.
-    let (_, _lock) = load_keys(config)
-        .map_err(|error| BackupError::Keys { code: error.code, message: error.message })?;
+    let (_, _lock) = load_keys(config)?;
     let data = config.data();
     let unwritable = |error| DiskError::from_io("write", &data.display().to_string(), error);
-    notes::check_not_left_behind(config)
-        .map_err(|error| BackupError::Keys { code: error.code, message: error.message })?;
+    notes::check_not_left_behind(config)?;
     check_empty(&data)?;
     // This creates a missing data folder, with access only for its owner.
     FileDisk::open(&data)?;
@@ -298,9 +286,6 @@ pub fn restore<S: Disk>(config: &Config, from: &Folders<S>) -> Result<Copied, Ba
 }
 
 /// Refuses a folder that is not empty.
-///
-/// # Errors
-/// [`BackupError::Exists`], [`BackupError::Disk`].
 pub fn check_empty(folder: &Path) -> Result<(), BackupError> {
     let unreadable = |error| DiskError::from_io("read", &folder.display().to_string(), error);
     let entries = match fs::read_dir(folder) {

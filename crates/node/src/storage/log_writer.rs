@@ -31,15 +31,15 @@ impl LogWriter {
     /// Drops the exchanges before the newest seal within `size`, and returns that position.
     pub(crate) fn prune(&self, size: u64) -> Result<u64, LogError> {
         let _syncing = locked(&self.syncing);
-        let pruning = self.lock().prune_point();
-        pruning.prune(size)
+        let point = self.lock().prune_point();
+        point.prune(size)
     }
 
     /// Frees some disk space of pruned exchanges. Returns whether more is left to free.
     pub(crate) fn free(&self) -> Result<bool, LogError> {
         let _syncing = locked(&self.syncing);
-        let room = self.lock().reclaimer();
-        room.free()
+        let reclaimer = self.lock().reclaimer();
+        reclaimer.free()
     }
 
     /// Truncates the log while no other thread syncs it.

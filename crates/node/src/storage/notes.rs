@@ -71,10 +71,8 @@ pub(crate) fn note_settings(config: &Config) {
 
 /// Refuses another engine than the one whose votes the folder holds.
 pub(crate) fn check_engine(config: &Config) -> Result<(), RunError> {
-    match differences(config).iter().find(|difference| difference.field == "engine") {
-        Some(difference) => Err(RunError::new("config-data-differs", describe(difference))),
-        None => Ok(()),
-    }
+    let engine = differences(config).into_iter().find(|difference| difference.field == "engine");
+    engine.map_or(Ok(()), |it| Err(RunError::new("config-data-differs", describe(&it))))
 }
 
 /// Describes the settings that have changed since the replica's log was begun. A change may be

@@ -67,21 +67,16 @@ impl PruningStatus {
     }
 }
 
-/// The part of the log that is kept regardless of `[log]`.
-#[derive(Clone, Copy, Debug)]
-struct MinimumRetention {
-    /// This many entries at the log's end.
-    entries: u64,
-    /// This much agreed time before the log's end.
-    age: Duration,
-}
-
 /// Archives and prunes old exchanges.
 pub(crate) struct Pruner {
     log: Arc<LogWriter>,
     reader: LogReader<FileDisk>,
-    keep: RetentionLimits,
-    needed: MinimumRetention,
+    /// The limits in `[log]`.
+    age_max: Option<Duration>,
+    bytes_max: Option<u64>,
+    /// This many entries and this much agreed time at the log's end are kept despite the limits.
+    entries_min: u64,
+    age_min: Duration,
     archive: Option<PathBuf>,
     writer: String,
     status: Arc<PruningStatus>,
@@ -91,19 +86,6 @@ pub(crate) struct Pruner {
     saved: [Option<u64>; 2],
     /// The time of the next step.
     next: Instant,
-}
-
-/// The limits in `[log]`.
-#[derive(Clone, Copy, Debug)]
-struct RetentionLimits {
-    age: Option<Duration>,
-    bytes: Option<u64>,
-}
-
-impl RetentionLimits {
-    fn is_limited(self) -> bool {
-        self.age.is_some() || self.bytes.is_some()
-    }
 }
 
 impl Pruner {
@@ -117,16 +99,16 @@ impl Pruner {
     ) -> Self {
         let status = Arc::new(PruningStatus::default());
         let table = &config.file().log;
-        let retries = Limits::of(config.rules()).replay_window;
+        let replay_window = Limits::of(config.rules()).replay_window;
         let lag = config.file().snapshots.install_lag;
-        let (entries, age) = match table.keep_entries {
-            Some(few) if few < retries => (few, Duration::ZERO),
-            entries => (entries.unwrap_or(retries), SIGNED_KEPT),
+        let (entries, age_min) = match table.keep_entries {
+            Some(few) if few < replay_window => (few, Duration::ZERO),
+            entries => (entries.unwrap_or(replay_window), SIGNED_KEPT),
         };
-        let age_kept = table.keep_days.map(|days| Duration::from_secs(days * 24 * 60 * 60));
-        let mut keep = RetentionLimits { age: age_kept, bytes: table.keep_bytes };
+        let mut age_max = table.keep_days.map(|days| Duration::from_secs(days * 24 * 60 * 60));
+        let mut bytes_max = table.keep_bytes;
         if table.has_limit() && config.instance().is_some() && checkpoints.is_none() {
-            keep = RetentionLimits { age: None, bytes: None };
+            (age_max, bytes_max) = (None, None);
             let reason = "a fresh instance of the service replays the log from its beginning; \
                           a program can avoid that with `checkpoint_entries`";
             status.set(Some(Obstacle { code: "log-needed", reason: reason.to_owned() }));
@@ -134,8 +116,10 @@ impl Pruner {
         Self {
             log: Arc::clone(log),
             reader: reader.clone(),
-            keep,
-            needed: MinimumRetention { entries: entries.max(lag), age },
+            age_max,
+            bytes_max,
+            entries_min: entries.max(lag),
+            age_min,
             archive: config.archive(),
             writer: config.me().to_string(),
             status,
@@ -203,9 +187,8 @@ impl Pruner {
 
     /// Reports an obstacle if instances with different checkpoints keep the log from being pruned.
     fn report_overdue_checkpoint(&self) {
-        let Some(checkpoints) = self.checkpoints.as_ref().filter(|_| self.keep.is_limited()) else {
-            return;
-        };
+        let has_limit = self.age_max.is_some() || self.bytes_max.is_some();
+        let Some(checkpoints) = self.checkpoints.as_ref().filter(|_| has_limit) else { return };
         let since = checkpoints.overdue_since(self.reader.pruned_below(), self.reader.size());
         self.status.set(since.map(|since| Obstacle {
             code: "log-needed",
@@ -248,10 +231,10 @@ impl Pruner {
         let (reader, size) = (&self.reader, self.reader.size());
         let Some(saved) = self.saved[0] else { return Ok(0) };
         let mut wanted = 0;
-        if let Some(age) = self.keep.age {
+        if let Some(age) = self.age_max {
             wanted = self.first_since(millis(since_epoch().saturating_sub(age)))?;
         }
-        if let Some(bytes) = self.keep.bytes {
+        if let Some(bytes) = self.bytes_max {
             let excess = reader.exchange_bytes()?.saturating_sub(bytes);
             if excess > 0 {
                 let last = reader.index_reaching_bytes(Index(reader.pruned_below()), excess)?;
@@ -263,15 +246,15 @@ impl Pruner {
         if wanted == 0 {
             return Ok(0);
         }
-        let mut limit = saved.min(size.saturating_sub(self.needed.entries));
+        let mut limit = saved.min(size.saturating_sub(self.entries_min));
         if let Some(checkpoints) = &self.checkpoints {
             limit = limit.min(checkpoints.vouched());
         }
-        if !self.needed.age.is_zero()
+        if !self.age_min.is_zero()
             && let Some(newest) = size.checked_sub(1)
         {
             let end = Duration::from_millis(self.time(newest)?.0);
-            limit = limit.min(self.first_since(millis(end.saturating_sub(self.needed.age)))?);
+            limit = limit.min(self.first_since(millis(end.saturating_sub(self.age_min)))?);
         }
         let seal = reader.seal_up_to(wanted.min(limit));
         Ok(seal.map_or(0, |seal| seal.size))

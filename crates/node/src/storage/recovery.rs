@@ -4,7 +4,7 @@ use super::notes;
 use crate::error::RunError;
 use quorate_config::{Config, data::DataFolder};
 use quorate_ledger::{
-    FileDisk, Log, LogError, LogReader, Snapshots, Wal, WalError, WalRecord, wal::RECORD_BYTES_MAX,
+    FileDisk, Log, LogReader, Snapshots, Wal, WalError, WalRecord, wal::RECORD_BYTES_MAX,
 };
 use quorate_proof::{Entry, EntryKind};
 use quorate_protocol::EngineKind;
@@ -35,17 +35,14 @@ pub(crate) fn open<R: Wire>(config: &Config) -> Result<OpenedLedger<R>, RunError
         create_vote_log(config)?;
     }
     let wal = Wal::open(folder.wal, owner).map_err(|e| RunError::new(e.code(), e))?;
-    let opened = Log::open(folder.log, owner).map_err(|e| RunError::new(e.code(), e))?;
+    let opened = Log::open(folder.log, owner)?;
     let mut log = opened.log;
     let mut snapshots = Snapshots::new(folder.snapshots, owner);
     if wal.truncated_bytes > 0 || opened.truncated_bytes > 0 {
-        info!(
-            wal = wal.truncated_bytes,
-            log = opened.truncated_bytes,
-            "truncated writes that a crash left unfinished"
-        );
+        let (wal, log) = (wal.truncated_bytes, opened.truncated_bytes);
+        info!(wal, log, "truncated writes that a crash left unfinished");
     }
-    let has_voted = config.voted_marker().is_some_and(|note| note.exists());
+    let has_voted = config.voted_marker().is_some_and(|marker| marker.exists());
     if !wal.is_complete && config.file().bootstrap && !has_voted {
         info!("no vote log: asking the peers whether this is a first start or a lost disk");
     } else if !wal.is_complete {
@@ -69,9 +66,9 @@ pub(crate) fn open<R: Wire>(config: &Config) -> Result<OpenedLedger<R>, RunError
     if end < reader.size() {
         // These entries were fetched without exchanges, and the snapshot after them never arrived.
         warn!(entry = end, "exchanges are missing from this entry on; fetching them again");
-        log.truncate_to(end).map_err(|e| RunError::new(e.code(), e))?;
+        log.truncate_to(end)?;
     }
-    let certificate = reader.certificate_within().map_err(|e| RunError::new(e.code(), e))?;
+    let certificate = reader.certificate_within()?;
     let recovered = Recovered {
         records: records(wal.records)?,
         lost: !wal.is_complete,
@@ -113,19 +110,17 @@ fn check_genesis(config: &Config, reader: &LogReader<FileDisk>) -> Result<(), Ru
     if reader.size() == 0 {
         return Ok(());
     }
-    let first = reader.item(Index(0)).map_err(|error| RunError::new(error.code(), error))?;
-    match first.map(|item| Entry::parse(&item.entry)) {
-        Some(Ok(Entry { kind: EntryKind::Policy(named), time, .. })) => {
-            config.check_genesis(&named).map_err(|error| RunError::new(error.code(), error))?;
-            let configured = config.file().genesis_ms;
-            if time.0 == configured {
-                return Ok(());
-            }
-            let message = format!("genesis_ms = {configured}; the log begins at {time}");
-            Err(RunError::new("config-genesis-differs", message))
-        }
-        _ => Err(RunError::new("corrupt-log", "entry 0 of the log names no policy")),
+    let first = reader.item(Index(0))?.map(|item| Entry::parse(&item.entry));
+    let Some(Ok(Entry { kind: EntryKind::Policy(policy), time, .. })) = first else {
+        return Err(RunError::new("corrupt-log", "entry 0 of the log names no policy"));
+    };
+    config.check_genesis(&policy).map_err(|error| RunError::new(error.code(), error))?;
+    let configured = config.file().genesis_ms;
+    if time.0 == configured {
+        return Ok(());
     }
+    let message = format!("genesis_ms = {configured}; the log begins at {time}");
+    Err(RunError::new("config-genesis-differs", message))
 }
 
 fn records<R: Wire>(records: Vec<WalRecord>) -> Result<Vec<Record<R>>, RunError> {
@@ -143,23 +138,20 @@ fn records<R: Wire>(records: Vec<WalRecord>) -> Result<Vec<Record<R>>, RunError>
 }
 
 fn newest_snapshot(snapshots: &mut Snapshots<FileDisk>) -> Result<Option<Snapshot>, RunError> {
-    let loaded = snapshots.newest().map_err(|e| RunError::new(e.code(), e))?;
+    let loaded = snapshots.newest()?;
     for warning in &loaded.warnings {
         warn!(?warning, "a snapshot cannot be used");
     }
     let Some(stored) = loaded.snapshot else { return Ok(None) };
-    let chunks = stored.all_chunks().map_err(|e| RunError::new(e.code(), e))?;
-    let snapshot = Snapshot::read(stored.manifest(), &chunks)
-        .map_err(|error| RunError::new("corrupt-snapshot", error))?;
-    Ok(Some(snapshot))
+    let snapshot = Snapshot::read(stored.manifest(), &stored.all_chunks()?);
+    snapshot.map(Some).map_err(|error| RunError::new("corrupt-snapshot", error))
 }
 
 /// Reads the log from the index `first`, as far as it can be replayed.
 fn items(reader: &LogReader<FileDisk>, first: u64) -> Result<Vec<LogItem>, RunError> {
-    let failed = |error: LogError| RunError::new(error.code(), error);
     let mut items = Vec::new();
-    for item in reader.items(Index(first)).map_err(failed)? {
-        items.push(item.map_err(failed)?);
+    for item in reader.items(Index(first))? {
+        items.push(item?);
         if items.last().is_some_and(lacks_exchange) {
             break;
         }

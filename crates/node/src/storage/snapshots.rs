@@ -5,7 +5,7 @@
 //! in small portions.
 
 use crate::{
-    error::fatal::Fatal,
+    error::{RunError, fatal::Fatal},
     storage::{log_writer::LogWriter, pruning::Pruner},
 };
 use quorate_ledger::{FileDisk, Snapshots};
@@ -39,9 +39,10 @@ impl SnapshotSaver {
         fatal: Fatal,
     ) -> io::Result<Self> {
         let (sender, receiver) = sync_channel(WAITING_MAX);
-        let worker = Worker { snapshots, log, pruner, fatal };
-        let run = move || worker.run(&receiver);
-        thread::Builder::new().name("snapshots".into()).spawn(run)?;
+        let worker = Worker { snapshots, log, pruner };
+        thread::Builder::new().name("snapshots".into()).spawn(move || {
+            worker.run(&receiver).unwrap_or_else(|error| fatal.halt(error.code, error.message));
+        })?;
         Ok(Self(sender))
     }
 
@@ -57,43 +58,31 @@ struct Worker {
     snapshots: Snapshots<FileDisk>,
     log: Arc<LogWriter>,
     pruner: Pruner,
-    fatal: Fatal,
 }
 
 impl Worker {
-    fn run(mut self, receiver: &Receiver<Arc<Snapshot>>) {
+    /// Returns when the driver is gone, or with an error that must end the process.
+    fn run(mut self, receiver: &Receiver<Arc<Snapshot>>) -> Result<(), RunError> {
         loop {
-            let result = match receiver.recv_timeout(WRITE_BACK_INTERVAL) {
-                Ok(snapshot) => self.save(&snapshot).and_then(|()| self.prune()),
-                Err(RecvTimeoutError::Timeout) => self.write_back().and_then(|()| self.prune()),
-                Err(RecvTimeoutError::Disconnected) => return,
-            };
-            if let Err(Halted) = result {
-                return;
+            match receiver.recv_timeout(WRITE_BACK_INTERVAL) {
+                Ok(snapshot) => self.save(&snapshot)?,
+                Err(RecvTimeoutError::Timeout) => match self.log.write_back() {
+                    Err(error) if error.is_fatal() => return Err(error.into()),
+                    // The next snapshot needs this sync too, and reports the error.
+                    Ok(()) | Err(_) => {}
+                },
+                Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
+            self.pruner.step()?;
         }
     }
 
-    fn write_back(&self) -> Result<(), Halted> {
-        match self.log.write_back() {
-            Err(error) if error.is_fatal() => Err(self.halt(error.code(), error.to_string())),
-            // The next snapshot needs this sync too, and reports the error.
-            Ok(()) | Err(_) => Ok(()),
-        }
-    }
-
-    fn prune(&mut self) -> Result<(), Halted> {
-        self.pruner.step().map_err(|error| self.halt(error.code(), error.to_string()))
-    }
-
-    fn save(&mut self, snapshot: &Snapshot) -> Result<(), Halted> {
+    fn save(&mut self, snapshot: &Snapshot) -> Result<(), RunError> {
         let slot = snapshot.slot();
         // A snapshot implies that the log below it is complete, so the log is synced first.
         match self.log.sync() {
             Ok(()) => {}
-            Err(error) if error.is_fatal() => {
-                return Err(self.halt(error.code(), error.to_string()));
-            }
+            Err(error) if error.is_fatal() => return Err(error.into()),
             // The previous snapshot is still valid, and the write-ahead log is kept above it.
             Err(error) => {
                 warn!(%slot, %error, code = error.code(), "no snapshot was saved");
@@ -105,19 +94,9 @@ impl Worker {
                 info!(%slot, "snapshot saved");
                 self.pruner.saved(snapshot.frontier.size());
             }
-            Err(error) if error.is_fatal() => {
-                return Err(self.halt(error.code(), error.to_string()));
-            }
+            Err(error) if error.is_fatal() => return Err(error.into()),
             Err(error) => warn!(%slot, %error, code = error.code(), "no snapshot was saved"),
         }
         Ok(())
     }
-
-    fn halt(&self, code: &'static str, reason: String) -> Halted {
-        self.fatal.halt(code, reason);
-        Halted
-    }
 }
-
-/// The process is halting.
-struct Halted;

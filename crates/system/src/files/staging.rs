@@ -70,9 +70,6 @@ impl Staging {
     }
 
     /// Cleans up after a run that was killed, if there was one.
-    ///
-    /// # Errors
-    /// The same as for [`Self::begin`].
     pub fn recover(dir: &Path, label: &str) -> io::Result<()> {
         match dir.join(Self::name(label)).exists() {
             true => Self::begin(dir, label).map(drop),
