@@ -139,14 +139,9 @@ impl AgreedValues {
             path: folder.to_owned(),
             reason: error.to_string(),
         })?;
-        let loaders = [
-            ("PYTHONPATH", path_text(&folder.join(PYTHON)), ":"),
-            (
-                "NODE_OPTIONS",
-                format!("--require {}", quote_for_node(&path_text(&folder.join(NODE)))),
-                " ",
-            ),
-        ];
+        let python = path_text(&folder.join(PYTHON));
+        let node = format!("--require {}", quote_for_node(&path_text(&folder.join(NODE))));
+        let loaders = [("PYTHONPATH", python, ":"), ("NODE_OPTIONS", node, " ")];
         let mut variables = vec![
             ("PYTHONHASHSEED", hash_seed(&secret).to_string()),
             ("QUORATE_SECRET_FILE", path_text(&folder.join(SECRET))),

@@ -1,7 +1,7 @@
 //! Holds the calls that wait for the instance, and passes their answers to the driver.
 
 use super::worker::{AnswerCallback, DriverGone};
-use quorate_types::{Call, Index, Response, Slot, UnixMillis};
+use quorate_types::{Call, Response, Slot};
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::mpsc::Receiver,
@@ -90,19 +90,14 @@ impl CallQueue {
         std::mem::take(&mut self.is_disk_lost)
     }
 
-    /// Returns the position of the first pending call.
-    pub(super) fn first_index(&self) -> Option<Index> {
-        self.pending.as_ref()?.calls.first().map(|call| call.index)
+    /// Returns the first pending call.
+    pub(super) fn first(&self) -> Option<&Call> {
+        self.pending.as_ref()?.calls.first()
     }
 
     /// Returns whether no call is pending and no message is queued.
     pub(super) fn is_empty(&self) -> bool {
         self.pending.is_none() && self.work.is_empty()
-    }
-
-    /// Returns the agreed time of the pending calls.
-    pub(super) fn time(&self) -> Option<UnixMillis> {
-        self.pending.as_ref()?.calls.first().map(|call| call.time)
     }
 
     pub(super) fn take(&mut self) -> Option<(Slot, Arc<Vec<Call>>)> {

@@ -32,7 +32,7 @@ type Response = http::Response<Incoming>;
 pub(super) struct Connection {
     sender: SendRequest<Full<Bytes>>,
     last_used: Instant,
-    _task: JoinSet<()>,
+    _task: JoinSet<hyper::Result<()>>,
 }
 
 impl Connection {
@@ -66,10 +66,8 @@ impl Connection {
             .await
             .map_err(|error| root_cause(&error))?;
         let mut task = JoinSet::new();
-        task.spawn(async move {
-            // The task that waits for a response gets the error too.
-            let _ = connection.await;
-        });
+        // Nobody reads the task's error, because the pending call gets it too.
+        task.spawn(connection);
         sender.ready().await.map_err(|error| root_cause(&error))?;
         Ok(Self { sender, last_used: Instant::now(), _task: task })
     }

@@ -318,9 +318,7 @@ fn push_headers(response: &mut Response, is_kept: impl Fn(&str) -> bool, headers
     let is_hop_by_hop = |name: &str| named.iter().any(|named| name.eq_ignore_ascii_case(named));
     let passing =
         headers.iter().filter(|(name, _)| is_kept(name.as_str()) && !is_hop_by_hop(name.as_str()));
-    response
-        .fields
-        .extend(passing.map(|(name, value)| (name.as_str().to_owned(), header_text(value))));
+    response.fields.extend(passing.map(|(name, value)| (name.to_string(), header_text(value))));
 }
 
 /// Decodes a header value as Latin-1. No exchange covers a value outside ASCII in any case.

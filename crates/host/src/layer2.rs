@@ -35,7 +35,7 @@ pub(super) const LAYER2_TIMEOUT_FACTOR: u32 = 3;
 /// Turns the call for a log entry into one call to the instance per layer 2 request in it.
 #[derive(Debug)]
 pub struct Unbatcher {
-    hosted: ProgramLayer,
+    layer: ProgramLayer,
     /// The entry after the last one that it was called for.
     next: Index,
     /// The number of entries since then that the instances did not answer.
@@ -47,13 +47,13 @@ impl Unbatcher {
     #[must_use]
     pub fn of(policy: &Policy, coverage: &Coverage) -> Option<Self> {
         let sequencers = layer_members(policy.text()).ok().filter(|it| !it.is_empty())?;
-        let hosted = ProgramLayer::new(coverage.clone(), sequencers, policy.clone().into());
-        Some(Self { hosted, next: FIRST_INDEX, unanswered: 0 })
+        let layer = ProgramLayer::new(coverage.clone(), sequencers, policy.clone().into());
+        Some(Self { layer, next: FIRST_INDEX, unanswered: 0 })
     }
 
     /// Returns to genesis, when the instance does.
     pub(super) fn reset(&mut self) {
-        self.hosted.reset();
+        self.layer.reset();
         (self.next, self.unanswered) = (FIRST_INDEX, 0);
     }
 
@@ -83,7 +83,7 @@ impl Unbatcher {
     ) -> Result<Response, NoAnswer> {
         self.next = call.index.next();
         let mut execution =
-            self.hosted.begin(call, std::mem::take(&mut self.unanswered) >= UNANSWERED_MAX);
+            self.layer.begin(call, std::mem::take(&mut self.unanswered) >= UNANSWERED_MAX);
         while let Some(call) = execution.next_call() {
             if let Some(program) = &mut program {
                 program.begin_request(call.time);
@@ -121,11 +121,11 @@ pub async fn serve_sequencer(plan: ProgramPlan, rules: CallRules, mut jobs: Rece
                 let _ = done.send(());
             }
             // If the program has exited, another process may own its port by now.
-            (InstanceJob::Call { call, is_ahead: is_first, reply }, Some(instance))
+            (InstanceJob::Call { call, is_ahead, reply }, Some(instance))
                 if program.try_wait().is_none() =>
             {
                 program.begin_request(call.time);
-                let timeout_factor = if is_first { 1 } else { REPLAY_TIMEOUT_FACTOR };
+                let timeout_factor = if is_ahead { 1 } else { REPLAY_TIMEOUT_FACTOR };
                 match instance.call_for_layer2(&call, timeout_factor).await {
                     Ok(answer) => _ = reply.send(answer),
                     Err(reason) => {

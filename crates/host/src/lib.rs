@@ -78,12 +78,6 @@ pub use state_loss::DEPLOY_MISSING;
 pub use worker::{AnswerCallback, Host, HostParts};
 
 use quorate_types::Index;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The position of the first request. Entry 0 is genesis.
 const FIRST_INDEX: Index = Index(1);
-
-/// Locks a mutex, even if a thread panicked while it held it.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -1,11 +1,11 @@
 //! Publishes the instance's state for status pages and metrics.
 
-use super::{FIRST_INDEX, findings::ReplayFindings, lock, state_loss::REPLAY_DIFFERS};
+use super::{FIRST_INDEX, findings::ReplayFindings, state_loss::REPLAY_DIFFERS};
 use prometheus_client::metrics::counter::Counter;
 use quorate_client::Endpoint;
 use quorate_gateway::{DifferenceStatus, codes};
 use quorate_replica::answers::is_unanswered;
-use quorate_system::metrics::Exposition;
+use quorate_system::{locked, metrics::Exposition};
 use quorate_types::{Digest, Index, Refusal, Response, Slot};
 use std::sync::Mutex;
 
@@ -84,12 +84,12 @@ struct Published {
 impl InstanceMetrics {
     /// Returns the instance's state.
     pub fn state(&self) -> InstanceState {
-        lock(&self.published).state
+        locked(&self.published).state
     }
 
     /// Returns why the instance is out of step, if it is.
     pub fn problem(&self) -> Option<InstanceProblem> {
-        let problem = lock(&self.published).problem.clone();
+        let problem = locked(&self.published).problem.clone();
         // Findings have more detail than the failed attempt, and an acceptance clears them.
         problem.filter(|it| it.code != REPLAY_DIFFERS).or_else(|| {
             self.findings()
@@ -99,26 +99,26 @@ impl InstanceMetrics {
 
     /// Returns how the replay differs from the log, until that is accepted or a replay matches.
     pub(super) fn findings(&self) -> Option<ReplayFindings> {
-        lock(&self.published).findings.clone()
+        locked(&self.published).findings.clone()
     }
 
     /// Returns the entry that the replay cannot get past. A later checkpoint would replace it.
     pub fn blocked_at(&self) -> Option<Index> {
         let stopped = self.findings().filter(|it| it.is_stopped).map(|it| it.first.entry);
-        stopped.max(lock(&self.published).missing_entry)
+        stopped.max(locked(&self.published).missing_entry)
     }
 
     pub(super) fn publish_missing(&self, entry: Index) {
-        lock(&self.published).missing_entry = Some(entry);
+        locked(&self.published).missing_entry = Some(entry);
     }
 
     pub(super) fn has_findings(&self) -> bool {
-        lock(&self.published).findings.is_some()
+        locked(&self.published).findings.is_some()
     }
 
     /// Publishes findings. They replace the reason for which the replay began.
     pub(super) fn publish_findings(&self, findings: Option<ReplayFindings>) {
-        let mut published = lock(&self.published);
+        let mut published = locked(&self.published);
         if findings.is_some() {
             published.problem = None;
         }
@@ -128,30 +128,30 @@ impl InstanceMetrics {
     /// Returns the last slot in which a read timed out and the instance stayed in step. The request
     /// was at fault then, not the instance.
     pub fn late_slot(&self) -> Option<Slot> {
-        lock(&self.published).late_slot
+        locked(&self.published).late_slot
     }
 
     pub(super) fn publish_late(&self, slot: Slot) {
-        lock(&self.published).late_slot = Some(slot);
+        locked(&self.published).late_slot = Some(slot);
     }
 
     /// Returns the URL of the program that this replica runs, once it listens.
     pub fn address(&self) -> Option<String> {
-        lock(&self.published).address.clone()
+        locked(&self.published).address.clone()
     }
 
     pub(super) fn publish_address(&self, endpoint: &Endpoint) {
-        lock(&self.published).address = Some(format!("http://{}", endpoint.authority()));
+        locked(&self.published).address = Some(format!("http://{}", endpoint.authority()));
     }
 
     /// Returns the version of the program that this replica runs or is about to run.
     pub fn version(&self) -> Option<Digest> {
-        lock(&self.published).version
+        locked(&self.published).version
     }
 
     /// Publishes which version is to run. A change clears the problem of the previous version.
     pub(super) fn publish_version(&self, version: Option<Digest>) {
-        let mut published = lock(&self.published);
+        let mut published = locked(&self.published);
         if published.version != version {
             published.problem = None;
         }
@@ -161,7 +161,7 @@ impl InstanceMetrics {
     /// Publishes why the instance is out of step. With `is_final`, an earlier reason stays, because
     /// later ones only follow from it.
     pub(super) fn publish_problem(&self, problem: InstanceProblem, is_final: bool) {
-        let mut published = lock(&self.published);
+        let mut published = locked(&self.published);
         if !is_final || published.problem.is_none() {
             published.problem = Some(problem);
         }
@@ -169,7 +169,7 @@ impl InstanceMetrics {
 
     /// Publishes the instance's state. Returns whether the name of the state changed.
     pub(super) fn publish_state(&self, state: InstanceState) -> bool {
-        let mut published = lock(&self.published);
+        let mut published = locked(&self.published);
         let changed = published.state.name() != state.name();
         published.state = state;
         if matches!(state, InstanceState::InStep { .. }) {

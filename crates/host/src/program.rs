@@ -253,9 +253,6 @@ impl Program {
     }
 
     /// Stops the program if it runs, and starts it in a fresh folder. Returns where it listens.
-    ///
-    /// # Errors
-    /// [`ProgramError`], with the program's last output.
     pub async fn restart(&mut self) -> Result<Endpoint, ProgramError> {
         self.stop().await;
         let plan = self.plan.clone();

@@ -29,10 +29,8 @@ pub enum ResetMethod {
 impl ResetMethod {
     /// Resets an instance that this replica does not run itself.
     pub(super) async fn run(&self) -> Result<(), StateLoss> {
-        timeout(RESET_TIMEOUT, run(self))
-            .await
-            .unwrap_or_else(|_| Err(format!("timed out after {} s", RESET_TIMEOUT.as_secs())))
-            .map_err(StateLoss::Reset)
+        let timed_out = |_| Err(format!("timed out after {} s", RESET_TIMEOUT.as_secs()));
+        timeout(RESET_TIMEOUT, run(self)).await.unwrap_or_else(timed_out).map_err(StateLoss::Reset)
     }
 }
 

@@ -11,10 +11,11 @@ use super::{
     metrics::{InstanceMetrics, InstanceProblem, InstanceState},
     program::{Program, ProgramPlan},
     reset::ResetMethod,
-    review::{ReplayReview, ReviewPlan},
+    review::ReplayReview,
     snapshots::InstanceSnapshots,
     state_loss::StateLoss,
     version_schedule::VersionSchedule,
+    worker::HostParts,
 };
 use quorate_ledger::Disk;
 use quorate_replica::{
@@ -86,22 +87,15 @@ struct ServedSlot {
 }
 
 impl<D: Disk> Restorer<D> {
-    /// Creates a restorer for an instance in its initial state.
-    pub(super) fn new(
-        instance: ServiceInstance,
-        layer2: Option<Unbatcher>,
-        history: CallHistory<D>,
-        reset: Option<ResetMethod>,
-        snapshots: Option<InstanceSnapshots<D>>,
-        review: ReviewPlan,
-        metrics: Arc<InstanceMetrics>,
-    ) -> Self {
+    /// Creates a restorer. Except at genesis, the instance's state is unknown at first.
+    pub(super) fn new(parts: HostParts<D>, metrics: Arc<InstanceMetrics>) -> Self {
+        let HostParts { instance, layer2, history, reset, snapshots, review, .. } = parts;
         let review = ReplayReview::new(review, history.end(), Arc::clone(&metrics));
         let plan = match &reset {
             Some(ResetMethod::Program(plan)) => Some(ProgramPlan::clone(plan)),
             _ => None,
         };
-        Self {
+        let mut restorer = Self {
             instance,
             layer2,
             history,
@@ -120,7 +114,12 @@ impl<D: Disk> Restorer<D> {
             crashing: CrashingRequests::default(),
             holdback: Holdback::default(),
             failed_by_itself: false,
+        };
+        match parts.is_at_genesis {
+            true => restorer.begin_at_genesis(),
+            false => restorer.mark_lost(&StateLoss::ReplicaRestarted),
         }
+        restorer
     }
 
     /// Returns whether the instance can be brought to a known state.
@@ -129,7 +128,7 @@ impl<D: Disk> Restorer<D> {
     }
 
     /// Starts on an empty log. Any snapshot belongs to another log, and is discarded.
-    pub(super) fn begin_at_genesis(&mut self) {
+    fn begin_at_genesis(&mut self) {
         if self.program.is_some() {
             self.mark_lost(&StateLoss::NotStarted);
         }
@@ -297,7 +296,7 @@ impl<D: Disk> Restorer<D> {
         self.served = None;
         self.instance.disconnect();
         let (code, reason) = (loss.code(), loss);
-        let first = self.publish();
+        let has_changed = self.publish();
         if matches!(loss, StateLoss::NotStarted) {
             return;
         }
@@ -316,7 +315,7 @@ impl<D: Disk> Restorer<D> {
             }
         } else if self.can_restore() {
             warn!(%reason, code, "the instance of the service is to be restored");
-        } else if first {
+        } else if has_changed {
             warn!(%reason, code, "the state of the service's instance is unknown");
             warn!(
                 code = "copy-fenced",
@@ -347,8 +346,7 @@ impl<D: Disk> Restorer<D> {
         }
         loop {
             self.catch_up_in_version().await?;
-            let Some(schedule) = self.schedule.as_mut().filter(|schedule| schedule.is_switch_due())
-            else {
+            let Some(schedule) = self.schedule.as_mut().filter(|it| it.is_switch_due()) else {
                 self.review.caught_up();
                 return Ok(());
             };
@@ -708,6 +706,7 @@ impl<D: Disk> Restorer<D> {
         is_late && self.layer2.is_none() && is_read_only(&call.request) && !self.instance.is_stuck()
     }
 
+    /// Publishes the instance's state. Returns whether the name of the state changed.
     fn publish(&self) -> bool {
         let next = self.next;
         self.metrics.publish_state(match (self.is_lost, self.can_restore()) {

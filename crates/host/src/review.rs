@@ -183,13 +183,12 @@ impl ReplayReview {
     /// Ends a failed attempt, and writes its differences to the details file.
     pub(super) async fn attempt_failed<D: Disk>(&mut self, history: &CallHistory<D>) {
         self.retries.fail();
-        let details_path = self.unaccepted.as_ref().map(|(findings, _)| findings.details());
+        let details = self.unaccepted.as_ref().map(|(findings, _)| findings.details());
         // The file quotes requests and answers, so only the operator may read it.
         let mut options = fs::OpenOptions::new();
         let file =
             options.write(true).create(true).truncate(true).mode(0o600).open(&self.details_path);
-        let written =
-            file.and_then(|mut it| it.write_all(details_path.unwrap_or_default().as_bytes()));
+        let written = file.and_then(|mut it| it.write_all(details.unwrap_or_default().as_bytes()));
         if let Err(error) = written {
             warn!(%error, path = %self.details_path.display(), "the differences were not written");
         }

@@ -3,10 +3,11 @@
 //! The state is opaque, so the file names its chain, its replica and its position in the log. A
 //! digest over all of that detects corruption.
 
+use borsh::BorshDeserialize as _;
 use bytes::Bytes;
 use quorate_ledger::{Disk, DiskError, Owner};
 use quorate_proof::sha256;
-use quorate_types::Index;
+use quorate_types::{Index, Wire as _};
 use thiserror::Error;
 
 const FILE: &str = "snapshot";
@@ -101,32 +102,19 @@ impl<D: Disk> SnapshotStore<D> {
     }
 
     fn encode(&self, Snapshot { next, content_type, state }: &Snapshot) -> Vec<u8> {
-        let mut body = self.owner_bytes();
-        body.extend_from_slice(&next.0.to_le_bytes());
-        // The length always fits, because response heads are far shorter.
-        let length = u32::try_from(content_type.len()).unwrap_or(u32::MAX);
-        body.extend_from_slice(&length.to_le_bytes());
-        body.extend_from_slice(content_type.as_bytes());
-        body.extend_from_slice(state);
-        body
+        let header = (*next, content_type.clone()).to_wire();
+        [&self.owner_bytes()[..], &header, state].concat()
     }
 
     fn decode(&self, body: Bytes) -> Result<Snapshot, SnapshotError> {
         let owner = self.owner_bytes();
-        let rest = body.get(owner.len()..).ok_or(SnapshotError::Damaged)?;
+        let mut rest = body.get(owner.len()..).ok_or(SnapshotError::Damaged)?;
         if !body.starts_with(&owner) {
             return Err(SnapshotError::Foreign);
         }
-        let (next, rest) = rest.split_first_chunk::<8>().ok_or(SnapshotError::Damaged)?;
-        let (length, rest) = rest.split_first_chunk::<4>().ok_or(SnapshotError::Damaged)?;
-        let length = usize::try_from(u32::from_le_bytes(*length)).unwrap_or(usize::MAX);
-        let (content_type, state) = rest.split_at_checked(length).ok_or(SnapshotError::Damaged)?;
-        let content_type = String::from_utf8(content_type.to_vec());
-        Ok(Snapshot {
-            next: Index(u64::from_le_bytes(*next)),
-            content_type: content_type.map_err(|_| SnapshotError::Damaged)?,
-            state: body.slice_ref(state),
-        })
+        let header = <(Index, String)>::deserialize(&mut rest);
+        let (next, content_type) = header.map_err(|_| SnapshotError::Damaged)?;
+        Ok(Snapshot { next, content_type, state: body.slice_ref(rest) })
     }
 }
 
@@ -158,6 +146,14 @@ mod tests {
         store_2.remove().unwrap();
         store_2.remove().unwrap();
         assert_eq!(store_2.load().unwrap(), None);
+    }
+
+    #[test]
+    fn the_stored_format_does_not_change() {
+        let store = store(&MemoryDisk::new(), 2);
+        let stored = b"5f2c9a17d0e84b63\x02\0\x07\0\0\0\0\0\0\0\x0a\0\0\0text/plainseven";
+        assert_eq!(store.encode(&snapshot(7, "seven")), stored);
+        assert_eq!(store.decode(Bytes::from_static(stored)).unwrap(), snapshot(7, "seven"));
     }
 
     #[test]

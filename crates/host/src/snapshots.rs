@@ -100,8 +100,8 @@ impl<D: Disk> InstanceSnapshots<D> {
     pub(super) fn keep(&mut self, snapshot: &Snapshot) {
         if let Err(error) = self.store.save(snapshot) {
             // The previous snapshot is still there, or is found to be damaged when it is needed.
-            warn!(reason = %error, code = "copy-snapshot-failed", "the instance's state was not \
-                                                                   saved");
+            let code = "copy-snapshot-failed";
+            warn!(reason = %error, code, "the instance's state was not saved");
             return;
         }
         (self.newest, self.attempts) = (Some(snapshot.next), 0);
@@ -155,8 +155,8 @@ impl<D: Disk> InstanceSnapshots<D> {
         warn!(reason, code = "copy-snapshot-unusable", "the instance's snapshot is discarded");
         (self.newest, self.tried, self.attempts) = (None, None, 0);
         if let Err(error) = self.store.remove() {
-            warn!(reason = %error, code = error.code(), "the instance's snapshot could not be \
-                                                         removed");
+            let code = error.code();
+            warn!(reason = %error, code, "the instance's snapshot could not be removed");
         }
     }
 

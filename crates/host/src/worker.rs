@@ -67,25 +67,13 @@ impl Host {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (work, receiver) = mpsc::channel(WORK_MAX);
         let metrics = Arc::new(InstanceMetrics::default());
-        let queue = CallQueue::new(receiver, Arc::clone(&parts.on_answers));
-        let mut restorer = Restorer::new(
-            parts.instance,
-            parts.layer2,
-            parts.history,
-            parts.reset,
-            parts.snapshots,
-            parts.review,
-            Arc::clone(&metrics),
-        );
-        if parts.is_at_genesis {
-            restorer.begin_at_genesis();
-        } else {
-            restorer.mark_lost(&StateLoss::ReplicaRestarted);
-        }
+        let on_answers = Arc::clone(&parts.on_answers);
+        let queue = CallQueue::new(receiver, Arc::clone(&on_answers));
+        let restorer = Restorer::new(parts, Arc::clone(&metrics));
         let backoff = RestoreBackoff::default();
         let worker = Worker { queue, restorer, backoff, metrics: Arc::clone(&metrics) };
         thread::Builder::new().name("copy".into()).spawn(move || runtime.block_on(worker.run()))?;
-        Ok(Self { work, on_answers: parts.on_answers, metrics })
+        Ok(Self { work, on_answers, metrics })
     }
 
     /// Queues a slot's calls for the instance. If the queue is full, they get no answers.
@@ -184,7 +172,7 @@ impl<D: Disk> Worker<D> {
             if let Some((slot, kept_up)) = self.queue.take_agreed() {
                 self.restorer.on_agreed(slot, kept_up);
             }
-            if self.queue.first_index().is_some() || self.restorer.is_served_slot_logged() {
+            if self.queue.first().is_some() || self.restorer.is_served_slot_logged() {
                 self.restorer.check_served();
             }
             if self.restorer.is_stopped() {
@@ -196,7 +184,7 @@ impl<D: Disk> Worker<D> {
             }
             if self.restorer.is_switch_due()
                 || self.restorer.is_lost()
-                || self.queue.first_index().is_some_and(|it| self.restorer.lags_behind(it))
+                || self.queue.first().is_some_and(|call| self.restorer.lags_behind(call.index))
                 // An instance that is not up yet is asked again when the log grows.
                 || !has_restored && self.queue.is_empty() && self.restorer.misses_request()
             {
@@ -204,7 +192,7 @@ impl<D: Disk> Worker<D> {
                 self.restore().await?;
                 continue;
             }
-            if self.queue.time().is_some_and(|time| self.restorer.waits_for_others(time)) {
+            if self.queue.first().is_some_and(|call| self.restorer.waits_for_others(call.time)) {
                 self.queue.give_up();
             }
             let Some((slot, calls)) = self.queue.take() else {

@@ -48,9 +48,9 @@ impl FileTimes {
         let paths = self.take_changed();
         if let Some(time) = self.time.replace(UNIX_EPOCH + time) {
             // A file may have been removed since.
-            paths.iter().filter(|path| !files::is_python(path)).for_each(|path| {
+            for path in paths.iter().filter(|path| !files::is_python(path)) {
                 let _ = files::set_time(path, time);
-            });
+            }
         }
     }
 

@@ -10,6 +10,7 @@
 //! HOME/lock         locked by the guard while any of its processes runs
 //! ```
 
+use quorate_system::files::ignore_not_found;
 use rustix::fs::{AtFlags, CWD, FlockOperation, Timespec, Timestamps, flock, utimensat};
 use std::{
     fs::{self, File, Permissions},
@@ -134,10 +135,7 @@ pub(super) fn recreate(
 
 /// Removes a folder with everything in it, if it exists.
 pub(crate) fn remove_all(folder: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
-    }
+    ignore_not_found(fs::remove_dir_all(folder))
 }
 
 /// Waits until the previous run has exited. The guard of a killed replica needs a moment.
@@ -180,9 +178,6 @@ fn restore_folder_permissions(folder: &Path) {
 
 /// Copies a folder into an existing one. Large read-only folders are linked. Replicas' folders are
 /// skipped, and so is anything that is not a file, a folder or a link.
-///
-/// # Errors
-/// [`FilesError`] for the first path that could not be copied.
 pub fn copy_files(from: &Path, to: &Path) -> Result<(), FilesError> {
     copy(from, to, None)
 }
@@ -222,12 +217,8 @@ pub(super) fn copy(from: &Path, to: &Path, time: Option<SystemTime>) -> Result<(
         }
     }
     // Folders come last, because creating a file changes its folder's time.
-    if let Some(time) = time {
-        created
-            .iter()
-            .try_for_each(|folder| set_time(folder, time).map_err(FilesError::at(folder)))?;
-    }
-    Ok(())
+    let Some(time) = time else { return Ok(()) };
+    created.iter().try_for_each(|folder| set_time(folder, time).map_err(FilesError::at(folder)))
 }
 
 /// Returns whether a folder is linked instead of copied.

@@ -55,7 +55,7 @@ pub(super) enum ProcessRole {
     /// The first process in a sandbox.
     Init(GuardedJob, Sandbox),
     /// A probe of a kernel feature.
-    Try(Probe),
+    Probe(Probe),
 }
 
 /// The program that a guard runs.
@@ -91,8 +91,8 @@ pub fn run_program(role: &str) -> Result<Infallible, String> {
     let result = match serde_json::from_str(role).map_err(|error| error.to_string())? {
         ProcessRole::Guard(job, sandbox) => guard(job, sandbox),
         ProcessRole::Init(job, sandbox) => init(&job, &sandbox),
-        ProcessRole::Try(trial) => {
-            let outcome = trial.run();
+        ProcessRole::Probe(probe) => {
+            let outcome = probe.run();
             let code = i32::from(outcome.is_err());
             print(&outcome.unwrap_or_else(|error| error.to_string()));
             exit(code)

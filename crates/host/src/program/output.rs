@@ -1,7 +1,7 @@
 //! Keeps the end of a program's output, in a file and in memory.
 
 use super::readiness::TextSearch;
-use crate::lock;
+use quorate_system::locked;
 use std::{
     collections::VecDeque,
     fs::{self, File},
@@ -41,10 +41,8 @@ impl ProgramOutput {
         path: PathBuf,
         text: &str,
     ) -> io::Result<Self> {
-        let tail = Arc::new(Mutex::new(OutputTail {
-            search: TextSearch::new(text),
-            ..OutputTail::default()
-        }));
+        let search = TextSearch::new(text);
+        let tail = Arc::new(Mutex::new(OutputTail { search, ..OutputTail::default() }));
         let shared = Arc::clone(&tail);
         let mut file = LogFile::open(path);
         let follower = thread::Builder::new().name("output".into()).spawn(move || {
@@ -52,7 +50,7 @@ impl ProgramOutput {
             // Reading continues if the file fails, because a full pipe would block the program.
             while let Ok(length @ 1..) = pipe.read(&mut bytes) {
                 let read = bytes.get(..length).unwrap_or_default();
-                lock(&shared).push(read);
+                locked(&shared).push(read);
                 file.write(read);
             }
         })?;
@@ -61,12 +59,12 @@ impl ProgramOutput {
 
     /// Returns whether the output has contained the text.
     pub(super) fn has_found_text(&self) -> bool {
-        lock(&self.tail).search.has_found()
+        locked(&self.tail).search.has_found()
     }
 
     /// Returns the last lines so far.
     pub fn last_lines(&self) -> String {
-        lock(&self.tail).text()
+        locked(&self.tail).text()
     }
 
     /// Returns the last lines of a program that has exited, after waiting briefly for the rest.

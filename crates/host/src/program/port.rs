@@ -27,9 +27,6 @@ pub struct Port {
 impl Port {
     /// Claims a free port. It must be an ephemeral port: confined programs cannot connect to those,
     /// which keeps instances apart.
-    ///
-    /// # Errors
-    /// If no port is free.
     pub fn claim() -> io::Result<Self> {
         for _ in 0..ATTEMPTS_MAX {
             let number = TcpListener::bind(("127.0.0.1", 0))?.local_addr()?.port();

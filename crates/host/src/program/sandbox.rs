@@ -64,7 +64,8 @@ pub(super) struct Sandbox {
     /// program may read, because the program could have changed it.
     files: Option<PathBuf>,
     /// The home folder and the temporary folder of the replica's user.
-    user_folders: UserFolders,
+    user_home: Option<PathBuf>,
+    user_temporary: PathBuf,
     /// The paths that the program may not read, even inside an open folder.
     closed: Vec<PathBuf>,
     /// The ports that the program may not connect to, besides those of other instances.
@@ -72,12 +73,6 @@ pub(super) struct Sandbox {
     /// The port on which the program listens.
     port: u16,
     exceptions: SandboxExceptions,
-}
-
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-struct UserFolders {
-    home: Option<PathBuf>,
-    temporary: PathBuf,
 }
 
 impl Sandbox {
@@ -97,10 +92,8 @@ impl Sandbox {
             kernel: kernel.clone(),
             home: absolute(&plan.home)?,
             files: plan.files.as_ref().map(absolute).transpose()?,
-            user_folders: UserFolders {
-                home: env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute()),
-                temporary: env::temp_dir(),
-            },
+            user_home: env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute()),
+            user_temporary: env::temp_dir(),
             closed: plan.closed.iter().map(absolute).collect::<io::Result<_>>()?,
             closed_ports: plan.closed_ports.clone(),
             port,
@@ -118,7 +111,8 @@ impl Sandbox {
     /// program's command line.
     pub(super) fn enter(&self, line: &str) -> io::Result<()> {
         let access = AccessList::of(self, line, |name| env::var_os(name))?;
-        let filters = self.kernel.seccomp.then(|| filter::compile(self.fallbacks())).transpose()?;
+        let fallbacks = Fallbacks::of(&self.kernel, &self.exceptions);
+        let filters = self.kernel.seccomp.then(|| filter::compile(fallbacks)).transpose()?;
         if self.kernel.has_mounts() {
             mounts::enter(&access, Some(&self.home), self.kernel.pids)?;
             env::set_current_dir(files::work(&self.home))?;
@@ -134,9 +128,5 @@ impl Sandbox {
         set_capabilities(None, kept)?;
         // This process holds files from outside, which the program must not reach through `/proc`.
         Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
-    }
-
-    fn fallbacks(&self) -> Fallbacks {
-        Fallbacks::of(&self.kernel, &self.exceptions)
     }
 }

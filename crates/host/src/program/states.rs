@@ -7,14 +7,18 @@
 use super::{
     FilesError,
     packed::{pack, unpack},
-    versions::{KEPT_PREFIX, ProgramVersions, UNFINISHED_PREFIX, remove, sync_all},
+    versions::{
+        KEPT_PREFIX, ProgramVersions, UNFINISHED_PREFIX, hash_file, remove, sync_all,
+        write_manifest,
+    },
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_system::files::sync_parent;
 use quorate_types::{Digest, Index};
 use std::{
     fs::{self, File},
-    io::{self, Read as _, Seek as _, SeekFrom, Write as _},
+    io::{self, Read as _, Seek as _, SeekFrom},
+    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
 };
 
@@ -96,22 +100,17 @@ impl ProgramVersions {
 
     /// Writes the next part of the file that is being fetched.
     pub fn write_fetched_part(&self, from: u64, part: &[u8]) -> io::Result<()> {
-        let mut open = fs::OpenOptions::new();
-        let mut file =
-            open.create(true).write(true).truncate(from == 0).open(self.0.join(FETCH_FILE))?;
-        file.seek(SeekFrom::Start(from))?;
-        file.write_all(part)
+        let path = self.0.join(FETCH_FILE);
+        let file = File::options().create(true).write(true).truncate(from == 0).open(path)?;
+        file.write_all_at(part, from)
     }
 
     /// Makes the fetched file the instance's start point. Returns `false` if its hash is wrong.
-    ///
-    /// # Errors
-    /// [`FilesError`].
     pub fn adopt_fetched(&self, state: &PackedState) -> Result<bool, FilesError> {
         let (file, folder) =
             (self.0.join(FETCH_FILE), self.0.join(format!("{UNFINISHED_PREFIX}kept")));
         let to_error = FilesError::at(&file);
-        if super::versions::hash_file(&file).map_err(&to_error)? != state.digest {
+        if hash_file(&file).map_err(&to_error)? != state.digest {
             return Ok(false);
         }
         remove(&folder)?;
@@ -121,7 +120,7 @@ impl ProgramVersions {
         remove(&to)?;
         File::open(&file).and_then(|file| file.sync_all()).map_err(&to_error)?;
         self.commit_file(&file, manifest.next, &state.digest)?;
-        super::versions::write_manifest(&folder, &manifest)?;
+        write_manifest(&folder, &manifest)?;
         sync_all(&folder).and_then(|()| fs::rename(&folder, &to)).map_err(&to_error)?;
         sync_parent(&to).map_err(&to_error)?;
         Ok(true)

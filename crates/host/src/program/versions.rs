@@ -117,9 +117,6 @@ impl ProgramVersions {
     }
 
     /// Stores a copy of a version. Returns its digest, and whether it is new.
-    ///
-    /// # Errors
-    /// [`FilesError`].
     pub fn add(&self, command: &str, files: Option<&Path>) -> Result<(Digest, bool), FilesError> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let name = format!("{UNFINISHED_PREFIX}{}", NUMBER.fetch_add(1, Relaxed));
@@ -155,9 +152,6 @@ impl ProgramVersions {
 
     /// Stores a version's readiness settings, which override the configuration. A setting that is
     /// `None` keeps its stored value.
-    ///
-    /// # Errors
-    /// [`FilesError`].
     pub fn set_readiness(
         &self,
         version: &Digest,

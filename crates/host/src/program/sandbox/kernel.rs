@@ -73,7 +73,7 @@ impl KernelFeatures {
     pub fn get() -> io::Result<&'static Self> {
         static FOUND: OnceLock<KernelFeatures> = OnceLock::new();
         static PROBING: Mutex<()> = Mutex::new(());
-        let _guard = crate::lock(&PROBING);
+        let _guard = quorate_system::locked(&PROBING);
         if let Some(kernel) = FOUND.get() {
             return Ok(kernel);
         }
@@ -111,7 +111,7 @@ impl KernelFeatures {
 impl Probe {
     /// Runs the probe in a child. The inner result is its output, or why the system refused.
     fn run_in_child(self) -> io::Result<Result<String, String>> {
-        let output = ProcessRole::Try(self).command()?.stdin(Stdio::null()).output()?;
+        let output = ProcessRole::Probe(self).command()?.stdin(Stdio::null()).output()?;
         let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         match output.status.signal() {
             None if output.status.success() => Ok(Ok(text)),
@@ -162,11 +162,7 @@ impl Limit {
             match word.strip_prefix("landlock=").map(str::parse) {
                 Some(Ok(abi)) => limit.landlock = abi,
                 None if word == "no-namespaces" => limit.namespaces = false,
-                _ => {
-                    return Err(format!(
-                        "{LIMIT}: `{word}` is not `landlock=N` or `no-namespaces`"
-                    ));
-                }
+                _ => Err(format!("{LIMIT}: `{word}` is not `landlock=N` or `no-namespaces`"))?,
             }
         }
         Ok(limit)

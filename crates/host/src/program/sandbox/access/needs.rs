@@ -88,17 +88,14 @@ impl NeededPaths {
             split_paths(&value).filter(|path| path.is_absolute()).collect()
         };
         let in_home = |names: &[&str]| -> Vec<_> {
-            let home = sandbox.user_folders.home.iter();
+            let home = sandbox.user_home.iter();
             home.flat_map(|home| names.iter().map(|name| home.join(name))).collect()
         };
         let too_broad =
             TOO_BROAD.iter().chain(&SHARED).map(PathBuf::from).chain(in_home(&WITH_CREDENTIALS));
         let mut search = PathSearch {
             needs: Self { installed: in_home(MANAGED).into_iter().collect(), ..Self::default() },
-            too_broad: too_broad
-                .chain([sandbox.user_folders.temporary.clone()])
-                .map(resolve)
-                .collect(),
+            too_broad: too_broad.chain([sandbox.user_temporary.clone()]).map(resolve).collect(),
             commands: list("PATH"),
             files: sandbox.files.as_ref().map(resolve),
             pending: INHERITED.iter().copied().chain(["PATH"]).flat_map(list).collect(),
@@ -206,10 +203,8 @@ impl PathSearch {
             // Workspaces and `npm link` create links to packages in other places.
             let is_scope = |it: &PathBuf| file_name(it).starts_with('@');
             let scoped = entries(resolved).filter(is_scope).flat_map(|scope| entries(&scope));
-            entries(resolved)
-                .chain(scoped)
-                .filter(|it| it.is_symlink())
-                .for_each(|it| self.add_link_target(&it));
+            let links = entries(resolved).chain(scoped).filter(|it| it.is_symlink());
+            links.for_each(|it| self.add_link_target(&it));
         }
         if resolved.join("pyvenv.cfg").exists() {
             self.pending.push(resolved.join("bin"));
@@ -275,11 +270,8 @@ impl PathSearch {
         let first = text.lines().next().and_then(|line| line.strip_prefix("#!"));
         let names_shell = first.is_some_and(|line| words(line).any(|word| word.ends_with("sh")));
         let is_shell = names_shell || file_name(path).ends_with(".sh");
-        self.scan_command_line(if is_shell && is_operators(path) {
-            &text
-        } else {
-            first.unwrap_or_default()
-        });
+        let line = if is_shell && is_operators(path) { &text } else { first.unwrap_or_default() };
+        self.scan_command_line(line);
     }
 
     fn add_from_ancestors(&mut self, path: &Path) {

@@ -1,4 +1,4 @@
-use super::{super::UserFolders, *};
+use super::*;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 
 /// A user's home folder with a replica, a program and credentials in it.
@@ -13,7 +13,8 @@ impl Home {
         home.sandbox = Sandbox {
             home: home.path("shop/r0/data/program"),
             files: Some(home.path("files")),
-            user_folders: UserFolders { home: Some(home.path("")), temporary: "/tmp".into() },
+            user_home: Some(home.path("")),
+            user_temporary: "/tmp".into(),
             closed: vec![home.path("shop/r0/keys"), home.path("shop/r0/data")],
             ..Sandbox::default()
         };
