@@ -8,8 +8,7 @@ use quorate_node::backup::BackupError;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::{
-    fmt, fs,
-    io::{self, Read as _},
+    fmt, fs, io,
     path::{Path, PathBuf},
 };
 
@@ -116,9 +115,8 @@ impl Manifest {
 
     fn read(dir: &Path) -> Result<Self, Failure> {
         let path = dir.join(MANIFEST_NAME);
-        let mut text = String::new();
-        fs::File::open(&path)
-            .and_then(|file| file.take(MANIFEST_BYTES_MAX).read_to_string(&mut text))
+        let bytes = fs::File::open(&path)
+            .and_then(|file| crate::files::read_limited(file, MANIFEST_BYTES_MAX))
             .map_err(|error| match error.kind() {
                 io::ErrorKind::NotFound => Failure::usage(
                     "backup-format",
@@ -127,7 +125,7 @@ impl Manifest {
                 .hint("`quorate snapshot` creates one"),
                 _ => Failure::file(&path, &error),
             })?;
-        let value: serde_json::Value = serde_json::from_str(&text).map_err(|error| {
+        let value: serde_json::Value = serde_json::from_slice(&bytes).map_err(|error| {
             Failure::not_verified("backup-damaged", format!("{MANIFEST_NAME} is not JSON: {error}"))
         })?;
         let format = value.get("format").and_then(serde_json::Value::as_str);

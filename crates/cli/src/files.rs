@@ -8,7 +8,7 @@ use quorate_system::files::{self, Staging};
 use quorate_types::plain_text;
 use std::{
     fs,
-    io::{self, Read as _},
+    io::{self, Read},
     net::{Ipv4Addr, ToSocketAddrs as _},
     path::{Path, PathBuf},
     thread::sleep,
@@ -22,14 +22,21 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     fs::read(path).map_err(|error| Failure::file(path, &error))
 }
 
-/// Reads a file, or at most `stdin_bytes_max` bytes of standard input if the path is `-`.
+/// Reads a file, or standard input if the path is `-`.
 pub(crate) fn read_input(path: &Path, stdin_bytes_max: u64) -> Result<Vec<u8>, Failure> {
     if path.as_os_str() != "-" {
         return read(path);
     }
+    read_limited(io::stdin().lock(), stdin_bytes_max).map_err(|error| Failure::file(path, &error))
+}
+
+/// Reads all input, and fails if it has more than `bytes_max` bytes.
+pub(crate) fn read_limited(input: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    let read = io::stdin().lock().take(stdin_bytes_max).read_to_end(&mut bytes);
-    read.map(|_| bytes).map_err(|error| Failure::file(path, &error))
+    if input.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes)? as u64 > bytes_max {
+        return Err(io::Error::other(format!("the input has more than {bytes_max} bytes")));
+    }
+    Ok(bytes)
 }
 
 /// Reads a text file. Accepts a BOM, UTF-16 and CRLF, as editors write them.
@@ -198,6 +205,13 @@ pub(crate) fn remove_folder(path: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn input_above_the_limit_is_refused_and_not_truncated() {
+        assert_eq!(read_limited(&b"tea"[..], 3).unwrap(), b"tea");
+        let error = read_limited(&b"teas"[..], 3).unwrap_err();
+        assert_eq!(error.to_string(), "the input has more than 3 bytes");
+    }
 
     #[test]
     fn a_missing_path_is_distinguished_from_a_url_without_a_scheme() {
