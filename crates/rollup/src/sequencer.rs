@@ -176,6 +176,8 @@ pub struct Sequencer {
     fetched: BTreeMap<Index, Request>,
     /// When answers began to wait only for the standby's seal.
     unsealed_since: Option<LocalTime>,
+    /// The effects of the current input, in order. It is empty between inputs.
+    effects: Vec<Effect>,
 }
 
 /// The progress of a request.
@@ -221,39 +223,38 @@ impl Sequencer {
     pub fn handle(&mut self, now: u64, input: Input, out: &mut Vec<Effect>) {
         self.now = self.now.max(LocalTime(now));
         match input {
-            Input::Request { ticket, request } => self.submit(Source::Client(ticket), request, out),
+            Input::Request { ticket, request } => self.submit(Source::Client(ticket), request),
             Input::Persisted(number) => self.persisted = self.persisted.max(number),
-            Input::Message(message) => self.on_message(message, out),
+            Input::Message(message) => self.on_message(message),
             Input::Link(is_up) => {
                 self.peer = Peer { is_up, heard_at: self.now, ..Peer::default() };
                 if !self.settings.synced {
-                    out.push(Effect::Send(PeerMessage::Unsynced));
+                    self.send(PeerMessage::Unsynced);
                 }
-                self.send_hello(out);
+                self.send_hello();
             }
-            Input::PostAnswered { post, answer, proof } => {
-                self.on_post_answered(post, &answer, *proof, out)
-            }
+            Input::PostAnswered { post, answer, proof } => self.on_answer(post, &answer, *proof),
             Input::Fetched(entry, request) if self.fetching.remove(&entry) => {
-                self.store_fetched(entry, request, out);
+                self.store_fetched(entry, request);
             }
-            Input::Fetched(entry, request) => self.order_forced(entry, request, out),
+            Input::Fetched(entry, request) => self.order_forced(entry, request),
             Input::LogSize(size) => self.on_log_size(size),
-            Input::BaseRead(derived, answer) => self.on_base_read(derived, &answer, out),
+            Input::BaseRead(derived, answer) => self.on_base_read(derived, &answer),
             Input::Restarted => self.on_restarted(),
-            Input::CallAnswered(answer) => self.on_call_answered(answer, out),
-            Input::Acceptance(entry, is_accepted) => self.on_acceptance(entry, is_accepted, out),
+            Input::CallAnswered(answer) => self.on_call_answered(answer),
+            Input::Acceptance(entry, is_accepted) => self.on_acceptance(entry, is_accepted),
             Input::Timer => {}
         }
-        self.update_role(out);
-        self.drain_offers(out);
-        self.drive_instance(out);
-        self.seal_checked(out);
-        self.acknowledge(out);
-        self.cut_groups(out);
-        self.answer_ready(out);
-        self.answer_final(out);
-        self.post_next(out);
+        self.update_role();
+        self.drain_offers();
+        self.drive_instance();
+        self.seal_checked();
+        self.acknowledge();
+        self.cut_groups();
+        self.answer_ready();
+        self.answer_final();
+        self.post_next();
+        out.append(&mut self.effects);
     }
 
     /// Returns the progress of a request.
@@ -292,6 +293,14 @@ impl Sequencer {
         }
     }
 
+    fn log(&mut self, message: impl Into<String>) {
+        self.effects.push(Effect::Log(message.into()));
+    }
+
+    fn send(&mut self, message: PeerMessage) {
+        self.effects.push(Effect::Send(message));
+    }
+
     /// Returns the position and fingerprint of an executed request.
     fn lookup(&self, id: &RequestId) -> Option<(Position, RequestId)> {
         let (position, fingerprint) = self.chain.keys().find(id, self.next_time())?;
@@ -319,31 +328,31 @@ impl Sequencer {
         u8::from(self.settings.me == 0)
     }
 
-    fn on_message(&mut self, message: PeerMessage, out: &mut Vec<Effect>) {
+    fn on_message(&mut self, message: PeerMessage) {
         self.peer.heard_at = self.now;
         match message {
-            PeerMessage::Hello { term, leading, next } => self.on_hello(term, leading, next, out),
-            PeerMessage::CatchUp { next, chain } => self.send_missing(next, &chain, out),
-            PeerMessage::Diverged => self.on_diverged(out),
-            PeerMessage::Piece(piece) => self.on_piece(piece, out),
+            PeerMessage::Hello { term, leading, next } => self.on_hello(term, leading, next),
+            PeerMessage::CatchUp { next, chain } => self.send_missing(next, &chain),
+            PeerMessage::Diverged => self.on_diverged(),
+            PeerMessage::Piece(piece) => self.on_piece(piece),
             PeerMessage::Ack { seal, signature } => self.on_ack(&seal, signature),
-            PeerMessage::Unconfirmed(seal) => self.on_unconfirmed(&seal, out),
-            PeerMessage::Settled(proof) => self.on_settled(*proof, out),
-            PeerMessage::Pair { term, next, chain } => self.consent_to_pair(term, next, chain, out),
+            PeerMessage::Unconfirmed(seal) => self.on_unconfirmed(&seal),
+            PeerMessage::Settled(proof) => self.on_settled(*proof),
+            PeerMessage::Pair { term, next, chain } => self.consent_to_pair(term, next, chain),
             PeerMessage::Consent { term, signature } => self.peer.consent = Some((term, signature)),
             PeerMessage::Offer(requests) => self.on_offer(requests),
             PeerMessage::Unsynced => self.peer.is_unsynced = true,
         }
     }
 
-    fn send_hello(&mut self, out: &mut Vec<Effect>) {
+    fn send_hello(&mut self) {
         self.peer.hello_sent_at = self.now;
         let leading = self.role == Role::Leading;
         let (term, next) = (self.layer.term, self.chain.tip().next);
-        out.push(Effect::Send(PeerMessage::Hello { term, leading, next }));
+        self.send(PeerMessage::Hello { term, leading, next });
         if self.is_paired() && !self.may_seal() {
             // Pairing again begins a new term, in which the standby may seal.
-            self.consent_to_pair(term, 0, Digest::ZERO, out);
+            self.consent_to_pair(term, 0, Digest::ZERO);
         }
     }
 
@@ -352,44 +361,41 @@ impl Sequencer {
     }
 
     /// Sends a hello if one is due, and changes the role if the peer's state requires it.
-    fn update_role(&mut self, out: &mut Vec<Effect>) {
+    fn update_role(&mut self) {
         if self.peer.is_up && self.now.since(self.peer.hello_sent_at) >= HELLO_INTERVAL_MS {
-            self.send_hello(out);
+            self.send_hello();
         }
-        let is_banned = self.layer.leader.is_none() && self.peer.term <= self.layer.term;
-        if is_banned {
-            // A banned sequencer does not lead, whatever it claims.
+        if self.layer.leader.is_none() && self.peer.term <= self.layer.term {
+            // The peer does not lead, whatever it claims. It may have been banned.
             self.peer.leading = false;
         }
         match self.role {
             Role::Looking(since) if self.reading_since.is_none() => {
-                self.look_for_leader(LocalTime(since), out)
+                self.look_for_leader(LocalTime(since))
             }
-            Role::Claiming if self.peer.leading && !self.is_peer_silent() => self.follow(out),
+            Role::Claiming if self.peer.leading && !self.is_peer_silent() => self.follow(),
             // Only silence causes a takeover, not the age of records (rule `health-is-progress`).
             Role::Following if self.is_peer_silent() || !self.peer.leading => {
-                out.push(Effect::Log(
-                    "the leader is silent or has stepped down: taking over".to_owned(),
-                ));
+                self.log("the leader is silent or has stepped down: taking over");
                 self.role = Role::Claiming;
             }
             Role::Following if self.keeps_sealed_tail && !self.has_sealed_tail() => {
                 self.keeps_sealed_tail = false;
-                self.request_records(out);
+                self.request_records();
             }
-            Role::Leading if self.peer.leading && !self.is_peer_silent() => self.check_leader(out),
+            Role::Leading if self.peer.leading && !self.is_peer_silent() => self.check_leader(),
             _ => {}
         }
         let is_stopped = self.instance.replay.fatal_difference().is_some();
         if is_stopped && matches!(self.role, Role::Claiming | Role::Leading) {
-            self.step_down(out);
+            self.step_down();
         }
     }
 
-    fn look_for_leader(&mut self, since: LocalTime, out: &mut Vec<Effect>) {
+    fn look_for_leader(&mut self, since: LocalTime) {
         let waited = self.now.since(since);
         if self.peer.leading && !self.is_peer_silent() {
-            return self.follow(out);
+            return self.follow();
         }
         // A leader needs every record that the peer sealed, so it fetches the peer's tail first.
         let is_behind = self.peer.next.is_none_or(|next| next > self.chain.tip().next);
@@ -397,7 +403,7 @@ impl Sequencer {
             if self.peer.next.is_some()
                 && !std::mem::replace(&mut self.peer.is_tail_requested, true)
             {
-                self.request_records(out);
+                self.request_records();
             }
             return;
         }
@@ -409,14 +415,14 @@ impl Sequencer {
     }
 
     /// Asks the base layer who leads, because both sequencers claim to.
-    fn check_leader(&mut self, out: &mut Vec<Effect>) {
+    fn check_leader(&mut self) {
         if self.post.is_none() && self.now.since(self.freshness.answered_at) > PEER_TIMEOUT_MS {
-            self.post_step(Step::Tick, Vec::new(), out);
+            self.post_step(Step::Tick, Vec::new());
         }
     }
 
     /// Stops leading, or trying to lead.
-    fn step_down(&mut self, out: &mut Vec<Effect>) {
+    fn step_down(&mut self) {
         if self.role != Role::Broken {
             self.role = Role::Looking(self.now.0);
         }
@@ -425,14 +431,14 @@ impl Sequencer {
         self.unsealed_since = None;
         self.peer.is_following = false;
         for ticket in std::mem::take(&mut self.tickets).into_values().flatten() {
-            out.push(Effect::Answer(ticket, Err(not_leading())));
+            self.effects.push(Effect::Answer(ticket, Err(not_leading())));
         }
     }
 
-    fn read_base(&mut self, out: &mut Vec<Effect>) {
+    fn read_base(&mut self) {
         if self.reading_since.is_none() {
             self.reading_since = Some(self.now);
-            out.push(Effect::ReadBase(self.cursor));
+            self.effects.push(Effect::ReadBase(self.cursor));
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::{
     answers::SealedRecords,
     chain::ExecutedRecord,
     layer::{FINALITY_MS, FORCED_MS, LEASE_MS, NOTICE_MS},
-    port::{Effect, PeerMessage},
+    port::PeerMessage,
     thresholds::Thresholds,
     units::{LayerTime, LocalTime, Position, SealRange as _},
 };
@@ -69,25 +69,23 @@ enum Verdict {
 
 impl Sequencer {
     /// Queues the leader's seal for records that the standby has just executed.
-    pub(super) fn queue_seal(&mut self, sealed: SealedRecords, out: &mut Vec<Effect>) {
+    pub(super) fn queue_seal(&mut self, sealed: SealedRecords) {
         if let Some(reason) = self.seal_defect(&sealed.seal) {
-            out.push(log_refusal(&sealed.seal, reason));
+            self.log_refusal(&sealed.seal, reason);
         } else if self.sealing.has_room() {
             self.sealing.waiting.push_back((sealed, self.now));
         }
     }
 
     /// Signs the queued seals that pass the checks.
-    pub(super) fn seal_checked(&mut self, out: &mut Vec<Effect>) {
+    pub(super) fn seal_checked(&mut self) {
         while self.role == Role::Following
             && let Some((sealed, since)) = self.sealing.waiting.pop_front()
         {
-            match self.verdict(&sealed.seal, since, out) {
-                Verdict::Seal => self.seal(sealed, out),
-                Verdict::Unconfirmed => {
-                    out.push(Effect::Send(PeerMessage::Unconfirmed(sealed.seal)))
-                }
-                Verdict::Refuse(reason) => out.push(log_refusal(&sealed.seal, reason)),
+            match self.verdict(&sealed.seal, since) {
+                Verdict::Seal => self.seal(sealed),
+                Verdict::Unconfirmed => self.send(PeerMessage::Unconfirmed(sealed.seal)),
+                Verdict::Refuse(reason) => self.log_refusal(&sealed.seal, reason),
                 Verdict::Ignore => {}
                 Verdict::Wait => return self.sealing.waiting.push_front((sealed, since)),
             }
@@ -95,21 +93,21 @@ impl Sequencer {
     }
 
     /// Sends the seals that are on disk.
-    pub(super) fn acknowledge(&mut self, out: &mut Vec<Effect>) {
+    pub(super) fn acknowledge(&mut self) {
         while let Some(&(written, seal, signature)) = self.sealing.signed.front()
             && written <= self.persisted
         {
             self.sealing.signed.pop_front();
             if self.role == Role::Following && seal.epoch == self.layer.term {
-                out.push(Effect::Send(PeerMessage::Ack { seal, signature }));
+                self.send(PeerMessage::Ack { seal, signature });
             }
         }
     }
 
-    fn seal(&mut self, mut sealed: SealedRecords, out: &mut Vec<Effect>) {
+    fn seal(&mut self, mut sealed: SealedRecords) {
         let (seal, signature) = (sealed.seal, self.sign(&sealed.seal, Word::Seal));
         sealed.signatures.push((self.settings.me, signature));
-        self.persist_as(&WalRecord::Seal(seal, sealed.signatures.clone()), true, out);
+        self.persist_as(&WalRecord::Seal(seal, sealed.signatures.clone()), true);
         self.sealing.signed.push_back((self.written, seal, signature));
         self.sealing.checked = self.sealing.checked.max(seal.next());
         let sealed = Arc::new(sealed);
@@ -123,7 +121,7 @@ impl Sequencer {
         }
     }
 
-    fn verdict(&mut self, seal: &Seal, since: LocalTime, out: &mut Vec<Effect>) -> Verdict {
+    fn verdict(&mut self, seal: &Seal, since: LocalTime) -> Verdict {
         if seal.epoch > self.layer.term {
             // Wait until the base layer has been asked about that term.
             return if self.freshness.asked_at > since { Verdict::Ignore } else { Verdict::Wait };
@@ -135,7 +133,7 @@ impl Sequencer {
         }
         let (next, chain) = (Position(self.layer.next), self.layer.chain);
         if next > self.settled && !self.chain.has(next, &chain) {
-            self.read_base(out);
+            self.read_base();
             return Verdict::Wait;
         }
         let first = self.settled.max(next);
@@ -239,8 +237,8 @@ impl Sequencer {
     fn is_piece(&self, first: Position, next: Position) -> bool {
         Thresholds::MAX.is_piece(next - first, self.chain.bytes_between(first, next))
     }
-}
 
-fn log_refusal(seal: &Seal, reason: &str) -> Effect {
-    Effect::Log(format!("the records before position {} are not sealed: {reason}", seal.next()))
+    fn log_refusal(&mut self, seal: &Seal, reason: &str) {
+        self.log(format!("the records before position {} are not sealed: {reason}", seal.next));
+    }
 }

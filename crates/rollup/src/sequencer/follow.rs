@@ -18,43 +18,37 @@ use quorate_types::Digest;
 
 impl Sequencer {
     /// Becomes the peer's standby.
-    pub(super) fn follow(&mut self, out: &mut Vec<Effect>) {
-        self.step_down(out);
+    pub(super) fn follow(&mut self) {
+        self.step_down();
         self.role = Role::Following;
-        self.request_records(out);
+        self.request_records();
     }
 
-    pub(super) fn request_records(&mut self, out: &mut Vec<Effect>) {
+    pub(super) fn request_records(&mut self) {
         if self.reading_since.is_some() || !self.fetching.is_empty() {
             // It sends the request once the base layer has answered.
             return;
         }
         let tip = self.chain.tip();
-        out.push(Effect::Send(PeerMessage::CatchUp { next: tip.next, chain: tip.chain }));
+        self.send(PeerMessage::CatchUp { next: tip.next, chain: tip.chain });
     }
 
-    pub(super) fn on_hello(
-        &mut self,
-        term: u64,
-        leading: bool,
-        next: Position,
-        out: &mut Vec<Effect>,
-    ) {
+    pub(super) fn on_hello(&mut self, term: u64, leading: bool, next: Position) {
         (self.peer.leading, self.peer.next) = (leading, Some(next));
         self.peer.term = term;
         if leading && self.role == Role::Leading && term > self.layer.term {
             // The base layer chose a new leader while this sequencer was cut off.
-            self.step_down(out);
-            self.read_base(out);
+            self.step_down();
+            self.read_base();
         }
     }
 
     /// Sends the peer the records that it lacks. A leader also sends it all later records.
-    pub(super) fn send_missing(&mut self, next: Position, chain: &Digest, out: &mut Vec<Effect>) {
+    pub(super) fn send_missing(&mut self, next: Position, chain: &Digest) {
         let leads = self.role == Role::Leading;
         if !self.chain.has(next, chain) {
             self.peer.is_following = false;
-            out.push(Effect::Send(PeerMessage::Diverged));
+            self.send(PeerMessage::Diverged);
             return;
         }
         self.peer.is_following = leads;
@@ -67,23 +61,23 @@ impl Sequencer {
             let next = self.chain.piece_end(from, until, &self.settings.thresholds);
             let Some((piece, _)) = self.sign_piece(from, next) else { break };
             from = next;
-            out.push(Effect::Send(PeerMessage::Piece(piece)));
+            self.effects.push(Effect::Send(PeerMessage::Piece(piece)));
         }
         // Send even the groups that the standby has, so that it seals them in this term.
         let resent = groups()
             .flat_map(|group| [Some(group.piece.clone()), group.order_only_piece()])
             .flatten();
-        out.extend(resent.map(|piece| Effect::Send(PeerMessage::Piece(piece))));
+        self.effects.extend(resent.map(|piece| Effect::Send(PeerMessage::Piece(piece))));
     }
 
     /// Handles the leader's report that its records differ from the standby's.
-    pub(super) fn on_diverged(&mut self, out: &mut Vec<Effect>) {
+    pub(super) fn on_diverged(&mut self) {
         if self.role != Role::Following {
             return;
         }
         if !std::mem::replace(&mut self.has_diverged, true) {
             self.role = Role::Looking(self.now.0);
-            self.read_base(out);
+            self.read_base();
             return;
         }
         self.keeps_sealed_tail = self.has_sealed_tail();
@@ -91,8 +85,8 @@ impl Sequencer {
             return;
         }
         self.has_diverged = false;
-        self.roll_back(self.settled, out);
-        self.request_records(out);
+        self.roll_back(self.settled);
+        self.request_records();
     }
 
     /// Whether the tail has records that both sealed. They must be posted, and may be dropped only
@@ -103,7 +97,7 @@ impl Sequencer {
     }
 
     /// Removes the records at `next` and later, and queues their requests to be ordered again.
-    pub(super) fn roll_back(&mut self, next: Position, out: &mut Vec<Effect>) {
+    pub(super) fn roll_back(&mut self, next: Position) {
         if next >= self.chain.tip().next {
             return;
         }
@@ -120,13 +114,13 @@ impl Sequencer {
         self.ordered_at.retain(|(position, _)| *position <= next);
         // Other records will take these positions, so the waiting clients must retry.
         for ticket in self.tickets.split_off(&next).into_values().flatten() {
-            out.push(Effect::Answer(ticket, Err(not_leading())));
+            self.effects.push(Effect::Answer(ticket, Err(not_leading())));
         }
         self.ungroup();
         if undone.is_empty() {
             return;
         }
-        out.push(Effect::Log(format!("{} requests are ordered again", undone.len())));
+        self.log(format!("{} requests are ordered again", undone.len()));
         self.offers.push_undone(next, undone);
     }
 
@@ -139,7 +133,7 @@ impl Sequencer {
     }
 
     /// Checks and executes a piece from the peer.
-    pub(super) fn on_piece(&mut self, piece: Piece, out: &mut Vec<Effect>) {
+    pub(super) fn on_piece(&mut self, piece: Piece) {
         let (seal, tip) = (piece.seal, self.chain.tip());
         let accepts = match self.role {
             Role::Following => seal.epoch >= self.layer.term,
@@ -156,42 +150,41 @@ impl Sequencer {
         }
         let Some(mut leaves) = self.known_outcomes(&piece) else {
             if let Some(evidence) = self.find_evidence(&piece) {
-                out.push(Effect::Convict(Box::new(evidence)));
+                self.effects.push(Effect::Convict(Box::new(evidence)));
             }
             if self.role == Role::Following {
-                self.request_records(out);
+                self.request_records();
             }
             return;
         };
         let known = leaves.len();
-        if !self.has_room(&piece, known, out) || !self.can_verify(&piece, known, out) {
+        if !self.has_room(&piece, known) || !self.can_verify(&piece, known) {
             return;
         }
         self.peer.term = self.peer.term.max(seal.epoch);
         leaves.extend(self.execute_piece(&piece, known));
         if !self.chain.has(seal.next(), &seal.chain) || merkle_root(&leaves) != seal.outcomes {
-            let note = "the peer's outcomes differ from those computed here: not sealing them";
-            out.push(Effect::Log(note.to_owned()));
-            self.roll_back(tip.next, out);
+            self.log("the peer's outcomes differ from those computed here: not sealing them");
+            self.roll_back(tip.next);
             return;
         }
         if known < piece.records.len() {
             // The sync can wait for the seal, unless the seal has to wait for an instance.
             let is_urgent = self.chain.executor().is_program();
-            self.persist_as(&WalRecord::Received(Box::new(piece.clone())), is_urgent, out);
+            self.persist_as(&WalRecord::Received(Box::new(piece.clone())), is_urgent);
         }
         if self.role == Role::Following {
             let sealed =
                 SealedRecords { seal, leaves, signatures: vec![(self.other(), piece.signature)] };
-            self.queue_seal(sealed, out);
+            self.queue_seal(sealed);
         }
     }
 
     /// Whether the new records of a piece, and the resulting tail, are within a leader's limits.
-    fn has_room(&mut self, piece: &Piece, known: usize, out: &mut Vec<Effect>) -> bool {
+    fn has_room(&mut self, piece: &Piece, known: usize) -> bool {
         let sizes = || piece.records.iter().skip(known).map(|record| record.len());
         if sizes().any(|size| size > RECORD_BYTES_MAX) {
-            out.push(Effect::Log("the other sequencer sent a record that is too long".to_owned()));
+            self.log("the other sequencer sent a record that is too long");
             return false;
         }
         let Thresholds { tail_records, tail_bytes, .. } = Thresholds::MAX;
@@ -201,7 +194,7 @@ impl Sequencer {
             && bytes <= tail_bytes + RECORD_BYTES_MAX as u64;
         if !has_room {
             // More records may be final than this sequencer knows.
-            self.read_base(out);
+            self.read_base();
         }
         has_room
     }
@@ -256,29 +249,23 @@ impl Sequencer {
     }
 
     /// Signs the step that makes this sequencer the standby.
-    pub(super) fn consent_to_pair(
-        &mut self,
-        term: u64,
-        next: u64,
-        chain: Digest,
-        out: &mut Vec<Effect>,
-    ) {
+    pub(super) fn consent_to_pair(&mut self, term: u64, next: u64, chain: Digest) {
         if self.role != Role::Following || term < self.layer.term {
             return;
         }
         let (step, sequencer) = (Step::Pair(self.settings.me), self.other());
         let signed = SignedStep { step, sequencer, term, next, chain, signatures: Vec::new() };
         let signature = self.settings.key.sign(signed.text(self.origin()).as_bytes());
-        out.push(Effect::Send(PeerMessage::Consent { term, signature }));
+        self.send(PeerMessage::Consent { term, signature });
     }
 
     /// Handles the peer's proof that a batch is final.
-    pub(super) fn on_settled(&mut self, proof: BatchProof, out: &mut Vec<Effect>) {
+    pub(super) fn on_settled(&mut self, proof: BatchProof) {
         if proof.verify(&self.settings.policy, &Strict).is_ok()
             && let Some(answer) = BaseAnswer::parse(&proof.answer)
         {
-            self.adopt_state(&answer, None, Some(proof.facts.index), out);
-            self.settle_or_read(&answer, proof, out);
+            self.adopt_state(&answer, None, Some(proof.facts.index));
+            self.settle_or_read(&answer, proof);
         }
     }
 }

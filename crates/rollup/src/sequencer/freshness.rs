@@ -69,12 +69,11 @@ impl Sequencer {
         answer: &BaseAnswer,
         asked_at: Option<LocalTime>,
         entry: Option<Index>,
-        out: &mut Vec<Effect>,
     ) {
         self.update_freshness(&answer.layer, asked_at);
         self.freshness.log_size =
             self.freshness.log_size.max(entry.map_or(0, |entry| entry.next().0));
-        self.adopt_version(&answer.layer, out);
+        self.adopt_version(&answer.layer);
         let age = |layer: &LayerState| (layer.agreed_time, layer.term, layer.next);
         if age(&answer.layer) < age(&self.layer) {
             return;
@@ -85,12 +84,12 @@ impl Sequencer {
         let layer = LayerState { ended_pair, ..answer.layer.clone() };
         let term = std::mem::replace(&mut self.layer, layer).term;
         if self.role == Role::Leading && self.layer.leader != Some(self.settings.me) {
-            out.push(Effect::Log("another sequencer leads now".to_owned()));
-            self.step_down(out);
-            self.read_base(out);
+            self.log("another sequencer leads now");
+            self.step_down();
+            self.read_base();
         } else if self.role == Role::Leading && self.layer.term != term {
             // The standby seals only in the newest term.
-            self.reseal(out);
+            self.reseal();
         }
     }
 
@@ -111,14 +110,14 @@ impl Sequencer {
     }
 
     /// Requests the size of the base layer's log if a poll is due.
-    pub(super) fn poll_log_size(&mut self, out: &mut Vec<Effect>) {
+    pub(super) fn poll_log_size(&mut self) {
         let interval = if self.role == Role::Leading { LEADER_POLL_MS } else { STANDBY_POLL_MS };
         let freshness = &mut self.freshness;
         if !freshness.is_polling
             && self.now - freshness.ceiling.1.max(freshness.polled_at) >= interval
         {
             (freshness.polled_at, freshness.is_polling) = (self.now, true);
-            out.push(Effect::ReadLogSize);
+            self.effects.push(Effect::ReadLogSize);
         }
     }
 

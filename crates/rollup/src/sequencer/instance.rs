@@ -88,29 +88,23 @@ enum Job {
 
 impl Sequencer {
     /// Queues a request for the instance.
-    pub(super) fn enqueue(&mut self, source: Source, request: Request, out: &mut Vec<Effect>) {
+    pub(super) fn enqueue(&mut self, source: Source, request: Request) {
         if matches!(source, Source::Client(_)) && !self.instance.has_room() {
-            return self.refuse(source, request, busy(), out);
+            return self.refuse(source, request, busy());
         }
         self.instance.waiting.push_back((source, request, self.now));
     }
 
-    fn refuse(
-        &mut self,
-        source: Source,
-        request: Request,
-        refusal: Refusal,
-        out: &mut Vec<Effect>,
-    ) {
+    fn refuse(&mut self, source: Source, request: Request, refusal: Refusal) {
         match source {
-            Source::Client(ticket) => out.push(Effect::Answer(ticket, Err(refusal))),
+            Source::Client(ticket) => self.effects.push(Effect::Answer(ticket, Err(refusal))),
             Source::Offer(expiry) => self.offers.push(request, expiry),
             Source::Forced(entry) => _ = self.forced.remove(&entry),
         }
     }
 
     /// Gives the instance its next job if it is idle.
-    pub(super) fn drive_instance(&mut self, out: &mut Vec<Effect>) {
+    pub(super) fn drive_instance(&mut self) {
         if !self.chain.executor().is_program() {
             return;
         }
@@ -119,13 +113,13 @@ impl Sequencer {
             && (!leads || now - since > WAIT_TIMEOUT_MS)
             && let Some((source, request, _)) = self.instance.waiting.pop_front()
         {
-            self.refuse(source, request, if leads { busy() } else { not_leading() }, out);
+            self.refuse(source, request, if leads { busy() } else { not_leading() });
         }
-        self.instance.replay.ask_acceptance(now, out);
+        self.instance.replay.ask_acceptance(now, &mut self.effects);
         while self.instance.job.is_none() && !self.instance.replay.has_difference() {
             let Some(executed) = self.instance_point() else {
                 (self.instance.executed, self.instance.job) = (None, Some(Job::Restart));
-                return out.push(Effect::Restart);
+                return self.effects.push(Effect::Restart);
             };
             if !self.instance.replay.is_ready(now) {
                 return;
@@ -136,7 +130,7 @@ impl Sequencer {
             if let Some(after) = self.chain.point(executed.next + 1) {
                 match self.chain.call(executed.next) {
                     Some(call) => {
-                        out.push(Effect::Call(call.clone()));
+                        self.effects.push(Effect::Call(call.clone()));
                         self.instance.job = Some(Job::Replay(call, after));
                     }
                     None => self.instance.executed = Some(after),
@@ -145,7 +139,7 @@ impl Sequencer {
                 // The quorum has yet to decide whether the instance or the claim is wrong.
                 return;
             } else if let Some((source, request, _)) = self.instance.waiting.pop_front() {
-                self.call_ahead(source, request, out);
+                self.call_ahead(source, request);
             } else {
                 return;
             }
@@ -157,9 +151,9 @@ impl Sequencer {
         self.instance.executed.filter(|executed| self.chain.point(executed.next) == Some(*executed))
     }
 
-    fn call_ahead(&mut self, source: Source, request: Request, out: &mut Vec<Effect>) {
+    fn call_ahead(&mut self, source: Source, request: Request) {
         // The same request may have been ordered while this one waited.
-        if !self.admit(source, &request, out) {
+        if !self.admit(source, &request) {
             return;
         }
         let at = Placement { position: self.chain.tip().next.0, time: self.next_time() };
@@ -167,7 +161,7 @@ impl Sequencer {
             return self.order(source, request, at.time, None);
         }
         let call = self.chain.executor().call(at, request);
-        out.push(Effect::Call(call.clone()));
+        self.effects.push(Effect::Call(call.clone()));
         self.instance.job = Some(Job::Ahead(call, source));
     }
 
@@ -178,13 +172,13 @@ impl Sequencer {
     }
 
     /// Handles the instance's answer, or its failure to answer.
-    pub(super) fn on_call_answered(&mut self, answer: Option<Response>, out: &mut Vec<Effect>) {
+    pub(super) fn on_call_answered(&mut self, answer: Option<Response>) {
         let executed = self.instance.executed.take();
         match (self.instance.job.take(), answer) {
             (Some(Job::Replay(call, after)), Some(answer)) => {
                 self.instance.executed = executed.and(Some(after));
                 if self.instance_point().is_some() {
-                    self.compare(&call, answer, out);
+                    self.compare(&call, answer);
                 }
             }
             (Some(Job::Ahead(call, source)), Some(answer)) => {
@@ -192,7 +186,7 @@ impl Sequencer {
                 let is_trusted =
                     self.role == Role::Leading && !self.instance.replay.has_difference();
                 if !is_trusted || executed != Some(self.chain.tip()) {
-                    return self.refuse(source, request, not_leading(), out);
+                    return self.refuse(source, request, not_leading());
                 }
                 let result = self.chain.executor().finish_call(&request, answer);
                 self.order(source, request, call.time, Some(result));
@@ -200,14 +194,15 @@ impl Sequencer {
             }
             (Some(Job::Ahead(_, Source::Client(ticket))), None) => {
                 let detail = "the sequencer's instance gave no answer; nothing was ordered";
-                out.push(Effect::Answer(ticket, Err(Refusal::new(502, "copies-silent", detail))));
+                self.effects
+                    .push(Effect::Answer(ticket, Err(Refusal::new(502, "copies-silent", detail))));
             }
             // A forced request stays in `forced`, which leaves it to the replicas.
             _ => {}
         }
     }
 
-    fn compare(&mut self, call: &Call, answer: Response, out: &mut Vec<Effect>) {
+    fn compare(&mut self, call: &Call, answer: Response) {
         let (position, time, request) = (Position(call.index.0), call.time, &call.request);
         let at = Placement { position: position.0, time };
         let (response, exchange) = self.chain.executor().finish_call(request, answer);
@@ -221,7 +216,7 @@ impl Sequencer {
             } else if has_claim && !self.answers.is_unconfirmed(position) {
                 self.instance.replay.note_difference(position);
                 let (method, path) = (&request.method, &request.path);
-                out.push(Effect::Log(format!("position {position} differs: {method} {path:.120}")));
+                self.log(format!("position {position} differs: {method} {path:.120}"));
             }
         } else if self.answers.get(position).is_none() {
             let (id, salt) = (RequestId::of(request), request.salt);
@@ -252,12 +247,7 @@ impl Sequencer {
     }
 
     /// Compares the instance's verdicts on the claims in a final batch with the quorum's.
-    pub(super) fn check_instance(
-        &mut self,
-        positions: Range<Position>,
-        entry: Index,
-        out: &mut Vec<Effect>,
-    ) {
+    pub(super) fn check_instance(&mut self, positions: Range<Position>, entry: Index) {
         if self.chain.executor().is_program() {
             self.instance.replay.note_batch(positions.start, entry);
         }
@@ -275,9 +265,7 @@ impl Sequencer {
             !mismatches.contains(position) && self.answers.is_unconfirmed(*position)
         };
         let Some(position) = positions.find(differs) else { return };
-        out.push(Effect::Log(format!(
-            "the instance's answer at position {position} is not the quorum's"
-        )));
+        self.log(format!("the instance's answer at position {position} is not the quorum's"));
         if self.now >= self.instance.restore_after {
             self.instance.restore_after = self.now + RESTORE_INTERVAL_MS;
             self.instance.executed = None;

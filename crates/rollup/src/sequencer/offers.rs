@@ -69,7 +69,7 @@ impl Sequencer {
     }
 
     /// Orders the queued offers, or sends them to the leader.
-    pub(super) fn drain_offers(&mut self, out: &mut Vec<Effect>) {
+    pub(super) fn drain_offers(&mut self) {
         if self.offers.queue.is_empty() || self.reading_since.is_some() {
             return;
         }
@@ -78,7 +78,7 @@ impl Sequencer {
             && self.backpressure().is_none()
             && let Some((request, expiry)) = self.offers.pop()
         {
-            self.submit(Source::Offer(expiry), request, out);
+            self.submit(Source::Offer(expiry), request);
         }
         if self.role == Role::Following {
             let offers = std::mem::take(&mut self.offers).queue.into_iter();
@@ -86,7 +86,7 @@ impl Sequencer {
             let offers: Vec<_> = offers.map(|(request, _)| request).collect();
             let parts =
                 offers.chunks(OFFERS_PER_MESSAGE).map(|part| PeerMessage::Offer(part.to_vec()));
-            out.extend(parts.map(Effect::Send));
+            self.effects.extend(parts.map(Effect::Send));
         }
     }
 

@@ -54,23 +54,18 @@ impl Group {
 
 impl Sequencer {
     /// Orders a request, or queues it for the instance, if it is admitted.
-    pub(super) fn submit(&mut self, source: Source, request: Request, out: &mut Vec<Effect>) {
-        if !self.admit(source, &request, out) {
+    pub(super) fn submit(&mut self, source: Source, request: Request) {
+        if !self.admit(source, &request) {
             return;
         }
         match self.chain.executor().is_program() {
-            true => self.enqueue(source, request, out),
+            true => self.enqueue(source, request),
             false => self.order(source, request, self.next_time(), None),
         }
     }
 
     /// Whether a request gets a position. If not, its client gets a refusal or the first answer.
-    pub(super) fn admit(
-        &mut self,
-        source: Source,
-        request: &Request,
-        out: &mut Vec<Effect>,
-    ) -> bool {
+    pub(super) fn admit(&mut self, source: Source, request: &Request) -> bool {
         let ticket = match source {
             Source::Client(ticket) => ticket,
             Source::Offer(expiry) => return self.admits_offer(request, expiry),
@@ -84,7 +79,7 @@ impl Sequencer {
             Some((position, fingerprint))
                 if fingerprint == self.chain.executor().fingerprint(request) =>
             {
-                self.answer_retry(ticket, position, out);
+                self.answer_retry(ticket, position);
                 return false;
             }
             Some(_) => Refusal::new(
@@ -97,7 +92,7 @@ impl Sequencer {
                 None => return true,
             },
         };
-        out.push(Effect::Answer(ticket, Err(refusal)));
+        self.effects.push(Effect::Answer(ticket, Err(refusal)));
         false
     }
 
@@ -207,32 +202,29 @@ impl Sequencer {
     }
 
     /// Gives a retry the first answer.
-    fn answer_retry(&mut self, ticket: Ticket, position: Position, out: &mut Vec<Effect>) {
+    fn answer_retry(&mut self, ticket: Ticket, position: Position) {
         match self.soft_answer(position) {
             _ if self.answers.is_unconfirmed(position) => {
-                out.push(Effect::Answer(ticket, Err(unconfirmed())))
+                self.effects.push(Effect::Answer(ticket, Err(unconfirmed())))
             }
-            Some(answer) => out.push(Effect::Answer(ticket, Ok(Box::new(answer)))),
-            None if self.is_unexecuted(position) => out.push(Effect::Answer(ticket, Err(busy()))),
+            Some(answer) => self.effects.push(Effect::Answer(ticket, Ok(Box::new(answer)))),
+            None if self.is_unexecuted(position) => {
+                self.effects.push(Effect::Answer(ticket, Err(busy())))
+            }
             None => self.tickets.entry(position).or_default().push(ticket),
         }
     }
 
     /// Orders a forced request that was fetched.
-    pub(super) fn order_forced(
-        &mut self,
-        entry: Index,
-        request: Option<Request>,
-        out: &mut Vec<Effect>,
-    ) {
+    pub(super) fn order_forced(&mut self, entry: Index, request: Option<Request>) {
         match request.filter(|_| self.role == Role::Leading) {
-            Some(request) => self.submit(Source::Forced(entry), request, out),
+            Some(request) => self.submit(Source::Forced(entry), request),
             None => _ = self.forced.remove(&entry),
         }
     }
 
     /// Puts new records into groups and sends them, as far as there is room.
-    pub(super) fn cut_groups(&mut self, out: &mut Vec<Effect>) {
+    pub(super) fn cut_groups(&mut self) {
         if self.role != Role::Leading {
             return;
         }
@@ -244,7 +236,7 @@ impl Sequencer {
             let first = tip - self.ungrouped;
             let next = self.chain.piece_end(first, tip, &self.settings.thresholds);
             self.ungrouped = tip - next;
-            self.send_group(first, next, out);
+            self.send_group(first, next);
         }
     }
 
@@ -254,21 +246,21 @@ impl Sequencer {
 
     /// Seals the tail again in a new term. Answered records get one seal without outcomes per
     /// piece, so that every batch can be short (rule `seal-in-pieces`).
-    pub(super) fn reseal(&mut self, out: &mut Vec<Effect>) {
+    pub(super) fn reseal(&mut self) {
         self.ungroup();
         let (mut next, answered) = (self.settled, self.chain.tip().next - self.ungrouped);
         while next < answered {
             next = self.chain.piece_end(next, answered, &self.settings.thresholds);
-            self.send_group(next, next, out);
+            self.send_group(next, next);
         }
     }
 
-    fn send_group(&mut self, first: Position, next: Position, out: &mut Vec<Effect>) {
+    fn send_group(&mut self, first: Position, next: Position) {
         let Some((piece, leaves)) = self.sign_piece(first, next) else { return };
-        self.persist_as(&super::WalRecord::Group(Box::new(piece.clone())), true, out);
+        self.persist_as(&super::WalRecord::Group(Box::new(piece.clone())), true);
         self.sealing.checked = self.sealing.checked.max(next);
         if self.peer.is_following {
-            out.push(Effect::Send(PeerMessage::Piece(piece.clone())));
+            self.send(PeerMessage::Piece(piece.clone()));
         }
         let signatures = vec![(self.settings.me, piece.signature)];
         let sealed = SealedRecords { seal: piece.seal, leaves, signatures };
@@ -326,7 +318,7 @@ impl Sequencer {
 
     /// Handles a group whose outcomes the standby did not confirm. The leader seals only the order,
     /// so that the group can be posted, and its clients wait for the quorum.
-    pub(super) fn on_unconfirmed(&mut self, seal: &Seal, out: &mut Vec<Effect>) {
+    pub(super) fn on_unconfirmed(&mut self, seal: &Seal) {
         let is_match =
             |group: &&mut Group| group.sealed.seal == *seal && seal.first() < seal.next();
         let order_only = Seal { first: seal.next, outcomes: merkle_root(&[]), ..*seal };
@@ -337,11 +329,12 @@ impl Sequencer {
         let Some(group) = self.groups.iter_mut().find(is_match) else { return };
         let signatures = vec![(self.settings.me, signature)];
         group.sealed = SealedRecords { seal: order_only, leaves: Vec::new(), signatures };
-        out.extend(group.order_only_piece().map(|piece| Effect::Send(PeerMessage::Piece(piece))));
+        self.effects
+            .extend(group.order_only_piece().map(|piece| Effect::Send(PeerMessage::Piece(piece))));
     }
 
     /// Answers the clients of the groups that are stored and fully signed.
-    pub(super) fn answer_ready(&mut self, out: &mut Vec<Effect>) {
+    pub(super) fn answer_ready(&mut self) {
         if self.role != Role::Leading {
             return;
         }
@@ -358,7 +351,7 @@ impl Sequencer {
             let Some(group) = self.groups.pop_front() else { break };
             let sealed = Arc::new(group.sealed);
             self.answers.seal(&sealed);
-            self.persist(&super::WalRecord::Seal(sealed.seal, sealed.signatures.clone()), out);
+            self.persist(&super::WalRecord::Seal(sealed.seal, sealed.signatures.clone()));
             let promise = self.sign(&sealed.seal, Word::Promise);
             let paths = Frontier::new().append(&sealed.leaves);
             for (position, path) in (sealed.seal.first..).map(Position).zip(paths) {
@@ -366,7 +359,7 @@ impl Sequencer {
                 for ticket in tickets {
                     let answer = self.build_answer(position, &sealed, promise, path.clone());
                     let answer = answer.map(Box::new).ok_or_else(not_leading);
-                    out.push(Effect::Answer(ticket, answer));
+                    self.effects.push(Effect::Answer(ticket, answer));
                 }
             }
             self.seals.push_back(sealed);
@@ -381,7 +374,7 @@ impl Sequencer {
     }
 
     /// Answers the clients that still wait at a final position, which needs no second seal.
-    pub(super) fn answer_final(&mut self, out: &mut Vec<Effect>) {
+    pub(super) fn answer_final(&mut self) {
         while self.role == Role::Leading
             && let Some(entry) =
                 self.tickets.first_entry().filter(|entry| *entry.key() < self.settled)
@@ -391,7 +384,8 @@ impl Sequencer {
                 true => Err(unconfirmed()),
                 false => self.final_answer(position).map(Box::new).ok_or_else(answered_before),
             };
-            out.extend(tickets.into_iter().map(|ticket| Effect::Answer(ticket, answer.clone())));
+            self.effects
+                .extend(tickets.into_iter().map(|ticket| Effect::Answer(ticket, answer.clone())));
         }
     }
 

@@ -55,14 +55,14 @@ enum PostKind {
 
 impl Sequencer {
     /// Sends the next post, if there is one.
-    pub(super) fn post_next(&mut self, out: &mut Vec<Effect>) {
+    pub(super) fn post_next(&mut self) {
         if self.post.is_some() || self.now < self.post_after || self.role == Role::Broken {
             return;
         }
         // Post what the pair sealed once the leader is late, or the pair has ended. The peer cannot
         // prevent this, either by silence or by making this sequencer read the base layer.
         if self.role != Role::Leading && (!self.is_paired() || self.age_ms() > POST_TIMEOUT_MS) {
-            self.post_batch(out);
+            self.post_batch();
         }
         if self.post.is_some() || self.reading_since.is_some() {
             return;
@@ -72,34 +72,34 @@ impl Sequencer {
                 let is_free = self.layer.leader.is_none_or(|leader| leader == self.settings.me);
                 let may_lead = is_free || self.layer.clock >= self.layer.lease_end;
                 let step = if may_lead { Step::Lead } else { Step::Tick };
-                self.post_step(step, Vec::new(), out);
+                self.post_step(step, Vec::new());
             }
-            Role::Leading => self.post_as_leader(out),
-            Role::Following => self.post_as_standby(out),
+            Role::Leading => self.post_as_leader(),
+            Role::Following => self.post_as_standby(),
             _ => {}
         }
     }
 
-    fn post_as_standby(&mut self, out: &mut Vec<Effect>) {
-        self.poll_log_size(out);
+    fn post_as_standby(&mut self) {
+        self.poll_log_size();
         let is_quiet = self.now.since(self.freshness.answered_at) > POST_TIMEOUT_MS;
         let is_late = is_quiet && self.age_ms() > POST_TIMEOUT_MS;
         if is_late || self.freshness.is_stale || self.peer.term > self.layer.term {
             self.post_after = self.now + PAUSE_MS;
-            self.post_step(Step::Tick, Vec::new(), out);
+            self.post_step(Step::Tick, Vec::new());
         }
     }
 
-    fn post_as_leader(&mut self, out: &mut Vec<Effect>) {
+    fn post_as_leader(&mut self) {
         if self.is_void() {
             // Reading the base layer drops the void tail, so that it does not block posts forever.
-            return self.read_base(out);
+            return self.read_base();
         }
         let has_tail = self.chain.tip().next > self.settled;
         if has_tail || !self.is_upgrading() {
-            self.post_tail_or_pairing(out);
+            self.post_tail_or_pairing();
         } else if let Some(step) = self.upgrade_step() {
-            self.post_step(step, Vec::new(), out);
+            self.post_step(step, Vec::new());
         }
         if self.post.is_some() {
             return;
@@ -108,26 +108,26 @@ impl Sequencer {
         let waits = has_tail || self.is_upgrading() || !self.layer.waiting.is_empty();
         let pause = if waits { SLOT_MS_MAX } else { IDLE_MS_MAX };
         if self.freshness.is_stale || self.now.since(self.freshness.answered_at) >= pause {
-            self.post_step(Step::Tick, Vec::new(), out);
+            self.post_step(Step::Tick, Vec::new());
         } else {
-            self.poll_log_size(out);
+            self.poll_log_size();
         }
     }
 
-    fn post_tail_or_pairing(&mut self, out: &mut Vec<Effect>) {
+    fn post_tail_or_pairing(&mut self) {
         let term = self.layer.term;
         if self.is_paired() && self.is_peer_silent() {
-            out.push(Effect::Log("the standby is silent: continuing alone".to_owned()));
-            return self.post_step(Step::Drop, Vec::new(), out);
+            self.log("the standby is silent: continuing alone");
+            return self.post_step(Step::Drop, Vec::new());
         }
         let waited = self.unsealed_since.map_or(0, |since| self.now.since(since));
         if self.is_paired() && waited > SEAL_TIMEOUT_MS {
-            out.push(Effect::Log("the standby does not seal: continuing alone".to_owned()));
+            self.log("the standby does not seal: continuing alone");
             self.peer.pair_asked_at = self.now + PAIR_RETRY_MS;
-            return self.post_step(Step::Drop, Vec::new(), out);
+            return self.post_step(Step::Drop, Vec::new());
         }
         if self.is_paired() {
-            self.post_batch(out);
+            self.post_batch();
         }
         let may_pair =
             self.peer.is_following && !self.is_peer_silent() && self.peer.pair_asked_at <= self.now;
@@ -136,16 +136,16 @@ impl Sequencer {
                 self.peer.consent.take().filter(|(consent_term, _)| *consent_term == term);
             if let Some((_, signature)) = consent {
                 let other = self.other();
-                return self.post_step(Step::Pair(other), vec![(other, signature)], out);
+                return self.post_step(Step::Pair(other), vec![(other, signature)]);
             }
             if !self.is_paired() && self.now.since(self.peer.pair_asked_at) > PAUSE_MS {
                 self.peer.pair_asked_at = self.now;
                 let (next, chain) = (0, Digest::ZERO);
-                out.push(Effect::Send(PeerMessage::Pair { term, next, chain }));
+                self.send(PeerMessage::Pair { term, next, chain });
             }
         }
         if !self.is_paired() {
-            self.post_batch(out);
+            self.post_batch();
         }
     }
 
@@ -164,7 +164,7 @@ impl Sequencer {
         self.layer.check_seal(&sealed.seal, &signers).is_ok()
     }
 
-    fn post_batch(&mut self, out: &mut Vec<Effect>) {
+    fn post_batch(&mut self) {
         if self.seals.is_empty() {
             return;
         }
@@ -197,7 +197,7 @@ impl Sequencer {
         let records = records.map(|record| record.bytes.clone()).collect();
         let batch = Batch { first: first.0, before: before.chain, seal, signatures, records };
         let kind = PostKind::Batch { first, next: seal.next(), term: seal.epoch };
-        self.post(kind, "batch", batch.to_wire(), out);
+        self.post(kind, "batch", batch.to_wire());
     }
 
     /// Returns the end of the longest batch from `first` that is within the limits.
@@ -213,12 +213,7 @@ impl Sequencer {
         next
     }
 
-    pub(super) fn post_step(
-        &mut self,
-        step: Step,
-        mut signatures: Vec<(u8, Signature)>,
-        out: &mut Vec<Effect>,
-    ) {
+    pub(super) fn post_step(&mut self, step: Step, mut signatures: Vec<(u8, Signature)>) {
         let sequencer = self.settings.me;
         let (next, chain) = match (step, self.chain.point(self.settled)) {
             (Step::Lead | Step::Upgrade(_), Some(point)) => (point.next.0, point.chain),
@@ -230,24 +225,19 @@ impl Sequencer {
         let text = signed.text(self.origin());
         signatures.push((sequencer, self.settings.key.sign(text.as_bytes())));
         signed.signatures = signatures;
-        self.post(PostKind::Step(step), "step", signed.to_wire(), out);
+        self.post(PostKind::Step(step), "step", signed.to_wire());
     }
 
-    fn post(&mut self, kind: PostKind, path: &'static str, body: Vec<u8>, out: &mut Vec<Effect>) {
+    fn post(&mut self, kind: PostKind, path: &'static str, body: Vec<u8>) {
         self.post_count += 1;
         self.post = Some(Post { number: self.post_count, since: self.now, kind });
-        out.push(Effect::Post { post: self.post_count, path, body: body.into() });
+        self.effects.push(Effect::Post { post: self.post_count, path, body: body.into() });
     }
 
-    pub(super) fn on_post_answered(
-        &mut self,
-        number: u64,
-        answer: &BaseAnswer,
-        proof: BatchProof,
-        out: &mut Vec<Effect>,
-    ) {
+    /// Handles the base layer's answer to a post.
+    pub(super) fn on_answer(&mut self, number: u64, answer: &BaseAnswer, proof: BatchProof) {
         let Some(post) = self.post.take_if(|post| post.number == number) else { return };
-        self.adopt_state(answer, Some(post.since), Some(proof.facts.index), out);
+        self.adopt_state(answer, Some(post.since), Some(proof.facts.index));
         if self.now - post.since > SEAL_TIMEOUT_MS {
             // The standby may have waited for the base layer, too.
             self.unsealed_since = None;
@@ -255,7 +245,7 @@ impl Sequencer {
         let reached = if answer.count > 0 { answer.first } else { answer.layer.next };
         if Position(reached) > self.settled {
             // The peer posted, or the replicas executed forced requests themselves.
-            self.read_base(out);
+            self.read_base();
         }
         match (post.kind, answer.skipped) {
             (PostKind::Batch { first, next, .. }, None) => {
@@ -264,15 +254,15 @@ impl Sequencer {
                 } else if self.chain.tip().next > next {
                     self.post_after = post.since + SMALL_PACE_MS;
                 }
-                out.push(Effect::Send(PeerMessage::Settled(Box::new(proof.clone()))));
-                self.settle_or_read(answer, proof, out);
+                self.send(PeerMessage::Settled(Box::new(proof.clone())));
+                self.settle_or_read(answer, proof);
             }
             (PostKind::Batch { next, term, .. }, Some(skip)) => {
-                self.on_batch_skipped(term, next, skip, out);
+                self.on_batch_skipped(term, next, skip);
             }
-            (PostKind::Step(Step::Upgrade(_)), Some(skip)) => self.on_upgrade_skipped(skip, out),
-            (PostKind::Step(Step::Lead), None) => self.begin_leading(out),
-            (PostKind::Step(Step::Lead), Some(SkipReason::Conflict)) => self.read_base(out),
+            (PostKind::Step(Step::Upgrade(_)), Some(skip)) => self.on_upgrade_skipped(skip),
+            (PostKind::Step(Step::Lead), None) => self.begin_leading(),
+            (PostKind::Step(Step::Lead), Some(SkipReason::Conflict)) => self.read_base(),
             (PostKind::Step(step), skipped) => {
                 if matches!(step, Step::Pair(_)) && skipped == Some(SkipReason::Ended) {
                     // The peer may be banned, so ask it again only after a long pause.
@@ -283,10 +273,10 @@ impl Sequencer {
                 }
             }
         }
-        self.fetch_forced(out);
+        self.fetch_forced();
     }
 
-    fn begin_leading(&mut self, out: &mut Vec<Effect>) {
+    fn begin_leading(&mut self) {
         let is_chosen = self.layer.leader == Some(self.settings.me) && self.may_seal();
         if self.role != Role::Claiming || !is_chosen {
             return;
@@ -295,18 +285,12 @@ impl Sequencer {
         self.peer.leading = false;
         self.upgrade = UpgradeProgress::Untried;
         self.forced.clear();
-        out.push(Effect::Log(format!("leading in term {}", self.layer.term)));
-        self.send_hello(out);
-        self.reseal(out);
+        self.log(format!("leading in term {}", self.layer.term));
+        self.send_hello();
+        self.reseal();
     }
 
-    fn on_batch_skipped(
-        &mut self,
-        term: u64,
-        next: Position,
-        skip: SkipReason,
-        out: &mut Vec<Effect>,
-    ) {
+    fn on_batch_skipped(&mut self, term: u64, next: Position, skip: SkipReason) {
         self.post_after = self.now + PAUSE_MS;
         match skip {
             SkipReason::Early => {}
@@ -314,16 +298,16 @@ impl Sequencer {
             SkipReason::Ended => {
                 self.seals.retain(|sealed| (sealed.seal.epoch, sealed.seal.next()) != (term, next))
             }
-            SkipReason::Known | SkipReason::Conflict | SkipReason::Late => self.read_base(out),
+            SkipReason::Known | SkipReason::Conflict | SkipReason::Late => self.read_base(),
             SkipReason::Malformed | SkipReason::Unsigned => {
-                out.push(Effect::Log(format!("the base layer skipped a batch: {skip}")));
-                self.read_base(out);
+                self.log(format!("the base layer skipped a batch: {skip}"));
+                self.read_base();
             }
         }
     }
 
     /// Fetches the forced requests that the leader does not have yet.
-    fn fetch_forced(&mut self, out: &mut Vec<Effect>) {
+    fn fetch_forced(&mut self) {
         if self.role != Role::Leading {
             return;
         }
@@ -334,7 +318,7 @@ impl Sequencer {
         }
         for entry in waiting {
             if self.forced.insert(entry) {
-                out.push(Effect::FetchForced(entry));
+                self.effects.push(Effect::FetchForced(entry));
             }
         }
     }

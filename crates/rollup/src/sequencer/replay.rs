@@ -142,7 +142,7 @@ impl Replay {
 
 impl Sequencer {
     /// Handles the answer to whether operators accept a difference in an entry.
-    pub(super) fn on_acceptance(&mut self, entry: Index, is_accepted: bool, out: &mut Vec<Effect>) {
+    pub(super) fn on_acceptance(&mut self, entry: Index, is_accepted: bool) {
         let replay = &mut self.instance.replay;
         replay.ask_after = LocalTime(0);
         let Some(&position) = replay.unaccepted.get(&entry) else { return };
@@ -151,8 +151,7 @@ impl Sequencer {
             replay.retries.resume();
             replay.unaccepted.remove(&entry);
             replay.accepted.insert(entry);
-            return out
-                .push(Effect::Log(format!("operators accept a difference in entry {entry}")));
+            return self.log(format!("operators accept a difference in entry {entry}"));
         }
         let was_stopped = replay.fatal_difference().is_some();
         replay.failed_at = position;
@@ -164,14 +163,16 @@ impl Sequencer {
         match replay.fatal_difference() {
             Some(difference) => {
                 replay.ask_after = self.now + ASK_INTERVAL_MS;
-                out.extend((!was_stopped).then(|| Effect::Log(difference.reason())));
+                if !was_stopped {
+                    self.log(difference.reason());
+                }
             }
             None => {
                 replay.unaccepted.clear();
                 self.instance.restore();
-                out.push(Effect::Log(format!(
+                self.log(format!(
                     "the instance differs from the quorum at position {position}: restarting it"
-                )));
+                ));
             }
         }
     }

@@ -15,22 +15,17 @@ use quorate_types::Digest;
 
 impl Sequencer {
     /// Settles an executed batch, or reads the log if the batch does not continue the chain.
-    pub(super) fn settle_or_read(
-        &mut self,
-        answer: &BaseAnswer,
-        proof: BatchProof,
-        out: &mut Vec<Effect>,
-    ) {
+    pub(super) fn settle_or_read(&mut self, answer: &BaseAnswer, proof: BatchProof) {
         let (next, chain) = (Position(answer.layer.next), answer.layer.chain);
         if next <= self.settled {
             return;
         }
         let first = Position(answer.first);
         if first > self.settled || !self.chain.has(next, &chain) {
-            return self.read_base(out);
+            return self.read_base();
         }
         self.cursor = self.cursor.max(proof.facts.index.next());
-        self.settle(first, answer.count, answer.outcomes, proof, out);
+        self.settle(first, answer.count, answer.outcomes, proof);
     }
 
     /// Settles `count` records from `first`, if their outcomes have the Merkle root `outcomes`.
@@ -40,7 +35,6 @@ impl Sequencer {
         count: u64,
         outcomes: Digest,
         proof: BatchProof,
-        out: &mut Vec<Effect>,
     ) {
         let next = first.saturating_add(count);
         if next <= self.settled || next > self.chain.tip().next {
@@ -49,7 +43,7 @@ impl Sequencer {
         if first < self.chain.start().0.next {
             // The checkpoint is inside this batch, so its first outcomes are gone. They were
             // compared with the quorum's before the checkpoint was written.
-            return self.settle_through(next, out);
+            return self.settle_through(next);
         }
         let count = usize::try_from(count).unwrap_or(usize::MAX);
         let unconfirmed = BaseAnswer::parse(&proof.answer)
@@ -66,24 +60,24 @@ impl Sequencer {
         let leaves: Vec<_> = facts.iter().map(|(leaf, ..)| *leaf).collect();
         if leaves.len() != count || merkle_root(&leaves) != outcomes {
             let positions = format!("positions {first} to {}", next.saturating_sub(1));
-            out.push(Effect::Log(format!(
+            self.log(format!(
                 "the outcomes at {positions} differ from the quorum's: this sequencer stops \
                  answering"
-            )));
-            self.step_down(out);
+            ));
+            self.step_down();
             self.role = Role::Broken;
             return;
         }
-        self.persist(&WalRecord::Settled(Box::new(proof.clone()), self.cursor), out);
+        self.persist(&WalRecord::Settled(Box::new(proof.clone()), self.cursor));
         let entry = proof.facts.index;
         self.answers.settle(first, facts.into_iter(), proof);
         self.answers.mark_unconfirmed(unconfirmed.into_iter().map(Position));
-        self.check_instance(first..next, entry, out);
-        self.settle_through(next, out);
+        self.check_instance(first..next, entry);
+        self.settle_through(next);
     }
 
     /// Marks all records before `next` as final.
-    pub(super) fn settle_through(&mut self, next: Position, out: &mut Vec<Effect>) {
+    pub(super) fn settle_through(&mut self, next: Position) {
         self.settled = self.settled.max(next);
         let settled = self.settled;
         self.seals.retain(|sealed| sealed.seal.next() > settled);
@@ -91,9 +85,9 @@ impl Sequencer {
             self.ordered_at.pop_front();
         }
         if self.chain.settle(settled, &self.settings.thresholds) {
-            out.push(Effect::Checkpoint(Box::new(self.checkpoint())));
+            self.effects.push(Effect::Checkpoint(Box::new(self.checkpoint())));
         }
-        out.push(Effect::Final(settled));
+        self.effects.push(Effect::Final(settled));
     }
 
     /// Returns the checkpoint from which a restart would recover.
@@ -109,41 +103,36 @@ impl Sequencer {
     }
 
     /// Adopts the records that the base layer executed, and rolls back those that are void.
-    pub(super) fn on_base_read(
-        &mut self,
-        derived: Vec<DerivedRecords>,
-        answer: &BaseAnswer,
-        out: &mut Vec<Effect>,
-    ) {
-        self.adopt_version(&answer.layer, out);
+    pub(super) fn on_base_read(&mut self, derived: Vec<DerivedRecords>, answer: &BaseAnswer) {
+        self.adopt_version(&answer.layer);
         let asked_at = self.reading_since.take();
         let tip = self.chain.tip();
         for derived in derived {
-            if !self.adopt_entry(derived, out) {
+            if !self.adopt_entry(derived) {
                 return;
             }
         }
         if self.role == Role::Leading && self.chain.tip() != tip {
             self.ungroup();
         }
-        self.adopt_state(answer, asked_at, None, out);
+        self.adopt_state(answer, asked_at, None);
         // Before this start, it may have sealed records in this term that its disk lost.
         self.closed_term.get_or_insert(self.layer.term);
         let (next, chain) = (Position(answer.layer.next), answer.layer.chain);
         match self.chain.point(next) {
-            Some(point) if point.chain == chain => self.settle_through(next, out),
+            Some(point) if point.chain == chain => self.settle_through(next),
             _ if next <= self.settled => {}
             // The base layer has advanced since the read.
-            _ => return self.read_base(out),
+            _ => return self.read_base(),
         }
         if self.is_void() {
-            self.roll_back(self.settled, out);
+            self.roll_back(self.settled);
         }
         match self.role {
             Role::Looking(_) => {
                 (self.role, self.peer.is_tail_requested) = (Role::Looking(self.now.0), false)
             }
-            Role::Following => self.request_records(out),
+            Role::Following => self.request_records(),
             _ => {}
         }
     }
@@ -154,7 +143,7 @@ impl Sequencer {
     }
 
     /// Adopts the records of one entry. Returns whether to continue with the next entry.
-    fn adopt_entry(&mut self, derived: DerivedRecords, out: &mut Vec<Effect>) -> bool {
+    fn adopt_entry(&mut self, derived: DerivedRecords) -> bool {
         let DerivedRecords { entry, records, first, proof } = derived;
         let count = records.len() as u64;
         let latest = proof
@@ -165,34 +154,34 @@ impl Sequencer {
                 continue;
             }
             let Some(before) = self.chain.point(position) else {
-                out.push(Effect::Log(format!("the log has a gap before position {position}")));
+                self.log(format!("the log has a gap before position {position}"));
                 return false;
             };
             if self.chain.has(position + 1, &chain_digest(&before.chain, &bytes)) {
                 continue;
             }
-            self.roll_back(position, out);
+            self.roll_back(position);
             let record = self.chain.executor().decode(&bytes);
             if record.is_some_and(|(record, _)| record.time.0 > latest) {
-                self.persist(&WalRecord::Skipped(before, bytes.clone()), out);
+                self.persist(&WalRecord::Skipped(before, bytes.clone()));
                 self.chain.push_skipped(bytes);
                 continue;
             }
             let forced = forced.filter(|(entry, _)| !self.chain.has_forced(*entry));
-            self.persist(&WalRecord::Base(before, bytes.clone(), forced.clone()), out);
+            self.persist(&WalRecord::Base(before, bytes.clone(), forced.clone()));
             self.chain.push(bytes, forced);
         }
         self.cursor = self.cursor.max(entry.next());
         match proof {
             Some(proof) if count > 0 => match BatchAnswer::parse(&proof.answer) {
-                Some(answer) => self.settle(first, count, answer.outcomes, proof, out),
+                Some(answer) => self.settle(first, count, answer.outcomes, proof),
                 None => {
-                    self.persist(&WalRecord::Disputed(first, first + count), out);
+                    self.persist(&WalRecord::Disputed(first, first + count));
                     self.answers.mark_unconfirmed(first.until(first + count));
-                    self.settle_through(first + count, out);
+                    self.settle_through(first + count);
                 }
             },
-            _ => self.settle_through(self.settled.max(first + count), out),
+            _ => self.settle_through(self.settled.max(first + count)),
         }
         self.role != Role::Broken
     }

@@ -43,18 +43,13 @@ impl Sequencer {
 
     /// Whether the replicas will execute a piece's new records as this sequencer would. If that is
     /// unknown, it asks the base layer, and then requests the records again.
-    pub(super) fn can_verify(
-        &mut self,
-        piece: &Piece,
-        known: usize,
-        out: &mut Vec<Effect>,
-    ) -> bool {
+    pub(super) fn can_verify(&mut self, piece: &Piece, known: usize) -> bool {
         let latest = self.agreed_time().0.saturating_add(AHEAD_MS_MAX / 2);
         let (mut referenced, mut is_known) = (BTreeSet::new(), true);
         for bytes in piece.records.iter().skip(known) {
             let Some((record, _)) = self.chain.executor().decode(bytes) else { continue };
             if record.time.0 > latest {
-                self.read_base(out);
+                self.read_base();
                 return false;
             }
             let RecordRequest::Forced(entry) = record.request else { continue };
@@ -72,7 +67,7 @@ impl Sequencer {
                 None => {
                     is_known = false;
                     if self.fetching.len() < FETCHED_MAX && self.fetching.insert(entry) {
-                        out.push(Effect::FetchForced(entry));
+                        self.effects.push(Effect::FetchForced(entry));
                     }
                 }
             }
@@ -84,19 +79,14 @@ impl Sequencer {
     }
 
     /// Stores a forced request that the peer's records refer to. `None` if it is not waiting.
-    pub(super) fn store_fetched(
-        &mut self,
-        entry: Index,
-        request: Option<Request>,
-        out: &mut Vec<Effect>,
-    ) {
-        let Some(request) = request else { return self.read_base(out) };
+    pub(super) fn store_fetched(&mut self, entry: Index, request: Option<Request>) {
+        let Some(request) = request else { return self.read_base() };
         self.fetched.insert(entry, request);
         if self.fetched.len() > FETCHED_MAX {
             self.fetched.pop_first();
         }
         if matches!(self.role, Role::Following | Role::Looking(_)) {
-            self.request_records(out);
+            self.request_records();
         }
     }
 }

@@ -127,8 +127,12 @@ impl Sequencer {
             fetching: BTreeSet::new(),
             fetched: BTreeMap::new(),
             unsealed_since: None,
+            effects: Vec::new(),
         };
-        wal.into_iter().for_each(|record| sequencer.recover(record));
+        for record in wal {
+            sequencer.recover(record);
+            sequencer.effects.clear();
+        }
         // Recovery discards its effects, so none of its writes happened.
         sequencer.written = 0;
         // Records that were replaced had been offered before the restart.
@@ -139,7 +143,8 @@ impl Sequencer {
     /// Starts the sequencer by reading the base layer (rule `base-decides-after-restart`).
     pub fn start(&mut self, now: u64, out: &mut Vec<Effect>) {
         self.now = LocalTime(now);
-        self.read_base(out);
+        self.read_base();
+        out.append(&mut self.effects);
     }
 
     fn recover(&mut self, record: WalRecord) {
@@ -151,23 +156,23 @@ impl Sequencer {
             }
             WalRecord::Received(piece) => self.recover_records(*piece),
             WalRecord::Seal(seal, signatures) => self.recover_seal(seal, signatures),
-            WalRecord::Upgraded(upgrade) => self.switch_version(upgrade, &mut Vec::new()),
+            WalRecord::Upgraded(upgrade) => self.switch_version(upgrade),
             WalRecord::Settled(proof, cursor) => {
                 self.cursor = self.cursor.max(cursor);
                 if let Some(answer) = BatchAnswer::parse(&proof.answer) {
                     let BatchAnswer { first, count, outcomes, .. } = answer;
-                    self.settle(Position(first), count, outcomes, *proof, &mut Vec::new());
+                    self.settle(Position(first), count, outcomes, *proof);
                 }
             }
             WalRecord::Disputed(first, next) => self.answers.mark_unconfirmed(first.until(next)),
             WalRecord::Skipped(before, bytes) => {
-                self.roll_back(before.next, &mut Vec::new());
+                self.roll_back(before.next);
                 if self.chain.tip() == before {
                     self.chain.push_skipped(bytes);
                 }
             }
             WalRecord::Base(before, bytes, forced) => {
-                self.roll_back(before.next, &mut Vec::new());
+                self.roll_back(before.next);
                 if self.chain.tip() == before {
                     self.chain.push(bytes, forced);
                 }
@@ -182,7 +187,7 @@ impl Sequencer {
             self.execute_piece(&piece, known.len());
             return;
         }
-        self.roll_back(piece.first, &mut Vec::new());
+        self.roll_back(piece.first);
         if self.chain.tip().chain == piece.before {
             self.execute_piece(&piece, 0);
         }
@@ -230,14 +235,19 @@ impl Sequencer {
     }
 
     /// Writes a record with the next sync. Afterwards, `self.written` is the write's number.
-    pub(super) fn persist(&mut self, record: &WalRecord, out: &mut Vec<Effect>) {
-        self.persist_as(record, false, out);
+    pub(super) fn persist(&mut self, record: &WalRecord) {
+        self.persist_as(record, false);
     }
 
     /// Like [`Self::persist`], but an urgent write is synced at once.
-    pub(super) fn persist_as(&mut self, record: &WalRecord, urgent: bool, out: &mut Vec<Effect>) {
+    pub(super) fn persist_as(&mut self, record: &WalRecord, urgent: bool) {
         self.written += 1;
         let (number, position) = (self.written, self.chain.tip().next);
-        out.push(Effect::Persist { number, position, urgent, bytes: record.to_wire().into() });
+        self.effects.push(Effect::Persist {
+            number,
+            position,
+            urgent,
+            bytes: record.to_wire().into(),
+        });
     }
 }

@@ -7,7 +7,6 @@
 use super::{Role, Sequencer, WalRecord};
 use crate::{
     layer::{LayerState, SkipReason, Step, Upgrade, VERSION},
-    port::Effect,
     units::Position,
 };
 
@@ -38,41 +37,39 @@ impl Sequencer {
         }
     }
 
-    pub(super) fn on_upgrade_skipped(&mut self, skip: SkipReason, out: &mut Vec<Effect>) {
+    pub(super) fn on_upgrade_skipped(&mut self, skip: SkipReason) {
         match skip {
             SkipReason::Early => self.upgrade = UpgradeProgress::Early,
             SkipReason::Malformed => {
                 self.upgrade = UpgradeProgress::Unsupported;
-                out.push(Effect::Log(format!(
+                self.log(format!(
                     "the replicas do not know version {VERSION} of layer 2: upgrade them, then \
                      restart this sequencer"
-                )));
+                ));
             }
-            _ => self.read_base(out),
+            _ => self.read_base(),
         }
     }
 
     /// Adopts the version in a state of the base layer, if it is new.
-    pub(super) fn adopt_version(&mut self, layer: &LayerState, out: &mut Vec<Effect>) {
+    pub(super) fn adopt_version(&mut self, layer: &LayerState) {
         let Some(upgrade) = layer.upgraded.map(|state| state.upgrade) else { return };
         if self.chain.upgrade() == Some(upgrade) {
             return;
         }
         let tip = self.chain.tip();
-        self.switch_version(upgrade, out);
-        self.persist(&WalRecord::Upgraded(upgrade), out);
+        self.switch_version(upgrade);
+        self.persist(&WalRecord::Upgraded(upgrade));
         let Upgrade { version, since } = upgrade;
-        out.push(Effect::Log(format!(
-            "version {version} of layer 2 applies from position {since}"
-        )));
+        self.log(format!("version {version} of layer 2 applies from position {since}"));
         if self.role == Role::Following && self.chain.tip() != tip {
-            self.request_records(out);
+            self.request_records();
         }
     }
 
     /// Applies an upgrade, and rolls back the records that were executed under the wrong version.
-    pub(super) fn switch_version(&mut self, upgrade: Upgrade, out: &mut Vec<Effect>) {
-        self.roll_back(Position(upgrade.since).max(self.settled), out);
+    pub(super) fn switch_version(&mut self, upgrade: Upgrade) {
+        self.roll_back(Position(upgrade.since).max(self.settled));
         self.chain.set_upgrade(upgrade);
     }
 }
