@@ -9,10 +9,9 @@
 //! may lose its tail. So the charge of a false answer needs an [`OrderProof`].
 
 use crate::{
-    message::{BATCH_BYTES_MAX, BaseAnswer, Batch, sealers, signers},
+    message::{BATCH_BYTES_MAX, BaseAnswer, Batch, evidence_json, has_signed},
     record::fold_digest,
 };
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_proof::{
@@ -110,9 +109,6 @@ pub enum AccusationError {
 
 impl Statement {
     /// Returns each signer of an answer's soft receipt, by index in the policy, with its statement.
-    ///
-    /// # Errors
-    /// [`ReceiptError`] if the receipt is invalid.
     pub fn from_answer(
         policy: &Policy,
         sent: &SentRequest,
@@ -126,8 +122,7 @@ impl Statement {
         let signed = [(Word::Promise, Some(receipt.promise)), (Word::Seal, receipt.second)];
         let statements = signed.into_iter().filter_map(|(kind, signer)| {
             let (name, signature) = signer?;
-            let (sequencer, _) =
-                (0..).zip(&sequencers).find(|(_, sequencer)| sequencer.name == name)?;
+            let (sequencer, _) = (0..).zip(&sequencers).find(|(_, known)| known.name == name)?;
             let (leaf, path) = (outcome.leaf(), receipt.path.clone());
             Some((sequencer, Self { position, leaf, path, seal, kind, signature }))
         });
@@ -139,18 +134,13 @@ impl Statement {
         let offset = self.position.checked_sub(first).zip(next.checked_sub(first));
         let root =
             offset.and_then(|(index, size)| root_from_path(&self.leaf, index, size, &self.path));
-        let sequencers = layer_members(policy.text()).unwrap_or_default();
-        let text = self.seal.text(self.kind, policy.origin_text());
-        let is_signed = !signers(&sequencers, &text, &[(sequencer, self.signature)]).is_empty();
+        let is_signed = is_signed(policy, sequencer, &self.seal, self.kind, &self.signature);
         (is_signed && root == Some(outcomes)).then_some(()).ok_or(AccusationError::Unsigned)
     }
 }
 
 impl QuorumOutcome {
     /// Verifies this outcome at `position`, and returns the replicas' answer to the batch.
-    ///
-    /// # Errors
-    /// [`AccusationError::Unproven`].
     pub fn check(&self, position: u64, policy: &Policy) -> Result<BaseAnswer, AccusationError> {
         let (batch, _) =
             self.batch.verify(policy, &Strict).map_err(|_| AccusationError::Unproven)?;
@@ -163,7 +153,6 @@ impl QuorumOutcome {
 
 impl OrderProof {
     /// Builds the proof from a batch. It prefers a seal, which reveals nobody's requests.
-    #[must_use]
     pub fn from_batch(
         batch: &Batch,
         sequencer: u8,
@@ -172,7 +161,7 @@ impl OrderProof {
     ) -> Self {
         let mut signatures = batch.signatures.iter().map(|(_, signature)| *signature);
         let signature =
-            signatures.find(|signature| is_sealed(&batch.seal, (sequencer, *signature), policy));
+            signatures.find(|own| is_signed(policy, sequencer, &batch.seal, Word::Seal, own));
         if let Some(signature) = signature.filter(|_| batch.seal.epoch == statement.seal.epoch) {
             return Self::Seal(Box::new(batch.seal), signature);
         }
@@ -181,14 +170,14 @@ impl OrderProof {
     }
 }
 
-fn is_sealed(seal: &Seal, signer: (u8, Signature), policy: &Policy) -> bool {
+/// Whether a sequencer of the policy signed a seal with this kind of signature.
+fn is_signed(policy: &Policy, signer: u8, seal: &Seal, kind: Word, signature: &Signature) -> bool {
     let sequencers = layer_members(policy.text()).unwrap_or_default();
-    !sealers(&sequencers, policy.origin_text(), seal, &[signer]).is_empty()
+    has_signed(&sequencers, signer, seal.text(kind, policy.origin_text()), signature)
 }
 
 impl Accusation {
     /// Returns [`TWO_ANSWERS`] or [`FALSE_ANSWER`].
-    #[must_use]
     pub fn charge(&self) -> &'static str {
         match self.contradiction {
             Contradiction::Own(_) => TWO_ANSWERS,
@@ -197,16 +186,13 @@ impl Accusation {
     }
 
     /// Checks that the accusation convicts the sequencer.
-    ///
-    /// # Errors
-    /// [`AccusationError`] if it does not.
     pub fn check(&self, policy: &Policy) -> Result<(), AccusationError> {
         let Self { sequencer, statement, contradiction } = self;
         statement.check(*sequencer, policy)?;
         match contradiction {
             Contradiction::Own(other) => {
                 other.check(*sequencer, policy)?;
-                if (other.position, other.seal.epoch) != (statement.position, statement.seal.epoch)
+                if other.position != statement.position || other.seal.epoch != statement.seal.epoch
                 {
                     return Err(AccusationError::Unrelated);
                 }
@@ -220,9 +206,8 @@ impl Accusation {
                 if answer.unconfirmed.is_some() {
                     return Err(AccusationError::Nondeterministic);
                 }
-                self.proves_order(order, &answer.layer.chain, policy)
-                    .then_some(())
-                    .ok_or(AccusationError::OrderUnproven)
+                let is_proven = self.proves_order(order, &answer.layer.chain, policy);
+                is_proven.then_some(()).ok_or(AccusationError::OrderUnproven)
             }
         }
     }
@@ -232,23 +217,19 @@ impl Accusation {
         match order {
             OrderProof::Seal(seal, signature) => {
                 (seal.epoch, &seal.chain) == (promised.epoch, executed)
-                    && is_sealed(seal, (self.sequencer, *signature), policy)
+                    && is_signed(policy, self.sequencer, seal, Word::Seal, signature)
             }
             OrderProof::Records(records) => fold_digest(promised.chain, records) == *executed,
         }
     }
 
     /// Returns the JSON that `quorate verify --evidence` reads.
-    #[must_use]
     pub fn to_json(&self) -> String {
         let messages = [self.statement.to_wire(), self.contradiction.to_wire()];
-        let messages = messages.map(|message| STANDARD.encode(message));
-        let evidence = serde_json::json!({ "charge": self.charge(), "messages": messages });
-        serde_json::json!({ "id": self.sequencer, "evidence": evidence }).to_string() + "\n"
+        evidence_json(self.sequencer, self.charge(), messages)
     }
 
     /// Decodes an accusation from the two messages in its JSON, if they are well-formed.
-    #[must_use]
     pub fn from_messages(sequencer: u16, [first, second]: &[Vec<u8>; 2]) -> Option<Self> {
         Some(Self {
             sequencer: u8::try_from(sequencer).ok()?,

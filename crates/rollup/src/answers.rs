@@ -38,15 +38,8 @@ pub struct SealedRecords {
     pub signatures: Vec<(u8, Signature)>,
 }
 
-impl SealedRecords {
-    /// Returns the Merkle path from the outcome at `position` to the seal's root.
-    #[must_use]
-    pub fn path(&self, position: Position) -> Vec<Digest> {
-        path(&self.leaves, position.since(self.seal.first()))
-    }
-}
-
-fn path(leaves: &[Digest], index: u64) -> Vec<Digest> {
+/// Returns the Merkle path from the leaf at `index` to the root.
+pub(crate) fn path(leaves: &[Digest], index: u64) -> Vec<Digest> {
     let mut paths = Frontier::new().append(leaves);
     let index = usize::try_from(index).unwrap_or(usize::MAX);
     if index < paths.len() { paths.swap_remove(index) } else { Vec::new() }
@@ -97,7 +90,6 @@ pub struct AnswerCache {
 
 impl AnswerCache {
     /// Creates a cache that holds the batches from a checkpoint.
-    #[must_use]
     pub fn new(thresholds: Thresholds, saved: Vec<FinalBatch>) -> Self {
         let position_count = saved.iter().map(|batch| batch.leaves.len() as u64).sum();
         Self { thresholds, batches: saved.into(), position_count, ..Self::default() }
@@ -105,7 +97,6 @@ impl AnswerCache {
 
     /// Returns the newest batches that begin before a checkpoint. Their clients may not have asked
     /// for their final receipts yet.
-    #[must_use]
     pub fn to_save(&self, next: Position) -> Vec<FinalBatch> {
         let end = self.batches.partition_point(|batch| batch.first < next);
         let recent = self.batches.range(end.saturating_sub(SAVED_BATCHES_MAX)..end);
@@ -113,7 +104,6 @@ impl AnswerCache {
     }
 
     /// Returns the answer at a position.
-    #[must_use]
     pub fn get(&self, position: Position) -> Option<&CachedAnswer> {
         self.answers.get(&position)
     }
@@ -172,32 +162,29 @@ impl AnswerCache {
     }
 
     /// Whether a position is final but has no agreed answer.
-    #[must_use]
     pub fn is_unconfirmed(&self, position: Position) -> bool {
         self.unconfirmed.contains(&position)
     }
 
-    fn batch_of(&self, position: Position) -> Option<&FinalBatch> {
+    /// Returns the cached batch that may hold a position, and the position's index in it.
+    fn locate(&self, position: Position) -> Option<(&FinalBatch, usize)> {
         let end = self.batches.partition_point(|batch| batch.first <= position);
-        self.batches.get(end.checked_sub(1)?)
+        let batch = self.batches.get(end.checked_sub(1)?)?;
+        Some((batch, usize::try_from(position - batch.first).ok()?))
     }
 
     /// Returns the quorum's outcome at a position, if its batch is cached.
-    #[must_use]
     pub fn quorum_outcome(&self, position: Position) -> Option<QuorumOutcome> {
-        let batch = self.batch_of(position)?;
-        let index = position - batch.first;
-        let leaf = *batch.leaves.get(usize::try_from(index).ok()?)?;
-        Some(QuorumOutcome { leaf, path: path(&batch.leaves, index), batch: batch.proof.clone() })
+        let (FinalBatch { leaves, proof, .. }, index) = self.locate(position)?;
+        let leaf = *leaves.get(index)?;
+        Some(QuorumOutcome { leaf, path: path(leaves, index as u64), batch: proof.clone() })
     }
 
     /// Returns the final receipt for a position, if it is final and its batch is still cached.
-    #[must_use]
     pub fn final_receipt(&self, position: Position) -> Option<FinalReceipt> {
-        let batch = self.batch_of(position)?;
-        let index = position - batch.first;
-        let (time, salt) = *batch.times_and_salts.get(usize::try_from(index).ok()?)?;
-        let path = path(&batch.leaves, index);
+        let (batch, index) = self.locate(position)?;
+        let (time, salt) = *batch.times_and_salts.get(index)?;
+        let path = path(&batch.leaves, index as u64);
         Some(FinalReceipt { place: position.0, time, salt, path, batch: batch.proof.clone() })
     }
 }

@@ -58,6 +58,16 @@ pub struct ExecutedRecord {
     offset: u64,
 }
 
+impl ExecutedRecord {
+    /// Returns the request that the record itself holds, unless it is forced or malformed.
+    fn inline_request(&self) -> Option<Request> {
+        match Record::decode_claimed(&self.bytes)?.0.request {
+            RecordRequest::Inline(request) => Some(request),
+            RecordRequest::Forced(_) => None,
+        }
+    }
+}
+
 /// The result of executing a record.
 #[derive(Clone, Debug)]
 pub struct Execution {
@@ -74,37 +84,39 @@ pub struct Execution {
 /// The records since the checkpoint, and the state after them.
 #[derive(Debug)]
 pub struct Chain {
-    executor: Executor,
-    start: (ChainPoint, State),
+    pub(crate) executor: Executor,
+    /// The checkpoint, which is the limit of a rollback.
+    pub(crate) start: ChainPoint,
+    pub(crate) start_state: State,
     /// The next checkpoint. It replaces `start` once it is final.
     next_start: Option<(ChainPoint, State)>,
     state: State,
-    keys: KeyTable,
+    pub(crate) keys: KeyTable,
     records: VecDeque<ExecutedRecord>,
     /// The position of each forced request in `records`, by its log entry.
     forced: BTreeMap<Index, Position>,
-    upgrade: Option<Upgrade>,
+    /// The newest known upgrade, which determines the version for later records.
+    pub(crate) upgrade: Option<Upgrade>,
     tip: ChainPoint,
 }
 
 impl Chain {
     /// Creates a chain that continues from a checkpoint.
-    #[must_use]
     pub fn new(executor: Executor, tip: ChainPoint, state: State, keys: KeyTable) -> Self {
-        let start = (tip, state.clone());
+        let (start, start_state) = (tip, state.clone());
         let (next_start, records, forced, upgrade) = Default::default();
-        Self { executor, start, next_start, state, keys, records, forced, upgrade, tip }
-    }
-
-    /// The newest known upgrade.
-    #[must_use]
-    pub fn upgrade(&self) -> Option<Upgrade> {
-        self.upgrade
-    }
-
-    /// Sets the upgrade that determines the version for later records.
-    pub fn set_upgrade(&mut self, upgrade: Upgrade) {
-        self.upgrade = Some(upgrade);
+        Self {
+            executor,
+            start,
+            start_state,
+            next_start,
+            state,
+            keys,
+            records,
+            forced,
+            upgrade,
+            tip,
+        }
     }
 
     /// The version under which the next record is executed.
@@ -121,62 +133,35 @@ impl Chain {
     }
 
     /// The end of the chain.
-    #[must_use]
     pub fn tip(&self) -> ChainPoint {
         self.tip
     }
 
-    /// The checkpoint, which is the limit of a rollback.
-    #[must_use]
-    pub fn start(&self) -> &(ChainPoint, State) {
-        &self.start
-    }
-
-    /// The table of idempotency keys.
-    #[must_use]
-    pub fn keys(&self) -> &KeyTable {
-        &self.keys
-    }
-
-    /// The executor of its records.
-    #[must_use]
-    pub fn executor(&self) -> &Executor {
-        &self.executor
-    }
-
     /// Returns the call that a program's instance must execute for a position, if any.
-    #[must_use]
     pub fn call(&self, position: Position) -> Option<Call> {
         let record = self.record(position).filter(|record| record.needs_call)?;
-        let request = match Record::decode_claimed(&record.bytes)?.0.request {
-            RecordRequest::Inline(request) => request,
-            RecordRequest::Forced(_) => record.forced.clone()?.1,
-        };
-        Some(
-            self.executor
-                .call(Placement { position: position.0, time: record.after.time }, request),
-        )
+        let request = record.inline_request().or_else(|| Some(record.forced.clone()?.1))?;
+        let at = Placement { position: position.0, time: record.after.time };
+        Some(self.executor.call(at, request))
     }
 
     /// Whether the records before position `next` have this digest.
-    #[must_use]
     pub fn has(&self, next: Position, digest: &Digest) -> bool {
         self.point(next).is_some_and(|point| point.chain == *digest)
     }
 
     /// Returns the point before position `next`, if the chain has it.
-    #[must_use]
     pub fn point(&self, next: Position) -> Option<ChainPoint> {
-        let offset = next.0.checked_sub(self.start.0.next.0)?;
+        let offset = next.0.checked_sub(self.start.next.0)?;
         match usize::try_from(offset).ok()?.checked_sub(1) {
-            None => Some(self.start.0),
+            None => Some(self.start),
             Some(last) => self.records.get(last).map(|record| record.after),
         }
     }
 
     /// Returns the records at `next` and later.
     pub fn records_from(&self, next: Position) -> impl Iterator<Item = &ExecutedRecord> {
-        let offset = next.since(self.start.0.next);
+        let offset = next.since(self.start.next);
         self.records.range(usize::try_from(offset).unwrap_or(usize::MAX).min(self.records.len())..)
     }
 
@@ -190,19 +175,16 @@ impl Chain {
     }
 
     /// Returns the total size of the records at `next` and later.
-    #[must_use]
     pub fn bytes_from(&self, next: Position) -> u64 {
         self.records_from(next).next().map_or(0, |first| self.offset() - first.offset)
     }
 
     /// Returns the total size of the records in `first..next`.
-    #[must_use]
     pub fn bytes_between(&self, first: Position, next: Position) -> u64 {
         self.bytes_from(first).saturating_sub(self.bytes_from(next))
     }
 
     /// Returns the end of the longest piece that begins at `first` and ends by `until`.
-    #[must_use]
     pub fn piece_end(&self, first: Position, until: Position, thresholds: &Thresholds) -> Position {
         let fits =
             |next: &Position| thresholds.is_piece(*next - first, self.bytes_between(first, *next));
@@ -214,19 +196,16 @@ impl Chain {
     }
 
     /// Returns the record at a position.
-    #[must_use]
     pub fn record(&self, position: Position) -> Option<&ExecutedRecord> {
-        self.records.get(usize::try_from(position.0.checked_sub(self.start.0.next.0)?).ok()?)
+        self.records.get(usize::try_from(position.0.checked_sub(self.start.next.0)?).ok()?)
     }
 
     /// Whether a record refers to this forced request.
-    #[must_use]
     pub fn has_forced(&self, entry: Index) -> bool {
         self.forced.contains_key(&entry)
     }
 
     /// Whether a record before `position` refers to this forced request.
-    #[must_use]
     pub fn has_forced_before(&self, entry: Index, position: Position) -> bool {
         self.forced.get(&entry).is_some_and(|taken| *taken < position)
     }
@@ -271,20 +250,17 @@ impl Chain {
         let after =
             ChainPoint { next: position + 1, chain: chain_digest(&self.tip.chain, &bytes), time };
         self.tip = after;
-        let deadline = record.map_or(LayerTime(0), |record| record.deadline);
-        let leaf = outcome.leaf();
-        let offset = self.offset();
         if let Some((entry, _)) = forced.as_ref().filter(|_| timed.is_some()) {
             self.forced.entry(*entry).or_insert(position);
         }
         self.records.push_back(ExecutedRecord {
-            offset,
+            offset: self.offset(),
             bytes,
             forced,
             after,
-            deadline,
+            deadline: record.map_or(LayerTime(0), |record| record.deadline),
             salt,
-            leaf,
+            leaf: outcome.leaf(),
             needs_call,
             has_valid_time: timed.is_some(),
         });
@@ -299,10 +275,10 @@ impl Chain {
             return Some(Vec::new());
         }
         let mut records = std::mem::take(&mut self.records);
-        let keep = usize::try_from(next - self.start.0.next).ok()?;
+        let keep = usize::try_from(next - self.start.next).ok()?;
         let undone = records.split_off(keep.min(records.len()));
-        (self.tip, self.state) = self.start.clone();
-        self.keys.rewind(self.start.0.next.0);
+        (self.tip, self.state) = (self.start, self.start_state.clone());
+        self.keys.rewind(self.start.next.0);
         self.next_start = None;
         self.forced.clear();
         for record in records {
@@ -311,12 +287,8 @@ impl Chain {
                 false => self.push_skipped(record.bytes),
             }
         }
-        let request =
-            |record: ExecutedRecord| match Record::decode_claimed(&record.bytes)?.0.request {
-                RecordRequest::Inline(request) => Some((request, record.deadline)),
-                // The base layer still has the request.
-                RecordRequest::Forced(_) => None,
-            };
+        // The base layer still has the forced requests.
+        let request = |record: ExecutedRecord| Some((record.inline_request()?, record.deadline));
         Some(undone.into_iter().filter_map(request).collect())
     }
 
@@ -328,13 +300,13 @@ impl Chain {
         if let Some(start) = self.next_start.take_if(|(point, _)| point.next <= settled) {
             let ChainPoint { next, time, .. } = start.0;
             self.records.retain(|record| record.after.next > next);
-            self.start = start;
+            (self.start, self.start_state) = start;
             self.keys.allow_rewind_to(next.0);
             self.keys.signed.forget_expired(time);
             self.forced.retain(|_, position| *position >= next);
             return true;
         }
-        let is_due = self.bytes_from(self.start.0.next) >= thresholds.checkpoint_bytes
+        let is_due = self.bytes_from(self.start.next) >= thresholds.checkpoint_bytes
             || self.records.len() as u64 >= thresholds.checkpoint_records;
         if is_due && self.next_start.is_none() {
             self.next_start = Some((self.tip, self.state.clone()));

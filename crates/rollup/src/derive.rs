@@ -11,29 +11,25 @@ use quorate_replica::was_called;
 use quorate_types::{Exchange, Index, Request, Response, Wire as _};
 
 /// Returns the earlier entries that hold the overdue requests which this exchange executed.
-#[must_use]
 pub fn overdue_entries(exchange: &Exchange) -> Vec<Index> {
     overdue(exchange).map(|(_, overdue)| overdue.entries).unwrap_or_default()
 }
 
 /// Returns the request of an exchange if the exchange added it to the forced queue.
-#[must_use]
 pub fn queued_request(exchange: &Exchange) -> Option<Request> {
     let Exchange { request, response } = exchange;
     let is_first = response.field(FIRST_ANSWER).is_none();
-    let joined = response.status == 202 && is_first && !request.path.starts_with(PREFIX);
-    joined.then(|| Request::clone(request))
+    let is_queued = response.status == 202 && is_first && !request.path.starts_with(PREFIX);
+    is_queued.then(|| Request::clone(request))
 }
 
 /// Whether a program's instances executed an entry but agreed on no answer.
-#[must_use]
 pub fn is_disputed(exchange: &Exchange) -> bool {
     let is_query = exchange.request.path.starts_with(&format!("{PREFIX}entry/"));
     exchange.response.status == 502 && !is_query && was_called(ChainRules::NEWEST, exchange)
 }
 
 /// Rebuilds a disputed exchange from the replicas' later reply to `entry/N`.
-#[must_use]
 pub fn resolve_dispute(exchange: &Exchange, reply: &str) -> Exchange {
     let mut lines = reply.lines();
     let count = u64::from(lines.next() == Some("executed"));
@@ -51,7 +47,6 @@ fn overdue(exchange: &Exchange) -> Option<(u64, Overdue)> {
 
 /// Returns the records that an entry executed: overdue requests first, then a batch. `forced` looks
 /// up a request by its entry, and `proof` is the proof of this entry.
-#[must_use]
 pub fn derive(
     entry: Index,
     exchange: &Exchange,
@@ -79,11 +74,10 @@ pub fn derive(
 }
 
 /// Returns the part of an exchange's batch that the replicas executed in that exchange.
-#[must_use]
 pub fn executed_batch(exchange: &Exchange) -> Option<Batch> {
     let Exchange { request, response } = exchange;
     let is_batch = request.method == "POST" && request.path.strip_prefix(PREFIX) == Some("batch");
-    let answer = std::str::from_utf8(&response.body).ok().and_then(BaseAnswer::parse);
+    let answer = BaseAnswer::from_body(&response.body);
     let is_answered = is_batch && response.status == 200;
     let answer =
         answer.filter(|answer| is_answered && answer.skipped.is_none() && answer.count > 0)?;

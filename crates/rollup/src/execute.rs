@@ -17,7 +17,10 @@ const BODY_BYTES_MAX: usize = 8 << 20;
 /// The largest difference between a signature's creation time and the record's time, in seconds.
 const SIGNED_WINDOW_S: u64 = 300;
 
-/// The reason for refusing a signed request while the key table is full.
+// These texts are part of logged responses, so they must never change.
+const ANSWERED_BEFORE: &str =
+    "the request took effect once, at the place of layer 2 that First-Answer names";
+pub(crate) const KEY_REUSED: &str = "another request was made under this Idempotency-Key";
 pub(crate) const TOO_MANY_SIGNED: &str =
     "too many signed requests are remembered whose signatures are still valid; try again later";
 
@@ -40,7 +43,6 @@ pub struct Placement {
 
 impl Placement {
     /// Returns the outcome of an exchange here. [`Digest::ZERO`] means that there is no exchange.
-    #[must_use]
     pub fn outcome(self, exchange: Digest) -> Outcome {
         Outcome { place: self.position, time: self.time, exchange }
     }
@@ -48,7 +50,6 @@ impl Placement {
 
 impl Executor {
     /// Wraps a Rust service. `authority` is the public name that all replicas serve.
-    #[must_use]
     pub fn new(service: Box<dyn Service>, authority: &str) -> Self {
         let (request, response) = service.coverage();
         let coverage = Coverage { request, response };
@@ -57,25 +58,21 @@ impl Executor {
 
     /// Creates an executor for a program. It decides what to execute; its caller calls the
     /// instance.
-    #[must_use]
     pub fn for_program(coverage: Coverage, authority: &str) -> Self {
         Self { service: None, authority: authority.to_owned(), coverage }
     }
 
     /// Whether the service is a program, which runs in another process.
-    #[must_use]
     pub fn is_program(&self) -> bool {
         self.service.is_none()
     }
 
     /// Decodes a record. A record with a claim is malformed unless the service is a program.
-    #[must_use]
     pub fn decode(&self, bytes: &[u8]) -> Option<ClaimedRecord> {
         Record::decode_claimed(bytes).filter(|(_, claim)| claim.is_none() || self.is_program())
     }
 
     /// The additional headers that the service's proofs cover.
-    #[must_use]
     pub fn coverage(&self) -> &Coverage {
         &self.coverage
     }
@@ -85,7 +82,6 @@ impl Executor {
     }
 
     /// Returns the hash that tells a retry from another request with the same key.
-    #[must_use]
     pub fn fingerprint(&self, request: &Request) -> RequestId {
         RequestId::from_digest(&self.header_rules().whole_fingerprint(request))
     }
@@ -101,14 +97,14 @@ impl Executor {
         state: &mut State,
         keys: &mut KeyTable,
     ) -> (Outcome, Option<Response>) {
-        let (id, fingerprint) = (RequestId::of(request), self.fingerprint(request));
-        let refusal = self.refusal(at, version, request, KeyEntry { id, fingerprint }, keys);
+        let entry = KeyEntry { id: RequestId::of(request), fingerprint: self.fingerprint(request) };
+        let refusal = self.refusal(at, version, request, entry, keys);
         let is_executed = refusal.is_none();
         let response = refusal.or_else(|| self.serve(at, request, state));
         if let Some(valid_s) = valid_through_s(request).filter(|_| is_executed && version > 1) {
-            keys.signed.push(at.position, KeyEntry { id, fingerprint }, valid_s);
+            keys.signed.push(at.position, entry, valid_s);
         }
-        keys.push(if is_executed { KeyEntry { id, fingerprint } } else { KeyEntry::default() });
+        keys.push(if is_executed { entry } else { KeyEntry::default() });
         match response.map(|response| self.exchange(request, response)) {
             Some((response, exchange)) => (at.outcome(exchange), Some(response)),
             None => (at.outcome(claim.unwrap_or(Digest::ZERO)), None),
@@ -123,14 +119,12 @@ impl Executor {
     }
 
     /// Builds the call that passes a request to a program's instance.
-    #[must_use]
     pub fn call(&self, at: Placement, request: Request) -> Call {
         let seed = self.seed(at, &request);
         Call { index: Index(at.position), time: at.time, seed, request: request.into() }
     }
 
     /// Converts an instance's answer into the client's response and the digest of the exchange.
-    #[must_use]
     pub fn finish_call(&self, request: &Request, answer: Response) -> (Response, Digest) {
         self.exchange(request, sanitize(answer))
     }
@@ -147,7 +141,7 @@ impl Executor {
         at: Placement,
         version: u32,
         request: &Request,
-        KeyEntry { id, fingerprint }: KeyEntry,
+        entry: KeyEntry,
         keys: &KeyTable,
     ) -> Option<Response> {
         let checked = match version {
@@ -160,24 +154,16 @@ impl Executor {
         if let Some(refusal) = self.signature_refusal(at.time, request) {
             return Some(refusal);
         }
-        match keys.find(&id, at.time) {
+        match keys.find(&entry.id, at.time) {
             None if request.signature.is_some() && keys.is_full(at.time) => {
                 Some(Response::problem(503, "layer2-behind", TOO_MANY_SIGNED))
             }
             None => None,
-            Some((position, first)) if first == fingerprint => Some(
-                Response::problem(
-                    409,
-                    "answered-before",
-                    "the request took effect once, at the place of layer 2 that First-Answer names",
-                )
-                .with_field(FIRST_ANSWER, position.to_string()),
-            ),
-            Some(_) => Some(Response::problem(
-                422,
-                "idempotency-key-reused",
-                "another request was made under this Idempotency-Key",
-            )),
+            Some((position, first)) if first == entry.fingerprint => {
+                let refusal = Response::problem(409, "answered-before", ANSWERED_BEFORE);
+                Some(refusal.with_field(FIRST_ANSWER, position.to_string()))
+            }
+            Some(_) => Some(Response::problem(422, "idempotency-key-reused", KEY_REUSED)),
         }
     }
 
@@ -227,8 +213,7 @@ impl Executor {
                 (response, text)
             }
         };
-        let digest = exchange_digest(&request.salt, &text);
-        (response, digest)
+        (response, exchange_digest(&request.salt, &text))
     }
 }
 

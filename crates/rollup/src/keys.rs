@@ -14,7 +14,7 @@ use quorate_types::UnixMillis;
 use signed::SignedKeys;
 use std::collections::{HashMap, VecDeque};
 
-/// The number of requests that a chain remembers.
+/// The limits on how many requests a chain remembers.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct KeyWindow {
     /// The minimum number of positions for which a key is remembered.
@@ -27,18 +27,12 @@ impl KeyWindow {
     /// The window of a chain whose policy states none.
     pub const MAX: Self = Self { reach: 1 << 18, signed_max: 1 << 21 };
 
-    /// Creates a window, with both sizes clamped to their limits.
-    #[must_use]
-    pub fn new(reach: u64, signed_max: usize) -> Self {
-        let Self { reach: reach_max, signed_max: signed_limit } = Self::MAX;
-        Self { reach: reach.clamp(1, reach_max), signed_max: signed_max.clamp(1, signed_limit) }
-    }
-
-    /// Returns the window that a policy states.
-    #[must_use]
+    /// Returns the window that a policy states, with both sizes clamped to their limits.
     pub fn of(policy: &Policy) -> Self {
-        let stated = StatedBounds::parse(policy.text());
-        stated.map_or(Self::MAX, |bounds| Self::new(bounds.window, bounds.signed_max))
+        StatedBounds::parse(policy.text()).map_or(Self::MAX, |stated| Self {
+            reach: stated.window.clamp(1, Self::MAX.reach),
+            signed_max: stated.signed_max.clamp(1, Self::MAX.signed_max),
+        })
     }
 
     /// The number of positions in one stored block. The table forgets whole blocks.
@@ -73,7 +67,7 @@ pub struct KeyEntry {
 /// The executed requests, by position.
 #[derive(Clone, Debug, Default)]
 pub struct KeyTable {
-    window: KeyWindow,
+    pub(crate) window: KeyWindow,
     /// The position of the first entry.
     first: u64,
     entries: VecDeque<KeyEntry>,
@@ -86,15 +80,8 @@ pub struct KeyTable {
 
 impl KeyTable {
     /// Creates an empty table that starts at a block.
-    #[must_use]
     pub fn starting_at(window: KeyWindow, block: u64) -> Self {
         Self { window, first: block * window.block_size(), ..Self::default() }
-    }
-
-    /// The number of requests that the table remembers.
-    #[must_use]
-    pub fn window(&self) -> KeyWindow {
-        self.window
     }
 
     /// Keeps as many forgotten entries as a rewind to `next` needs, and no more.
@@ -111,25 +98,21 @@ impl KeyTable {
     }
 
     /// The position after the last entry.
-    #[must_use]
     pub fn next(&self) -> u64 {
         self.first + self.entries.len() as u64
     }
 
     /// Returns a request's position and fingerprint, if it is remembered at `time`.
-    #[must_use]
     pub fn find(&self, id: &RequestId, time: UnixMillis) -> Option<(u64, RequestId)> {
         self.lookup(id).or_else(|| self.signed.lookup(id, time))
     }
 
     /// Whether the table has no room for another signed request at `time`.
-    #[must_use]
     pub fn is_full(&self, time: UnixMillis) -> bool {
         self.signed.has_at_least(self.window.signed_max, time)
     }
 
     /// Whether a position is still within the window.
-    #[must_use]
     pub fn remembers(&self, position: u64) -> bool {
         position >= self.first
     }
@@ -140,7 +123,6 @@ impl KeyTable {
     }
 
     /// Returns the entry at a position.
-    #[must_use]
     pub fn get(&self, position: u64) -> Option<&KeyEntry> {
         let (part, first) = match position < self.first {
             true => (self.forgotten.as_ref()?, self.oldest()),
@@ -157,13 +139,13 @@ impl KeyTable {
         self.entries.push_back(entry);
         if self.next() - self.first >= self.window.reach + self.window.block_size() {
             for _ in 0..self.window.block_size() {
-                let position = self.first;
+                let Some(old) = self.entries.pop_front() else { break };
+                if self.positions.get(&old.id) == Some(&self.first) {
+                    self.positions.remove(&old.id);
+                }
                 self.first += 1;
-                if let Some(old) = self.entries.pop_front() {
-                    self.forget(&old.id, position);
-                    if let Some(forgotten) = &mut self.forgotten {
-                        forgotten.push_back(old);
-                    }
+                if let Some(forgotten) = &mut self.forgotten {
+                    forgotten.push_back(old);
                 }
             }
         }
@@ -184,20 +166,12 @@ impl KeyTable {
         self.positions = ids.filter(|(id, _)| *id != RequestId::default()).collect();
     }
 
-    fn forget(&mut self, id: &RequestId, position: u64) {
-        if self.positions.get(id) == Some(&position) {
-            self.positions.remove(id);
-        }
-    }
-
     /// The number of the oldest block that the table holds.
-    #[must_use]
     pub fn first_block(&self) -> u64 {
         self.oldest() / self.window.block_size()
     }
 
     /// Encodes a block for storage.
-    #[must_use]
     pub fn block(&self, number: u64) -> Bytes {
         let mut bytes = Vec::with_capacity(ENTRY_BYTES * 256);
         let size = self.window.block_size();

@@ -26,7 +26,7 @@ use crate::units::LayerTime;
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::receipt::Seal;
 use quorate_types::{Digest, Index, UnixMillis};
-use std::fmt;
+use std::cmp::Ordering;
 
 /// The most that one slot advances the layer clock.
 pub const SLOT_MS_MAX: u64 = 250;
@@ -161,66 +161,43 @@ pub enum Step {
     Upgrade(u32),
 }
 
-/// The reason why the base layer skipped a batch, a step or evidence.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+/// The reason why the base layer skipped a batch, a step or evidence. Its text is logged.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum SkipReason {
     /// It cannot be decoded, or is too long.
+    #[error("malformed")]
     Malformed,
     /// A required signature is missing or wrong.
+    #[error("unsigned")]
     Unsigned,
     /// Its term, pair or leadership has ended, or its sequencer is banned.
+    #[error("ended")]
     Ended,
     /// Its positions are already filled, or its version is already in effect.
+    #[error("known")]
     Known,
     /// Earlier positions are missing, or a lease or notice period has not ended.
+    #[error("early")]
     Early,
     /// It does not continue the base layer's chain.
+    #[error("conflict")]
     Conflict,
     /// A record's deadline has passed.
+    #[error("late")]
     Late,
 }
 
 impl SkipReason {
-    const ALL: [Self; 7] = [
-        Self::Malformed,
-        Self::Unsigned,
-        Self::Ended,
-        Self::Known,
-        Self::Early,
-        Self::Conflict,
-        Self::Late,
-    ];
-
-    /// The name that answers use.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Malformed => "malformed",
-            Self::Unsigned => "unsigned",
-            Self::Ended => "ended",
-            Self::Known => "known",
-            Self::Early => "early",
-            Self::Conflict => "conflict",
-            Self::Late => "late",
-        }
-    }
-
     /// Returns the reason with this name.
-    #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|skip| skip.as_str() == name)
-    }
-}
-
-impl fmt::Display for SkipReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
+        use SkipReason::{Conflict, Early, Ended, Known, Late, Malformed, Unsigned};
+        let all = [Malformed, Unsigned, Ended, Known, Early, Conflict, Late];
+        all.into_iter().find(|skip| skip.to_string() == name)
     }
 }
 
 impl LayerState {
     /// The version under which the next record is executed.
-    #[must_use]
     pub fn version(&self) -> u32 {
         self.upgraded.map_or(1, |state| state.upgrade.version)
     }
@@ -234,10 +211,7 @@ impl LayerState {
     }
 
     /// Applies a step whose signatures are verified. In a tick, `next` is the newest log entry that
-    /// the signer has seen.
-    ///
-    /// # Errors
-    /// [`SkipReason`] if the step changes nothing.
+    /// the signer has seen. A step that is skipped changes nothing.
     pub fn step(
         &mut self,
         step: Step,
@@ -330,8 +304,7 @@ impl LayerState {
         if sequencers.iter().any(|sequencer| self.banned.contains(sequencer)) {
             return Err(SkipReason::Ended);
         }
-        let is_same =
-            |pair: &Pair| sequencers.iter().all(|sequencer| pair.sequencers.contains(sequencer));
+        let is_same = |pair: &Pair| sequencers.iter().all(|id| pair.sequencers.contains(id));
         let before = self.pair.or(self.ended_pair.filter(|_| self.clock < self.notice_end));
         // A different pair would invalidate the old pair's seals before the notice period ends.
         let since = match before {
@@ -353,11 +326,9 @@ impl LayerState {
     /// # Errors
     /// [`SkipReason::Early`] if it will after the notice period, else [`SkipReason::Ended`].
     pub fn check_seal(&self, seal: &Seal, signers: &[u8]) -> Result<(), SkipReason> {
-        let signers: Vec<_> =
-            signers.iter().filter(|signer| !self.banned.contains(signer)).collect();
+        let has_signed = |id: &u8| signers.contains(id) && !self.banned.contains(id);
         let by_both = |pair: &Pair| {
-            let all = pair.sequencers.iter().all(|sequencer| signers.contains(&sequencer));
-            all && (pair.since..=self.term).contains(&seal.epoch)
+            pair.sequencers.iter().all(has_signed) && (pair.since..=self.term).contains(&seal.epoch)
         };
         if let Some(pair) = &self.pair {
             return if by_both(pair) { Ok(()) } else { Err(SkipReason::Ended) };
@@ -366,7 +337,7 @@ impl LayerState {
         if in_notice && self.ended_pair.as_ref().is_some_and(by_both) {
             return Ok(());
         }
-        let by_leader = self.leader.as_ref().is_some_and(|leader| signers.contains(&leader));
+        let by_leader = self.leader.as_ref().is_some_and(has_signed);
         match (by_leader && seal.epoch == self.term, in_notice) {
             (true, false) => Ok(()),
             (true, true) => Err(SkipReason::Early),
@@ -375,15 +346,12 @@ impl LayerState {
     }
 
     /// Checks that records which start at `first`, after the digest `before`, continue the chain.
-    ///
-    /// # Errors
-    /// [`SkipReason`] if they do not.
     pub fn check_continues(&self, first: u64, before: &Digest) -> Result<(), SkipReason> {
         match first.cmp(&self.next) {
-            std::cmp::Ordering::Less => Err(SkipReason::Known),
-            std::cmp::Ordering::Greater => Err(SkipReason::Early),
-            std::cmp::Ordering::Equal if *before != self.chain => Err(SkipReason::Conflict),
-            std::cmp::Ordering::Equal => Ok(()),
+            Ordering::Less => Err(SkipReason::Known),
+            Ordering::Greater => Err(SkipReason::Early),
+            Ordering::Equal if *before != self.chain => Err(SkipReason::Conflict),
+            Ordering::Equal => Ok(()),
         }
     }
 

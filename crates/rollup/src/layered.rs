@@ -17,13 +17,13 @@ use crate::{
     layer::{AHEAD_MS_MAX, LayerState, SkipReason, Step, VERSION},
     message::{
         BATCH_BYTES_MAX, BATCH_RECORDS_MAX, BaseAnswer, Batch, Evidence, OVERDUE_HEADER, Overdue,
-        PREFIX, SignedStep, sealers,
+        PREFIX, SignedStep, signers,
     },
     record::{ClaimedRecord, Record, RecordRequest, RequestId, chain_digest, fold_digest},
 };
 use quorate_proof::{
     Frontier, Policy,
-    receipt::{LayerMember, Outcome},
+    receipt::{LayerMember, Outcome, Word},
 };
 use quorate_service::{Context, Service, State};
 use quorate_types::{Digest, Request, Response, UnixMillis, Wire as _};
@@ -55,7 +55,6 @@ struct Transaction<'a> {
 
 impl Layered {
     /// Wraps a service. `sequencers` are the ones that `policy` names.
-    #[must_use]
     pub fn new(
         service: Box<dyn Service>,
         sequencers: Vec<LayerMember>,
@@ -105,8 +104,7 @@ impl Layered {
     fn is_by_sequencer(&self, tx: &Transaction<'_>, request: &Request) -> bool {
         let key = request.signature.as_ref().map(|signature| signature.key);
         let mut sequencers = (0..).zip(&self.sequencers);
-        sequencers
-            .any(|(id, sequencer)| Some(sequencer.key) == key && !tx.layer.banned.contains(&id))
+        sequencers.any(|(id, known)| Some(known.key) == key && !tx.layer.banned.contains(&id))
             && is_signature_valid(request, &self.policy.origin().name)
     }
 
@@ -127,8 +125,8 @@ impl Layered {
         if (batch.seal.next, batch.seal.chain) != (next, chain) {
             return Err(SkipReason::Malformed);
         }
-        let signers =
-            sealers(&self.sequencers, self.policy.origin_text(), &batch.seal, &batch.signatures);
+        let text = batch.seal.text(Word::Seal, self.policy.origin_text());
+        let signers = signers(&self.sequencers, &text, &batch.signatures);
         if signers.is_empty() {
             return Err(SkipReason::Unsigned);
         }
@@ -173,8 +171,7 @@ impl Layered {
         let timed =
             record.filter(|(record, _)| record.time >= tx.layer.time && record.time.0 <= latest);
         let Some((Record { request: source, time, .. }, claim)) = timed else {
-            let at = Placement { position, time: tx.layer.time };
-            return Executor::skip(at, &mut tx.keys);
+            return Executor::skip(Placement { position, time: tx.layer.time }, &mut tx.keys);
         };
         tx.layer.time = *time;
         let at = Placement { position, time: *time };
@@ -206,10 +203,7 @@ impl Layered {
         let clock = tx.layer.clock;
         let time = tx.now.max(tx.layer.time);
         let mut overdue = Overdue { time, clock, entries: Vec::new() };
-        while let Some(waiting) = tx.layer.waiting.first().copied() {
-            if waiting.due > clock {
-                break;
-            }
+        while let Some(&waiting) = tx.layer.waiting.first().filter(|first| first.due <= clock) {
             if tx.pending.follows_silence {
                 tx.abandon(waiting.entry);
                 break;
@@ -273,12 +267,10 @@ impl Layered {
         let (now, entry) = (cx.now(), cx.index());
         let state = cx.state();
         let mut layer = stored::load_layer(state);
-        let cached = self
-            .keys
-            .take()
-            .filter(|(chain, keys)| *chain == layer.chain && keys.next() == layer.next);
-        let load = || stored::load_keys(state, KeyWindow::of(&self.policy), &layer);
-        let keys = cached.map_or_else(load, |(_, keys)| keys);
+        let keys = match self.keys.take() {
+            Some((chain, keys)) if chain == layer.chain && keys.next() == layer.next => keys,
+            _ => stored::load_keys(state, KeyWindow::of(&self.policy), &layer),
+        };
         let before = layer.next;
         layer.advance(now);
         let mut tx = Transaction { layer, keys, state, now, entry, pending };

@@ -69,14 +69,12 @@ pub struct SignedStep {
 
 impl SignedStep {
     /// Returns an unsigned tick. It advances the clock, but renews no lease.
-    #[must_use]
     pub fn anonymous_tick() -> Self {
         let (step, sequencer, chain) = (Step::Tick, u8::MAX, Digest::ZERO);
         Self { step, sequencer, term: 0, next: 0, chain, signatures: Vec::new() }
     }
 
     /// Returns the text that is signed.
-    #[must_use]
     pub fn text(&self, origin: &str) -> String {
         let Self { step, sequencer, term, next, chain, .. } = self;
         let step = match step {
@@ -96,8 +94,7 @@ impl SignedStep {
     /// Whether the step has all required signatures.
     #[must_use]
     pub fn is_valid(&self, sequencers: &[LayerMember], origin: &str) -> bool {
-        let text = self.text(origin);
-        let signed = signers(sequencers, &text, &self.signatures);
+        let signed = signers(sequencers, &self.text(origin), &self.signatures);
         let standby = match self.step {
             Step::Pair(standby) => standby,
             _ => self.sequencer,
@@ -106,30 +103,30 @@ impl SignedStep {
     }
 }
 
-/// Returns the sequencers that signed a text. Ignores wrong signatures and unknown signers.
+/// Whether a sequencer signed a text. An unknown sequencer has signed nothing.
 #[must_use]
-pub fn signers(sequencers: &[LayerMember], text: &str, signatures: &[(u8, Signature)]) -> Vec<u8> {
-    let is_valid = |(sequencer, signature): &&(u8, Signature)| {
-        let key = sequencers.get(usize::from(*sequencer)).map(|sequencer| &sequencer.key);
-        key.is_some_and(|key| Strict.check(key, text.as_bytes(), signature))
-    };
-    signatures
-        .iter()
-        .take(sequencers.len())
-        .filter(is_valid)
-        .map(|(sequencer, _)| *sequencer)
-        .collect()
+pub(crate) fn has_signed(
+    sequencers: &[LayerMember],
+    signer: u8,
+    text: impl AsRef<[u8]>,
+    signature: &Signature,
+) -> bool {
+    let signer = sequencers.get(usize::from(signer));
+    signer.is_some_and(|signer| Strict.check(&signer.key, text.as_ref(), signature))
 }
 
-/// Returns the sequencers that signed a seal.
-#[must_use]
-pub fn sealers(
-    sequencers: &[LayerMember],
-    origin: &str,
-    seal: &Seal,
-    signatures: &[(u8, Signature)],
-) -> Vec<u8> {
-    signers(sequencers, &seal.text(Word::Seal, origin), signatures)
+/// Returns the sequencers that signed a text. Ignores wrong signatures and unknown signers.
+pub(crate) fn signers(sequencers: &[LayerMember], text: &str, all: &[(u8, Signature)]) -> Vec<u8> {
+    let considered = all.iter().take(sequencers.len());
+    let valid = considered.filter(|(id, signature)| has_signed(sequencers, *id, text, signature));
+    valid.map(|(id, _)| *id).collect()
+}
+
+/// Returns the JSON that `quorate verify --evidence` reads.
+pub(crate) fn evidence_json(sequencer: u8, charge: &str, messages: [Vec<u8>; 2]) -> String {
+    let messages = messages.map(|message| STANDARD.encode(message));
+    let evidence = serde_json::json!({ "charge": charge, "messages": messages });
+    serde_json::json!({ "id": sequencer, "evidence": evidence }).to_string() + "\n"
 }
 
 /// Two conflicting seals by one sequencer.
@@ -146,16 +143,11 @@ pub const TWO_ORDERS: &str = "two-orders";
 
 impl Evidence {
     /// Returns the JSON that `quorate verify --evidence` reads.
-    #[must_use]
     pub fn to_json(&self) -> String {
-        let messages = self.seals.iter().map(|seal| STANDARD.encode(seal.to_wire()));
-        let messages: Vec<_> = messages.collect();
-        let evidence = serde_json::json!({ "charge": TWO_ORDERS, "messages": messages });
-        serde_json::json!({ "id": self.sequencer, "evidence": evidence }).to_string() + "\n"
+        evidence_json(self.sequencer, TWO_ORDERS, self.seals.map(|seal| seal.to_wire()))
     }
 
     /// Decodes evidence from the two messages in its JSON. Returns `None` if they are malformed.
-    #[must_use]
     pub fn from_messages(sequencer: u16, messages: &[Vec<u8>; 2]) -> Option<Self> {
         let seal = |bytes: &[u8]| <(Seal, Word, Signature)>::from_wire(bytes, 1024).ok();
         let seals = [seal(&messages[0])?, seal(&messages[1])?];
@@ -167,8 +159,7 @@ impl Evidence {
     pub fn is_valid(&self, sequencers: &[LayerMember], origin: &str) -> bool {
         let [(a, ..), (b, ..)] = &self.seals;
         let is_signed = self.seals.iter().all(|(seal, kind, signature)| {
-            !signers(sequencers, &seal.text(*kind, origin), &[(self.sequencer, *signature)])
-                .is_empty()
+            has_signed(sequencers, self.sequencer, seal.text(*kind, origin), signature)
         });
         is_signed && a.epoch == b.epoch && a.next == b.next && a.chain != b.chain
     }
@@ -191,21 +182,18 @@ pub const OVERDUE_HEADER: &str = "layer2-overdue";
 impl Overdue {
     /// Returns the header's value: the first position, the time, the clock and the entries. Returns
     /// `None` if nothing was overdue.
-    #[must_use]
     pub fn to_header(&self, first: u64) -> Option<String> {
         (!self.entries.is_empty()).then(|| format!("{first} {}", self.text()))
     }
 
     /// Parses the header's value into the first position and the requests.
-    #[must_use]
     pub fn from_header(value: &str) -> Option<(u64, Self)> {
         let (first, rest) = value.split_once(' ')?;
         Some((first.parse().ok()?, Self::parse(rest)?))
     }
 
     fn text(&self) -> String {
-        let entries: String = self.entries.iter().map(|entry| format!(" {entry}")).collect();
-        format!("{} {}{entries}", self.time, self.clock)
+        format!("{} {}{}", self.time, self.clock, spaced(&self.entries))
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -246,37 +234,26 @@ impl Default for BaseAnswer {
 
 impl BaseAnswer {
     /// Returns the text. [`quorate_proof::receipt::BatchAnswer`] parses its first lines.
-    #[must_use]
     pub fn text(&self) -> String {
         let Self { skipped, first, count, outcomes, overdue, layer, unconfirmed } = self;
-        let unconfirmed = unconfirmed.as_ref().map_or(String::new(), |positions| {
-            let positions: String =
-                positions.iter().map(|position| format!(" {position}")).collect();
-            format!("unconfirmed{positions}\n")
-        });
+        let unconfirmed = unconfirmed.as_ref().map(|list| format!("unconfirmed{}\n", spaced(list)));
+        let unconfirmed = unconfirmed.unwrap_or_default();
         // This line comes last, because readers of version 1 find the others by their order.
         let version = layer.upgraded.map_or(String::new(), |state| {
             format!("version {} {}\n", state.upgrade.version, state.upgrade.since)
         });
         let digest = |digest: &Digest| STANDARD.encode(digest.0);
-        let result = match skipped {
-            None => "executed".to_owned(),
-            Some(skip) => format!("skipped {skip}"),
-        };
+        let result = skipped.map_or("executed".to_owned(), |skip| format!("skipped {skip}"));
         let pair = layer.pair.map_or("-".to_owned(), |pair| {
             format!("{} {} {}", pair.sequencers[0], pair.sequencers[1], pair.since)
         });
         let leader = layer.leader.map_or("-".to_owned(), |leader| leader.to_string());
-        let waiting: String = layer
-            .waiting
-            .iter()
-            .map(|forced| format!(" {}:{}", forced.entry, forced.due))
-            .collect();
+        let waiting = layer.waiting.iter().map(|forced| format!("{}:{}", forced.entry, forced.due));
+        let waiting = spaced(waiting);
         format!(
             "quorate-batch/1\nresult {result}\nfirst {first}\ncount {count}\noutcomes {}\n\
              epoch {}\nleader {leader}\npair {pair}\nclock {}\nlease {}\nnotice {}\nnext {}\n\
-             chain {}\nseen {}\nwaiting{waiting}\noverdue {}\n{unconfirmed}\
-             {version}",
+             chain {}\nseen {}\nwaiting{waiting}\noverdue {}\n{unconfirmed}{version}",
             digest(outcomes),
             layer.term,
             layer.clock,
@@ -289,8 +266,12 @@ impl BaseAnswer {
         )
     }
 
+    /// Parses the body of a response. Returns `None` if it is no answer.
+    pub(crate) fn from_body(body: &[u8]) -> Option<Self> {
+        Self::parse(std::str::from_utf8(body).ok()?)
+    }
+
     /// Parses the text. Returns `None` if it is malformed.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines();
         let mut next = |name: &str| lines.next()?.strip_prefix(name);
@@ -333,6 +314,11 @@ impl BaseAnswer {
         }
         Some(Self { skipped, first, count, outcomes, overdue, layer, unconfirmed })
     }
+}
+
+/// Joins items, with a space before each.
+fn spaced(items: impl IntoIterator<Item = impl std::fmt::Display>) -> String {
+    items.into_iter().map(|item| format!(" {item}")).collect()
 }
 
 fn parse_pair(text: &str) -> Option<Pair> {

@@ -3,9 +3,9 @@
 use crate::units::LayerTime;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use quorate_proof::{ChainRules, receipt::soft::is_id, sha256};
+use quorate_proof::{ChainRules, Frontier, receipt::soft::is_id, sha256};
 use quorate_replica::replay::ReplayKey;
-use quorate_types::{Digest, Index, Request, UnixMillis, Wire as _, WireError};
+use quorate_types::{Digest, Index, Request, UnixMillis, Wire as _};
 use sha2::{Digest as _, Sha256};
 use std::fmt;
 
@@ -35,14 +35,12 @@ pub struct Record {
 
 impl Record {
     /// Returns the bytes that batches hold and that the chain digest covers.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         self.to_wire().into()
     }
 
     /// Like [`Self::encode`], followed by the *claim* if the service is a program. The claim is the
     /// digest of the exchange with the sequencer's instance.
-    #[must_use]
     pub fn encode_with(&self, claim: Option<Digest>) -> Bytes {
         let mut bytes = self.to_wire();
         bytes.extend(claim.iter().flat_map(|claim| claim.0));
@@ -50,13 +48,12 @@ impl Record {
     }
 
     /// Decodes a record, with its claim if it has one.
-    #[must_use]
     pub fn decode_claimed(bytes: &[u8]) -> Option<ClaimedRecord> {
-        if let Ok(record) = Self::decode(bytes) {
+        if let Ok(record) = Self::from_wire(bytes, RECORD_BYTES_MAX) {
             return Some((record, None));
         }
         let (record, claim) = bytes.split_last_chunk()?;
-        Some((Self::decode(record).ok()?, Some(Digest(*claim))))
+        Some((Self::from_wire(record, RECORD_BYTES_MAX).ok()?, Some(Digest(*claim))))
     }
 
     /// Returns the log entry that an encoded record refers to, if its request is forced.
@@ -66,21 +63,12 @@ impl Record {
             RecordRequest::Inline(_) => None,
         }
     }
-
-    /// Decodes a record without a claim.
-    ///
-    /// # Errors
-    /// [`WireError`] if the bytes are malformed.
-    pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-        Self::from_wire(bytes, RECORD_BYTES_MAX)
-    }
 }
 
 /// A record and its claim.
 pub type ClaimedRecord = (Record, Option<Digest>);
 
 /// Extends the chain digest `before` by one record.
-#[must_use]
 pub fn chain_digest(before: &Digest, record: &[u8]) -> Digest {
     let hash = Sha256::new().chain_update(b"quorate-record/1").chain_update(before.0);
     Digest(hash.chain_update(record).finalize().into())
@@ -91,26 +79,20 @@ pub(crate) fn fold_digest(before: Digest, records: &[Bytes]) -> Digest {
     records.iter().fold(before, |digest, record| chain_digest(&digest, record))
 }
 
+/// Returns the Merkle root over the hashes of outcomes.
+pub(crate) fn merkle_root(leaves: &[Digest]) -> Digest {
+    let mut frontier = Frontier::new();
+    leaves.iter().for_each(|leaf| frontier.push(*leaf));
+    frontier.root()
+}
+
 /// Identifies a request in the key table and in receipts. It is derived from the client and its
 /// `Idempotency-Key`, so a retry has the same id wherever it is sent.
-#[derive(
-    BorshDeserialize,
-    BorshSerialize,
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    Eq,
-    Hash,
-    Ord,
-    PartialEq,
-    PartialOrd,
-)]
+#[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 pub struct RequestId(pub [u8; 16]);
 
 impl RequestId {
     /// Returns the id of a request.
-    #[must_use]
     pub fn of(request: &Request) -> Self {
         let key = ReplayKey::under(ChainRules::NEWEST, request).to_wire();
         Self::from_digest(&sha256(&key))
@@ -122,7 +104,6 @@ impl RequestId {
     }
 
     /// Parses 32 lower-case hex digits.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let id = u128::from_str_radix(text, 16).ok()?;
         is_id(text).then_some(Self(id.to_be_bytes()))

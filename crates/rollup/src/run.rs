@@ -27,7 +27,7 @@ use crate::{
 };
 use acceptances::AcceptanceReader;
 use base::BaseClient;
-use disk::{Disk, DiskFailure, Write};
+use disk::{DiskFailure, Job};
 use link::Link;
 use quorate_client::RequestSigner;
 use quorate_types::{Call, Refusal, Request, Response, Wire as _};
@@ -145,7 +145,7 @@ pub struct Driver {
     sequencer: Sequencer,
     started_at: Instant,
     events: mpsc::Receiver<Event>,
-    disk: Disk,
+    disk: std::sync::mpsc::Sender<Job>,
     link: Link,
     instance: Option<mpsc::Sender<InstanceJob>>,
     base: BaseClient,
@@ -160,24 +160,19 @@ pub struct Driver {
 }
 
 /// Recovers a sequencer, and returns its handle and its driver, which the caller must run.
-///
-/// # Errors
-/// [`DiskFailure`] if the data directory cannot be used.
 pub fn start(parts: DriverParts) -> Result<(Handle, Driver), DiskFailure> {
     let DriverParts { settings, executor, instance, data, base, listener, peer } = parts;
     let (inbox, events) = mpsc::channel(WAITING_MAX);
-    let owner = disk::owner(&settings);
-    let opened = Disk::open(&data, owner, settings.synced, inbox.clone())?;
+    let (disk, checkpoint, records) = disk::open(&data, &settings, inbox.clone())?;
     let link = Link::start(&settings, listener, peer, inbox.clone());
     let key = settings.key.clone();
     let signer = RequestSigner::new(key.public(), move |message| key.sign(message));
     let acceptances = AcceptanceReader::new(quorate_proof::Policy::clone(&settings.policy));
-    let sequencer = Sequencer::new(settings, executor, opened.checkpoint, opened.records);
     let driver = Driver {
-        sequencer,
+        sequencer: Sequencer::new(settings, executor, checkpoint, records),
         started_at: Instant::now(),
         events,
-        disk: opened.disk,
+        disk,
         link,
         instance,
         base,
@@ -203,22 +198,28 @@ impl Driver {
             for effect in std::mem::take(&mut out) {
                 self.apply(effect);
             }
-            let event = tokio::select! {
+            let first = tokio::select! {
                 event = self.events.recv() => event,
                 _ = period.tick() => Some(Event::Input(Input::Timer)),
             };
-            let Some(event) = event else { return DiskFailure::stopped() };
-            if let Err(failure) = self.handle(event, &mut out) {
+            let Some(first) = first else {
+                let message = "the sequencer's event loop has ended".to_owned();
+                return DiskFailure { code: "layer2-stopped", message };
+            };
+            if let Err(failure) = self.handle_waiting(first, &mut out) {
                 return failure;
             }
-            // Handle waiting events together, so that they share seals and writes.
-            for _ in 0..256 {
-                let Ok(event) = self.events.try_recv() else { break };
-                if let Err(failure) = self.handle(event, &mut out) {
-                    return failure;
-                }
-            }
         }
+    }
+
+    /// Handles an event and those that wait behind it, so that they share seals and writes.
+    fn handle_waiting(&mut self, first: Event, out: &mut Vec<Effect>) -> Result<(), DiskFailure> {
+        self.handle(first, out)?;
+        for _ in 0..256 {
+            let Ok(event) = self.events.try_recv() else { break };
+            self.handle(event, out)?;
+        }
+        Ok(())
     }
 
     fn handle(&mut self, event: Event, out: &mut Vec<Effect>) -> Result<(), DiskFailure> {
@@ -250,9 +251,9 @@ impl Driver {
                 }
             }
             Effect::Persist { number, position, urgent, bytes } => {
-                self.disk.write(Write { number, position: position.0, urgent, bytes });
+                let _ = self.disk.send(Job::Write { number, position, urgent, bytes });
             }
-            Effect::Checkpoint(checkpoint) => self.disk.save(*checkpoint),
+            Effect::Checkpoint(checkpoint) => _ = self.disk.send(Job::Save(checkpoint)),
             Effect::Send(message) => self.link.send(message),
             Effect::Post { post, path, body } => self.spawn_request(|base| async move {
                 let (answer, proof) = base.post(path, body).await;

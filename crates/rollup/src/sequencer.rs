@@ -41,6 +41,7 @@ use crate::{
     answers::{AnswerCache, SealedRecords},
     chain::Chain,
     layer::{LayerState, Step},
+    message::has_signed,
     port::{Effect, Input, PeerMessage, Ticket},
     record::RequestId,
     thresholds::Thresholds,
@@ -87,6 +88,17 @@ pub struct Settings {
     pub thresholds: Thresholds,
     /// The longest wait between a start of its instance and the replay.
     pub start_timeout: Duration,
+}
+
+impl Settings {
+    /// The peer's index in the policy.
+    pub(crate) fn peer(&self) -> u8 {
+        u8::from(self.me == 0)
+    }
+
+    pub(crate) fn is_signed_by_peer(&self, text: impl AsRef<[u8]>, signature: &Signature) -> bool {
+        has_signed(&self.sequencers, self.peer(), text, signature)
+    }
 }
 
 /// A sequencer's current role.
@@ -258,7 +270,6 @@ impl Sequencer {
     }
 
     /// Returns the progress of a request.
-    #[must_use]
     pub fn request_status(&self, id: &RequestId) -> RequestStatus {
         let Some((position, _)) = self.lookup(id) else { return RequestStatus::Unknown };
         match self.answers.final_receipt(position) {
@@ -270,13 +281,11 @@ impl Sequencer {
     }
 
     /// Returns the quorum's outcome at a position, if it is cached.
-    #[must_use]
     pub fn quorum_outcome(&self, position: u64) -> Option<QuorumOutcome> {
         self.answers.quorum_outcome(Position(position))
     }
 
     /// Returns the status.
-    #[must_use]
     pub fn status(&self) -> SequencerStatus {
         SequencerStatus {
             // A leader takes no request before the upgrade.
@@ -303,7 +312,7 @@ impl Sequencer {
 
     /// Returns the position and fingerprint of an executed request.
     fn lookup(&self, id: &RequestId) -> Option<(Position, RequestId)> {
-        let (position, fingerprint) = self.chain.keys().find(id, self.next_time())?;
+        let (position, fingerprint) = self.chain.keys.find(id, self.next_time())?;
         Some((Position(position), fingerprint))
     }
 
@@ -321,11 +330,6 @@ impl Sequencer {
 
     fn sign(&self, seal: &Seal, kind: Word) -> Signature {
         self.settings.key.sign(seal.text(kind, self.origin()).as_bytes())
-    }
-
-    /// The peer's index in the policy.
-    fn other(&self) -> u8 {
-        u8::from(self.settings.me == 0)
     }
 
     fn on_message(&mut self, message: PeerMessage) {
@@ -400,9 +404,8 @@ impl Sequencer {
         // A leader needs every record that the peer sealed, so it fetches the peer's tail first.
         let is_behind = self.peer.next.is_none_or(|next| next > self.chain.tip().next);
         if self.peer.is_up && is_behind && waited < LEADER_TIMEOUT_MS {
-            if self.peer.next.is_some()
-                && !std::mem::replace(&mut self.peer.is_tail_requested, true)
-            {
+            if self.peer.next.is_some() && !self.peer.is_tail_requested {
+                self.peer.is_tail_requested = true;
                 self.request_records();
             }
             return;
@@ -444,7 +447,6 @@ impl Sequencer {
 }
 
 /// The refusal for a request that is [`RequestStatus::Unconfirmed`].
-#[must_use]
 pub fn unconfirmed() -> Refusal {
     let detail = "the request was executed, and the service's instances gave different answers";
     Refusal::new(502, "copies-disagree", detail)

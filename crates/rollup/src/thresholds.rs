@@ -59,9 +59,6 @@ impl Thresholds {
     };
 
     /// Checks that each threshold is in its range.
-    ///
-    /// # Errors
-    /// [`OutOfRange`] for the first one that is not.
     pub fn check(&self) -> Result<(), OutOfRange> {
         let mut all = self.named().into_iter().zip(Self::MAX.named());
         all.try_for_each(|((name, value), (_, max))| {
@@ -70,7 +67,6 @@ impl Thresholds {
     }
 
     /// Whether all thresholds have their defaults.
-    #[must_use]
     pub fn is_default(&self) -> bool {
         *self == Self::MAX
     }

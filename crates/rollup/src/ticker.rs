@@ -39,14 +39,12 @@ pub struct Ticker {
 
 impl Ticker {
     /// Creates a ticker that has read nothing yet.
-    #[must_use]
     pub fn new(replica: ReplicaId) -> Self {
         let quiet_ms = QUIET_MS + STEP_MS * u64::from(replica.0 % 4);
         Self { quiet_ms, next: 1, has_waiting: false, moved_at: 0, unanswered: 0 }
     }
 
     /// How long to wait before the next [`Self::is_due`].
-    #[must_use]
     pub fn pause_ms(&self) -> u64 {
         if self.has_waiting { STEP_MS } else { IDLE_MS }
     }
@@ -76,7 +74,6 @@ impl Ticker {
 }
 
 /// Returns the request that advances the clock.
-#[must_use]
 pub fn tick(salt: Salt) -> Request {
     Request {
         method: "POST".to_owned(),
@@ -96,6 +93,6 @@ fn has_waiting_after(exchange: &Exchange) -> Option<bool> {
     }
     let Exchange { request, response } = exchange;
     let is_message = request.method == "POST" && request.path.starts_with(PREFIX);
-    let text = std::str::from_utf8(&response.body).ok().filter(|_| is_message)?;
-    Some(!BaseAnswer::parse(text)?.layer.waiting.is_empty())
+    let answer = is_message.then(|| BaseAnswer::from_body(&response.body))??;
+    Some(!answer.layer.waiting.is_empty())
 }

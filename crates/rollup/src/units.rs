@@ -6,8 +6,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::receipt::Seal;
 use std::{fmt, ops};
 
-macro_rules! unit {
-    ($(#[$doc:meta])* $name:ident) => {
+macro_rules! units {
+    ($($(#[$doc:meta])* $name:ident,)*) => {$(
         $(#[$doc])*
         #[derive(BorshDeserialize, BorshSerialize)]
         #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
@@ -62,21 +62,17 @@ macro_rules! unit {
                 self.0.fmt(f)
             }
         }
-    };
+    )*};
 }
 
-unit!(
+units! {
     /// A position in the order of layer 2, from 0. Formats call it `place`.
-    Position
-);
-unit!(
+    Position,
     /// A time on the replicated layer clock, in milliseconds.
-    LayerTime
-);
-unit!(
+    LayerTime,
     /// A time on a sequencer's own monotonic clock, in milliseconds.
-    LocalTime
-);
+    LocalTime,
+}
 
 impl Position {
     /// Returns the positions in `self..next`.

@@ -32,12 +32,8 @@ pub(crate) struct SignedKeys {
 
 impl SignedKeys {
     /// Adds a request whose signature is valid through the second `valid_s`.
-    pub(crate) fn push(
-        &mut self,
-        position: u64,
-        KeyEntry { id, fingerprint }: KeyEntry,
-        valid_s: u64,
-    ) {
+    pub(crate) fn push(&mut self, position: u64, entry: KeyEntry, valid_s: u64) {
+        let KeyEntry { id, fingerprint } = entry;
         let until_s = self.queue.back().map_or(valid_s, |last| last.until_s.max(valid_s));
         self.load([SignedKey { position, id, fingerprint, until_s }]);
     }
@@ -69,10 +65,8 @@ impl SignedKeys {
 
     /// Returns the keys at these positions.
     pub(crate) fn within(&self, positions: Range<u64>) -> Vec<SignedKey> {
-        self.queue
-            .range(self.index_of(positions.start)..self.index_of(positions.end))
-            .copied()
-            .collect()
+        let indexes = self.index_of(positions.start)..self.index_of(positions.end);
+        self.queue.range(indexes).copied().collect()
     }
 
     /// Drops the keys that expired before `time`.

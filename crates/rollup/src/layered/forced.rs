@@ -85,9 +85,7 @@ impl Transaction<'_> {
     /// Returns a waiting request to a sequencer.
     pub(super) fn show_forced(&self, entry: Option<u64>) -> Response {
         match entry.and_then(|entry| self.state.get(stored::request_name(Index(entry)))) {
-            Some(request) => {
-                Response::new(200).with_body("application/octet-stream", request.clone())
-            }
+            Some(bytes) => Response::new(200).with_body("application/octet-stream", bytes.clone()),
             None => Response::problem(404, "not-found", "no such request waits"),
         }
     }
@@ -95,9 +93,7 @@ impl Transaction<'_> {
     /// Returns the answer to a forced request to its client.
     pub(super) fn forced_answer(&self, id: &str) -> Response {
         let stored = self.state.get(stored::name(&format!("answer/{id}")));
-        if let Some(response) =
-            stored.and_then(|bytes| Response::from_wire(bytes, bytes.len()).ok())
-        {
+        if let Some(Ok(response)) = stored.map(|bytes| Response::from_wire(bytes, bytes.len())) {
             return response;
         }
         let mut waiting =
@@ -115,15 +111,11 @@ pub(super) fn pending_response() -> Response {
     Response::new(202).with_body("application/json", "{\"state\":\"forced\"}\n")
 }
 
-pub(super) fn store_answer(state: &mut State, id: RequestId, response: Response) {
-    let response = match response.body.len() <= ANSWER_BYTES_MAX {
-        true => response,
-        false => Response::problem(
-            409,
-            "answered-before",
-            "the request took effect; its answer is too long to be kept here, and a sequencer \
-                 has it",
-        ),
-    };
+pub(super) fn store_answer(state: &mut State, id: RequestId, mut response: Response) {
+    if response.body.len() > ANSWER_BYTES_MAX {
+        let detail = "the request took effect; its answer is too long to be kept here, and a \
+                      sequencer has it";
+        response = Response::problem(409, "answered-before", detail);
+    }
     state.put(stored::name(&format!("answer/{id}")), response.to_wire());
 }

@@ -12,10 +12,10 @@ use super::{Layered, forced::store_answer};
 use crate::{
     execute::Executor,
     message::{BaseAnswer, OVERDUE_HEADER, PREFIX},
-    record::RequestId,
+    record::{RequestId, merkle_root},
 };
 use quorate_proof::{
-    Coverage, Frontier, Policy,
+    Coverage, Policy,
     receipt::{LayerMember, Outcome},
 };
 use quorate_service::{Context, State};
@@ -61,7 +61,6 @@ pub struct PendingEntry<'a> {
 
 impl ProgramLayer {
     /// Creates the initial state. `sequencers` are the ones that `policy` names.
-    #[must_use]
     pub fn new(coverage: Coverage, sequencers: Vec<LayerMember>, policy: Arc<Policy>) -> Self {
         let executor = Executor::for_program(coverage, &policy.origin().name);
         let layered = Layered { executor, sequencers, policy, keys: None };
@@ -112,7 +111,6 @@ impl ProgramLayer {
 
 impl PendingEntry<'_> {
     /// The next call for the instance.
-    #[must_use]
     pub fn next_call(&self) -> Option<&Call> {
         self.pending.calls.front().map(|(call, _)| call)
     }
@@ -141,17 +139,12 @@ impl PendingEntry<'_> {
     #[must_use]
     pub fn finish(self) -> Response {
         let Self { pending, mut response, unconfirmed, .. } = self;
-        debug_assert!(
-            pending.calls.is_empty(),
-            "no claim counts that the instance did not confirm"
-        );
-        let answer = std::str::from_utf8(&response.body).ok().and_then(BaseAnswer::parse);
+        debug_assert!(pending.calls.is_empty(), "the instance has not checked every claim");
+        let answer = BaseAnswer::from_body(&response.body);
         if let Some(answer) = answer.filter(|_| !pending.outcomes.is_empty()) {
-            let mut outcomes = Frontier::new();
-            pending.outcomes.iter().for_each(|outcome| outcomes.push(outcome.leaf()));
-            let answer =
-                BaseAnswer { outcomes: outcomes.root(), unconfirmed: Some(unconfirmed), ..answer };
-            response.body = answer.text().into();
+            let leaves: Vec<_> = pending.outcomes.iter().map(|outcome| outcome.leaf()).collect();
+            let (outcomes, unconfirmed) = (merkle_root(&leaves), Some(unconfirmed));
+            response.body = BaseAnswer { outcomes, unconfirmed, ..answer }.text().into();
         }
         response
     }

@@ -2,10 +2,10 @@
 
 use crate::{
     keys::{KeyTable, KeyWindow, SignedKey},
-    layer::{LayerState, UpgradeState},
+    layer::LayerState,
 };
 use quorate_service::State;
-use quorate_types::{Index, Wire as _};
+use quorate_types::{Index, Wire};
 
 /// Longer than any key that the built-in services derive from a client's request.
 const PADDING_BYTES: usize = 1025;
@@ -35,14 +35,11 @@ fn signed_name(number: u64) -> Vec<u8> {
 
 /// Loads the layer's state, or returns the initial state.
 pub(super) fn load_layer(state: &State) -> LayerState {
-    let bytes = state.get(name("layer"));
-    let layer =
-        bytes.and_then(|bytes| LayerState::from_wire(bytes, BYTES_MAX).ok()).unwrap_or_default();
-    let bytes = state.get(name("upgraded"));
-    LayerState {
-        upgraded: bytes.and_then(|bytes| UpgradeState::from_wire(bytes, BYTES_MAX).ok()),
-        ..layer
-    }
+    LayerState { upgraded: load(state, "upgraded"), ..load(state, "layer").unwrap_or_default() }
+}
+
+fn load<T: Wire>(state: &State, item: &str) -> Option<T> {
+    T::from_wire(state.get(name(item))?, BYTES_MAX).ok()
 }
 
 /// Returns the first block that is still stored once the positions before `next` are filled.
@@ -52,17 +49,14 @@ fn first_block(window: KeyWindow, next: u64) -> u64 {
 
 /// Loads the key table.
 pub(super) fn load_keys(state: &State, window: KeyWindow, layer: &LayerState) -> KeyTable {
-    let first = first_block(window, layer.next);
+    let (size, first) = (window.block_size(), first_block(window, layer.next));
     let mut keys = KeyTable::starting_at(window, first);
-    for number in first..layer.next.div_ceil(window.block_size()) {
-        if let Some(block) = state.get(block_name(number)) {
-            keys.load(block);
-        }
+    let end = layer.next.div_ceil(size);
+    for block in (first..end).filter_map(|number| state.get(block_name(number))) {
+        keys.load(block);
     }
-    let from =
-        layer.upgraded.map_or(u64::MAX, |upgraded| upgraded.signed_from / window.block_size());
-    let blocks = (from..layer.next.div_ceil(window.block_size())).map(signed_name);
-    for block in blocks.filter_map(|name| state.get(name)) {
+    let from = layer.upgraded.map_or(u64::MAX, |upgraded| upgraded.signed_from / size);
+    for block in (from..end).filter_map(|number| state.get(signed_name(number))) {
         keys.signed.load(Vec::<SignedKey>::from_wire(block, BYTES_MAX).unwrap_or_default());
     }
     keys.signed.forget_expired(layer.time);
@@ -83,7 +77,7 @@ pub(super) fn save(state: &mut State, layer: &mut LayerState, before: u64, keys:
 
 fn save_signed(state: &mut State, layer: &mut LayerState, before: u64, keys: &mut KeyTable) {
     let Some(upgraded) = &mut layer.upgraded else { return };
-    let size = keys.window().block_size();
+    let size = keys.window.block_size();
     keys.signed.forget_expired(layer.time);
     let from = keys.signed.first_position().unwrap_or(layer.next);
     for number in std::mem::replace(&mut upgraded.signed_from, from) / size..from / size {
@@ -98,7 +92,7 @@ fn save_signed(state: &mut State, layer: &mut LayerState, before: u64, keys: &mu
 }
 
 fn save_keys(state: &mut State, layer: &LayerState, before: u64, keys: &KeyTable) {
-    let window = keys.window();
+    let window = keys.window;
     let first = keys.first_block().max(before / window.block_size());
     for number in first..layer.next.div_ceil(window.block_size()) {
         state.put(block_name(number), keys.block(number));

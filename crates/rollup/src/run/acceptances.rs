@@ -43,8 +43,9 @@ impl AcceptanceReader {
                 while range.end < size {
                     let exchange = base.exchange_if_any(&endpoint, range.end).await?;
                     let mut this = this.lock();
-                    exchange
-                        .inspect(|exchange| _ = this.acceptances.read(Index(range.end), exchange));
+                    if let Some(exchange) = exchange {
+                        let _ = this.acceptances.read(Index(range.end), &exchange);
+                    }
                     range.end += 1;
                     this.entries.insert(name.clone(), range.clone());
                 }

@@ -16,7 +16,7 @@ use crate::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use quorate_client::{Authorities, Call, Client, Endpoint, Options, RequestSigner};
+use quorate_client::{Answer, Authorities, Call, Client, Endpoint, Options, RequestSigner};
 use quorate_ledger::tile::{TILE_WIDTH, TileKind, TilePath};
 use quorate_proof::{
     ChainRules, Checkpoint, Coverage, Entry, EntryKind, FieldRules, Policy, SentRequest, Strict,
@@ -29,7 +29,7 @@ use quorate_types::{
 use serde::Deserialize;
 use std::{
     collections::BTreeMap,
-    fmt,
+    ops::Range,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -69,25 +69,14 @@ pub struct BaseClient {
     read_count: Arc<AtomicUsize>,
 }
 
-/// The reason why a post or a read failed.
-#[derive(Debug)]
-pub(super) struct BaseError(String);
+/// The result of a post or a read. Errors are only logged.
+pub(super) type BaseResult<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-impl<E: std::error::Error> From<E> for BaseError {
-    fn from(error: E) -> Self {
-        Self(error.to_string())
-    }
-}
-
-impl fmt::Display for BaseError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
+/// The texts of consecutive log entries, by index.
+type Bundle = BTreeMap<u64, String>;
 
 impl BaseClient {
     /// Creates a client for these gateways, which verifies their answers against `policy`.
-    #[must_use]
     pub fn new(policy: Arc<Policy>, endpoints: Vec<Endpoint>, authorities: Authorities) -> Self {
         let options = Options { authorities, deadline: GATEWAY_TIMEOUT, ..Options::default() };
         let client = Client::new(Arc::clone(&policy), endpoints.clone(), options);
@@ -131,21 +120,17 @@ impl BaseClient {
         }
     }
 
-    async fn try_post(&self, call: Call) -> Result<(Box<BaseAnswer>, Box<BatchProof>), BaseError> {
+    async fn try_post(&self, call: Call) -> BaseResult<(Box<BaseAnswer>, Box<BatchProof>)> {
         let answer = self.order(&self.client, call).await?;
         let text = String::from_utf8_lossy(&answer.response.body).into_owned();
         let parsed = BaseAnswer::parse(&text).filter(|_| answer.response.status == 200);
-        let parsed = parsed.ok_or_else(|| BaseError(format!("unexpected answer: {text}")))?;
+        let parsed = parsed.ok_or_else(|| format!("unexpected answer: {text}"))?;
         let proof = BatchProof::of(&self.policy, &answer.sent, &answer.response)?;
         Ok((Box::new(parsed), Box::new(proof)))
     }
 
     /// Sends one request under one key to one gateway after another, until a quorum has answered.
-    async fn order(
-        &self,
-        client: &Client,
-        call: Call,
-    ) -> Result<quorate_client::Answer, BaseError> {
+    async fn order(&self, client: &Client, call: Call) -> BaseResult<Answer> {
         let mebibytes = u32::try_from(call.body.len() >> 20).unwrap_or(0);
         let is_large = call.body.len() > LARGE_BYTES;
         let sent = client.prepare(call)?;
@@ -167,7 +152,7 @@ impl BaseClient {
             }
         };
         let result = timeout(KEY_TIMEOUT, race.run("a replica did not order a request", ask)).await;
-        let (replica, answer) = result.map_err(|_| BaseError("no quorum answered".to_owned()))?;
+        let (replica, answer) = result.map_err(|_| "no quorum answered")?;
         self.fastest.store(replica, Ordering::Relaxed);
         Ok(answer)
     }
@@ -190,10 +175,8 @@ impl BaseClient {
                 Ok(answer) => {
                     let (status, body) = (answer.response.status, answer.response.body);
                     if !matches!(status, 200 | 404) {
-                        log_warning(
-                            "the replicas refused to show a forced request",
-                            &String::from_utf8_lossy(&body),
-                        );
+                        let reason = String::from_utf8_lossy(&body);
+                        log_warning("the replicas refused to show a forced request", &reason);
                     }
                     return Request::from_wire(&body, body.len()).ok().filter(|_| status == 200);
                 }
@@ -231,7 +214,7 @@ impl BaseClient {
     }
 
     /// Returns the size of the certified log at one gateway.
-    pub(super) async fn size_of(&self, endpoint: &Endpoint) -> Result<u64, BaseError> {
+    pub(super) async fn size_of(&self, endpoint: &Endpoint) -> BaseResult<u64> {
         let head = self.fetch(endpoint, "log/checkpoint").await?;
         let head = Checkpoint::parse(&String::from_utf8_lossy(&head))?;
         Ok(verify_checkpoint(&self.policy, &Strict, &head)?.head.size)
@@ -242,12 +225,12 @@ impl BaseClient {
         &self,
         endpoint: &Endpoint,
         index: u64,
-    ) -> Result<Option<Exchange>, BaseError> {
+    ) -> BaseResult<Option<Exchange>> {
         let response = self.client.fetch(endpoint, &format!("exchange/{index}")).await?;
         match response.status {
             200 | 404 => Ok(parse_exchange(&response.body)),
             status => {
-                Err(BaseError(format!("{endpoint} answered exchange/{index} with status {status}")))
+                Err(format!("{endpoint} answered exchange/{index} with status {status}").into())
             }
         }
     }
@@ -268,7 +251,7 @@ impl BaseClient {
     pub(super) async fn read_anywhere<T, F>(&self, read: impl Fn(Self, Endpoint) -> F) -> T
     where
         T: Send + 'static,
-        F: Future<Output = Result<T, BaseError>> + Send + 'static,
+        F: Future<Output = BaseResult<T>> + Send + 'static,
     {
         let race = self.race(self.read_count.fetch_add(1, Ordering::Relaxed), HEAD_START);
         let ask = |replica: usize| read(self.clone(), self.endpoints[replica].clone());
@@ -278,35 +261,27 @@ impl BaseClient {
     async fn read_from(
         &self,
         endpoint: &Endpoint,
-        entries: std::ops::Range<u64>,
-    ) -> Result<Vec<DerivedRecords>, BaseError> {
-        let mut derived = Vec::new();
-        let mut texts = BTreeMap::new();
+        entries: Range<u64>,
+    ) -> BaseResult<Vec<DerivedRecords>> {
+        let (mut derived, mut texts) = (Vec::new(), BTreeMap::new());
         for index in entries.clone() {
             if !texts.contains_key(&index) {
                 texts = self.entries(endpoint, index, entries.end).await?;
             }
             let entry = entry_at(&texts, index)?;
             let EntryKind::Exchange(digest) = entry.kind else { continue };
-            let exchange = self.exchange(endpoint, index).await?;
+            let mut exchange = self.exchange(endpoint, index).await?;
             let is_idle =
                 executed_batch(&exchange).is_none() && overdue_entries(&exchange).is_empty();
             if is_idle && !is_disputed(&exchange) {
                 continue;
             }
             let proof = self.verify_exchange(endpoint, &entry, &digest, &exchange).await?;
-            let exchange = if is_disputed(&exchange) {
-                self.resolve(index, exchange).await?
-            } else {
-                exchange
-            };
-            let overdue = overdue_entries(&exchange);
+            if is_disputed(&exchange) {
+                exchange = self.resolve(index, exchange).await?;
+            }
             let mut forced = BTreeMap::new();
-            for source in overdue
-                .into_iter()
-                .chain(forced_entries(&exchange))
-                .filter(|source| source.0 < index)
-            {
+            for source in forced_entries(&exchange).into_iter().filter(|source| source.0 < index) {
                 let request = self.queued_at(endpoint, source.0, entries.end).await?;
                 forced.extend(request.map(|request| (source, request)));
             }
@@ -317,14 +292,14 @@ impl BaseClient {
     }
 
     /// Asks the replicas what a disputed entry executed.
-    async fn resolve(&self, index: u64, exchange: Exchange) -> Result<Exchange, BaseError> {
+    async fn resolve(&self, index: u64, exchange: Exchange) -> BaseResult<Exchange> {
         let call = Call::get(format!("{PREFIX}entry/{index}"), "?");
         let response = self.order(&self.client, call).await?.response;
         match response.status {
             200 => Ok(resolve_dispute(&exchange, &String::from_utf8_lossy(&response.body))),
             // The service is no program, so the 502 was the service's own answer.
             404 => Ok(exchange),
-            status => Err(BaseError(format!("entry/{index} was answered with status {status}"))),
+            status => Err(format!("entry/{index} was answered with status {status}").into()),
         }
     }
 
@@ -334,7 +309,7 @@ impl BaseClient {
         endpoint: &Endpoint,
         index: u64,
         size: u64,
-    ) -> Result<Option<Request>, BaseError> {
+    ) -> BaseResult<Option<Request>> {
         let texts = self.entries(endpoint, index, size).await?;
         let entry = entry_at(&texts, index)?;
         let EntryKind::Exchange(digest) = entry.kind else {
@@ -345,7 +320,7 @@ impl BaseClient {
         Ok(queued_request(&exchange))
     }
 
-    async fn proof_of(&self, endpoint: &Endpoint, entry: &Entry) -> Result<String, BaseError> {
+    async fn proof_of(&self, endpoint: &Endpoint, entry: &Entry) -> BaseResult<String> {
         let proof = self.fetch(endpoint, &format!("proof/{}", entry.index)).await?;
         let proof = String::from_utf8_lossy(&proof).into_owned();
         verify_proof_text(&self.policy, &Strict, entry, &proof)?;
@@ -359,21 +334,18 @@ impl BaseClient {
         entry: &Entry,
         digest: &Digest,
         exchange: &Exchange,
-    ) -> Result<BatchProof, BaseError> {
+    ) -> BaseResult<BatchProof> {
         let (request, response) = (&exchange.request, &exchange.response);
-        let coverage =
-            response.field("quorate-covers").and_then(|value| Coverage::parse(value).ok());
-        let coverage = coverage.unwrap_or_default();
-        let fields = FieldRules { chain: ChainRules::NEWEST, coverage: &coverage };
-        let base = fields.base(&self.policy.origin().name, request, response)?;
+        let covers = response.field("quorate-covers");
+        let coverage = covers.and_then(|value| Coverage::parse(value).ok()).unwrap_or_default();
+        let rules = FieldRules { chain: ChainRules::NEWEST, coverage: &coverage };
+        let base = rules.base(&self.policy.origin().name, request, response)?;
         // The digest covers extra headers only via the response, and no client signature.
-        let is_covered = fields.check_request(request).is_ok()
-            && fields.response(request, response.clone()) == *response
+        let is_covered = rules.check_request(request).is_ok()
+            && rules.response(request, response.clone()) == *response
             && is_signature_valid(request, &self.policy.origin().name);
         if !is_covered || exchange_digest(&request.salt, &base) != *digest {
-            return Err(BaseError(format!(
-                "{endpoint} sent an exchange that differs from the log"
-            )));
+            return Err(format!("{endpoint} sent an exchange that differs from the log").into());
         }
         let proof = self.proof_of(endpoint, entry).await?;
         let Entry { index, epoch, time, state, .. } = *entry;
@@ -382,27 +354,21 @@ impl BaseClient {
         Ok(BatchProof { facts, exchange: base, answer, proof })
     }
 
-    async fn fetch(&self, endpoint: &Endpoint, path: &str) -> Result<Bytes, BaseError> {
+    async fn fetch(&self, endpoint: &Endpoint, path: &str) -> BaseResult<Bytes> {
         let response = self.client.fetch(endpoint, path).await?;
         match response.status {
             200 => Ok(response.body),
-            status => Err(BaseError(format!("{endpoint} answered {path} with status {status}"))),
+            status => Err(format!("{endpoint} answered {path} with status {status}").into()),
         }
     }
 
-    async fn exchange(&self, endpoint: &Endpoint, index: u64) -> Result<Exchange, BaseError> {
+    async fn exchange(&self, endpoint: &Endpoint, index: u64) -> BaseResult<Exchange> {
         let json = self.fetch(endpoint, &format!("exchange/{index}")).await?;
-        parse_exchange(&json)
-            .ok_or_else(|| BaseError(format!("entry {index} has no valid exchange")))
+        parse_exchange(&json).ok_or_else(|| format!("entry {index} has no valid exchange").into())
     }
 
     /// Fetches the texts of the entries in the bundle that holds `from`.
-    async fn entries(
-        &self,
-        endpoint: &Endpoint,
-        from: u64,
-        until: u64,
-    ) -> Result<BTreeMap<u64, String>, BaseError> {
+    async fn entries(&self, endpoint: &Endpoint, from: u64, until: u64) -> BaseResult<Bundle> {
         let n = from / TILE_WIDTH;
         let width = (until - n * TILE_WIDTH).min(TILE_WIDTH);
         let width = u16::try_from(width).unwrap_or(0);
@@ -424,27 +390,24 @@ fn post_call(path: &str, body: Bytes) -> Call {
     Call { method: "POST".to_owned(), body, ..Call::get(format!("{PREFIX}{path}"), "?") }
 }
 
-async fn send(
-    client: &Client,
-    endpoint: &Endpoint,
-    sent: SentRequest,
-) -> Result<quorate_client::Answer, BaseError> {
+async fn send(client: &Client, endpoint: &Endpoint, sent: SentRequest) -> BaseResult<Answer> {
     client.ask(std::slice::from_ref(endpoint), sent).await.map_err(|errors| {
         let error = errors.last().map(|(_, error)| error.to_string());
-        BaseError(format!("{endpoint}: {}", error.unwrap_or_default()))
+        format!("{endpoint}: {}", error.unwrap_or_default()).into()
     })
 }
 
-fn entry_at(texts: &BTreeMap<u64, String>, index: u64) -> Result<Entry, BaseError> {
+fn entry_at(texts: &Bundle, index: u64) -> BaseResult<Entry> {
     let entry = texts.get(&index).and_then(|text| Entry::parse(text).ok());
     let entry = entry.filter(|entry| entry.index.0 == index);
-    entry.ok_or_else(|| BaseError(format!("the bundle lacks entry {index}")))
+    entry.ok_or_else(|| format!("the bundle lacks entry {index}").into())
 }
 
-/// Returns the entries of the forced requests that a batch executed.
+/// Returns the entries of the forced requests that an exchange executed, overdue ones first.
 fn forced_entries(exchange: &Exchange) -> Vec<Index> {
     let records = executed_batch(exchange).map(|batch| batch.records).unwrap_or_default();
-    records.iter().filter_map(|bytes| Record::forced_entry(bytes)).collect()
+    let in_batch = records.iter().filter_map(|bytes| Record::forced_entry(bytes));
+    overdue_entries(exchange).into_iter().chain(in_batch).collect()
 }
 
 /// The body of a gateway's `exchange/N`.

@@ -4,6 +4,7 @@ use super::{Event, checkpoint, log_warning};
 use crate::{
     port::Input,
     sequencer::{Checkpoint, Settings, WalRecord},
+    units::Position,
 };
 use bytes::Bytes;
 use quorate_ledger::{Disk as _, DiskError, FileDisk, Owner, Wal, WalError};
@@ -27,12 +28,6 @@ pub struct DiskFailure {
     pub message: String,
 }
 
-impl DiskFailure {
-    pub(super) fn stopped() -> Self {
-        Self { code: "layer2-stopped", message: "the sequencer's event loop has ended".to_owned() }
-    }
-}
-
 impl From<WalError> for DiskFailure {
     fn from(error: WalError) -> Self {
         Self { code: error.code(), message: error.to_string() }
@@ -43,12 +38,6 @@ impl From<DiskError> for DiskFailure {
     fn from(error: DiskError) -> Self {
         Self { code: error.code(), message: error.to_string() }
     }
-}
-
-/// Returns the identity that the write-ahead log must carry.
-pub(super) fn owner(settings: &Settings) -> Owner {
-    let chain = settings.policy.origin().chain;
-    Owner { chain, replica: ReplicaId(u16::from(settings.me)) }
 }
 
 /// A directory whose syncs can be deferred until after the answer.
@@ -76,14 +65,9 @@ impl quorate_ledger::Disk for Folder {
     }
 
     fn sync(&self, file: &str) -> Result<(), DiskError> {
-        match &self.deferred {
-            None => self.files.sync(file),
-            Some(deferred) => {
-                let mut deferred = deferred.lock().unwrap_or_else(PoisonError::into_inner);
-                deferred.insert(file.to_owned());
-                Ok(())
-            }
-        }
+        let Some(deferred) = &self.deferred else { return self.files.sync(file) };
+        deferred.lock().unwrap_or_else(PoisonError::into_inner).insert(file.to_owned());
+        Ok(())
     }
 
     fn read(&self, file: &str, offset: u64, out: &mut [u8]) -> Result<usize, DiskError> {
@@ -114,67 +98,44 @@ impl quorate_ledger::Disk for Folder {
 /// The idle time after which writes that are not urgent are synced.
 const IDLE_MAX: Duration = Duration::from_millis(200);
 
-/// The fields of an [`Effect::Persist`](crate::port::Effect::Persist).
-pub(super) struct Write {
-    pub(super) number: u64,
-    pub(super) position: u64,
-    pub(super) urgent: bool,
-    pub(super) bytes: Bytes,
-}
-
-enum Job {
-    Write(Write),
+/// A task for the writer thread.
+pub(super) enum Job {
+    /// Performs an [`Effect::Persist`](crate::port::Effect::Persist).
+    Write { number: u64, position: Position, urgent: bool, bytes: Bytes },
+    /// Saves a checkpoint, and drops the writes that it covers.
     Save(Box<Checkpoint>),
 }
 
-/// A handle to the writer thread.
-pub(super) struct Disk(threads::Sender<Job>);
-
-/// An open disk, and the data that was recovered from it.
-pub(super) struct Opened {
-    pub(super) disk: Disk,
-    pub(super) checkpoint: Checkpoint,
-    pub(super) records: Vec<WalRecord>,
+/// Opens a directory, and starts the thread that writes to it. Returns the channel to that thread,
+/// and the recovered data.
+pub(super) fn open(
+    path: &Path,
+    settings: &Settings,
+    inbox: mpsc::Sender<Event>,
+) -> Result<(threads::Sender<Job>, Checkpoint, Vec<WalRecord>), DiskFailure> {
+    let deferred = (!settings.synced).then(Arc::default);
+    let folder = Folder { files: FileDisk::open(path)?, deferred };
+    let checkpoint = checkpoint::load(&folder.files)?;
+    let replica = ReplicaId(u16::from(settings.me));
+    let owner = Owner { chain: settings.policy.origin().chain, replica };
+    let recovered = Wal::open(folder.clone(), owner)?;
+    let records = recovered.records.iter().map(|record| {
+        WalRecord::from_wire(&record.bytes, usize::MAX).map_err(|error| DiskFailure {
+            code: "corrupt-log",
+            message: format!("a record of {} is malformed: {error}", path.display()),
+        })
+    });
+    let records = records.collect::<Result<_, _>>()?;
+    let (sender, jobs) = threads::channel();
+    let syncer = (!settings.synced).then(|| spawn_syncer(folder.clone(), inbox.clone()));
+    let (wal, syncer) = (recovered.wal, syncer.transpose()?);
+    spawn("disk", || Writer { folder, wal, inbox, syncer, last_write: 0 }.run(jobs))?;
+    Ok((sender, checkpoint, records))
 }
 
-impl Disk {
-    /// Opens a directory, and starts the thread that writes to it.
-    pub(super) fn open(
-        path: &Path,
-        owner: Owner,
-        synced: bool,
-        inbox: mpsc::Sender<Event>,
-    ) -> Result<Opened, DiskFailure> {
-        let deferred = (!synced).then(Arc::default);
-        let folder = Folder { files: FileDisk::open(path)?, deferred };
-        let checkpoint = checkpoint::load(&folder.files)?;
-        let recovered = Wal::open(folder.clone(), owner)?;
-        let records = recovered.records.iter().map(|record| {
-            WalRecord::from_wire(&record.bytes, usize::MAX).map_err(|error| DiskFailure {
-                code: "corrupt-log",
-                message: format!("a record of {} is malformed: {error}", path.display()),
-            })
-        });
-        let records = records.collect::<Result<_, _>>()?;
-        let (sender, jobs) = threads::channel();
-        let wal = recovered.wal;
-        let syncer = folder.deferred.is_some().then(|| spawn_syncer(folder.clone(), inbox.clone()));
-        let syncer = syncer.transpose()?;
-        let writer = Writer { folder, wal, inbox, syncer, last_write: 0 };
-        let spawned = thread::Builder::new().name("disk".to_owned()).spawn(|| writer.run(jobs));
-        spawned.map_err(|error| DiskFailure { code: "runtime", message: error.to_string() })?;
-        Ok(Opened { disk: Self(sender), checkpoint, records })
-    }
-
-    /// Queues a write. The sequencer gets [`Input::Persisted`] once it is on disk.
-    pub(super) fn write(&self, write: Write) {
-        let _ = self.0.send(Job::Write(write));
-    }
-
-    /// Queues a checkpoint, which also drops the writes that it covers.
-    pub(super) fn save(&self, checkpoint: Checkpoint) {
-        let _ = self.0.send(Job::Save(Box::new(checkpoint)));
-    }
+fn spawn(name: &str, task: impl FnOnce() + Send + 'static) -> Result<(), DiskFailure> {
+    let spawned = thread::Builder::new().name(name.to_owned()).spawn(task);
+    spawned.map(drop).map_err(|error| DiskFailure { code: "runtime", message: error.to_string() })
 }
 
 /// Starts the thread that performs deferred syncs, and returns the channel that wakes it.
@@ -183,16 +144,14 @@ fn spawn_syncer(
     inbox: mpsc::Sender<Event>,
 ) -> Result<threads::SyncSender<()>, DiskFailure> {
     let (sender, requests) = threads::sync_channel::<()>(1);
-    let syncing = move || {
+    spawn("sync", move || {
         while requests.recv().is_ok() {
             if let Err(error) = folder.sync_deferred() {
                 let _ = inbox.blocking_send(Event::Failed(error.into()));
                 return;
             }
         }
-    };
-    let spawned = thread::Builder::new().name("sync".to_owned()).spawn(syncing);
-    spawned.map_err(|error| DiskFailure { code: "runtime", message: error.to_string() })?;
+    })?;
     Ok(sender)
 }
 
@@ -222,20 +181,20 @@ impl Writer {
     }
 
     fn run_jobs(&mut self, jobs: Vec<Job>) -> Result<(), DiskFailure> {
-        // No job arrived for a while, so sync the writes that are waiting.
-        let mut urgent = jobs.is_empty();
+        // If no job arrived for a while, sync the writes that are waiting.
+        let mut must_sync = jobs.is_empty();
         let mut checkpoints = Vec::new();
         for job in jobs {
             match job {
-                Job::Write(write) => {
-                    self.wal.append(Some(Slot(write.position)), &write.bytes)?;
-                    self.last_write = write.number;
-                    urgent |= write.urgent;
+                Job::Write { number, position, urgent, bytes } => {
+                    self.wal.append(Some(Slot(position.0)), &bytes)?;
+                    self.last_write = number;
+                    must_sync |= urgent;
                 }
                 Job::Save(checkpoint) => checkpoints.push(checkpoint),
             }
         }
-        if urgent {
+        if must_sync {
             self.sync()?;
         }
         if let Some(checkpoint) = checkpoints.pop() {

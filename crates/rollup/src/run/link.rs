@@ -7,10 +7,9 @@ use crate::{
     port::{Input, PeerMessage},
     sequencer::Settings,
 };
-use quorate_proof::{SignatureCheck as _, Strict};
 use quorate_types::{Signature, Wire as _};
 use std::{
-    io,
+    io::{self, ErrorKind},
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -115,15 +114,10 @@ async fn handshake(socket: &mut TcpStream, settings: &Settings) -> io::Result<()
     socket.write_all(&signature.0).await?;
     let mut signature = [0; Signature::SIZE];
     socket.read_exact(&mut signature).await?;
-    let other = u8::from(settings.me == 0);
-    let key = settings.sequencers.get(usize::from(other)).map(|sequencer| sequencer.key);
-    let is_valid = |key| Strict.check(&key, &text(&own_nonce, other), &Signature(signature));
-    match key.is_some_and(is_valid) {
-        true => Ok(()),
-        false => {
-            Err(io::Error::new(io::ErrorKind::PermissionDenied, "the peer's signature is wrong"))
-        }
+    if !settings.is_signed_by_peer(text(&own_nonce, settings.peer()), &Signature(signature)) {
+        return Err(io::Error::new(ErrorKind::PermissionDenied, "the peer's signature is wrong"));
     }
+    Ok(())
 }
 
 async fn write(writer: OwnedWriteHalf, mut messages: mpsc::Receiver<PeerMessage>) {
@@ -145,10 +139,10 @@ async fn write(writer: OwnedWriteHalf, mut messages: mpsc::Receiver<PeerMessage>
 async fn read(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<PeerMessage> {
     let length = usize::try_from(reader.read_u32().await?).unwrap_or(usize::MAX);
     if length > FRAME_BYTES_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "a message is too long"));
+        return Err(io::Error::new(ErrorKind::InvalidData, "a message is too long"));
     }
     let mut bytes = vec![0; length];
     reader.read_exact(&mut bytes).await?;
     let message = PeerMessage::from_wire(&bytes, FRAME_BYTES_MAX);
-    message.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))
+    message.map_err(|error| io::Error::new(ErrorKind::InvalidData, error.to_string()))
 }

@@ -112,10 +112,9 @@ impl Sequencer {
         self.sealing.checked = self.sealing.checked.max(seal.next());
         let sealed = Arc::new(sealed);
         self.answers.seal(&sealed);
-        let mut later =
-            self.seals.iter().rev().take_while(|sealed| sealed.seal.next() >= seal.next());
-        let is_kept = later
-            .any(|sealed| (sealed.seal.epoch, sealed.seal.next()) == (seal.epoch, seal.next()));
+        let mut later = self.seals.iter().rev().take_while(|kept| kept.seal.next >= seal.next);
+        let is_kept =
+            later.any(|kept| (kept.seal.epoch, kept.seal.next) == (seal.epoch, seal.next));
         if !is_kept && seal.next() > self.settled {
             self.seals.push_back(sealed);
         }
@@ -127,7 +126,7 @@ impl Sequencer {
             return if self.freshness.asked_at > since { Verdict::Ignore } else { Verdict::Wait };
         }
         let is_standby =
-            self.may_seal() && self.is_paired() && self.layer.leader == Some(self.other());
+            self.may_seal() && self.is_paired() && self.layer.leader == Some(self.settings.peer());
         if !is_standby || seal.epoch < self.layer.term {
             return Verdict::Ignore;
         }
@@ -185,7 +184,7 @@ impl Sequencer {
     /// Checks a seal's `hold`. The leader's tail may begin a little before or after the standby's,
     /// even before the checkpoint.
     fn is_hold_valid(&self, hold: LayerTime, first: Position) -> bool {
-        let start = self.chain.start().0.next;
+        let start = self.chain.start.next;
         let earliest = start.max(first.saturating_sub(Thresholds::MAX.tail_records));
         let is_before = |record: &ExecutedRecord| {
             start > Position(0) && (self.layer.clock..record.deadline).contains(&hold)

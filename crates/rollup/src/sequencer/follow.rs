@@ -1,18 +1,18 @@
 //! The standby executes the records that the leader ordered.
 
-use super::{Role, Sequencer, WalRecord, not_leading, order::merkle_root};
+use super::{Role, Sequencer, WalRecord, not_leading};
 use crate::{
     answers::SealedRecords,
     layer::Step,
     message::{BaseAnswer, Evidence, SignedStep},
     port::{Effect, PeerMessage, Piece},
-    record::{RecordRequest, chain_digest},
+    record::{RecordRequest, chain_digest, merkle_root},
     thresholds::{RECORD_BYTES_MAX, Thresholds},
     units::{Position, SealRange as _},
 };
 use quorate_proof::{
     Strict,
-    receipt::{BatchProof, Word},
+    receipt::{BatchProof, Seal, Word},
 };
 use quorate_types::Digest;
 
@@ -64,10 +64,9 @@ impl Sequencer {
             self.effects.push(Effect::Send(PeerMessage::Piece(piece)));
         }
         // Send even the groups that the standby has, so that it seals them in this term.
-        let resent = groups()
-            .flat_map(|group| [Some(group.piece.clone()), group.order_only_piece()])
-            .flatten();
-        self.effects.extend(resent.map(|piece| Effect::Send(PeerMessage::Piece(piece))));
+        let resent =
+            groups().flat_map(|group| [Some(group.piece.clone()), group.order_only_piece()]);
+        self.effects.extend(resent.flatten().map(|piece| Effect::Send(PeerMessage::Piece(piece))));
     }
 
     /// Handles the leader's report that its records differ from the standby's.
@@ -144,7 +143,7 @@ impl Sequencer {
         let count = piece.records.len() as u64;
         let is_complete =
             seal.first() == piece.first && seal.first.checked_add(count) == Some(seal.next);
-        let is_saved = seal.first() < self.chain.start().0.next && seal.next() <= self.settled;
+        let is_saved = seal.first() < self.chain.start.next && seal.next() <= self.settled;
         if !accepts || !is_complete || is_saved || !self.is_signed(&piece) {
             return;
         }
@@ -170,12 +169,15 @@ impl Sequencer {
         }
         if known < piece.records.len() {
             // The sync can wait for the seal, unless the seal has to wait for an instance.
-            let is_urgent = self.chain.executor().is_program();
+            let is_urgent = self.chain.executor.is_program();
             self.persist_as(&WalRecord::Received(Box::new(piece.clone())), is_urgent);
         }
         if self.role == Role::Following {
-            let sealed =
-                SealedRecords { seal, leaves, signatures: vec![(self.other(), piece.signature)] };
+            let sealed = SealedRecords {
+                seal,
+                leaves,
+                signatures: vec![(self.settings.peer(), piece.signature)],
+            };
             self.queue_seal(sealed);
         }
     }
@@ -201,10 +203,10 @@ impl Sequencer {
 
     /// Returns evidence if the leader sealed another order for the same positions in this term.
     fn find_evidence(&self, piece: &Piece) -> Option<Evidence> {
-        let (seal, sequencer) = (piece.seal, self.other());
+        let (seal, sequencer) = (piece.seal, self.settings.peer());
         let before = self.seals.iter().find(|sealed| {
-            let same = (sealed.seal.epoch, sealed.seal.next()) == (seal.epoch, seal.next());
-            same && sealed.seal.chain != seal.chain
+            let Seal { epoch: term, next, chain, .. } = sealed.seal;
+            (term, next) == (seal.epoch, seal.next) && chain != seal.chain
         })?;
         let (_, signature) = before.signatures.iter().find(|(signer, _)| *signer == sequencer)?;
         let first = (before.seal, Word::Seal, *signature);
@@ -233,7 +235,7 @@ impl Sequencer {
     pub(super) fn execute_piece(&mut self, piece: &Piece, known: usize) -> Vec<Digest> {
         let mut leaves = Vec::with_capacity(piece.records.len());
         for bytes in piece.records.iter().skip(known) {
-            let record = self.chain.executor().decode(bytes);
+            let record = self.chain.executor.decode(bytes);
             let forced = match record.as_ref().map(|(record, _)| &record.request) {
                 Some(RecordRequest::Forced(named)) => {
                     piece.forced.iter().find(|(entry, _)| entry == named)
@@ -253,7 +255,7 @@ impl Sequencer {
         if self.role != Role::Following || term < self.layer.term {
             return;
         }
-        let (step, sequencer) = (Step::Pair(self.settings.me), self.other());
+        let (step, sequencer) = (Step::Pair(self.settings.me), self.settings.peer());
         let signed = SignedStep { step, sequencer, term, next, chain, signatures: Vec::new() };
         let signature = self.settings.key.sign(signed.text(self.origin()).as_bytes());
         self.send(PeerMessage::Consent { term, signature });

@@ -80,7 +80,8 @@ impl Sequencer {
         }
         // An answer does not name the pair that ended, so assume these two. If a seal is from an
         // earlier pair, the base layer skips it, and the sequencer then drops it.
-        let ended_pair = Some(Pair { sequencers: [self.settings.me, self.other()], since: 0 });
+        let ended_pair =
+            Some(Pair { sequencers: [self.settings.me, self.settings.peer()], since: 0 });
         let layer = LayerState { ended_pair, ..answer.layer.clone() };
         let term = std::mem::replace(&mut self.layer, layer).term;
         if self.role == Role::Leading && self.layer.leader != Some(self.settings.me) {
@@ -113,9 +114,8 @@ impl Sequencer {
     pub(super) fn poll_log_size(&mut self) {
         let interval = if self.role == Role::Leading { LEADER_POLL_MS } else { STANDBY_POLL_MS };
         let freshness = &mut self.freshness;
-        if !freshness.is_polling
-            && self.now - freshness.ceiling.1.max(freshness.polled_at) >= interval
-        {
+        let known_at = freshness.ceiling.1.max(freshness.polled_at);
+        if !freshness.is_polling && self.now - known_at >= interval {
             (freshness.polled_at, freshness.is_polling) = (self.now, true);
             self.effects.push(Effect::ReadLogSize);
         }
@@ -127,10 +127,8 @@ impl Sequencer {
         let allowed = if self.role == Role::Following && self.is_paired() { UNREAD_MAX } else { 0 };
         let freshness = &mut self.freshness;
         freshness.is_polling = false;
-        match log_size
-            .map(|log_size| log_size.saturating_sub(freshness.log_size))
-            .filter(|unread| *unread <= allowed)
-        {
+        let unread = log_size.map(|log_size| log_size.saturating_sub(freshness.log_size));
+        match unread.filter(|unread| *unread <= allowed) {
             _ if freshness.polled_at < freshness.ceiling.1 => {}
             Some(unread) => {
                 freshness.ceiling = (self.layer.clock + unread * SLOT_MS_MAX, freshness.polled_at)

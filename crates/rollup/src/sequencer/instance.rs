@@ -105,7 +105,7 @@ impl Sequencer {
 
     /// Gives the instance its next job if it is idle.
     pub(super) fn drive_instance(&mut self) {
-        if !self.chain.executor().is_program() {
+        if !self.chain.executor.is_program() {
             return;
         }
         let (leads, now) = (self.role == Role::Leading, self.now);
@@ -160,7 +160,7 @@ impl Sequencer {
         if !self.chain.admits(at.time, &request) {
             return self.order(source, request, at.time, None);
         }
-        let call = self.chain.executor().call(at, request);
+        let call = self.chain.executor.call(at, request);
         self.effects.push(Effect::Call(call.clone()));
         self.instance.job = Some(Job::Ahead(call, source));
     }
@@ -188,7 +188,7 @@ impl Sequencer {
                 if !is_trusted || executed != Some(self.chain.tip()) {
                     return self.refuse(source, request, not_leading());
                 }
-                let result = self.chain.executor().finish_call(&request, answer);
+                let result = self.chain.executor.finish_call(&request, answer);
                 self.order(source, request, call.time, Some(result));
                 self.instance.executed = Some(self.chain.tip());
             }
@@ -205,7 +205,7 @@ impl Sequencer {
     fn compare(&mut self, call: &Call, answer: Response) {
         let (position, time, request) = (Position(call.index.0), call.time, &call.request);
         let at = Placement { position: position.0, time };
-        let (response, exchange) = self.chain.executor().finish_call(request, answer);
+        let (response, exchange) = self.chain.executor.finish_call(request, answer);
         let leaf = at.outcome(exchange).leaf();
         let Some(claimed) = self.chain.record(position).map(|record| record.leaf) else { return };
         if claimed != leaf {
@@ -226,7 +226,7 @@ impl Sequencer {
 
     /// Whether the instance has yet to execute a position.
     pub(super) fn is_unexecuted(&self, position: Position) -> bool {
-        self.chain.executor().is_program()
+        self.chain.executor.is_program()
             && self.instance_point().is_none_or(|point| point.next <= position)
     }
 
@@ -248,7 +248,7 @@ impl Sequencer {
 
     /// Compares the instance's verdicts on the claims in a final batch with the quorum's.
     pub(super) fn check_instance(&mut self, positions: Range<Position>, entry: Index) {
-        if self.chain.executor().is_program() {
+        if self.chain.executor.is_program() {
             self.instance.replay.note_batch(positions.start, entry);
         }
         let Some(executed) = self.instance_point() else { return };

@@ -105,7 +105,7 @@ impl Sequencer {
     fn is_expired(&self, request: &Request, Expiry { clock, position }: Expiry) -> bool {
         match valid_through_s(request) {
             Some(valid_s) => valid_s < self.next_time().seconds(),
-            None => clock < self.layer.clock || !self.chain.keys().remembers(position.0),
+            None => clock < self.layer.clock || !self.chain.keys.remembers(position.0),
         }
     }
 }

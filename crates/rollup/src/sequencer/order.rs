@@ -7,13 +7,12 @@ use super::{
     not_leading, unconfirmed,
 };
 use crate::{
-    answers::{CachedAnswer, SealedRecords},
+    answers::{self, CachedAnswer, SealedRecords},
     chain::Execution,
-    execute::TOO_MANY_SIGNED,
+    execute::{KEY_REUSED, TOO_MANY_SIGNED},
     layer::{FINALITY_MS, FORCED_MS, NOTICE_MS},
-    message::sealers,
     port::{Effect, PeerMessage, Piece, SoftAnswer, Ticket},
-    record::{Record, RecordRequest, RequestId},
+    record::{Record, RecordRequest, RequestId, merkle_root},
     thresholds::{BODY_BYTES_MAX, Thresholds},
     units::{LayerTime, Position, SealRange as _},
 };
@@ -58,7 +57,7 @@ impl Sequencer {
         if !self.admit(source, &request) {
             return;
         }
-        match self.chain.executor().is_program() {
+        match self.chain.executor.is_program() {
             true => self.enqueue(source, request),
             false => self.order(source, request, self.next_time(), None),
         }
@@ -77,16 +76,12 @@ impl Sequencer {
                 difference.map_or_else(not_leading, Difference::refusal)
             }
             Some((position, fingerprint))
-                if fingerprint == self.chain.executor().fingerprint(request) =>
+                if fingerprint == self.chain.executor.fingerprint(request) =>
             {
                 self.answer_retry(ticket, position);
                 return false;
             }
-            Some(_) => Refusal::new(
-                422,
-                "idempotency-key-reused",
-                "another request was made under this Idempotency-Key",
-            ),
+            Some(_) => Refusal::new(422, "idempotency-key-reused", KEY_REUSED),
             None => match self.overload_refusal(request) {
                 Some(refusal) => refusal,
                 None => return true,
@@ -115,7 +110,7 @@ impl Sequencer {
             let detail = format!("a sequencer takes bodies of up to {BODY_BYTES_MAX} bytes");
             return Some(Refusal::new(413, "body-too-large", detail));
         }
-        let is_full = request.signature.is_some() && self.chain.keys().is_full(self.next_time());
+        let is_full = request.signature.is_some() && self.chain.keys.is_full(self.next_time());
         let detail = if is_full { TOO_MANY_SIGNED.to_owned() } else { self.backpressure()? };
         Some(Refusal::new(503, "layer2-behind", detail).retry_after(1))
     }
@@ -128,19 +123,16 @@ impl Sequencer {
         }
         // The replicas would put an overdue forced request before the tail.
         if self.first_due(tip) < clock.saturating_add(AGE_MS_MAX) {
-            return Some(
-                "the replicas are about to execute a forced request themselves".to_owned(),
-            );
+            return Some("the replicas are about to execute a forced request themselves".into());
         }
-        let waiting = tip.since(self.settled);
+        let (waiting, age) = (tip.since(self.settled), self.age_ms());
         let Thresholds { tail_records, tail_bytes, .. } = self.settings.thresholds;
         let has_room = waiting < tail_records && self.chain.bytes_from(self.settled) < tail_bytes;
         // A restart resets the age of the tail, but not its deadline.
-        let is_young = self.age_ms() < AGE_MS_MAX && self.tail_deadline() >= clock + NOTICE_MS;
+        let is_young = age < AGE_MS_MAX && self.tail_deadline() >= clock + NOTICE_MS;
         (!has_room || !is_young || self.staleness_ms() >= STALENESS_MS_MAX).then(|| {
             format!(
-                "the replicas are behind: {waiting} requests wait for them, the oldest for {} ms",
-                self.age_ms()
+                "the replicas are behind: {waiting} requests wait for them, the oldest for {age} ms"
             )
         })
     }
@@ -278,17 +270,16 @@ impl Sequencer {
         let leaves: Vec<_> = range().map(|record| record.leaf).collect();
         let hold = self.chain.record(self.settled.min(first))?.deadline;
         let end = range().map(|record| record.deadline).min().unwrap_or(hold);
+        // The estimate is an upper bound, and a receipt must leave time to post its record.
+        let clock =
+            self.clock().clamp(end.saturating_sub(FORCED_MS), end.saturating_sub(NOTICE_MS));
         let seal = Seal {
             epoch: self.layer.term,
             first: first.0,
             next: next.0,
             chain: after.chain,
             outcomes: merkle_root(&leaves),
-            // The estimate is an upper bound, and a receipt must leave time to post its record.
-            clock: self
-                .clock()
-                .clamp(end.saturating_sub(FORCED_MS), end.saturating_sub(NOTICE_MS))
-                .0,
+            clock: clock.0,
             end: end.0,
             hold: hold.0,
             synced: self.settings.synced && !(self.peer.is_unsynced && self.is_paired()),
@@ -304,27 +295,24 @@ impl Sequencer {
 
     /// Adds the standby's signature to its group.
     pub(super) fn on_ack(&mut self, seal: &Seal, signature: Signature) {
-        let other = self.other();
-        if sealers(&self.settings.sequencers, self.origin(), seal, &[(other, signature)]).is_empty()
-        {
+        if !self.settings.is_signed_by_peer(seal.text(Word::Seal, self.origin()), &signature) {
             return;
         }
         if let Some(group) = self.groups.iter_mut().find(|group| group.sealed.seal == *seal)
             && group.sealed.signatures.len() == 1
         {
-            group.sealed.signatures.push((other, signature));
+            group.sealed.signatures.push((self.settings.peer(), signature));
         }
     }
 
     /// Handles a group whose outcomes the standby did not confirm. The leader seals only the order,
     /// so that the group can be posted, and its clients wait for the quorum.
     pub(super) fn on_unconfirmed(&mut self, seal: &Seal) {
-        let is_match =
-            |group: &&mut Group| group.sealed.seal == *seal && seal.first() < seal.next();
-        let order_only = Seal { first: seal.next, outcomes: merkle_root(&[]), ..*seal };
-        if self.role != Role::Leading {
+        if self.role != Role::Leading || seal.first >= seal.next {
             return;
         }
+        let is_match = |group: &&mut Group| group.sealed.seal == *seal;
+        let order_only = Seal { first: seal.next, outcomes: merkle_root(&[]), ..*seal };
         let signature = self.sign(&order_only, Word::Seal);
         let Some(group) = self.groups.iter_mut().find(is_match) else { return };
         let signatures = vec![(self.settings.me, signature)];
@@ -338,16 +326,7 @@ impl Sequencer {
         if self.role != Role::Leading {
             return;
         }
-        let is_ready = |sequencer: &Self, group: &Group| {
-            let stored = group.written <= sequencer.persisted;
-            let (end, next) = (LayerTime(group.sealed.seal.end), group.sealed.seal.next());
-            // A seal by the leader alone is accepted only after the notice period.
-            let earliest = sequencer.layer.clock.max(sequencer.layer.notice_end);
-            let in_time =
-                end.min(sequencer.tail_deadline()) >= earliest || next <= sequencer.settled;
-            stored && in_time && (!sequencer.is_paired() || group.sealed.signatures.len() > 1)
-        };
-        while self.groups.front().is_some_and(|group| is_ready(self, group)) {
+        while self.groups.front().is_some_and(|group| self.is_ready(group)) {
             let Some(group) = self.groups.pop_front() else { break };
             let sealed = Arc::new(group.sealed);
             self.answers.seal(&sealed);
@@ -355,8 +334,7 @@ impl Sequencer {
             let promise = self.sign(&sealed.seal, Word::Promise);
             let paths = Frontier::new().append(&sealed.leaves);
             for (position, path) in (sealed.seal.first..).map(Position).zip(paths) {
-                let Some(tickets) = self.tickets.remove(&position) else { continue };
-                for ticket in tickets {
+                for ticket in self.tickets.remove(&position).unwrap_or_default() {
                     let answer = self.build_answer(position, &sealed, promise, path.clone());
                     let answer = answer.map(Box::new).ok_or_else(not_leading);
                     self.effects.push(Effect::Answer(ticket, answer));
@@ -371,6 +349,15 @@ impl Sequencer {
         } else if self.groups.is_empty() {
             self.unsealed_since = None;
         }
+    }
+
+    fn is_ready(&self, group: &Group) -> bool {
+        let (end, next) = (LayerTime(group.sealed.seal.end), group.sealed.seal.next());
+        // A seal by the leader alone is accepted only after the notice period.
+        let earliest = self.layer.clock.max(self.layer.notice_end);
+        let in_time = end.min(self.tail_deadline()) >= earliest || next <= self.settled;
+        let is_signed = !self.is_paired() || group.sealed.signatures.len() > 1;
+        group.written <= self.persisted && in_time && is_signed
     }
 
     /// Answers the clients that still wait at a final position, which needs no second seal.
@@ -410,7 +397,8 @@ impl Sequencer {
     fn soft_answer(&self, position: Position) -> Option<SoftAnswer> {
         let sealed = self.answers.get(position)?.sealed.clone()?;
         let promise = self.sign(&sealed.seal, Word::Promise);
-        self.build_answer(position, &sealed, promise, sealed.path(position))
+        let path = answers::path(&sealed.leaves, position.since(sealed.seal.first()));
+        self.build_answer(position, &sealed, promise, path)
     }
 
     fn build_answer(
@@ -443,10 +431,4 @@ impl Sequencer {
 fn answered_before() -> Refusal {
     let detail = "the request took effect, but this sequencer no longer has its answer";
     Refusal::new(410, "layer2-answered-before", detail)
-}
-
-pub(super) fn merkle_root(leaves: &[Digest]) -> Digest {
-    let mut frontier = Frontier::new();
-    leaves.iter().for_each(|leaf| frontier.push(*leaf));
-    frontier.root()
 }

@@ -132,10 +132,10 @@ impl Sequencer {
         let may_pair =
             self.peer.is_following && !self.is_peer_silent() && self.peer.pair_asked_at <= self.now;
         if self.post.is_none() && may_pair && (self.is_paired() || self.is_tail_fresh()) {
-            let consent =
-                self.peer.consent.take().filter(|(consent_term, _)| *consent_term == term);
-            if let Some((_, signature)) = consent {
-                let other = self.other();
+            if let Some((_, signature)) =
+                self.peer.consent.take().filter(|(signed, _)| *signed == term)
+            {
+                let other = self.settings.peer();
                 return self.post_step(Step::Pair(other), vec![(other, signature)]);
             }
             if !self.is_paired() && self.now.since(self.peer.pair_asked_at) > PAUSE_MS {
@@ -202,15 +202,10 @@ impl Sequencer {
 
     /// Returns the end of the longest batch from `first` that is within the limits.
     fn batch_end(&self, first: Position) -> Position {
-        let (mut bytes, mut next) = (0, first);
-        for record in self.chain.records_from(first).take(BATCH_RECORDS_MAX) {
-            bytes += record.bytes.len() as u64;
-            if bytes > self.settings.thresholds.batch_bytes {
-                break;
-            }
-            next = record.after.next;
-        }
-        next
+        let records = self.chain.records_from(first).take(BATCH_RECORDS_MAX);
+        let bytes_max = self.settings.thresholds.batch_bytes;
+        let fits = |next: &Position| self.chain.bytes_between(first, *next) <= bytes_max;
+        records.map(|record| record.after.next).take_while(fits).last().unwrap_or(first)
     }
 
     pub(super) fn post_step(&mut self, step: Step, mut signatures: Vec<(u8, Signature)>) {

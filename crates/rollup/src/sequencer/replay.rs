@@ -31,7 +31,6 @@ pub struct Difference {
 
 impl Difference {
     /// Describes the problem and how to fix it.
-    #[must_use]
     pub fn reason(&self) -> String {
         let Self { position, entry } = self;
         format!(
@@ -66,20 +65,17 @@ pub(super) struct Replay {
 }
 
 impl Replay {
-    /// The last attempt waits for `wait_max`.
+    /// Creates the state before the first attempt. The last attempt waits for `wait_max`.
     pub(super) fn new(wait_max: Duration) -> Self {
-        let (batches, unaccepted, accepted) = Default::default();
-        let retries = Retries::new(wait_max);
-        let (had_longest_wait, failed_at, call_after, ask_after) = Default::default();
         Self {
-            batches,
-            unaccepted,
-            accepted,
-            retries,
-            had_longest_wait,
-            failed_at,
-            call_after,
-            ask_after,
+            batches: BTreeMap::new(),
+            unaccepted: BTreeMap::new(),
+            accepted: BTreeSet::new(),
+            retries: Retries::new(wait_max),
+            had_longest_wait: false,
+            failed_at: Position(0),
+            call_after: LocalTime(0),
+            ask_after: LocalTime(0),
         }
     }
 
@@ -131,9 +127,7 @@ impl Replay {
 
     /// Asks whether the first difference is accepted, if a query is due.
     pub(super) fn ask_acceptance(&mut self, now: LocalTime, out: &mut Vec<Effect>) {
-        if let Some((entry, _)) =
-            self.unaccepted.first_key_value().filter(|_| now >= self.ask_after)
-        {
+        if let Some(entry) = self.unaccepted.keys().next().filter(|_| now >= self.ask_after) {
             self.ask_after = LocalTime::MAX;
             out.push(Effect::ReadAcceptance(*entry));
         }

@@ -1,13 +1,13 @@
 //! Marks records as final. The quorum's order overrides the sequencer's own.
 
-use super::{Checkpoint, Role, Sequencer, WalRecord, order::merkle_root};
+use super::{Checkpoint, Role, Sequencer, WalRecord};
 use crate::{
     chain::ExecutedRecord,
     execute::Placement,
     layer::AHEAD_MS_MAX,
     message::BaseAnswer,
     port::{DerivedRecords, Effect},
-    record::chain_digest,
+    record::{chain_digest, merkle_root},
     units::{Position, SealRange as _},
 };
 use quorate_proof::receipt::{BatchAnswer, BatchProof};
@@ -40,15 +40,14 @@ impl Sequencer {
         if next <= self.settled || next > self.chain.tip().next {
             return;
         }
-        if first < self.chain.start().0.next {
+        if first < self.chain.start.next {
             // The checkpoint is inside this batch, so its first outcomes are gone. They were
             // compared with the quorum's before the checkpoint was written.
             return self.settle_through(next);
         }
         let count = usize::try_from(count).unwrap_or(usize::MAX);
-        let unconfirmed = BaseAnswer::parse(&proof.answer)
-            .and_then(|answer| answer.unconfirmed)
-            .unwrap_or_default();
+        let answer = BaseAnswer::parse(&proof.answer);
+        let unconfirmed = answer.and_then(|answer| answer.unconfirmed).unwrap_or_default();
         let leaf = |position, record: &ExecutedRecord| match unconfirmed.binary_search(&position) {
             Ok(_) => Placement { position, time: record.after.time }.outcome(Digest::ZERO).leaf(),
             Err(_) => record.leaf,
@@ -91,14 +90,13 @@ impl Sequencer {
     }
 
     /// Returns the checkpoint from which a restart would recover.
-    #[must_use]
     pub fn checkpoint(&self) -> Checkpoint {
-        let (point, state) = self.chain.start().clone();
-        let keys = self.chain.keys();
-        let blocks = keys.first_block()..point.next.0.div_ceil(keys.window().block_size());
+        let (point, state) = (self.chain.start, self.chain.start_state.clone());
+        let keys = &self.chain.keys;
+        let blocks = keys.first_block()..point.next.0.div_ceil(keys.window.block_size());
         let keys = (keys.first_block(), blocks.map(|number| keys.block(number)).collect());
-        let (batches, upgrade) = (self.answers.to_save(point.next), self.chain.upgrade());
-        let signed = self.chain.keys().signed.within(0..point.next.0);
+        let (batches, upgrade) = (self.answers.to_save(point.next), self.chain.upgrade);
+        let signed = self.chain.keys.signed.within(0..point.next.0);
         Checkpoint { point, state, keys, cursor: self.cursor, batches, upgrade, signed }
     }
 
@@ -146,11 +144,10 @@ impl Sequencer {
     fn adopt_entry(&mut self, derived: DerivedRecords) -> bool {
         let DerivedRecords { entry, records, first, proof } = derived;
         let count = records.len() as u64;
-        let latest = proof
-            .as_ref()
-            .map_or(u64::MAX, |proof| proof.facts.time.0.saturating_add(AHEAD_MS_MAX));
+        let time = proof.as_ref().map_or(u64::MAX, |proof| proof.facts.time.0);
+        let latest = time.saturating_add(AHEAD_MS_MAX);
         for (position, (bytes, forced)) in (first.0..).map(Position).zip(records) {
-            if position < self.chain.start().0.next {
+            if position < self.chain.start.next {
                 continue;
             }
             let Some(before) = self.chain.point(position) else {
@@ -161,7 +158,7 @@ impl Sequencer {
                 continue;
             }
             self.roll_back(position);
-            let record = self.chain.executor().decode(&bytes);
+            let record = self.chain.executor.decode(&bytes);
             if record.is_some_and(|(record, _)| record.time.0 > latest) {
                 self.persist(&WalRecord::Skipped(before, bytes.clone()));
                 self.chain.push_skipped(bytes);
@@ -181,7 +178,7 @@ impl Sequencer {
                     self.settle_through(first + count);
                 }
             },
-            _ => self.settle_through(self.settled.max(first + count)),
+            _ => self.settle_through(first + count),
         }
         self.role != Role::Broken
     }

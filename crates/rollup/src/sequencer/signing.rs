@@ -9,7 +9,6 @@
 use super::{Role, Sequencer};
 use crate::{
     layer::AHEAD_MS_MAX,
-    message::signers,
     port::{Effect, Piece},
     record::RecordRequest,
 };
@@ -34,9 +33,7 @@ impl Sequencer {
 
     /// Whether a piece has the kind of peer signature that this sequencer's role requires.
     pub(super) fn is_signed(&self, piece: &Piece) -> bool {
-        let signatures = [(self.other(), piece.signature)];
-        let is_valid =
-            |text: String| !signers(&self.settings.sequencers, &text, &signatures).is_empty();
+        let is_valid = |text: String| self.settings.is_signed_by_peer(text, &piece.signature);
         is_valid(piece.seal.text(Word::Seal, self.origin()))
             || self.role != Role::Following && is_valid(self.tail_text(&piece.seal))
     }
@@ -47,7 +44,7 @@ impl Sequencer {
         let latest = self.agreed_time().0.saturating_add(AHEAD_MS_MAX / 2);
         let (mut referenced, mut is_known) = (BTreeSet::new(), true);
         for bytes in piece.records.iter().skip(known) {
-            let Some((record, _)) = self.chain.executor().decode(bytes) else { continue };
+            let Some((record, _)) = self.chain.executor.decode(bytes) else { continue };
             if record.time.0 > latest {
                 self.read_base();
                 return false;
@@ -56,13 +53,9 @@ impl Sequencer {
             if !referenced.insert(entry) || self.chain.has_forced(entry) {
                 return false;
             }
-            let sent = piece
-                .forced
-                .iter()
-                .find(|(source, _)| *source == entry)
-                .map(|(_, request)| request);
+            let sent = piece.forced.iter().find(|(source, _)| *source == entry);
             match self.fetched.get(&entry) {
-                Some(request) if sent == Some(request) => {}
+                Some(request) if sent.is_some_and(|(_, sent)| sent == request) => {}
                 Some(_) => return false,
                 None => {
                     is_known = false;

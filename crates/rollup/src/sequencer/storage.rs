@@ -68,7 +68,6 @@ pub struct Checkpoint {
 
 impl Checkpoint {
     /// Returns the checkpoint of an empty chain.
-    #[must_use]
     pub fn start() -> Self {
         let (point, state) = (ChainPoint::START, State::new());
         let (batches, upgrade, signed) = (Vec::new(), None, Vec::new());
@@ -78,7 +77,6 @@ impl Checkpoint {
 
 impl Sequencer {
     /// Recovers a sequencer from its checkpoint and write-ahead log.
-    #[must_use]
     pub fn new(
         settings: Settings,
         executor: Executor,
@@ -93,7 +91,7 @@ impl Sequencer {
         keys.rewind(point.next.0);
         keys.signed.load(signed);
         let mut chain = Chain::new(executor, point, state, keys);
-        upgrade.into_iter().for_each(|upgrade| chain.set_upgrade(upgrade));
+        chain.upgrade = upgrade;
         let mut sequencer = Self {
             answers: AnswerCache::new(settings.thresholds, batches),
             instance: Instance::new(Replay::new(settings.start_timeout)),
@@ -210,7 +208,7 @@ impl Sequencer {
             self.chain.records_between(seal.first(), seal.next()).map(|record| record.leaf);
         let sealed = Arc::new(SealedRecords { seal, leaves: leaves.collect(), signatures });
         // Without its first outcomes a seal yields no receipt, but it can still be posted.
-        if seal.first() >= self.chain.start().0.next {
+        if seal.first() >= self.chain.start.next {
             self.answers.seal(&sealed);
         }
         self.seals.push_back(sealed);
@@ -218,7 +216,7 @@ impl Sequencer {
 
     /// Returns the part of a piece after the checkpoint.
     fn after_checkpoint(&self, mut piece: Piece) -> Option<Piece> {
-        let start = self.chain.start().0;
+        let start = self.chain.start;
         let covered = usize::try_from(start.next.since(piece.first)).ok()?;
         if covered == 0 {
             return Some(piece);

@@ -54,7 +54,7 @@ impl Sequencer {
     /// Adopts the version in a state of the base layer, if it is new.
     pub(super) fn adopt_version(&mut self, layer: &LayerState) {
         let Some(upgrade) = layer.upgraded.map(|state| state.upgrade) else { return };
-        if self.chain.upgrade() == Some(upgrade) {
+        if self.chain.upgrade == Some(upgrade) {
             return;
         }
         let tip = self.chain.tip();
@@ -70,6 +70,6 @@ impl Sequencer {
     /// Applies an upgrade, and rolls back the records that were executed under the wrong version.
     pub(super) fn switch_version(&mut self, upgrade: Upgrade) {
         self.roll_back(Position(upgrade.since).max(self.settled));
-        self.chain.set_upgrade(upgrade);
+        self.chain.upgrade = Some(upgrade);
     }
 }

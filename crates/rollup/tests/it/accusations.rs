@@ -163,13 +163,13 @@ fn seal_of(term: u64, records: &[Bytes]) -> Seal {
 #[test]
 fn a_standby_seals_nothing_that_could_convict_it_later() {
     let request = drive::request("PUT", "/kv/a", "invented");
-    for case in ["honest", "epoch", "time", "no such request", "other text"] {
+    for case in ["honest", "term", "time", "no such request", "other text"] {
         let mut net = pair(21);
         let entry = Index(net.base.size());
         if case == "other text" {
             net.force("/kv/a");
         }
-        let term = net.sequencer(0).status().term + u64::from(case == "epoch");
+        let term = net.sequencer(0).status().term + u64::from(case == "term");
         let time = UnixMillis(net.base.time.0 + if case == "time" { 60_000 } else { 0 });
         let forced = case.contains(' ').then(|| (entry, request.clone()));
         let payload = if forced.is_some() {
