@@ -66,7 +66,6 @@ pub enum AnswerRulesError {
 
 impl AnswerRulesError {
     /// Returns the stable code for `quorate explain`.
-    #[must_use]
     pub fn code(&self) -> &'static str {
         "policy-answers"
     }
@@ -111,9 +110,6 @@ impl AnswerRules {
     }
 
     /// Checks that the rules are valid.
-    ///
-    /// # Errors
-    /// [`AnswerRulesError`].
     pub fn check(&self) -> Result<(), AnswerRulesError> {
         let counts = [self.request_fields.len(), self.response_fields.len()];
         if let Some(count) = counts.into_iter().find(|count| *count > HEADERS_MAX) {
@@ -135,19 +131,16 @@ impl AnswerRules {
     }
 
     /// Returns the extra headers that proofs cover.
-    #[must_use]
     pub fn coverage(&self) -> Coverage {
         Coverage { request: self.request_fields.clone(), response: self.response_fields.clone() }
     }
 
     /// Returns the rules as lines for a policy.
-    #[must_use]
     pub fn policy_lines(&self) -> String {
         self.rule_texts().map(|rule| format!("{LINE_PREFIX}{VERSION} {rule}\n")).collect()
     }
 
     /// Returns the rules in the form that status reports use.
-    #[must_use]
     pub fn status(&self) -> AnswerStatus {
         AnswerStatus {
             canonical_json: self.canonical_json,

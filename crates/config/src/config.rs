@@ -3,7 +3,7 @@
 //! [`ConfigFile`] mirrors the text. The doc comments of its fields and tables become
 //! `docs/reference/configuration.md`, so they are written for operators. [`Config`] holds only
 //! valid settings: a committee that can form a quorum, members with distinct names and keys, and
-//! addresses that parse. No later code checks them again.
+//! addresses that parse.
 
 mod counter;
 mod error;
@@ -222,7 +222,6 @@ impl Default for OrderingTable {
 
 impl OrderingTable {
     /// Returns [`Self::view_timeout_ms`] as a duration.
-    #[must_use]
     pub fn view_timeout(&self) -> Duration {
         Duration::from_millis(self.view_timeout_ms)
     }
@@ -306,9 +305,6 @@ fn unreadable(path: &Path, reason: &dyn fmt::Display) -> ConfigError {
 
 impl Config {
     /// Reads and checks a configuration file.
-    ///
-    /// # Errors
-    /// [`ConfigError`] for the first problem found.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let text = read_text(path)?;
         let path = std::path::absolute(path).map_err(|error| unreadable(path, &error))?;
@@ -369,9 +365,6 @@ impl Config {
     }
 
     /// Parses and checks a configuration whose paths are relative to `folder`.
-    ///
-    /// # Errors
-    /// [`ConfigError`] for the first problem found.
     pub fn parse(text: &str, folder: PathBuf) -> Result<Self, ConfigError> {
         let syntax =
             |error: toml::de::Error| ConfigError::Syntax(error.to_string().trim_end().to_owned());
@@ -393,9 +386,6 @@ impl Config {
     }
 
     /// Checks a parsed configuration whose paths are relative to `folder`.
-    ///
-    /// # Errors
-    /// [`ConfigError`] for the first problem found.
     pub fn check(file: ConfigFile, folder: PathBuf) -> Result<Self, ConfigError> {
         let chain = Chain::parse(&file.chain.to_ascii_lowercase())
             .map_err(|_| invalid("chain", &file.chain, "expected 16 lower-case hex digits"))?;
@@ -452,68 +442,57 @@ impl Config {
     }
 
     /// Returns the parsed file.
-    #[must_use]
     pub fn file(&self) -> &ConfigFile {
         &self.file
     }
 
     /// Returns the chain's id.
-    #[must_use]
     pub fn chain(&self) -> Chain {
         self.chain
     }
 
     /// Returns the rules that the chain follows.
-    #[must_use]
     pub fn rules(&self) -> ChainRules {
         self.rules
     }
 
     /// Returns this replica's id.
-    #[must_use]
     pub fn me(&self) -> ReplicaId {
         ReplicaId(self.file.replica)
     }
 
     /// Returns the owner of the data folder. Each data file names its chain and replica, and any
     /// other replica refuses it.
-    #[must_use]
     pub fn owner(&self) -> Owner {
         Owner { chain: self.chain, replica: self.me() }
     }
 
     /// Returns the ordering engine.
-    #[must_use]
     pub fn engine(&self) -> EngineKind {
         self.engine
     }
 
     /// Returns the committee.
-    #[must_use]
     pub fn committee(&self) -> Committee {
         self.committee
     }
 
     /// Returns the members, sorted by id.
-    #[must_use]
     pub fn members(&self) -> &[Member] {
         &self.members
     }
 
     /// Returns the policy against which clients verify responses.
-    #[must_use]
     pub fn policy(&self) -> &Policy {
         &self.policy
     }
 
     /// Returns layer 2's sequencers. The list is empty if the chain has no layer 2.
-    #[must_use]
     pub fn layer2(&self) -> &[LayerMember] {
         &self.layer2
     }
 
     /// Returns the URLs that clients use, the main one first.
-    #[must_use]
     pub fn public_urls(&self) -> &[PublicUrl] {
         &self.public_urls
     }
@@ -525,19 +504,19 @@ impl Config {
 
     /// Returns the plan for running the first version of the replica's program in another folder,
     /// `home`. Returns `None` if the replica runs no program.
-    #[must_use]
     pub fn program_plan(&self, home: PathBuf) -> Option<ProgramPlan> {
-        match &self.instance.as_ref()?.reset {
-            Some(ResetMethod::Program(plan)) => {
-                let first = ProgramVersions::beside(&plan.home).first_plan(plan);
-                Some(ProgramPlan { home, ..first })
-            }
-            _ => None,
-        }
+        let plan = self.program()?;
+        Some(ProgramPlan { home, ..ProgramVersions::beside(&plan.home).first_plan(plan) })
+    }
+
+    fn program(&self) -> Option<&ProgramPlan> {
+        let ResetMethod::Program(plan) = self.instance.as_ref()?.reset.as_ref()? else {
+            return None;
+        };
+        Some(plan)
     }
 
     /// Returns the rules for calling the service instance, if the service is an HTTP program.
-    #[must_use]
     pub fn instance_rules(&self) -> Option<CallRules> {
         let instance = self.instance.as_ref()?;
         Some(CallRules {
@@ -554,7 +533,6 @@ impl Config {
     }
 
     /// Returns the settings for reviewing a replay that differs from the log.
-    #[must_use]
     pub fn review_plan(&self) -> ReviewPlan {
         ReviewPlan {
             policy: self.policy.clone(),
@@ -570,7 +548,6 @@ impl Config {
     }
 
     /// Returns the folder of the private keys.
-    #[must_use]
     pub fn keys(&self) -> PathBuf {
         self.folder.join(&self.file.keys)
     }
@@ -582,7 +559,6 @@ impl Config {
     }
 
     /// Returns the paths of the gateway's certificate and key, if it has them.
-    #[must_use]
     pub fn tls(&self) -> Option<TlsFiles> {
         let TlsTable { certificate, key } = self.file.tls.as_ref()?;
         let (certificate, key) = (self.folder.join(certificate), self.folder.join(key));
@@ -590,19 +566,16 @@ impl Config {
     }
 
     /// Returns whether the gateway serves plain HTTP beyond loopback.
-    #[must_use]
     pub fn is_exposed(&self) -> bool {
         self.file.tls.is_none() && !self.file.listen.gateway.ip().is_loopback()
     }
 
     /// Returns the folder that receives pruned exchanges, if any.
-    #[must_use]
     pub fn archive(&self) -> Option<PathBuf> {
         Some(self.folder.join(self.file.log.archive.as_ref()?))
     }
 
     /// Returns the data folder.
-    #[must_use]
     pub fn data(&self) -> PathBuf {
         self.folder.join(&self.file.data)
     }
@@ -622,7 +595,6 @@ pub(crate) fn window_max(n: u16) -> u64 {
 }
 
 /// Returns whether a service's public name is reserved for development.
-#[must_use]
 pub fn is_development_name(name: &str) -> bool {
     let host = without_port(name);
     host == "localhost" || host.ends_with(".localhost")
@@ -645,10 +617,9 @@ fn build_policy(
     layer2: &[LayerMember],
 ) -> Result<Policy, ConfigError> {
     let origin = Origin { name: file.name.clone(), chain, model: committee.model() };
-    let keys: Vec<_> = members
-        .iter()
-        .map(|member| (member.name.clone(), member.keys.cosign, member.keys.log))
-        .collect();
+    let keys =
+        members.iter().map(|Member { name, keys, .. }| (name.clone(), keys.cosign, keys.log));
+    let keys: Vec<_> = keys.collect();
     let comments =
         file.instance.answers().policy_lines() + rules.policy_line() + &layer_lines(layer2);
     let comments = comments + &replay_table::policy_line(file, rules)?;
@@ -743,10 +714,7 @@ fn check_range(
     value: u64,
     bounds: RangeInclusive<u64>,
 ) -> Result<(), ConfigError> {
-    if !bounds.contains(&value) {
-        return Err(ConfigError::OutOfBounds { field, value, bounds });
-    }
-    Ok(())
+    bounds.contains(&value).then_some(()).ok_or(ConfigError::OutOfBounds { field, value, bounds })
 }
 
 #[cfg(test)]

@@ -47,9 +47,6 @@ impl DataFolder {
     }
 
     /// Opens the folder for the service instance's snapshots, inside the data folder `path`.
-    ///
-    /// # Errors
-    /// [`DiskError`].
     pub fn open_instance_snapshots(path: &Path) -> Result<FileDisk, DiskError> {
         FileDisk::open(path.join("copy"))
     }
@@ -61,9 +58,6 @@ impl DataFolder {
 
     /// Opens only `log/` and `snapshots/`. A replica that finds no `wal/` knows that it has lost
     /// its disk.
-    ///
-    /// # Errors
-    /// [`DiskError`].
     pub fn open_without_wal(path: &Path) -> Result<(FileDisk, FileDisk), DiskError> {
         Ok((FileDisk::open(path.join("log"))?, FileDisk::open(path.join("snapshots"))?))
     }

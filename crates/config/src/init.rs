@@ -103,7 +103,6 @@ pub struct ClusterPlan {
 
 impl ClusterPlan {
     /// Returns a plan for four replicas of the key-value service, for tests.
-    #[must_use]
     pub fn example(folder: &Path) -> Self {
         Self {
             replicas: 4,
@@ -156,9 +155,7 @@ pub enum InitError {
         replicas: u16,
     },
     /// All replicas would share one service instance.
-    #[error(
-        "all replicas would share the instance at {0}: use {REPLICA_PLACEHOLDER} for the replica's id"
-    )]
+    #[error("all replicas would share the instance at {0}: use {{i}} for the replica's id")]
     SharedInstance(String),
     /// The program's files cannot be copied.
     #[error(transparent)]
@@ -187,7 +184,6 @@ pub enum InitError {
 
 impl InitError {
     /// Returns the stable code for `quorate explain`.
-    #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
             Self::Exists(_) => "init-exists",
@@ -216,9 +212,6 @@ pub fn init(plan: &ClusterPlan) -> Result<CreatedCluster, InitError> {
 
 /// Creates a cluster with these sequencers, given in the format of `layer2` in `quorate.toml`.
 /// Their gateways use the first replica's host, and the ports after those of the replicas.
-///
-/// # Errors
-/// The same as [`init`].
 pub fn init_with_layer2(
     plan: &ClusterPlan,
     layer2: &[String],
@@ -475,10 +468,7 @@ pub(crate) fn is_loopback(host: &str) -> bool {
 }
 
 pub(crate) fn bracketed(host: &str) -> String {
-    match host.parse::<Ipv6Addr>() {
-        Ok(address) => format!("[{address}]"),
-        Err(_) => host.to_owned(),
-    }
+    host.parse::<Ipv6Addr>().map_or_else(|_| host.to_owned(), |address| format!("[{address}]"))
 }
 
 pub(crate) fn config_text(file: &ConfigFile) -> String {
@@ -499,10 +489,8 @@ pub(crate) fn check_absent(
 ) -> Result<(), InitError> {
     Staging::recover(dir, STAGING_LABEL).map_err(unwritable(dir))?;
     let mut paths = names.into_iter().map(|name| dir.join(name));
-    match paths.find(|path| path.symlink_metadata().is_ok()) {
-        Some(path) => Err(InitError::Exists(path)),
-        None => Ok(()),
-    }
+    let existing = paths.find(|path| path.symlink_metadata().is_ok());
+    existing.map_or(Ok(()), |path| Err(InitError::Exists(path)))
 }
 
 pub(crate) fn commit_staging(staging: Staging, dir: &Path) -> Result<(), InitError> {

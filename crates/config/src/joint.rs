@@ -107,7 +107,6 @@ pub enum JointSetupError {
 
 impl JointSetupError {
     /// Returns the stable code for `quorate explain`.
-    #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
             Self::File { .. } => "member-file",
@@ -159,9 +158,6 @@ pub fn new_member(member: &NewMember) -> Result<PathBuf, InitError> {
 
 /// Creates an organisation's part of the cluster that the member files and the plan describe. It
 /// ignores the plan's `replicas`, `port` and `hosts`. A repeated call creates only missing files.
-///
-/// # Errors
-/// [`InitError`].
 pub fn join(plan: &ClusterPlan, files: &[PathBuf]) -> Result<JoinedCluster, InitError> {
     let mut members = files
         .iter()

@@ -98,17 +98,15 @@ impl SharedSettings {
         add("ordering.pipeline", size(ordering.pipeline));
         add("ordering.waiting_max", size(ordering.waiting_max));
         add("ordering.view_timeout_ms", number(ordering.view_timeout_ms));
-        if let Some(entries) = ordering.key_window {
-            add("ordering.key_window", number(entries));
-        }
-        if let Some(requests) = ordering.replay_table_max {
-            add("ordering.replay_table_max", number(requests));
-        }
         add("snapshots.every_bytes", number(file.snapshots.every_bytes));
         add("snapshots.install_lag", number(file.snapshots.install_lag));
         add("limits.body_bytes_max", size(file.limits.body_bytes_max));
-        if let Some(entries) = file.instance.checkpoint_entries {
-            add("copy.checkpoint_entries", number(entries));
+        for (field, value) in [
+            ("ordering.key_window", ordering.key_window),
+            ("ordering.replay_table_max", ordering.replay_table_max),
+            ("copy.checkpoint_entries", file.instance.checkpoint_entries),
+        ] {
+            value.into_iter().for_each(|value| add(field, number(value)));
         }
         let answers = file.instance.answers();
         add("copy.canonical_json", answers.canonical_json.into());

@@ -4,8 +4,7 @@
 //! lists that span several lines. It drops the headers that the chain's rules exclude.
 
 use crate::{
-    codes,
-    codes::Code,
+    codes::{self, Code},
     coding,
     config::GatewayConfig,
     framing,
@@ -236,9 +235,7 @@ impl Admission {
                 let value = single_value(headers, name, &codes::FIELD_REPEATED)?;
                 value.map(|value| ascii_value(name, value).map(str::to_owned)).transpose()?
             };
-            if let Some(value) = value {
-                covered.push((name.as_str().to_owned(), value));
-            }
+            covered.extend(value.map(|value| (name.as_str().to_owned(), value)));
         }
         Ok(covered)
     }
@@ -254,9 +251,7 @@ impl Admission {
         };
         let relayed = headers.iter().filter(|(name, _)| !is_dropped(name));
         relayed
-            .map(|(name, value)| {
-                Ok((name.as_str().to_owned(), ascii_value(name, value)?.to_owned()))
-            })
+            .map(|(name, value)| Ok((name.to_string(), ascii_value(name, value)?.into())))
             .collect()
     }
 }
@@ -370,10 +365,6 @@ fn target(head: &Parts) -> &str {
 }
 
 fn refusal_for(fault: &RequestFault) -> Refusal {
-    Refusal {
-        status: fault.status(),
-        code: fault.code(),
-        detail: fault.to_string(),
-        retry_after_s: None,
-    }
+    let (status, code) = (fault.status(), fault.code());
+    Refusal { status, code, detail: fault.to_string(), retry_after_s: None }
 }

@@ -28,7 +28,6 @@ impl Code {
 }
 
 /// Looks up a code by its name.
-#[must_use]
 pub fn explain(name: &str) -> Option<&'static Code> {
     ALL.iter().find(|code| code.name == name)
 }

@@ -1,8 +1,9 @@
 //! The configuration of a gateway, and its validation.
 
 use crate::{framing::HEADER_LINES_MAX, limits::Limits};
-use http::{HeaderName, HeaderValue, header};
+use http::HeaderValue;
 use quorate_proof::{ChainRules, Coverage, PublicUrl};
+use std::{fmt::Display, ops::RangeInclusive};
 use thiserror::Error;
 
 /// The configuration of a gateway.
@@ -35,7 +36,6 @@ pub struct ConfigError(String);
 
 impl GatewayConfig {
     /// Creates a configuration with default limits, and without aliases or additional headers.
-    #[must_use]
     pub fn new(authority: impl Into<String>) -> Self {
         Self {
             authority: authority.into(),
@@ -50,30 +50,24 @@ impl GatewayConfig {
     }
 
     /// Validates the configuration.
-    ///
-    /// # Errors
-    /// A [`ConfigError`] that names the invalid value.
     pub fn check(&self) -> Result<(), ConfigError> {
+        let invalid = |value: &str, reason: &str| Err(ConfigError(format!("`{value}` {reason}")));
         for name in std::iter::once(&self.authority).chain(&self.aliases) {
             let plain = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic());
             if !plain || name.contains(['/', '@', '?', '#', ',']) {
-                return Err(ConfigError(format!(
-                    "`{name}` is not an authority (host or host:port)"
-                )));
+                return invalid(name, "is not an authority (host or host:port)");
             }
         }
         let coverage = self.coverage.check();
         coverage.map_err(|error| ConfigError(format!("covered headers: {error}")))?;
         for name in self.coverage.request.iter().chain(&self.coverage.response) {
             if is_gateway_header(name, self.chain) {
-                return Err(ConfigError(format!(
-                    "`{name}` is set by each gateway, so it cannot be covered"
-                )));
+                return invalid(name, "is set by each gateway, so it cannot be covered");
             }
         }
         for origin in &self.cors_origins {
             if HeaderValue::from_str(origin).is_err() || origin.is_empty() {
-                return Err(ConfigError(format!("`{origin}` is not a web origin")));
+                return invalid(origin, "is not a web origin");
             }
         }
         check_limits(&self.limits)
@@ -82,58 +76,29 @@ impl GatewayConfig {
 
 /// Returns whether a header depends on the connection or gateway, so replicas cannot agree on it.
 fn is_gateway_header(name: &str, chain: ChainRules) -> bool {
-    const NAMES: [HeaderName; 12] = [
-        header::CONNECTION,
-        header::CONTENT_ENCODING,
-        header::CONTENT_LENGTH,
-        header::DATE,
-        header::EXPECT,
-        header::HOST,
-        header::TE,
-        header::TRAILER,
-        header::TRANSFER_ENCODING,
-        header::UPGRADE,
-        HeaderName::from_static("keep-alive"),
-        HeaderName::from_static("server-timing"),
-    ];
+    const NAMES: &str = "connection content-encoding content-length date expect host keep-alive \
+                         server-timing te trailer transfer-encoding upgrade";
     // From version 2 of the rules on, the service controls these, as on any other server.
-    const V1_NAMES: [HeaderName; 5] = [
-        header::ALLOW,
-        header::CONTENT_RANGE,
-        header::LINK,
-        header::VARY,
-        HeaderName::from_static("preference-applied"),
-    ];
+    const V1_NAMES: &str = "allow content-range link preference-applied vary";
+    let is_in = |names: &str| names.split(' ').any(|reserved| name.eq_ignore_ascii_case(reserved));
     name.starts_with("access-control-")
-        || NAMES.iter().any(|reserved| reserved == name)
-        || chain == ChainRules::V1 && V1_NAMES.iter().any(|reserved| reserved == name)
+        || is_in(NAMES)
+        || chain == ChainRules::V1 && is_in(V1_NAMES)
 }
 
 fn check_limits(limits: &Limits) -> Result<(), ConfigError> {
-    let lines = limits.header_lines_max;
-    if !(1..=HEADER_LINES_MAX).contains(&lines) {
-        return Err(ConfigError(format!(
-            "header_lines_max is {lines}, but must be 1 to {HEADER_LINES_MAX}"
-        )));
-    }
-    let minimums = [
-        ("head_bytes_max", limits.head_bytes_max, 256),
+    // An exchange has at most 65,535 bytes, and the head can fill most of them.
+    check_range("head_bytes_max", limits.head_bytes_max, 256..=60_000)?;
+    check_range("header_lines_max", limits.header_lines_max, 1..=HEADER_LINES_MAX)?;
+    for (name, value, minimum) in [
         ("connections_max", limits.connections_max, 1),
         ("in_flight_max", limits.in_flight_max, 1),
         ("in_flight_per_client_max", limits.in_flight_per_client_max, 1),
         ("in_flight_body_bytes_max", limits.in_flight_body_bytes_max, limits.body_bytes_max),
-    ];
-    if let Some((name, value, minimum)) =
-        minimums.iter().find(|(_, value, minimum)| value < minimum)
-    {
-        return Err(ConfigError(format!("{name} is {value}, but must be at least {minimum}")));
-    }
-    // An exchange has at most 65,535 bytes, and the head can fill most of them.
-    if limits.head_bytes_max > 60_000 {
-        return Err(ConfigError(format!(
-            "head_bytes_max is {}, but must be at most 60000",
-            limits.head_bytes_max
-        )));
+    ] {
+        if value < minimum {
+            return Err(ConfigError(format!("{name} is {value}, but must be at least {minimum}")));
+        }
     }
     let timeouts = [
         ("header_timeout_ms", limits.header_timeout_ms),
@@ -142,14 +107,18 @@ fn check_limits(limits: &Limits) -> Result<(), ConfigError> {
         ("write_timeout_ms", limits.write_timeout_ms),
         ("certify_timeout_ms", limits.certify_timeout_ms),
     ];
-    // More than a day is probably a mistake, and this bound keeps sums of timeouts from
-    // overflowing.
-    match timeouts.iter().find(|(_, timeout_ms)| !(1..=86_400_000).contains(timeout_ms)) {
-        Some((name, timeout_ms)) => {
-            Err(ConfigError(format!("{name} is {timeout_ms}, but must be 1 to 86400000")))
-        }
-        None => Ok(()),
-    }
+    // More than a day is probably a mistake, and could make sums of timeouts overflow.
+    timeouts.into_iter().try_for_each(|(name, ms)| check_range(name, ms, 1..=86_400_000))
+}
+
+fn check_range<T: Display + Ord>(
+    name: &str,
+    value: T,
+    range: RangeInclusive<T>,
+) -> Result<(), ConfigError> {
+    let (min, max) = (range.start(), range.end());
+    let error = || ConfigError(format!("{name} is {value}, but must be {min} to {max}"));
+    range.contains(&value).then_some(()).ok_or_else(error)
 }
 
 #[cfg(test)]

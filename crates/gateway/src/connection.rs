@@ -196,10 +196,7 @@ pub(crate) async fn serve_connection<A: Responder>(
     let socket = tokio::select! {
         result = handshake => match result {
             Ok(Ok(socket)) => socket,
-            Ok(Err(error)) => {
-                tracing::debug!(%error, "a handshake failed");
-                return;
-            }
+            Ok(Err(error)) => return tracing::debug!(%error, "a handshake failed"),
             Err(_) => return,
         },
         _ = stop.wait_for(|&stop| stop) => return,
@@ -216,12 +213,8 @@ async fn serve_stream<A: Responder, S: AsyncRead + AsyncWrite + Send + Unpin + '
     mut stop: watch::Receiver<bool>,
 ) {
     let limits = connection.limits.clone();
-    let guard = GuardedSocket::new(
-        socket,
-        limits.clone(),
-        connection.pending_refusal.clone(),
-        connection.bytes_written.clone(),
-    );
+    let (refusal, written) = (connection.pending_refusal.clone(), connection.bytes_written.clone());
+    let guard = GuardedSocket::new(socket, limits.clone(), refusal, written);
     let shared = connection.clone();
     let service = service_fn(move |request| {
         let (responder, connection) = (responder.clone(), shared.clone());

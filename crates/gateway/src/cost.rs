@@ -14,7 +14,6 @@ pub struct BenchWriter(ResponseWriter);
 
 impl BenchWriter {
     /// Creates the writer that a gateway with this configuration uses.
-    #[must_use]
     pub fn new(config: &GatewayConfig) -> Self {
         Self(ResponseWriter::new(config))
     }
@@ -28,9 +27,6 @@ impl BenchWriter {
     }
 
     /// Builds the same response without the proof headers.
-    ///
-    /// # Errors
-    /// As [`Self::proven`].
     pub fn without_proof(&self, response: types::Response, method: &str) -> Result<Reply, Refusal> {
         without_proof(response, method)
     }

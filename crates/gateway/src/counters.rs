@@ -27,32 +27,17 @@ impl Counters {
         Self(Arc::new(Inner { quota, refused, ..Inner::default() }))
     }
 
-    /// Returns the number of requests received.
-    #[must_use]
-    pub fn requests(&self) -> u64 {
-        self.0.requests.load(Relaxed)
-    }
-
-    /// Returns the number of responses sent with a proof.
-    #[must_use]
-    pub fn proven(&self) -> u64 {
-        self.0.proven.load(Relaxed)
-    }
-
     /// Returns the number of refusals.
-    #[must_use]
     pub fn refused(&self) -> u64 {
         self.0.refused.iter().map(|count| count.load(Relaxed)).sum()
     }
 
     /// Returns the number of open connections.
-    #[must_use]
     pub fn connections(&self) -> usize {
         self.0.quota.connections()
     }
 
     /// Returns the number of requests in progress.
-    #[must_use]
     pub fn in_flight(&self) -> usize {
         self.0.quota.in_flight()
     }
@@ -64,12 +49,13 @@ impl Counters {
 
     /// Like [`Self::write_metrics`], but starts each name with `prefix`.
     pub fn write_metrics_with_prefix(&self, prefix: &str, out: &mut String) {
+        let (requests, proven) = (self.0.requests.load(Relaxed), self.0.proven.load(Relaxed));
         let rejected = self.0.rejected_connections.load(Relaxed);
         for (name, kind, help, value) in [
             ("connections", Kind::Gauge, "Open connections.", self.connections() as u64),
             ("in_flight", Kind::Gauge, "Requests in progress.", self.in_flight() as u64),
-            ("requests_total", Kind::Counter, "Requests received.", self.requests()),
-            ("proven_total", Kind::Counter, "Responses sent with a proof.", self.proven()),
+            ("requests_total", Kind::Counter, "Requests received.", requests),
+            ("proven_total", Kind::Counter, "Responses sent with a proof.", proven),
             ("turned_away_total", Kind::Counter, "Connections above the limit.", rejected),
         ] {
             single(out, &format!("{prefix}_{name}"), kind, help, value);

@@ -100,19 +100,17 @@ pub(crate) fn check_head(head: &[u8], limits: &Limits) -> Result<BodyFraming, Re
 
 fn parse_refusal(head: &[u8], error: ParseError, limits: &Limits) -> Refusal {
     let folded = |pair: &[u8]| pair[0] == b'\n' && matches!(pair[1], b' ' | b'\t');
-    match error {
-        ParseError::TooManyHeaders => too_many_headers(limits.header_lines_max),
+    codes::HEAD_MALFORMED.refusal(match error {
+        ParseError::TooManyHeaders => return too_many_headers(limits.header_lines_max),
         ParseError::HeaderName if head.windows(2).any(folded) => {
-            codes::HEADER_FOLDED.refusal("a header line is continued on the next line")
+            return codes::HEADER_FOLDED.refusal("a header line is continued on the next line");
         }
-        ParseError::Version => codes::HEAD_MALFORMED.refusal("the HTTP version is not 1.0 or 1.1"),
-        ParseError::HeaderName => codes::HEAD_MALFORMED.refusal("a header name is not a token"),
-        ParseError::HeaderValue => {
-            codes::HEAD_MALFORMED.refusal("a header value contains a control character")
-        }
-        ParseError::Token => codes::HEAD_MALFORMED.refusal("the request line does not parse"),
-        _ => codes::HEAD_MALFORMED.refusal("the request head does not parse"),
-    }
+        ParseError::Version => "the HTTP version is not 1.0 or 1.1",
+        ParseError::HeaderName => "a header name is not a token",
+        ParseError::HeaderValue => "a header value contains a control character",
+        ParseError::Token => "the request line does not parse",
+        _ => "the request head does not parse",
+    })
 }
 
 /// Checks that a target has a path, and contains only allowed bytes.
@@ -130,9 +128,7 @@ pub(crate) fn check_target(method: &str, target: &str) -> Result<(), Refusal> {
     for byte in target.bytes() {
         let is_allowed = match byte {
             b'?' => true,
-            b'#' => {
-                return Err(codes::TARGET_MALFORMED.refusal("the target contains a fragment"));
-            }
+            b'#' => return Err(codes::TARGET_MALFORMED.refusal("the target contains a fragment")),
             b'<' | b'>' => false,
             // The `http` crate allows one of these only in a query, and the other only in a path.
             b'`' => in_query,
@@ -155,8 +151,7 @@ fn origin_form(target: &str) -> Option<&str> {
         return Some(target);
     }
     let rest = target.strip_prefix("http://").or_else(|| target.strip_prefix("https://"))?;
-    let end = rest.find(['/', '?', '#']);
-    match end {
+    match rest.find(['/', '?', '#']) {
         // An empty path is `/`.
         None => Some("/"),
         Some(at) => rest.get(at..).filter(|rest| at > 0 && rest.starts_with('/')),
@@ -216,32 +211,21 @@ pub(crate) struct ChunkScanner {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum ChunkState {
     /// In the chunk size. `value` is the value of the digits so far.
-    Size {
-        digits: u8,
-        value: u64,
-    },
+    Size { digits: u8, value: u64 },
     /// In an extension of a chunk whose size is `value`.
-    Extension {
-        value: u64,
-    },
+    Extension { value: u64 },
     /// Before the line feed that ends a size line.
-    SizeEnd {
-        value: u64,
-    },
+    SizeEnd { value: u64 },
     /// In the chunk's data.
-    Data {
-        remaining: u64,
-    },
+    Data { remaining: u64 },
     /// Before the CR that follows the data.
     DataCr,
+    /// Before the line feed that follows the data.
     DataLf,
     /// In the trailers. `in_line` is false at the start of a line.
-    Trailer {
-        in_line: bool,
-    },
-    TrailerEnd {
-        in_line: bool,
-    },
+    Trailer { in_line: bool },
+    /// Before the line feed that ends a line of the trailers.
+    TrailerEnd { in_line: bool },
     /// After the last byte of the body.
     Done,
 }
@@ -271,10 +255,9 @@ impl ChunkScanner {
                     usize::try_from(remaining).unwrap_or(usize::MAX).min(bytes.len() - used);
                 used += count;
                 let remaining = remaining - count as u64;
-                self.state = if remaining == 0 {
-                    ChunkState::DataCr
-                } else {
-                    ChunkState::Data { remaining }
+                self.state = match remaining {
+                    0 => ChunkState::DataCr,
+                    _ => ChunkState::Data { remaining },
                 };
                 continue;
             }

@@ -13,7 +13,7 @@ use crate::{
     response::{Reply, ResponseWriter},
     server::Server,
     tls::Tls,
-    well_known::PUBLIC_URLS,
+    well_known::{PLAIN_TEXT, PUBLIC_URLS},
 };
 use bytes::{Bytes, BytesMut};
 use http::{
@@ -82,8 +82,7 @@ impl Frontend {
             && matches!(head.method, Method::GET | Method::HEAD)
             && let Some(urls) = self.admission.public_urls()
         {
-            let page =
-                ResourceBody { content_type: "text/plain; charset=utf-8", body: urls.into() };
+            let page = ResourceBody { content_type: PLAIN_TEXT, body: urls.into() };
             return Ok(Some(self.writer.resource(page, false, head.headers.get(ORIGIN))));
         }
         Ok(None)

@@ -7,7 +7,7 @@ use crate::{
     frontend::Permits,
     listener::{Call, Forwarded, Handler, Listener},
     response::{ProofPreference, Reply},
-    well_known::{self, Page},
+    well_known::{self, PLAIN_TEXT, Page},
 };
 use quorate_proof::certificate::with_certificate;
 use quorate_types::{Refusal, Request};
@@ -24,9 +24,6 @@ pub struct ReplicaHandler<B> {
 
 impl<B: Backend> Gateway<B> {
     /// Creates a gateway in front of a replica.
-    ///
-    /// # Errors
-    /// A [`ConfigError`] if the configuration is invalid.
     pub fn new(config: &GatewayConfig, backend: B) -> Result<Self, ConfigError> {
         Self::with_handler(config, ReplicaHandler { backend })
     }
@@ -39,9 +36,8 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
         let fetched = match page {
             Page::Resource(resource) => {
                 let fetched = timeout(call.limits.certify_timeout(), self.backend.fetch(resource));
-                fetched
-                    .await
-                    .map_err(|_| codes::NOT_READY.refusal("the replica does not respond"))??
+                let silent = |_| codes::NOT_READY.refusal("the replica does not respond");
+                fetched.await.map_err(silent)??
             }
             Page::Status => {
                 let json = serde_json::to_vec(&self.backend.status().await).unwrap_or_default();
@@ -75,10 +71,7 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
 async fn ready(backend: &impl Backend) -> Result<ResourceBody, Refusal> {
     let status = backend.status().await;
     if status.ready {
-        return Ok(ResourceBody {
-            content_type: "text/plain; charset=utf-8",
-            body: "ready\n".into(),
-        });
+        return Ok(ResourceBody { content_type: PLAIN_TEXT, body: "ready\n".into() });
     }
     let reason = status.reason.unwrap_or_else(|| "the replica is not ready".to_owned());
     let code = status.reason_code.as_deref().and_then(codes::explain);

@@ -11,12 +11,13 @@ use crate::{
     limits::Limits,
 };
 use bytes::{Buf, BytesMut};
+use quorate_system::locked;
 use quorate_types::Refusal;
 use std::{
     io,
     pin::{Pin, pin},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     task::{Context, Poll, ready},
@@ -55,11 +56,11 @@ impl PendingRefusal {
         if uri.path() != "*" {
             return Ok(());
         }
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take().map_or(Ok(()), Err)
+        locked(&self.0).take().map_or(Ok(()), Err)
     }
 
     fn put(&self, refusal: Refusal) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(refusal);
+        *locked(&self.0) = Some(refusal);
     }
 }
 
@@ -225,9 +226,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedSocket<S> {
             }
             return Poll::Ready(Ok(()));
         }
-        let Some((wait, timeout)) = self.current_wait() else {
-            return Poll::Pending;
-        };
+        let Some((wait, timeout)) = self.current_wait() else { return Poll::Pending };
         ready!(self.read_timer.poll(cx, wait, timeout));
         match wait {
             ReadWait::FirstByte | ReadWait::NextRequest => self.stage = Stage::Ended,
@@ -273,11 +272,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for GuardedSocket<S> {
             match this.stage {
                 Stage::Ended => return Poll::Ready(Ok(())),
                 Stage::Http2 => return Pin::new(&mut this.socket).poll_read(cx, out),
-                _ => {
-                    if !this.advance() {
-                        ready!(this.fill(cx))?;
-                    }
-                }
+                _ => {}
+            }
+            if !this.advance() {
+                ready!(this.fill(cx))?;
             }
         }
     }

@@ -52,9 +52,8 @@ impl Digests {
         }
         let digest = content_digest(&request.body);
         if sha_256.iter().any(|member| **member != digest) {
-            return Err(
-                codes::DIGEST_MISMATCH.refusal("the Content-Digest does not match the body")
-            );
+            let detail = "the Content-Digest does not match the body";
+            return Err(codes::DIGEST_MISMATCH.refusal(detail));
         }
         let verifies = |signature: &ClientSignature| {
             signature_base(request, authority, signature).is_ok_and(|base| {

@@ -17,9 +17,7 @@ fn normalize(path: &str) -> String {
     for part in decoded.split(['/', '\\']) {
         match part.split(';').next().unwrap_or_default() {
             "" | "." => {}
-            ".." => {
-                parts.pop();
-            }
+            ".." => _ = parts.pop(),
             part => parts.push(part),
         }
     }

@@ -78,43 +78,30 @@ impl Default for Limits {
 
 impl Limits {
     /// Returns [`Self::header_timeout_ms`] as a duration.
-    #[must_use]
     pub fn header_timeout(&self) -> Duration {
         Duration::from_millis(self.header_timeout_ms)
-    }
-
-    /// Returns [`Self::body_timeout_ms`] as a duration.
-    #[must_use]
-    pub fn body_timeout(&self) -> Duration {
-        Duration::from_millis(self.body_timeout_ms)
     }
 
     /// Returns the deadline for a body's next bytes, measured from the end of the head. Only
     /// received bytes extend it, so a client gains no time by declaring a large length.
     pub(crate) fn body_deadline(&self, received: usize, elapsed: Duration) -> Duration {
-        self.body_timeout() + transfer_time(received).min(elapsed)
+        Duration::from_millis(self.body_timeout_ms) + transfer_time(received).min(elapsed)
     }
 
-    /// Returns [`Self::idle_timeout_ms`] as a duration.
-    #[must_use]
-    pub fn idle_timeout(&self) -> Duration {
+    pub(crate) fn idle_timeout(&self) -> Duration {
         Duration::from_millis(self.idle_timeout_ms)
     }
 
-    /// Returns [`Self::write_timeout_ms`] as a duration.
-    #[must_use]
-    pub fn write_timeout(&self) -> Duration {
+    pub(crate) fn write_timeout(&self) -> Duration {
         Duration::from_millis(self.write_timeout_ms)
     }
 
     /// Returns [`Self::certify_timeout_ms`] as a duration.
-    #[must_use]
     pub fn certify_timeout(&self) -> Duration {
         Duration::from_millis(self.certify_timeout_ms)
     }
 
     /// Returns [`Self::shutdown_grace_ms`] as a duration.
-    #[must_use]
     pub fn shutdown_grace(&self) -> Duration {
         Duration::from_millis(self.shutdown_grace_ms)
     }

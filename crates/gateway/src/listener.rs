@@ -1,7 +1,7 @@
 //! Serves HTTP to clients, and passes each admitted request to a handler.
 //!
-//! [`Gateway`](crate::Gateway), [`Relay`](crate::Relay) and [`Sequenced`](crate::Sequenced) are
-//! this listener with different handlers, so they have the same limits, checks and error codes.
+//! [`crate::Gateway`], [`crate::Relay`] and [`crate::SequencerGateway`] are this listener with
+//! different handlers, so they have the same limits, checks and error codes.
 
 use crate::{
     admission::HeaderFilter,
@@ -81,7 +81,6 @@ impl<H: Handler> Listener<H> {
     }
 
     /// Returns the counters for the metrics.
-    #[must_use]
     pub fn counters(&self) -> Counters {
         self.0.frontend.counters.clone()
     }

@@ -8,7 +8,7 @@ use std::{
     collections::HashMap,
     net::IpAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
 };
@@ -43,9 +43,7 @@ impl Quota {
         let mut clients = self.clients();
         let client = clients.entry(address).or_default();
         client.connections += 1;
-        let in_flight = client.in_flight.clone();
-        drop(clients);
-        Some(ConnectionPermit { quota: self.clone(), address, in_flight })
+        Some(ConnectionPermit { quota: self.clone(), address, in_flight: client.in_flight.clone() })
     }
 
     pub(crate) fn connections(&self) -> usize {
@@ -58,7 +56,7 @@ impl Quota {
 
     fn clients(&self) -> MutexGuard<'_, HashMap<IpAddr, Client>> {
         // The map is consistent between any two statements, so a poisoned lock is harmless.
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
+        quorate_system::locked(&self.clients)
     }
 }
 
@@ -73,11 +71,10 @@ pub(crate) struct ConnectionPermit {
 impl ConnectionPermit {
     /// Returns a permit for a request on this connection.
     pub(crate) fn start_request(&self, limits: &Limits) -> Result<RequestPermit, Refusal> {
-        if !try_add(&self.in_flight, 1, limits.in_flight_per_client_max) {
-            return Err(codes::CLIENT_BUSY.refusal(format!(
-                "{} requests from this client address are in progress",
-                limits.in_flight_per_client_max
-            )));
+        let client_max = limits.in_flight_per_client_max;
+        if !try_add(&self.in_flight, 1, client_max) {
+            let detail = format!("{client_max} requests from this client address are in progress");
+            return Err(codes::CLIENT_BUSY.refusal(detail));
         }
         if !try_add(&self.quota.in_flight, 1, limits.in_flight_max) {
             self.in_flight.fetch_sub(1, Relaxed);

@@ -53,9 +53,6 @@ pub struct RelayHandler<U> {
 
 impl<U: Upstream> Relay<U> {
     /// Creates a relay. It needs no coverage, because only the upstream gateways know it.
-    ///
-    /// # Errors
-    /// A [`ConfigError`] if the configuration is invalid.
     pub fn new(config: &GatewayConfig, upstream: U) -> Result<Self, ConfigError> {
         Self::with_handler(config, RelayHandler { upstream })
     }

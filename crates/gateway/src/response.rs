@@ -4,6 +4,8 @@ use crate::{
     backend::{ResourceBody, Timing},
     codes,
     config::GatewayConfig,
+    sequenced::SequencerResponse,
+    well_known::PREFIX,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
@@ -100,8 +102,7 @@ impl ResponseWriter {
     /// Builds a sequencer's response, with the headers that carry its receipts.
     pub(crate) fn sequenced(
         &self,
-        response: ServiceResponse,
-        receipt_headers: Vec<(&'static str, String)>,
+        SequencerResponse { response, receipt_headers }: SequencerResponse,
         method: &str,
         origin: Option<&HeaderValue>,
     ) -> Result<Reply, Refusal> {
@@ -155,13 +156,8 @@ impl ResponseWriter {
             values.add(QUORATE_PROOF, |out| push_binary(out, "", proven.proof.as_bytes()));
         }
         if timing.is_some() && !has_links && preference != Some(ProofPreference::None) {
-            values.add(LINK, |out| {
-                let _ = write!(
-                    out,
-                    "</.well-known/quorate/proof/{}>; rel=\"describedby\"; type=\"text/plain\"",
-                    facts.index
-                );
-            });
+            let parameters = "rel=\"describedby\"; type=\"text/plain\"";
+            values.add_display(LINK, format_args!("<{PREFIX}proof/{}>; {parameters}", facts.index));
         }
         if let Some(timing) = timing {
             values.add(SERVER_TIMING, |out| push_timing(out, timing));
@@ -318,9 +314,7 @@ impl HeaderBuffer {
     }
 
     fn add_display(&mut self, name: HeaderName, value: impl std::fmt::Display) {
-        self.add(name, |out| {
-            let _ = write!(out, "{value}");
-        });
+        self.add(name, |out| _ = write!(out, "{value}"));
     }
 
     fn write(self, headers: &mut HeaderMap) -> Result<(), Refusal> {
@@ -346,23 +340,12 @@ struct Cors {
 
 impl Cors {
     fn new(config: &GatewayConfig) -> Self {
-        let own_request = ["content-digest", "prefer", "signature", "signature-input"];
+        let own_request = "content-digest, prefer, signature, signature-input";
         let settable = config.coverage.request_fields().filter(|&name| name != "cookie");
         let readable = config.coverage.response_fields().filter(|&name| name != "set-cookie");
-        let own_response = [
-            "content-digest",
-            "date",
-            "link",
-            "preference-applied",
-            "quorate-epoch",
-            "quorate-index",
-            "quorate-proof",
-            "quorate-salt",
-            "quorate-state",
-            "quorate-time",
-            "retry-after",
-            "server-timing",
-        ];
+        let own_response = "content-digest, date, link, preference-applied, quorate-epoch, \
+                            quorate-index, quorate-proof, quorate-salt, quorate-state, \
+                            quorate-time, retry-after, server-timing";
         // For requests without cookies, browsers read the asterisk as "all other headers".
         let wildcard = (config.chain > ChainRules::V1).then_some("*");
         let allows_all = config.cors_origins.iter().any(|origin| origin == "*");
@@ -370,8 +353,8 @@ impl Cors {
         let origins = origins.filter_map(|origin| HeaderValue::from_str(origin).ok()).collect();
         Self {
             origins: (!allows_all).then_some(origins),
-            allowed_headers: header_list(settable.chain(own_request).chain(wildcard)),
-            exposed_headers: header_list(readable.chain(own_response).chain(wildcard)),
+            allowed_headers: header_list(settable.chain([own_request]).chain(wildcard)),
+            exposed_headers: header_list(readable.chain([own_response]).chain(wildcard)),
         }
     }
 

@@ -12,6 +12,7 @@ use crate::{
     well_known,
 };
 use bytes::Bytes;
+use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{StatusCode, request::Parts};
 use quorate_types::{self as types, Refusal, Request};
 
@@ -64,9 +65,6 @@ pub struct SequencerHandler<S> {
 
 impl<S: Sequencer> SequencerGateway<S> {
     /// Creates a listener in front of a sequencer.
-    ///
-    /// # Errors
-    /// A [`ConfigError`] if the configuration is invalid.
     pub fn new(config: &GatewayConfig, sequencer: S) -> Result<Self, ConfigError> {
         Self::with_handler(config, SequencerHandler { sequencer })
     }
@@ -78,6 +76,8 @@ impl<S: Sequencer> Handler for SequencerHandler<S> {
         let SequencerPage { status, content_type, body } = self.sequencer.page(path).await?;
         let page = ResourceBody { content_type, body };
         let (mut response, body) = call.writer.resource(page, false, call.origin);
+        debug_assert!(response.headers().contains_key(CONTENT_TYPE));
+        debug_assert!(response.headers().contains_key(CACHE_CONTROL));
         *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::OK);
         Ok((response, body))
     }
@@ -85,15 +85,8 @@ impl<S: Sequencer> Handler for SequencerHandler<S> {
     async fn forward(&self, call: Call<'_>, request: Request, permits: Permits) -> Forwarded {
         let (sequencer, wait_for_final) = (self.sequencer.clone(), waits_for_final(call.head));
         let sending = async move { sequencer.send(request, wait_for_final).await };
-        let (sequenced, in_flight) = permits.hold_during(sending).await?;
-        let method = call.head.method.as_str();
-        let reply = call.writer.sequenced(
-            sequenced.response,
-            sequenced.receipt_headers,
-            method,
-            call.origin,
-        )?;
-        Ok((reply, in_flight))
+        let (response, in_flight) = permits.hold_during(sending).await?;
+        Ok((call.writer.sequenced(response, call.head.method.as_str(), call.origin)?, in_flight))
     }
 }
 

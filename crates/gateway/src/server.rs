@@ -47,14 +47,11 @@ impl<A: Responder> Server<A> {
                             self.reject(&socket);
                             continue;
                         };
-                        // Responses are small and written at once, so Nagle's algorithm only adds
-                        // latency.
+                        // Nagle's algorithm only delays small responses that are written at once.
                         let _ = socket.set_nodelay(true);
-                        let connection = Connection::new(self.limits.clone(), permit);
-                        let responder = self.responder.clone();
+                        let connection = Arc::new(Connection::new(self.limits.clone(), permit));
+                        let (responder, tls) = (self.responder.clone(), self.tls.clone());
                         let (builder, stopped) = (builder.clone(), stopped.clone());
-                        let tls = self.tls.clone();
-                        let connection = Arc::new(connection);
                         connections.spawn(connection::serve_connection(
                             tls, builder, responder, socket, connection, stopped,
                         ));
@@ -71,10 +68,8 @@ impl<A: Responder> Server<A> {
             }
         };
         if tokio::time::timeout(self.limits.shutdown_grace(), draining).await.is_err() {
-            tracing::info!(
-                connections = connections.len(),
-                "the grace period is over; closing connections"
-            );
+            let connections = connections.len();
+            tracing::info!(connections, "the grace period is over; closing connections");
         }
         connections.shutdown().await;
     }
@@ -98,13 +93,9 @@ impl<A: Responder> Server<A> {
 
 /// Pauses if an immediate retry of `accept` would fail again.
 async fn pause_after(error: &io::Error) {
-    let affects_one_connection = matches!(
-        error.kind(),
-        io::ErrorKind::ConnectionAborted
-            | io::ErrorKind::ConnectionReset
-            | io::ErrorKind::ConnectionRefused
-    );
-    if !affects_one_connection {
+    use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
+    // These errors affect only one connection.
+    if !matches!(error.kind(), ConnectionAborted | ConnectionReset | ConnectionRefused) {
         tracing::warn!(%error, "no connection can be accepted");
         tokio::time::sleep(ACCEPT_PAUSE).await;
     }

@@ -64,7 +64,6 @@ pub enum TlsError {
 
 impl TlsError {
     /// Returns the code for `quorate explain`.
-    #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
             Self::Unreadable { .. } => "tls-unreadable",
@@ -96,9 +95,6 @@ impl ResolvesServerCert for CurrentCertificate {
 
 impl Tls {
     /// Reads a certificate and its key.
-    ///
-    /// # Errors
-    /// A [`TlsError`] if the files cannot be read or used.
     pub fn load(files: TlsFiles) -> Result<Self, TlsError> {
         let pem = PemFiles::read(&files)?;
         let certified = pem.certified_key(&files)?;
@@ -151,7 +147,6 @@ impl Tls {
     }
 
     /// Returns the configuration, for listeners other than a gateway. It follows each reload.
-    #[must_use]
     pub fn server_config(&self) -> &ServerConfig {
         &self.config
     }

@@ -25,6 +25,8 @@ pub(crate) const READY: &str = "readyz";
 /// The path of the page that lists the service's public URLs, the default one first.
 pub const PUBLIC_URLS: &str = "/.well-known/quorate/public-urls";
 
+pub(crate) const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
+
 /// Refuses methods other than GET and HEAD.
 pub(crate) fn check_method(head: &Parts) -> Result<(), Refusal> {
     match head.method {
@@ -44,39 +46,24 @@ pub(crate) enum Page {
 impl Page {
     /// Parses a path that follows the prefix. Refuses an unknown one with `not-found`.
     pub(crate) fn parse(path: &str) -> Result<Self, Refusal> {
-        let page = match path.split_once('/') {
-            None => match path {
-                "policy" => Some(Self::Resource(Resource::Policy)),
-                "status" => Some(Self::Status),
-                READY => Some(Self::Ready),
-                _ => None,
-            },
-            Some(("proof", index)) => {
-                parse_index(index).map(|n| Self::Resource(Resource::Proof(n)))
-            }
-            Some(("engine", index)) => {
-                parse_index(index).map(|n| Self::Resource(Resource::Engine(n)))
-            }
-            Some(("exchange", index)) => {
-                parse_index(index).map(|n| Self::Resource(Resource::Exchange(n)))
-            }
-            Some(("log", "checkpoint")) => Some(Self::Resource(Resource::Checkpoint)),
-            Some(("log", rest)) => {
-                rest.strip_prefix("tile/").and_then(parse_tile).map(Self::Resource)
-            }
-            Some(_) => None,
+        let resource = match (path, path.split_once('/')) {
+            ("status", _) => return Ok(Self::Status),
+            (READY, _) => return Ok(Self::Ready),
+            ("policy", _) => Some(Resource::Policy),
+            ("log/checkpoint", _) => Some(Resource::Checkpoint),
+            (_, Some(("proof", index))) => parse_index(index).map(Resource::Proof),
+            (_, Some(("engine", index))) => parse_index(index).map(Resource::Engine),
+            (_, Some(("exchange", index))) => parse_index(index).map(Resource::Exchange),
+            _ => path.strip_prefix("log/tile/").and_then(parse_tile),
         };
-        page.ok_or_else(|| codes::NOT_FOUND.refusal(format!("there is no page {PREFIX}{path}")))
+        let not_found = || codes::NOT_FOUND.refusal(format!("there is no page {PREFIX}{path}"));
+        resource.map(Self::Resource).ok_or_else(not_found)
     }
 
     /// Returns whether the page never changes, which holds only for full tiles.
     pub(crate) fn is_immutable(&self) -> bool {
-        matches!(
-            self,
-            Self::Resource(
-                Resource::Tile { width: 256, .. } | Resource::Entries { width: 256, .. }
-            )
-        )
+        let Self::Resource(resource) = self else { return false };
+        matches!(resource, Resource::Tile { width: 256, .. } | Resource::Entries { width: 256, .. })
     }
 }
 

@@ -19,7 +19,6 @@ impl Config {
 }
 
 /// Returns the path of the `counter.lock` of the counter that listens on `socket`.
-#[must_use]
 pub fn counter_lock_path(socket: &Path) -> PathBuf {
     socket.with_extension("lock")
 }

@@ -134,7 +134,6 @@ fn engine_names() -> String {
 
 impl ConfigError {
     /// Returns the stable code for `quorate explain`.
-    #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
             Self::Unreadable { .. } => "config-unreadable",

@@ -142,14 +142,12 @@ impl InstanceTable {
     }
 
     /// Returns the conditions under which the program counts as ready.
-    #[must_use]
     pub fn readiness(&self) -> Readiness {
         let wait = Duration::from_millis(self.start_wait_ms.unwrap_or(0));
         Readiness { output: self.ready_output.clone(), wait }
     }
 
     /// Returns the answer rules, which all members share through the policy.
-    #[must_use]
     pub fn answers(&self) -> AnswerRules {
         AnswerRules {
             canonical_json: self.canonical_json,
@@ -179,16 +177,12 @@ pub struct InstancePlan {
 impl Config {
     /// Returns what the program's sandbox enforces, or `None` if the replica runs no program.
     pub fn sandbox(&self) -> io::Result<Option<SandboxStatus>> {
-        let Some(ResetMethod::Program(plan)) = self.instance().and_then(|plan| plan.reset.as_ref())
-        else {
-            return Ok(None);
-        };
+        let Some(plan) = self.program() else { return Ok(None) };
         Ok(Some(KernelFeatures::get()?.status(&plan.exceptions.with_environment()?)))
     }
 }
 
 /// Returns whether `service` names an HTTP program, which runs outside the replica's process.
-#[must_use]
 pub fn is_external(service: &str) -> bool {
     service == PROGRAM_SERVICE || service.contains("://")
 }
@@ -211,17 +205,17 @@ pub(super) fn instance_plan(
         let program = Box::new(program_plan(file, folder)?);
         (parse_endpoint("http://127.0.0.1:1")?, Some(ResetMethod::Program(program)), None)
     } else {
+        let refuse = |reason| Err(invalid("service", &file.service, reason));
         if table.run.is_some() || table.files.is_some() || table.checkpoint_entries.is_some() {
-            let reason = "must be `program` if [copy] has `run`, `files` or `checkpoint_entries`";
-            return Err(invalid("service", &file.service, reason));
+            return refuse(
+                "must be `program` if [copy] has `run`, `files` or `checkpoint_entries`",
+            );
         }
         if !table.open.is_empty() || !table.allow.is_empty() {
-            let reason = "must be `program` if [copy] has `open` or `allow`";
-            return Err(invalid("service", &file.service, reason));
+            return refuse("must be `program` if [copy] has `open` or `allow`");
         }
         if table.readiness() != Readiness::default() {
-            let reason = "must be `program` if [copy] has `ready_output` or `start_wait_ms`";
-            return Err(invalid("service", &file.service, reason));
+            return refuse("must be `program` if [copy] has `ready_output` or `start_wait_ms`");
         }
         (parse_endpoint(&file.service)?, reset_method(table, folder)?, snapshot_plan(table)?)
     };
@@ -324,22 +318,20 @@ fn reset_method(table: &InstanceTable, folder: &Path) -> Result<Option<ResetMeth
         return Err(invalid("copy.reset_command", command.join(" "), reason));
     }
     match (table.restore, url, command.is_empty()) {
-        (RestoreMode::Fence, None, true) => Ok(None),
+        (RestoreMode::Fence | RestoreMode::Snapshot, None, true) => Ok(None),
         (RestoreMode::Fence, ..) => {
             let reason = "never resets the instance; use `replay` with reset_url or reset_command";
             Err(invalid("copy.restore", "fence", reason))
         }
-        (RestoreMode::Snapshot, None, true) => Ok(None),
-        (RestoreMode::Replay | RestoreMode::Snapshot, Some(url), true) => {
-            Ok(Some(ResetMethod::Url(url)))
-        }
-        (RestoreMode::Replay | RestoreMode::Snapshot, None, false) => {
+        (_, Some(url), true) => Ok(Some(ResetMethod::Url(url))),
+        (_, None, false) => {
             Ok(Some(ResetMethod::Command { argv: command.clone(), folder: folder.to_owned() }))
         }
-        (RestoreMode::Replay, ..) => {
-            let reason = "requires exactly one of reset_url and reset_command";
-            Err(invalid("copy.restore", "replay", reason))
-        }
+        (RestoreMode::Replay, ..) => Err(invalid(
+            "copy.restore",
+            "replay",
+            "requires exactly one of reset_url and reset_command",
+        )),
         (RestoreMode::Snapshot, Some(_), false) => {
             let reason = "allows at most one of reset_url and reset_command";
             Err(invalid("copy.restore", "snapshot", reason))
@@ -362,8 +354,7 @@ fn snapshot_plan(table: &InstanceTable) -> Result<Option<InstanceSnapshotPlan>, 
             Ok(Some(InstanceSnapshotPlan { save, load, entries, bytes_max }))
         }
         (RestoreMode::Snapshot, ..) => {
-            let reason = "requires save_url and load_url";
-            Err(invalid("copy.restore", "snapshot", reason))
+            Err(invalid("copy.restore", "snapshot", "requires save_url and load_url"))
         }
         (_, None, None) => Ok(None),
         _ => {

@@ -28,14 +28,11 @@ pub(super) fn raise_body_limits(file: &mut ConfigFile) {
 /// Parses `layer2`, and checks that the other settings allow a layer 2.
 pub(super) fn parse_sequencers(file: &ConfigFile) -> Result<Vec<LayerMember>, ConfigError> {
     let sequencers = file.layer2.iter().map(|text| {
-        let sequencer = text.split_once(' ').and_then(|(name, key)| {
-            let key = parse_key(key)?;
-            Some(LayerMember { name: name.to_owned(), key })
-        });
-        let form = "expected `NAME KEY`, such as s0 and 64 hex digits";
-        sequencer.ok_or_else(|| invalid("layer2", text.clone(), form))
+        let error = || invalid("layer2", text, "expected `NAME KEY`, such as s0 and 64 hex digits");
+        let (name, key) = text.split_once(' ').ok_or_else(error)?;
+        Ok(LayerMember { name: name.to_owned(), key: parse_key(key).ok_or_else(error)? })
     });
-    let sequencers = sequencers.collect::<Result<Vec<_>, _>>()?;
+    let sequencers = sequencers.collect::<Result<Vec<_>, ConfigError>>()?;
     if sequencers.is_empty() {
         return Ok(sequencers);
     }

@@ -29,7 +29,6 @@ pub struct LogTable {
 
 impl LogTable {
     /// Returns whether pruning is enabled.
-    #[must_use]
     pub fn has_limit(&self) -> bool {
         self.keep_days.is_some() || self.keep_bytes.is_some()
     }
@@ -48,11 +47,8 @@ impl LogTable {
             ("log.keep_entries", self.keep_entries, entries_min..=1 << 60),
             ("log.keep_blocks", self.keep_blocks, 4..=1 << 60),
         ];
-        for (field, value, bounds) in checks {
-            if let Some(value) = value {
-                check_range(field, value, bounds)?;
-            }
-        }
-        Ok(())
+        checks.into_iter().try_for_each(|(field, value, bounds)| {
+            value.map_or(Ok(()), |value| check_range(field, value, bounds))
+        })
     }
 }

@@ -26,7 +26,6 @@ pub(super) fn policy_line(file: &ConfigFile, rules: ChainRules) -> Result<String
 }
 
 /// Returns the limits of a chain with this policy and these rules.
-#[must_use]
 pub fn chain_limits(policy: &Policy, rules: ChainRules) -> Limits {
     let mut limits = Limits::of(rules);
     if let Some(stated) = StatedBounds::parse(policy.text()) {

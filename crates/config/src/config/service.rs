@@ -7,9 +7,6 @@ use quorate_service::{Elsewhere, Service, Services};
 impl Config {
     /// Creates the service, to run the replica or to re-execute its log. Only these two tasks need
     /// the binary that contains the service.
-    ///
-    /// # Errors
-    /// [`ConfigError::UnknownService`].
     pub fn service(&self, services: &Services) -> Result<Box<dyn Service>, ConfigError> {
         if let Some(instance) = self.instance() {
             let AnswerRules { request_fields, response_fields, .. } = instance.answers.clone();
@@ -24,9 +21,6 @@ impl Config {
 }
 
 /// Creates the service that has this name in `services`.
-///
-/// # Errors
-/// [`ConfigError::UnknownService`].
 pub fn create_service(name: &str, services: &Services) -> Result<Box<dyn Service>, ConfigError> {
     services.make(name).ok_or_else(|| ConfigError::UnknownService {
         name: name.to_owned(),

@@ -7,7 +7,7 @@ use crate::{
     member::{MemberFile, parse_members},
     secrets::Secrets,
 };
-use quorate_types::{Digest, PublicKey, plain_text};
+use quorate_types::plain_text;
 use serde::{Deserialize, Serialize};
 use std::{fs::File, io::Read as _, path::Path, time::Duration};
 
@@ -51,10 +51,7 @@ impl PublicMember {
             made_ms: u64::try_from(now.as_millis()).unwrap_or(u64::MAX),
             port: member.port,
             address: member.address.clone().unwrap_or_else(|| address_at(2)),
-            gateway: member
-                .gateway
-                .clone()
-                .unwrap_or_else(|| format!("{scheme}://{}", address_at(0))),
+            gateway: member.gateway.clone().unwrap_or(format!("{scheme}://{}", address_at(0))),
             vote: keys.vote.to_string(),
             cosign: keys.cosign.to_string(),
             log: keys.log.to_string(),
@@ -113,12 +110,9 @@ impl PublicMember {
     /// Returns whether the file belongs to these keys and this share.
     pub(super) fn matches_secrets(&self, secrets: &Secrets) -> bool {
         let keys = secrets.keys.public();
-        let is_same = |text: &str, key: &PublicKey| *text == key.to_string();
-        is_same(&self.vote, &keys.vote)
-            && is_same(&self.cosign, &keys.cosign)
-            && is_same(&self.log, &keys.log)
-            && is_same(&self.tls, &keys.tls)
-            && self.share == Digest::to_string(&secrets.share.hash())
+        let own = [keys.vote, keys.cosign, keys.log, keys.tls].map(|key| key.to_string());
+        [&self.vote, &self.cosign, &self.log, &self.tls] == own.each_ref()
+            && self.share == secrets.share.hash().to_string()
     }
 
     /// Returns the host of the member's replica links.
