@@ -23,9 +23,10 @@ pub use service::create_service;
 
 use crate::{
     answers::AnswerRules,
+    init::PORT_STEP,
     member::{Member, MemberFile, parse_members},
 };
-use quorate_gateway::{Limits, TlsFiles};
+use quorate_gateway::{GatewayConfig, Limits, TlsFiles, limits::HEADER_LINES_MAX};
 use quorate_host::{
     CallRules, ResetMethod, ReviewPlan,
     program::{ProgramPlan, versions::ProgramVersions},
@@ -413,6 +414,7 @@ impl Config {
         let public_urls = public_urls::resolve(&file)?;
         check_listen(&file.listen)?;
         check_bounds(&file)?;
+        check_gateway(&file, rules)?;
         file.log.check(&quorate_replica::Limits::of(rules), file.development)?;
         let members = parse_members(&file.members)?;
         // `parse_members` has refused any number of members that does not fit.
@@ -422,6 +424,9 @@ impl Config {
         check_range("ordering.window", file.ordering.window, 4..=window_max)?;
         if !committee.contains(ReplicaId(file.replica)) {
             return Err(ConfigError::NotAMember(file.replica));
+        }
+        if engine == EngineKind::CometBft {
+            check_cometbft_ports(&file)?;
         }
         let layer2 = layer2::parse_sequencers(&file)?;
         let policy = build_policy(&file, chain, rules, committee, &members, &layer2)?;
@@ -661,6 +666,24 @@ fn check_listen(listen: &ListenTable) -> Result<(), ConfigError> {
     Ok(())
 }
 
+/// Runs the gateway's own check, so that the replica cannot fail on it later.
+fn check_gateway(file: &ConfigFile, chain: ChainRules) -> Result<(), ConfigError> {
+    let (aliases, cors_origins) = (file.aliases.clone(), file.cors_origins.clone());
+    let (coverage, limits) = (file.instance.answers().coverage(), file.limits.clone());
+    let defaults = GatewayConfig::new(&file.name);
+    let gateway = GatewayConfig { aliases, cors_origins, chain, coverage, limits, ..defaults };
+    gateway.check().map_err(ConfigError::Gateway)
+}
+
+/// Checks that CometBFT has a port [`PORT_STEP`] above each link port that this replica uses.
+fn check_cometbft_ports(file: &ConfigFile) -> Result<(), ConfigError> {
+    let port_max = u64::from(u16::MAX - PORT_STEP);
+    check_range("the port of listen.replica", file.listen.replica.port().into(), 1..=port_max)?;
+    let peers = file.members.iter().filter(|member| member.id != file.replica);
+    let mut ports = peers.filter_map(|member| member.address.rsplit_once(':')?.1.parse().ok());
+    ports.try_for_each(|port| check_range("the port of a member's address", port, 1..=port_max))
+}
+
 /// Returns the largest body that the cluster can carry.
 fn body_bytes_max(file: &ConfigFile) -> usize {
     match file.rules {
@@ -692,7 +715,7 @@ fn check_bounds(file: &ConfigFile) -> Result<(), ConfigError> {
         ("genesis_ms", file.genesis_ms, 1..=1 << 50),
         ("limits.body_bytes_max", to_u64(limits.body_bytes_max), 0..=to_u64(body_bytes_max(file))),
         ("limits.head_bytes_max", to_u64(limits.head_bytes_max), 1024..=48 << 10),
-        ("limits.header_lines_max", to_u64(limits.header_lines_max), 8..=1000),
+        ("limits.header_lines_max", to_u64(limits.header_lines_max), 8..=to_u64(HEADER_LINES_MAX)),
         ("limits.header_timeout_ms", limits.header_timeout_ms, 100..=600_000),
         ("limits.body_timeout_ms", limits.body_timeout_ms, 100..=600_000),
         ("limits.idle_timeout_ms", limits.idle_timeout_ms, 100..=3_600_000),

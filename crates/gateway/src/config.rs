@@ -1,6 +1,6 @@
 //! The configuration of a gateway, and its validation.
 
-use crate::{framing::HEADER_LINES_MAX, limits::Limits};
+use crate::limits::{HEADER_LINES_MAX, Limits};
 use http::HeaderValue;
 use quorate_proof::{ChainRules, Coverage, PublicUrl};
 use std::{fmt::Display, ops::RangeInclusive};

@@ -5,13 +5,13 @@
 //! the path could parse a different request. So this module checks each head first, and refuses
 //! anything ambiguous with a code.
 
-use crate::{codes, limits::Limits};
+use crate::{
+    codes,
+    limits::{HEADER_LINES_MAX, Limits},
+};
 use httparse::{Error as ParseError, Status};
 use quorate_types::Refusal;
 use std::mem::MaybeUninit;
-
-/// The highest configurable number of header lines. hyper reserves space for this many.
-pub(crate) const HEADER_LINES_MAX: usize = 100;
 
 /// How the end of a request's body is determined.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

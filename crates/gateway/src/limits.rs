@@ -3,6 +3,9 @@
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
+/// The highest configurable number of header lines. hyper reserves space for this many.
+pub const HEADER_LINES_MAX: usize = 100;
+
 /// The minimum transfer rate for a large body.
 const BYTES_PER_S_MIN: u64 = 32 << 10;
 
@@ -45,8 +48,8 @@ pub struct Limits {
     pub in_flight_max: usize,
     /// The maximum number of requests in progress per client address, or per /64 for IPv6 (429).
     pub in_flight_per_client_max: usize,
-    /// The maximum total size of the request bodies in progress (503). If the chain's `rules` are
-    /// 2, the default is sixteen times the largest body.
+    /// The maximum total size of the request bodies in progress (503), at least `body_bytes_max`.
+    /// If the chain's `rules` are 2, the default is sixteen times that, from 64 to 256 MiB.
     pub in_flight_body_bytes_max: usize,
     /// The maximum number of open streams per HTTP/2 connection.
     pub streams_max: u32,

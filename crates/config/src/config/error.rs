@@ -40,6 +40,9 @@ pub enum ConfigError {
         /// The allowed range.
         bounds: RangeInclusive<u64>,
     },
+    /// The gateway would refuse the settings.
+    #[error("{0}")]
+    Gateway(quorate_gateway::ConfigError),
     /// Two members have the same id.
     #[error("two members have the id {0}")]
     DuplicateId(u16),
@@ -138,7 +141,7 @@ impl ConfigError {
         match self {
             Self::Unreadable { .. } => "config-unreadable",
             Self::Syntax(_) => "config-syntax",
-            Self::Value { .. } | Self::AnswerRules(_) => "config-value",
+            Self::Value { .. } | Self::AnswerRules(_) | Self::Gateway(_) => "config-value",
             Self::OutOfBounds { .. } => "config-out-of-bounds",
             Self::DuplicateId(_) => "config-duplicate-id",
             Self::MissingId(_) => "config-missing-id",

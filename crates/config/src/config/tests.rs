@@ -234,6 +234,29 @@ fn each_mistake_has_its_code() {
 }
 
 #[test]
+fn settings_with_which_the_replica_cannot_start_are_refused() {
+    let with_cometbft = |path, address: &str| {
+        let mut table = with(path, address);
+        table.insert("engine".to_owned(), "cometbft".into());
+        table
+    };
+    for (table, fragment) in [
+        (with("limits.header_lines_max", 101), "8..=100"),
+        (with("limits.in_flight_body_bytes_max", (1 << 20) - 1), "in_flight_body_bytes_max"),
+        (with("aliases", vec!["a.example,b.example"]), "a.example,b.example"),
+        (with_instance("response_fields", vec!["server-timing"]), "server-timing"),
+        (with_cometbft("listen.replica", "127.0.0.1:65436"), "listen.replica"),
+        (with_cometbft("members.1.address", "127.0.0.1:65436"), "member's address"),
+    ] {
+        let error = load(&table).unwrap_err().to_string();
+        assert!(error.contains(fragment), "{error}");
+    }
+    load(&with("limits.header_lines_max", 100)).unwrap();
+    load(&with("limits.in_flight_body_bytes_max", 1 << 20)).unwrap();
+    load(&with_cometbft("listen.replica", "127.0.0.1:65435")).unwrap();
+}
+
+#[test]
 fn the_error_for_a_missing_file_names_its_path() {
     let error = Config::load(Path::new("/nowhere/quorate.toml")).unwrap_err();
     assert_eq!(error.code(), "config-unreadable");
