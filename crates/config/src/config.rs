@@ -120,7 +120,7 @@ pub struct ConfigFile {
     /// able to read it.
     pub counter_identity: Option<PathBuf>,
     /// All counters' public identity keys in hex, in member order. Without them, a replica can fake
-    /// its counter. Shared.
+    /// its counter. It must list the same keys on all replicas, but the links do not compare it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub counter_identities: Vec<String>,
     /// The folder of the private keys.

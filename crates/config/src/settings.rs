@@ -169,9 +169,11 @@ mod tests {
     use crate::config::Config;
 
     /// The top-level fields that the shared settings omit.
-    const LOCAL_FIELDS: [&str; 13] = [
+    const LOCAL_FIELDS: [&str; 14] = [
         "aliases",
         "cors_origins",
+        // Operators set this one replica at a time, and released builds do not send it.
+        "counter_identities",
         "counter_user",
         "data",
         "development",
@@ -202,6 +204,7 @@ mod tests {
         file.log.keep_days = Some(90);
         file.instance.call_timeout_ms += 1;
         file.bootstrap = true;
+        file.counter_identities = vec!["key".to_owned()];
         file.layer2 = vec!["s0 key".to_owned()];
         file.sequencers = vec!["http://127.0.0.1:7404".to_owned()];
         file.public_urls = vec!["https://shop.example".to_owned()];

@@ -137,6 +137,15 @@ fn type_label(kind: &str) -> Option<&'static str> {
 }
 
 #[test]
+fn a_key_is_called_shared_only_if_the_links_compare_it() {
+    let (_, fields) = parse_struct(include_str!("../config.rs"), "ConfigFile");
+    let compared = include_str!("../settings.rs");
+    for Field { name, .. } in fields.iter().filter(|field| field.docs.contains("Shared")) {
+        assert!(compared.contains(&format!("add(\"{name}\"")), "the links do not compare {name}");
+    }
+}
+
+#[test]
 fn the_configuration_reference_matches_the_code() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/configuration.md");
     let text = reference();
