@@ -92,13 +92,18 @@ impl BlockBodies {
             return pool;
         }
         let (mut txs, mut space) = (Vec::new(), MESSAGE_BYTES_MAX);
-        let is_local = |name| self.carrier.find(&name).is_some_and(|body| can_be_fetched(&body));
+        let local = |name| self.carrier.find(&name).filter(can_be_fetched);
         for tx in pool {
-            if let Some(outline) = Transaction::offered(&tx).filter(|it| it.names().all(is_local)) {
+            if let Some(outline) = Transaction::offered(&tx)
+                && let Some(bodies) = outline.names().map(local).collect()
+            {
                 let Some(left) = space.checked_sub(weight(&outline)) else { continue };
                 space = left;
-                outline.names().for_each(|name| self.carrier.offer(name));
-                txs.push(Transaction::Vouched(outline).to_bytes().into());
+                // A vouched outline that is not a batch would make replicas skip the next batch.
+                if Whole::new(outline.clone(), bodies).decode::<Batch>().is_ok() {
+                    outline.names().for_each(|name| self.carrier.offer(name));
+                    txs.push(Transaction::Vouched(outline).to_bytes().into());
+                }
             }
             txs.push(tx);
         }

@@ -301,8 +301,8 @@ impl Driver {
 ///
 /// Junk also takes a result, so `[junk, A, B]` yields `[None, B, None]` and drops `A`. This must
 /// stay: released replicas do the same, and all replicas must read a block identically during a
-/// rolling upgrade and a replay. Only a Byzantine replica causes junk: as a proposer, which could
-/// omit `A` anyway, or by offering an outline that does not decode.
+/// rolling upgrade and a replay. Only a Byzantine proposer puts junk into a block, and it could
+/// omit `A` anyway.
 fn block_commands<P, V>(
     parsed: &[Option<P>],
     mut verified: impl Iterator<Item = Option<V>>,

@@ -288,6 +288,19 @@ async fn oversized_bodies_get_no_vote_and_oversized_outlines_are_junk() {
 }
 
 #[tokio::test]
+async fn a_proposer_does_not_vouch_for_an_outline_that_is_not_a_batch() {
+    let (_folder, configs) = cluster();
+    let fixture = Fixture::new(&configs[0]);
+    let Encoded::Outline(junk) = fixture.carrier.outline(&Bytes::from(vec![7; 2 << 20])) else {
+        panic!("it is large")
+    };
+    let pool = [Transaction::Offered(0, junk).to_bytes().into(), large(&fixture).1];
+    let block = fixture.propose(&pool).await;
+    let vouched: Vec<_> = block.iter().filter_map(|it| Transaction::vouched(it)).collect();
+    assert_eq!(vouched, [Transaction::offered(&pool[1]).unwrap()]);
+}
+
+#[tokio::test]
 async fn a_block_references_a_bounded_number_of_bytes() {
     let (_folder, configs) = cluster();
     let fixture = Fixture::new(&configs[0]);
