@@ -54,27 +54,40 @@ const LINE_HEIGHT: f64 = 15.0;
 const LETTER_WIDTH: f64 = 5.9;
 
 /// The groups of messages, each with its legend, its colour and its kinds.
-const GROUPS: [(&str, &str, &[&str]); 9] = [
+const GROUPS: [(&str, &str, &[&str]); 10] = [
     ("client", "#111827", &["asks", "answers"]),
     ("forwarded request", "#64748b", &["Forward"]),
     ("proposal", "#2563eb", &["PrePrepare", "Payload", "Fetch", "Decided"]),
     ("prepare", "#0891b2", &["Prepare"]),
-    ("commit", "#15803d", &["Commit"]),
-    ("cosignature", "#b45309", &["Cosign", "Stable"]),
-    ("view change", "#9333ea", &["ViewChange", "NewView"]),
+    ("commit", "#15803d", &["Commit", "Collected"]),
+    ("cosignature", "#b45309", &["Cosign", "ExecProof", "Stable"]),
+    ("outcome", "#a3a30a", &["Report", "OutcomeReports", "AskAnswer", "Answer"]),
+    ("view change", "#9333ea", VIEW_CHANGE),
     ("state transfer, rejoin", "#db2777", TRANSFER),
     ("status, other", "#94a3b8", CHATTER),
+];
+const VIEW_CHANGE: &[&str] = &[
+    "ViewChange",
+    "NewView",
+    "HybsterViewChange",
+    "HybsterNewView",
+    "Ack",
+    "Established",
+    "ReinstateVotes",
 ];
 const TRANSFER: &[&str] = &[
     "AskCertificate",
     "Certificate",
     "AskPage",
     "Page",
+    "AskEntries",
+    "Entries",
     "AskManifest",
     "NoSnapshot",
     "Manifest",
     "AskState",
     "State",
+    "Greeting",
     "RejoinAsk",
     "RejoinReport",
     "RejoinOffer",
@@ -665,6 +678,20 @@ mod tests {
             }
         }
         open.is_empty()
+    }
+
+    #[test]
+    fn every_kind_of_message_belongs_to_one_group() {
+        // In that file, only the kinds are string literals that consist of one capitalised word.
+        let is_kind = |text: &&str| {
+            text.starts_with(char::is_uppercase) && text.chars().all(char::is_alphabetic)
+        };
+        let kinds: Vec<_> = include_str!("describe.rs").split('"').filter(is_kind).collect();
+        assert!(kinds.contains(&"PrePrepare"));
+        for kind in kinds {
+            let groups = GROUPS.iter().filter(|(_, _, kinds)| kinds.contains(&kind));
+            assert_eq!(groups.count(), 1, "{kind}");
+        }
     }
 
     #[test]
