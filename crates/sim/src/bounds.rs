@@ -1,7 +1,7 @@
 //! Checks that replicas stay within their limits.
 //!
 //! Each queue, map and set of the pipeline and the engine reports its size and its limit
-//! (`Replica::held`, `Engine::held`). The limits follow from the configuration.
+//! (`Replica::queue_usage`, `Engine::queue_usage`). The limits follow from the configuration.
 
 use crate::{
     process::Process,
