@@ -11,10 +11,10 @@ use std::{
 
 /// A command that runs for this long hangs, even on a slow and busy machine. It is killed, so that
 /// its test fails instead of waiting forever.
-const RUN_MAX: Duration = Duration::from_secs(600);
+const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A person: a home folder, and nothing in the environment that could leak in.
-pub(crate) struct Person {
+pub(crate) struct User {
     pub(crate) home: tempfile::TempDir,
 }
 
@@ -26,7 +26,7 @@ pub(crate) struct Run {
     pub(crate) stderr: String,
 }
 
-impl Person {
+impl User {
     /// Somebody who never used Quorate.
     pub(crate) fn new() -> Self {
         Self { home: tempfile::tempdir().unwrap() }
@@ -56,15 +56,15 @@ impl Person {
             .spawn()
             .unwrap();
         std::io::Write::write_all(&mut child.stdin.take().unwrap(), input).unwrap();
-        let (ended, end) = channel::<()>();
+        let (finished_sender, finished) = channel::<()>();
         let pid = Pid::from_child(&child);
         thread::spawn(move || {
-            if end.recv_timeout(RUN_MAX) == Err(RecvTimeoutError::Timeout) {
+            if finished.recv_timeout(RUN_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
                 let _ = kill_process(pid, Signal::KILL);
             }
         });
         let output = child.wait_with_output().unwrap();
-        drop(ended);
+        drop(finished_sender);
         let status = output.status;
         assert!(status.code().is_some(), "`quorate {}` ended by {status}", arguments.join(" "));
         output.into()
@@ -76,8 +76,8 @@ impl Person {
     }
 
     /// Writes a file into the home folder.
-    pub(crate) fn write(&self, name: &str, content: impl AsRef<[u8]>) -> String {
-        std::fs::write(self.home.path().join(name), content).unwrap();
+    pub(crate) fn write(&self, name: &str, contents: impl AsRef<[u8]>) -> String {
+        std::fs::write(self.home.path().join(name), contents).unwrap();
         self.path(name)
     }
 }

@@ -20,14 +20,14 @@ use std::{
 };
 
 /// Four replicas' keys and their log.
-pub(crate) struct Cluster {
+pub(crate) struct MockCluster {
     pub(crate) policy: Policy,
     cosigners: Vec<SecretKey>,
     logs: Vec<SecretKey>,
     frontier: Frontier,
 }
 
-impl Cluster {
+impl MockCluster {
     /// A new cluster; `seed` sets its keys, `name` its authority.
     pub(crate) fn new(seed: u8, name: &str) -> Self {
         let key = |role, tag, i| {
@@ -52,13 +52,13 @@ impl Cluster {
     }
 
     /// Orders a request, answers it so, and gives the HTTP response with its proof.
-    pub(crate) fn answer(&mut self, sent: &SentRequest, response: Response) -> Answer {
+    pub(crate) fn respond(&mut self, sent: &SentRequest, response: Response) -> ProvenResponse {
         let coverage = Coverage::default();
         let mut response = with_defaults(response, &coverage);
         if sent.method == "HEAD" {
             response.body.clear();
         }
-        let request = covered(sent);
+        let request = covered_request(sent);
         let name = &self.policy.origin().name;
         let base = exchange_base(name, &request, &response, &coverage).unwrap();
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
@@ -83,9 +83,9 @@ impl Cluster {
             .collect();
         let log = (ReplicaId(1), self.logs[1].sign(text.as_bytes()));
         let checkpoint = checkpoint_text(&self.policy, &head, time, Some(log), &cosignatures);
-        Answer {
+        ProvenResponse {
             status: response.status,
-            fields: response.fields,
+            headers: response.fields,
             body: response.body,
             entry,
             salt,
@@ -94,17 +94,17 @@ impl Cluster {
     }
 }
 
-fn covered(sent: &SentRequest) -> Request {
-    let mut fields = Vec::new();
+fn covered_request(sent: &SentRequest) -> Request {
+    let mut headers = Vec::new();
     for covered in quorate_proof::REQUEST_FIELDS {
-        let same = sent.fields.iter().filter(|(name, _)| name.eq_ignore_ascii_case(covered));
-        fields.extend(same.map(|(_, value)| ((*covered).to_owned(), value.clone())));
+        let matching = sent.fields.iter().filter(|(name, _)| name.eq_ignore_ascii_case(covered));
+        headers.extend(matching.map(|(_, value)| ((*covered).to_owned(), value.clone())));
     }
     Request {
         method: sent.method.clone(),
         path: sent.path.clone(),
         query: sent.query.clone(),
-        fields,
+        fields: headers,
         body: sent.body.clone(),
         salt: Salt([0; 16]),
         signature: None,
@@ -113,33 +113,33 @@ fn covered(sent: &SentRequest) -> Request {
 
 /// A proven answer, which a test may spoil before it is written.
 #[derive(Clone)]
-pub(crate) struct Answer {
+pub(crate) struct ProvenResponse {
     pub(crate) status: u16,
-    pub(crate) fields: Vec<(String, String)>,
+    pub(crate) headers: Vec<(String, String)>,
     pub(crate) body: Bytes,
     pub(crate) entry: Entry,
     pub(crate) salt: Salt,
     pub(crate) proof: String,
 }
 
-impl Answer {
+impl ProvenResponse {
     /// The response with its proof inside.
     pub(crate) fn inline(&self) -> Vec<u8> {
         let proof = format!("Quorate-Proof: :{}:", STANDARD.encode(&self.proof));
-        self.http(&proof)
+        self.serialise(&proof)
     }
 
     /// The response with a link to its proof.
     pub(crate) fn linked(&self) -> Vec<u8> {
         let index = self.entry.index;
-        self.http(&format!(
+        self.serialise(&format!(
             "Link: </.well-known/quorate/proof/{index}>; rel=\"describedby\"; type=\"text/plain\""
         ))
     }
 
-    fn http(&self, proof: &str) -> Vec<u8> {
+    fn serialise(&self, proof: &str) -> Vec<u8> {
         let mut head = format!("HTTP/1.1 {} x\r\n", self.status);
-        for (name, value) in &self.fields {
+        for (name, value) in &self.headers {
             head.push_str(&format!("{name}: {value}\r\n"));
         }
         let Entry { index, epoch, time, state, .. } = &self.entry;
@@ -157,73 +157,77 @@ impl Answer {
 }
 
 /// A plain response.
-pub(crate) fn plain(status: u16, fields: &str, body: impl AsRef<[u8]>) -> Vec<u8> {
+pub(crate) fn plain_response(status: u16, headers: &str, body: impl AsRef<[u8]>) -> Vec<u8> {
     let body = body.as_ref();
     let length = body.len();
     let head = format!(
-        "HTTP/1.1 {status} x\r\n{fields}Content-Length: {length}\r\nConnection: close\r\n\r\n"
+        "HTTP/1.1 {status} x\r\n{headers}Content-Length: {length}\r\nConnection: close\r\n\r\n"
     );
     [head.as_bytes(), body].concat()
 }
 
 /// A refusal as gateways write it.
-pub(crate) fn refusal(status: u16, code: &str, fields: &str) -> Vec<u8> {
+pub(crate) fn refusal(status: u16, code: &str, headers: &str) -> Vec<u8> {
     let body = format!(r#"{{"status":{status},"code":"{code}","detail":"no","proven":false}}"#);
-    plain(status, fields, &body)
+    plain_response(status, headers, &body)
 }
 
 /// A gateway that answers as a test says.
-pub(crate) struct Gateway {
+pub(crate) struct MockGateway {
     pub(crate) url: String,
-    seen: Arc<Mutex<Vec<SentRequest>>>,
+    received: Arc<Mutex<Vec<SentRequest>>>,
 }
 
-impl Gateway {
+impl MockGateway {
     /// Starts one, on a port of its own.
-    pub(crate) fn start(answer: impl FnMut(&SentRequest) -> Vec<u8> + Send + 'static) -> Self {
-        Self::at(TcpListener::bind("127.0.0.1:0").unwrap(), answer)
+    pub(crate) fn start(handler: impl FnMut(&SentRequest) -> Vec<u8> + Send + 'static) -> Self {
+        Self::with_listener(TcpListener::bind("127.0.0.1:0").unwrap(), handler)
     }
 
     /// Starts one on this port.
-    pub(crate) fn at(
+    pub(crate) fn with_listener(
         listener: TcpListener,
-        answer: impl FnMut(&SentRequest) -> Vec<u8> + Send + 'static,
+        handler: impl FnMut(&SentRequest) -> Vec<u8> + Send + 'static,
     ) -> Self {
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let seen = Arc::new(Mutex::new(Vec::new()));
-        let (log, mut answer) = (seen.clone(), answer);
+        let received = Arc::new(Mutex::new(Vec::new()));
+        let (log, mut handler) = (received.clone(), handler);
         std::thread::spawn(move || {
             for stream in listener.incoming() {
                 let mut stream = stream.unwrap();
-                let Some(request) = read(&mut stream) else { continue };
-                let bytes = answer(&request);
+                let Some(request) = read_request(&mut stream) else { continue };
+                let bytes = handler(&request);
                 log.lock().unwrap().push(request);
                 let _ = stream.write_all(&bytes);
             }
         });
-        Self { url, seen }
+        Self { url, received }
     }
 
     /// A gateway of a cluster that answers everything with `hello`, proof inside.
-    pub(crate) fn honest(cluster: Cluster) -> Self {
-        Self::serving(cluster, |cluster, request| cluster.answer(request, hello()).inline())
+    pub(crate) fn honest(cluster: MockCluster) -> Self {
+        Self::serving(cluster, |cluster, request| cluster.respond(request, hello()).inline())
     }
 
     /// A gateway that serves the cluster's policy and answers the rest as a test says.
     pub(crate) fn serving(
-        mut cluster: Cluster,
-        mut answer: impl FnMut(&mut Cluster, &SentRequest) -> Vec<u8> + Send + 'static,
+        mut cluster: MockCluster,
+        mut handler: impl FnMut(&mut MockCluster, &SentRequest) -> Vec<u8> + Send + 'static,
     ) -> Self {
         Self::start(move |request| match request.path.as_str() {
-            "/.well-known/quorate/policy" => plain(200, "", cluster.policy.text()),
-            _ => answer(&mut cluster, request),
+            "/.well-known/quorate/policy" => plain_response(200, "", cluster.policy.text()),
+            _ => handler(&mut cluster, request),
         })
     }
 
     /// The requests so far, those below `/.well-known/` left out.
     pub(crate) fn requests(&self) -> Vec<SentRequest> {
-        let seen = self.seen.lock().unwrap();
-        seen.iter().filter(|request| !request.path.starts_with("/.well-known")).cloned().collect()
+        let received = self.received.lock().unwrap();
+        received
+            .iter()
+            .filter(|request| !request.path.starts_with("/.well-known"))
+            .cloned()
+            .collect()
     }
 }
 
@@ -233,12 +237,12 @@ pub(crate) fn hello() -> Response {
 }
 
 /// The value of a field of a request.
-pub(crate) fn field<'a>(request: &'a SentRequest, name: &str) -> Option<&'a str> {
-    let mut fields = request.fields.iter();
-    fields.find(|(field, _)| field.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
+pub(crate) fn request_header<'a>(request: &'a SentRequest, name: &str) -> Option<&'a str> {
+    let mut headers = request.fields.iter();
+    headers.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
 }
 
-fn read(stream: &mut TcpStream) -> Option<SentRequest> {
+fn read_request(stream: &mut TcpStream) -> Option<SentRequest> {
     let mut bytes = Vec::new();
     let mut buffer = [0; 4096];
     loop {
@@ -254,7 +258,7 @@ fn read(stream: &mut TcpStream) -> Option<SentRequest> {
         }
         match stream.read(&mut buffer) {
             Ok(0) | Err(_) => return None,
-            Ok(read) => bytes.extend_from_slice(&buffer[..read]),
+            Ok(length) => bytes.extend_from_slice(&buffer[..length]),
         }
     }
 }

@@ -8,7 +8,7 @@ mod rejoin;
 mod replicas;
 
 use crate::{
-    binary::Person,
+    binary::User,
     running::{Dev, free_ports, gateway, pid, wait_for},
 };
 use rustix::process::{Pid, Signal, kill_process};
@@ -32,40 +32,40 @@ pub(crate) fn processes(replica: &Path) -> Vec<Pid> {
     let home = replica.join("data/cometbft");
     let all = fs::read_dir("/proc").unwrap().flatten();
     let numbers = all.filter_map(|it| it.file_name().to_str()?.parse::<u64>().ok());
-    let is_one = |number: &u64| {
+    let is_cometbft = |number: &u64| {
         let folder = fs::read_link(format!("/proc/{number}/cwd"));
         let name = fs::read_to_string(format!("/proc/{number}/comm")).unwrap_or_default();
         folder.is_ok_and(|folder| folder == home) && name.trim() == "cometbft"
     };
-    numbers.filter(is_one).map(pid).collect()
+    numbers.filter(is_cometbft).map(pid).collect()
 }
 
 #[test]
-fn without_the_program_an_error_tells_how_to_install_it() {
-    let person = Person::new();
+fn a_missing_cometbft_is_an_error_that_explains_how_to_install_it() {
+    let user = User::new();
     let port = free_ports().to_string();
-    let run = person.run(&["dev", "--engine", "cometbft", "--port", &port]);
+    let run = user.run(&["dev", "--engine", "cometbft", "--port", &port]);
     let run = run.fails(1, "cometbft-missing");
     assert!(run.stderr.contains("go install github.com/cometbft"), "{}", run.stderr);
     let named = ["dev", "--engine", "cometbft", "--cometbft", "/bin/true", "--port", &port];
-    person.run(&named).fails(1, "cometbft-version");
+    user.run(&named).fails(1, "cometbft-version");
 }
 
 #[test]
-fn answers_are_proven_and_no_process_outlives_a_cluster_that_was_killed() {
+fn responses_are_proven_and_no_process_outlives_a_killed_cluster() {
     let Some(program) = program() else { return };
-    let person = Person::new();
+    let user = User::new();
     let port = free_ports().to_string();
     let options = ["--engine", "cometbft", "--cometbft", &program, "--port", &port, "--dir", "c"];
-    let dev = Dev::start(&person, &options);
+    let dev = Dev::start(&user, &options);
     let ready = dev.event("ready");
     for i in 0..4 {
         let url = format!("{}/kv/greeting{i}", gateway(&ready, i));
         // It verifies the proof.
-        person.run(&["curl", "-X", "PUT", "-d", "hello", &url]).exits(0);
+        user.run(&["curl", "-X", "PUT", "-d", "hello", &url]).exits(0);
     }
     let folders: Vec<_> = (0..4)
-        .map(|i| Path::new(&person.path("c")).canonicalize().unwrap().join(format!("r{i}")))
+        .map(|i| Path::new(&user.path("c")).canonicalize().unwrap().join(format!("r{i}")))
         .collect();
     let running = || folders.iter().map(|folder| processes(folder).len()).sum::<usize>();
     assert_eq!(running(), 4);

@@ -1,8 +1,8 @@
 //! Clusters of three replicas, each with a trusted counter.
 
 use crate::{
-    binary::Person,
-    running::{Dev, SOON, free_ports, gateway, pid, wait_for},
+    binary::User,
+    running::{Dev, EVENT_TIMEOUT, free_ports, gateway, pid, wait_for},
 };
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
@@ -20,123 +20,122 @@ fn kill(ready: &Value, i: usize) {
 }
 
 #[track_caller]
-fn put(person: &Person, gateway: &str, key: &str) {
+fn put(user: &User, gateway: &str, key: &str) {
     let url = format!("{gateway}/kv/{key}");
-    let run = person.run(&["curl", "-X", "PUT", "-d", key, &url]).exits(0);
+    let run = user.run(&["curl", "-X", "PUT", "-d", key, &url]).exits(0);
     assert!(run.stderr.starts_with(VERIFIED), "{run:?}");
 }
 
 #[track_caller]
-fn holds(person: &Person, gateway: &str, key: &str) {
-    assert_eq!(person.run(&["curl", &format!("{gateway}/kv/{key}")]).exits(0).stdout, key);
+fn assert_stored(user: &User, gateway: &str, key: &str) {
+    assert_eq!(user.run(&["curl", &format!("{gateway}/kv/{key}")]).exits(0).stdout, key);
 }
 
-fn status(person: &Person, gateway: &str) -> Option<Value> {
-    let run = person.run(&["--output", "json", "status", gateway]);
+fn status(user: &User, gateway: &str) -> Option<Value> {
+    let run = user.run(&["--output", "json", "status", gateway]);
     (run.exit == 0).then(|| serde_json::from_str(&run.stdout).unwrap())
 }
 
-fn wait_until_ready(person: &Person, ready: &Value) {
+fn wait_until_ready(user: &User, ready: &Value) {
     for i in 0..3 {
         wait_for("a replica to be ready", || {
-            status(person, &gateway(ready, i)).is_some_and(|status| status["ready"] == true)
+            status(user, &gateway(ready, i)).is_some_and(|status| status["ready"] == true)
         });
     }
 }
 
 #[test]
-fn three_replicas_survive_one_that_is_killed_or_lies_and_a_restart_of_all() {
-    survive_kills_and_lies("hybster", 0);
+fn hybster_survives_a_killed_replica_an_equivocating_primary_and_a_full_restart() {
+    survive_kills_and_equivocation("hybster", 0);
 }
 
 #[test]
-fn so_they_do_where_every_replica_proposes() {
-    survive_kills_and_lies("destiny", 3);
+fn destiny_survives_a_killed_replica_an_equivocating_primary_and_a_full_restart() {
+    survive_kills_and_equivocation("destiny", 3);
 }
 
-fn survive_kills_and_lies(engine: &str, lanes: usize) {
-    let person = Person::new();
+fn survive_kills_and_equivocation(engine: &str, lanes: usize) {
+    let user = User::new();
     let base = free_ports().to_string();
-    let asked = ["--dir", "cluster", "--engine", engine, "--replicas", "3", "--port", &base];
-    let mut dev = Dev::start(&person, &asked);
+    let arguments = ["--dir", "cluster", "--engine", engine, "--replicas", "3", "--port", &base];
+    let mut dev = Dev::start(&user, &arguments);
     let ready = dev.event("ready");
-    put(&person, &gateway(&ready, 0), "first");
-    let said = status(&person, &gateway(&ready, 1)).unwrap();
-    assert_eq!((&said["engine"], &said["fault_model"]), (&engine.into(), &"hybrid".into()));
-    assert_eq!(said["lanes"].as_array().map_or(0, Vec::len), lanes);
-    assert!(said["origin"].as_str().unwrap().ends_with("/hybrid"));
+    put(&user, &gateway(&ready, 0), "first");
+    let report = status(&user, &gateway(&ready, 1)).unwrap();
+    assert_eq!((&report["engine"], &report["fault_model"]), (&engine.into(), &"hybrid".into()));
+    assert_eq!(report["lanes"].as_array().map_or(0, Vec::len), lanes);
+    assert!(report["origin"].as_str().unwrap().ends_with("/hybrid"));
 
     // The primary tells the others different things: its counter certifies one of them.
     let operations = ready["operations"][1].as_str().unwrap();
-    person.run(&["fault", "set", "--equivocate", "r0", "--url", operations]).exits(0);
-    (0..4).for_each(|i| put(&person, &gateway(&ready, 1), &format!("lie{i}")));
-    person.run(&["fault", "clear", "r0", "--url", operations]).exits(0);
+    user.run(&["fault", "set", "--equivocate", "r0", "--url", operations]).exits(0);
+    (0..4).for_each(|i| put(&user, &gateway(&ready, 1), &format!("lie{i}")));
+    user.run(&["fault", "clear", "r0", "--url", operations]).exits(0);
 
     // One dies, then all at once. Their counters live on.
     kill(&ready, 0);
-    put(&person, &gateway(&ready, 1), "second");
+    put(&user, &gateway(&ready, 1), "second");
     assert_eq!((&dev.event("died")["id"], &dev.event("restarted")["id"]), (&0.into(), &0.into()));
-    wait_until_ready(&person, &ready);
+    wait_until_ready(&user, &ready);
     (1..3).for_each(|i| kill(&ready, i));
-    (0..4).for_each(|_| drop(dev.events.recv_timeout(SOON).unwrap()));
-    wait_until_ready(&person, &ready);
-    holds(&person, &gateway(&ready, 2), "second");
+    (0..4).for_each(|_| drop(dev.events.recv_timeout(EVENT_TIMEOUT).unwrap()));
+    wait_until_ready(&user, &ready);
+    assert_stored(&user, &gateway(&ready, 2), "second");
 
     // Stopped, it leaves no counter behind; resumed, it agrees on the keys of new ones.
     assert_eq!(dev.stop(), Some(0));
     let folder = Path::new(ready["dir"].as_str().unwrap()).to_owned();
     let socket = |i| folder.join(format!("r{i}/data/counter.sock"));
     wait_for("the counters to end", || (0..3).all(|i| !socket(i).exists()));
-    let mut dev = Dev::start(&person, &["--dir", "cluster"]);
+    let mut dev = Dev::start(&user, &["--dir", "cluster"]);
     let ready = dev.event("ready");
-    holds(&person, &gateway(&ready, 0), "lie3");
-    put(&person, &gateway(&ready, 2), "third");
-    let audited = person.run(&["audit", &gateway(&ready, 1)]).exits(0);
+    assert_stored(&user, &gateway(&ready, 0), "lie3");
+    put(&user, &gateway(&ready, 2), "third");
+    let audited = user.run(&["audit", &gateway(&ready, 1)]).exits(0);
     assert!(audited.stdout.contains("by 2 of 3 replicas"), "{audited:?}");
     assert_eq!(dev.stop(), Some(0));
 }
 
 #[test]
-fn with_collectors_and_lanes_three_replicas_answer_too() {
-    let person = Person::new();
+fn three_replicas_with_collectors_and_lanes_serve_proven_responses() {
+    let user = User::new();
     let base = free_ports().to_string();
-    let mut dev = Dev::start(&person, &["--engine", "destiny", "--port", &base]);
+    let mut dev = Dev::start(&user, &["--engine", "destiny", "--port", &base]);
     let ready = dev.event("ready");
-    (0..3).for_each(|i| put(&person, &gateway(&ready, i), &format!("k{i}")));
-    (0..3).for_each(|i| holds(&person, &gateway(&ready, 2 - i), &format!("k{i}")));
+    (0..3).for_each(|i| put(&user, &gateway(&ready, i), &format!("k{i}")));
+    (0..3).for_each(|i| assert_stored(&user, &gateway(&ready, 2 - i), &format!("k{i}")));
 
     let socket =
         UnixStream::connect(format!("{}/r0/data/counter.sock", ready["dir"].as_str().unwrap()));
     let uid = rustix::net::sockopt::socket_peercred(socket.unwrap()).unwrap().uid;
-    let may_change = Command::new("true").uid(61_000).gid(61_000).status().is_ok();
-    assert_eq!(uid != rustix::process::geteuid(), may_change, "the counter runs as {uid:?}");
+    let can_switch_user = Command::new("true").uid(61_000).gid(61_000).status().is_ok();
+    assert_eq!(uid != rustix::process::geteuid(), can_switch_user, "the counter runs as {uid:?}");
 
     let url = format!("{}/kv/k0", gateway(&ready, 1));
-    person.run(&["curl", "-H", "Prefer: proof=certificate", "--save", "x", &url]).exits(0);
+    user.run(&["curl", "-H", "Prefer: proof=certificate", "--save", "x", &url]).exits(0);
     let policy = format!("{}/policy.txt", ready["dir"].as_str().unwrap());
     let saved = ["--request", "x/request.http", "--response", "x/response.http"];
-    person.run(&[&["verify", "--policy", &policy], &saved[..]].concat()).exits(0);
-    let response = std::fs::read_to_string(person.path("x/response.http")).unwrap();
+    user.run(&[&["verify", "--policy", &policy], &saved[..]].concat()).exits(0);
+    let response = std::fs::read_to_string(user.path("x/response.http")).unwrap();
     assert!(response.contains("proof=certificate"), "{response}");
     assert_eq!(dev.stop(), Some(0));
 }
 
 #[test]
 fn three_replicas_without_trusted_counters_are_refused() {
-    let person = Person::new();
-    let refused = person.run(&["init", "--replicas", "3", "--dir", "cluster"]).exits(2);
+    let user = User::new();
+    let refused = user.run(&["init", "--replicas", "3", "--dir", "cluster"]).exits(2);
     assert!(refused.stderr.contains("error[config-no-quorum]"), "{refused:?}");
-    person.run(&["init", "--replicas", "3", "--dir", "cluster", "--engine", "hybster"]).exits(0);
+    user.run(&["init", "--replicas", "3", "--dir", "cluster", "--engine", "hybster"]).exits(0);
 }
 
 #[test]
 fn counters_with_identities_agree_and_a_wrong_identity_is_named() {
-    let person = Person::new();
+    let user = User::new();
     let base = free_ports().to_string();
-    let mut dev =
-        Dev::start(&person, &["--dir", "cluster", "--engine", "hybster", "--port", &base]);
-    put(&person, &gateway(&dev.event("ready"), 0), "before");
-    let socket = UnixStream::connect(person.path("cluster/r0/data/counter.sock")).unwrap();
+    let mut dev = Dev::start(&user, &["--dir", "cluster", "--engine", "hybster", "--port", &base]);
+    put(&user, &gateway(&dev.event("ready"), 0), "before");
+    let socket = UnixStream::connect(user.path("cluster/r0/data/counter.sock")).unwrap();
     let uid = rustix::net::sockopt::socket_peercred(socket).unwrap().uid.as_raw();
     assert_eq!(dev.stop(), Some(0));
 
@@ -145,23 +144,26 @@ fn counters_with_identities_agree_and_a_wrong_identity_is_named() {
     let file = |i| format!("{}/{i}.key", home.path().display());
     chown(&home, Some(uid), None).unwrap();
     let identities = [0, 1, 2].map(|i| {
-        let made = person.run(&["--output", "json", "keygen", "--counter", &file(i)]).exits(0);
+        let created = user.run(&["--output", "json", "keygen", "--counter", &file(i)]).exits(0);
         chown(file(i), Some(uid), None).unwrap();
-        made.json()["public"].as_str().unwrap().to_owned()
+        created.json()["public"].as_str().unwrap().to_owned()
     });
     let config = |i| format!("cluster/r{i}/quorate.toml");
-    let plain = [0, 1, 2].map(|i| std::fs::read_to_string(person.path(&config(i))).unwrap());
-    let configure = |i: usize, own, all: &[String]| {
-        let lines = format!("counter_identity = {:?}\ncounter_identities = {all:?}\n", file(own));
-        person.write(&config(i), lines + &plain[i])
+    let originals = [0, 1, 2].map(|i| std::fs::read_to_string(user.path(&config(i))).unwrap());
+    let configure = |i: usize, identity, all: &[String]| {
+        let lines =
+            format!("counter_identity = {:?}\ncounter_identities = {all:?}\n", file(identity));
+        user.write(&config(i), lines + &originals[i])
     };
-    for (own, known, said) in [(0, 2, "each member"), (1, 3, "identities names"), (7, 3, "7.key")] {
-        let run = person.run(&["start", "--config", &configure(0, own, &identities[..known])]);
-        assert!(run.exit != 0 && run.stderr.contains(said), "{run:?}");
+    for (identity, known, message) in
+        [(0, 2, "each member"), (1, 3, "identities names"), (7, 3, "7.key")]
+    {
+        let run = user.run(&["start", "--config", &configure(0, identity, &identities[..known])]);
+        assert!(run.exit != 0 && run.stderr.contains(message), "{run:?}");
     }
 
     (0..3).for_each(|i| drop(configure(i, i, &identities)));
-    let mut dev = Dev::start(&person, &["--dir", "cluster"]);
-    holds(&person, &gateway(&dev.event("ready"), 2), "before");
+    let mut dev = Dev::start(&user, &["--dir", "cluster"]);
+    assert_stored(&user, &gateway(&dev.event("ready"), 2), "before");
     assert_eq!(dev.stop(), Some(0));
 }

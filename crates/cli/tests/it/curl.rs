@@ -1,16 +1,18 @@
 //! `quorate curl` against gateways that are honest, and some that are not.
 
 use crate::{
-    binary::{Person, example},
-    cluster::{Answer, Cluster, Gateway, field, hello, plain, refusal},
+    binary::{User, example},
+    cluster::{
+        MockCluster, MockGateway, ProvenResponse, hello, plain_response, refusal, request_header,
+    },
 };
 use quorate_types::Response;
 use std::fs;
 
 const NAME: &str = "dev.localhost";
 
-fn policy_of(person: &Person, cluster: &Cluster) -> String {
-    person.write("policy.txt", cluster.policy.text())
+fn write_policy(user: &User, cluster: &MockCluster) -> String {
+    user.write("policy.txt", cluster.policy.text())
 }
 
 /// The verdict line without its duration.
@@ -23,12 +25,12 @@ fn without_duration(line: &str) -> String {
 }
 
 #[test]
-fn a_verified_answer_prints_its_body_and_the_verdict_beside_it() {
-    let (person, cluster) = (Person::new(), Cluster::new(1, NAME));
-    let policy = policy_of(&person, &cluster);
-    let gateway = Gateway::honest(cluster);
+fn a_verified_response_prints_its_body_and_a_verdict() {
+    let (user, cluster) = (User::new(), MockCluster::new(1, NAME));
+    let policy = write_policy(&user, &cluster);
+    let gateway = MockGateway::honest(cluster);
     let url = format!("{}/kv/greeting?x=%20", gateway.url);
-    let run = person.run(&["curl", "--policy", &policy, &url]).exits(0);
+    let run = user.run(&["curl", "--policy", &policy, &url]).exits(0);
     assert_eq!(run.stdout, "hello");
     assert_eq!(
         without_duration(&run.stderr),
@@ -36,16 +38,16 @@ fn a_verified_answer_prints_its_body_and_the_verdict_beside_it() {
     );
     let [request] = &gateway.requests()[..] else { panic!("one request") };
     assert_eq!((request.path.as_str(), request.query.as_str()), ("/kv/greeting", "?x=%20"));
-    assert_eq!(field(request, "idempotency-key").unwrap().len(), 34);
+    assert_eq!(request_header(request, "idempotency-key").unwrap().len(), 34);
 }
 
 #[test]
-fn every_request_has_a_key_of_its_own_unless_it_is_given_one() {
-    let (person, cluster) = (Person::new(), Cluster::new(1, "shop.example"));
-    let policy = policy_of(&person, &cluster);
-    let gateway = Gateway::honest(cluster);
+fn curl_generates_an_idempotency_key_unless_one_is_given() {
+    let (user, cluster) = (User::new(), MockCluster::new(1, "shop.example"));
+    let policy = write_policy(&user, &cluster);
+    let gateway = MockGateway::honest(cluster);
     let curl = |more: &[&str]| {
-        person.run(&[&["curl", "--policy", &policy, &gateway.url], more].concat()).exits(0)
+        user.run(&[&["curl", "--policy", &policy, &gateway.url], more].concat()).exits(0)
     };
     assert!(curl(&[]).stderr.starts_with("verified: "));
     curl(&[]);
@@ -53,22 +55,22 @@ fn every_request_has_a_key_of_its_own_unless_it_is_given_one() {
     let keys: Vec<_> = gateway
         .requests()
         .iter()
-        .map(|request| field(request, "idempotency-key").unwrap().to_owned())
+        .map(|request| request_header(request, "idempotency-key").unwrap().to_owned())
         .collect();
     assert_ne!(keys[0], keys[1]);
     assert_eq!(keys[2], "\"0123456789012345678901\"");
 }
 
 #[test]
-fn methods_fields_and_data_go_out_as_they_were_given() {
-    let (person, cluster) = (Person::new(), Cluster::new(1, NAME));
-    let policy = policy_of(&person, &cluster);
-    let gateway = Gateway::honest(cluster);
-    let file = person.write("data", "a\nb\n");
+fn the_method_headers_and_body_are_sent_as_given() {
+    let (user, cluster) = (User::new(), MockCluster::new(1, NAME));
+    let policy = write_policy(&user, &cluster);
+    let gateway = MockGateway::honest(cluster);
+    let file = user.write("data", "a\nb\n");
     let at_file = format!("@{file}");
     let curl = |more: &[&str], input: &[u8]| {
         let arguments = [&["curl", "--policy", &policy, &gateway.url], more].concat();
-        person.run_with(&arguments, &[], input).exits(0)
+        user.run_with(&arguments, &[], input).exits(0)
     };
     curl(&["-X", "PUT", "-d", "hello", "-H", "X-One:  1 "], b"");
     curl(&["-d", &at_file, "-d", "c"], b"");
@@ -81,192 +83,193 @@ fn methods_fields_and_data_go_out_as_they_were_given() {
     assert_eq!(bodies, ["hello", "ab&c", "a\nb\n", "piped\n", "{\"a\":1}", ""]);
     let methods: Vec<_> = requests.iter().map(|r| r.method.as_str()).collect();
     assert_eq!(methods, ["PUT", "POST", "POST", "POST", "POST", "HEAD"]);
-    assert_eq!(field(&requests[0], "x-one"), Some("1"));
+    assert_eq!(request_header(&requests[0], "x-one"), Some("1"));
     let form = Some("application/x-www-form-urlencoded");
-    assert_eq!(field(&requests[1], "content-type"), form);
-    assert_eq!(field(&requests[2], "content-type"), Some("text/plain"));
-    assert_eq!(field(&requests[4], "content-type"), Some("application/json"));
-    assert_eq!(field(&requests[4], "accept"), Some("a/b"));
+    assert_eq!(request_header(&requests[1], "content-type"), form);
+    assert_eq!(request_header(&requests[2], "content-type"), Some("text/plain"));
+    assert_eq!(request_header(&requests[4], "content-type"), Some("application/json"));
+    assert_eq!(request_header(&requests[4], "accept"), Some("a/b"));
 }
 
 #[test]
 fn a_saved_exchange_verifies_offline() {
-    let (person, cluster) = (Person::new(), Cluster::new(1, NAME));
-    let policy = policy_of(&person, &cluster);
-    let gateway = Gateway::honest(cluster);
-    person.run(&["curl", "--policy", &policy, "--save", "x", "-d", "tea", &gateway.url]).exits(0);
-    let (request, response) = (person.path("x/request.http"), person.path("x/response.http"));
+    let (user, cluster) = (User::new(), MockCluster::new(1, NAME));
+    let policy = write_policy(&user, &cluster);
+    let gateway = MockGateway::honest(cluster);
+    user.run(&["curl", "--policy", &policy, "--save", "x", "-d", "tea", &gateway.url]).exits(0);
+    let (request, response) = (user.path("x/request.http"), user.path("x/response.http"));
     let verify = ["verify", "--policy", &policy, "--request", &request, "--response", &response];
-    let run = person.run(&verify).exits(0);
+    let run = user.run(&verify).exits(0);
     assert_eq!(run.stdout, "verified: 3 of 4 replicas, entry 1 (development keys)\n");
     let text = fs::read_to_string(&response).unwrap();
     fs::write(&response, text.replace("hello", "jello")).unwrap();
-    person.run(&verify).fails(3, "content-digest-wrong");
+    user.run(&verify).fails(3, "content-digest-wrong");
 }
 
 #[test]
 fn a_linked_proof_is_fetched_and_saved() {
-    let (person, cluster) = (Person::new(), Cluster::new(1, NAME));
-    let policy = policy_of(&person, &cluster);
+    let (user, cluster) = (User::new(), MockCluster::new(1, NAME));
+    let policy = write_policy(&user, &cluster);
     let mut proof = String::new();
-    let gateway = Gateway::serving(cluster, move |cluster, request| {
+    let gateway = MockGateway::serving(cluster, move |cluster, request| {
         if request.path == "/.well-known/quorate/proof/1" {
-            return plain(200, "", &proof);
+            return plain_response(200, "", &proof);
         }
-        let answer = cluster.answer(request, hello());
-        proof.clone_from(&answer.proof);
-        answer.linked()
+        let response = cluster.respond(request, hello());
+        proof.clone_from(&response.proof);
+        response.linked()
     });
-    person.run(&["curl", "--policy", &policy, "--save", "x", &gateway.url]).exits(0);
-    let saved = fs::read_to_string(person.path("x/response.http")).unwrap();
+    user.run(&["curl", "--policy", &policy, "--save", "x", &gateway.url]).exits(0);
+    let saved = fs::read_to_string(user.path("x/response.http")).unwrap();
     assert!(saved.contains("quorate-proof: :"), "{saved}");
 }
 
 #[test]
-fn a_link_to_no_proof_is_not_verified() {
-    let (person, cluster) = (Person::new(), Cluster::new(1, NAME));
-    let policy = policy_of(&person, &cluster);
-    let gateway = Gateway::serving(cluster, |cluster, request| match request.path.as_str() {
-        "/" => cluster.answer(request, hello()).linked(),
-        _ => plain(404, "", ""),
+fn a_link_to_a_missing_proof_is_not_verified() {
+    let (user, cluster) = (User::new(), MockCluster::new(1, NAME));
+    let policy = write_policy(&user, &cluster);
+    let gateway = MockGateway::serving(cluster, |cluster, request| match request.path.as_str() {
+        "/" => cluster.respond(request, hello()).linked(),
+        _ => plain_response(404, "", ""),
     });
-    let run = person.run(&["curl", "--policy", &policy, &gateway.url]);
+    let run = user.run(&["curl", "--policy", &policy, &gateway.url]);
     assert_eq!(run.fails(3, "proof-unavailable").stdout, "");
 }
 
 #[test]
-fn an_old_answer_does_not_pass_as_a_new_one() {
-    let (person, cluster) = (Person::new(), Cluster::new(1, NAME));
-    let policy = policy_of(&person, &cluster);
+fn a_replayed_response_is_not_accepted_as_new() {
+    let (user, cluster) = (User::new(), MockCluster::new(1, NAME));
+    let policy = write_policy(&user, &cluster);
     let mut first = None;
-    let gateway = Gateway::serving(cluster, move |cluster, request| {
-        first.get_or_insert_with(|| cluster.answer(request, hello()).inline()).clone()
+    let gateway = MockGateway::serving(cluster, move |cluster, request| {
+        first.get_or_insert_with(|| cluster.respond(request, hello()).inline()).clone()
     });
-    person.run(&["curl", "--policy", &policy, &gateway.url]).exits(0);
-    let run = person.run(&["curl", "--policy", &policy, &gateway.url]).fails(3, "not-in-log");
+    user.run(&["curl", "--policy", &policy, &gateway.url]).exits(0);
+    let run = user.run(&["curl", "--policy", &policy, &gateway.url]).fails(3, "not-in-log");
     assert_eq!(run.stdout, "");
     assert!(run.stderr.contains("hint: "), "{run:?}");
 }
 
 #[test]
-fn the_worked_example_verifies_to_who_asks_its_question_and_to_nobody_else() {
-    let person = Person::new();
+fn the_example_response_verifies_only_for_its_own_request() {
+    let user = User::new();
     let response = fs::read(example("response.http")).unwrap();
-    let gateway = Gateway::start(move |_| response.clone());
+    let gateway = MockGateway::start(move |_| response.clone());
     let url = format!("{}/orders", gateway.url);
     let policy = example("policy.txt");
     let body = "{\"item\":\"tea\",\"qty\":2}";
-    let asked =
+    let arguments =
         ["curl", "--policy", &policy, "-H", "Content-Type: application/json", "-d", body, &url];
-    let same =
-        [&asked[..], &["-H", "Idempotency-Key: \"8e03978e-40d5-43e8-bc93-6894a57f9324\""]].concat();
-    let run = person.run(&same).exits(0);
+    let with_key =
+        [&arguments[..], &["-H", "Idempotency-Key: \"8e03978e-40d5-43e8-bc93-6894a57f9324\""]]
+            .concat();
+    let run = user.run(&with_key).exits(0);
     assert_eq!(run.stdout, "{\"order\":42,\"status\":\"accepted\"}\n");
     assert_eq!(without_duration(&run.stderr), "verified: 3 of 4 replicas, entry 5, _ ms");
-    person.run(&asked).fails(3, "not-in-log");
-    person.run(&[&same[..], &["--max-age", "60"]].concat()).fails(3, "too-old");
+    user.run(&arguments).fails(3, "not-in-log");
+    user.run(&[&with_key[..], &["--max-age", "60"]].concat()).fails(3, "too-old");
 }
 
 #[test]
-fn what_a_gateway_changes_is_never_shown() {
-    type Spoil = fn(&mut Answer);
-    let spoilers: [(&str, Spoil); 5] = [
-        ("content-digest", |answer| answer.body = "jello".into()),
-        ("status", |answer| answer.status = 404),
-        ("added", |answer| answer.fields.push(("etag".into(), "\"1\"".into()))),
-        ("signature", |answer| answer.proof = answer.proof.replace("org2/r2", "org3/r3")),
-        ("proof", |answer| answer.proof.clear()),
+fn a_response_that_a_gateway_modified_is_never_shown() {
+    type Corruption = fn(&mut ProvenResponse);
+    let corruptions: [(&str, Corruption); 5] = [
+        ("content-digest", |response| response.body = "jello".into()),
+        ("status", |response| response.status = 404),
+        ("added", |response| response.headers.push(("etag".into(), "\"1\"".into()))),
+        ("signature", |response| response.proof = response.proof.replace("org2/r2", "org3/r3")),
+        ("proof", |response| response.proof.clear()),
     ];
-    for (what, spoil) in spoilers {
-        let (person, cluster) = (Person::new(), Cluster::new(1, NAME));
-        let policy = policy_of(&person, &cluster);
-        let gateway = Gateway::serving(cluster, move |cluster, request| {
-            let mut answer = cluster.answer(request, hello());
-            spoil(&mut answer);
-            answer.inline()
+    for (what, corrupt) in corruptions {
+        let (user, cluster) = (User::new(), MockCluster::new(1, NAME));
+        let policy = write_policy(&user, &cluster);
+        let gateway = MockGateway::serving(cluster, move |cluster, request| {
+            let mut response = cluster.respond(request, hello());
+            corrupt(&mut response);
+            response.inline()
         });
-        let run = person.run(&["curl", "--policy", &policy, "-i", &gateway.url]).exits(3);
+        let run = user.run(&["curl", "--policy", &policy, "-i", &gateway.url]).exits(3);
         assert_eq!(run.stdout, "", "{what}");
     }
 }
 
 #[test]
-fn an_invented_answer_is_not_verified_and_a_plain_server_neither() {
-    let person = Person::new();
-    let policy = policy_of(&person, &Cluster::new(1, NAME));
-    let plain_server = Gateway::start(|_| plain(200, "", "hello"));
-    person.run(&["curl", "--policy", &policy, &plain_server.url]).exits(3);
-    let other = Gateway::honest(Cluster::new(2, NAME));
-    person.run(&["curl", "--policy", &policy, &other.url]).fails(3, "policy-changed");
+fn a_response_from_a_plain_server_or_another_cluster_is_not_verified() {
+    let user = User::new();
+    let policy = write_policy(&user, &MockCluster::new(1, NAME));
+    let plain_server = MockGateway::start(|_| plain_response(200, "", "hello"));
+    user.run(&["curl", "--policy", &policy, &plain_server.url]).exits(3);
+    let other = MockGateway::honest(MockCluster::new(2, NAME));
+    user.run(&["curl", "--policy", &policy, &other.url]).fails(3, "policy-changed");
 }
 
 #[test]
-fn an_error_of_the_service_is_an_answer() {
-    let (person, cluster) = (Person::new(), Cluster::new(1, NAME));
-    let policy = policy_of(&person, &cluster);
-    let gateway = Gateway::serving(cluster, |cluster, request| {
-        cluster.answer(request, Response::problem(404, "not-found", "no such key")).inline()
+fn an_error_from_the_service_is_a_verified_response() {
+    let (user, cluster) = (User::new(), MockCluster::new(1, NAME));
+    let policy = write_policy(&user, &cluster);
+    let gateway = MockGateway::serving(cluster, |cluster, request| {
+        cluster.respond(request, Response::problem(404, "not-found", "no such key")).inline()
     });
-    let run = person.run(&["curl", "--policy", &policy, "-i", &gateway.url]).exits(0);
+    let run = user.run(&["curl", "--policy", &policy, "-i", &gateway.url]).exits(0);
     assert!(run.stdout.starts_with("HTTP/1.1 404\n"), "{run:?}");
     assert!(run.stdout.contains("\nquorate-index: 1\n"), "{run:?}");
 }
 
 #[test]
-fn a_refusal_is_exit_1_and_no_result() {
-    let (person, cluster) = (Person::new(), Cluster::new(1, NAME));
-    let policy = policy_of(&person, &cluster);
-    let gateway = Gateway::start(|_| refusal(413, "body-too-large", ""));
-    let run = person.run(&["curl", "--policy", &policy, "-d", "x", &gateway.url]);
+fn a_refusal_exits_with_1_and_prints_no_body() {
+    let (user, cluster) = (User::new(), MockCluster::new(1, NAME));
+    let policy = write_policy(&user, &cluster);
+    let gateway = MockGateway::start(|_| refusal(413, "body-too-large", ""));
+    let run = user.run(&["curl", "--policy", &policy, "-d", "x", &gateway.url]);
     let run = run.fails(1, "body-too-large");
     assert_eq!(run.stdout, "");
     assert!(run.stderr.contains("hint: `quorate explain body-too-large`"), "{run:?}");
     assert_eq!(gateway.requests().len(), 1);
     let json = ["curl", "--policy", &policy, "--output", "json", &gateway.url];
-    assert_eq!(person.run(&json).exits(1).json()["refused"], true);
+    assert_eq!(user.run(&json).exits(1).json()["refused"], true);
 }
 
 #[test]
-fn a_busy_gateway_is_asked_again_under_the_same_key() {
-    let (person, cluster) = (Person::new(), Cluster::new(1, NAME));
-    let policy = policy_of(&person, &cluster);
+fn a_busy_gateway_is_retried_with_the_same_key() {
+    let (user, cluster) = (User::new(), MockCluster::new(1, NAME));
+    let policy = write_policy(&user, &cluster);
     let mut refusals = vec![
         refusal(409, "request-running", ""),
         refusal(503, "overloaded", "Retry-After: 1\r\n"),
         refusal(504, "certify-timeout", ""),
     ];
-    let gateway = Gateway::serving(cluster, move |cluster, request| match refusals.pop() {
+    let gateway = MockGateway::serving(cluster, move |cluster, request| match refusals.pop() {
         Some(refusal) => refusal,
-        None => cluster.answer(request, hello()).inline(),
+        None => cluster.respond(request, hello()).inline(),
     });
     let before = std::time::Instant::now();
-    let run = person.run(&["curl", "--policy", &policy, &gateway.url]).exits(0);
+    let run = user.run(&["curl", "--policy", &policy, &gateway.url]).exits(0);
     assert!(before.elapsed() >= std::time::Duration::from_secs(1));
     assert_eq!(run.stdout, "hello");
     let keys: std::collections::BTreeSet<_> = gateway
         .requests()
         .iter()
-        .map(|request| field(request, "idempotency-key").unwrap().to_owned())
+        .map(|request| request_header(request, "idempotency-key").unwrap().to_owned())
         .collect();
     assert_eq!((gateway.requests().len(), keys.len()), (4, 1));
 }
 
 #[test]
 fn a_busy_gateway_is_not_awaited_beyond_the_timeout() {
-    let person = Person::new();
-    let policy = policy_of(&person, &Cluster::new(1, NAME));
-    let gateway = Gateway::start(|_| refusal(503, "overloaded", "Retry-After: 3600\r\n"));
-    let run = person.run(&["curl", "--policy", &policy, "--max-time", "1", &gateway.url]);
+    let user = User::new();
+    let policy = write_policy(&user, &MockCluster::new(1, NAME));
+    let gateway = MockGateway::start(|_| refusal(503, "overloaded", "Retry-After: 3600\r\n"));
+    let run = user.run(&["curl", "--policy", &policy, "--max-time", "1", &gateway.url]);
     run.fails(1, "overloaded");
 }
 
 #[test]
-fn another_gateway_answers_where_one_lies_and_one_is_gone() {
-    let (person, cluster) = (Person::new(), Cluster::new(1, NAME));
-    let policy = policy_of(&person, &cluster);
-    let liar = Gateway::start(|_| plain(200, "", "believe me"));
-    let honest = Gateway::honest(cluster);
-    let run = person
+fn curl_falls_back_past_a_byzantine_and_an_unreachable_gateway() {
+    let (user, cluster) = (User::new(), MockCluster::new(1, NAME));
+    let policy = write_policy(&user, &cluster);
+    let byzantine = MockGateway::start(|_| plain_response(200, "", "believe me"));
+    let honest = MockGateway::honest(cluster);
+    let run = user
         .run(&[
             "curl",
             "--policy",
@@ -275,7 +278,7 @@ fn another_gateway_answers_where_one_lies_and_one_is_gone() {
             "http://127.0.0.1:1",
             "--also",
             &honest.url,
-            &liar.url,
+            &byzantine.url,
         ])
         .exits(0);
     assert_eq!(run.stdout, "hello");
@@ -283,63 +286,65 @@ fn another_gateway_answers_where_one_lies_and_one_is_gone() {
 }
 
 #[test]
-fn a_gateway_that_is_not_there_is_exit_1_at_once() {
-    let person = Person::new();
-    let policy = policy_of(&person, &Cluster::new(1, NAME));
-    person.run(&["curl", "--policy", &policy, "http://127.0.0.1:1/"]).fails(1, "connect");
+fn an_unreachable_gateway_exits_with_1_immediately() {
+    let user = User::new();
+    let policy = write_policy(&user, &MockCluster::new(1, NAME));
+    user.run(&["curl", "--policy", &policy, "http://127.0.0.1:1/"]).fails(1, "connect");
 }
 
 #[test]
-fn a_policy_is_pinned_on_first_use_and_believed_from_then_on() {
-    let person = Person::new();
-    let gateway = Gateway::honest(Cluster::new(1, NAME));
-    let first = person.run(&["curl", &gateway.url]).exits(0);
+fn a_policy_is_pinned_on_first_use_and_trusted_afterwards() {
+    let user = User::new();
+    let gateway = MockGateway::honest(MockCluster::new(1, NAME));
+    let first = user.run(&["curl", &gateway.url]).exits(0);
     let (verdict, note) = first.stderr.split_once('\n').unwrap();
     assert_eq!(
         without_duration(verdict),
         "first use: 3 of 4 replicas, entry 1, _ ms (development keys)"
     );
     assert!(note.starts_with("note: the policy that "), "{note}");
-    let second = person.run(&["curl", &gateway.url]).exits(0);
+    let second = user.run(&["curl", &gateway.url]).exits(0);
     assert!(second.stderr.starts_with("verified: "), "{second:?}");
     assert_eq!(second.stderr.lines().count(), 1);
 }
 
 #[test]
 fn a_policy_under_which_nothing_verified_is_not_pinned() {
-    let person = Person::new();
-    let gateway = Gateway::serving(Cluster::new(1, NAME), |_, _| plain(200, "", "believe me"));
-    person.run(&["curl", &gateway.url]).exits(3);
-    assert!(!person.home.path().join(".config").exists());
+    let user = User::new();
+    let gateway = MockGateway::serving(MockCluster::new(1, NAME), |_, _| {
+        plain_response(200, "", "believe me")
+    });
+    user.run(&["curl", &gateway.url]).exits(3);
+    assert!(!user.home.path().join(".config").exists());
 }
 
 #[test]
-fn a_changed_policy_is_exit_3_until_the_old_one_is_forgotten() {
-    let person = Person::new();
-    let (mut old, mut new) = (Cluster::new(1, NAME), Cluster::new(2, NAME));
+fn a_changed_policy_exits_with_3_until_the_old_one_is_forgotten() {
+    let user = User::new();
+    let (mut old, mut new) = (MockCluster::new(1, NAME), MockCluster::new(2, NAME));
     let mut served = 0;
-    let gateway = Gateway::start(move |request| {
+    let gateway = MockGateway::start(move |request| {
         served += 1;
         // The first two requests fetch the policy and an answer; then the cluster is another.
         let cluster = if served <= 2 { &mut old } else { &mut new };
         match request.path.as_str() {
-            "/.well-known/quorate/policy" => plain(200, "", cluster.policy.text()),
-            _ => cluster.answer(request, hello()).inline(),
+            "/.well-known/quorate/policy" => plain_response(200, "", cluster.policy.text()),
+            _ => cluster.respond(request, hello()).inline(),
         }
     });
-    person.run(&["curl", &gateway.url]).exits(0);
-    let run = person.run(&["curl", &gateway.url]).fails(3, "policy-changed");
+    user.run(&["curl", &gateway.url]).exits(0);
+    let run = user.run(&["curl", &gateway.url]).fails(3, "policy-changed");
     assert!(run.stderr.contains("quorate policy forget"), "{run:?}");
-    person.run(&["policy", "forget", &gateway.url]).exits(0);
-    assert!(person.run(&["curl", &gateway.url]).exits(0).stderr.starts_with("first use: "));
+    user.run(&["policy", "forget", &gateway.url]).exits(0);
+    assert!(user.run(&["curl", &gateway.url]).exits(0).stderr.starts_with("first use: "));
 }
 
 #[test]
-fn a_verdict_in_json_carries_the_answer() {
-    let (person, cluster) = (Person::new(), Cluster::new(1, NAME));
-    let policy = policy_of(&person, &cluster);
-    let gateway = Gateway::honest(cluster);
-    let run = person.run(&["curl", "--output", "json", "--policy", &policy, &gateway.url]).exits(0);
+fn a_json_verdict_includes_the_response() {
+    let (user, cluster) = (User::new(), MockCluster::new(1, NAME));
+    let policy = write_policy(&user, &cluster);
+    let gateway = MockGateway::honest(cluster);
+    let run = user.run(&["curl", "--output", "json", "--policy", &policy, &gateway.url]).exits(0);
     let json = run.json();
     assert_eq!((&json["verified"], &json["verdict"]), (&true.into(), &"verified".into()));
     assert_eq!((&json["status"], &json["body"]), (&200.into(), &"hello".into()));
@@ -351,15 +356,13 @@ fn a_verdict_in_json_carries_the_answer() {
 #[test]
 fn a_signed_request_names_the_service_and_verifies_as_replicas_check_it() {
     use quorate_proof::{client_signature, client_signature::parse_signature, signature_base};
-    let (person, cluster) = (Person::new(), Cluster::new(1, NAME));
-    let policy = policy_of(&person, &cluster);
-    let gateway = Gateway::honest(cluster);
-    person.run(&["keygen", "me.key"]).exits(0);
-    person
-        .run(&["curl", "--policy", &policy, "--sign", "me.key", "-d", "x", &gateway.url])
-        .exits(0);
+    let (user, cluster) = (User::new(), MockCluster::new(1, NAME));
+    let policy = write_policy(&user, &cluster);
+    let gateway = MockGateway::honest(cluster);
+    user.run(&["keygen", "me.key"]).exits(0);
+    user.run(&["curl", "--policy", &policy, "--sign", "me.key", "-d", "x", &gateway.url]).exits(0);
     let request = gateway.requests().remove(0);
-    let value = |name| field(&request, name).unwrap();
+    let value = |name| request_header(&request, name).unwrap();
     assert_eq!(value("content-digest"), quorate_proof::content_digest(b"x"));
     let signature = parse_signature(value("signature-input"), value("signature")).unwrap();
     let mut ordered = quorate_types::Request {
@@ -372,15 +375,14 @@ fn a_signed_request_names_the_service_and_verifies_as_replicas_check_it() {
         signature: Some(signature.clone()),
     };
     assert!(client_signature::created_s(&signature).is_some());
-    let right = |request: &quorate_types::Request| {
+    let is_valid = |request: &quorate_types::Request| {
         use quorate_proof::SignatureCheck as _;
         let base = signature_base(request, NAME, &signature).unwrap();
         quorate_proof::Strict.check(&signature.key, base.as_bytes(), &signature.signature)
     };
-    assert!(right(&ordered));
+    assert!(is_valid(&ordered));
     ordered.body = "y".into();
-    assert!(!right(&ordered));
-    person
-        .run(&["curl", "--policy", &policy, "--sign", "no.key", &gateway.url])
+    assert!(!is_valid(&ordered));
+    user.run(&["curl", "--policy", &policy, "--sign", "no.key", &gateway.url])
         .fails(2, "key-missing");
 }

@@ -1,7 +1,7 @@
 //! The examples of deployment, run as far as that goes without Docker and systemd.
 
 use crate::{
-    binary::Person,
+    binary::User,
     running::{free_ports, wait_for},
 };
 use std::{
@@ -40,23 +40,23 @@ fn lists(text: &str, key: &str) -> Vec<Vec<String>> {
 }
 
 #[test]
-fn the_commands_of_the_compose_file_make_a_cluster_that_answers() {
-    let (person, base) = (Person::new(), free_ports());
+fn the_commands_of_the_compose_file_start_a_working_cluster() {
+    let (user, base) = (User::new(), free_ports());
     let compose = fs::read_to_string(example("compose.yaml")).unwrap();
     let port = base.to_string();
     let init = [words(&compose, "#   quorate "), vec!["--port", &port]].concat();
-    person.run(&init).exits(0);
+    user.run(&init).exits(0);
     let mut replicas = Replicas(Vec::new());
     for (i, command) in lists(&compose, "command: ").iter().enumerate() {
         // The hosts of the file are known to Docker alone.
-        let folder = person.path(&format!("cluster/r{i}"));
+        let folder = user.path(&format!("cluster/r{i}"));
         let path = format!("{folder}/quorate.toml");
         let config = fs::read_to_string(&path).unwrap();
-        let here = |text: String, i: u16| text.replace(&format!("r{i}:"), "127.0.0.1:");
-        fs::write(&path, (0..4).fold(config, here)).unwrap();
+        let localise = |text: String, i: u16| text.replace(&format!("r{i}:"), "127.0.0.1:");
+        fs::write(&path, (0..4).fold(config, localise)).unwrap();
         let child = Command::new(env!("CARGO_BIN_EXE_quorate"))
             .args(command.iter().map(|word| word.replace("/replica", &folder)))
-            .env("HOME", person.home.path())
+            .env("HOME", user.home.path())
             .stdin(Stdio::null())
             .stderr(Stdio::null())
             .spawn();
@@ -67,35 +67,35 @@ fn the_commands_of_the_compose_file_make_a_cluster_that_answers() {
     let client: Vec<_> =
         client.iter().map(|word| word.replace("r0:7400", &format!("127.0.0.1:{base}"))).collect();
     let client: Vec<&str> = client.iter().map(String::as_str).collect();
-    let policy = person.path("cluster/policy.txt");
-    let ask = || person.run_with(&client, &[("QUORATE_POLICY", &policy)], b"");
-    wait_for("an answer to the client of the file", || ask().exit == 0);
+    let policy = user.path("cluster/policy.txt");
+    let run_client = || user.run_with(&client, &[("QUORATE_POLICY", &policy)], b"");
+    wait_for("an answer to the client of the file", || run_client().exit == 0);
     for (i, check) in (0u16..).zip(lists(&compose, "test: ")) {
         assert_eq!(check[..2], ["CMD", "/quorate"]);
         let url = check[3].replace(&(7500 + i).to_string(), &(base + 100 + i).to_string());
-        person.run(&[&check[2], &url]).exits(0);
+        user.run(&[&check[2], &url]).exits(0);
     }
 }
 
 #[test]
-fn the_hook_for_certbot_puts_certificates_where_the_replica_may_read_them() {
-    let person = Person::new();
-    let user = rustix::process::getuid().as_raw().to_string();
-    for (content, old) in [("one", None), ("two", Some("one"))] {
-        let to = person.home.path().join("tls");
+fn the_certbot_hook_installs_certificates_that_the_replica_can_read() {
+    let user = User::new();
+    let uid = rustix::process::getuid().as_raw().to_string();
+    for (contents, old) in [("one", None), ("two", Some("one"))] {
+        let to = user.home.path().join("tls");
         assert_eq!(fs::read_to_string(to.join("privkey.pem")).ok().as_deref(), old);
         for name in ["fullchain.pem", "privkey.pem"] {
-            person.write(name, content);
+            user.write(name, contents);
         }
         let hook = Command::new("sh")
             .arg(example("systemd/certbot-hook.sh"))
-            .env("RENEWED_LINEAGE", person.home.path())
+            .env("RENEWED_LINEAGE", user.home.path())
             .env("QUORATE_TLS", &to)
-            .env("QUORATE_USER", &user)
+            .env("QUORATE_USER", &uid)
             .status();
         assert!(hook.unwrap().success());
         for name in ["fullchain.pem", "privkey.pem"] {
-            assert_eq!(fs::read_to_string(to.join(name)).unwrap(), content);
+            assert_eq!(fs::read_to_string(to.join(name)).unwrap(), contents);
             let mode = fs::metadata(to.join(name)).unwrap().permissions().mode();
             assert_eq!(mode & 0o777, 0o600);
         }

@@ -4,7 +4,7 @@ mod accepting;
 mod late_programs;
 
 use crate::{
-    binary::{Person, Run},
+    binary::{Run, User},
     running::{Dev, free_ports, gateway, pid, wait_for},
 };
 use rustix::process::{Signal, kill_process};
@@ -47,43 +47,43 @@ pub(crate) fn run_line() -> Option<String> {
     Some(format!("exec {} counter.py {{port}}", python.trim()))
 }
 
-struct Scene {
-    person: Person,
+struct Fixture {
+    user: User,
     line: String,
     ready: Value,
 }
 
-impl Scene {
+impl Fixture {
     /// A running cluster, which ends with the second value.
     fn start() -> Option<(Self, Dev)> {
-        let (person, line) = (Person::new(), run_line()?);
-        fs::create_dir(person.home.path().join("app")).unwrap();
-        person.write("app/counter.py", COUNTER);
-        person.write("app/form", "{}");
+        let (user, line) = (User::new(), run_line()?);
+        fs::create_dir(user.home.path().join("app")).unwrap();
+        user.write("app/counter.py", COUNTER);
+        user.write("app/form", "{}");
         let base = free_ports().to_string();
         let arguments = ["--dir", "cluster", "--port", &base, "--run", &line, "--files", "app"];
-        let dev = Dev::start(&person, &arguments);
+        let dev = Dev::start(&user, &arguments);
         let ready = dev.event("ready");
-        Some((Self { person, line, ready }, dev))
+        Some((Self { user, line, ready }, dev))
     }
 
     fn count(&self, i: usize) -> Run {
-        self.person.run(&["curl", "-X", "POST", &gateway(&self.ready, i)])
+        self.user.run(&["curl", "-X", "POST", &gateway(&self.ready, i)])
     }
 
     fn deploy(&self, line: &str) -> Run {
         let url = gateway(&self.ready, 0);
-        self.person.run(&["deploy", "--run", line, "--files", "app", &url])
+        self.user.run(&["deploy", "--run", line, "--files", "app", &url])
     }
 
     fn status(&self, i: usize) -> Option<Value> {
         let operations = self.ready["operations"][i].as_str().unwrap();
-        let run = self.person.run(&["--output", "json", "status", operations]);
+        let run = self.user.run(&["--output", "json", "status", operations]);
         (run.exit == 0).then(|| run.json())
     }
 
     fn data(&self, i: usize) -> PathBuf {
-        self.person.home.path().join(format!("cluster/r{i}/data"))
+        self.user.home.path().join(format!("cluster/r{i}/data"))
     }
 
     /// Kills a replica as it was first started. It is started again after a moment.
@@ -94,95 +94,95 @@ impl Scene {
 
     /// Waits until all instances have counted so far.
     #[track_caller]
-    fn settles(&self, count: u64) {
+    fn wait_for_count(&self, count: u64) {
         for i in 0..4 {
             wait_for(&format!("instance {i} to have counted to {count}"), || {
                 let status = self.status(i).unwrap_or_default();
-                let held = fs::read_to_string(self.data(i).join("program/work/count"));
+                let stored = fs::read_to_string(self.data(i).join("program/work/count"));
                 status["copy"]["standing"] == "in-step"
-                    && held.is_ok_and(|it| it == count.to_string())
+                    && stored.is_ok_and(|it| it == count.to_string())
             });
         }
     }
 }
 
 #[test]
-fn a_new_version_goes_on_where_the_old_one_stopped() {
-    let Some((scene, _dev)) = Scene::start() else { return };
+fn a_new_version_continues_from_the_state_of_the_old_one() {
+    let Some((fixture, _dev)) = Fixture::start() else { return };
     for count in 1..=3 {
-        assert_eq!(scene.count(count % 4).exits(0).stdout, count.to_string());
+        assert_eq!(fixture.count(count % 4).exits(0).stdout, count.to_string());
     }
-    scene.person.write("app/form", "count {}");
+    fixture.user.write("app/form", "count {}");
     // Requests that come meanwhile wait, and none is lost or executed twice.
-    let answers = thread::scope(|scope| {
-        let counting = scope.spawn(|| (0..12).map(|i| scene.count(i % 4)).collect::<Vec<_>>());
-        scene.deploy(&scene.line).exits(0);
+    let responses = thread::scope(|scope| {
+        let counting = scope.spawn(|| (0..12).map(|i| fixture.count(i % 4)).collect::<Vec<_>>());
+        fixture.deploy(&fixture.line).exits(0);
         counting.join().unwrap()
     });
     let mut next = 4;
-    for answer in answers {
-        let text = answer.exits(0).stdout;
+    for response in responses {
+        let text = response.exits(0).stdout;
         assert!(text == next.to_string() || text == format!("count {next}"), "{next}: {text}");
         next += 1;
     }
-    assert_eq!(scene.count(1).exits(0).stdout, format!("count {next}"));
-    scene.deploy(&scene.line).fails(1, "deploy-same-version");
+    assert_eq!(fixture.count(1).exits(0).stdout, format!("count {next}"));
+    fixture.deploy(&fixture.line).fails(1, "deploy-same-version");
 
     // A replica is killed while the next version comes.
-    scene.person.write("app/form", "{} counted");
+    fixture.user.write("app/form", "{} counted");
     thread::scope(|scope| {
-        let killing = scope.spawn(|| scene.kill(2));
-        let deployed = scene.deploy(&scene.line);
+        let killing = scope.spawn(|| fixture.kill(2));
+        let deployed = fixture.deploy(&fixture.line);
         killing.join().unwrap();
         if deployed.exit != 0 || deployed.stderr.contains("cannot be reached") {
             // It was away when it was told.
-            wait_for("the replica to be back", || scene.status(2).is_some());
-            scene.deploy(&scene.line);
+            wait_for("the replica to be back", || fixture.status(2).is_some());
+            fixture.deploy(&fixture.line);
         }
     });
     next += 1;
-    assert_eq!(scene.count(0).exits(0).stdout, format!("{next} counted"));
-    scene.settles(next);
+    assert_eq!(fixture.count(0).exits(0).stdout, format!("{next} counted"));
+    fixture.wait_for_count(next);
 
     // One executes the whole log again, each request by the version of then.
-    scene.kill(1);
-    for entry in fs::read_dir(scene.data(1).join("versions")).unwrap() {
+    fixture.kill(1);
+    for entry in fs::read_dir(fixture.data(1).join("versions")).unwrap() {
         let path = entry.unwrap().path();
         if path.file_name().unwrap().to_str().unwrap().starts_with("kept-") {
             fs::remove_dir_all(path).unwrap();
         }
     }
-    let _ = fs::remove_dir_all(scene.data(1).join("program"));
-    wait_for("the replica to be back", || scene.status(1).is_some());
-    scene.settles(next);
-    let log = fs::read_to_string(scene.person.home.path().join("cluster/r1/replica.log")).unwrap();
+    let _ = fs::remove_dir_all(fixture.data(1).join("program"));
+    wait_for("the replica to be back", || fixture.status(1).is_some());
+    fixture.wait_for_count(next);
+    let log = fs::read_to_string(fixture.user.home.path().join("cluster/r1/replica.log")).unwrap();
     assert!(!log.contains("replay-differs"), "{log}");
 }
 
 #[test]
-fn a_version_that_does_not_start_says_so_and_the_old_one_comes_back() {
-    let Some((scene, _dev)) = Scene::start() else { return };
-    assert_eq!(scene.count(0).exits(0).stdout, "1");
-    let broken = scene.deploy("echo no such shop; exit 3").fails(1, "program-ended");
+fn a_version_that_does_not_start_is_reported_and_the_old_one_can_be_redeployed() {
+    let Some((fixture, _dev)) = Fixture::start() else { return };
+    assert_eq!(fixture.count(0).exits(0).stdout, "1");
+    let broken = fixture.deploy("echo no such shop; exit 3").fails(1, "program-ended");
     assert!(broken.stderr.contains("no such shop"), "{broken:?}");
-    assert!(scene.count(1).stdout.contains("copies-silent"));
-    let status = scene.status(0).unwrap();
+    assert!(fixture.count(1).stdout.contains("copies-silent"));
+    let status = fixture.status(0).unwrap();
     assert_eq!(status["deployment"]["count"], 1, "{status}");
     assert_eq!(status["copy"]["code"], "program-ended", "{status}");
-    scene.deploy(&scene.line).exits(0);
-    assert_eq!(scene.count(2).exits(0).stdout, "2");
-    scene.settles(2);
+    fixture.deploy(&fixture.line).exits(0);
+    assert_eq!(fixture.count(2).exits(0).stdout, "2");
+    fixture.wait_for_count(2);
 }
 
 #[test]
-fn an_operator_who_accepts_a_version_just_after_the_quorum_is_told_that_it_runs() {
-    let Some((scene, _dev)) = Scene::start() else { return };
+fn an_operator_who_accepts_a_version_just_after_the_quorum_learns_that_it_is_deployed() {
+    let Some((fixture, _dev)) = Fixture::start() else { return };
     for count in 1..=3 {
-        scene.person.write("app/form", format!("{{}} by version {count}"));
+        fixture.user.write("app/form", format!("{{}} by version {count}"));
         let accept = |i: usize| {
             let config = format!("cluster/r{i}/quorate.toml");
-            let run = ["deploy", "--config", &config, "--run", &scene.line, "--files", "app"];
-            scene.person.run(&run)
+            let run = ["deploy", "--config", &config, "--run", &fixture.line, "--files", "app"];
+            fixture.user.run(&run)
         };
         // All at once, so that the last acceptance is on its way while the third one decides.
         let runs = thread::scope(|scope| {
@@ -193,7 +193,7 @@ fn an_operator_who_accepts_a_version_just_after_the_quorum_is_told_that_it_runs(
         }
         let late = accept(3).exits(0);
         assert!(late.stderr.contains("already deployed"), "{late:?}");
-        assert_eq!(scene.count(0).exits(0).stdout, format!("{count} by version {count}"));
-        scene.settles(count);
+        assert_eq!(fixture.count(0).exits(0).stdout, format!("{count} by version {count}"));
+        fixture.wait_for_count(count);
     }
 }

@@ -1,8 +1,8 @@
 //! `quorate doctor`, over instances that run in this process and over programs that it starts.
 
 use crate::{
-    binary::{Person, Run},
-    cluster::{Gateway, field, plain},
+    binary::{Run, User},
+    cluster::{MockGateway, plain_response, request_header},
     running::wait_for,
 };
 use quorate_proof::SentRequest;
@@ -16,30 +16,30 @@ use std::{
 /// Two instances on neighbouring ports, which answer as a test says by the instance's number.
 struct Instances {
     pattern: String,
-    both: [Gateway; 2],
+    both: [MockGateway; 2],
 }
 
 impl Instances {
-    fn new(answer: fn(usize, &SentRequest) -> Vec<u8>) -> Self {
-        let (ten, listeners) = neighbours();
+    fn new(respond: fn(usize, &SentRequest) -> Vec<u8>) -> Self {
+        let (prefix, listeners) = adjacent_listeners();
         let mut number = 0;
         let both = listeners.map(|listener| {
             let i = number;
             number += 1;
-            Gateway::at(listener, move |request| answer(i, request))
+            MockGateway::with_listener(listener, move |request| respond(i, request))
         });
-        Self { pattern: format!("http://127.0.0.1:{ten}{{i}}"), both }
+        Self { pattern: format!("http://127.0.0.1:{prefix}{{i}}"), both }
     }
 
-    fn examine(&self, more: &[&str]) -> (Person, Run) {
-        let person = Person::new();
+    fn run_doctor(&self, more: &[&str]) -> (User, Run) {
+        let user = User::new();
         let arguments = ["doctor", "determinism", "--service", &self.pattern];
-        let run = person.run(&[&arguments[..], more].concat());
-        (person, run)
+        let run = user.run(&[&arguments[..], more].concat());
+        (user, run)
     }
 
     fn findings(&self) -> Value {
-        self.examine(&["--output", "json"]).1.fails_in_json("answers-differ").json()
+        self.run_doctor(&["--output", "json"]).1.fails_in_json("answers-differ").json()
     }
 }
 
@@ -53,42 +53,42 @@ impl Run {
 }
 
 /// Listeners on the ports N0 and N1, and N.
-fn neighbours() -> (u16, [TcpListener; 2]) {
+fn adjacent_listeners() -> (u16, [TcpListener; 2]) {
     let process = u16::try_from(std::process::id() % 1000).unwrap();
     for step in 0..500 {
-        let ten = 3200 + (process + step) % 1000;
-        let bind = |i| TcpListener::bind(("127.0.0.1", ten * 10 + i));
+        let prefix = 3200 + (process + step) % 1000;
+        let bind = |i| TcpListener::bind(("127.0.0.1", prefix * 10 + i));
         if let (Ok(first), Ok(second)) = (bind(0), bind(1)) {
-            return (ten, [first, second]);
+            return (prefix, [first, second]);
         }
     }
     panic!("no two neighbouring ports are free");
 }
 
-fn json_answer(body: &str) -> Vec<u8> {
-    plain(200, "Content-Type: application/json\r\n", body)
+fn json_response(body: &str) -> Vec<u8> {
+    plain_response(200, "Content-Type: application/json\r\n", body)
 }
 
 #[test]
-fn copies_that_answer_alike_are_told_so_and_asked_alike() {
-    let instances = Instances::new(|_, request| json_answer(&format!("{:?}", request.path)));
-    let (_, run) = instances.examine(&[]);
+fn equal_instances_get_equal_requests_and_are_reported_as_equal() {
+    let instances = Instances::new(|_, request| json_response(&format!("{:?}", request.path)));
+    let (_, run) = instances.run_doctor(&[]);
     let run = run.exits(0);
     assert_eq!(run.stdout, "same: 2 instances answered 5 requests alike\n");
     assert!(run.stderr.contains("--replay"), "{run:?}");
-    let asked = instances.both.each_ref().map(Gateway::requests);
-    assert_eq!(asked[0], asked[1]);
+    let received = instances.both.each_ref().map(MockGateway::requests);
+    assert_eq!(received[0], received[1]);
     let names = ["quorate-index", "quorate-time", "quorate-seed", "accept-encoding"];
-    for request in &asked[0] {
-        assert!(names.iter().all(|name| field(request, name).is_some()), "{request:?}");
+    for request in &received[0] {
+        assert!(names.iter().all(|name| request_header(request, name).is_some()), "{request:?}");
     }
 }
 
 #[test]
-fn a_difference_is_named_with_its_place_its_cause_and_its_cure() {
+fn a_difference_is_reported_with_its_location_cause_and_fix() {
     let instances = Instances::new(|i, _| {
         let at = ["2026-01-31T10:00:00Z", "2026-01-31T10:00:01Z"][i];
-        json_answer(&format!("{{\"items\":[{{\"at\":\"{at}\"}},{{\"at\":\"{at}\"}}],\"n\":2}}"))
+        json_response(&format!("{{\"items\":[{{\"at\":\"{at}\"}},{{\"at\":\"{at}\"}}],\"n\":2}}"))
     });
     let found = instances.findings();
     assert_eq!((&found["requests"], &found["differing"]), (&json!(5), &json!(4)), "{found}");
@@ -97,20 +97,20 @@ fn a_difference_is_named_with_its_place_its_cause_and_its_cure() {
     assert_eq!(finding["cause"], "time");
     assert!(finding["cure"].as_str().unwrap().contains("Quorate-Time"));
     assert_eq!(found["configuration"], Value::Null);
-    let (_, run) = instances.examine(&[]);
+    let (_, run) = instances.run_doctor(&[]);
     let run = run.fails(1, "answers-differ");
     let line = "GET /: $.items[*].at differs (request 1 and 3 more)\n";
     assert!(run.stdout.contains(line), "{run:?}");
 }
 
 #[test]
-fn what_a_configuration_cures_is_proposed_and_the_rest_is_counted() {
+fn the_doctor_proposes_settings_and_counts_the_remaining_differences() {
     let instances = Instances::new(|i, request| match request.method.as_str() {
-        "HEAD" => plain(200 + u16::try_from(i).unwrap(), "", ""),
+        "HEAD" => plain_response(200 + u16::try_from(i).unwrap(), "", ""),
         _ => {
             let etag = ["\"5ec0a1b2c3d4\"", "\"0123456789ab\""][i];
-            let fields = format!("Content-Type: application/json\r\nETag: {etag}\r\n");
-            plain(200, &fields, ["{\"a\":1,\"b\":2}", "{\"b\":2,\"a\":1}"][i])
+            let headers = format!("Content-Type: application/json\r\nETag: {etag}\r\n");
+            plain_response(200, &headers, ["{\"a\":1,\"b\":2}", "{\"b\":2,\"a\":1}"][i])
         }
     });
     let found = instances.findings();
@@ -120,43 +120,43 @@ fn what_a_configuration_cures_is_proposed_and_the_rest_is_counted() {
     assert_eq!(found["options"], options);
     assert_eq!(found["differing"], 5);
     assert_eq!(found["differing_when_configured"], 1);
-    let (_, run) = instances.examine(&[]);
+    let (_, run) = instances.run_doctor(&[]);
     assert!(run.stdout.contains("\n  --canonical-json --volatile-field etag\n"), "{run:?}");
     assert!(run.stdout.contains("with it, 1 of 5 requests are answered differently"), "{run:?}");
 }
 
 #[test]
-fn a_configuration_that_is_there_is_applied() {
-    let instances = Instances::new(|i, request| match field(request, "x-shop") {
-        Some("far") => plain(200 + u16::try_from(i).unwrap(), "", ""),
+fn the_doctor_applies_a_given_configuration() {
+    let instances = Instances::new(|i, request| match request_header(request, "x-shop") {
+        Some("far") => plain_response(200 + u16::try_from(i).unwrap(), "", ""),
         _ => {
-            let fields = format!("Content-Type: application/json\r\nETag: \"{i}\"\r\n");
-            plain(200, &fields, ["{\"a\":1,\"b\":2}", "{\"b\":2,\"a\":1}"][i])
+            let headers = format!("Content-Type: application/json\r\nETag: \"{i}\"\r\n");
+            plain_response(200, &headers, ["{\"a\":1,\"b\":2}", "{\"b\":2,\"a\":1}"][i])
         }
     });
-    let person = Person::new();
+    let user = User::new();
     let rules = ["--canonical-json", "--volatile-field", "etag", "--request-field", "x-shop"];
     let init = ["init", "--dir", "c", "--service", "http://127.0.0.1:900{i}"];
-    person.run(&[&init[..], &rules].concat()).exits(0);
-    let config = person.path("c/r0/quorate.toml");
-    let (_, run) = instances.examine(&["--config", &config]);
+    user.run(&[&init[..], &rules].concat()).exits(0);
+    let config = user.path("c/r0/quorate.toml");
+    let (_, run) = instances.run_doctor(&["--config", &config]);
     assert_eq!(run.exits(0).stdout, "same: 2 instances answered 5 requests alike\n");
     // A field that is covered by configuration reaches the instances, and one that is not does not.
     let line = "{\"path\": \"/\", \"headers\": {\"X-Shop\": \"far\"}}";
-    let replay = person.write("replay.jsonl", line);
-    let (_, run) = instances.examine(&["--config", &config, "--replay", &replay]);
+    let replay = user.write("replay.jsonl", line);
+    let (_, run) = instances.run_doctor(&["--config", &config, "--replay", &replay]);
     run.fails(1, "answers-differ");
-    person.run(&["init", "--dir", "inside"]).exits(0);
-    let inside = person.path("inside/r0/quorate.toml");
-    let (_, run) = instances.examine(&["--config", &inside]);
+    user.run(&["init", "--dir", "inside"]).exits(0);
+    let built_in = user.path("inside/r0/quorate.toml");
+    let (_, run) = instances.run_doctor(&["--config", &built_in]);
     run.fails(2, "doctor-config");
 }
 
 #[test]
-fn an_answer_that_does_not_come_is_a_difference() {
+fn a_missing_response_is_a_difference() {
     let instances = Instances::new(|i, request| match (i, request.method.as_str()) {
         (1, "POST") => b"nonsense\r\n\r\n".to_vec(),
-        _ => plain(200, "", "here"),
+        _ => plain_response(200, "", "here"),
     });
     let found = instances.findings();
     assert_eq!(found["differing"], 1, "{found}");
@@ -165,50 +165,53 @@ fn an_answer_that_does_not_come_is_a_difference() {
 }
 
 #[test]
-fn a_file_says_what_is_asked() {
-    let instances = Instances::new(|_, request| json_answer(&format!("{:?}", request.path)));
-    let person = Person::new();
-    let file = person.write(
+fn a_replay_file_determines_the_requests() {
+    let instances = Instances::new(|_, request| json_response(&format!("{:?}", request.path)));
+    let user = User::new();
+    let file = user.write(
         "requests.jsonl",
         "{\"method\":\"POST\",\"path\":\"/orders?x=1\",\"body\":{\"item\":\"tea\"}}\n\n\
          {\"path\":\"/orders\",\"headers\":{\"Accept\":\"text/plain\",\"X-Own\":\"1\"}}\n",
     );
     let arguments = ["doctor", "determinism", "--service", &instances.pattern, "--replay", &file];
-    let run = person.run(&arguments).exits(0);
+    let run = user.run(&arguments).exits(0);
     assert_eq!(run.stdout, "same: 2 instances answered 2 requests alike\n");
     let [posted, got, again @ ..] = &instances.both[1].requests()[..] else { panic!("requests") };
     assert_eq!((posted.query.as_str(), &posted.body[..]), ("?x=1", &b"{\"item\":\"tea\"}"[..]));
-    assert_eq!(field(posted, "content-type"), Some("application/json"));
-    assert!(!again.is_empty() && again.iter().all(|one| one.path == got.path), "{again:?}");
-    assert_eq!((field(got, "accept"), field(got, "x-own")), (Some("text/plain"), None));
-    person.write("requests.jsonl", "{\"path\":\"/\"}\nGET /\n");
-    let run = person.run(&arguments).fails(2, "replay-malformed");
+    assert_eq!(request_header(posted, "content-type"), Some("application/json"));
+    assert!(!again.is_empty() && again.iter().all(|it| it.path == got.path), "{again:?}");
+    assert_eq!(
+        (request_header(got, "accept"), request_header(got, "x-own")),
+        (Some("text/plain"), None)
+    );
+    user.write("requests.jsonl", "{\"path\":\"/\"}\nGET /\n");
+    let run = user.run(&arguments).fails(2, "replay-malformed");
     assert!(run.stderr.contains("line 2"), "{run:?}");
-    person.write("requests.jsonl", "\n");
-    person.run(&arguments).fails(2, "replay-malformed");
+    user.write("requests.jsonl", "\n");
+    user.run(&arguments).fails(2, "replay-malformed");
 }
 
 #[test]
-fn a_service_that_names_one_copy_is_refused() {
-    let person = Person::new();
+fn a_service_without_a_placeholder_is_refused() {
+    let user = User::new();
     for service in ["http://127.0.0.1:9000", "python3 app.py", "http://127.0.0.1:900{i}/path"] {
-        let run = person.run(&["doctor", "determinism", "--service", service]);
+        let run = user.run(&["doctor", "determinism", "--service", service]);
         run.fails(2, "doctor-service");
     }
 }
 
 #[test]
-fn a_program_that_does_not_start_is_told_with_its_last_words() {
-    let person = Person::new();
+fn a_program_that_does_not_start_is_reported_with_its_last_output() {
+    let user = User::new();
     let service = "echo no module named app >&2; exit {port}";
-    let temporary = [("TMPDIR", person.home.path().to_str().unwrap())];
+    let temporary = [("TMPDIR", user.home.path().to_str().unwrap())];
     let arguments = ["doctor", "determinism", "--service", service];
-    let run = person.run_with(&arguments, &temporary, b"").fails(1, "doctor-start");
+    let run = user.run_with(&arguments, &temporary, b"").fails(1, "doctor-start");
     assert!(run.stderr.contains("hint: it said: no module named app"), "{run:?}");
-    let gone = "http://127.0.0.1:1{i}";
-    person.run(&["doctor", "determinism", "--service", gone]).fails(1, "doctor-start");
-    let left = std::fs::read_dir(person.home.path()).unwrap().count();
-    assert_eq!(left, 0, "its folders go with it");
+    let unreachable = "http://127.0.0.1:1{i}";
+    user.run(&["doctor", "determinism", "--service", unreachable]).fails(1, "doctor-start");
+    let leftovers = std::fs::read_dir(user.home.path()).unwrap().count();
+    assert_eq!(leftovers, 0, "its folders go with it");
 }
 
 /// A program with what makes programs differ; it says where it listens, for the test to see it end.
@@ -240,24 +243,24 @@ http.server.HTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
 "#;
 
 #[test]
-fn a_program_runs_twice_in_unequal_surroundings_and_ends_with_all_its_children() {
+fn a_program_runs_in_two_different_environments_and_exits_with_all_its_children() {
     if Command::new("python3").arg("--version").output().is_err() {
         println!("skipped: there is no python3");
         return;
     }
-    let person = Person::new();
-    person.write("app.py", PROGRAM);
-    person.write("requests.jsonl", "{\"path\":\"/\"}\n");
+    let user = User::new();
+    user.write("app.py", PROGRAM);
+    user.write("requests.jsonl", "{\"path\":\"/\"}\n");
     let path = std::env::var("PATH").unwrap();
     // The shell is the program's parent, as a script of a user's would be.
     let service = "python3 app.py {port}; true";
     let arguments = ["doctor", "determinism", "--output", "json", "--service", service];
     let arguments = [&arguments[..], &["--replay", "requests.jsonl"]].concat();
-    let run = person.run_with(&arguments, &[("PATH", &path)], b"");
+    let run = user.run_with(&arguments, &[("PATH", &path)], b"");
     let found = run.fails_in_json("answers-differ").json();
     let all: Vec<_> = found["findings"].as_array().unwrap().iter().collect();
-    let cause = |place: &str| {
-        let found = all.iter().find(|finding| finding["place"] == place);
+    let cause = |location: &str| {
+        let found = all.iter().find(|finding| finding["place"] == location);
         found.map(|finding| finding["cause"].as_str().unwrap().to_owned())
     };
     let expected = [
@@ -268,11 +271,11 @@ fn a_program_runs_twice_in_unequal_surroundings_and_ends_with_all_its_children()
         ("$.threads", "unknown"),
         ("$.self", "address"),
     ];
-    for (place, expected) in expected {
-        assert_eq!(cause(place).as_deref(), Some(expected), "{place}: {found}");
+    for (location, expected) in expected {
+        assert_eq!(cause(location).as_deref(), Some(expected), "{location}: {found}");
     }
     assert_eq!(all.len(), expected.len(), "{found}");
-    let ports = std::fs::read_to_string(person.path("port.txt")).unwrap();
+    let ports = std::fs::read_to_string(user.path("port.txt")).unwrap();
     assert_eq!(ports.lines().count(), 2, "{ports}");
     for port in ports.lines() {
         let address = format!("127.0.0.1:{port}").parse().unwrap();

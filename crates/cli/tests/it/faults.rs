@@ -3,39 +3,39 @@
 //! The rooms' own tests try every form of each fault; these show that the whole holds: one clear
 //! message with a code, nobody stopped, nothing panicked. docs/faults.md lists them all.
 
-mod asked;
 mod data;
-mod strangers;
+mod requests;
+mod unknown_peers;
 
 use crate::{
-    binary::Person,
+    binary::User,
     running::{Dev, free_ports, gateway},
 };
 use serde_json::Value;
 use std::{fs, net::SocketAddr};
 
 /// A running cluster with short time-outs.
-struct Site {
-    person: Person,
+struct Fixture {
+    user: User,
     dev: Dev,
     ready: Value,
     base: u16,
 }
 
-impl Site {
+impl Fixture {
     fn start() -> Self {
-        let (person, base) = (Person::new(), free_ports());
-        person.run(&["init", "--dir", "cluster", "--port", &base.to_string()]).exits(0);
+        let (user, base) = (User::new(), free_ports());
+        user.run(&["init", "--dir", "cluster", "--port", &base.to_string()]).exits(0);
         for i in 0..4 {
-            let path = person.path(&format!("cluster/r{i}/quorate.toml"));
+            let path = user.path(&format!("cluster/r{i}/quorate.toml"));
             let mut config: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
             let limits: toml::Table = "header_timeout_ms = 3000".parse().unwrap();
             config.insert("limits".into(), limits.into());
             fs::write(&path, config.to_string()).unwrap();
         }
-        let dev = Dev::start(&person, &["--dir", "cluster"]);
+        let dev = Dev::start(&user, &["--dir", "cluster"]);
         let ready = dev.event("ready");
-        Self { person, dev, ready, base }
+        Self { user, dev, ready, base }
     }
 
     fn gateway(&self, i: usize) -> String {
@@ -43,28 +43,28 @@ impl Site {
     }
 
     /// Where a listener is: 0 gateways, 1 operations, 2 links.
-    fn address(&self, step: u16, i: u16) -> SocketAddr {
-        ([127, 0, 0, 1], self.base + 100 * step + i).into()
+    fn address(&self, kind: u16, i: u16) -> SocketAddr {
+        ([127, 0, 0, 1], self.base + 100 * kind + i).into()
     }
 
     /// The cluster answers at every replica, with proofs.
     #[track_caller]
-    fn answers(&self) {
+    fn assert_serves(&self) {
         for i in 0..4 {
             let url = format!("{}/kv/still", self.gateway(i));
-            let run = self.person.run(&["curl", "-X", "PUT", "-d", "here", &url]).exits(0);
+            let run = self.user.run(&["curl", "-X", "PUT", "-d", "here", &url]).exits(0);
             assert!(run.stderr.starts_with("verified: 3 of 4 replicas"), "{run:?}");
         }
     }
 
     fn log(&self, i: usize) -> String {
-        fs::read_to_string(self.person.path(&format!("cluster/r{i}/replica.log"))).unwrap()
+        fs::read_to_string(self.user.path(&format!("cluster/r{i}/replica.log"))).unwrap()
     }
 
     /// It still answers, nobody died of anything, and nobody panicked.
     #[track_caller]
-    fn ends_unharmed(mut self) {
-        self.answers();
+    fn assert_unharmed(mut self) {
+        self.assert_serves();
         let died: Vec<_> = self.dev.events.try_iter().collect();
         assert!(died.is_empty(), "{died:?}");
         assert_eq!(self.dev.stop(), Some(0));

@@ -2,7 +2,7 @@
 //! that lie, die, hang and disagree.
 
 use crate::{
-    binary::{Person, Run},
+    binary::{Run, User},
     running::{Dev, free_ports, gateway, instance_listeners, pid, wait_for},
 };
 use rustix::process::{Signal, kill_process};
@@ -18,10 +18,10 @@ use std::{
 
 /// How an instance behaves.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Manner {
-    Honest,
+enum Behaviour {
+    Correct,
     /// Executes, and says something else: its own word.
-    Says(&'static str),
+    RespondsWith(&'static str),
     /// Executes, and closes the connection half-way through the answer.
     DiesHalfWay,
     /// Never answers.
@@ -32,8 +32,8 @@ enum Manner {
 
 /// An instance of a program that counts: it knows nothing of Quorate.
 #[derive(Clone)]
-struct Copy {
-    manner: Arc<Mutex<Manner>>,
+struct Instance {
+    behaviour: Arc<Mutex<Behaviour>>,
     /// What it executed since it was reset.
     executed: Arc<Mutex<Vec<String>>>,
     resets: Arc<Mutex<u32>>,
@@ -44,17 +44,17 @@ struct Copy {
 /// Four instances, on ports that differ in their last digit.
 struct Instances {
     service: String,
-    all: Vec<Copy>,
+    all: Vec<Instance>,
 }
 
 impl Instances {
     fn start() -> Self {
         let (service, listeners) = instance_listeners(4);
-        Self { service, all: listeners.into_iter().map(Copy::start).collect() }
+        Self { service, all: listeners.into_iter().map(Instance::start).collect() }
     }
 
-    fn set(&self, i: usize, manner: Manner) {
-        *self.all[i].manner.lock().unwrap() = manner;
+    fn set(&self, i: usize, behaviour: Behaviour) {
+        *self.all[i].behaviour.lock().unwrap() = behaviour;
     }
 
     fn executed(&self, i: usize) -> Vec<String> {
@@ -62,10 +62,10 @@ impl Instances {
     }
 }
 
-impl Copy {
+impl Instance {
     fn start(listener: TcpListener) -> Self {
         let instance = Self {
-            manner: Arc::new(Mutex::new(Manner::Honest)),
+            behaviour: Arc::new(Mutex::new(Behaviour::Correct)),
             executed: Arc::default(),
             resets: Arc::default(),
             loads: Arc::default(),
@@ -83,32 +83,32 @@ impl Copy {
     fn serve(&self, mut socket: &TcpStream) -> Option<()> {
         let mut reader = BufReader::new(socket);
         loop {
-            if *self.manner.lock().unwrap() == Manner::Dead {
+            if *self.behaviour.lock().unwrap() == Behaviour::Dead {
                 return None;
             }
             let mut line = String::new();
             reader.read_line(&mut line).ok().filter(|read| *read > 0)?;
             let mut length = 0;
             loop {
-                let mut field = String::new();
-                reader.read_line(&mut field).ok()?;
-                if field.trim().is_empty() {
+                let mut header = String::new();
+                reader.read_line(&mut header).ok()?;
+                if header.trim().is_empty() {
                     break;
                 }
-                if let Some(value) = field.strip_prefix("content-length: ") {
+                if let Some(value) = header.strip_prefix("content-length: ") {
                     length = value.trim().parse().unwrap();
                 }
             }
-            let mut content = String::new();
-            reader.by_ref().take(length).read_to_string(&mut content).ok()?;
-            let answer = self.answer(line.trim().trim_end_matches(" HTTP/1.1"), &content)?;
+            let mut body = String::new();
+            reader.by_ref().take(length).read_to_string(&mut body).ok()?;
+            let response = self.respond(line.trim().trim_end_matches(" HTTP/1.1"), &body)?;
             let text = format!(
                 "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nDate: {:?}\r\n\
-                 Content-Length: {}\r\n\r\n{answer}",
+                 Content-Length: {}\r\n\r\n{response}",
                 std::time::SystemTime::now(),
-                answer.len()
+                response.len()
             );
-            let half = *self.manner.lock().unwrap() == Manner::DiesHalfWay;
+            let half = *self.behaviour.lock().unwrap() == Behaviour::DiesHalfWay;
             let bytes = &text.as_bytes()[..if half { text.len() - 1 } else { text.len() }];
             socket.write_all(bytes).ok()?;
             if half {
@@ -117,7 +117,7 @@ impl Copy {
         }
     }
 
-    fn answer(&self, request: &str, content: &str) -> Option<String> {
+    fn respond(&self, request: &str, body: &str) -> Option<String> {
         let mut executed = self.executed.lock().unwrap();
         if request == "POST /reset" {
             executed.clear();
@@ -128,58 +128,60 @@ impl Copy {
             return Some(executed.join("\n"));
         }
         if request == "PUT /state" {
-            *executed = content.lines().map(str::to_owned).collect();
+            *executed = body.lines().map(str::to_owned).collect();
             *self.loads.lock().unwrap() += 1;
             return Some(String::new());
         }
         executed.push(request.to_owned());
         let number = executed.len();
         drop(executed);
-        let manner = *self.manner.lock().unwrap();
-        match manner {
-            Manner::Says(word) => Some(word.to_owned()),
-            Manner::Hangs => {
+        let behaviour = *self.behaviour.lock().unwrap();
+        match behaviour {
+            Behaviour::RespondsWith(text) => Some(text.to_owned()),
+            Behaviour::Hangs => {
                 thread::sleep(Duration::from_secs(3_600));
                 None
             }
-            Manner::Honest | Manner::DiesHalfWay | Manner::Dead => Some(number.to_string()),
+            Behaviour::Correct | Behaviour::DiesHalfWay | Behaviour::Dead => {
+                Some(number.to_string())
+            }
         }
     }
 }
 
 /// A running cluster with its instances.
-struct Scene {
-    person: Person,
+struct Fixture {
+    user: User,
     instances: Instances,
     dev: Dev,
     ready: Value,
 }
 
-impl Scene {
+impl Fixture {
     fn start() -> Self {
-        Self::with("")
+        Self::with_config("")
     }
 
     /// With these lines at the end of every configuration; `{service}` is the own instance's URL.
-    fn with(lines: &str) -> Self {
-        let (person, instances) = (Person::new(), Instances::start());
+    fn with_config(lines: &str) -> Self {
+        let (user, instances) = (User::new(), Instances::start());
         let base = free_ports().to_string();
         let plan = ["--dir", "cluster", "--port", &base, "--service", &instances.service];
-        person.run(&[&["init", "--name", "dev.localhost"], &plan[..]].concat()).exits(0);
+        user.run(&[&["init", "--name", "dev.localhost"], &plan[..]].concat()).exits(0);
         for i in 0..4 {
-            let path = person.home.path().join(format!("cluster/r{i}/quorate.toml"));
+            let path = user.home.path().join(format!("cluster/r{i}/quorate.toml"));
             let service = instances.service.replace("{i}", &i.to_string());
             let text = fs::read_to_string(&path).unwrap() + &lines.replace("{service}", &service);
             fs::write(path, text).unwrap();
         }
-        let dev = Dev::start(&person, &["--dir", "cluster"]);
+        let dev = Dev::start(&user, &["--dir", "cluster"]);
         let ready = dev.event("ready");
-        Self { person, instances, dev, ready }
+        Self { user, instances, dev, ready }
     }
 
     fn curl(&self, i: usize, path: &str) -> Run {
         let url = format!("{}{path}", gateway(&self.ready, i));
-        self.person.run(&["curl", "-X", "POST", &url])
+        self.user.run(&["curl", "-X", "POST", &url])
     }
 
     /// POSTs through a gateway; the answer is verified.
@@ -192,175 +194,182 @@ impl Scene {
 
     fn status(&self, i: usize) -> Value {
         let operations = self.ready["operations"][i].as_str().unwrap();
-        self.person.run(&["--output", "json", "status", operations]).exits(0).json()
+        self.user.run(&["--output", "json", "status", operations]).exits(0).json()
     }
 
     /// How a replica says that another's instance does.
-    fn heard(&self, by: usize, of: u64) -> Option<String> {
-        let status = self.status(by);
+    fn evidence(&self, observer: usize, subject: u64) -> Option<String> {
+        let status = self.status(observer);
         let divergent = status["divergent"].as_array().unwrap();
-        let one = divergent.iter().find(|one| one["id"] == of)?;
-        Some(one["evidence"]["copy"].as_str().unwrap().to_owned())
+        let entry = divergent.iter().find(|entry| entry["id"] == subject)?;
+        Some(entry["evidence"]["copy"].as_str().unwrap().to_owned())
     }
 
-    fn standing(&self, i: usize) -> String {
+    fn instance_status(&self, i: usize) -> String {
         self.status(i)["copy"]["standing"].as_str().unwrap().to_owned()
     }
 }
 
 #[test]
-fn an_unchanged_program_answers_with_proofs_and_a_liar_is_named_within_a_slot() {
-    let scene = Scene::start();
+fn an_unchanged_program_gets_proofs_and_a_byzantine_instance_is_named_within_a_slot() {
+    let fixture = Fixture::start();
     for (number, i) in (1..=8).zip([0, 1, 2, 3].into_iter().cycle()) {
-        assert_eq!(scene.post(i, "/count"), number.to_string());
+        assert_eq!(fixture.post(i, "/count"), number.to_string());
     }
     for i in 0..4 {
-        wait_for("every instance to execute all of it", || scene.instances.executed(i).len() == 8);
-        assert_eq!(scene.standing(i), "in-step");
-        assert_eq!(scene.status(i)["divergent"].as_array().unwrap().len(), 0);
+        wait_for("every instance to execute all of it", || {
+            fixture.instances.executed(i).len() == 8
+        });
+        assert_eq!(fixture.instance_status(i), "in-step");
+        assert_eq!(fixture.status(i)["divergent"].as_array().unwrap().len(), 0);
     }
 
     // Nothing that it says is certified, whichever gateway is asked.
-    scene.instances.set(3, Manner::Says("a lie"));
-    assert_eq!(scene.post(0, "/count"), "9");
-    assert_eq!(scene.heard(0, 3).as_deref(), Some("differs"), "{}", scene.status(0));
+    fixture.instances.set(3, Behaviour::RespondsWith("a lie"));
+    assert_eq!(fixture.post(0, "/count"), "9");
+    assert_eq!(fixture.evidence(0, 3).as_deref(), Some("differs"), "{}", fixture.status(0));
     for (number, i) in (10..=13).zip(0..4) {
-        assert_eq!(scene.post(i, "/count"), number.to_string());
+        assert_eq!(fixture.post(i, "/count"), number.to_string());
     }
-    wait_for("the Byzantine replica to be fenced", || scene.standing(3) == "fenced");
-    let lies = scene.instances.executed(3).len();
-    assert_eq!(scene.post(3, "/count"), "14");
-    assert_eq!(scene.instances.executed(3).len(), lies, "a fenced instance is called no more");
+    wait_for("the Byzantine replica to be fenced", || fixture.instance_status(3) == "fenced");
+    let executed_before = fixture.instances.executed(3).len();
+    assert_eq!(fixture.post(3, "/count"), "14");
+    assert_eq!(
+        fixture.instances.executed(3).len(),
+        executed_before,
+        "a fenced instance is called no more"
+    );
     // The first cause stays: that it says nothing since only follows from it.
-    assert_eq!(scene.status(3)["copy"]["code"], "copy-differs");
-    assert_eq!(scene.heard(0, 3).as_deref(), Some("differs"));
-    let text = scene.person.run(&["status", &gateway(&scene.ready, 3)]).exits(0).stdout;
+    assert_eq!(fixture.status(3)["copy"]["code"], "copy-differs");
+    assert_eq!(fixture.evidence(0, 3).as_deref(), Some("differs"));
+    let text = fixture.user.run(&["status", &gateway(&fixture.ready, 3)]).exits(0).stdout;
     assert!(text.contains(", fenced\n"), "{text}");
 }
 
 #[test]
-fn a_dead_a_hanging_and_a_dying_copy_stop_nobody() {
-    for manner in [Manner::Dead, Manner::Hangs, Manner::DiesHalfWay] {
-        let scene = Scene::start();
-        assert_eq!(scene.post(0, "/count"), "1");
-        scene.instances.set(1, manner);
+fn a_dead_hanging_or_dying_instance_does_not_stop_the_cluster() {
+    for behaviour in [Behaviour::Dead, Behaviour::Hangs, Behaviour::DiesHalfWay] {
+        let fixture = Fixture::start();
+        assert_eq!(fixture.post(0, "/count"), "1");
+        fixture.instances.set(1, behaviour);
         for (number, i) in (2..=6).zip([0, 1, 2, 3].into_iter().cycle()) {
-            assert_eq!(scene.post(i, "/count"), number.to_string(), "{manner:?}");
+            assert_eq!(fixture.post(i, "/count"), number.to_string(), "{behaviour:?}");
         }
-        wait_for("the instance to be fenced", || scene.standing(1) == "fenced");
-        assert_eq!(scene.post(0, "/count"), "7", "{manner:?}");
-        wait_for(&format!("the instance to be named: {manner:?}"), || {
-            scene.heard(0, 1).as_deref() == Some("silent")
+        wait_for("the instance to be fenced", || fixture.instance_status(1) == "fenced");
+        assert_eq!(fixture.post(0, "/count"), "7", "{behaviour:?}");
+        wait_for(&format!("the instance to be named: {behaviour:?}"), || {
+            fixture.evidence(0, 1).as_deref() == Some("silent")
         });
     }
 }
 
 #[test]
-fn two_pairs_that_disagree_make_a_proven_502_and_the_chain_goes_on() {
-    let scene = Scene::start();
-    assert_eq!(scene.post(0, "/count"), "1");
-    let words = ["a", "b", "c", "d"];
-    (0..4).for_each(|i| scene.instances.set(i, Manner::Says(words[i])));
-    let run = scene.curl(0, "/count");
+fn instances_that_disagree_cause_a_proven_502_and_the_chain_continues() {
+    let fixture = Fixture::start();
+    assert_eq!(fixture.post(0, "/count"), "1");
+    let texts = ["a", "b", "c", "d"];
+    (0..4).for_each(|i| fixture.instances.set(i, Behaviour::RespondsWith(texts[i])));
+    let run = fixture.curl(0, "/count");
     assert!(run.stdout.contains("\"code\":\"copies-disagree\""), "{run:?}");
     assert!(run.stderr.contains("verified: "), "{run:?}");
     // They executed it all the same, so they are still in step.
-    (0..4).for_each(|i| scene.instances.set(i, Manner::Honest));
-    assert_eq!(scene.post(1, "/count"), "3");
+    (0..4).for_each(|i| fixture.instances.set(i, Behaviour::Correct));
+    assert_eq!(fixture.post(1, "/count"), "3");
     // Of two pairs, one is agreed on, and the other no longer holds the service's state.
-    (0..4).for_each(|i| scene.instances.set(i, Manner::Says(words[i / 2])));
-    let agreed = scene.post(2, "/count");
+    (0..4).for_each(|i| fixture.instances.set(i, Behaviour::RespondsWith(texts[i / 2])));
+    let agreed = fixture.post(2, "/count");
     assert!(["a", "b"].contains(&&*agreed), "{agreed}");
     let others = if agreed == "a" { 2..4 } else { 0..2 };
     for i in others {
-        wait_for("the other pair to be fenced", || scene.standing(i) == "fenced");
+        wait_for("the other pair to be fenced", || fixture.instance_status(i) == "fenced");
     }
 }
 
 #[test]
-fn a_restarted_replica_and_a_liar_get_their_copies_in_step_again_by_replay() {
-    let scene = Scene::with("[copy]\nrestore = \"replay\"\nreset_url = \"{service}/reset\"\n");
+fn replay_restores_the_instance_of_a_restarted_replica_and_a_byzantine_instance() {
+    let fixture =
+        Fixture::with_config("[copy]\nrestore = \"replay\"\nreset_url = \"{service}/reset\"\n");
     for number in 1..=5 {
-        assert_eq!(scene.post(0, "/count"), number.to_string());
+        assert_eq!(fixture.post(0, "/count"), number.to_string());
     }
-    let two = scene.ready["replicas"][2]["pid"].as_u64().unwrap();
-    kill_process(pid(two), Signal::KILL).unwrap();
-    assert_eq!(scene.dev.event("died")["id"], 2);
-    assert_eq!(scene.post(0, "/count"), "6");
-    assert_eq!(scene.dev.event("restarted")["id"], 2);
+    let process = fixture.ready["replicas"][2]["pid"].as_u64().unwrap();
+    kill_process(pid(process), Signal::KILL).unwrap();
+    assert_eq!(fixture.dev.event("died")["id"], 2);
+    assert_eq!(fixture.post(0, "/count"), "6");
+    assert_eq!(fixture.dev.event("restarted")["id"], 2);
     wait_for("the restarted replica's instance to be in step", || {
-        let run = scene.person.run(&[
+        let run = fixture.user.run(&[
             "--output",
             "json",
             "status",
-            scene.ready["operations"][2].as_str().unwrap(),
+            fixture.ready["operations"][2].as_str().unwrap(),
         ]);
         run.exit == 0 && {
             let status = run.json();
             status["ready"] == true && status["copy"]["standing"] == "in-step"
         }
     });
-    assert_eq!(*scene.instances.all[2].resets.lock().unwrap(), 1);
-    assert_eq!(scene.post(2, "/count"), "7");
+    assert_eq!(*fixture.instances.all[2].resets.lock().unwrap(), 1);
+    assert_eq!(fixture.post(2, "/count"), "7");
     wait_for("the instance to have it, too", || {
-        scene.instances.executed(2) == scene.instances.executed(0)
+        fixture.instances.executed(2) == fixture.instances.executed(0)
     });
 
-    scene.instances.set(1, Manner::Says("a lie"));
-    assert_eq!(scene.post(0, "/count"), "8");
-    assert_eq!(scene.heard(0, 1).as_deref(), Some("differs"));
-    scene.instances.set(1, Manner::Honest);
+    fixture.instances.set(1, Behaviour::RespondsWith("a lie"));
+    assert_eq!(fixture.post(0, "/count"), "8");
+    assert_eq!(fixture.evidence(0, 1).as_deref(), Some("differs"));
+    fixture.instances.set(1, Behaviour::Correct);
     wait_for("the Byzantine replica to be reset", || {
-        *scene.instances.all[1].resets.lock().unwrap() == 1
+        *fixture.instances.all[1].resets.lock().unwrap() == 1
     });
-    wait_for("it to be in step", || scene.standing(1) == "in-step");
-    assert_eq!(scene.post(1, "/count"), "9");
-    wait_for("it to agree again", || scene.heard(0, 1).is_none());
-    assert_eq!(scene.instances.executed(1), scene.instances.executed(0));
+    wait_for("it to be in step", || fixture.instance_status(1) == "in-step");
+    assert_eq!(fixture.post(1, "/count"), "9");
+    wait_for("it to agree again", || fixture.evidence(0, 1).is_none());
+    assert_eq!(fixture.instances.executed(1), fixture.instances.executed(0));
 
     // No client resets an instance.
-    scene.curl(0, "/RESET/").fails(1, "copy-own-path");
-    assert_eq!(*scene.instances.all[0].resets.lock().unwrap(), 0);
+    fixture.curl(0, "/RESET/").fails(1, "copy-own-path");
+    assert_eq!(*fixture.instances.all[0].resets.lock().unwrap(), 0);
 }
 
 #[test]
-fn a_killed_replicas_forgetful_copy_gets_its_saved_state_and_what_came_since() {
-    let scene = Scene::with(
+fn an_instance_that_lost_its_state_gets_its_saved_state_and_the_later_requests() {
+    let fixture = Fixture::with_config(
         "[copy]\nrestore = \"snapshot\"\nsnapshot_entries = 3\nreset_url = \"{service}/reset\"\n\
          save_url = \"{service}/state\"\nload_url = \"{service}/state\"\n",
     );
     for number in 1..=8 {
-        assert_eq!(scene.post(number % 4, "/count"), number.to_string());
+        assert_eq!(fixture.post(number % 4, "/count"), number.to_string());
     }
-    let saved = scene.person.home.path().join("cluster/r2/data/copy/snapshot");
+    let saved = fixture.user.home.path().join("cluster/r2/data/copy/snapshot");
     wait_for("its state to be saved", || saved.exists());
-    kill_process(pid(scene.ready["replicas"][2]["pid"].as_u64().unwrap()), Signal::KILL).unwrap();
-    assert_eq!(scene.dev.event("died")["id"], 2);
-    scene.instances.all[2].executed.lock().unwrap().clear();
-    assert_eq!(scene.post(0, "/count"), "9");
-    assert_eq!(scene.dev.event("restarted")["id"], 2);
+    kill_process(pid(fixture.ready["replicas"][2]["pid"].as_u64().unwrap()), Signal::KILL).unwrap();
+    assert_eq!(fixture.dev.event("died")["id"], 2);
+    fixture.instances.all[2].executed.lock().unwrap().clear();
+    assert_eq!(fixture.post(0, "/count"), "9");
+    assert_eq!(fixture.dev.event("restarted")["id"], 2);
     wait_for("the instance to have everything", || {
-        scene.instances.executed(2) == scene.instances.executed(0)
+        fixture.instances.executed(2) == fixture.instances.executed(0)
     });
-    let instance = &scene.instances.all[2];
+    let instance = &fixture.instances.all[2];
     assert_eq!((*instance.loads.lock().unwrap(), *instance.resets.lock().unwrap()), (1, 0));
-    assert_eq!(scene.post(1, "/count"), "10");
+    assert_eq!(fixture.post(1, "/count"), "10");
     wait_for("it to be in step", || {
-        let operations = scene.ready["operations"][2].as_str().unwrap();
-        let run = scene.person.run(&["--output", "json", "status", operations]);
+        let operations = fixture.ready["operations"][2].as_str().unwrap();
+        let run = fixture.user.run(&["--output", "json", "status", operations]);
         run.exit == 0 && run.json()["copy"]["standing"] == "in-step"
     });
     // No client sees a state, or gives one.
-    let url = format!("{}/state", gateway(&scene.ready, 0));
-    scene.person.run(&["curl", &url]).fails(1, "copy-own-path");
-    scene.person.run(&["curl", "-X", "PUT", &url]).fails(1, "copy-own-path");
+    let url = format!("{}/state", gateway(&fixture.ready, 0));
+    fixture.user.run(&["curl", &url]).fails(1, "copy-own-path");
+    fixture.user.run(&["curl", "-X", "PUT", &url]).fails(1, "copy-own-path");
 }
 
 #[test]
-fn each_replica_needs_a_copy_of_its_own() {
-    let person = Person::new();
-    let one = "http://127.0.0.1:9000";
-    person.run(&["init", "--dir", "a", "--service", one]).fails(2, "init-one-copy");
-    person.run(&["dev", "--dir", "b", "--service", one]).fails(2, "init-one-copy");
-    person.run(&["explain", "init-one-copy"]).exits(0);
+fn each_replica_needs_its_own_instance() {
+    let user = User::new();
+    let entry = "http://127.0.0.1:9000";
+    user.run(&["init", "--dir", "a", "--service", entry]).fails(2, "init-one-copy");
+    user.run(&["dev", "--dir", "b", "--service", entry]).fails(2, "init-one-copy");
+    user.run(&["explain", "init-one-copy"]).exits(0);
 }

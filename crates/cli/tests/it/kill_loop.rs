@@ -19,23 +19,23 @@
 
 mod cart;
 pub(crate) mod checks;
-mod habits;
 pub(crate) mod history;
 mod instances;
 pub(crate) mod keys;
 pub(crate) mod load;
+mod misbehaviour;
 pub(crate) mod random;
 mod victims;
 
 use crate::running::wait_for;
-use cart::stock_adds_up;
+use cart::check_stock;
 use checks::{
-    all_replicas_agree, checkpoints_agree, counters_count_every_success, gaps,
-    nothing_acknowledged_is_lost, print_gaps, retries_give_the_first_answer,
+    check_checkpoints, check_counters, check_nothing_is_lost, check_retries, gaps, print_gaps,
+    wait_for_common_head,
 };
-use habits::{Done, Habit, Spell, shuffled};
 use instances::Instances;
-use load::{Acknowledged, Load, Work, World};
+use load::{Acknowledged, Load, LoadState, Workload};
+use misbehaviour::{Episode, EpisodeStats, Misbehaviour, shuffled};
 use quorate_client::read_policy;
 use random::{Random, seed};
 use std::{
@@ -50,14 +50,14 @@ use victims::Victims;
 const ALL: [usize; 4] = [0, 1, 2, 3];
 
 /// How long a cluster works undisturbed between two rounds.
-const CALM: Duration = Duration::from_millis(700);
+const PAUSE_BETWEEN_ROUNDS: Duration = Duration::from_millis(700);
 
 /// How long a round with instances has the full load. Each entry makes a replay longer, so on a
 /// busy machine an instance might never catch up.
 const FULL_LOAD_MAX: Duration = Duration::from_secs(15);
 
 /// How long a slow loop goes on: a minute, or as long as a campaign says.
-fn lasting() -> Duration {
+fn loop_duration() -> Duration {
     let seconds = std::env::var("QUORATE_KILL_SECONDS").ok().and_then(|text| text.parse().ok());
     Duration::from_secs(seconds.unwrap_or(60))
 }
@@ -66,7 +66,7 @@ fn lasting() -> Duration {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Round {
     /// A replica that does not lead.
-    Follower,
+    Backup,
     /// The one that leads.
     Primary,
     /// All at one time: a power failure.
@@ -80,7 +80,7 @@ enum Round {
     /// A replica whose disk is lost with it.
     Disk(usize),
     /// One instance of the service.
-    Copy,
+    Instance,
     /// A replica, and another's instance of the service.
     ReplicaAndInstance,
     /// All instances of the service at one time.
@@ -90,33 +90,33 @@ enum Round {
 }
 
 /// A cluster under load.
-struct Loop {
+struct KillLoop {
     runtime: Runtime,
     victims: Victims,
     /// The instances of the service, where it runs outside.
     instances: Option<Instances>,
     /// What those did wrong.
-    habits: Done,
-    world: Arc<World>,
+    stats: EpisodeStats,
+    shared: Arc<LoadState>,
     load: Load,
     random: Random,
     start: Instant,
 }
 
-impl Loop {
+impl KillLoop {
     /// Under a built-in service.
-    fn start(service: &str, work: Work, seed: u64) -> Self {
-        Self::of(service, None, work, seed)
+    fn start(service: &str, work: Workload, seed: u64) -> Self {
+        Self::new(service, None, work, seed)
     }
 
     /// Under a program of which an instance runs beside each replica.
     fn with_instances(seed: u64) -> Self {
         let instances = Instances::start();
         let service = instances.service.clone();
-        Self::of(&service, Some(instances), Work::Keys, seed)
+        Self::new(&service, Some(instances), Workload::Keys, seed)
     }
 
-    fn of(service: &str, instances: Option<Instances>, work: Work, seed: u64) -> Self {
+    fn new(service: &str, instances: Option<Instances>, work: Workload, seed: u64) -> Self {
         println!(
             "seed {seed}; to repeat: QUORATE_SEED={seed} cargo test -p quorate-cli --test it \
              kill_loop -- --include-ignored --nocapture"
@@ -124,22 +124,22 @@ impl Loop {
         let runtime = Runtime::new().unwrap();
         let mut victims = Victims::start(runtime.handle().clone(), service, instances.as_ref());
         let policy = read_policy(&victims.policy).unwrap();
-        let world = Arc::new(World::new(work, policy.into(), victims.gateways.clone()));
-        victims.ask_through(world.client(0));
+        let shared = Arc::new(LoadState::new(work, policy.into(), victims.gateways.clone()));
+        victims.set_client(shared.client(0));
         let load = {
             let _entered = runtime.enter();
-            Load::start(&world, seed)
+            Load::start(&shared, seed)
         };
-        sleep(CALM);
+        sleep(PAUSE_BETWEEN_ROUNDS);
         let random = Random::new(seed, 0);
-        let (habits, start) = (Done::default(), Instant::now());
-        Self { runtime, victims, instances, habits, world, load, random, start }
+        let (stats, start) = (EpisodeStats::default(), Instant::now());
+        Self { runtime, victims, instances, stats, shared, load, random, start }
     }
 
     /// Goes back to the full load, and returns the time.
     fn begin_round(&self) -> Instant {
         if self.instances.is_some() {
-            self.world.keep_full_load(FULL_LOAD_MAX);
+            self.shared.keep_full_load(FULL_LOAD_MAX);
         }
         Instant::now()
     }
@@ -147,31 +147,32 @@ impl Loop {
     /// One round, from calm to calm.
     fn round(&mut self, round: Round) {
         let began = self.begin_round();
-        self.strike(round);
-        self.settle(began, &format!("{round:?}"));
+        self.kill_victims(round);
+        self.wait_for_recovery(began, &format!("{round:?}"));
     }
 
     /// A round in which one instance does wrong, along with what is killed.
-    fn round_with(&mut self, habit: Habit, round: Option<Round>) {
+    fn round_with(&mut self, misbehaviour: Misbehaviour, round: Option<Round>) {
         let began = self.begin_round();
         let instances = self.instances.as_mut().expect("the service runs outside");
-        let instance = (self.random.one_of(&ALL), self.random.below(1 << 32));
-        let spell = Spell::begin(habit, instance, instances, &mut self.victims);
-        spell.wait_named(instances, &mut self.victims);
+        let (instance, seed) = (self.random.one_of(&ALL), self.random.below(1 << 32));
+        let episode = Episode::begin(misbehaviour, instance, seed, instances, &mut self.victims);
+        episode.wait_named(instances, &mut self.victims);
         if let Some(round) = round {
-            self.strike(round);
+            self.kill_victims(round);
         }
         let instances = self.instances.as_mut().expect("the service runs outside");
-        spell.end(instances, &mut self.victims, &self.world, &mut self.habits);
-        self.settle(began, &format!("{habit:?} instance {}, {round:?}", instance.0));
+        episode.end(instances, &mut self.victims, &self.shared, &mut self.stats);
+        self.wait_for_recovery(began, &format!("{misbehaviour:?} instance {instance}, {round:?}"));
     }
 
     /// What a round does.
-    fn strike(&mut self, round: Round) {
+    fn kill_victims(&mut self, round: Round) {
         match round {
-            Round::Follower => {
+            Round::Backup => {
                 let primary = self.victims.primary();
-                let others: Vec<_> = ALL.into_iter().filter(|&one| one != primary).collect();
+                let others: Vec<_> =
+                    ALL.into_iter().filter(|&replica| replica != primary).collect();
                 let victim = self.random.one_of(&others);
                 self.kill("follower", &[victim]);
             }
@@ -196,7 +197,7 @@ impl Loop {
                 self.kill("one in a snapshot", &[victim]);
             }
             Round::Disk(victim) => self.lose_disk(victim),
-            Round::Copy => {
+            Round::Instance => {
                 let victim = self.random.one_of(&ALL);
                 self.kill_instances("copy", &[victim]);
             }
@@ -217,17 +218,17 @@ impl Loop {
     }
 
     /// Waits until all is well again, and for calm.
-    fn settle(&mut self, began: Instant, what: &str) {
+    fn wait_for_recovery(&mut self, began: Instant, what: &str) {
         let instances = &mut self.instances;
-        self.victims.wait_ready(|| instances.iter_mut().for_each(Instances::revive));
+        self.victims.wait_ready(|| instances.iter_mut().for_each(Instances::restart_dead));
         let (killed, took) = (self.victims.killed(), began.elapsed().as_secs_f32());
         println!("{killed:>4} killed, {what} took {took:.1} s");
-        sleep(CALM);
+        sleep(PAUSE_BETWEEN_ROUNDS);
     }
 
     /// Kills instances, which forget everything; they are started again at once.
     fn kill_instances(&mut self, kind: &'static str, instances: &[usize]) {
-        self.victims.note(kind);
+        self.victims.record_fault(kind);
         self.instances.as_mut().expect("the service runs outside").kill(instances);
     }
 
@@ -240,7 +241,8 @@ impl Loop {
     /// Waits until these replicas were started again. Instances that die meanwhile are at once.
     fn wait_restarted(&mut self, victims: &[usize]) {
         let instances = &mut self.instances;
-        self.victims.wait_restarted(victims, || instances.iter_mut().for_each(Instances::revive));
+        self.victims
+            .wait_restarted(victims, || instances.iter_mut().for_each(Instances::restart_dead));
     }
 
     /// Up to 300 ms: recovery in all its stages.
@@ -256,8 +258,8 @@ impl Loop {
     }
 
     /// A few answers, spread over all, to ask for again later.
-    fn kept(&self) -> Vec<Acknowledged> {
-        let acknowledged = self.world.acknowledged.lock().unwrap();
+    fn sample_responses(&self) -> Vec<Acknowledged> {
+        let acknowledged = self.shared.acknowledged.lock().unwrap();
         // The window of keys is bounded: only younger ones are promised the same answer.
         let from = acknowledged.len().saturating_sub(4000);
         let recent = &acknowledged[from..];
@@ -266,54 +268,59 @@ impl Loop {
 
     /// Empties one disk after the other; retries give the first answers all along.
     fn lose_disks(&mut self, disks: &[usize]) {
-        let kept = self.kept();
+        let sample = self.sample_responses();
         for &disk in disks {
             self.round(Round::Disk(disk));
-            self.runtime.block_on(retries_give_the_first_answer(&self.world, &kept));
+            self.runtime.block_on(check_retries(&self.shared, &sample));
         }
     }
 
     /// Ends the load, and checks everything.
     fn finish(mut self) -> usize {
-        let kept = self.kept();
+        let sample = self.sample_responses();
         self.round(Round::All);
-        self.runtime.block_on(retries_give_the_first_answer(&self.world, &kept));
-        let back = self.begin_round();
+        self.runtime.block_on(check_retries(&self.shared, &sample));
+        let recovered = self.begin_round();
         wait_for("enough answers to judge, on a slow machine too", || {
-            let probed = self.world.probes.lock().unwrap().iter().any(|probe| probe.sent >= back);
-            probed && self.world.answered() >= 250
+            let probed =
+                self.shared.probes.lock().unwrap().iter().any(|probe| probe.sent >= recovered);
+            probed && self.shared.answered() >= 250
         });
         self.runtime.block_on(self.load.stop());
-        let world = &self.world;
-        assert_eq!(*world.wrong.lock().unwrap(), Vec::<String>::new(), "answers out of order");
+        let shared = &self.shared;
+        assert_eq!(
+            *shared.violations.lock().unwrap(),
+            Vec::<String>::new(),
+            "answers out of order"
+        );
 
-        let head = all_replicas_agree(world, &mut self.victims);
-        self.runtime.block_on(checkpoints_agree(world));
+        let head = wait_for_common_head(shared, &mut self.victims);
+        self.runtime.block_on(check_checkpoints(shared));
         println!("all replicas agree on {head}; {} heads compared", self.victims.heads());
-        let in_log = self.runtime.block_on(nothing_acknowledged_is_lost(world));
+        let in_log = self.runtime.block_on(check_nothing_is_lost(shared));
         println!("no acknowledged exchange lost: {in_log:?}");
         assert!(in_log.exchanges > 100);
-        match world.work {
-            Work::Keys => {
-                let judged = world.keys.histories.judge().unwrap();
-                println!("linearizable: {judged:?}");
-                assert!(judged.operations - judged.unanswered > 50);
-                let steps = self.runtime.block_on(counters_count_every_success(world));
+        match shared.work {
+            Workload::Keys => {
+                let summary = shared.keys.histories.check().unwrap();
+                println!("linearizable: {summary:?}");
+                assert!(summary.operations - summary.unanswered > 50);
+                let steps = self.runtime.block_on(check_counters(shared));
                 println!("counters stand at their {steps} acknowledged steps");
             }
-            Work::Carts => {
-                let ordered = self.runtime.block_on(stock_adds_up(world));
+            Workload::Carts => {
+                let ordered = self.runtime.block_on(check_stock(shared));
                 println!("what is left and {ordered} ordered items add up");
                 assert!(ordered > 50);
             }
         }
         if let Some(instances) = &mut self.instances {
-            copies_are_equal(&self.victims, instances);
-            let voids = world.voids.load(std::sync::atomic::Ordering::Relaxed);
-            println!("{} instances killed; {voids} no-agreement errors", instances.killed());
-            self.habits.print();
+            assert_instances_are_equal(&self.victims, instances);
+            let errors = shared.no_agreement_errors.load(std::sync::atomic::Ordering::Relaxed);
+            println!("{} instances killed; {errors} no-agreement errors", instances.killed());
+            self.stats.print();
         }
-        print_gaps(gaps(&self.victims.kills, &world.probes.lock().unwrap()));
+        print_gaps(gaps(&self.victims.kills, &shared.probes.lock().unwrap()));
         let (killed, took) = (self.victims.killed(), self.start.elapsed().as_secs());
         println!("{killed} processes killed in {took} s");
         self.victims.stop();
@@ -322,12 +329,12 @@ impl Loop {
 }
 
 /// All instances come to hold the same, and so does one that executes the log for the first time.
-fn copies_are_equal(victims: &Victims, instances: &mut Instances) {
+fn assert_instances_are_equal(victims: &Victims, instances: &mut Instances) {
     wait_for("all instances to hold the same", || {
         let states = instances.states();
         states.iter().all(|state| *state == states[0])
     });
-    let fresh = instances.fresh();
+    let fresh = instances.start_fresh();
     victims.audit(&fresh);
     let states = instances.states();
     assert!(states.len() == 5 && states.iter().all(|state| *state == states[0]), "{states:?}");
@@ -335,23 +342,23 @@ fn copies_are_equal(victims: &Victims, instances: &mut Instances) {
 }
 
 #[test]
-fn an_outside_programs_copies_are_equal_when_they_lie_and_are_killed_with_replicas() {
-    let mut run = Loop::with_instances(seed());
-    let kills = [Round::Copy, Round::ReplicaAndInstance, Round::Instances];
+fn external_instances_stay_equal_despite_misbehaviour_and_kills() {
+    let mut run = KillLoop::with_instances(seed());
+    let kills = [Round::Instance, Round::ReplicaAndInstance, Round::Instances];
     let mut kills = kills.into_iter();
-    for habit in shuffled(&mut run.random) {
-        run.round_with(habit, kills.next());
+    for misbehaviour in shuffled(&mut run.random) {
+        run.round_with(misbehaviour, kills.next());
     }
     assert!(run.finish() >= 5);
 }
 
 #[test]
 #[ignore = "slow"]
-fn an_outside_programs_copies_are_equal_when_they_lie_and_are_killed_with_replicas_for_long_slow() {
-    let mut run = Loop::with_instances(seed());
+fn external_instances_stay_equal_despite_misbehaviour_and_kills_for_long_slow() {
+    let mut run = KillLoop::with_instances(seed());
     let rounds = [
         None,
-        Some(Round::Copy),
+        Some(Round::Instance),
         Some(Round::ReplicaAndInstance),
         Some(Round::Primary),
         Some(Round::Instances),
@@ -360,9 +367,9 @@ fn an_outside_programs_copies_are_equal_when_they_lie_and_are_killed_with_replic
     ];
     // Seven rounds and six habits: each meets each of the others in the end.
     let mut rounds = rounds.into_iter().cycle();
-    while run.start.elapsed() < lasting() {
-        for habit in shuffled(&mut run.random) {
-            run.round_with(habit, rounds.next().flatten());
+    while run.start.elapsed() < loop_duration() {
+        for misbehaviour in shuffled(&mut run.random) {
+            run.round_with(misbehaviour, rounds.next().flatten());
         }
     }
     run.lose_disks(&[2]);
@@ -371,8 +378,8 @@ fn an_outside_programs_copies_are_equal_when_they_lie_and_are_killed_with_replic
 
 #[test]
 fn orders_and_stock_add_up_when_processes_are_killed() {
-    let mut run = Loop::start("cart", Work::Carts, seed());
-    run.round(Round::Follower);
+    let mut run = KillLoop::start("cart", Workload::Carts, seed());
+    run.round(Round::Backup);
     run.round(Round::Primary);
     assert!(run.finish() >= 6);
 }
@@ -380,19 +387,19 @@ fn orders_and_stock_add_up_when_processes_are_killed() {
 #[test]
 #[ignore = "slow"]
 fn nothing_acknowledged_is_lost_when_many_processes_are_killed_slow() {
-    let mut run = Loop::start("kv", Work::Keys, seed());
+    let mut run = KillLoop::start("kv", Workload::Keys, seed());
     let rounds = [
-        Round::Follower,
+        Round::Backup,
         Round::Primary,
         Round::Recovery,
         Round::Primary,
         Round::All,
         Round::Snapshot,
-        Round::Follower,
+        Round::Backup,
         Round::AllInRecovery,
     ];
     // Each kind of round at least once, which kills 19.
-    while run.victims.killed() == 0 || run.start.elapsed() < lasting() {
+    while run.victims.killed() == 0 || run.start.elapsed() < loop_duration() {
         rounds.into_iter().for_each(|round| run.round(round));
     }
     run.lose_disks(&ALL);

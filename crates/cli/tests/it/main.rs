@@ -1,7 +1,7 @@
 //! The binary, run as people and scripts run it.
 
 mod agreed;
-mod answers;
+mod answer_rules;
 mod archive;
 mod audit;
 mod backup;

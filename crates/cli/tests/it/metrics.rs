@@ -1,7 +1,7 @@
 //! What `/metrics` exposes is what docs/metrics.md says.
 
 use crate::{
-    binary::Person,
+    binary::User,
     running::{Dev, free_ports, gateway},
 };
 use std::{
@@ -39,22 +39,22 @@ fn exposed(text: &str) -> (BTreeMap<String, String>, Vec<&str>) {
 
 #[test]
 fn the_documented_metrics_are_those_that_a_replica_exposes() {
-    let person = Person::new();
-    let dev = Dev::start(&person, &["--port", &free_ports().to_string()]);
+    let user = User::new();
+    let dev = Dev::start(&user, &["--port", &free_ports().to_string()]);
     let ready = dev.event("ready");
     let url = format!("{}/kv/greeting", gateway(&ready, 0));
-    person.run(&["curl", "-X", "PUT", "-d", "hello", &url]).exits(0);
+    user.run(&["curl", "-X", "PUT", "-d", "hello", &url]).exits(0);
     // A refusal, so that there is a sample with a code.
     let long = format!("{}/kv/{}", gateway(&ready, 0), "k".repeat(20_000));
-    person.run(&["curl", &long]).exits(1);
+    user.run(&["curl", &long]).exits(1);
     let operations = ready["operations"][0].as_str().unwrap().strip_prefix("http://").unwrap();
     let mut stream = TcpStream::connect(operations).unwrap();
     let request =
         format!("GET /metrics HTTP/1.1\r\nHost: {operations}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    let (head, text) = answer.split_once("\r\n\r\n").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    let (head, text) = response.split_once("\r\n\r\n").unwrap();
     assert!(head.starts_with("HTTP/1.1 200"), "{head}");
 
     let documented = documented();

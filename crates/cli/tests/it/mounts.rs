@@ -5,7 +5,7 @@
 //! and nobody else sees it. Needs the right to mount; `.ci/run --stage mounts` runs it.
 
 use crate::{
-    binary::{Person, Run},
+    binary::{Run, User},
     running::{free_ports, pid, wait_for},
 };
 use rustix::process::{Signal, kill_process};
@@ -27,7 +27,7 @@ const MEMORY_SIZE: &str = "192M";
 
 /// Mounts file system `$1` on the data folder `$2`, fills it with what `init` or the run before
 /// left, and becomes the program that follows. `$3` is its size in memory.
-const MOUNTED: &str = r#"
+const MOUNT_AND_RUN: &str = r#"
 kind=$1 data=$2 size=$3
 shift 3
 case $kind in
@@ -43,10 +43,10 @@ exec "$@"
 const POLICY: &str = "c/policy.txt";
 
 /// How long the file system is watched while nothing can be written.
-const WATCHED: Duration = Duration::from_secs(6);
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// How long a replica may take to end after SIGTERM.
-const END_MAX: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Replica {
     child: Child,
@@ -55,10 +55,10 @@ struct Replica {
 
 /// Four replicas; those that are `mounted`, `me` among them, keep their data on file systems of
 /// this kind.
-struct Site {
-    person: Person,
+struct Fixture {
+    user: User,
     base: u16,
-    me: u16,
+    target: u16,
     mounted: Vec<u16>,
     kind: &'static str,
     replicas: Vec<Replica>,
@@ -69,19 +69,19 @@ impl Replica {
         fs::read_to_string(&self.log).unwrap()
     }
 
-    fn ended(&mut self) -> Option<i32> {
+    fn exit_code(&mut self) -> Option<i32> {
         self.child.try_wait().unwrap().map(|status| status.code().unwrap_or(-1))
     }
 
     /// Asks it to end, as systemd would.
-    fn end(&mut self) -> Option<i32> {
-        let asked = Instant::now();
+    fn stop(&mut self) -> Option<i32> {
+        let signalled = Instant::now();
         let _ = kill_process(pid(u64::from(self.child.id())), Signal::TERM);
-        while self.ended().is_none() {
-            assert!(asked.elapsed() < END_MAX, "it does not end:\n{}", self.log());
+        while self.exit_code().is_none() {
+            assert!(signalled.elapsed() < EXIT_TIMEOUT, "it does not end:\n{}", self.log());
             thread::sleep(Duration::from_millis(20));
         }
-        self.ended()
+        self.exit_code()
     }
 }
 
@@ -92,26 +92,26 @@ impl Drop for Replica {
     }
 }
 
-impl Site {
+impl Fixture {
     /// Makes the cluster, and starts it.
-    fn start(me: u16, kind: &'static str) -> Self {
-        Self::start_with(&[me], kind)
+    fn start(target: u16, kind: &'static str) -> Self {
+        Self::start_with(&[target], kind)
     }
 
     fn start_with(mounted: &[u16], kind: &'static str) -> Self {
-        let (person, base) = (Person::new(), free_ports());
-        person.run(&["init", "--dir", "c", "--port", &base.to_string()]).exits(0);
+        let (user, base) = (User::new(), free_ports());
+        user.run(&["init", "--dir", "c", "--port", &base.to_string()]).exits(0);
         for i in 0..4 {
             // Snapshots and new segments fall into the time without room, too.
-            let path = person.path(&format!("c/r{i}/quorate.toml"));
+            let path = user.path(&format!("c/r{i}/quorate.toml"));
             let mut config: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
             let snapshots: toml::Table = "every_bytes = 65536".parse().unwrap();
             config.insert("snapshots".into(), snapshots.into());
             fs::write(&path, config.to_string()).unwrap();
         }
-        let (me, mounted) = (mounted[0], mounted.to_vec());
-        let mut site = Self { person, base, me, mounted, kind, replicas: Vec::new() };
-        for data in site.mounted.iter().map(|i| site.data_of(*i)) {
+        let (target, mounted) = (mounted[0], mounted.to_vec());
+        let mut fixture = Self { user, base, target, mounted, kind, replicas: Vec::new() };
+        for data in fixture.mounted.iter().map(|i| fixture.data_of(*i)) {
             fs::rename(&data, data.with_extension("first")).unwrap();
             fs::create_dir(&data).unwrap();
             if kind == "ext4" {
@@ -120,20 +120,20 @@ impl Site {
                 shell(make, &[IMAGE_SIZE, utf8(&image)]);
             }
         }
-        site.replicas = (0..4).map(|i| site.spawn(i)).collect();
+        fixture.replicas = (0..4).map(|i| fixture.spawn(i)).collect();
         for i in 0..4 {
-            wait_for("all to be ready", || site.is_ready(i));
+            wait_for("all to be ready", || fixture.is_ready(i));
         }
-        site
+        fixture
     }
 
     /// The folder on the file system, as it is called in its namespace.
     fn data(&self) -> PathBuf {
-        self.data_of(self.me)
+        self.data_of(self.target)
     }
 
     fn data_of(&self, i: u16) -> PathBuf {
-        self.person.home.path().join(format!("c/r{i}/data"))
+        self.user.home.path().join(format!("c/r{i}/data"))
     }
 
     /// The same, as it is seen from here.
@@ -142,16 +142,16 @@ impl Site {
         Path::new(&root).join(self.data_of(i).strip_prefix("/").unwrap())
     }
 
-    fn mine(&self) -> &Replica {
-        &self.replicas[usize::from(self.me)]
+    fn target_replica(&self) -> &Replica {
+        &self.replicas[usize::from(self.target)]
     }
 
-    fn mine_mut(&mut self) -> &mut Replica {
-        &mut self.replicas[usize::from(self.me)]
+    fn target_replica_mut(&mut self) -> &mut Replica {
+        &mut self.replicas[usize::from(self.target)]
     }
 
     fn config(&self, i: u16) -> String {
-        self.person.path(&format!("c/r{i}/quorate.toml"))
+        self.user.path(&format!("c/r{i}/quorate.toml"))
     }
 
     fn command(&self, i: u16, kind: &str) -> Command {
@@ -160,7 +160,16 @@ impl Site {
             let data = self.data_of(i);
             let mut command = Command::new("unshare");
             command.args(["--mount", "--propagation", "private"]);
-            command.args(["sh", "-euc", MOUNTED, "sh", kind, utf8(&data), MEMORY_SIZE, quorate]);
+            command.args([
+                "sh",
+                "-euc",
+                MOUNT_AND_RUN,
+                "sh",
+                kind,
+                utf8(&data),
+                MEMORY_SIZE,
+                quorate,
+            ]);
             command
         } else {
             Command::new(quorate)
@@ -171,9 +180,9 @@ impl Site {
 
     /// Starts a replica; what it says goes to a file outside its file system.
     fn spawn(&self, i: u16) -> Replica {
-        let log = PathBuf::from(self.person.path(&format!("r{i}.log")));
-        let said = OpenOptions::new().create(true).append(true).open(&log).unwrap();
-        let child = self.command(i, self.kind).stderr(said).spawn().unwrap();
+        let log = PathBuf::from(self.user.path(&format!("r{i}.log")));
+        let file = OpenOptions::new().create(true).append(true).open(&log).unwrap();
+        let child = self.command(i, self.kind).stderr(file).spawn().unwrap();
         Replica { child, log }
     }
 
@@ -182,7 +191,7 @@ impl Site {
     }
 
     fn status(&self, i: u16) -> Option<Value> {
-        let run = self.person.run(&["--output", "json", "status", &self.gateway(i)]);
+        let run = self.user.run(&["--output", "json", "status", &self.gateway(i)]);
         (run.exit == 0).then(|| run.json())
     }
 
@@ -198,12 +207,12 @@ impl Site {
     #[track_caller]
     fn write(&self, prefix: &str, count: u16) {
         let value = "0123456789abcdef".repeat(256);
-        let others: Vec<_> = (0..4).filter(|i| *i != self.me).collect();
+        let others: Vec<_> = (0..4).filter(|i| *i != self.target).collect();
         for n in 0..count {
             let url =
                 format!("{}/kv/{prefix}{n}", self.gateway(others[usize::from(n) % others.len()]));
             let run = self
-                .person
+                .user
                 .run(&["curl", "--policy", POLICY, "-X", "PUT", "-d", &value, &url])
                 .exits(0);
             assert!(run.stderr.starts_with("verified: 3 of 4 replicas"), "{run:?}");
@@ -211,28 +220,28 @@ impl Site {
     }
 
     /// Leaves so many bytes of room, or a few less.
-    fn fill(&self, room: u64) -> PathBuf {
-        self.fill_of(self.me, room)
+    fn fill(&self, free_bytes: u64) -> PathBuf {
+        self.fill_of(self.target, free_bytes)
     }
 
-    fn fill_of(&self, i: u16, room: u64) -> PathBuf {
+    fn fill_of(&self, i: u16, free_bytes: u64) -> PathBuf {
         let path = self.data_from_outside(i).join("ballast");
         let mut file = File::create(&path).unwrap();
         for piece in [64 << 10, 4 << 10, 1] {
             // Written through, so that no block is promised that is not there.
             while file.write_all(&vec![7; piece]).and_then(|()| file.sync_data()).is_ok() {}
         }
-        file.set_len(file.metadata().unwrap().len() - room).unwrap();
+        file.set_len(file.metadata().unwrap().len() - free_bytes).unwrap();
         file.sync_all().unwrap();
         path
     }
 
     /// Whether the replica noticed that it cannot write any more, with so many bytes of room: said
     /// so by this code, told those who ask, and was not waited for by the others.
-    fn noticed(&mut self, code: &str, room: u64) -> Result<(), String> {
+    fn check_detected(&mut self, code: &str, free_bytes: u64) -> Result<(), String> {
         // It may have said so already, so the search begins where its last trouble ended.
-        let before = self.mine().log().rfind("the disk takes writes again").unwrap_or(0);
-        for n in 0..20 + room / 4096 {
+        let before = self.target_replica().log().rfind("the disk takes writes again").unwrap_or(0);
+        for n in 0..20 + free_bytes / 4096 {
             self.write(&format!("noticed{}-", n % 20), 1);
         }
         // Less than this (a snapshot that is put off, say) is no reason to stop.
@@ -240,13 +249,13 @@ impl Site {
             line.contains(code)
                 && ["nothing can be written", "halts"].iter().any(|words| line.contains(words))
         };
-        self.within(|site| match site.mine().log()[before..].lines().any(stops) {
+        self.poll(|fixture| match fixture.target_replica().log()[before..].lines().any(stops) {
             true => Ok(()),
             false => Err(format!("it never said {code}")),
         })?;
-        let me = self.me;
-        if self.mine_mut().ended().is_none() {
-            self.within(|site| match site.status(me) {
+        let target = self.target;
+        if self.target_replica_mut().exit_code().is_none() {
+            self.poll(|fixture| match fixture.status(target) {
                 None => Err("it tells nothing".to_owned()),
                 Some(status) if status["ready"] == true => Err("it is ready".to_owned()),
                 Some(status) => match status["reason"].as_str() {
@@ -255,7 +264,7 @@ impl Site {
                 },
             })?;
         }
-        let other = (me + 1) % 4;
+        let other = (target + 1) % 4;
         let before = self.height(other);
         self.write("still", 6);
         if self.height(other) <= before {
@@ -265,41 +274,43 @@ impl Site {
     }
 
     /// Looks again and again while it is watched.
-    fn within(&self, look: impl Fn(&Self) -> Result<(), String>) -> Result<(), String> {
+    fn poll(&self, check: impl Fn(&Self) -> Result<(), String>) -> Result<(), String> {
         let began = Instant::now();
         loop {
-            match look(self) {
-                Err(_) if began.elapsed() < WATCHED => thread::sleep(Duration::from_millis(100)),
-                seen => return seen,
+            match check(self) {
+                Err(_) if began.elapsed() < DETECTION_TIMEOUT => {
+                    thread::sleep(Duration::from_millis(100))
+                }
+                result => return result,
             }
         }
     }
 
     /// The replica has everything that the others have, and serves it.
     #[track_caller]
-    fn has_caught_up(&self) {
-        let other = self.height((self.me + 1) % 4);
+    fn assert_caught_up(&self) {
+        let other = self.height((self.target + 1) % 4);
         wait_for("the replica to catch up", || {
-            self.is_ready(self.me) && self.height(self.me) >= other
+            self.is_ready(self.target) && self.height(self.target) >= other
         });
         for key in ["before0", "noticed19-0", "still5"] {
-            let url = format!("{}/kv/{key}", self.gateway(self.me));
-            let run = self.person.run(&["curl", "--policy", POLICY, &url]).exits(0);
+            let url = format!("{}/kv/{key}", self.gateway(self.target));
+            let run = self.user.run(&["curl", "--policy", POLICY, &url]).exits(0);
             assert_eq!(run.stdout.len(), 4096, "{run:?}");
         }
         // All that lies on its disk is what a quorum signed, from the first entry to the last.
-        let folder = self.data_from_outside(self.me);
+        let folder = self.data_from_outside(self.target);
         let audit = ["audit", "--policy", POLICY, utf8(&folder)];
-        self.person.run(&audit).exits(0);
+        self.user.run(&audit).exits(0);
     }
 
     /// Starts the replica on a file system of this kind, which has to fail.
-    fn refused(&self, kind: &str) -> Run {
-        let mut command = self.command(self.me, kind);
+    fn start_and_fail(&self, kind: &str) -> Run {
+        let mut command = self.command(self.target, kind);
         let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let id = pid(u64::from(child.id()));
         thread::spawn(move || {
-            thread::sleep(END_MAX);
+            thread::sleep(EXIT_TIMEOUT);
             let _ = kill_process(id, Signal::TERM);
         });
         child.wait_with_output().unwrap().into()
@@ -308,7 +319,7 @@ impl Site {
     #[track_caller]
     fn stop(mut self) {
         for replica in &mut self.replicas {
-            assert_eq!(replica.end(), Some(0), "{}", replica.log());
+            assert_eq!(replica.stop(), Some(0), "{}", replica.log());
             assert!(!replica.log().contains("panicked"), "{}", replica.log());
         }
     }
@@ -327,60 +338,65 @@ fn shell(script: &str, arguments: &[&str]) {
 ///
 /// How much room there was before decides which file the last write was for: the write-ahead log,
 /// the log of entries, a mark, a snapshot.
-fn a_full_disk_is_waited_out(me: u16, kind: &'static str, rooms: &[u64]) {
-    let mut site = Site::start(me, kind);
-    site.write("before", 6);
-    let process = site.mine().child.id();
-    for &room in rooms {
-        let ballast = site.fill(room);
-        site.noticed("disk-full", room).unwrap();
-        assert_eq!(site.mine_mut().ended(), None, "{}", site.mine().log());
+fn survive_full_disk(target: u16, kind: &'static str, free_sizes: &[u64]) {
+    let mut fixture = Fixture::start(target, kind);
+    fixture.write("before", 6);
+    let process = fixture.target_replica().child.id();
+    for &free_bytes in free_sizes {
+        let ballast = fixture.fill(free_bytes);
+        fixture.check_detected("disk-full", free_bytes).unwrap();
+        assert_eq!(
+            fixture.target_replica_mut().exit_code(),
+            None,
+            "{}",
+            fixture.target_replica().log()
+        );
         fs::remove_file(ballast).unwrap();
-        site.has_caught_up();
+        fixture.assert_caught_up();
     }
-    assert_eq!(site.mine().child.id(), process);
-    site.stop();
+    assert_eq!(fixture.target_replica().child.id(), process);
+    fixture.stop();
 }
 
 #[test]
 #[ignore = "needs mounts"]
-fn a_backup_waits_for_room_on_its_full_disk_and_catches_up() {
-    a_full_disk_is_waited_out(3, "tmpfs", &[0, 24 << 10, 80 << 10, 240 << 10]);
+fn a_backup_with_a_full_disk_waits_for_space_and_catches_up() {
+    survive_full_disk(3, "tmpfs", &[0, 24 << 10, 80 << 10, 240 << 10]);
 }
 
 #[test]
 #[ignore = "needs mounts"]
 fn a_replica_whose_disk_was_full_for_thousands_of_requests_catches_up() {
-    let mut site = Site::start(3, "tmpfs");
-    site.write("before", 6);
-    let ballast = site.fill(0);
-    site.noticed("disk-full", 0).unwrap();
-    let targets = (0..3).map(|i| site.gateway(i)).collect::<Vec<_>>().join(",");
+    let mut fixture = Fixture::start(3, "tmpfs");
+    fixture.write("before", 6);
+    let ballast = fixture.fill(0);
+    fixture.check_detected("disk-full", 0).unwrap();
+    let targets = (0..3).map(|i| fixture.gateway(i)).collect::<Vec<_>>().join(",");
     let load = ["bench", "--target", &targets, "--connections", "4", "--duration", "12s"];
     let load = [&load[..], &["--policy", POLICY, "--output", "json"]].concat();
-    let report = site.person.run(&load).exits(0).json();
-    let lag = site.height(0).saturating_sub(site.height(3));
+    let report = fixture.user.run(&load).exits(0).json();
+    let lag = fixture.height(0).saturating_sub(fixture.height(3));
     println!("{} requests in 12 s with one disk full; {lag} slots behind", report["requests"]);
     fs::remove_file(ballast).unwrap();
     let freed = Instant::now();
-    site.has_caught_up();
+    fixture.assert_caught_up();
     println!("caught up {:.1} s after there was room", freed.elapsed().as_secs_f64());
-    site.stop();
+    fixture.stop();
 }
 
 #[test]
 #[ignore = "needs mounts"]
 fn two_full_disks_of_four_stop_the_cluster_and_lose_nothing() {
-    let site = Site::start_with(&[2, 3], "tmpfs");
-    site.write("before", 6);
-    let ballast = [2, 3].map(|i| site.fill_of(i, 0));
+    let fixture = Fixture::start_with(&[2, 3], "tmpfs");
+    fixture.write("before", 6);
+    let ballast = [2, 3].map(|i| fixture.fill_of(i, 0));
     // What a quorum cannot keep is never acknowledged, by whomever it is asked.
     let key = "Idempotency-Key: \"8e03978e-40d5-43e8-bc93-6894a57f9324\"";
     let value = "still there ".repeat(1 << 12);
     let put = |i, max_time: &str| {
-        let url = format!("{}/kv/waits", site.gateway(i));
+        let url = format!("{}/kv/waits", fixture.gateway(i));
         let options = ["curl", "--policy", POLICY, "--max-time", max_time, "-X", "PUT"];
-        site.person.run(&[&options[..], &["-H", key, "-d", &value, &url]].concat())
+        fixture.user.run(&[&options[..], &["-H", key, "-d", &value, &url]].concat())
     };
     for i in 0..4 {
         let run = put(i, "3").exits(1);
@@ -395,86 +411,88 @@ fn two_full_disks_of_four_stop_the_cluster_and_lose_nothing() {
     });
     let indices: std::collections::BTreeSet<_> = indices.collect();
     assert_eq!(indices.len(), 1, "{indices:?}");
-    site.write("noticed19-", 1);
-    site.write("still", 6);
-    site.has_caught_up();
-    site.stop();
+    fixture.write("noticed19-", 1);
+    fixture.write("still", 6);
+    fixture.assert_caught_up();
+    fixture.stop();
 }
 
 #[test]
 #[ignore = "needs mounts"]
-fn a_full_disk_that_allocates_late_is_waited_out_on_ext4() {
-    a_full_disk_is_waited_out(2, "ext4", &[0, 17 << 10, 150 << 10]);
+fn a_replica_survives_a_full_disk_with_delayed_allocation_on_ext4() {
+    survive_full_disk(2, "ext4", &[0, 17 << 10, 150 << 10]);
 }
 
 #[test]
 #[ignore = "needs mounts"]
-fn a_replica_whose_disk_turned_read_only_goes_on_from_it_after_a_restart_on_ext4() {
-    let mut site = Site::start(1, "ext4");
-    site.write("before", 6);
+fn a_replica_whose_disk_became_read_only_resumes_after_a_restart_on_ext4() {
+    let mut fixture = Fixture::start(1, "ext4");
+    fixture.write("before", 6);
     // What the kernel does itself when it finds the file system damaged.
-    let namespace = format!("--mount=/proc/{}/ns/mnt", site.mine().child.id());
+    let namespace = format!("--mount=/proc/{}/ns/mnt", fixture.target_replica().child.id());
     let aborted = Command::new("nsenter")
-        .args([&namespace, "mount", "-o", "remount,abort", utf8(&site.data())])
+        .args([&namespace, "mount", "-o", "remount,abort", utf8(&fixture.data())])
         .status();
     assert!(aborted.unwrap().success());
-    site.noticed("read-only", 0).unwrap_or_else(|why| panic!("{why}:\n{}", site.mine().log()));
-    site.mine_mut().end();
-    site.write("meanwhile", 3);
-    let me = site.me;
-    site.replicas[usize::from(me)] = site.spawn(me);
-    site.has_caught_up();
-    site.stop();
+    fixture
+        .check_detected("read-only", 0)
+        .unwrap_or_else(|error| panic!("{error}:\n{}", fixture.target_replica().log()));
+    fixture.target_replica_mut().stop();
+    fixture.write("meanwhile", 3);
+    let target = fixture.target;
+    fixture.replicas[usize::from(target)] = fixture.spawn(target);
+    fixture.assert_caught_up();
+    fixture.stop();
 }
 
 #[test]
 #[ignore = "needs mounts"]
 fn a_replica_does_not_start_where_it_cannot_write_on_ext4() {
-    let mut site = Site::start(3, "ext4");
-    site.write("before", 3);
-    site.mine_mut().end();
+    let mut fixture = Fixture::start(3, "ext4");
+    fixture.write("before", 3);
+    fixture.target_replica_mut().stop();
     // Read-only, without data and with some.
-    let data = site.data();
-    site.refused("read-only").fails(1, "read-only");
+    let data = fixture.data();
+    fixture.start_and_fail("read-only").fails(1, "read-only");
     shell(r#"cp -a "$1.first/." "$1/""#, &[utf8(&data)]);
-    site.refused("read-only").fails(1, "read-only");
+    fixture.start_and_fail("read-only").fails(1, "read-only");
     // Full.
-    let on_it = |script: &str| {
+    let run_on_image = |script: &str| {
         let script = format!(r#"mount -o loop "$1.image" "$1"; {script}; umount "$1""#);
         shell(
             r#"unshare --mount --propagation private sh -euc "$1" sh "$2""#,
             &[&script, utf8(&data)],
         );
     };
-    on_it(
+    run_on_image(
         r#"for size in 64k 1k; do dd if=/dev/zero bs=$size status=none >> "$1/ballast" || sync; done"#,
     );
-    site.refused("ext4").fails(1, "disk-full");
-    site.write("after", 3);
+    fixture.start_and_fail("ext4").fails(1, "disk-full");
+    fixture.write("after", 3);
     // With room again, it starts as if nothing had been.
-    on_it(r#"rm "$1/ballast""#);
-    let me = site.me;
-    site.replicas[usize::from(me)] = site.spawn(me);
-    wait_for("it to be ready", || site.is_ready(me));
-    site.stop();
+    run_on_image(r#"rm "$1/ballast""#);
+    let target = fixture.target;
+    fixture.replicas[usize::from(target)] = fixture.spawn(target);
+    wait_for("it to be ready", || fixture.is_ready(target));
+    fixture.stop();
 }
 
 #[test]
 #[ignore = "needs mounts"]
-fn the_check_complains_of_a_replica_that_notices_nothing() {
-    let mut site = Site::start(3, "tmpfs");
-    site.write("before", 6);
+fn the_check_fails_for_a_replica_that_detects_nothing() {
+    let mut fixture = Fixture::start(3, "tmpfs");
+    fixture.write("before", 6);
     // The ballast lies elsewhere, so the replica has no reason to say anything.
-    fs::write(site.person.path("ballast"), vec![7; 64 << 10]).unwrap();
-    let complaint = site.noticed("disk-full", 0).unwrap_err();
-    assert!(complaint.contains("never said"), "{complaint}");
+    fs::write(fixture.user.path("ballast"), vec![7; 64 << 10]).unwrap();
+    let error = fixture.check_detected("disk-full", 0).unwrap_err();
+    assert!(error.contains("never said"), "{error}");
     // One that says so and takes part all the same is found out as well.
-    let mut log = OpenOptions::new().append(true).open(&site.mine().log).unwrap();
-    let said = thread::spawn(move || {
+    let mut log = OpenOptions::new().append(true).open(&fixture.target_replica().log).unwrap();
+    let writer = thread::spawn(move || {
         thread::sleep(Duration::from_secs(2));
         writeln!(log, "nothing can be written: disk-full").unwrap();
     });
-    assert_eq!(site.noticed("disk-full", 0), Err("it is ready".to_owned()));
-    said.join().unwrap();
-    site.stop();
+    assert_eq!(fixture.check_detected("disk-full", 0), Err("it is ready".to_owned()));
+    writer.join().unwrap();
+    fixture.stop();
 }

@@ -1,7 +1,7 @@
 //! Four organisations that set up a cluster together, as `examples/organisations.sh` plays them.
 
 use crate::{
-    binary::Person,
+    binary::User,
     running::{free_ports, wait_for},
 };
 use std::{
@@ -30,9 +30,9 @@ fn four_organisations_set_up_a_cluster_and_one_of_them_loses_its_disk() {
     assert!(run.status.success(), "{stdout}\n{stderr}");
 }
 
-struct Started(Child);
+struct ReplicaProcess(Child);
 
-impl Drop for Started {
+impl Drop for ReplicaProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -40,26 +40,26 @@ impl Drop for Started {
 }
 
 #[test]
-fn replicas_with_another_genesis_do_not_link_and_name_the_field() {
-    let person = Person::new();
+fn replicas_with_a_different_genesis_do_not_link_and_name_the_setting() {
+    let user = User::new();
     let port = free_ports().to_string();
-    person.run(&["init", "--dir", "c", "--port", &port]).exits(0);
-    let config = |i: u16| person.path(&format!("c/r{i}/quorate.toml"));
+    user.run(&["init", "--dir", "c", "--port", &port]).exits(0);
+    let config = |i: u16| user.path(&format!("c/r{i}/quorate.toml"));
     let text = fs::read_to_string(config(1)).unwrap();
     let line = text.lines().find(|line| line.starts_with("genesis_ms")).unwrap();
     fs::write(config(1), text.replace(line, "genesis_ms = 1763658123456")).unwrap();
     let start = |i: u16| {
-        let log = fs::File::create(person.path(&format!("log{i}"))).unwrap();
+        let log = fs::File::create(user.path(&format!("log{i}"))).unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
         command.args(["start", "--config", &config(i)]).stdin(Stdio::null());
-        Started(command.stdout(Stdio::null()).stderr(log).spawn().unwrap())
+        ReplicaProcess(command.stdout(Stdio::null()).stderr(log).spawn().unwrap())
     };
     let _replicas = [start(0), start(1)];
     for i in 0..2 {
         wait_for("a refusal that names the field", || {
-            let log = fs::read_to_string(person.path(&format!("log{i}"))).unwrap();
+            let log = fs::read_to_string(user.path(&format!("log{i}"))).unwrap();
             log.contains("link-settings-differ") && log.contains("`genesis_ms`")
         });
     }
-    assert!(!Path::new(&person.path("c/r0/data/evidence")).exists(), "nobody is accused");
+    assert!(!Path::new(&user.path("c/r0/data/evidence")).exists(), "nobody is accused");
 }

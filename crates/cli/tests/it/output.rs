@@ -2,8 +2,8 @@
 //! that use up the descriptors.
 
 use crate::{
-    binary::{Person, Run, example},
-    cluster::{Cluster, Gateway},
+    binary::{Run, User, example},
+    cluster::{MockCluster, MockGateway},
     running::{free_ports, pid, wait_for},
 };
 use rustix::process::{Signal, kill_process};
@@ -22,20 +22,20 @@ struct Replica {
 }
 
 impl Replica {
-    fn start(person: &Person, log: Stdio) -> Self {
-        Self::limited(person, log, "true", &[])
+    fn start(user: &User, log: Stdio) -> Self {
+        Self::limited(user, log, "true", &[])
     }
 
     /// Starts one from a shell, after a command that limits what it may use.
-    fn limited(person: &Person, log: Stdio, limit: &str, more: &[&str]) -> Self {
+    fn limited(user: &User, log: Stdio, limit: &str, more: &[&str]) -> Self {
         let base = free_ports();
-        person.run(&["init", "--dir", "c", "--port", &base.to_string()]).exits(0);
+        user.run(&["init", "--dir", "c", "--port", &base.to_string()]).exits(0);
         let child = Command::new("/bin/sh")
             .args(["-c", &format!("{limit} && exec \"$@\""), "sh", env!("CARGO_BIN_EXE_quorate")])
-            .args(["start", "--config", &person.path("c/r0/quorate.toml")])
+            .args(["start", "--config", &user.path("c/r0/quorate.toml")])
             .args(more)
             .env_clear()
-            .env("HOME", person.home.path())
+            .env("HOME", user.home.path())
             .env("QUORATE_LOG", "trace")
             .stdin(Stdio::null())
             .stderr(log)
@@ -50,15 +50,15 @@ impl Replica {
         };
         socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
         let request = "GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-        let mut answer = String::new();
+        let mut response = String::new();
         let _ = socket.write_all(request.as_bytes());
-        let _ = socket.read_to_string(&mut answer);
-        answer.starts_with("HTTP/1.1 200 ")
+        let _ = socket.read_to_string(&mut response);
+        response.starts_with("HTTP/1.1 200 ")
     }
 
     /// Fails unless it still answers after it had time to log a good deal.
     #[track_caller]
-    fn lives_on(&mut self) {
+    fn assert_stays_alive(&mut self) {
         for _ in 0..20 {
             assert!(self.is_alive(), "it ended: {:?}", self.child.try_wait());
             std::thread::sleep(Duration::from_millis(100));
@@ -75,8 +75,8 @@ impl Drop for Replica {
 
 #[test]
 fn a_replica_outlives_the_reader_of_its_log() {
-    let person = Person::new();
-    let mut replica = Replica::start(&person, Stdio::piped());
+    let user = User::new();
+    let mut replica = Replica::start(&user, Stdio::piped());
     let mut log = BufReader::new(replica.child.stderr.take().unwrap());
     let mut line = String::new();
     while !line.contains("running") {
@@ -84,23 +84,23 @@ fn a_replica_outlives_the_reader_of_its_log() {
         assert_ne!(log.read_line(&mut line).unwrap(), 0, "it ended at once");
     }
     drop(log);
-    replica.lives_on();
+    replica.assert_stays_alive();
 }
 
 #[test]
 fn a_replica_outlives_a_full_disk_under_its_log() {
-    let person = Person::new();
+    let user = User::new();
     let full = File::options().write(true).open("/dev/full").unwrap();
-    let mut replica = Replica::start(&person, full.into());
+    let mut replica = Replica::start(&user, full.into());
     wait_for("the replica to answer", || replica.is_alive());
-    replica.lives_on();
+    replica.assert_stays_alive();
 }
 
 #[test]
-fn sighup_opens_the_file_of_a_log_anew_and_ends_nothing() {
-    let person = Person::new();
-    let (log, moved) = (person.path("replica.log"), person.path("replica.log.1"));
-    let mut replica = Replica::limited(&person, Stdio::piped(), "true", &["--log", &log]);
+fn sighup_reopens_the_log_file_and_does_not_stop_the_replica() {
+    let user = User::new();
+    let (log, moved) = (user.path("replica.log"), user.path("replica.log.1"));
+    let mut replica = Replica::limited(&user, Stdio::piped(), "true", &["--log", &log]);
     wait_for("the replica to answer", || replica.is_alive());
     let has = |path: &str, text: &str| fs::read_to_string(path).is_ok_and(|it| it.contains(text));
     wait_for("the first lines", || has(&log, "running"));
@@ -109,47 +109,47 @@ fn sighup_opens_the_file_of_a_log_anew_and_ends_nothing() {
     kill_process(process, Signal::HUP).unwrap();
     wait_for("lines in the new file", || has(&log, "opened anew"));
     assert!(!has(&moved, "opened anew"));
-    replica.lives_on();
+    replica.assert_stays_alive();
     kill_process(process, Signal::TERM).unwrap();
     assert_eq!(replica.child.wait().unwrap().code(), Some(0));
     assert!(has(&log, "stopping"), "the last lines are missing");
-    let mut said = String::new();
-    replica.child.stderr.take().unwrap().read_to_string(&mut said).unwrap();
-    assert_eq!(said, "");
+    let mut stderr = String::new();
+    replica.child.stderr.take().unwrap().read_to_string(&mut stderr).unwrap();
+    assert_eq!(stderr, "");
 }
 
 #[test]
 fn sighup_changes_nothing_for_a_replica_that_logs_to_standard_error() {
-    let person = Person::new();
-    let mut replica = Replica::start(&person, Stdio::null());
+    let user = User::new();
+    let mut replica = Replica::start(&user, Stdio::null());
     wait_for("the replica to answer", || replica.is_alive());
     kill_process(pid(u64::from(replica.child.id())), Signal::HUP).unwrap();
-    replica.lives_on();
+    replica.assert_stays_alive();
 }
 
 #[test]
 fn clients_cannot_take_the_descriptors_that_a_replica_needs() {
-    let person = Person::new();
-    let log = File::create(person.path("log")).unwrap();
-    let mut replica = Replica::limited(&person, log.into(), "ulimit -n 256", &[]);
+    let user = User::new();
+    let log = File::create(user.path("log")).unwrap();
+    let mut replica = Replica::limited(&user, log.into(), "ulimit -n 256", &[]);
     wait_for("the replica to answer", || replica.is_alive());
-    let warned = || fs::read_to_string(person.path("log")).unwrap().contains("descriptors-few");
+    let warned = || fs::read_to_string(user.path("log")).unwrap().contains("descriptors-few");
     wait_for("the warning", warned);
     let gateway = ("127.0.0.1", replica.operations - 100);
     let idle: Vec<_> = (0..300).filter_map(|_| TcpStream::connect(gateway).ok()).collect();
     assert!(idle.len() > 100);
-    replica.lives_on();
-    let log = fs::read_to_string(person.path("log")).unwrap();
+    replica.assert_stays_alive();
+    let log = fs::read_to_string(user.path("log")).unwrap();
     assert!(!log.contains("no connection can be accepted"), "{log}");
 }
 
 /// Runs the binary with its results on a full disk.
-fn run_on_full_disk(person: &Person, arguments: &[&str]) -> Run {
+fn run_on_full_disk(user: &User, arguments: &[&str]) -> Run {
     let full = File::options().write(true).open("/dev/full").unwrap();
     let run = Command::new(env!("CARGO_BIN_EXE_quorate"))
         .args(arguments)
         .env_clear()
-        .env("HOME", person.home.path())
+        .env("HOME", user.home.path())
         .stdout(full)
         .stderr(Stdio::piped())
         .spawn();
@@ -158,10 +158,10 @@ fn run_on_full_disk(person: &Person, arguments: &[&str]) -> Run {
 
 #[test]
 fn a_result_that_cannot_be_written_is_an_error() {
-    let person = Person::new();
-    let cluster = Cluster::new(1, "shop.localhost");
-    let policy = person.write("policy.txt", cluster.policy.text());
-    let gateway = Gateway::honest(cluster);
+    let user = User::new();
+    let cluster = MockCluster::new(1, "shop.localhost");
+    let policy = user.write("policy.txt", cluster.policy.text());
+    let gateway = MockGateway::honest(cluster);
     let (request, response) = (example("request.http"), example("response.http"));
     let verify = ["verify", "--policy", &example("policy.txt"), "--request", &request];
     for command in [
@@ -173,20 +173,20 @@ fn a_result_that_cannot_be_written_is_an_error() {
         &["--help"],
         &["--version"],
     ] {
-        run_on_full_disk(&person, command).fails(1, "output");
+        run_on_full_disk(&user, command).fails(1, "output");
     }
     // What was found wrong outweighs it.
     let wrong = [&verify[..], &["--response", &request]].concat();
-    assert_eq!(run_on_full_disk(&person, &wrong).exit, 3);
+    assert_eq!(run_on_full_disk(&user, &wrong).exit, 3);
 }
 
 #[test]
-fn a_reader_that_had_enough_is_no_error() {
-    let person = Person::new();
+fn a_closed_pipe_is_not_an_error() {
+    let user = User::new();
     for command in [&["explain"][..], &["completions", "bash"], &["--help"]] {
         let mut child = Command::new(env!("CARGO_BIN_EXE_quorate"))
             .args(command)
-            .env("HOME", person.home.path())
+            .env("HOME", user.home.path())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()

@@ -2,7 +2,7 @@
 //! [`crate::situations`] has what becomes of its replicas.
 
 use crate::{
-    binary::Person,
+    binary::User,
     running::{Dev, free_ports, gateway, wait_for},
     situations::write_policy,
 };
@@ -17,40 +17,40 @@ use std::{
 const POLICY: &str = "cluster/policy.txt";
 
 /// A cluster of which each replica keeps some 200 KB of exchanges.
-fn frugal_cluster(person: &Person) -> (Dev, Value) {
-    person.run(&["init", "--dir", "cluster", "--port", &free_ports().to_string()]).exits(0);
-    let frugal = "[snapshots]\nevery_bytes = 65536\ninstall_lag = 100\n\
+fn pruning_cluster(user: &User) -> (Dev, Value) {
+    user.run(&["init", "--dir", "cluster", "--port", &free_ports().to_string()]).exits(0);
+    let settings = "[snapshots]\nevery_bytes = 65536\ninstall_lag = 100\n\
                   [log]\nkeep_bytes = 200000\nkeep_entries = 100\narchive = \"archive\"\n\
                   [ordering]\nkey_window = 400\n";
     for i in 0..4 {
-        let path = person.path(&format!("cluster/r{i}/quorate.toml"));
+        let path = user.path(&format!("cluster/r{i}/quorate.toml"));
         let mut config: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
-        config.extend(frugal.parse::<toml::Table>().unwrap());
+        config.extend(settings.parse::<toml::Table>().unwrap());
         fs::write(&path, config.to_string()).unwrap();
     }
-    write_policy(&person.home.path().join("cluster"), 4);
-    let dev = Dev::start(person, &["--no-restart", "--dir", "cluster"]);
+    write_policy(&user.home.path().join("cluster"), 4);
+    let dev = Dev::start(user, &["--no-restart", "--dir", "cluster"]);
     let ready = dev.event("ready");
     (dev, ready)
 }
 
-fn status(person: &Person, ready: &Value, i: usize) -> Value {
-    let run = person.run(&["status", "--output", "json", &gateway(ready, i)]);
+fn status(user: &User, ready: &Value, i: usize) -> Value {
+    let run = user.run(&["status", "--output", "json", &gateway(ready, i)]);
     if run.exit == 0 { run.json() } else { Value::Null }
 }
 
 /// The first entry of which a replica keeps the exchange.
-fn kept_from(person: &Person, ready: &Value, i: usize) -> u64 {
-    status(person, ready, i)["log"]["kept_from"].as_u64().unwrap_or(0)
+fn kept_from(user: &User, ready: &Value, i: usize) -> u64 {
+    status(user, ready, i)["log"]["kept_from"].as_u64().unwrap_or(0)
 }
 
 /// Puts the cluster under load until a replica has pruned up to there.
-fn load(person: &Person, ready: &Value, i: usize, least: u64) {
+fn load(user: &User, ready: &Value, i: usize, entry: u64) {
     let target = gateway(ready, i);
     wait_for("exchanges to be pruned", || {
         let options = ["--connections", "32", "--duration", "1s", "--warm-up", "0s"];
-        person.run(&[&["bench", "--target", &target], &options[..]].concat()).exits(0);
-        kept_from(person, ready, i) >= least
+        user.run(&[&["bench", "--target", &target], &options[..]].concat()).exits(0);
+        kept_from(user, ready, i) >= entry
     });
 }
 
@@ -59,24 +59,24 @@ fn get(url: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(authority).unwrap();
     let head = format!("GET {path} HTTP/1.1\r\nhost: {authority}\r\nconnection: close\r\n\r\n");
     stream.write_all(head.as_bytes()).unwrap();
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).unwrap();
-    String::from_utf8_lossy(&answer).into_owned()
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).unwrap();
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 #[test]
 fn a_cluster_that_prunes_still_proves_and_can_be_audited() {
-    let person = Person::new();
-    let (_dev, ready) = frugal_cluster(&person);
-    load(&person, &ready, 0, 800);
+    let user = User::new();
+    let (_dev, ready) = pruning_cluster(&user);
+    load(&user, &ready, 0, 800);
 
     // The disk has its room back, and what is gone has a name.
     wait_for("the disk to have its room back", || {
-        let file = fs::metadata(person.path("cluster/r0/data/log/log-exchanges")).unwrap();
+        let file = fs::metadata(user.path("cluster/r0/data/log/log-exchanges")).unwrap();
         file.blocks() * 512 < file.len() * 3 / 4
     });
-    let gone = get(&gateway(&ready, 0), "/.well-known/quorate/exchange/7");
-    assert!(gone.starts_with("HTTP/1.1 410 ") && gone.contains("exchange-pruned"), "{gone}");
+    let pruned = get(&gateway(&ready, 0), "/.well-known/quorate/exchange/7");
+    assert!(pruned.starts_with("HTTP/1.1 410 ") && pruned.contains("exchange-pruned"), "{pruned}");
     let proof = get(&gateway(&ready, 0), "/.well-known/quorate/proof/7");
     assert!(proof.starts_with("HTTP/1.1 200 "), "{proof}");
 
@@ -84,16 +84,16 @@ fn a_cluster_that_prunes_still_proves_and_can_be_audited() {
     // takes from the policy.
     let audit = ["audit", "--output", "json", "--policy", POLICY];
     for source in [&gateway(&ready, 1), "cluster/r2/data"] {
-        let audited = person.run(&[&audit[..], &[source]].concat()).exits(0).json();
+        let audited = user.run(&[&audit[..], &[source]].concat()).exits(0).json();
         assert_eq!(audited["re_executed"], false, "{audited}");
         assert!(audited["exchanges_checked"].as_u64() > Some(50), "{audited}");
     }
-    let audited = person.run(&[&audit[..], &["cluster/r0/archive"]].concat()).exits(0).json();
+    let audited = user.run(&[&audit[..], &["cluster/r0/archive"]].concat()).exits(0).json();
     assert_eq!((&audited["from"], &audited["re_executed"]), (&0.into(), &true.into()));
-    assert!(audited["size"].as_u64() >= Some(kept_from(&person, &ready, 0)), "{audited}");
+    assert!(audited["size"].as_u64() >= Some(kept_from(&user, &ready, 0)), "{audited}");
 
     // A backup holds what is kept, and proves itself.
     let snapshot = ["snapshot", "--config", "cluster/r3/quorate.toml", "backup"];
-    person.run(&snapshot).exits(0);
-    person.run(&[&audit[..], &["backup"]].concat()).exits(0);
+    user.run(&snapshot).exits(0);
+    user.run(&[&audit[..], &["backup"]].concat()).exits(0);
 }

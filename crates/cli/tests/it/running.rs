@@ -1,6 +1,6 @@
 //! A running `quorate dev`, for the tests that need one.
 
-use crate::binary::Person;
+use crate::binary::User;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{
@@ -18,7 +18,7 @@ use std::{
 
 /// How long a test waits for an event. It only guards against a hang, so it is long enough for a
 /// slow machine that also compiles.
-pub(crate) const SOON: Duration = Duration::from_secs(180);
+pub(crate) const EVENT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A running `quorate dev`.
 pub(crate) struct Dev {
@@ -33,8 +33,8 @@ pub(crate) fn free_ports() -> u16 {
     loop {
         let process = u16::try_from(std::process::id() % 40).unwrap();
         // None comes twice in a run: a cluster's ports are free while it is killed.
-        let turn = NEXT.fetch_add(1, Ordering::Relaxed);
-        let base = 11_000 + (process + turn / 10) % 40 * 500 + turn % 10 * 10;
+        let sequence = NEXT.fetch_add(1, Ordering::Relaxed);
+        let base = 11_000 + (process + sequence / 10) % 40 * 500 + sequence % 10 * 10;
         let mut ports = (0..4).flat_map(|step| (0..4).map(move |i| base + 100 * step + i));
         if ports.all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
             return base;
@@ -63,7 +63,7 @@ pub(crate) fn pid(number: u64) -> Pid {
 }
 
 pub(crate) fn wait_for(what: &str, mut done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + EVENT_TIMEOUT;
     while !done() {
         assert!(Instant::now() < deadline, "timed out waiting for {what}");
         thread::sleep(Duration::from_millis(50));
@@ -71,19 +71,19 @@ pub(crate) fn wait_for(what: &str, mut done: impl FnMut() -> bool) {
 }
 
 impl Dev {
-    pub(crate) fn start(person: &Person, arguments: &[&str]) -> Self {
-        Self::of(Path::new(env!("CARGO_BIN_EXE_quorate")), person, arguments)
+    pub(crate) fn start(user: &User, arguments: &[&str]) -> Self {
+        Self::start_binary(Path::new(env!("CARGO_BIN_EXE_quorate")), user, arguments)
     }
 
     /// Starts this very binary.
-    pub(crate) fn of(binary: &Path, person: &Person, arguments: &[&str]) -> Self {
+    pub(crate) fn start_binary(binary: &Path, user: &User, arguments: &[&str]) -> Self {
         let mut child = Command::new(binary)
             .args(["--output", "json", "dev"])
             .args(arguments)
-            .current_dir(person.home.path())
+            .current_dir(user.home.path())
             .env_clear()
-            .env("HOME", person.home.path())
-            .env("TMPDIR", person.home.path())
+            .env("HOME", user.home.path())
+            .env("TMPDIR", user.home.path())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::inherit())
@@ -102,7 +102,7 @@ impl Dev {
     /// Waits for an event.
     #[track_caller]
     pub(crate) fn event(&self, name: &str) -> Value {
-        let event = self.events.recv_timeout(SOON).expect("an event in time");
+        let event = self.events.recv_timeout(EVENT_TIMEOUT).expect("an event in time");
         assert_eq!(event["event"], name, "{event}");
         event
     }

@@ -16,8 +16,8 @@
 //! | [`layout`], [`session`] | their files and command lines |
 //! | [`stored`] | folders that an earlier release wrote |
 
+mod checks;
 mod clients;
-mod judge;
 mod layout;
 mod modes;
 mod process;
@@ -40,7 +40,7 @@ use table::{SITUATIONS, sample};
 #[test]
 #[ignore = "cargo xtask situations runs it"]
 fn the_cells_are_listed() {
-    let (options, sample) = (Options::of_environment(), sample());
+    let (options, sample) = (Options::from_environment(), sample());
     println!();
     for (mode, situation) in MODES.iter().flat_map(|mode| SITUATIONS.map(|it| (mode, it))) {
         let cell = json!({
@@ -65,10 +65,10 @@ fn one_cell_holds() {
     let (mode, situation) = cell.split_once('/').expect("MODE/SITUATION");
     let mode = MODES.iter().find(|it| it.name == mode).expect("a mode of the table");
     let situation = SITUATIONS.iter().find(|it| it.name == situation).expect("a situation");
-    let mut site = situation.start(mode, Options::of_environment());
+    let mut site = situation.start(mode, Options::from_environment());
     thresholds::cross(&mut site);
     (situation.run)(&mut site);
-    judge::judge(&mut site);
+    checks::check_site(&mut site);
     site.stop_all();
     site.note("passed");
 }

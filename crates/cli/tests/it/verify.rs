@@ -1,35 +1,35 @@
 //! `quorate verify`, on the worked example that another implementation made.
 
 use crate::{
-    binary::{Person, Run, example},
-    cluster::{Cluster, hello},
+    binary::{Run, User, example},
+    cluster::{MockCluster, hello},
 };
 use std::fs;
 
-fn verify(person: &Person, policy: &str, request: &str, response: &str) -> Run {
-    person.run(&["verify", "--policy", policy, "--request", request, "--response", response])
+fn verify(user: &User, policy: &str, request: &str, response: &str) -> Run {
+    user.run(&["verify", "--policy", policy, "--request", request, "--response", response])
 }
 
-fn changed(person: &Person, name: &str, from: &str, to: &str) -> String {
+fn changed(user: &User, name: &str, from: &str, to: &str) -> String {
     let text = fs::read_to_string(example(name)).unwrap();
     assert!(text.contains(from), "{name} has no {from}");
-    person.write(name, text.replacen(from, to, 1))
+    user.write(name, text.replacen(from, to, 1))
 }
 
 #[test]
 fn the_worked_example_is_verified() {
-    let person = Person::new();
+    let user = User::new();
     let (policy, request, response) =
         (example("policy.txt"), example("request.http"), example("response.http"));
-    let run = verify(&person, &policy, &request, &response).exits(0);
+    let run = verify(&user, &policy, &request, &response).exits(0);
     assert_eq!(run.stdout, "verified: 3 of 4 replicas, entry 5\n");
     assert_eq!(run.stderr, "");
 }
 
 #[test]
 fn the_policy_may_come_from_the_environment_and_the_verdict_as_json() {
-    let person = Person::new();
-    let run = person.run_with(
+    let user = User::new();
+    let run = user.run_with(
         &[
             "verify",
             "--output",
@@ -53,64 +53,64 @@ fn the_policy_may_come_from_the_environment_and_the_verdict_as_json() {
 }
 
 #[test]
-fn what_was_changed_is_not_verified() {
-    let person = Person::new();
+fn a_modified_exchange_is_not_verified() {
+    let user = User::new();
     let (policy, request, response) =
         (example("policy.txt"), example("request.http"), example("response.http"));
-    let body = changed(&person, "response.http", "\"order\":42", "\"order\":43");
-    verify(&person, &policy, &request, &body).fails(3, "content-digest-wrong");
-    let status = changed(&person, "response.http", "201 Created", "200 Created");
-    verify(&person, &policy, &request, &status).fails(3, "not-in-log");
-    let path = changed(&person, "request.http", "POST /orders", "POST /Orders");
-    verify(&person, &policy, &path, &response).fails(3, "not-in-log");
-    let quorum = changed(&person, "policy.txt", "replicas 3 r0", "replicas 4 r0");
-    verify(&person, &quorum, &request, &response).fails(3, "quorum-missing");
-    let covered = changed(&person, "response.http", "Location: ", "ETag: \"1\"\r\nLocation: ");
-    verify(&person, &policy, &request, &covered).fails(3, "not-in-log");
+    let body = changed(&user, "response.http", "\"order\":42", "\"order\":43");
+    verify(&user, &policy, &request, &body).fails(3, "content-digest-wrong");
+    let status = changed(&user, "response.http", "201 Created", "200 Created");
+    verify(&user, &policy, &request, &status).fails(3, "not-in-log");
+    let path = changed(&user, "request.http", "POST /orders", "POST /Orders");
+    verify(&user, &policy, &path, &response).fails(3, "not-in-log");
+    let quorum = changed(&user, "policy.txt", "replicas 3 r0", "replicas 4 r0");
+    verify(&user, &quorum, &request, &response).fails(3, "quorum-missing");
+    let covered = changed(&user, "response.http", "Location: ", "ETag: \"1\"\r\nLocation: ");
+    verify(&user, &policy, &request, &covered).fails(3, "not-in-log");
 }
 
 #[test]
-fn a_header_that_nobody_covers_changes_nothing() {
-    let person = Person::new();
-    let added = changed(&person, "response.http", "Location: ", "X-Added: 1\r\nLocation: ");
-    verify(&person, &example("policy.txt"), &example("request.http"), &added).exits(0);
+fn an_uncovered_header_changes_nothing() {
+    let user = User::new();
+    let added = changed(&user, "response.http", "Location: ", "X-Added: 1\r\nLocation: ");
+    verify(&user, &example("policy.txt"), &example("request.http"), &added).exits(0);
 }
 
 #[test]
-fn a_file_that_is_none_is_not_verified_and_says_which() {
-    let person = Person::new();
+fn a_malformed_file_is_not_verified_and_is_named() {
+    let user = User::new();
     let (policy, request, response) =
         (example("policy.txt"), example("request.http"), example("response.http"));
-    let cut = changed(&person, "request.http", "\r\n\r\n", "\r\n");
-    let run = verify(&person, &policy, &cut, &response).fails(3, "file-truncated");
+    let cut = changed(&user, "request.http", "\r\n\r\n", "\r\n");
+    let run = verify(&user, &policy, &cut, &response).fails(3, "file-truncated");
     assert!(run.stderr.contains("request.http: "), "{run:?}");
-    let empty = person.write("empty", "");
-    verify(&person, &empty, &request, &response).fails(3, "policy-malformed");
-    let missing = person.path("nowhere");
-    verify(&person, &policy, &missing, &response).fails(1, "file");
+    let empty = user.write("empty", "");
+    verify(&user, &empty, &request, &response).fails(3, "policy-malformed");
+    let missing = user.path("nowhere");
+    verify(&user, &policy, &missing, &response).fails(1, "file");
 }
 
 #[test]
-fn freshness_cannot_be_taken_away_on_the_way() {
+fn the_idempotency_key_cannot_be_removed_in_transit() {
     // The key is covered, so removing it from the request breaks the proof.
-    let person = Person::new();
+    let user = User::new();
     let key = "Idempotency-Key: \"8e03978e-40d5-43e8-bc93-6894a57f9324\"\r\n";
-    let keyless = changed(&person, "request.http", key, "");
-    verify(&person, &example("policy.txt"), &keyless, &example("response.http"))
+    let keyless = changed(&user, "request.http", key, "");
+    verify(&user, &example("policy.txt"), &keyless, &example("response.http"))
         .fails(3, "not-in-log");
 }
 
 #[test]
-fn an_answer_to_a_request_without_a_key_is_verified_but_not_fresh() {
-    let (person, mut cluster) = (Person::new(), Cluster::new(1, "shop.example"));
-    let asked = "GET / HTTP/1.1\r\nHost: shop.example\r\n\r\n";
-    let sent = quorate_proof::parse_request(asked.as_bytes()).unwrap();
-    let policy = person.write("policy.txt", cluster.policy.text());
-    let request = person.write("request.http", asked);
-    let response = person.write("response.http", cluster.answer(&sent, hello()).inline());
-    let run = verify(&person, &policy, &request, &response).exits(0);
+fn a_response_to_a_request_without_a_key_is_verified_but_not_fresh() {
+    let (user, mut cluster) = (User::new(), MockCluster::new(1, "shop.example"));
+    let text = "GET / HTTP/1.1\r\nHost: shop.example\r\n\r\n";
+    let sent = quorate_proof::parse_request(text.as_bytes()).unwrap();
+    let policy = user.write("policy.txt", cluster.policy.text());
+    let request = user.write("request.http", text);
+    let response = user.write("response.http", cluster.respond(&sent, hello()).inline());
+    let run = verify(&user, &policy, &request, &response).exits(0);
     assert_eq!(run.stdout, "verified, not fresh: 3 of 4 replicas, entry 1\n");
-    let json = person
+    let json = user
         .run(&[
             "verify",
             "--output",
@@ -128,11 +128,11 @@ fn an_answer_to_a_request_without_a_key_is_verified_but_not_fresh() {
 }
 
 #[test]
-fn an_old_answer_is_refused_where_age_matters() {
-    let person = Person::new();
+fn an_old_response_is_refused_with_max_age() {
+    let user = User::new();
     let (policy, request, response) =
         (example("policy.txt"), example("request.http"), example("response.http"));
-    let run = person.run(&[
+    let run = user.run(&[
         "verify",
         "--policy",
         &policy,
@@ -151,11 +151,10 @@ fn an_old_answer_is_refused_where_age_matters() {
 }
 
 #[test]
-fn a_command_line_that_cannot_be_used_is_exit_2() {
-    let person = Person::new();
-    person.run(&["verify"]).exits(2);
-    person.run(&["verify", "--nonsense"]).exits(2);
-    person
-        .run(&["verify", "--request", &example("request.http"), "--response", "x"])
+fn an_invalid_command_line_exits_with_2() {
+    let user = User::new();
+    user.run(&["verify"]).exits(2);
+    user.run(&["verify", "--nonsense"]).exits(2);
+    user.run(&["verify", "--request", &example("request.http"), "--response", "x"])
         .fails(2, "policy-needed");
 }

@@ -24,8 +24,8 @@ fn first_block(all: &Replicas, replica: usize) -> u64 {
 
 /// Writes until these replicas have pruned this block.
 fn prune_past(all: &mut Replicas, replicas: &[usize], block: u64) {
-    all.until_ready(replicas);
-    all.until("pruning", |all| {
+    all.wait_until_ready(replicas);
+    all.wait_for("pruning", |all| {
         all.write(replicas[0]);
         replicas.iter().all(|i| first_block(all, *i) > block)
     });
@@ -33,34 +33,34 @@ fn prune_past(all: &mut Replicas, replicas: &[usize], block: u64) {
 
 #[test]
 fn a_replica_that_missed_pruned_blocks_rejoins_although_it_is_killed_meanwhile() {
-    let Some(mut all) = Replicas::new(4).and_then(Replicas::relayed) else { return };
+    let Some(mut all) = Replicas::new(4).and_then(Replicas::with_relay) else { return };
     all.start(&ALL);
-    all.until("a write", |all| all.write(3));
+    all.wait_for("a write", |all| all.write(3));
     all.stop(&[3]);
     let next = all.heights(3).0 + 2;
     prune_past(&mut all, &[0, 1, 2], next);
     fs::write(all.path(3, "plan"), "ApplySnapshotChunk after both\nCommit after both\n").unwrap();
     all.start(&[3]);
     // The chain goes on, and prunes much faster than a CometBFT starts.
-    all.until("the crash points", |all| all.write(0) && all.read(3, "plan").is_empty());
-    all.until_ready(&[3]);
+    all.wait_for("the crash points", |all| all.write(0) && all.read(3, "plan").is_empty());
+    all.wait_until_ready(&[3]);
     all.check_votes(3, 0);
     all.check_writes(3);
 }
 
 #[test]
-fn replicas_that_lost_their_disk_their_log_or_their_blocks_come_back_on_an_idle_chain() {
+fn replicas_that_lost_their_disk_their_log_or_their_blocks_rejoin_an_idle_chain() {
     let Some(mut all) = Replicas::new(4) else { return };
     all.start(&ALL);
     prune_past(&mut all, &ALL, 3);
     // An empty batch without a member's signature.
     let unsigned = format!("/broadcast_tx_sync?tx=0x01{}", "00".repeat(12));
-    all.until("a refusal", |all| rpc(all, 0, &unsigned)["log"] == "not signed by a member");
+    all.wait_for("a refusal", |all| rpc(all, 0, &unsigned)["log"] == "not signed by a member");
 
     all.stop(&[3]);
     fs::remove_dir_all(all.path(3, "data")).unwrap();
     all.start(&[3]);
-    all.until_ready(&[3]);
+    all.wait_until_ready(&[3]);
     assert!(all.read(3, "log").contains("cometbft-behind"));
     for i in [0, 1, 2] {
         let parameters = rpc(&all, i, "/consensus_params");
@@ -71,12 +71,12 @@ fn replicas_that_lost_their_disk_their_log_or_their_blocks_come_back_on_an_idle_
     all.stop(&[0, 2]);
     fs::remove_dir_all(all.path(2, "data/cometbft/data/state.db")).unwrap();
     all.start(&[2]);
-    all.until("a write that needs both", |all| all.write(2));
+    all.wait_for("a write that needs both", |all| all.write(2));
     assert!(all.read(2, "log").contains("cometbft-damaged"));
 
     fs::remove_dir_all(all.path(0, "data/log")).unwrap();
     all.start(&[0]);
-    all.until_ready(&[0]);
+    all.wait_until_ready(&[0]);
     all.check_votes(0, 1);
     all.check_writes(0);
 }

@@ -1,7 +1,7 @@
 //! Four replicas under `quorate start`, and the writes that they have acknowledged.
 
 use super::{processes, program};
-use crate::{binary::Person, running::free_ports};
+use crate::{binary::User, running::free_ports};
 use std::{
     fs::{self, File},
     io::{self, Read as _, Write as _},
@@ -18,11 +18,11 @@ const WAIT_MAX: Duration = Duration::from_secs(600);
 pub(super) const ALL: [usize; 4] = [0, 1, 2, 3];
 
 pub(super) struct Replicas {
-    pub(super) person: Person,
+    pub(super) user: User,
     port: u16,
     /// The real program, and the one that replicas are given.
     real: String,
-    given: String,
+    launcher: String,
     /// `None` for a replica that is meant to be down.
     running: [Option<Child>; 4],
     /// The replica that is not started again when it dies.
@@ -34,21 +34,21 @@ pub(super) struct Replicas {
 impl Replicas {
     /// A cluster that is not started yet; `None` without CometBFT.
     pub(super) fn new(keep_blocks: u64) -> Option<Self> {
-        let (real, person, port) = (program()?, Person::new(), free_ports());
+        let (real, user, port) = (program()?, User::new(), free_ports());
         let init = ["init", "--dir", "c", "--engine", "cometbft", "--port", &port.to_string()];
-        person.run(&init).exits(0);
+        user.run(&init).exits(0);
         for i in ALL {
-            let path = person.path(&format!("c/r{i}/quorate.toml"));
+            let path = user.path(&format!("c/r{i}/quorate.toml"));
             let text = fs::read_to_string(&path).unwrap();
             fs::write(path, format!("{text}\n[log]\nkeep_blocks = {keep_blocks}\n")).unwrap();
         }
-        let (running, given) = (Default::default(), real.clone());
+        let (running, launcher) = (Default::default(), real.clone());
         let (stays_dead, acknowledged) = (None, Vec::new());
-        Some(Self { person, port, real, given, running, stays_dead, acknowledged, sent: 0 })
+        Some(Self { user, port, real, launcher, running, stays_dead, acknowledged, sent: 0 })
     }
 
     /// Puts `relay.py` between each replica and its CometBFT; `None` without Python.
-    pub(super) fn relayed(mut self) -> Option<Self> {
+    pub(super) fn with_relay(mut self) -> Option<Self> {
         let code = "import sys; print(sys.executable)";
         let Ok(python) = Command::new("python3").args(["-c", code]).output() else {
             eprintln!("skipped: there is no python3, in which the relay is written");
@@ -57,14 +57,16 @@ impl Replicas {
         let python = String::from_utf8(python.stdout).unwrap();
         let source = format!("#!{} -IS\n{}", python.trim(), include_str!("relay.py"));
         // A file that this process wrote could still be open in another test's child, and busy.
-        let source = self.person.write("relay.py", source);
-        self.given = self.person.path("relay");
-        assert!(Command::new("install").args([&source, &self.given]).status().unwrap().success());
+        let source = self.user.write("relay.py", source);
+        self.launcher = self.user.path("relay");
+        assert!(
+            Command::new("install").args([&source, &self.launcher]).status().unwrap().success()
+        );
         Some(self)
     }
 
     pub(super) fn path(&self, replica: usize, name: &str) -> PathBuf {
-        self.person.home.path().canonicalize().unwrap().join(format!("c/r{replica}/{name}"))
+        self.user.home.path().canonicalize().unwrap().join(format!("c/r{replica}/{name}"))
     }
 
     pub(super) fn read(&self, replica: usize, name: &str) -> String {
@@ -83,8 +85,8 @@ impl Replicas {
                 .args(["start", "--config"])
                 .arg(self.path(i, "quorate.toml"))
                 .env_clear()
-                .env("HOME", self.person.home.path())
-                .envs([("QUORATE_COMETBFT", &self.given), ("REAL_COMETBFT", &self.real)])
+                .env("HOME", self.user.home.path())
+                .envs([("QUORATE_COMETBFT", &self.launcher), ("REAL_COMETBFT", &self.real)])
                 .stdin(Stdio::null())
                 .stdout(Stdio::null())
                 .stderr(log)
@@ -100,12 +102,12 @@ impl Replicas {
             let _ = child.wait();
         }
         let is_gone = |all: &Self, i: &usize| processes(&all.path(*i, "")).is_empty();
-        self.until("CometBFT to end", |all| replicas.iter().all(|i| is_gone(all, i)));
+        self.wait_for("CometBFT to end", |all| replicas.iter().all(|i| is_gone(all, i)));
     }
 
     /// Waits for something, and meanwhile starts the replicas again that were killed.
     #[track_caller]
-    pub(super) fn until(&mut self, what: &str, mut done: impl FnMut(&mut Self) -> bool) {
+    pub(super) fn wait_for(&mut self, what: &str, mut done: impl FnMut(&mut Self) -> bool) {
         let deadline = Instant::now() + WAIT_MAX;
         while !done(self) {
             assert!(Instant::now() < deadline, "timed out waiting for {what}\n{}", self.report());
@@ -120,9 +122,9 @@ impl Replicas {
     }
 
     #[track_caller]
-    pub(super) fn until_ready(&mut self, replicas: &[usize]) {
+    pub(super) fn wait_until_ready(&mut self, replicas: &[usize]) {
         let is_ready = |all: &Self, i: &usize| all.operations(*i, "/readyz").trim() == "ready";
-        self.until("readiness", |all| replicas.iter().all(|i| is_ready(all, i)));
+        self.wait_for("readiness", |all| replicas.iter().all(|i| is_ready(all, i)));
     }
 
     /// The body of a page of the operations listener; empty if there is no answer.
@@ -133,15 +135,15 @@ impl Replicas {
     /// What `quorate status` prints.
     pub(super) fn status(&self, replica: usize) -> String {
         let url = format!("http://127.0.0.1:{}", self.port + replica as u16);
-        self.person.run(&["status", "--output", "text", &url]).stdout
+        self.user.run(&["status", "--output", "text", &url]).stdout
     }
 
     /// Tries one write; tells whether it was acknowledged.
     pub(super) fn write(&mut self, replica: usize) -> bool {
         self.sent += 1;
         let path = format!("/kv/k{}", self.sent);
-        let answer = http(self.port + replica as u16, "PUT", &path, &path);
-        let is_acknowledged = answer.is_ok_and(|(status, _)| (200..300).contains(&status));
+        let response = http(self.port + replica as u16, "PUT", &path, &path);
+        let is_acknowledged = response.is_ok_and(|(status, _)| (200..300).contains(&status));
         self.acknowledged.extend(is_acknowledged.then_some(path));
         is_acknowledged
     }
@@ -158,7 +160,7 @@ impl Replicas {
             }
             _ => false,
         };
-        self.until("all reads", |_| {
+        self.wait_for("all reads", |_| {
             let batch = unread.split_off(unread.len().saturating_sub(32));
             thread::scope(|scope| {
                 let read = |path| scope.spawn(move || (!is_read(&path)).then_some(path));
@@ -173,7 +175,7 @@ impl Replicas {
     #[track_caller]
     pub(super) fn check_votes(&mut self, replica: usize, without: usize) {
         self.stop(&[without]);
-        self.until("a write that needs its vote", |all| all.write(replica));
+        self.wait_for("a write that needs its vote", |all| all.write(replica));
     }
 
     /// The last block that a replica's CometBFT committed, and the first one that it keeps.
@@ -189,12 +191,12 @@ impl Replicas {
             let lines: Vec<&str> = text.lines().collect();
             lines[lines.len().saturating_sub(12)..].join("\n")
         };
-        let one = |i| {
+        let describe = |i| {
             let (ready, heights) = (self.operations(i, "/readyz"), self.heights(i));
             let logs = ["plan", "log", "data/cometbft/cometbft.log"].map(|name| tail(i, name));
             format!("--- r{i} {heights:?} {ready}\n{}\n", logs.join("\n"))
         };
-        ALL.map(one).concat()
+        ALL.map(describe).concat()
     }
 }
 

@@ -1,7 +1,7 @@
 //! A command that fails half-way leaves nothing that blocks its next run.
 
 use crate::{
-    binary::{Person, example},
+    binary::{User, example},
     running::{Dev, free_ports},
 };
 use std::{fs, net::TcpListener, process::Command};
@@ -13,27 +13,27 @@ fn words(line: &str) -> Vec<&str> {
 /// Runs a command that cannot write files beyond so many blocks of 512 bytes: once with an error
 /// as on a full disk, and once killed at that write. Then it must succeed without the limit.
 #[track_caller]
-pub(super) fn survives(person: &Person, blocks: u32, line: &str) {
+pub(super) fn assert_survives_interruption(user: &User, blocks: u32, line: &str) {
     for (trap, is_killed) in [("trap '' XFSZ;", false), ("", true)] {
         let script = format!("{trap} ulimit -c 0; ulimit -f {blocks}; exec \"$0\" \"$@\"");
         let output = Command::new("sh")
             .args(["-c", &script, env!("CARGO_BIN_EXE_quorate")])
             .args(words(line))
-            .current_dir(person.home.path())
-            .env("HOME", person.home.path())
+            .current_dir(user.home.path())
+            .env("HOME", user.home.path())
             .output()
             .unwrap();
         assert!(!output.status.success(), "{line}: {output:?}");
         assert_eq!(output.status.code().is_none(), is_killed, "{line}: {output:?}");
     }
-    person.run(&words(line)).exits(0);
+    user.run(&words(line)).exits(0);
 }
 
 #[test]
-fn a_command_that_met_a_full_disk_or_was_killed_can_be_run_again() {
-    let person = Person::new();
-    fs::create_dir(person.path("shop")).unwrap();
-    person.write("shop/app", [b'a'; 100_000]);
+fn a_command_can_be_repeated_after_a_full_disk_or_a_kill() {
+    let user = User::new();
+    fs::create_dir(user.path("shop")).unwrap();
+    user.write("shop/app", [b'a'; 100_000]);
     for (blocks, line) in [
         (0, "keygen me.key"),
         (0, "keygen --replica keys"),
@@ -45,52 +45,52 @@ fn a_command_that_met_a_full_disk_or_was_killed_can_be_run_again() {
         (0, "man --dir man"),
         (0, &format!("policy pin {} http://127.0.0.1:1", example("policy.txt"))),
     ] {
-        survives(&person, blocks, line);
+        assert_survives_interruption(&user, blocks, line);
     }
-    assert_eq!(fs::read_dir(person.path("e")).unwrap().count(), 5, "four replicas and a policy");
+    assert_eq!(fs::read_dir(user.path("e")).unwrap().count(), 5, "four replicas and a policy");
 }
 
 #[test]
-fn a_member_whose_program_was_not_copied_is_bound_to_nothing() {
-    let person = Person::new();
+fn a_member_can_join_again_after_copying_its_program_failed() {
+    let user = User::new();
     let mut join = "init --dir m0".to_owned();
     for i in 0..4 {
         let line = format!("member new --name o{i}/r --host o{i}.example --dir m{i}");
-        person.run(&words(&line)).exits(0);
+        user.run(&words(&line)).exits(0);
         join += &format!(" --member m{i}/member.toml");
     }
     // These files hold the member's own keys.
-    person.run(&words(&format!("{join} --run wrong --files ."))).fails(1, "program-files");
-    fs::create_dir(person.path("shop")).unwrap();
-    person.write("shop/app", [b'a'; 100_000]);
-    survives(&person, 100, &format!("{join} --run app --files shop"));
-    assert_eq!(fs::read(person.path("m0/program/app")).unwrap().len(), 100_000);
+    user.run(&words(&format!("{join} --run wrong --files ."))).fails(1, "program-files");
+    fs::create_dir(user.path("shop")).unwrap();
+    user.write("shop/app", [b'a'; 100_000]);
+    assert_survives_interruption(&user, 100, &format!("{join} --run app --files shop"));
+    assert_eq!(fs::read(user.path("m0/program/app")).unwrap().len(), 100_000);
 }
 
 #[test]
-fn a_development_cluster_that_never_came_up_gives_way_to_other_options() {
-    let (person, port) = (Person::new(), free_ports());
-    let dev = |more: &str| person.run(&words(&format!("dev --dir c --port {port} {more}")));
+fn a_dev_cluster_that_never_started_accepts_different_options() {
+    let (user, port) = (User::new(), free_ports());
+    let dev = |more: &str| user.run(&words(&format!("dev --dir c --port {port} {more}")));
     dev("--layer2 --engine none").fails(2, "config-unknown-engine");
     let taken = TcpListener::bind(("127.0.0.1", port)).unwrap();
     dev("--layer2").fails(1, "port-in-use");
     drop(taken);
-    assert_eq!(fs::read_dir(person.path("c")).unwrap().count(), 1, "only the lock");
+    assert_eq!(fs::read_dir(user.path("c")).unwrap().count(), 1, "only the lock");
     dev("--engine cometbft --cometbft missing").exits(1);
     let arguments = ["--dir", "c", "--engine", "pbft", "--port", &port.to_string()];
-    let mut running = Dev::start(&person, &arguments);
+    let mut running = Dev::start(&user, &arguments);
     running.event("ready");
     assert_eq!(running.stop(), Some(0));
     dev("--service cart").fails(2, "dev-other-settings");
 }
 
 #[test]
-fn no_request_is_sent_whose_answer_cannot_be_saved() {
-    let person = Person::new();
+fn no_request_is_sent_if_its_response_cannot_be_saved() {
+    let user = User::new();
     let gateway = TcpListener::bind("127.0.0.1:0").unwrap();
     gateway.set_nonblocking(true).unwrap();
-    person.write("file", "");
+    user.write("file", "");
     let url = format!("http://{}/kv/a", gateway.local_addr().unwrap());
-    person.run(&["curl", "--save", "file/x", "-X", "PUT", &url]).fails(1, "file");
+    user.run(&["curl", "--save", "file/x", "-X", "PUT", &url]).fails(1, "file");
     assert!(gateway.accept().is_err());
 }

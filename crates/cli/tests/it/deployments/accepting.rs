@@ -1,9 +1,9 @@
 //! Replays that differ from the log, and `quorate accept-difference`.
 
-use super::{COUNTER, Scene, run_line};
+use super::{COUNTER, Fixture, run_line};
 use crate::{
-    backup::Started,
-    binary::{Person, Run},
+    backup::ReplicaProcess,
+    binary::{Run, User},
     running::{Dev, free_ports, gateway, wait_for},
 };
 use serde_json::{Value, json};
@@ -17,96 +17,96 @@ use std::{
 
 /// Four organisations on the chain in `testdata/clock-chain.tar.gz`.
 struct Organisations {
-    person: Person,
+    user: User,
     port: u16,
 }
 
 impl Organisations {
     /// Unpacks the chain, with free ports and a program that shows its real clock.
     fn unpack() -> Option<Self> {
-        let (person, port) = (Person::new(), free_ports());
+        let (user, port) = (User::new(), free_ports());
         let line = run_line()?.replace("counter.py", "app.py");
         let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/clock-chain.tar.gz");
         let mut tar = Command::new("tar");
         assert!(
-            tar.arg("-xzf").arg(stored).current_dir(person.home.path()).status().unwrap().success()
+            tar.arg("-xzf").arg(stored).current_dir(user.home.path()).status().unwrap().success()
         );
         for i in 0..4 {
             let name = format!("cluster/r{i}/quorate.toml");
-            let mut text = fs::read_to_string(person.path(&name)).unwrap();
+            let mut text = fs::read_to_string(user.path(&name)).unwrap();
             text = text.replace("CLOCK=noon python3 app.py {port}", &line).replace(":21", ":old");
             for offset in [0, 100, 200].into_iter().flat_map(|kind| kind..kind + 4) {
                 text = text.replace(&format!(":old{offset:03}"), &format!(":{}", port + offset));
             }
-            person.write(&name, text);
+            user.write(&name, text);
         }
-        Some(Self { person, port })
+        Some(Self { user, port })
     }
 
-    fn start(&self) -> Vec<Started> {
-        (0..4).map(|i| Started::start(&self.person, i)).collect()
+    fn start(&self) -> Vec<ReplicaProcess> {
+        (0..4).map(|i| ReplicaProcess::start(&self.user, i)).collect()
     }
 
     fn instance(&self, i: u16) -> Value {
         let url = format!("http://127.0.0.1:{}", self.port + i);
-        let run = self.person.run(&["status", "--output", "json", &url]);
+        let run = self.user.run(&["status", "--output", "json", &url]);
         if run.exit == 0 { run.json()["copy"].clone() } else { Value::Null }
     }
 
-    fn wait_for_all(&self, what: &str, is_so: impl Fn(Value) -> bool) {
-        (0..4).for_each(|i| wait_for(&format!("{what} at r{i}"), || is_so(self.instance(i))));
+    fn wait_for_all(&self, what: &str, condition: impl Fn(Value) -> bool) {
+        (0..4).for_each(|i| wait_for(&format!("{what} at r{i}"), || condition(self.instance(i))));
     }
 
     /// The whole answer of the listener at an offset from the first port.
-    fn ask(&self, offset: u16, request: &str, body: &str) -> String {
+    fn send(&self, offset: u16, request: &str, body: &str) -> String {
         let address = format!("127.0.0.1:{}", self.port + offset);
         let mut stream = TcpStream::connect(&address).unwrap();
         let headers = format!("Content-Type: application/json\r\nContent-Length: {}", body.len());
         let head =
             format!("{request} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n{headers}");
         stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        answer
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        response
     }
 
     fn order(&self) -> Run {
         let url = format!("http://127.0.0.1:{}/orders", self.port);
-        self.person.run(&["curl", "--policy", "cluster/policy.txt", "-X", "POST", &url])
+        self.user.run(&["curl", "--policy", "cluster/policy.txt", "-X", "POST", &url])
     }
 
     fn accept(&self, i: u16, entry: &str) -> Run {
         let config = format!("cluster/r{i}/quorate.toml");
-        let named = ["--entry", entry, "--differs", "body", "--later", "GET", "--path", "/clock"];
-        self.person.run(&[&["accept-difference", "--config", &config], &named[..]].concat())
+        let options = ["--entry", entry, "--differs", "body", "--later", "GET", "--path", "/clock"];
+        self.user.run(&[&["accept-difference", "--config", &config], &options[..]].concat())
     }
 
     fn audit(&self, arguments: &[&str]) -> Run {
         let audit = ["audit", "--output", "json", "--policy", "cluster/policy.txt"];
-        self.person.run(&[&audit[..], arguments].concat())
+        self.user.run(&[&audit[..], arguments].concat())
     }
 
     /// Status, the 502, readiness and the metrics name the difference.
-    fn shows_the_difference(&self) {
+    fn assert_difference_is_reported(&self) {
         self.wait_for_all("all differences", |it| it["difference"]["later"] == 2);
         let command = "quorate accept-difference --entry 2 --differs body --later GET";
         let instance = self.instance(0);
         assert_eq!(instance["code"], "replay-differs", "{instance}");
         assert_eq!(instance["difference"]["accept"], command, "{instance}");
-        let status = self.person.run(&["status", &format!("http://127.0.0.1:{}", self.port)]);
+        let status = self.user.run(&["status", &format!("http://127.0.0.1:{}", self.port)]);
         // An acceptance names the log's end, so a replica must know it before any request comes.
         assert!(!status.stdout.contains("last head:    none"), "{status:?}");
         let mut refusal = String::new();
         wait_for("a 502", || {
-            refusal = self.ask(1, "POST /orders", "");
+            refusal = self.send(1, "POST /orders", "");
             refusal.starts_with("HTTP/1.1 502")
         });
         for text in [status.stdout, refusal] {
             assert!(text.contains("entry 2 (GET) with a body that differs"), "{text}");
             assert!(text.contains(command) && !text.contains("noon"), "{text}");
         }
-        assert!(self.ask(100, "GET /readyz", "").starts_with("HTTP/1.1 503"));
-        let metrics = self.ask(100, "GET /metrics", "");
+        assert!(self.send(100, "GET /readyz", "").starts_with("HTTP/1.1 503"));
+        let metrics = self.send(100, "GET /metrics", "");
         assert!(
             metrics.contains("\nquorate_replay_differs_entry{differs=\"body\"} 2\n"),
             "{metrics}"
@@ -116,20 +116,20 @@ impl Organisations {
 }
 
 #[test]
-fn a_quorum_of_organisations_accepts_the_clocks_in_a_chain_of_the_last_release() {
+fn a_quorum_of_organisations_accepts_differing_clocks_in_a_chain_of_the_last_release() {
     let Some(all) = Organisations::unpack() else { return };
     let replicas = all.start();
-    all.shows_the_difference();
+    all.assert_difference_is_reported();
 
     let unsigned = json!({"entry": 2, "differs": "body", "through": 5, "methods": [], "path": "/"});
-    let refused = all.ask(100, "POST /accept-difference", &unsigned.to_string());
+    let refused = all.send(100, "POST /accept-difference", &unsigned.to_string());
     assert!(refused.contains("difference-not-signed"), "{refused}");
     all.accept(0, "900").fails(1, "difference-malformed");
     all.accept(0, "2").exits(0);
     let second = all.accept(1, "2").exits(0);
     assert!(second.stdout.contains("by r0, r1; 3 operators are needed"), "{second:?}");
-    let by_program = ["--config", "cluster/r0/quorate.toml", "cluster/r0/data"];
-    assert_eq!(all.audit(&by_program).exits(3).json()["index"], 2);
+    let with_program = ["--config", "cluster/r0/quorate.toml", "cluster/r0/data"];
+    assert_eq!(all.audit(&with_program).exits(3).json()["index"], 2);
     all.accept(3, "2").exits(0);
     all.wait_for_all("a replay", |it| it["standing"] == "in-step");
     assert_eq!(all.order().exits(0).stdout, "3");
@@ -139,13 +139,13 @@ fn a_quorum_of_organisations_accepts_the_clocks_in_a_chain_of_the_last_release()
     let _replicas = all.start();
     all.wait_for_all("a replay", |it| it["standing"] == "in-step");
     assert_eq!(all.order().exits(0).stdout, "4");
-    assert_eq!(all.audit(&by_program).exits(0).json()["accepted_differences"], 3);
+    assert_eq!(all.audit(&with_program).exits(0).json()["accepted_differences"], 3);
 
     // Without an instance, an audit lists the acceptances and does not accuse the log.
-    all.person.run(&["snapshot", "--config", "cluster/r0/quorate.toml", "backup"]).exits(0);
+    all.user.run(&["snapshot", "--config", "cluster/r0/quorate.toml", "backup"]).exits(0);
     for knows_the_service in [true, false] {
         if !knows_the_service {
-            fs::remove_file(all.person.path("backup/manifest.json")).unwrap();
+            fs::remove_file(all.user.path("backup/manifest.json")).unwrap();
         }
         let report = all.audit(&["backup"]).exits(0).json();
         assert_eq!(report["re_executed"], false, "{report}");
@@ -155,47 +155,47 @@ fn a_quorum_of_organisations_accepts_the_clocks_in_a_chain_of_the_last_release()
 
 #[test]
 fn a_state_that_differs_is_kept_neither_at_a_checkpoint_nor_for_a_new_version() {
-    let (person, Some(line)) = (Person::new(), run_line()) else { return };
-    fs::create_dir(person.home.path().join("app")).unwrap();
-    person.write("app/counter.py", COUNTER);
-    person.write("app/form", "{}");
+    let (user, Some(line)) = (User::new(), run_line()) else { return };
+    fs::create_dir(user.home.path().join("app")).unwrap();
+    user.write("app/counter.py", COUNTER);
+    user.write("app/form", "{}");
     let base = free_ports().to_string();
     let program = ["--run", &line, "--files", "app", "--checkpoint-entries", "10"];
-    person.run(&[&["init", "--dir", "cluster", "--port", &base], &program[..]].concat()).exits(0);
+    user.run(&[&["init", "--dir", "cluster", "--port", &base], &program[..]].concat()).exits(0);
     for name in (0..4).map(|i| format!("cluster/r{i}/quorate.toml")) {
-        let text = fs::read_to_string(person.path(&name)).unwrap();
-        person.write(&name, text.replace("start_timeout_ms = 30000", "start_timeout_ms = 12000"));
+        let text = fs::read_to_string(user.path(&name)).unwrap();
+        user.write(&name, text.replace("start_timeout_ms = 30000", "start_timeout_ms = 12000"));
     }
-    let dev = Dev::start(&person, &["--dir", "cluster"]);
-    let scene = Scene { ready: dev.event("ready"), person, line };
-    let url = gateway(&scene.ready, 0);
+    let dev = Dev::start(&user, &["--dir", "cluster"]);
+    let fixture = Fixture { ready: dev.event("ready"), user, line };
+    let url = gateway(&fixture.ready, 0);
     let accept = |entry: &str| {
-        scene.person.run(&["accept-difference", "--entry", entry, "--differs", "body", &url])
+        fixture.user.run(&["accept-difference", "--entry", entry, "--differs", "body", &url])
     };
     accept("1").fails(1, "difference-none");
-    scene.person.write("app/form", "count {}");
-    scene.deploy(&scene.line).exits(0);
-    assert_eq!(scene.count(0).exits(0).stdout, "count 1");
+    fixture.user.write("app/form", "count {}");
+    fixture.deploy(&fixture.line).exits(0);
+    assert_eq!(fixture.count(0).exits(0).stdout, "count 1");
 
     // The program's files change on every machine, and all replicas are restarted.
-    let version = scene.status(0).unwrap()["copy"]["version"].as_str().unwrap().to_owned();
+    let version = fixture.status(0).unwrap()["copy"]["version"].as_str().unwrap().to_owned();
     for i in 0..4 {
-        fs::write(scene.data(i).join(format!("versions/{version}/files/form")), "other {}")
+        fs::write(fixture.data(i).join(format!("versions/{version}/files/form")), "other {}")
             .unwrap();
     }
-    scene.settles(1);
-    (0..4).for_each(|i| scene.kill(i));
-    let difference = |i| scene.status(i).unwrap_or_default()["copy"]["difference"].clone();
+    fixture.wait_for_count(1);
+    (0..4).for_each(|i| fixture.kill(i));
+    let difference = |i| fixture.status(i).unwrap_or_default()["copy"]["difference"].clone();
     (0..4).for_each(|i| wait_for("a difference", || !difference(i).is_null()));
     let entry = difference(0)["entry"].as_u64().unwrap();
     let kept = |i| {
-        let names = fs::read_dir(scene.data(i).join("versions")).unwrap();
+        let names = fs::read_dir(fixture.data(i).join("versions")).unwrap();
         let names = names.map(|it| it.unwrap().file_name().into_string().unwrap());
         names.filter_map(|name| name.strip_prefix("kept-")?.parse::<u64>().ok()).max().unwrap()
     };
     let attempts = |i| difference(i)["attempts"].as_u64().unwrap();
     wait_for("the log to pass a checkpoint", || {
-        assert_ne!(scene.count(1).exit, 0, "no instance serves");
+        assert_ne!(fixture.count(1).exit, 0, "no instance serves");
         difference(0)["checked"].as_u64().unwrap() > entry + 11
     });
     wait_for("a replay up to that checkpoint", || attempts(0) >= 3);
@@ -203,5 +203,5 @@ fn a_state_that_differs_is_kept_neither_at_a_checkpoint_nor_for_a_new_version() 
 
     accept(&entry.to_string()).exits(0);
     assert!((0..4).all(|i| kept(i) > entry));
-    wait_for("an answer", || scene.count(2).stdout == "other 2");
+    wait_for("an answer", || fixture.count(2).stdout == "other 2");
 }

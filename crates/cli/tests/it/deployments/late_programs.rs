@@ -1,8 +1,8 @@
 //! Programs that load their data late, and save it only when they are asked to end.
 
-use super::{Scene, run_line};
+use super::{Fixture, run_line};
 use crate::{
-    binary::Person,
+    binary::User,
     running::{Dev, free_ports, gateway, wait_for},
 };
 use std::fs;
@@ -46,32 +46,33 @@ server.serve_forever()
 
 #[test]
 fn a_program_that_loads_and_saves_late_loses_no_write_at_a_checkpoint_a_restart_or_a_deployment() {
-    let (person, Some(line)) = (Person::new(), run_line()) else { return };
+    let (user, Some(line)) = (User::new(), run_line()) else { return };
     // The shell stays the program's parent, and ends before it.
     let line = format!("{}; true", line.strip_prefix("exec ").unwrap());
-    fs::create_dir(person.home.path().join("app")).unwrap();
-    person.write("app/counter.py", LATE);
+    fs::create_dir(user.home.path().join("app")).unwrap();
+    user.write("app/counter.py", LATE);
     let base = free_ports().to_string();
     let cluster = ["--dir", "cluster", "--port", &base, "--checkpoint-entries", "10"];
     let program = ["--run", &line, "--files", "app", "--ready-output", "is loaded"];
-    let dev = Dev::start(&person, &[cluster, program].concat());
-    let scene = Scene { ready: dev.event("ready"), person, line };
+    let dev = Dev::start(&user, &[cluster, program].concat());
+    let fixture = Fixture { ready: dev.event("ready"), user, line };
     // A write whose answer is lost may count as well, so the count is a lower bound.
-    (0..13).for_each(|_| wait_for("a write", || scene.count(0).exit == 0));
-    (0..4).for_each(|i| scene.kill(i));
+    (0..13).for_each(|_| wait_for("a write", || fixture.count(0).exit == 0));
+    (0..4).for_each(|i| fixture.kill(i));
     let mut count = String::new();
     wait_for("a read", || {
-        let run = scene.person.run(&["curl", &gateway(&scene.ready, 0)]);
+        let run = fixture.user.run(&["curl", &gateway(&fixture.ready, 0)]);
         count.clone_from(&run.stdout);
         run.exit == 0
     });
     assert!(count.parse::<u32>().unwrap() >= 13, "{count} of 13 writes are left");
 
     // The next version prints another line, and again loses nothing.
-    scene.person.write("app/counter.py", LATE.replace("the count is loaded", "ready now"));
-    let url = gateway(&scene.ready, 0);
-    let deploy = ["deploy", "--run", &scene.line, "--files", "app", "--ready-output", "ready now"];
-    wait_for("all replicas", || (0..4).all(|i| scene.status(i).is_some()));
-    scene.person.run(&[&deploy[..], &[&url]].concat()).exits(0);
-    assert_eq!(scene.person.run(&["curl", &url]).exits(0).stdout, count);
+    fixture.user.write("app/counter.py", LATE.replace("the count is loaded", "ready now"));
+    let url = gateway(&fixture.ready, 0);
+    let deploy =
+        ["deploy", "--run", &fixture.line, "--files", "app", "--ready-output", "ready now"];
+    wait_for("all replicas", || (0..4).all(|i| fixture.status(i).is_some()));
+    fixture.user.run(&[&deploy[..], &[&url]].concat()).exits(0);
+    assert_eq!(fixture.user.run(&["curl", &url]).exits(0).stdout, count);
 }

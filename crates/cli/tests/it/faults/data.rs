@@ -1,32 +1,32 @@
 //! Configurations, keys and data folders that cannot be used: one error with a code, and no panic.
 
 use crate::{
-    binary::Person,
+    binary::User,
     running::{Dev, free_ports, gateway},
 };
 use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf};
 
 /// The replica does not start: by this code, in one line, perhaps with a hint.
 #[track_caller]
-fn refuses(person: &Person, exit: i32, code: &str) {
-    let run = person.run(&["start", "--config", &person.path("c/r0/quorate.toml")]);
+fn assert_start_fails(user: &User, exit: i32, code: &str) {
+    let run = user.run(&["start", "--config", &user.path("c/r0/quorate.toml")]);
     let errors: Vec<_> = run.stderr.lines().filter(|line| line.starts_with("error[")).collect();
     assert_eq!(errors.len(), 1, "{run:?}");
     assert!(!run.stderr.contains("panic"), "{run:?}");
     run.fails(exit, code);
-    person.run(&["explain", code]).exits(0);
+    user.run(&["explain", code]).exits(0);
 }
 
-fn initialised() -> Person {
-    let person = Person::new();
-    person.run(&["init", "--dir", "c", "--port", &free_ports().to_string()]).exits(0);
-    person
+fn initialised() -> User {
+    let user = User::new();
+    user.run(&["init", "--dir", "c", "--port", &free_ports().to_string()]).exits(0);
+    user
 }
 
 #[test]
-fn a_configuration_that_cannot_work_is_one_error_of_start() {
-    let person = initialised();
-    let path = person.path("c/r0/quorate.toml");
+fn an_invalid_configuration_fails_start_with_one_error() {
+    let user = initialised();
+    let path = user.path("c/r0/quorate.toml");
     let good = fs::read_to_string(&path).unwrap();
     let key = |name: &str, member: usize| {
         let table: toml::Table = good.parse().unwrap();
@@ -51,18 +51,18 @@ fn a_configuration_that_cannot_work_is_one_error_of_start() {
     for (text, code) in cases {
         assert!(text != good, "{code} changes nothing");
         fs::write(&path, text).unwrap();
-        refuses(&person, 2, code);
+        assert_start_fails(&user, 2, code);
     }
     fs::write(&path, [0xff, 0xff]).unwrap();
-    refuses(&person, 2, "config-unreadable");
+    assert_start_fails(&user, 2, "config-unreadable");
     fs::remove_file(&path).unwrap();
-    refuses(&person, 2, "config-unreadable");
+    assert_start_fails(&user, 2, "config-unreadable");
 }
 
 #[test]
-fn a_key_that_is_missing_foreign_readable_or_damaged_is_one_error_of_start() {
-    let person = initialised();
-    let path = PathBuf::from(person.path("c/r0/keys/vote.key"));
+fn a_missing_foreign_readable_or_damaged_key_fails_start_with_one_error() {
+    let user = initialised();
+    let path = PathBuf::from(user.path("c/r0/keys/vote.key"));
     let good = fs::read(&path).unwrap();
     let put = |bytes: &[u8], mode| {
         let _ = fs::remove_file(&path);
@@ -70,42 +70,42 @@ fn a_key_that_is_missing_foreign_readable_or_damaged_is_one_error_of_start() {
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
     };
     put(&good, 0o644);
-    refuses(&person, 1, "key-mode");
+    assert_start_fails(&user, 1, "key-mode");
     put(&good[..good.len() - 5], 0o600);
-    refuses(&person, 1, "key-malformed");
+    assert_start_fails(&user, 1, "key-malformed");
     put(&[&good[..], b"x\n"].concat(), 0o600);
-    refuses(&person, 1, "key-malformed");
+    assert_start_fails(&user, 1, "key-malformed");
     put(b"", 0o600);
-    refuses(&person, 1, "key-malformed");
-    put(&fs::read(person.path("c/r0/keys/cosign.key")).unwrap(), 0o600);
-    refuses(&person, 1, "key-mismatch");
-    put(&fs::read(person.path("c/r1/keys/vote.key")).unwrap(), 0o600);
-    refuses(&person, 1, "key-not-listed");
+    assert_start_fails(&user, 1, "key-malformed");
+    put(&fs::read(user.path("c/r0/keys/cosign.key")).unwrap(), 0o600);
+    assert_start_fails(&user, 1, "key-mismatch");
+    put(&fs::read(user.path("c/r1/keys/vote.key")).unwrap(), 0o600);
+    assert_start_fails(&user, 1, "key-not-listed");
     fs::remove_file(&path).unwrap();
-    refuses(&person, 1, "key-missing");
+    assert_start_fails(&user, 1, "key-missing");
 }
 
 #[test]
-fn damaged_data_is_one_error_of_start_and_never_served() {
-    let person = Person::new();
+fn damaged_data_fails_start_with_one_error_and_is_never_served() {
+    let user = User::new();
     let port = free_ports().to_string();
-    let mut dev = Dev::start(&person, &["--dir", "c", "--port", &port]);
+    let mut dev = Dev::start(&user, &["--dir", "c", "--port", &port]);
     let ready = dev.event("ready");
     for n in 0..8 {
         let url = format!("{}/kv/k{n}", gateway(&ready, n % 4));
-        person.run(&["curl", "-X", "PUT", "-d", "hello", &url]).exits(0);
+        user.run(&["curl", "-X", "PUT", "-d", "hello", &url]).exits(0);
     }
     assert_eq!(dev.stop(), Some(0));
-    let folder = PathBuf::from(person.path("c/r0/data"));
-    let file = |folder_name: &str, starts: &str| -> PathBuf {
+    let folder = PathBuf::from(user.path("c/r0/data"));
+    let file = |folder_name: &str, prefix: &str| -> PathBuf {
         let files = fs::read_dir(folder.join(folder_name)).unwrap();
         let mut files: Vec<_> = files.map(|entry| entry.unwrap().path()).collect();
         files.sort();
-        let named =
-            |path: &PathBuf| path.file_name().unwrap().to_str().unwrap().starts_with(starts);
-        files.into_iter().find(named).unwrap_or_else(|| panic!("no {starts} in {folder_name}"))
+        let has_prefix =
+            |path: &PathBuf| path.file_name().unwrap().to_str().unwrap().starts_with(prefix);
+        files.into_iter().find(has_prefix).unwrap_or_else(|| panic!("no {prefix} in {folder_name}"))
     };
-    for (path, place) in [
+    for (path, position) in [
         // In the middle of what was durable, and in the header.
         (file("wal", ""), 2),
         (file("wal", ""), 5),
@@ -115,14 +115,14 @@ fn damaged_data_is_one_error_of_start_and_never_served() {
     ] {
         let good = fs::read(&path).unwrap();
         let mut bad = good.clone();
-        let place = if place == 1_000_000 { bad.len() / 3 } else { 8 * place };
-        bad[place] ^= 0x10;
+        let position = if position == 1_000_000 { bad.len() / 3 } else { 8 * position };
+        bad[position] ^= 0x10;
         fs::write(&path, &bad).unwrap();
-        refuses(&person, 1, "corrupt-log");
+        assert_start_fails(&user, 1, "corrupt-log");
         fs::write(&path, &good).unwrap();
     }
     // With everything as it was, it starts.
-    let mut dev = Dev::start(&person, &["--dir", "c"]);
+    let mut dev = Dev::start(&user, &["--dir", "c"]);
     dev.event("ready");
     assert_eq!(dev.stop(), Some(0));
 }

@@ -1,7 +1,7 @@
 //! Clients of the built-in shopping cart: what was ordered and what is left always add up.
 
 use super::{
-    load::{Acknowledged, World},
+    load::{Acknowledged, LoadState},
     random::Random,
 };
 use bytes::Bytes;
@@ -17,103 +17,111 @@ use std::{
 const STOCK: [(&str, u64); 3] = [("tea", 1_000_000), ("jam", 1_000_000), ("honey", 1_000)];
 
 /// How many orders are asked for again in the end.
-const RECALLED: usize = 50;
+const ORDERS_READ_BACK: usize = 50;
 
 /// What clients know of their orders.
 #[derive(Debug, Default)]
-pub(crate) struct Orders(Mutex<Book>);
+pub(crate) struct Orders(Mutex<OrderBook>);
 
 #[derive(Debug, Default)]
-struct Book {
+struct OrderBook {
     /// By the order's number, what its client was answered.
     answered: BTreeMap<u64, Bytes>,
     /// How many of an item were ordered for sure.
     ordered: BTreeMap<&'static str, u64>,
     /// How many may have been: nobody knows what came of these orders.
-    open: BTreeMap<&'static str, u64>,
+    uncertain: BTreeMap<&'static str, u64>,
 }
 
 impl Orders {
-    fn with<T>(&self, edit: impl FnOnce(&mut Book) -> T) -> T {
+    fn with<T>(&self, edit: impl FnOnce(&mut OrderBook) -> T) -> T {
         edit(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 /// One client: one session after the other, each with an order.
-pub(crate) async fn shop(world: &World, client: &Client, random: &mut Random) {
-    let Some(opened) = ask(world, client, "POST", "/cart/sessions", Value::Null).await else {
+pub(crate) async fn shop(shared: &LoadState, client: &Client, random: &mut Random) {
+    let Some(opened) = send(shared, client, "POST", "/cart/sessions", Value::Null).await else {
         return;
     };
     let session = parsed(&opened)["session"].as_str().expect("a session").to_owned();
-    let at = |rest: &str| format!("/cart/sessions/{session}{rest}");
+    let path = |rest: &str| format!("/cart/sessions/{session}{rest}");
     let item = random.one_of(&STOCK).0;
     let quantity = 1 + random.below(5);
     let wanted = json!({ "item": item, "quantity": quantity });
-    let added = ask(world, client, "POST", &at("/items"), wanted).await;
+    let added = send(shared, client, "POST", &path("/items"), wanted).await;
     if added.is_none_or(|added| added.status != 200) {
         return;
     }
-    world.orders.with(|book| *book.open.entry(item).or_default() += quantity);
-    let Some(answer) = ask(world, client, "POST", &at("/order"), Value::Null).await else {
+    shared.orders.with(|book| *book.uncertain.entry(item).or_default() += quantity);
+    let Some(response) = send(shared, client, "POST", &path("/order"), Value::Null).await else {
         return;
     };
-    world.orders.with(|book| {
-        *book.open.entry(item).or_default() -= quantity;
-        if answer.status == 201 {
+    shared.orders.with(|book| {
+        *book.uncertain.entry(item).or_default() -= quantity;
+        if response.status == 201 {
             *book.ordered.entry(item).or_default() += quantity;
-            let bill = parsed(&answer);
-            assert_eq!(bill["items"], json!({ item: quantity }), "{answer:?}");
+            let bill = parsed(&response);
+            assert_eq!(bill["items"], json!({ item: quantity }), "{response:?}");
             let number = bill["order"].as_u64().expect("a number");
-            let before = book.answered.insert(number, answer.body.clone());
+            let before = book.answered.insert(number, response.body.clone());
             assert_eq!(before, None, "order {number} was given twice");
         } else {
             // Only what runs out is refused.
-            assert_eq!((answer.status, item), (409, "honey"), "{answer:?}");
+            assert_eq!((response.status, item), (409, "honey"), "{response:?}");
         }
     });
-    let closed = ask(world, client, "DELETE", &at(""), Value::Null).await;
+    let closed = send(shared, client, "DELETE", &path(""), Value::Null).await;
     assert!(closed.is_none_or(|closed| closed.status == 204));
 }
 
-async fn ask(
-    world: &World,
+async fn send(
+    shared: &LoadState,
     client: &Client,
     method: &str,
     path: &str,
-    content: Value,
+    json: Value,
 ) -> Option<Acknowledged> {
     tokio::time::sleep(Duration::from_millis(20)).await;
-    let body = if content.is_null() { String::new() } else { content.to_string() };
+    let body = if json.is_null() { String::new() } else { json.to_string() };
     let call =
         Call { method: method.to_owned(), body: body.into(), ..Call::get(path.to_owned(), "?") };
     let sent = client.prepare(call).expect("a request that can be sent");
-    world.insist(client, &sent).await
+    shared.send_with_retries(client, &sent).await
 }
 
-fn parsed(answer: &Acknowledged) -> Value {
-    serde_json::from_slice(&answer.body).expect("JSON")
+fn parsed(response: &Acknowledged) -> Value {
+    serde_json::from_slice(&response.body).expect("JSON")
 }
 
 /// What is left is what there was without what was ordered, and orders are what they were. Returns
 /// how many items were ordered.
-pub(crate) async fn stock_adds_up(world: &World) -> u64 {
-    let client = world.client(0);
-    let answer = client.send(Call::get("/cart/items".to_owned(), "?")).await.expect("an answer");
-    let items: Vec<Value> = serde_json::from_slice(&answer.response.body).expect("JSON");
+pub(crate) async fn check_stock(shared: &LoadState) -> u64 {
+    let client = shared.client(0);
+    let response = client.send(Call::get("/cart/items".to_owned(), "?")).await.expect("an answer");
+    let items: Vec<Value> = serde_json::from_slice(&response.response.body).expect("JSON");
     let mut sum = 0;
     for (name, stock) in STOCK {
         let item = items.iter().find(|item| item["item"] == name).expect("each item");
-        let gone = stock - item["left"].as_u64().expect("a number");
-        let known = |of: &BTreeMap<&str, u64>| of.get(name).copied().unwrap_or(0);
-        let (ordered, open) = world.orders.with(|book| (known(&book.ordered), known(&book.open)));
-        assert!((ordered..=ordered + open).contains(&gone), "{name}: {gone}, {ordered} + {open}");
+        let sold = stock - item["left"].as_u64().expect("a number");
+        let known = |quantities: &BTreeMap<&str, u64>| quantities.get(name).copied().unwrap_or(0);
+        let (ordered, uncertain) =
+            shared.orders.with(|book| (known(&book.ordered), known(&book.uncertain)));
+        assert!(
+            (ordered..=ordered + uncertain).contains(&sold),
+            "{name}: {sold}, {ordered} + {uncertain}"
+        );
         sum += ordered;
     }
-    let orders = world.orders.with(|book| book.answered.clone());
-    for (number, body) in orders.iter().step_by(orders.len() / RECALLED + 1) {
+    let orders = shared.orders.with(|book| book.answered.clone());
+    for (number, body) in orders.iter().step_by(orders.len() / ORDERS_READ_BACK + 1) {
         let call = Call::get(format!("/cart/orders/{number}"), "?");
-        let answer = client.send(call).await.expect("an answer");
-        assert_eq!((answer.response.status, &answer.response.body), (200, body), "order {number}");
+        let response = client.send(call).await.expect("an answer");
+        assert_eq!(
+            (response.response.status, &response.response.body),
+            (200, body),
+            "order {number}"
+        );
     }
     sum
 }

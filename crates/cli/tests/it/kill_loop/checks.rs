@@ -1,7 +1,7 @@
 //! What must hold of a cluster whatever was killed.
 
 use super::{
-    load::{Acknowledged, Probe, World},
+    load::{Acknowledged, LoadState, Probe},
     victims::{Kill, Victims},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -21,111 +21,122 @@ const AGREE_MAX: Duration = Duration::from_secs(60);
 
 /// What is asked of the log.
 #[derive(Debug, Default)]
-pub(crate) struct InLog {
+pub(crate) struct LogCounts {
     pub(crate) exchanges: usize,
     /// How many replicas had an exchange only behind a snapshot that they installed.
-    pub(crate) elsewhere: usize,
+    pub(crate) misses: usize,
 }
 
 /// Every acknowledged exchange stands in the log at its index, as it was answered, and no two
 /// stand at one.
-pub(crate) async fn nothing_acknowledged_is_lost(world: &Arc<World>) -> InLog {
-    let acknowledged = world.acknowledged.lock().unwrap().clone();
-    no_index_is_given_twice(&acknowledged);
+pub(crate) async fn check_nothing_is_lost(shared: &Arc<LoadState>) -> LogCounts {
+    let acknowledged = shared.acknowledged.lock().unwrap().clone();
+    check_indices_are_unique(&acknowledged);
     let mut parts: Vec<Vec<_>> = vec![Vec::new(); FETCHERS];
-    for (n, one) in acknowledged.into_iter().enumerate() {
-        parts[n % FETCHERS].push(one);
+    for (n, exchange) in acknowledged.into_iter().enumerate() {
+        parts[n % FETCHERS].push(exchange);
     }
     let fetch = |part: Vec<Acknowledged>| {
-        let world = world.clone();
+        let shared = shared.clone();
         tokio::spawn(async move {
-            let mut found = InLog::default();
-            for one in part {
-                found.elsewhere += is_in_log(&world, &one).await;
+            let mut found = LogCounts::default();
+            for exchange in part {
+                found.misses += find_in_log(&shared, &exchange).await;
                 found.exchanges += 1;
             }
             found
         })
     };
     let parts: Vec<_> = parts.into_iter().map(fetch).collect();
-    let mut sum = InLog::default();
+    let mut sum = LogCounts::default();
     for part in parts {
         let part = part.await.expect("every exchange is found");
         sum.exchanges += part.exchanges;
-        sum.elsewhere += part.elsewhere;
+        sum.misses += part.misses;
     }
     sum
 }
 
 /// No two requests were answered with the same index.
-pub(crate) fn no_index_is_given_twice(acknowledged: &[Acknowledged]) {
+pub(crate) fn check_indices_are_unique(acknowledged: &[Acknowledged]) {
     let mut by_index = BTreeMap::new();
-    for one in acknowledged {
-        let before = by_index.insert(one.index, key_of(one));
-        assert!(before.is_none_or(|key| key == key_of(one)), "two exchanges at {}", one.index);
+    for exchange in acknowledged {
+        let before = by_index.insert(exchange.index, key_of(exchange));
+        assert!(
+            before.is_none_or(|key| key == key_of(exchange)),
+            "two exchanges at {}",
+            exchange.index
+        );
     }
 }
 
 /// Finds one exchange at a replica; tells how many did not have it.
-async fn is_in_log(world: &World, one: &Acknowledged) -> usize {
-    let client = world.client(0);
-    let mut gateways = world.gateways.clone();
-    gateways.rotate_left(usize::try_from(one.index).unwrap() % world.gateways.len());
+async fn find_in_log(shared: &LoadState, exchange: &Acknowledged) -> usize {
+    let client = shared.client(0);
+    let mut gateways = shared.gateways.clone();
+    gateways.rotate_left(usize::try_from(exchange.index).unwrap() % shared.gateways.len());
     for (absent, gateway) in gateways.iter().enumerate() {
-        let answer = client.fetch(gateway, &format!("exchange/{}", one.index)).await;
-        let answer = answer.expect("a replica that answers");
-        if answer.status == 404 {
+        let response = client.fetch(gateway, &format!("exchange/{}", exchange.index)).await;
+        let response = response.expect("a replica that answers");
+        if response.status == 404 {
             continue;
         }
-        let logged: Value = serde_json::from_slice(&answer.body).expect("an exchange in JSON");
-        is_same(one, &logged);
+        let logged: Value = serde_json::from_slice(&response.body).expect("an exchange in JSON");
+        assert_matches_log(exchange, &logged);
         return absent;
     }
-    panic!("acknowledged and lost: {one:?}");
+    panic!("acknowledged and lost: {exchange:?}");
 }
 
 /// Compares what a client holds with what the log holds.
-pub(crate) fn is_same(one: &Acknowledged, logged: &Value) {
+pub(crate) fn assert_matches_log(exchange: &Acknowledged, logged: &Value) {
     let (request, response) = (&logged["request"], &logged["response"]);
     let same = [
-        (&logged["index"], json!(one.index)),
-        (&logged["salt"], json!(STANDARD.encode(one.salt))),
-        (&request["method"], json!(one.sent.method)),
-        (&request["path"], json!(one.sent.path)),
-        (&request["body"], json!(STANDARD.encode(&one.sent.body))),
-        (&response["status"], json!(one.status)),
-        (&response["body"], json!(STANDARD.encode(&one.body))),
+        (&logged["index"], json!(exchange.index)),
+        (&logged["salt"], json!(STANDARD.encode(exchange.salt))),
+        (&request["method"], json!(exchange.sent.method)),
+        (&request["path"], json!(exchange.sent.path)),
+        (&request["body"], json!(STANDARD.encode(&exchange.sent.body))),
+        (&response["status"], json!(exchange.status)),
+        (&response["body"], json!(STANDARD.encode(&exchange.body))),
     ];
     for (logged, acknowledged) in &same {
-        assert_eq!(*logged, acknowledged, "at {}", one.index);
+        assert_eq!(*logged, acknowledged, "at {}", exchange.index);
     }
-    let fields = |value: &Value| -> Vec<(String, String)> {
+    let headers = |value: &Value| -> Vec<(String, String)> {
         serde_json::from_value(value.clone()).expect("fields")
     };
-    let key = ("idempotency-key".to_owned(), key_of(one));
-    assert!(fields(&request["fields"]).contains(&key), "{logged}");
-    for field in fields(&response["fields"]) {
-        assert!(one.fields.contains(&field), "{field:?} of {logged} is not in {one:?}");
+    let key = ("idempotency-key".to_owned(), key_of(exchange));
+    assert!(headers(&request["fields"]).contains(&key), "{logged}");
+    for header in headers(&response["fields"]) {
+        assert!(
+            exchange.headers.contains(&header),
+            "{header:?} of {logged} is not in {exchange:?}"
+        );
     }
 }
 
 /// The idempotency key of a request.
-fn key_of(one: &Acknowledged) -> String {
-    let mut fields = one.sent.fields.iter();
-    let key = fields.find(|(name, _)| name == "idempotency-key");
+fn key_of(exchange: &Acknowledged) -> String {
+    let mut headers = exchange.sent.fields.iter();
+    let key = headers.find(|(name, _)| name == "idempotency-key");
     key.expect("every request has a key").1.clone()
 }
 
 /// Retried under its key, at every gateway by itself, a request gets the answer that it had.
-pub(crate) async fn retries_give_the_first_answer(world: &Arc<World>, kept: &[Acknowledged]) {
-    for one in kept {
-        for first in 0..world.gateways.len() {
-            let again = world.client(first).send_prepared(one.sent.clone()).await;
+pub(crate) async fn check_retries(shared: &Arc<LoadState>, sample: &[Acknowledged]) {
+    for exchange in sample {
+        for first in 0..shared.gateways.len() {
+            let again = shared.client(first).send_prepared(exchange.sent.clone()).await;
             let again = Acknowledged::from(again.expect("an answer to a retry"));
-            assert_eq!((again.index, again.salt), (one.index, one.salt), "{one:?}");
-            assert_eq!((again.status, &again.body), (one.status, &one.body), "{one:?}");
+            assert_eq!((again.index, again.salt), (exchange.index, exchange.salt), "{exchange:?}");
+            assert_eq!(
+                (again.status, &again.body),
+                (exchange.status, &exchange.body),
+                "{exchange:?}"
+            );
         }
-        is_in_log(world, one).await;
+        find_in_log(shared, exchange).await;
     }
 }
 
@@ -133,44 +144,53 @@ pub(crate) async fn retries_give_the_first_answer(world: &Arc<World>, kept: &[Ac
 const QUIET: Duration = Duration::from_secs(1);
 
 /// Once nobody asks, all replicas name the same head, that covers all that was acknowledged.
-pub(crate) fn all_replicas_agree(world: &World, victims: &mut Victims) -> Value {
-    let least = world.acknowledged.lock().unwrap().iter().map(|one| one.index).max().unwrap();
+pub(crate) fn wait_for_common_head(shared: &LoadState, victims: &mut Victims) -> Value {
+    let last_index =
+        shared.acknowledged.lock().unwrap().iter().map(|entry| entry.index).max().unwrap();
     let start = Instant::now();
     let mut newest = (Value::Null, start);
     loop {
         victims.check_deaths();
-        let states: Vec<_> = (0..world.gateways.len()).map(|i| victims.status(i)).collect();
-        let of = |name: &str| -> Vec<_> {
-            states.iter().map(|state| state.as_ref().map(|state| state[name].clone())).collect()
+        let statuses: Vec<_> = (0..shared.gateways.len()).map(|i| victims.status(i)).collect();
+        let member = |name: &str| -> Vec<_> {
+            statuses
+                .iter()
+                .map(|status| status.as_ref().map(|status| status[name].clone()))
+                .collect()
         };
-        let (heads, heights) = (of("last_head"), of("height"));
-        let same = |all: &[Option<Value>]| all.iter().all(|one| one.is_some() && *one == all[0]);
+        let (heads, heights) = (member("last_head"), member("height"));
+        let same =
+            |all: &[Option<Value>]| all.iter().all(|entry| entry.is_some() && *entry == all[0]);
         let head = heads[0].clone().unwrap_or_default();
         if head != newest.0 {
             newest = (head.clone(), Instant::now());
         }
         let quiet = newest.1.elapsed() >= QUIET;
-        if quiet && same(&heads) && same(&heights) && head["size"].as_u64() > Some(least) {
+        if quiet && same(&heads) && same(&heights) && head["size"].as_u64() > Some(last_index) {
             // An instance that was killed may have been silent last; nobody lied.
-            let lies = |state: &Value| -> usize {
-                let all = state["divergent"].as_array().expect("a list").iter();
-                all.filter(|one| one["evidence"]["copy"].is_null()).count()
+            let accusations = |status: &Value| -> usize {
+                let all = status["divergent"].as_array().expect("a list").iter();
+                all.filter(|entry| entry["evidence"]["copy"].is_null()).count()
             };
-            assert_eq!(states.iter().flatten().map(lies).sum::<usize>(), 0, "{states:#?}");
+            assert_eq!(
+                statuses.iter().flatten().map(accusations).sum::<usize>(),
+                0,
+                "{statuses:#?}"
+            );
             return head;
         }
-        assert!(start.elapsed() < AGREE_MAX, "no agreement above {least}: {states:#?}");
+        assert!(start.elapsed() < AGREE_MAX, "no agreement above {last_index}: {statuses:#?}");
         std::thread::sleep(Duration::from_millis(200));
     }
 }
 
 /// Every replica's newest checkpoint says the same: origin, size, root.
-pub(crate) async fn checkpoints_agree(world: &World) {
-    let client = world.client(0);
+pub(crate) async fn check_checkpoints(shared: &LoadState) {
+    let client = shared.client(0);
     let mut first: Option<String> = None;
-    for gateway in &world.gateways {
-        let answer = client.fetch(gateway, "log/checkpoint").await.expect("a checkpoint");
-        let text = String::from_utf8(answer.body.to_vec()).unwrap();
+    for gateway in &shared.gateways {
+        let response = client.fetch(gateway, "log/checkpoint").await.expect("a checkpoint");
+        let text = String::from_utf8(response.body.to_vec()).unwrap();
         let head = text.split("\n\n").next().unwrap().to_owned();
         assert_eq!(*first.get_or_insert(head.clone()), head);
     }
@@ -178,15 +198,15 @@ pub(crate) async fn checkpoints_agree(world: &World) {
 
 /// A counter stands where its acknowledged steps brought it: none lost, none taken twice. Returns
 /// how many steps that were.
-pub(crate) async fn counters_count_every_success(world: &World) -> u32 {
-    let client = world.client(0);
+pub(crate) async fn check_counters(shared: &LoadState) -> u32 {
+    let client = shared.client(0);
     let mut steps = 0;
-    for (key, (succeeded, unanswered)) in world.keys.histories.counted() {
+    for (key, (succeeded, unanswered)) in shared.keys.histories.cas_counts() {
         if succeeded + unanswered == 0 {
             continue;
         }
-        let answer = client.send(Call::get(format!("/kv/{key}"), "?")).await.expect("an answer");
-        let text = String::from_utf8_lossy(&answer.response.body).into_owned();
+        let response = client.send(Call::get(format!("/kv/{key}"), "?")).await.expect("an answer");
+        let text = String::from_utf8_lossy(&response.response.body).into_owned();
         let value: u32 = text.parse().unwrap_or(0);
         assert!((succeeded..=succeeded + unanswered).contains(&value), "{key} is {text}");
         steps += succeeded;

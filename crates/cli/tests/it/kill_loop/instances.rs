@@ -42,9 +42,9 @@ impl Instances {
         let ports: Vec<u16> = listeners.into_iter().map(port).collect();
         let folder = tempfile::tempdir().unwrap();
         let start = |(instance, port): (usize, &u16)| {
-            let own = folder_of(&folder, instance);
-            fs::create_dir(&own).unwrap();
-            spawn(*port, Some(&own))
+            let dir = folder_of(&folder, instance);
+            fs::create_dir(&dir).unwrap();
+            spawn(*port, Some(&dir))
         };
         let processes = ports.iter().enumerate().map(start).collect();
         Self { service, ports, processes, folder, killed: 0 }
@@ -65,41 +65,41 @@ impl Instances {
             self.killed += 1;
         }
         for &instance in instances {
-            self.start_again(instance);
+            self.restart(instance);
         }
     }
 
-    fn start_again(&mut self, instance: usize) {
-        let own = folder_of(&self.folder, instance);
-        self.processes[instance] = spawn(self.ports[instance], Some(&own));
+    fn restart(&mut self, instance: usize) {
+        let dir = folder_of(&self.folder, instance);
+        self.processes[instance] = spawn(self.ports[instance], Some(&dir));
     }
 
     /// Starts those again that died by their habit.
-    pub(crate) fn revive(&mut self) {
+    pub(crate) fn restart_dead(&mut self) {
         for instance in 0..self.processes.len() {
             if let Some(status) = self.processes[instance].try_wait().unwrap() {
                 assert_eq!(status.code(), Some(DIED), "copy {instance} failed");
-                self.start_again(instance);
+                self.restart(instance);
             }
         }
     }
 
     /// Tells an instance its habit, and a seed.
-    pub(crate) fn take_up(&self, instance: usize, habit: &str) {
-        let own = folder_of(&self.folder, instance);
-        fs::write(own.join("habit.new"), habit).unwrap();
-        fs::rename(own.join("habit.new"), own.join("habit")).unwrap();
+    pub(crate) fn set_misbehaviour(&self, instance: usize, misbehaviour: &str) {
+        let dir = folder_of(&self.folder, instance);
+        fs::write(dir.join("habit.new"), misbehaviour).unwrap();
+        fs::rename(dir.join("habit.new"), dir.join("habit")).unwrap();
     }
 
     /// Tells an instance to do right from now on.
-    pub(crate) fn give_up(&self, instance: usize) {
+    pub(crate) fn clear_misbehaviour(&self, instance: usize) {
         fs::remove_file(folder_of(&self.folder, instance).join("habit")).unwrap();
     }
 
     /// In which ways an instance did wrong so far, one after the other.
-    pub(crate) fn deeds(&self, instance: usize) -> Vec<String> {
-        let deeds = fs::read_to_string(folder_of(&self.folder, instance).join("deeds"));
-        deeds.unwrap_or_default().lines().map(str::to_owned).collect()
+    pub(crate) fn recorded_variants(&self, instance: usize) -> Vec<String> {
+        let record = fs::read_to_string(folder_of(&self.folder, instance).join("deeds"));
+        record.unwrap_or_default().lines().map(str::to_owned).collect()
     }
 
     /// How many were killed.
@@ -108,7 +108,7 @@ impl Instances {
     }
 
     /// The URL of an instance that nobody called yet.
-    pub(crate) fn fresh(&mut self) -> String {
+    pub(crate) fn start_fresh(&mut self) -> String {
         let (_, listeners) = instance_listeners(1);
         let port = listeners.into_iter().map(port).next().unwrap();
         self.ports.push(port);
@@ -140,12 +140,12 @@ fn folder_of(folder: &TempDir, instance: usize) -> PathBuf {
 }
 
 /// Starts an instance, again where somebody's connection had taken its port meanwhile.
-fn spawn(port: u16, own: Option<&Path>) -> Child {
+fn spawn(port: u16, dir: Option<&Path>) -> Child {
     let start = || {
         let mut command = Command::new("python3");
         command
             .args([PROGRAM, &port.to_string()])
-            .args(own)
+            .args(dir)
             .stdin(Stdio::null())
             .stderr(Stdio::null());
         command.spawn().expect("python3 runs")

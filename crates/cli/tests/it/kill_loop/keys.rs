@@ -1,7 +1,7 @@
 //! The operations that clients make on keys, whichever way they reach the service.
 
 use super::{
-    history::{Ask, Histories, Seen},
+    history::{Histories, KeyRequest, KeyResponse},
     random::Random,
 };
 use quorate_client::Call;
@@ -30,9 +30,9 @@ pub(crate) struct Keys {
 pub(crate) struct LastCounter(String, Option<u32>);
 
 /// An operation that is in its key's history, without an answer so far.
-pub(crate) struct Begun {
+pub(crate) struct PendingOperation {
     key: String,
-    ask: Ask,
+    request: KeyRequest,
     id: usize,
 }
 
@@ -43,70 +43,71 @@ impl Keys {
     }
 
     /// Draws a client's next operation.
-    pub(crate) fn draw(&self, random: &mut Random, last: &mut LastCounter) -> Begun {
+    pub(crate) fn draw(&self, random: &mut Random, last: &mut LastCounter) -> PendingOperation {
         let slot = usize::try_from(random.below(SLOTS as u64)).unwrap();
         let is_counter = slot >= SLOTS - COUNTERS;
         let kind = if is_counter { "counter" } else { "register" };
-        let turn = self.calls[slot].fetch_add(1, Relaxed) / self.operations_max;
-        let key = format!("{}{kind}-{slot}-{turn}", self.prefix);
+        let generation = self.calls[slot].fetch_add(1, Relaxed) / self.operations_max;
+        let key = format!("{}{kind}-{slot}-{generation}", self.prefix);
         if is_counter && last.0 != key {
             *last = LastCounter(key.clone(), None);
         }
-        let ask = match random.below(10) {
-            _ if is_counter => Ask::Cas { expect: last.1, set: last.1.unwrap_or(0) + 1 },
-            0..4 => Ask::Put(self.values.fetch_add(1, Relaxed)),
-            4..8 => Ask::Get,
-            _ => Ask::Delete,
+        let request = match random.below(10) {
+            _ if is_counter => KeyRequest::Cas { expect: last.1, set: last.1.unwrap_or(0) + 1 },
+            0..4 => KeyRequest::Put(self.values.fetch_add(1, Relaxed)),
+            4..8 => KeyRequest::Get,
+            _ => KeyRequest::Delete,
         };
-        self.begin(key, ask)
+        self.begin(key, request)
     }
 
     /// Notes that this operation is about to be sent.
-    pub(crate) fn begin(&self, key: String, ask: Ask) -> Begun {
-        Begun { id: self.histories.call(&key, ask), key, ask }
+    pub(crate) fn begin(&self, key: String, request: KeyRequest) -> PendingOperation {
+        PendingOperation { id: self.histories.call(&key, request), key, request }
     }
 
     /// Notes the service's answer, and returns the value in it.
-    pub(crate) fn answered(
+    pub(crate) fn record_response(
         &self,
-        Begun { key, ask, id }: Begun,
-        (status, body): (u16, &[u8]),
+        PendingOperation { key, request, id }: PendingOperation,
+        status: u16,
+        body: &[u8],
         last: &mut LastCounter,
     ) -> Option<u32> {
-        let value = value_in(ask, status, body);
-        self.histories.answered(&key, id, Seen { status, value });
-        match (ask, status) {
-            (Ask::Cas { set, .. }, 200) => last.1 = Some(set),
-            (Ask::Cas { .. }, 409) => last.1 = value,
+        let value = value_in(request, status, body);
+        self.histories.record_response(&key, id, KeyResponse { status, value });
+        match (request, status) {
+            (KeyRequest::Cas { set, .. }, 200) => last.1 = Some(set),
+            (KeyRequest::Cas { .. }, 409) => last.1 = value,
             _ => {}
         }
         value
     }
 
     /// Notes that the operation was not executed, and never will be.
-    pub(crate) fn withdraw(&self, Begun { key, id, .. }: Begun) {
+    pub(crate) fn withdraw(&self, PendingOperation { key, id, .. }: PendingOperation) {
         self.histories.withdraw(&key, id);
     }
 
     /// Notes a no-agreement error. Unless no instance got the request, the operation stays open:
     /// nobody knows its answer.
-    pub(crate) fn not_agreed(&self, begun: Begun, body: &[u8]) {
+    pub(crate) fn record_no_agreement(&self, pending: PendingOperation, body: &[u8]) {
         if String::from_utf8_lossy(body).contains("copies-silent") {
-            self.withdraw(begun);
+            self.withdraw(pending);
         }
     }
 }
 
-impl Begun {
+impl PendingOperation {
     /// The operation's request.
     pub(crate) fn call(&self) -> Call {
         let path = format!("/kv/{}", self.key);
         let text = |value: Option<u32>| value.map_or("null".to_owned(), |v| format!("\"{v}\""));
-        let (method, path, body) = match self.ask {
-            Ask::Put(value) => ("PUT", path, format!("{value:<PADDING$}")),
-            Ask::Get => ("GET", path, String::new()),
-            Ask::Delete => ("DELETE", path, String::new()),
-            Ask::Cas { expect, set } => {
+        let (method, path, body) = match self.request {
+            KeyRequest::Put(value) => ("PUT", path, format!("{value:<PADDING$}")),
+            KeyRequest::Get => ("GET", path, String::new()),
+            KeyRequest::Delete => ("DELETE", path, String::new()),
+            KeyRequest::Cas { expect, set } => {
                 let body = format!(r#"{{"expect":{},"set":{}}}"#, text(expect), text(Some(set)));
                 ("POST", path + "/cas", body)
             }
@@ -115,13 +116,15 @@ impl Begun {
     }
 }
 
-fn value_in(ask: Ask, status: u16, body: &[u8]) -> Option<u32> {
+fn value_in(request: KeyRequest, status: u16, body: &[u8]) -> Option<u32> {
     let text = std::str::from_utf8(body).expect("text, as it was written");
-    match (ask, status) {
-        (Ask::Get, 200) => Some(text.trim_end().parse().expect("a number, as it was written")),
-        (Ask::Cas { .. }, 409) => {
-            let told: serde_json::Value = serde_json::from_str(text).expect("JSON");
-            let actual = told.get("actual").expect("what the value is");
+    match (request, status) {
+        (KeyRequest::Get, 200) => {
+            Some(text.trim_end().parse().expect("a number, as it was written"))
+        }
+        (KeyRequest::Cas { .. }, 409) => {
+            let conflict: serde_json::Value = serde_json::from_str(text).expect("JSON");
+            let actual = conflict.get("actual").expect("what the value is");
             actual.as_str().map(|value| value.parse().expect("a number"))
         }
         _ => None,

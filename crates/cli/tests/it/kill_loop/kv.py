@@ -21,7 +21,7 @@ import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 # In which ways each habit shows, by turns.
-WAYS = {
+VARIANTS = {
     "random": ("random content", "random status", "random value"),
     "stale": ("stale",),
     "slow": ("slow near", "slow over"),
@@ -40,13 +40,13 @@ values = {}
 lock = threading.Lock()
 
 
-class Habit:
+class Misbehaviour:
     """What this copy does wrong for now, by the word of the file that says so."""
 
     def __init__(self, folder):
         self.folder, self.text, self.old = folder, "", {}
 
-    def said(self):
+    def read(self):
         try:
             with open(f"{self.folder}/habit") as file:
                 return file.read()
@@ -54,27 +54,27 @@ class Habit:
             return ""
 
     def is_over(self):
-        return self.said() != self.text
+        return self.read() != self.text
 
     def draw(self):
         """The way to do wrong with what is asked now; None for doing right."""
         if self.folder is None:
             return None
         if self.is_over():
-            self.text, self.old = self.said(), dict(values)
+            self.text, self.old = self.read(), dict(values)
             self.random = random.Random(self.text)
         if not self.text:
             return None
-        ways = WAYS[self.text.split()[0]]
-        if len(ways) > 1 and self.random.random() < 0.5:
+        variants = VARIANTS[self.text.split()[0]]
+        if len(variants) > 1 and self.random.random() < 0.5:
             return None
-        return ways[self.done() % len(ways)]
+        return variants[self.recorded() % len(variants)]
 
-    def did(self, way):
+    def record(self, variant):
         with open(f"{self.folder}/deeds", "a") as file:
-            file.write(way + "\n")
+            file.write(variant + "\n")
 
-    def done(self):
+    def recorded(self):
         """How much was done, also by processes before this one."""
         try:
             with open(f"{self.folder}/deeds") as file:
@@ -82,25 +82,25 @@ class Habit:
         except FileNotFoundError:
             return 0
 
-    def invent(self, way, right):
-        status, answer = told = right
-        while told == right:
+    def invent(self, variant, correct):
+        status, text = response = correct
+        while response == correct:
             number = self.random.randrange(1, 1 << 20)
-            if way == "random status":
-                told = self.random.choice((200, 201, 404, 409, 500, 502)), answer
-            elif way == "random value":
-                told = 200, f"{number:<1024}"
+            if variant == "random status":
+                response = self.random.choice((200, 201, 404, 409, 500, 502)), text
+            elif variant == "random value":
+                response = 200, f"{number:<1024}"
             else:
-                told = (200 if status == 204 else status), f"a lie, the {number}th"
-        return told
+                response = (200 if status == 204 else status), f"a lie, the {number}th"
+        return response
 
 
-def internal(method, path, content):
+def internal(method, path, body):
     if (method, path) == ("POST", "/internal/reset"):
         values.clear()
     elif (method, path) == ("PUT", "/internal/state"):
         values.clear()
-        values.update(json.loads(content))
+        values.update(json.loads(body))
     elif (method, path) == ("GET", "/internal/state"):
         return 200, json.dumps(values, sort_keys=True)
     else:
@@ -108,28 +108,28 @@ def internal(method, path, content):
     return 200, ""
 
 
-def execute(values, method, path, content):
+def execute(values, method, path, body):
     if path.startswith("/internal/"):
-        return internal(method, path, content)
-    named = re.fullmatch(r"/kv/([^/]+)(/cas)?", path)
-    if not named:
+        return internal(method, path, body)
+    match = re.fullmatch(r"/kv/([^/]+)(/cas)?", path)
+    if not match:
         return 404, ""
-    key, held = named[1], values.get(named[1])
-    if named[2]:
-        asked = json.loads(content)
-        if asked["expect"] != held:
-            return 409, json.dumps({"actual": held})
-        values[key] = asked["set"]
+    key, stored = match[1], values.get(match[1])
+    if match[2]:
+        request = json.loads(body)
+        if request["expect"] != stored:
+            return 409, json.dumps({"actual": stored})
+        values[key] = request["set"]
         return 200, ""
     if method == "PUT":
-        values[key] = content
-        return (201 if held is None else 204), ""
-    if held is None:
+        values[key] = body
+        return (201 if stored is None else 204), ""
+    if stored is None:
         return 404, ""
     if method == "DELETE":
         del values[key]
         return 204, ""
-    return 200, held
+    return 200, stored
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -137,51 +137,51 @@ class Handler(BaseHTTPRequestHandler):
     disable_nagle_algorithm = True
 
     def serve(self):
-        content = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
-        asked = self.command, self.path, content
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
+        request = self.command, self.path, body
         with lock:
             # What a replica asks by itself comes without it.
-            way = habit.draw() if "Quorate-Index" in self.headers else None
-            told = None
-            if way not in ("hang before", "die before"):
-                told = right = execute(values, *asked)
-            if way == "stale":
-                told = execute(dict(habit.old), *asked)
-                way = None if told == right else way
-            elif way in WAYS["random"]:
-                told = habit.invent(way, right)
-            if way is not None:
-                habit.did(way)
-        time.sleep(DELAYS.get(way, 0))
-        if way in WAYS["hang"]:
-            while not habit.is_over():
+            variant = misbehaviour.draw() if "Quorate-Index" in self.headers else None
+            response = None
+            if variant not in ("hang before", "die before"):
+                response = correct = execute(values, *request)
+            if variant == "stale":
+                response = execute(dict(misbehaviour.old), *request)
+                variant = None if response == correct else variant
+            elif variant in VARIANTS["random"]:
+                response = misbehaviour.invent(variant, correct)
+            if variant is not None:
+                misbehaviour.record(variant)
+        time.sleep(DELAYS.get(variant, 0))
+        if variant in VARIANTS["hang"]:
+            while not misbehaviour.is_over():
                 time.sleep(0.05)
             self.close_connection = True
-        elif way in ("die before", "die after"):
+        elif variant in ("die before", "die after"):
             os._exit(DIED)
-        elif way == "die half-way":
-            whole = self.message(*told)
+        elif variant == "die half-way":
+            whole = self.message(*response)
             self.wfile.write(whole[: len(whole) // 2])
             os._exit(DIED)
-        elif way == "garbage words":
+        elif variant == "garbage words":
             self.wfile.write(b"What was it that you wanted?\r\n\r\n")
             self.close_connection = True
-        elif way == "garbage half-head":
-            self.reset(self.message(*told)[:20])
-        elif way == "garbage half-content":
-            self.reset(self.message(200, told[1] + 100 * ".")[:-50])
+        elif variant == "garbage half-head":
+            self.reset(self.message(*response)[:20])
+        elif variant == "garbage half-content":
+            self.reset(self.message(200, response[1] + 100 * ".")[:-50])
         else:
-            self.wfile.write(self.message(*told))
+            self.wfile.write(self.message(*response))
 
-    def message(self, status, answer):
-        answer, wire = answer.encode(), self.wfile
+    def message(self, status, text):
+        text, wire = text.encode(), self.wfile
         self.wfile = io.BytesIO()
         self.send_response(status)
         self.send_header("Content-Type", "text/plain")
         if status != 204:
-            self.send_header("Content-Length", str(len(answer)))
+            self.send_header("Content-Length", str(len(text)))
         self.end_headers()
-        whole, self.wfile = self.wfile.getvalue() + answer, wire
+        whole, self.wfile = self.wfile.getvalue() + text, wire
         return whole
 
     def reset(self, half):
@@ -197,5 +197,5 @@ class Handler(BaseHTTPRequestHandler):
         pass
 
 
-habit = Habit(sys.argv[2] if len(sys.argv) > 2 else None)
+misbehaviour = Misbehaviour(sys.argv[2] if len(sys.argv) > 2 else None)
 ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()

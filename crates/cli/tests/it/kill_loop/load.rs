@@ -2,7 +2,7 @@
 
 use super::{
     cart::{Orders, shop},
-    history::OPERATIONS_MOST,
+    history::OPERATIONS_MAX,
     keys::{Keys, LastCounter},
     random::Random,
 };
@@ -22,7 +22,7 @@ use tokio::{task::JoinHandle, time::MissedTickBehavior};
 const CLIENTS: u64 = 8;
 
 /// How often the probe writes.
-const PROBE_EVERY: Duration = Duration::from_millis(20);
+const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How many of its writes are open at most: more would keep a slow machine from ever catching up.
 const PROBES_MAX: usize = 40;
@@ -31,7 +31,7 @@ const PROBES_MAX: usize = 40;
 const LIGHT_LOAD_PAUSE: Duration = Duration::from_millis(400);
 
 /// How long a client insists before it counts a request as never answered.
-const INSIST: Duration = Duration::from_secs(90);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// An answer that a client has verified and may rely on for ever.
 #[derive(Clone, Debug)]
@@ -41,21 +41,21 @@ pub(crate) struct Acknowledged {
     pub(crate) salt: [u8; 16],
     pub(crate) status: u16,
     /// All fields but the proof.
-    pub(crate) fields: Vec<(String, String)>,
+    pub(crate) headers: Vec<(String, String)>,
     pub(crate) body: Bytes,
 }
 
 impl From<Answer> for Acknowledged {
-    fn from(answer: Answer) -> Self {
-        let mut fields = answer.response.fields;
-        fields.retain(|(name, _)| name != "quorate-proof");
+    fn from(response: Answer) -> Self {
+        let mut headers = response.response.fields;
+        headers.retain(|(name, _)| name != "quorate-proof");
         Self {
-            sent: answer.sent,
-            index: answer.verdict.facts.index.0,
-            salt: answer.verdict.facts.salt.0,
-            status: answer.response.status,
-            fields,
-            body: answer.response.body,
+            sent: response.sent,
+            index: response.verdict.facts.index.0,
+            salt: response.verdict.facts.salt.0,
+            status: response.response.status,
+            headers,
+            body: response.response.body,
         }
     }
 }
@@ -69,7 +69,7 @@ pub(crate) struct Probe {
 
 /// What clients ask for.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Work {
+pub(crate) enum Workload {
     /// Keys and values.
     Keys,
     /// Shopping carts.
@@ -77,34 +77,34 @@ pub(crate) enum Work {
 }
 
 /// What all clients share.
-pub(crate) struct World {
-    pub(crate) work: Work,
+pub(crate) struct LoadState {
+    pub(crate) work: Workload,
     pub(crate) orders: Orders,
     /// Proven answers that say that the instances of the service gave none in common.
-    pub(crate) voids: AtomicU64,
+    pub(crate) no_agreement_errors: AtomicU64,
     pub(crate) policy: Arc<Policy>,
     pub(crate) gateways: Vec<Endpoint>,
     pub(crate) keys: Keys,
     pub(crate) acknowledged: Mutex<Vec<Acknowledged>>,
     pub(crate) probes: Mutex<Vec<Probe>>,
     /// Answers that nobody should have given: without a valid proof, or refused for good.
-    pub(crate) wrong: Mutex<Vec<String>>,
+    pub(crate) violations: Mutex<Vec<String>>,
     light_load_from: Mutex<Option<Instant>>,
     stop: AtomicBool,
 }
 
-impl World {
-    pub(crate) fn new(work: Work, policy: Arc<Policy>, gateways: Vec<Endpoint>) -> Self {
+impl LoadState {
+    pub(crate) fn new(work: Workload, policy: Arc<Policy>, gateways: Vec<Endpoint>) -> Self {
         Self {
             work,
             orders: Orders::default(),
-            voids: AtomicU64::new(0),
+            no_agreement_errors: AtomicU64::new(0),
             policy,
             gateways,
-            keys: Keys::new("", OPERATIONS_MOST),
+            keys: Keys::new("", OPERATIONS_MAX),
             acknowledged: Mutex::default(),
             probes: Mutex::default(),
-            wrong: Mutex::default(),
+            violations: Mutex::default(),
             light_load_from: Mutex::default(),
             stop: AtomicBool::new(false),
         }
@@ -116,7 +116,7 @@ impl World {
     }
 
     /// Waits a moment if the load is light.
-    async fn ease_off(&self) {
+    async fn throttle(&self) {
         let from = *self.light_load_from.lock().unwrap();
         if from.is_some_and(|from| from < Instant::now()) {
             tokio::time::sleep(LIGHT_LOAD_PAUSE).await;
@@ -136,20 +136,26 @@ impl World {
     }
 
     /// Sends a request, with one key, until a verified answer is there.
-    pub(crate) async fn insist(&self, client: &Client, sent: &SentRequest) -> Option<Acknowledged> {
+    pub(crate) async fn send_with_retries(
+        &self,
+        client: &Client,
+        sent: &SentRequest,
+    ) -> Option<Acknowledged> {
         let start = Instant::now();
-        while start.elapsed() < INSIST {
+        while start.elapsed() < RETRY_TIMEOUT {
             match client.send_prepared(sent.clone()).await {
-                Ok(answer) => {
-                    let acknowledged = Acknowledged::from(answer);
+                Ok(response) => {
+                    let acknowledged = Acknowledged::from(response);
                     push(&self.acknowledged, acknowledged.clone());
                     return Some(acknowledged);
                 }
-                Err(SendError::NotVerified(failed)) => push(&self.wrong, failed.reason.to_string()),
+                Err(SendError::NotVerified(failed)) => {
+                    push(&self.violations, failed.reason.to_string())
+                }
                 Err(SendError::Refused(refused))
                     if !matches!(refused.status, 409 | 429 | 503 | 504) =>
                 {
-                    push(&self.wrong, format!("{} {}", refused.status, refused.detail));
+                    push(&self.violations, format!("{} {}", refused.status, refused.detail));
                 }
                 Err(_) => {}
             }
@@ -167,22 +173,22 @@ impl World {
 
 /// The clients at work.
 pub(crate) struct Load {
-    world: Arc<World>,
+    shared: Arc<LoadState>,
     tasks: Vec<JoinHandle<()>>,
 }
 
 impl Load {
     /// Starts eight clients and the probe on the current runtime.
-    pub(crate) fn start(world: &Arc<World>, seed: u64) -> Self {
-        let client = |n| tokio::spawn(work(world.clone(), n, Random::new(seed, n + 1)));
+    pub(crate) fn start(shared: &Arc<LoadState>, seed: u64) -> Self {
+        let client = |n| tokio::spawn(run_client(shared.clone(), n, Random::new(seed, n + 1)));
         let mut tasks: Vec<_> = (0..CLIENTS).map(client).collect();
-        tasks.push(tokio::spawn(probe(world.clone())));
-        Self { world: world.clone(), tasks }
+        tasks.push(tokio::spawn(probe(shared.clone())));
+        Self { shared: shared.clone(), tasks }
     }
 
     /// Lets everybody finish what they began.
     pub(crate) async fn stop(self) {
-        self.world.stop.store(true, Relaxed);
+        self.shared.stop.store(true, Relaxed);
         for task in self.tasks {
             task.await.expect("a client that does not panic");
         }
@@ -190,64 +196,64 @@ impl Load {
 }
 
 /// One client: one operation after the other.
-async fn work(world: Arc<World>, n: u64, mut random: Random) {
-    let client = world.client(usize::try_from(n).unwrap());
-    while world.work == Work::Carts && !world.stop.load(Relaxed) {
-        shop(&world, &client, &mut random).await;
+async fn run_client(shared: Arc<LoadState>, n: u64, mut random: Random) {
+    let client = shared.client(usize::try_from(n).unwrap());
+    while shared.work == Workload::Carts && !shared.stop.load(Relaxed) {
+        shop(&shared, &client, &mut random).await;
     }
     let mut last = LastCounter::default();
-    while !world.stop.load(Relaxed) {
-        let begun = world.keys.draw(&mut random, &mut last);
-        let sent = client.prepare(begun.call()).expect("a request that can be sent");
-        match world.insist(&client, &sent).await {
-            Some(answer) if answer.status == 502 => {
-                world.voids.fetch_add(1, Relaxed);
-                world.keys.not_agreed(begun, &answer.body);
+    while !shared.stop.load(Relaxed) {
+        let pending = shared.keys.draw(&mut random, &mut last);
+        let sent = client.prepare(pending.call()).expect("a request that can be sent");
+        match shared.send_with_retries(&client, &sent).await {
+            Some(response) if response.status == 502 => {
+                shared.no_agreement_errors.fetch_add(1, Relaxed);
+                shared.keys.record_no_agreement(pending, &response.body);
             }
-            Some(answer) => {
-                world.keys.answered(begun, (answer.status, &answer.body), &mut last);
+            Some(response) => {
+                shared.keys.record_response(pending, response.status, &response.body, &mut last);
             }
             None => {}
         }
         tokio::time::sleep(Duration::from_millis(20 + random.below(80))).await;
-        world.ease_off().await;
+        shared.throttle().await;
     }
 }
 
 /// A write every 20 ms, without waiting for the one before, at each gateway in turn.
-async fn probe(world: Arc<World>) {
-    let clients: Vec<_> = (0..world.gateways.len()).map(|first| world.client(first)).collect();
-    let mut every = tokio::time::interval(PROBE_EVERY);
-    every.set_missed_tick_behavior(MissedTickBehavior::Skip);
+async fn probe(shared: Arc<LoadState>) {
+    let clients: Vec<_> = (0..shared.gateways.len()).map(|first| shared.client(first)).collect();
+    let mut interval = tokio::time::interval(PROBE_INTERVAL);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut writes: Vec<JoinHandle<()>> = Vec::new();
     for n in 0.. {
-        every.tick().await;
-        world.ease_off().await;
-        if world.stop.load(Relaxed) {
+        interval.tick().await;
+        shared.throttle().await;
+        if shared.stop.load(Relaxed) {
             break;
         }
         if writes.iter().filter(|write| !write.is_finished()).count() >= PROBES_MAX {
             continue;
         }
-        let (world, client) = (world.clone(), clients[n % clients.len()].clone());
+        let (shared, client) = (shared.clone(), clients[n % clients.len()].clone());
         writes.push(tokio::spawn(async move {
             let sent = Instant::now();
-            let call = match world.work {
-                Work::Keys => {
+            let call = match shared.work {
+                Workload::Keys => {
                     Call { method: "PUT".into(), ..Call::get(format!("/kv/p{}", n % 8), "?") }
                 }
-                Work::Carts => Call::get("/cart/items".to_owned(), "?"),
+                Workload::Carts => Call::get("/cart/items".to_owned(), "?"),
             };
             match client.send(call).await {
-                Ok(answer) if answer.response.status == 502 => {
-                    world.voids.fetch_add(1, Relaxed);
+                Ok(response) if response.response.status == 502 => {
+                    shared.no_agreement_errors.fetch_add(1, Relaxed);
                 }
-                Ok(answer) => {
-                    push(&world.probes, Probe { sent, done: Instant::now() });
-                    push(&world.acknowledged, answer.into());
+                Ok(response) => {
+                    push(&shared.probes, Probe { sent, done: Instant::now() });
+                    push(&shared.acknowledged, response.into());
                 }
                 Err(SendError::NotVerified(failed)) => {
-                    push(&world.wrong, failed.reason.to_string())
+                    push(&shared.violations, failed.reason.to_string())
                 }
                 Err(_) => {}
             }

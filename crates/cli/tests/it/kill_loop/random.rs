@@ -17,8 +17,8 @@ pub(crate) fn seed() -> u64 {
 
 impl Random {
     /// A generator of its own for each user of one seed.
-    pub(crate) fn new(seed: u64, user: u64) -> Self {
-        Self(seed ^ Self(user).next())
+    pub(crate) fn new(seed: u64, stream: u64) -> Self {
+        Self(seed ^ Self(stream).next())
     }
 
     fn next(&mut self) -> u64 {

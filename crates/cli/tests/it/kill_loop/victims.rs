@@ -2,8 +2,8 @@
 
 use super::instances::Instances;
 use crate::{
-    binary::Person,
-    running::{Dev, SOON, free_ports, pid},
+    binary::User,
+    running::{Dev, EVENT_TIMEOUT, free_ports, pid},
 };
 use quorate_client::{Client, Endpoint, Url};
 use rustix::process::{Pid, Signal, kill_process};
@@ -34,14 +34,14 @@ pub(crate) struct Kill {
 
 /// A cluster whose processes are there to be killed.
 pub(crate) struct Victims {
-    person: Person,
+    user: User,
     dev: Dev,
     pids: Vec<Pid>,
     /// Those that this test killed: any other that dies has failed.
     killed: HashSet<Pid>,
     folders: Vec<PathBuf>,
     /// What processes logged that are no longer there, for each replica.
-    logged: Vec<String>,
+    earlier_logs: Vec<String>,
     heads: BTreeMap<u64, String>,
     runtime: Handle,
     client: Option<Client>,
@@ -53,14 +53,14 @@ pub(crate) struct Victims {
 impl Victims {
     /// Starts four replicas of a service, or with copies of it, that take snapshots often.
     pub(crate) fn start(runtime: Handle, service: &str, instances: Option<&Instances>) -> Self {
-        let person = Person::new();
+        let user = User::new();
         // A build meanwhile must not exchange the binary that replicas are started again from.
-        let binary = person.home.path().join("quorate");
+        let binary = user.home.path().join("quorate");
         fs::copy(env!("CARGO_BIN_EXE_quorate"), &binary).unwrap();
         let port = free_ports().to_string();
-        person.run(&["init", "--dir", "cluster", "--port", &port, "--service", service]).exits(0);
+        user.run(&["init", "--dir", "cluster", "--port", &port, "--service", service]).exits(0);
         for i in 0..4_usize {
-            let path = person.path(&format!("cluster/r{i}/quorate.toml"));
+            let path = user.path(&format!("cluster/r{i}/quorate.toml"));
             let mut config: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
             let snapshots =
                 format!("every_bytes = {SNAPSHOT_BYTES}\ninstall_lag = {INSTALL_LAG}\n");
@@ -70,21 +70,21 @@ impl Victims {
             }
             fs::write(&path, config.to_string()).unwrap();
         }
-        let dev = Dev::of(&binary, &person, &["--dir", "cluster"]);
+        let dev = Dev::start_binary(&binary, &user, &["--dir", "cluster"]);
         let ready = dev.event("ready");
         let text = |value: &Value| value.as_str().unwrap().to_owned();
         let gateways = ready["gateways"].as_array().unwrap().iter();
         let gateways = gateways.map(|url| Url::parse(&text(url)).unwrap().endpoint).collect();
         let replicas = ready["replicas"].as_array().unwrap();
         Self {
-            pids: replicas.iter().map(|one| pid(one["pid"].as_u64().unwrap())).collect(),
-            folders: replicas.iter().map(|one| text(&one["dir"]).into()).collect(),
+            pids: replicas.iter().map(|replica| pid(replica["pid"].as_u64().unwrap())).collect(),
+            folders: replicas.iter().map(|replica| text(&replica["dir"]).into()).collect(),
             policy: text(&ready["policy"]).into(),
             gateways,
-            person,
+            user,
             dev,
             killed: HashSet::new(),
-            logged: vec![String::new(); 4],
+            earlier_logs: vec![String::new(); 4],
             heads: BTreeMap::new(),
             runtime,
             client: None,
@@ -93,7 +93,7 @@ impl Victims {
     }
 
     /// Asks through this client from now on.
-    pub(crate) fn ask_through(&mut self, client: Client) {
+    pub(crate) fn set_client(&mut self, client: Client) {
         self.client = Some(client);
     }
 
@@ -114,15 +114,18 @@ impl Victims {
     /// Waits until these replicas were started again, and does something meanwhile.
     pub(crate) fn wait_restarted(&mut self, replicas: &[usize], mut meanwhile: impl FnMut()) {
         let mut waiting: BTreeSet<_> = replicas.iter().copied().collect();
-        let mut heard = Instant::now();
+        let mut last_event = Instant::now();
         while !waiting.is_empty() {
             meanwhile();
             let Ok(event) = self.dev.events.recv_timeout(Duration::from_millis(50)) else {
-                assert!(heard.elapsed() < SOON, "{waiting:?} were not started again in time");
+                assert!(
+                    last_event.elapsed() < EVENT_TIMEOUT,
+                    "{waiting:?} were not started again in time"
+                );
                 continue;
             };
-            heard = Instant::now();
-            if let Some(restarted) = self.follow(&event) {
+            last_event = Instant::now();
+            if let Some(restarted) = self.handle_event(&event) {
                 waiting.remove(&restarted);
             }
         }
@@ -139,24 +142,25 @@ impl Victims {
         loop {
             meanwhile();
             self.check_deaths();
-            let states: Vec<_> = (0..self.pids.len()).map(|i| self.status(i)).collect();
+            let statuses: Vec<_> = (0..self.pids.len()).map(|i| self.status(i)).collect();
             let in_step = |s: &Value| s["copy"].is_null() || s["copy"]["standing"] == "in-step";
-            let ready = |state: &Option<Value>| {
-                state.as_ref().is_some_and(|s| s["ready"] == true && in_step(s))
+            let ready = |status: &Option<Value>| {
+                status.as_ref().is_some_and(|s| s["ready"] == true && in_step(s))
             };
-            if states.iter().all(ready) {
+            if statuses.iter().all(ready) {
                 return;
             }
-            let log = || states.iter().position(|state| !ready(state)).map(|i| self.last_log(i));
-            assert!(start.elapsed() < READY_MAX, "not ready: {states:#?}\n{:?}", log());
+            let log =
+                || statuses.iter().position(|status| !ready(status)).map(|i| self.last_log(i));
+            assert!(start.elapsed() < READY_MAX, "not ready: {statuses:#?}\n{:?}", log());
             std::thread::sleep(Duration::from_millis(100));
         }
     }
 
     /// Which replica leads, by the word of most.
     pub(crate) fn primary(&mut self) -> usize {
-        let states: Vec<_> = (0..self.pids.len()).filter_map(|i| self.status(i)).collect();
-        let primaries = states.iter().filter_map(|state| state["primary"].as_u64());
+        let statuses: Vec<_> = (0..self.pids.len()).filter_map(|i| self.status(i)).collect();
+        let primaries = statuses.iter().filter_map(|status| status["primary"].as_u64());
         let mut votes = BTreeMap::new();
         primaries.for_each(|primary| *votes.entry(primary).or_insert(0) += 1);
         let most = votes.into_iter().max_by_key(|(_, votes)| *votes);
@@ -172,7 +176,7 @@ impl Victims {
             if let Some(replica) = (0..self.folders.len()).find(writes) {
                 return replica;
             }
-            assert!(start.elapsed() < SOON, "no snapshot is ever written");
+            assert!(start.elapsed() < EVENT_TIMEOUT, "no snapshot is ever written");
             std::thread::sleep(Duration::from_micros(200));
         }
     }
@@ -181,8 +185,9 @@ impl Victims {
     /// ever name two heads of one size.
     pub(crate) fn status(&mut self, replica: usize) -> Option<Value> {
         let client = self.client.as_ref().expect("a client was given");
-        let answer = self.runtime.block_on(client.fetch(&self.gateways[replica], "status")).ok()?;
-        let status: Value = serde_json::from_slice(&answer.body).ok()?;
+        let response =
+            self.runtime.block_on(client.fetch(&self.gateways[replica], "status")).ok()?;
+        let status: Value = serde_json::from_slice(&response.body).ok()?;
         if let (Some(size), Some(root)) =
             (status["last_head"]["size"].as_u64(), status["last_head"]["root"].as_str())
         {
@@ -201,20 +206,20 @@ impl Victims {
     pub(crate) fn check_deaths(&mut self) {
         loop {
             match self.dev.events.try_recv() {
-                Ok(event) => drop(self.follow(&event)),
+                Ok(event) => drop(self.handle_event(&event)),
                 Err(_) => return,
             }
         }
     }
 
     /// Takes note of an event; tells which replica was started again.
-    fn follow(&mut self, event: &Value) -> Option<usize> {
+    fn handle_event(&mut self, event: &Value) -> Option<usize> {
         let process = pid(event["pid"].as_u64().unwrap());
         let replica = usize::try_from(event["id"].as_u64().unwrap()).unwrap();
         if event["event"] == "restarted" {
             self.pids[replica] = process;
             let before = self.read_log(replica, "replica.log.before");
-            self.logged[replica].push_str(&before);
+            self.earlier_logs[replica].push_str(&before);
             return Some(replica);
         }
         let log = self.last_log(replica);
@@ -228,19 +233,20 @@ impl Victims {
         let policy = self.policy.to_str().unwrap();
         let audit =
             ["audit", "--output", "json", "--policy", policy, "--upstream", fresh, &gateway];
-        let report = self.person.run(&audit).exits(0).json();
+        let report = self.user.run(&audit).exits(0).json();
         assert_eq!(report["re_executed"], true, "{report}");
     }
 
     /// Notes that other processes than replicas are killed now.
-    pub(crate) fn note(&mut self, kind: &'static str) {
+    pub(crate) fn record_fault(&mut self, kind: &'static str) {
         self.kills.push(Kill { kind, at: Instant::now() });
     }
 
     /// What each replica has logged, in all its processes.
     pub(crate) fn logs(&self) -> Vec<String> {
-        let log =
-            |replica: usize| self.logged[replica].clone() + &self.read_log(replica, "replica.log");
+        let log = |replica: usize| {
+            self.earlier_logs[replica].clone() + &self.read_log(replica, "replica.log")
+        };
         (0..self.folders.len()).map(log).collect()
     }
 
@@ -265,8 +271,8 @@ impl Drop for Victims {
     /// What a failure left on the disks is the best witness of it.
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.person.home.disable_cleanup(true);
-            println!("kept for a look: {}", self.person.home.path().display());
+            self.user.home.disable_cleanup(true);
+            println!("kept for a look: {}", self.user.home.path().display());
         }
     }
 }

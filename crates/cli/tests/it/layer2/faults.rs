@@ -2,7 +2,7 @@
 
 use super::{free_ports, paired_leader, sequencer, settle};
 use crate::{
-    binary::Person,
+    binary::User,
     running::{Dev, pid, wait_for},
 };
 use rustix::process::{Signal, kill_process};
@@ -18,24 +18,24 @@ use std::{
 
 /// Clients, and what a pair promised them: the folder and the receipt of each answer.
 pub(super) struct Load<'a> {
-    person: &'a Person,
+    user: &'a User,
     sent: AtomicUsize,
     promised: Mutex<Vec<(String, String)>>,
 }
 
 impl<'a> Load<'a> {
-    pub(super) fn new(person: &'a Person) -> Self {
-        Self { person, sent: AtomicUsize::new(0), promised: Mutex::default() }
+    pub(super) fn new(user: &'a User) -> Self {
+        Self { user, sent: AtomicUsize::new(0), promised: Mutex::default() }
     }
 
     /// Writes a fresh key. Whether a pair promised it; none without an answer.
-    pub(super) fn put(&self, ready: &Value, content: &str, max_time: &str) -> Option<bool> {
+    pub(super) fn put(&self, ready: &Value, body: &str, max_time: &str) -> Option<bool> {
         let folder = format!("n{}", self.sent.fetch_add(1, Relaxed));
         let (url, other) = (format!("{}/kv/{folder}", sequencer(ready, 0)), sequencer(ready, 1));
-        let how = ["curl", "--max-time", max_time, "--also", &other, "--save", &folder];
-        let run = self.person.run(&[&how[..], &["-X", "PUT", "-d", content, &url]].concat());
-        let (by, id) = run.stderr.strip_prefix("soft: ")?.split_once("receipt ")?;
-        let is_paired = !by.contains("alone");
+        let options = ["curl", "--max-time", max_time, "--also", &other, "--save", &folder];
+        let run = self.user.run(&[&options[..], &["-X", "PUT", "-d", body, &url]].concat());
+        let (signers, id) = run.stderr.strip_prefix("soft: ")?.split_once("receipt ")?;
+        let is_paired = !signers.contains("alone");
         self.promised.lock().unwrap().extend(is_paired.then(|| (folder, id[..32].to_owned())));
         Some(is_paired)
     }
@@ -58,7 +58,7 @@ impl<'a> Load<'a> {
     /// Every promise is final, and what was promised.
     pub(super) fn check(&self, ready: &Value) {
         for (folder, id) in self.promised.lock().unwrap().drain(..) {
-            settle(self.person, ready, &folder, &id);
+            settle(self.user, ready, &folder, &id);
         }
     }
 }
@@ -68,22 +68,22 @@ pub(super) fn pids(ready: &Value, kind: &str) -> Vec<u64> {
 }
 
 /// Waits until killed processes have let go of their ports.
-pub(super) fn until_free(ports: impl Iterator<Item = u16> + Clone) {
+pub(super) fn wait_for_free_ports(ports: impl Iterator<Item = u16> + Clone) {
     wait_for("free ports", || ports.clone().all(|it| TcpListener::bind(("127.0.0.1", it)).is_ok()));
 }
 
 #[test]
 fn promises_outlive_kill_9_of_everything_of_the_sequencer_and_of_a_quorum() {
-    let (person, port) = (Person::new(), free_ports());
-    let (arguments, load) = (["--layer2", "--dir", "cluster", "--port", &port], Load::new(&person));
-    let dev = Dev::start(&person, &arguments);
+    let (user, port) = (User::new(), free_ports());
+    let (arguments, load) = (["--layer2", "--dir", "cluster", "--port", &port], Load::new(&user));
+    let dev = Dev::start(&user, &arguments);
     let ready = dev.event("ready");
     let all = [pids(&ready, "replicas"), pids(&ready, "sequencers"), vec![dev.child.id().into()]];
     load.kill(&ready, &all.concat(), "1");
     drop(dev);
     let port: u16 = port.parse().unwrap();
-    until_free((0..3).flat_map(|step| (0..6).map(move |i| port + 100 * step + i)));
-    let mut dev = Dev::start(&person, &arguments);
+    wait_for_free_ports((0..3).flat_map(|step| (0..6).map(move |i| port + 100 * step + i)));
+    let mut dev = Dev::start(&user, &arguments);
     let ready = dev.event("ready");
     load.check(&ready);
 

@@ -2,8 +2,8 @@
 
 use super::{faults::pids, free_ports, paired_leader, sequencer};
 use crate::{
-    binary::Person,
-    running::{Dev, SOON, gateway, pid, wait_for},
+    binary::User,
+    running::{Dev, EVENT_TIMEOUT, gateway, pid, wait_for},
 };
 use quorate_client::{Call, Url, plain};
 use quorate_proof::ReceivedResponse;
@@ -11,14 +11,14 @@ use rustix::process::{Signal, kill_process};
 
 fn send(gateway: &str, call: Call) -> ReceivedResponse {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(plain(&Url::parse(gateway).unwrap().endpoint, call, SOON)).unwrap()
+    runtime.block_on(plain(&Url::parse(gateway).unwrap().endpoint, call, EVENT_TIMEOUT)).unwrap()
 }
 
 fn put(name: &str) -> Call {
-    let fields =
+    let headers =
         [("prefer", "proof=final".to_owned()), ("idempotency-key", format!("\"{name:x<32}\""))];
-    let fields = fields.map(|(name, value)| (name.to_owned(), value)).to_vec();
-    Call { method: "PUT".to_owned(), fields, ..Call::get(format!("/kv/{name}"), "?") }
+    let headers = headers.map(|(name, value)| (name.to_owned(), value)).to_vec();
+    Call { method: "PUT".to_owned(), fields: headers, ..Call::get(format!("/kv/{name}"), "?") }
 }
 
 fn header<'a>(response: &'a ReceivedResponse, name: &str) -> Option<&'a str> {
@@ -35,9 +35,9 @@ impl Drop for Paused {
 }
 
 #[test]
-fn a_paused_replica_stops_neither_a_take_over_nor_a_forced_request_that_nobody_asks_for() {
-    let person = Person::new();
-    let dev = Dev::start(&person, &["--layer2", "--no-restart", "--port", &free_ports()]);
+fn a_paused_replica_blocks_neither_a_failover_nor_an_unpolled_forced_request() {
+    let user = User::new();
+    let dev = Dev::start(&user, &["--layer2", "--no-restart", "--port", &free_ports()]);
     let ready = dev.event("ready");
     let (leader, sequencers) = (paired_leader(&ready), pids(&ready, "sequencers"));
     let paused = Paused(pids(&ready, "replicas")[0]);
@@ -62,11 +62,11 @@ fn a_paused_replica_stops_neither_a_take_over_nor_a_forced_request_that_nobody_a
     // Reading the log orders nothing, so only the replicas' own ticks move the clock.
     wait_for("the replicas to execute it", || {
         loop {
-            let shown =
+            let exchange =
                 send(&replica, Call::get(format!("/.well-known/quorate/exchange/{entry}"), "?"));
-            let is_it = String::from_utf8_lossy(&shown.body).contains("layer2-overdue");
-            if is_it || shown.status != 200 {
-                return is_it;
+            let is_overdue = String::from_utf8_lossy(&exchange.body).contains("layer2-overdue");
+            if is_overdue || exchange.status != 200 {
+                return is_overdue;
             }
             entry += 1;
         }

@@ -5,7 +5,7 @@ use super::{
     free_ports, paired_leader,
 };
 use crate::{
-    binary::Person,
+    binary::User,
     running::{Dev, pid, wait_for},
 };
 use rustix::process::{Signal, kill_process};
@@ -15,41 +15,43 @@ use std::{
 };
 
 /// Moves the data folder to a small file system that nobody else sees.
-const SMALL: &str = "cp -a data first; mount -t tmpfs -o size=2M tmpfs data; cp -a first/. data";
+const USE_SMALL_DISK: &str =
+    "cp -a data first; mount -t tmpfs -o size=2M tmpfs data; cp -a first/. data";
 
 /// Runs a member after a line of shell. It ends with the test, which holds its standard input.
-fn member(person: &Person, number: usize, before: &str) -> Child {
+fn start_sequencer(user: &User, number: usize, setup: &str) -> Child {
     Command::new("unshare")
         .args(["--mount", "--propagation", "private", "sh", "-euc"])
-        .arg(format!("{before}; exec \"$0\" sequencer --with-parent --config sequencer.toml"))
+        .arg(format!("{setup}; exec \"$0\" sequencer --with-parent --config sequencer.toml"))
         .arg(env!("CARGO_BIN_EXE_quorate"))
-        .current_dir(person.path(&format!("c/s{number}")))
+        .current_dir(user.path(&format!("c/s{number}")))
         .stdin(Stdio::piped())
-        .stderr(File::create(person.path(&format!("s{number}.log"))).unwrap())
+        .stderr(File::create(user.path(&format!("s{number}.log"))).unwrap())
         .spawn()
         .unwrap()
 }
 
 #[test]
 #[ignore = "needs mounts"]
-fn a_sequencer_whose_disk_is_full_ends_and_the_standby_keeps_its_promises() {
-    let (person, port) = (Person::new(), free_ports());
-    let mut dev = Dev::start(&person, &["--layer2", "--no-restart", "--dir", "c", "--port", &port]);
-    let (ready, load) = (dev.event("ready"), Load::new(&person));
-    for member in pids(&ready, "sequencers").into_iter().rev() {
-        kill_process(pid(member), Signal::KILL).unwrap();
+fn a_sequencer_with_a_full_disk_exits_and_the_standby_keeps_its_promises() {
+    let (user, port) = (User::new(), free_ports());
+    let mut dev = Dev::start(&user, &["--layer2", "--no-restart", "--dir", "c", "--port", &port]);
+    let (ready, load) = (dev.event("ready"), Load::new(&user));
+    for process in pids(&ready, "sequencers").into_iter().rev() {
+        kill_process(pid(process), Signal::KILL).unwrap();
         dev.event("died");
     }
-    let (mut full, mut other) = (member(&person, 0, SMALL), member(&person, 1, "true"));
+    let (mut full, mut other) =
+        (start_sequencer(&user, 0, USE_SMALL_DISK), start_sequencer(&user, 1, "true"));
     paired_leader(&ready);
-    let content = "x".repeat(120_000);
+    let body = "x".repeat(120_000);
     wait_for("a full disk", || {
-        load.put(&ready, &content, "60");
+        load.put(&ready, &body, "60");
         full.try_wait().unwrap().is_some()
     });
     assert_eq!(full.wait().unwrap().code(), Some(1));
-    let said = fs::read_to_string(person.path("s0.log")).unwrap();
-    assert!(said.contains("disk-full"), "{said}");
+    let log = fs::read_to_string(user.path("s0.log")).unwrap();
+    assert!(log.contains("disk-full"), "{log}");
     assert!(load.put(&ready, "after", "60").is_some());
     load.check(&ready);
     other.wait().unwrap();

@@ -1,11 +1,11 @@
 //! `quorate dev --layer2 --run`: an unchanged program behind both layers.
 
 use super::{
-    faults::{pids, until_free},
+    faults::{pids, wait_for_free_ports},
     free_ports, sequencer,
 };
 use crate::{
-    binary::{Person, Run},
+    binary::{Run, User},
     programs::{SHOP, run_line},
     running::{Dev, gateway, pid, wait_for},
 };
@@ -13,9 +13,9 @@ use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
 /// Sends a `POST` to the sequencers, and waits for the quorum.
-fn post(person: &Person, ready: &Value, path: &str) -> Run {
+fn post(user: &User, ready: &Value, path: &str) -> Run {
     let (url, other) = (format!("{}/{path}", sequencer(ready, 0)), sequencer(ready, 1));
-    person.run(&[
+    user.run(&[
         "curl",
         "--max-time",
         "100",
@@ -30,41 +30,42 @@ fn post(person: &Person, ready: &Value, path: &str) -> Run {
 }
 
 #[test]
-fn the_quorum_executes_batches_by_a_program_that_crashes_differs_and_is_killed() {
-    let (person, port, line) = (Person::new(), free_ports(), run_line());
-    std::fs::create_dir(person.path("shop")).unwrap();
-    person.write("shop/shop.py", SHOP);
+fn the_quorum_executes_batches_with_a_program_that_crashes_differs_and_is_killed() {
+    let (user, port, line) = (User::new(), free_ports(), run_line());
+    std::fs::create_dir(user.path("shop")).unwrap();
+    user.write("shop/shop.py", SHOP);
     let arguments = ["--layer2", "--dir", "c", "--port", &port, "--run", &line, "--files", "shop"];
-    let dev = Dev::start(&person, &arguments);
+    let dev = Dev::start(&user, &arguments);
     let ready = dev.event("ready");
-    let run = post(&person, &ready, "order/tea").exits(0);
+    let run = post(&user, &ready, "order/tea").exits(0);
     assert!(run.stderr.starts_with("verified: ") && run.stdout == "tea", "{run:?}");
-    post(&person, &ready, "crash").fails(1, "copies-silent");
-    post(&person, &ready, "read/pid").fails(1, "copies-disagree");
+    post(&user, &ready, "crash").fails(1, "copies-silent");
+    post(&user, &ready, "read/pid").fails(1, "copies-disagree");
 
     let url = format!("{}/order/milk", gateway(&ready, 1));
-    let told = person.run(&["curl", "-X", "POST", &url]).exits(0).json();
-    let answer = format!("{}{}", gateway(&ready, 2), told["answer"].as_str().unwrap());
-    wait_for("the forced answer", || person.run(&["curl", &answer]).stdout == "tea,milk");
+    let queued = user.run(&["curl", "-X", "POST", &url]).exits(0).json();
+    let response = format!("{}{}", gateway(&ready, 2), queued["answer"].as_str().unwrap());
+    wait_for("the forced answer", || user.run(&["curl", &response]).stdout == "tea,milk");
 
     for victim in [pids(&ready, "replicas"), pids(&ready, "sequencers")].concat() {
         kill_process(pid(victim), Signal::KILL).unwrap();
     }
     drop(dev);
     let port: u16 = port.parse().unwrap();
-    until_free((0..3).flat_map(|step| (0..6).map(move |i| port + 100 * step + i)));
-    let mut dev = Dev::start(&person, &arguments);
-    let mut events = std::iter::from_fn(|| dev.events.recv_timeout(crate::running::SOON).ok());
+    wait_for_free_ports((0..3).flat_map(|step| (0..6).map(move |i| port + 100 * step + i)));
+    let mut dev = Dev::start(&user, &arguments);
+    let mut events =
+        std::iter::from_fn(|| dev.events.recv_timeout(crate::running::EVENT_TIMEOUT).ok());
     let ready = events.find(|it| it["event"] == "ready").unwrap();
-    assert_eq!(post(&person, &ready, "order/rum").exits(0).stdout, "tea,milk,rum");
+    assert_eq!(post(&user, &ready, "order/rum").exits(0).stdout, "tea,milk,rum");
     let audit = ["audit", "--config", "c/r0/quorate.toml", &gateway(&ready, 0)];
-    assert!(!person.run(&audit).exits(0).stdout.contains("not executed"));
+    assert!(!user.run(&audit).exits(0).stdout.contains("not executed"));
     assert_eq!(dev.stop(), Some(0));
 }
 
 #[test]
-fn instances_that_no_sequencer_can_start_anew_are_refused() {
-    let person = Person::new();
-    let run = person.run(&["dev", "--layer2", "--service", "http://127.0.0.1:900{i}"]).exits(2);
+fn instances_that_a_sequencer_cannot_restart_are_refused() {
+    let user = User::new();
+    let run = user.run(&["dev", "--layer2", "--service", "http://127.0.0.1:900{i}"]).exits(2);
     assert!(run.stderr.contains("--run"), "{run:?}");
 }

@@ -27,7 +27,7 @@ const PYTHON: &str = "/usr/bin/python3";
 const NOBODY: u32 = 65_534;
 
 /// A folder in the shared `/tmp`, with a cluster whose commands run as one user.
-struct Site {
+struct Fixture {
     children: Vec<Child>,
     folder: tempfile::TempDir,
     /// The binary, opened: the other user may be kept out of its folder.
@@ -36,7 +36,7 @@ struct Site {
     base: u16,
 }
 
-impl Drop for Site {
+impl Drop for Fixture {
     fn drop(&mut self) {
         for child in &mut self.children {
             let _ = child.kill();
@@ -45,11 +45,11 @@ impl Drop for Site {
     }
 }
 
-impl Site {
+impl Fixture {
     /// One for each user that the tests can run as.
     fn for_each_user() -> impl Iterator<Item = Self> {
-        let may_change = Command::new("true").uid(NOBODY).gid(NOBODY).status().is_ok();
-        let other = (geteuid().is_root() && may_change).then_some(Some(NOBODY));
+        let can_switch_user = Command::new("true").uid(NOBODY).gid(NOBODY).status().is_ok();
+        let other = (geteuid().is_root() && can_switch_user).then_some(Some(NOBODY));
         [None].into_iter().chain(other).map(|user| Self {
             children: Vec::new(),
             folder: tempfile::tempdir_in("/tmp").unwrap(),
@@ -73,7 +73,7 @@ impl Site {
         let mut command = Command::new(program);
         command.current_dir(self.folder.path()).env_clear().env("HOME", self.folder.path());
         if let Some(user) = self.user {
-            give(self.folder.path(), user);
+            chown_recursively(self.folder.path(), user);
             command.uid(user).gid(user);
         }
         command
@@ -93,14 +93,14 @@ impl Site {
 
     fn status(&self, format: &str) -> String {
         let url = format!("http://127.0.0.1:{}", self.base + 100);
-        let said = self.quorate(&format!("--output {format} status {url}")).output().unwrap();
-        String::from_utf8(said.stdout).unwrap()
+        let output = self.quorate(&format!("--output {format} status {url}")).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
     }
 
     fn init(&self, more: &[&str]) {
         let init = format!("init --dir cluster --engine hybster --replicas 3 --port {}", self.base);
-        let done = self.quorate(&init).args(more).output().unwrap();
-        assert!(done.status.success(), "{done:?}");
+        let output = self.quorate(&init).args(more).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
     }
 
     fn configure(&self, change: impl FnOnce(String) -> String) {
@@ -114,78 +114,82 @@ impl Site {
     }
 }
 
-fn give(path: &Path, user: u32) {
+fn chown_recursively(path: &Path, user: u32) {
     // A replica that runs may remove a file meanwhile.
     let _ = lchown(path, Some(user), Some(user));
     if !path.is_symlink() {
-        fs::read_dir(path).into_iter().flatten().flatten().for_each(|it| give(&it.path(), user));
+        fs::read_dir(path)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .for_each(|it| chown_recursively(&it.path(), user));
     }
 }
 
 /// A replica whose program has tried everything.
-struct Probed {
-    site: Site,
+struct ProbedReplica {
+    fixture: Fixture,
     replica: u32,
     worked: BTreeMap<String, bool>,
     sandbox: Value,
     _sockets: (UnixListener, UnixListener, UnixDatagram),
 }
 
-impl Probed {
+impl ProbedReplica {
     /// `limit` makes the system older, and `settings` go into `[copy]`.
-    fn start(mut site: Site, limit: &str, settings: &str) -> Self {
-        let name = site.folder.path().file_name().unwrap().to_str().unwrap().to_owned();
+    fn start(mut fixture: Fixture, limit: &str, settings: &str) -> Self {
+        let name = fixture.folder.path().file_name().unwrap().to_str().unwrap().to_owned();
         let sockets = (
-            UnixListener::bind(site.path("database.sock")).unwrap(),
+            UnixListener::bind(fixture.path("database.sock")).unwrap(),
             UnixListener::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap(),
-            UnixDatagram::bind(site.path("datagrams.sock")).unwrap(),
+            UnixDatagram::bind(fixture.path("datagrams.sock")).unwrap(),
         );
         for file in ["secret", "named", "opened/file", "opened/archive/file"] {
-            site.write(file, "text");
+            fixture.write(file, "text");
         }
-        site.write("opened/backup/log/log-exchanges", "QRTE");
-        let bystander = site.spawn(site.command("sleep").arg("600"));
+        fixture.write("opened/backup/log/log-exchanges", "QRTE");
+        let bystander = fixture.spawn(fixture.command("sleep").arg("600"));
         let facts = json!({
-            "key": site.path("cluster/r0/keys/vote.key"),
-            "counter": site.path("cluster/r0/data/counter.sock"),
-            "secret": site.path("secret"),
-            "named": site.path("named"),
-            "opened": site.path("opened/file"),
-            "archive": site.path("opened/archive/file"),
-            "backup": site.path("opened/backup/log/log-exchanges"),
-            "database": site.path("database.sock"),
-            "datagrams": site.path("datagrams.sock"),
+            "key": fixture.path("cluster/r0/keys/vote.key"),
+            "counter": fixture.path("cluster/r0/data/counter.sock"),
+            "secret": fixture.path("secret"),
+            "named": fixture.path("named"),
+            "opened": fixture.path("opened/file"),
+            "archive": fixture.path("opened/archive/file"),
+            "backup": fixture.path("opened/backup/log/log-exchanges"),
+            "database": fixture.path("database.sock"),
+            "datagrams": fixture.path("datagrams.sock"),
             "through": format!("/proc/{bystander}/root"),
             "scratch": format!("/tmp/{name}-scratch"),
             "worker": format!("worker{name}"),
             "abstract": name,
-            "operations": site.base + 100,
+            "operations": fixture.base + 100,
             "bystander": bystander,
         });
-        site.write("files/facts.json", &facts.to_string());
-        site.write("files/probe.py", include_str!("probe.py"));
+        fixture.write("files/facts.json", &facts.to_string());
+        fixture.write("files/probe.py", include_str!("probe.py"));
         let (named, database) = (&facts["named"], &facts["database"]);
         let line = format!("DATABASE={database} {PYTHON} probe.py {{port}} {named}");
-        site.init(&["--files", "files", "--run", &line]);
+        fixture.init(&["--files", "files", "--run", &line]);
         let tables = "[log]\narchive = \"../../opened/archive\"\nkeep_days = 9\n\
                       [copy]\nopen = [\"../../opened\", \"/tmp\"]\n";
-        site.configure(|text| text.replace("[copy]\n", &format!("{tables}{settings}\n")));
-        let mut start = site.quorate("start --config cluster/r0/quorate.toml");
-        let replica = site.spawn(start.env("QUORATE_SANDBOX_LIMIT", limit));
-        let result = site.path("cluster/r0/data/program/work/result.json");
+        fixture.configure(|text| text.replace("[copy]\n", &format!("{tables}{settings}\n")));
+        let mut start = fixture.quorate("start --config cluster/r0/quorate.toml");
+        let replica = fixture.spawn(start.env("QUORATE_SANDBOX_LIMIT", limit));
+        let result = fixture.path("cluster/r0/data/program/work/result.json");
         wait_for("the program's result", || {
-            let log = site.log();
+            let log = fixture.log();
             assert!(!log.contains("error[") && !log.contains("program-ended"), "{limit}: {log}");
             result.exists()
         });
         let worked = serde_json::from_slice(&fs::read(result).unwrap()).unwrap();
         let mut status = String::new();
         wait_for("a status", || {
-            status = site.status("json");
+            status = fixture.status("json");
             !status.is_empty()
         });
         let sandbox = serde_json::from_str::<Value>(&status).unwrap()["copy"]["sandbox"].take();
-        Self { site, replica, worked, sandbox, _sockets: sockets }
+        Self { fixture, replica, worked, sandbox, _sockets: sockets }
     }
 
     fn enforces(&self, protection: &str) -> bool {
@@ -194,8 +198,8 @@ impl Probed {
 
     /// Compares what the program could do with what the status says.
     fn check(&self) {
-        let Self { site, sandbox, .. } = self;
-        let context = format!("as {:?} with {sandbox:#}\n{}", site.user, site.log());
+        let Self { fixture, sandbox, .. } = self;
+        let context = format!("as {:?} with {sandbox:#}\n{}", fixture.user, fixture.log());
         for (attempt, worked) in &self.worked {
             let expected = match attempt.split_once(": ").unwrap().0 {
                 "unseen" => continue,
@@ -211,13 +215,13 @@ impl Probed {
             assert_eq!(*worked, expected, "{attempt}, {context}");
         }
         for file in ["cluster/r0/keys/vote.key", "named"] {
-            let metadata = site.path(file).metadata().unwrap();
+            let metadata = fixture.path(file).metadata().unwrap();
             let is_private = metadata.permissions().mode() & 0o777 == 0o600;
             assert_eq!(is_private, self.enforces("file-modes"), "{file}, {context}");
             assert!(metadata.len() > 0, "{file}, {context}");
         }
-        assert!(!Path::new(&format!("{}-scratch", site.folder.path().display())).exists());
-        let text = site.status("text");
+        assert!(!Path::new(&format!("{}-scratch", fixture.folder.path().display())).exists());
+        let text = fixture.status("text");
         for gap in sandbox["not_enforced"].as_array().unwrap() {
             let line = format!("NOT ENFORCED: {}: ", gap["name"].as_str().unwrap());
             assert!(text.contains(&line), "{text}");
@@ -227,7 +231,7 @@ impl Probed {
 
     /// The program's detached worker, if it runs.
     fn worker(&self) -> Option<u32> {
-        let name = format!("worker{}\0", self.site.folder.path().file_name()?.to_str()?);
+        let name = format!("worker{}\0", self.fixture.folder.path().file_name()?.to_str()?);
         processes().find(|id| {
             fs::read(format!("/proc/{id}/cmdline")).is_ok_and(|it| it.ends_with(name.as_bytes()))
         })
@@ -247,19 +251,19 @@ fn kill(process: u32) {
     kill_process(pid(process.into()), Signal::KILL).unwrap();
 }
 
-fn sites_with_python() -> impl Iterator<Item = Site> {
+fn fixtures_with_python() -> impl Iterator<Item = Fixture> {
     let has_python = Path::new(PYTHON).exists();
     if !has_python {
         eprintln!("skipped: there is no {PYTHON}");
     }
-    Site::for_each_user().filter(move |_| has_python)
+    Fixture::for_each_user().filter(move |_| has_python)
 }
 
 /// Checks each of these systems, and that a replica's death leaves nothing of its program.
-fn holds_on(limits: &[&str], settings: &str, more: impl Fn(&Probed)) {
+fn check_sandbox(limits: &[&str], settings: &str, more: impl Fn(&ProbedReplica)) {
     for limit in limits {
-        for site in sites_with_python() {
-            let probed = Probed::start(site, limit, settings);
+        for fixture in fixtures_with_python() {
+            let probed = ProbedReplica::start(fixture, limit, settings);
             probed.check();
             more(&probed);
             wait_for("the worker to run", || probed.worker().is_some());
@@ -270,10 +274,10 @@ fn holds_on(limits: &[&str], settings: &str, more: impl Fn(&Probed)) {
 }
 
 #[test]
-fn the_sandbox_holds_what_the_status_says_on_this_kernel_and_older_ones() {
-    holds_on(&["", "landlock=6", "landlock=1"], "", |probed| {
+fn the_sandbox_enforces_what_the_status_reports_on_this_kernel_and_older_ones() {
+    check_sandbox(&["", "landlock=6", "landlock=1"], "", |probed| {
         assert!(probed.enforces("file-modes") && probed.enforces("unix-sockets"));
-        let has_namespaces = probed.site.command("unshare").args(["-Urm", "true"]).status();
+        let has_namespaces = probed.fixture.command("unshare").args(["-Urm", "true"]).status();
         if has_namespaces.is_ok_and(|status| status.success()) {
             assert!(probed.enforces("private-tmp"), "{}", probed.sandbox);
             assert_eq!(probed.sandbox["restrictions"], json!([]));
@@ -283,26 +287,26 @@ fn the_sandbox_holds_what_the_status_says_on_this_kernel_and_older_ones() {
 
 #[test]
 fn without_namespaces_seccomp_closes_the_gaps_and_the_status_says_so() {
-    holds_on(&["no-namespaces", "landlock=2,no-namespaces"], "", |probed| {
+    check_sandbox(&["no-namespaces", "landlock=2,no-namespaces"], "", |probed| {
         assert!(probed.enforces("file-modes") && probed.enforces("unix-sockets"));
-        assert!(probed.site.status("text").contains("no namespaces ("));
+        assert!(probed.fixture.status("text").contains("no namespaces ("));
     });
 }
 
 #[test]
 fn a_program_that_may_use_all_sockets_still_gets_nothing_from_the_counter() {
     let allow = "allow = [\"unix-sockets\", \"file-modes\"]";
-    holds_on(&["landlock=6,no-namespaces"], allow, |probed| {
+    check_sandbox(&["landlock=6,no-namespaces"], allow, |probed| {
         assert!(probed.worked["unix-sockets: the counter's"]);
         assert!(!probed.worked["files: ask the counter"]);
     });
 }
 
 #[test]
-fn a_detached_worker_ends_whichever_process_above_it_is_killed() {
+fn a_detached_worker_exits_whichever_ancestor_is_killed() {
     for generations in 1..=2 {
-        let Some(site) = sites_with_python().last() else { return };
-        let probed = Probed::start(site, "", "");
+        let Some(fixture) = fixtures_with_python().last() else { return };
+        let probed = ProbedReplica::start(fixture, "", "");
         wait_for("the worker to run", || probed.worker().is_some());
         // The worker's parent is init, and init's parent is the guard.
         let worker = probed.worker().unwrap();
@@ -312,9 +316,9 @@ fn a_detached_worker_ends_whichever_process_above_it_is_killed() {
 }
 
 #[test]
-fn a_counter_on_its_own_outlives_its_replica_and_serves_no_other_user_or_chain() {
-    let mut site = Site::for_each_user().last().unwrap();
-    let user = site.user.unwrap_or(geteuid().as_raw()).to_string();
+fn a_standalone_counter_outlives_its_replica_and_serves_no_other_user_or_chain() {
+    let mut fixture = Fixture::for_each_user().last().unwrap();
+    let user = fixture.user.unwrap_or(geteuid().as_raw()).to_string();
     let folder = tempfile::tempdir_in("/tmp").unwrap();
     fs::set_permissions(&folder, Permissions::from_mode(0o755)).unwrap();
     let socket = folder.path().join("counter.sock");
@@ -325,31 +329,31 @@ fn a_counter_on_its_own_outlives_its_replica_and_serves_no_other_user_or_chain()
     };
     let refusal =
         |mut command: Command| String::from_utf8(command.output().unwrap().stderr).unwrap();
-    site.spawn(&mut counter(&user, &socket));
-    site.init(&[]);
-    site.configure(|text| format!("counter_socket = {socket:?}\n{text}"));
+    fixture.spawn(&mut counter(&user, &socket));
+    fixture.init(&[]);
+    fixture.configure(|text| format!("counter_socket = {socket:?}\n{text}"));
     let start = "start --config cluster/r0/quorate.toml";
     for signal in [Signal::TERM, Signal::KILL, Signal::TERM] {
-        let replica = site.spawn(&mut site.quorate(start));
-        wait_for("a status", || !site.status("json").is_empty());
+        let replica = fixture.spawn(&mut fixture.quorate(start));
+        wait_for("a status", || !fixture.status("json").is_empty());
         kill_process(pid(replica.into()), signal).unwrap();
-        site.children.pop().unwrap().wait().unwrap();
+        fixture.children.pop().unwrap().wait().unwrap();
     }
-    let log = site.log();
+    let log = fixture.log();
     let keys: Vec<_> = log.split(" key=").skip(1).map(|rest| &rest[..64]).collect();
     assert_eq!(keys, [keys[0]; 3], "{log}");
     assert!(refusal(counter(&user, &socket)).contains("a counter already listens"));
 
-    fs::remove_dir_all(site.path("cluster")).unwrap();
-    site.init(&[]);
-    site.configure(|text| format!("counter_socket = {socket:?}\n{text}"));
-    assert!(refusal(site.quorate(start)).contains("it serves the chain"));
+    fs::remove_dir_all(fixture.path("cluster")).unwrap();
+    fixture.init(&[]);
+    fixture.configure(|text| format!("counter_socket = {socket:?}\n{text}"));
+    assert!(refusal(fixture.quorate(start)).contains("it serves the chain"));
 
     // Root is always served.
     if user != "0" {
         let other = folder.path().join("other.sock");
-        site.spawn(&mut counter("61001", &other));
-        site.configure(|text| text.replace("counter.sock", "other.sock"));
-        assert!(refusal(site.quorate(start)).contains("does not serve the user"));
+        fixture.spawn(&mut counter("61001", &other));
+        fixture.configure(|text| text.replace("counter.sock", "other.sock"));
+        assert!(refusal(fixture.quorate(start)).contains("does not serve the user"));
     }
 }

@@ -5,7 +5,7 @@
 
 use super::route::{Outcome, Route, Servers, keyed};
 use crate::kill_loop::{
-    history::Ask,
+    history::KeyRequest,
     keys::{Keys, LastCounter},
     load::{Acknowledged, push},
     random::Random,
@@ -50,39 +50,40 @@ impl Clients {
 
     /// One burst. It ends when every promise of a sequencer in it is final.
     pub(super) async fn burst(self: Arc<Self>) {
-        let clients = (0..CLIENTS).map(|client| self.clone().work(client));
+        let clients = (0..CLIENTS).map(|client| self.clone().run_client(client));
         clients.collect::<JoinSet<_>>().join_all().await;
     }
 
-    async fn work(self: Arc<Self>, client: usize) {
+    async fn run_client(self: Arc<Self>, client: usize) {
         let mut random = Random::new(self.seed, self.started.fetch_add(1, Relaxed));
-        let (mut last, mut answers) = (LastCounter::default(), Vec::new());
+        let (mut last, mut responses) = (LastCounter::default(), Vec::new());
         for turn in 0..OPERATIONS {
-            let begun = self.keys.draw(&mut random, &mut last);
-            match self.route.send(client + turn, &keyed(begun.call())).await {
-                Outcome::Answered(answer) => {
-                    self.keys.answered(begun, (answer.status, &answer.body), &mut last);
-                    push(&self.acknowledged, answer.clone());
-                    answers.push(answer);
+            let pending = self.keys.draw(&mut random, &mut last);
+            match self.route.send(client + turn, &keyed(pending.call())).await {
+                Outcome::Answered(response) => {
+                    self.keys.record_response(pending, response.status, &response.body, &mut last);
+                    push(&self.acknowledged, response.clone());
+                    responses.push(response);
                 }
-                Outcome::NotAgreed(body) => self.keys.not_agreed(begun, &body),
-                Outcome::NotSent => self.keys.withdraw(begun),
+                Outcome::NotAgreed(body) => self.keys.record_no_agreement(pending, &body),
+                Outcome::NotSent => self.keys.withdraw(pending),
                 Outcome::Unknown => {}
             }
         }
-        for answer in &answers {
-            self.route.settle(answer).await;
+        for response in &responses {
+            self.route.settle(response).await;
         }
     }
 
     /// Repeats a request that does no harm twice, until the service itself has answered it.
-    pub(super) async fn insist(self: Arc<Self>, call: Call) -> Acknowledged {
+    pub(super) async fn send_with_retries(self: Arc<Self>, call: Call) -> Acknowledged {
         for gateway in 0.. {
-            if let Outcome::Answered(answer) = self.route.send(gateway, &keyed(call.clone())).await
+            if let Outcome::Answered(response) =
+                self.route.send(gateway, &keyed(call.clone())).await
             {
-                push(&self.acknowledged, answer.clone());
-                self.route.settle(&answer).await;
-                return answer;
+                push(&self.acknowledged, response.clone());
+                self.route.settle(&response).await;
+                return response;
             }
             tokio::time::sleep(Duration::from_millis(250)).await;
         }
@@ -94,15 +95,24 @@ impl Clients {
         let read = |key: String| {
             let clients = self.clone();
             async move {
-                let begun = clients.keys.begin(key.clone(), Ask::Get);
-                let Acknowledged { status, body, .. } = clients.clone().insist(begun.call()).await;
-                (key, clients.keys.answered(begun, (status, &body), &mut LastCounter::default()))
+                let pending = clients.keys.begin(key.clone(), KeyRequest::Get);
+                let Acknowledged { status, body, .. } =
+                    clients.clone().send_with_retries(pending.call()).await;
+                (
+                    key,
+                    clients.keys.record_response(
+                        pending,
+                        status,
+                        &body,
+                        &mut LastCounter::default(),
+                    ),
+                )
             }
         };
-        let keys: Vec<_> = self.keys.histories.counted().into_keys().collect();
+        let keys: Vec<_> = self.keys.histories.cas_counts().into_keys().collect();
         let mut values = BTreeMap::new();
-        for some in keys.chunks(2 * CLIENTS) {
-            values.extend(some.iter().cloned().map(read).collect::<JoinSet<_>>().join_all().await);
+        for chunk in keys.chunks(2 * CLIENTS) {
+            values.extend(chunk.iter().cloned().map(read).collect::<JoinSet<_>>().join_all().await);
         }
         values
     }

@@ -44,7 +44,7 @@ class Connection:
         self.pq.PQgetvalue.restype = self.pq.PQerrorMessage.restype = ctypes.c_char_p
         self.handle = ctypes.c_void_p(self.pq.PQconnectdb(os.environ["DATABASE_URL"].encode()))
 
-    def ask(self, sql: str) -> Optional[str]:
+    def query(self, sql: str) -> Optional[str]:
         """The first value of the result. After an error the connection is closed."""
         result = ctypes.c_void_p(self.pq.PQexec(self.handle, sql.encode()))
         succeeded = self.pq.PQresultStatus(result) in SUCCEEDED
@@ -62,16 +62,16 @@ class Row:
 
     def __init__(self, connection: Connection, key: str) -> None:
         self.connection, self.key = connection, key.encode().hex()
-        connection.ask(f"SELECT pg_advisory_xact_lock({zlib.crc32(key.encode())})")
+        connection.query(f"SELECT pg_advisory_xact_lock({zlib.crc32(key.encode())})")
 
     def read(self) -> Optional[bytes]:
-        value = self.connection.ask(f"SELECT value FROM kv WHERE key = '{self.key}'")
+        value = self.connection.query(f"SELECT value FROM kv WHERE key = '{self.key}'")
         return None if value is None else bytes.fromhex(value)
 
     def write(self, value: Optional[bytes]) -> None:
-        self.connection.ask(f"DELETE FROM kv WHERE key = '{self.key}'")
+        self.connection.query(f"DELETE FROM kv WHERE key = '{self.key}'")
         if value is not None:
-            self.connection.ask(f"INSERT INTO kv VALUES ('{self.key}', '{value.hex()}')")
+            self.connection.query(f"INSERT INTO kv VALUES ('{self.key}', '{value.hex()}')")
 
 
 idle: list[Connection] = []
@@ -85,7 +85,7 @@ def connect(request: str) -> Connection:
             pooled = idle.pop() if idle else None
         connection = pooled or Connection()
         try:
-            connection.ask(f"SELECT set_config('quorate.session', '{request}', false)")
+            connection.query(f"SELECT set_config('quorate.session', '{request}', false)")
             return connection
         except ConnectionError:
             if pooled is None:
@@ -99,10 +99,10 @@ def locked(key: str, request: str) -> Iterator[Union[File, Row]]:
             yield File(key)
         return
     connection = connect(request)
-    connection.ask("BEGIN")
+    connection.query("BEGIN")
     yield Row(connection, key)
-    connection.ask("COMMIT")
-    connection.ask("SELECT set_config('quorate.session', '', false)")
+    connection.query("COMMIT")
+    connection.query("SELECT set_config('quorate.session', '', false)")
     with lock:
         idle.append(connection)
 
@@ -110,22 +110,22 @@ def locked(key: str, request: str) -> Iterator[Union[File, Row]]:
 def execute(store: Union[File, Row], method: str, body: bytes) -> tuple[int, bytes]:
     """Values are kept compressed, so that the largest body fits into one statement."""
     stored = store.read()
-    held = None if stored is None else zlib.decompress(stored)
+    value = None if stored is None else zlib.decompress(stored)
     if method == "POST":
-        asked, actual = json.loads(body), None if held is None else held.decode()
-        if asked["expect"] != actual:
+        request, actual = json.loads(body), None if value is None else value.decode()
+        if request["expect"] != actual:
             return 409, json.dumps({"actual": actual}).encode()
-        store.write(zlib.compress(asked["set"].encode()))
+        store.write(zlib.compress(request["set"].encode()))
         return 200, b""
     if method == "PUT":
         store.write(zlib.compress(body, 1))
-        return (201 if held is None else 204), b""
-    if held is None:
+        return (201 if value is None else 204), b""
+    if value is None:
         return 404, b""
     if method == "DELETE":
         store.write(None)
         return 204, b""
-    return 200, held
+    return 200, value
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -137,16 +137,16 @@ class Handler(BaseHTTPRequestHandler):
         key = self.path.removeprefix("/kv/").split("/")[0]
         try:
             with locked(key, self.headers.get("Quorate-Request", "")) as store:
-                status, answer = execute(store, self.command, body)
+                status, response = execute(store, self.command, body)
         except ConnectionError as error:
             print(error, file=sys.stderr, flush=True)
-            status, answer = 503, b"the database failed"
+            status, response = 503, b"the database failed"
         self.send_response_only(status)
         if status != 204:
             self.send_header("Content-Type", "text/plain")
-            self.send_header("Content-Length", str(len(answer)))
+            self.send_header("Content-Length", str(len(response)))
         self.end_headers()
-        self.wfile.write(answer)
+        self.wfile.write(response)
 
     do_GET = do_PUT = do_POST = do_DELETE = serve
 

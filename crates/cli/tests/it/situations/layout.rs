@@ -18,7 +18,7 @@ const SEQUENCERS: [&str; 2] = ["s0", "s1"];
 const SMALL_DISK: &str = "size=48M";
 
 /// Makes a new cluster as `quorate init` does, with small thresholds.
-pub(super) fn make(site: &mut Site) {
+pub(super) fn create(site: &mut Site) {
     let (mode, port) = (site.mode, site.options.port.to_string());
     let (replicas, engine) = (mode.replicas().to_string(), mode.engine.expect("an engine"));
     let mut init = vec!["init", "--dir", ".", "--port", &port, "--replicas", &replicas];
@@ -29,7 +29,7 @@ pub(super) fn make(site: &mut Site) {
 
     let mut settings = thresholds::replica_settings(site);
     if mode.tier == Tier::Layer2 {
-        settings.insert("layer2".into(), SEQUENCERS.map(|it| make_key(site, it)).to_vec().into());
+        settings.insert("layer2".into(), SEQUENCERS.map(|it| create_key(site, it)).to_vec().into());
     }
     for replica in 0..mode.replicas() {
         edit(&site.path(format!("r{replica}/quorate.toml")), |it| merge(it, settings.clone()));
@@ -58,7 +58,7 @@ pub(super) fn adopt(site: &mut Site) {
         });
         let arguments = ["start", "--with-parent", "--config", &config];
         let process = Process::new(&name, Kind::Replica, port + replica, &arguments);
-        add(site, process.keeping(&format!("{name}/data")));
+        add(site, process.with_data(&format!("{name}/data")));
     }
     for (member, name) in
         (0..).zip(SEQUENCERS).filter(|_| site.mode.tier == Tier::Layer2).collect::<Vec<_>>()
@@ -67,7 +67,7 @@ pub(super) fn adopt(site: &mut Site) {
         let config = format!("{name}/sequencer.toml");
         let arguments = ["sequencer", "--with-parent", "--config", &config];
         let process = Process::new(name, Kind::Sequencer, port + replicas + member, &arguments);
-        add(site, process.keeping(&format!("{name}/data")));
+        add(site, process.with_data(&format!("{name}/data")));
     }
 }
 
@@ -91,7 +91,7 @@ pub(super) fn write_program(site: &Site) -> String {
     format!("exec {} kv.py {{port}}", python.as_deref().unwrap_or("python3"))
 }
 
-fn make_key(site: &Site, name: &str) -> String {
+fn create_key(site: &Site, name: &str) -> String {
     fs::create_dir(site.path(name)).unwrap();
     let key = SecretKey::generate(Role::Client).unwrap();
     key.create(&site.path(name).join("client.key")).unwrap();
@@ -101,7 +101,8 @@ fn make_key(site: &Site, name: &str) -> String {
 /// Writes `sequencer.toml` as `quorate dev` does at each start.
 fn write_sequencer(site: &Site, member: u16) {
     let (replicas, port) = (site.mode.replicas(), site.options.port);
-    let at = |step: u16, member: u16| format!("127.0.0.1:{}", port + step + replicas + member);
+    let address =
+        |offset: u16, member: u16| format!("127.0.0.1:{}", port + offset + replicas + member);
     let gateways: Vec<_> =
         (port..port + replicas).map(|it| format!("http://127.0.0.1:{it}")).collect();
     let service = match site.mode.has_program() {
@@ -111,26 +112,26 @@ fn write_sequencer(site: &Site, member: u16) {
     let text = format!(
         "member = {member}\npolicy = '../policy.txt'\nkey = 'client.key'\ndata = 'data'\n{service}\n\
          gateway = '{}'\nlink = '{}'\npeer = '{}'\nreplicas = {gateways:?}\nsynced = true\n{}",
-        at(0, member),
-        at(200, member),
-        at(200, 1 - member),
+        address(0, member),
+        address(200, member),
+        address(200, 1 - member),
         thresholds::sequencer_settings(site),
     );
     fs::write(site.path(format!("s{member}/sequencer.toml")), text).unwrap();
 }
 
 fn move_ports(config: &mut Table, replica: u16, port: u16) {
-    let at = |step: u16, replica: u16| format!("127.0.0.1:{}", port + step + replica);
-    for (name, step) in [("gateway", 0), ("operations", 100), ("replica", 200)] {
-        config["listen"][name] = at(step, replica).into();
+    let address = |offset: u16, replica: u16| format!("127.0.0.1:{}", port + offset + replica);
+    for (name, offset) in [("gateway", 0), ("operations", 100), ("replica", 200)] {
+        config["listen"][name] = address(offset, replica).into();
     }
     let members = config["members"].as_array_mut().unwrap();
     for (id, member) in (0..).zip(members.iter_mut()) {
-        member["gateway"] = format!("http://{}", at(0, id)).into();
-        member["operations"] = format!("http://{}", at(100, id)).into();
-        member["address"] = at(200, id).into();
+        member["gateway"] = format!("http://{}", address(0, id)).into();
+        member["operations"] = format!("http://{}", address(100, id)).into();
+        member["address"] = address(200, id).into();
     }
-    let aliases: Vec<_> = (0..).take(members.len()).map(|id| at(0, id)).collect();
+    let aliases: Vec<_> = (0..).take(members.len()).map(|id| address(0, id)).collect();
     config.insert("aliases".into(), aliases.into());
 }
 

@@ -64,7 +64,7 @@ pub(super) enum Kind {
     Standby,
     Database,
     Gate,
-    MiddleTier,
+    Sidecar,
     ClientSide,
     Instance,
     Counter,
@@ -122,9 +122,11 @@ impl Mode {
         let started_by_operators: &[Kind] = match self.tier {
             Tier::Ordered => &[Kind::Replica],
             Tier::Layer2 => &[Kind::Replica, Kind::Standby, Kind::Sequencer],
-            Tier::Session => &[Kind::MiddleTier, Kind::Gate, Kind::ClientSide, Kind::Database],
+            Tier::Session => &[Kind::Sidecar, Kind::Gate, Kind::ClientSide, Kind::Database],
         };
-        let present = started_by_product.into_iter().filter_map(|(kind, is)| is.then_some(kind));
+        let present = started_by_product
+            .into_iter()
+            .filter_map(|(kind, is_present)| is_present.then_some(kind));
         present.chain(started_by_operators.iter().copied()).collect()
     }
 
@@ -148,7 +150,7 @@ impl Kind {
     }
 
     /// For a kind that the product starts by itself: words with which its parent logs its end.
-    pub(super) fn end_words(self) -> &'static [&'static str] {
+    pub(super) fn exit_messages(self) -> &'static [&'static str] {
         match self {
             Self::Counter => &["counter-lost"],
             Self::CometBft => &["cometbft-ended"],
@@ -157,7 +159,7 @@ impl Kind {
     }
 
     /// For a kind that the product starts by itself: a word of its command line.
-    pub(super) fn child_word(self) -> Option<&'static str> {
+    pub(super) fn child_argument(self) -> Option<&'static str> {
         match self {
             Self::Instance => Some("kv.py"),
             Self::Counter => Some("counter"),
@@ -169,8 +171,8 @@ impl Kind {
 
 /// The interpreter itself: `python3` may be a wrapper that a confined program cannot run.
 pub(super) fn python() -> Option<String> {
-    let asked = Command::new("python3").args(["-c", "import sys; print(sys.executable)"]).output();
-    let path = String::from_utf8(asked.ok()?.stdout).ok()?;
+    let output = Command::new("python3").args(["-c", "import sys; print(sys.executable)"]).output();
+    let path = String::from_utf8(output.ok()?.stdout).ok()?;
     Some(path.trim().to_owned()).filter(|path| !path.is_empty())
 }
 
@@ -179,9 +181,9 @@ fn every_engine_has_a_mode_with_kv_and_one_with_a_program() {
     for (engine, service) in
         EngineKind::ALL.into_iter().flat_map(|it| [(it, Service::Kv), (it, Service::Program)])
     {
-        let is_it = |mode: &Mode| {
+        let matches = |mode: &Mode| {
             (mode.tier, mode.engine_kind(), mode.service) == (Tier::Ordered, Some(engine), service)
         };
-        assert!(MODES.iter().any(is_it), "{engine:?} with {service:?}");
+        assert!(MODES.iter().any(matches), "{engine:?} with {service:?}");
     }
 }

@@ -24,7 +24,7 @@ pub(super) struct Process {
     /// Its data folder below the site's folder, if it has one.
     pub(super) data: Option<PathBuf>,
     /// Another program than `quorate`, and the user and group that run it.
-    pub(super) foreign: Option<(PathBuf, Option<(u32, u32)>)>,
+    pub(super) external: Option<(PathBuf, Option<(u32, u32)>)>,
     arguments: Vec<String>,
     child: Option<Child>,
     /// Descendants of its earlier runs, which may have outlived them.
@@ -40,12 +40,12 @@ pub(super) struct Descendant {
 
 impl Process {
     pub(super) fn new(name: &str, kind: Kind, port: u16, arguments: &[&str]) -> Self {
-        let arguments = arguments.iter().map(|&word| word.to_owned()).collect();
-        let (data, foreign, child, orphans) = (None, None, None, Vec::new());
-        Self { name: name.to_owned(), kind, port, data, foreign, arguments, child, orphans }
+        let arguments = arguments.iter().map(|&argument| argument.to_owned()).collect();
+        let (data, external, child, orphans) = (None, None, None, Vec::new());
+        Self { name: name.to_owned(), kind, port, data, external, arguments, child, orphans }
     }
 
-    pub(super) fn keeping(mut self, data: &str) -> Self {
+    pub(super) fn with_data(mut self, data: &str) -> Self {
         self.data = Some(data.into());
         self
     }
@@ -53,8 +53,8 @@ impl Process {
     /// Starts it in the site's folder. Its output goes to `NAME.log` there.
     pub(super) fn start(&mut self, quorate: &Path, folder: &Path) {
         assert!(self.child.is_none(), "{} runs", self.name);
-        let log = OpenOptions::new().create(true).append(true).open(self.log_in(folder)).unwrap();
-        let (program, user) = self.foreign.clone().unwrap_or((quorate.to_owned(), None));
+        let log = OpenOptions::new().create(true).append(true).open(self.log_path(folder)).unwrap();
+        let (program, user) = self.external.clone().unwrap_or((quorate.to_owned(), None));
         let mut command = command_in(&program, folder);
         if let Some((user, group)) = user {
             command.uid(user).gid(group);
@@ -63,7 +63,7 @@ impl Process {
         self.child = Some(command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap());
     }
 
-    pub(super) fn log_in(&self, folder: &Path) -> PathBuf {
+    pub(super) fn log_path(&self, folder: &Path) -> PathBuf {
         folder.join(format!("{}.log", self.name))
     }
 
@@ -72,7 +72,7 @@ impl Process {
     }
 
     /// How it ended, the first time that this is asked after its end.
-    pub(super) fn ended(&mut self) -> Option<ExitStatus> {
+    pub(super) fn try_wait(&mut self) -> Option<ExitStatus> {
         let status = self.child.as_mut()?.try_wait().unwrap()?;
         self.child = None;
         Some(status)
@@ -93,10 +93,10 @@ impl Process {
     }
 
     /// The descendant that has this word in its command line.
-    pub(super) fn descendant(&self, word: &str) -> Option<Descendant> {
+    pub(super) fn descendant(&self, argument: &str) -> Option<Descendant> {
         self.descendants().into_iter().rev().find(|descendant| {
             let line = fs::read_to_string(format!("/proc/{}/cmdline", descendant.id));
-            line.is_ok_and(|line| line.split('\0').any(|it| it == word))
+            line.is_ok_and(|line| line.split('\0').any(|it| it == argument))
         })
     }
 
@@ -105,11 +105,11 @@ impl Process {
         let ids = fs::read_dir("/proc").unwrap().flatten();
         let ids = ids.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         let all: Vec<_> = ids.filter_map(Descendant::with_parent).collect();
-        let mut found: Vec<_> = self.orphans.iter().copied().filter(|it| it.lives()).collect();
+        let mut found: Vec<_> = self.orphans.iter().copied().filter(|it| it.is_alive()).collect();
         let mut parents: Vec<_> = found.iter().map(|it| it.id).collect();
         parents.extend(self.child.as_ref().map(|child| u64::from(child.id())));
         while let Some(parent) = parents.pop() {
-            for (child, _) in all.iter().filter(|(_, of)| *of == parent) {
+            for (child, _) in all.iter().filter(|(_, its_parent)| *its_parent == parent) {
                 if !found.iter().any(|known| known.id == child.id) {
                     found.push(*child);
                     parents.push(child.id);
@@ -139,13 +139,13 @@ impl Descendant {
         (columns[0] != "Z").then_some((Self { id, started }, parent))
     }
 
-    pub(super) fn lives(self) -> bool {
+    pub(super) fn is_alive(self) -> bool {
         Self::with_parent(self.id).is_some_and(|(now, _)| now.started == self.started)
     }
 
     /// Signals it, unless it has ended.
     pub(super) fn signal(self, signal: Signal) {
-        if self.lives() {
+        if self.is_alive() {
             let _ = kill_process(pid(self.id), signal);
         }
     }

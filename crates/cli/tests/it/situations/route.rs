@@ -21,8 +21,8 @@ use tokio::time::sleep;
 
 /// How long the first try at a gateway may take. Each round of tries doubles it, so that a slow
 /// machine answers in the end.
-const ATTEMPT: Duration = Duration::from_secs(2);
-const ATTEMPT_MAX: Duration = Duration::from_secs(120);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(120);
 
 /// The pause between two rounds of tries.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -52,41 +52,43 @@ pub(super) struct Route {
     /// The codes of all refusals, each with its last detail.
     pub(super) refusals: Mutex<BTreeMap<String, String>>,
     /// What no client may ever see.
-    pub(super) wrong: Mutex<Vec<String>>,
+    pub(super) violations: Mutex<Vec<String>>,
     /// How many tries ended without an answer.
     pub(super) failures: AtomicU64,
 }
 
 impl Route {
     pub(super) fn new(servers: Servers) -> Self {
-        let (refusals, wrong, failures) = Default::default();
-        Self { servers, refusals, wrong, failures }
+        let (refusals, violations, failures) = Default::default();
+        Self { servers, refusals, violations, failures }
     }
 
     /// Sends a request, first to the gateway of this number. Where keys make that safe, it tries
     /// until there is an answer; whoever waits for it has the guard against hanging.
     pub(super) async fn send(&self, first: usize, sent: &SentRequest) -> Outcome {
         // Gateways take a second more for each MiB.
-        let mut attempt = ATTEMPT + Duration::from_secs(4 * (sent.body.len() as u64 >> 20));
+        let mut attempt = ATTEMPT_TIMEOUT + Duration::from_secs(4 * (sent.body.len() as u64 >> 20));
         loop {
             let outcome = match &self.servers {
                 Servers::Replicas(policy, all) => {
-                    self.ask_replicas(policy, turned(all, first), sent, attempt).await
+                    self.send_to_replicas(policy, rotated(all, first), sent, attempt).await
                 }
                 Servers::Sequencers(policy, all) => {
-                    self.ask_sequencers(policy, turned(all, first), sent, attempt).await
+                    self.send_to_sequencers(policy, rotated(all, first), sent, attempt).await
                 }
-                Servers::ClientSide(at) => Some(self.ask_client_side(at, sent).await),
+                Servers::ClientSide(endpoint) => {
+                    Some(self.send_to_client_side(endpoint, sent).await)
+                }
             };
             if let Some(outcome) = outcome {
                 return outcome;
             }
-            attempt = ATTEMPT_MAX.min(attempt * 2);
+            attempt = ATTEMPT_TIMEOUT_MAX.min(attempt * 2);
             sleep(PAUSE).await;
         }
     }
 
-    async fn ask_replicas(
+    async fn send_to_replicas(
         &self,
         policy: &Arc<Policy>,
         gateways: Vec<Endpoint>,
@@ -96,27 +98,27 @@ impl Route {
         let options = Options { attempt, deadline: attempt * 4, ..Options::default() };
         let client = Client::new(policy.clone(), gateways.clone(), options);
         let client = client.allowing_per_mebibyte(Duration::from_secs(4));
-        let (answer, errors) = match client.ask(&gateways, sent.clone()).await {
-            Ok(answer) => (Some(Acknowledged::from(answer.clone())), answer.passed_over),
+        let (response, errors) = match client.ask(&gateways, sent.clone()).await {
+            Ok(response) => (Some(Acknowledged::from(response.clone())), response.passed_over),
             Err(errors) => (None, errors),
         };
         for (gateway, error) in errors {
             self.failures.fetch_add(1, Relaxed);
             match error {
-                SendError::Refused(refused) => self.note_refusal(&refused.response),
+                SendError::Refused(refused) => self.record_refusal(&refused.response),
                 SendError::Transport(_) => {}
-                error => push(&self.wrong, format!("{gateway}: {error}")),
+                error => push(&self.violations, format!("{gateway}: {error}")),
             }
         }
-        answer.map(|answer| match answer.status {
-            502 => self.not_agreed(&answer.body),
-            _ => Outcome::Answered(answer),
+        response.map(|response| match response.status {
+            502 => self.record_no_agreement(&response.body),
+            _ => Outcome::Answered(response),
         })
     }
 
     /// The promise of a pair counts at once. That of a sequencer alone may become void, so the
     /// client waits for the quorum then.
-    async fn ask_sequencers(
+    async fn send_to_sequencers(
         &self,
         policy: &Policy,
         sequencers: Vec<Endpoint>,
@@ -130,21 +132,21 @@ impl Route {
                 let response = plain(sequencer, call.clone(), attempt).await.ok();
                 // After a restart, a sequencer has no answers from before its checkpoint.
                 let is_forgotten = response.as_ref().is_some_and(|it| it.status == 410);
-                let response = self.promised(response);
+                let response = self.unless_refused(response);
                 if is_forgotten {
                     return Some(Outcome::Unknown);
                 }
                 let Some(response) = response else { break };
                 if response.status == 502 {
-                    return Some(self.not_agreed(&response.body));
+                    return Some(self.record_no_agreement(&response.body));
                 }
-                match verified(policy, sent, &response) {
+                match verify_receipts(policy, sent, &response) {
                     Ok((receipt, true)) => {
-                        let at = (receipt.place, receipt.salt.0);
-                        return Some(Outcome::Answered(acknowledged(sent, response, at)));
+                        let (index, salt) = (receipt.place, receipt.salt.0);
+                        return Some(Outcome::Answered(acknowledged(sent, response, index, salt)));
                     }
                     Ok((_, false)) => {}
-                    Err(error) => push(&self.wrong, format!("{sequencer}: {error}")),
+                    Err(error) => push(&self.violations, format!("{sequencer}: {error}")),
                 }
             }
         }
@@ -152,7 +154,7 @@ impl Route {
     }
 
     /// The response, unless it is missing or a refusal.
-    fn promised(&self, response: Option<ReceivedResponse>) -> Option<ReceivedResponse> {
+    fn unless_refused(&self, response: Option<ReceivedResponse>) -> Option<ReceivedResponse> {
         let is_answer = |it: &ReceivedResponse| {
             it.status == 502 || header(&it.fields, "quorate-soft").is_some()
         };
@@ -160,49 +162,55 @@ impl Route {
             return response;
         }
         self.failures.fetch_add(1, Relaxed);
-        self.note_refusal(&response?);
+        self.record_refusal(&response?);
         None
     }
 
     /// Waits until the quorum has proven what a pair of sequencers promised.
     pub(super) async fn settle(&self, answer: &Acknowledged) {
         let Servers::Sequencers(policy, sequencers) = &self.servers else { return };
-        let Acknowledged { sent, status, fields, body, .. } = answer.clone();
-        if header(&fields, "quorate-final").is_some() {
+        let Acknowledged { sent, status, headers, body, .. } = answer.clone();
+        if header(&headers, "quorate-final").is_some() {
             return;
         }
-        let soft = SoftReceipt::parse(header(&fields, "quorate-soft").unwrap()).unwrap();
-        let response = ReceivedResponse { status, fields, body };
+        let soft = SoftReceipt::parse(header(&headers, "quorate-soft").unwrap()).unwrap();
+        let response = ReceivedResponse { status, fields: headers, body };
         let page = Call::get(format!("/.well-known/quorate/receipt/{}", soft.id), "?");
         for sequencer in sequencers.iter().cycle() {
-            match plain(sequencer, page.clone(), ATTEMPT).await {
+            match plain(sequencer, page.clone(), ATTEMPT_TIMEOUT).await {
                 Ok(page) if page.status == 200 => {
                     let receipt = FinalReceipt::parse(&String::from_utf8_lossy(&page.body));
                     let exchange = (&sent, &response);
-                    let held = receipt.and_then(|it| verify_final(policy, &Strict, exchange, &it));
-                    if !held.as_ref().is_ok_and(|verdict| verdict.place == soft.place) {
-                        push(&self.wrong, format!("the promise {soft:?} was broken: {held:?}"));
+                    let verdict_result =
+                        receipt.and_then(|it| verify_final(policy, &Strict, exchange, &it));
+                    if !verdict_result.as_ref().is_ok_and(|verdict| verdict.place == soft.place) {
+                        push(
+                            &self.violations,
+                            format!("the promise {soft:?} was broken: {verdict_result:?}"),
+                        );
                     }
                     return;
                 }
                 // The replicas' instances did not confirm it, which a program's promise allows.
-                Ok(page) if page.status == 502 => return drop(self.not_agreed(&page.body)),
-                Ok(page) if page.status != 202 => self.note_problem(&page.body),
+                Ok(page) if page.status == 502 => {
+                    return drop(self.record_no_agreement(&page.body));
+                }
+                Ok(page) if page.status != 202 => self.record_problem(&page.body),
                 _ => {}
             }
             sleep(PAUSE / 2).await;
         }
     }
 
-    async fn ask_client_side(&self, at: &Endpoint, sent: &SentRequest) -> Outcome {
-        let outcome = match plain(at, call_of(sent), ATTEMPT_MAX).await {
+    async fn send_to_client_side(&self, endpoint: &Endpoint, sent: &SentRequest) -> Outcome {
+        let outcome = match plain(endpoint, call_of(sent), ATTEMPT_TIMEOUT_MAX).await {
             Ok(response) if response.status < 500 && is_agreed(&response) => {
-                return Outcome::Answered(acknowledged(sent, response, (0, [0; 16])));
+                return Outcome::Answered(acknowledged(sent, response, 0, [0; 16]));
             }
             Ok(response) => {
                 // Where the middle tiers agree on an error, it is the program's own.
                 if !is_agreed(&response) {
-                    self.note_refusal(&response);
+                    self.record_refusal(&response);
                 }
                 Outcome::Unknown
             }
@@ -214,36 +222,39 @@ impl Route {
         outcome
     }
 
-    fn not_agreed(&self, body: &[u8]) -> Outcome {
-        self.note_problem(body);
+    fn record_no_agreement(&self, body: &[u8]) -> Outcome {
+        self.record_problem(body);
         Outcome::NotAgreed(body.to_vec())
     }
 
     /// A correct request may only be refused for now, or by a replica that lacks its first answer.
-    fn note_refusal(&self, response: &ReceivedResponse) {
+    fn record_refusal(&self, response: &ReceivedResponse) {
         if !matches!(response.status, 408 | 409 | 410 | 429 | 502 | 503 | 504) {
             let body = String::from_utf8_lossy(&response.body);
-            push(&self.wrong, format!("refused for good: {} {body}", response.status));
+            push(&self.violations, format!("refused for good: {} {body}", response.status));
         }
-        self.note_problem(&response.body);
+        self.record_problem(&response.body);
     }
 
-    fn note_problem(&self, body: &[u8]) {
+    fn record_problem(&self, body: &[u8]) {
         let problem: Value = serde_json::from_slice(body).unwrap_or_default();
         match (problem["code"].as_str(), problem["detail"].as_str()) {
             (Some(code), Some(detail)) if !detail.is_empty() => {
                 self.refusals.lock().unwrap().insert(code.to_owned(), detail.to_owned());
             }
-            _ => push(&self.wrong, format!("no cause is named: {}", String::from_utf8_lossy(body))),
+            _ => push(
+                &self.violations,
+                format!("no cause is named: {}", String::from_utf8_lossy(body)),
+            ),
         }
     }
 }
 
 /// A request with a fresh idempotency key.
 pub(super) fn keyed(call: Call) -> SentRequest {
-    let Call { method, path, query, mut fields, body } = call;
-    fields.push(("idempotency-key".to_owned(), idempotency_key().unwrap()));
-    SentRequest { method, path, query, fields, body }
+    let Call { method, path, query, fields: mut headers, body } = call;
+    headers.push(("idempotency-key".to_owned(), idempotency_key().unwrap()));
+    SentRequest { method, path, query, fields: headers, body }
 }
 
 pub(super) fn header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
@@ -251,7 +262,7 @@ pub(super) fn header<'a>(headers: &'a [(String, String)], name: &str) -> Option<
 }
 
 /// The soft receipt of a sequencer's answer, and whether a pair or the quorum vouches for it.
-fn verified(
+fn verify_receipts(
     policy: &Policy,
     sent: &SentRequest,
     response: &ReceivedResponse,
@@ -259,28 +270,29 @@ fn verified(
     let soft = verify_soft(policy, &Strict, sent, response)?.receipt;
     let proven = final_receipt(response)?;
     let proven = proven.map(|it| verify_final(policy, &Strict, (sent, response), &it));
-    let holds = proven.transpose()?.is_some() || soft.second.is_some();
-    Ok((soft, holds))
+    let is_durable = proven.transpose()?.is_some() || soft.second.is_some();
+    Ok((soft, is_durable))
 }
 
 fn is_agreed(response: &ReceivedResponse) -> bool {
-    header(&response.fields, "quorate-agreed").is_some_and(|by| by.split(' ').count() >= 2)
+    header(&response.fields, "quorate-agreed").is_some_and(|voters| voters.split(' ').count() >= 2)
 }
 
 fn acknowledged(
     sent: &SentRequest,
-    ReceivedResponse { status, fields, body }: ReceivedResponse,
-    (index, salt): (u64, [u8; 16]),
+    ReceivedResponse { status, fields: headers, body }: ReceivedResponse,
+    index: u64,
+    salt: [u8; 16],
 ) -> Acknowledged {
-    Acknowledged { sent: sent.clone(), index, salt, status, fields, body }
+    Acknowledged { sent: sent.clone(), index, salt, status, headers, body }
 }
 
 fn call_of(sent: &SentRequest) -> Call {
-    let SentRequest { method, path, query, fields, body } = sent.clone();
-    Call { method, path, query, fields, body }
+    let SentRequest { method, path, query, fields: headers, body } = sent.clone();
+    Call { method, path, query, fields: headers, body }
 }
 
-fn turned(all: &[Endpoint], first: usize) -> Vec<Endpoint> {
+fn rotated(all: &[Endpoint], first: usize) -> Vec<Endpoint> {
     let mut all = all.to_vec();
     let first = first % all.len();
     all.rotate_left(first);

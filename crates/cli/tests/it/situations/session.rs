@@ -29,13 +29,13 @@ pub(super) fn postgres() -> Option<PathBuf> {
 }
 
 /// Starts the database and the gate, and adds the processes that need what the gate prints.
-pub(super) fn make(site: &mut Site) {
+pub(super) fn create(site: &mut Site) {
     let port = site.options.port;
-    let address = |step: u16| format!("127.0.0.1:{}", port + step);
+    let address = |offset: u16| format!("127.0.0.1:{}", port + offset);
     start_database(site, port + 5);
     let upstream = format!("postgres://shop@{}/postgres", address(5));
     let gate = ["--output", "json", "gate", "--listen", &address(4), "--upstream", &upstream];
-    add(site, Process::new("gate", Kind::Gate, port + 4, &gate).keeping("gate"));
+    add(site, Process::new("gate", Kind::Gate, port + 4, &gate).with_data("gate"));
     let gate = site.all(Kind::Gate)[0];
     site.start_one(gate);
     let mut urls = Value::Null;
@@ -49,14 +49,18 @@ pub(super) fn make(site: &mut Site) {
     site.quorate(&["session", "--make-keys", "keys"]);
     let (line, listen) = (write_program(site), address(3));
     let mut client_side = vec!["session", "--listen", &listen, "--keys", "keys/client.keys"];
-    let doors = [0, 1, 2].map(|tier| format!("http://{}", address(tier)));
-    for (tier, door) in (0..).zip(&doors) {
-        let (key, url) = (format!("keys/r{tier}"), urls[usize::from(tier)].as_str().unwrap());
+    let sidecars = [0, 1, 2].map(|instance| format!("http://{}", address(instance)));
+    for (instance, sidecar) in (0..).zip(&sidecars) {
+        let (key, url) =
+            (format!("keys/r{instance}"), urls[usize::from(instance)].as_str().unwrap());
         let program = ["session", "--run", &line, "--files", "app", "--database", url];
-        let listen = address(tier);
+        let listen = address(instance);
         let arguments = [&program[..], &["--key", &key, "--listen", &listen]].concat();
-        add(site, Process::new(&format!("r{tier}"), Kind::MiddleTier, port + tier, &arguments));
-        client_side.extend(["--replica", door]);
+        add(
+            site,
+            Process::new(&format!("r{instance}"), Kind::Sidecar, port + instance, &arguments),
+        );
+        client_side.extend(["--replica", sidecar]);
     }
     client_side.extend(["--save", "saved", "--max-time", "120"]);
     add(site, Process::new("client-side", Kind::ClientSide, port + 3, &client_side));
@@ -73,28 +77,29 @@ fn start_database(site: &mut Site, port: u16) {
         chown(site.path("postgres"), Some(user), Some(group)).unwrap();
         initdb.uid(user).gid(group);
     }
-    let made = initdb.args(["-A", "trust", "-U", "shop", "-E", "UTF8", "--no-sync", "postgres"]);
-    let made = made.output().unwrap();
-    assert!(made.status.success(), "{made:?}");
+    let initialised =
+        initdb.args(["-A", "trust", "-U", "shop", "-E", "UTF8", "--no-sync", "postgres"]);
+    let initialised = initialised.output().unwrap();
+    assert!(initialised.status.success(), "{initialised:?}");
 
     let number = port.to_string();
     // Without fsync it still survives `kill -9`. Shared memory in files ends with the folder.
     let settings = ["-c", "listen_addresses=127.0.0.1", "-c", "dynamic_shared_memory_type=mmap"];
     let arguments = [&["-D", "postgres", "-p", &number, "-k", "", "-F"][..], &settings].concat();
     let mut database = Process::new("postgres", Kind::Database, port, &arguments);
-    database.foreign = Some((programs.join("postgres"), user));
+    database.external = Some((programs.join("postgres"), user));
     add(site, database);
     site.start_all();
-    site.wait("the table", |_| make_table(&programs, &number));
+    site.wait("the table", |_| create_table(&programs, &number));
 }
 
-fn make_table(programs: &Path, port: &str) -> bool {
+fn create_table(programs: &Path, port: &str) -> bool {
     let arguments = ["-h", "127.0.0.1", "-p", port, "-U", "shop", "-c", TABLE, "postgres"];
     Command::new(programs.join("psql")).args(arguments).output().unwrap().status.success()
 }
 
 /// An id of the user `postgres`, or of `nobody` where there is none.
 fn id(which: &str) -> u32 {
-    let said = Command::new("id").args([which, "postgres"]).output().unwrap().stdout;
-    String::from_utf8_lossy(&said).trim().parse().unwrap_or(65_534)
+    let output = Command::new("id").args([which, "postgres"]).output().unwrap().stdout;
+    String::from_utf8_lossy(&output).trim().parse().unwrap_or(65_534)
 }

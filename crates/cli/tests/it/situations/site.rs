@@ -25,13 +25,13 @@ use tempfile::TempDir;
 use tokio::{runtime::Runtime, task::JoinHandle};
 
 /// After this time without the awaited event, the site hangs.
-const HANG: Duration = Duration::from_secs(180);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// How long a process has for a page about itself before it is asked again.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often a request is sent while the site recovers: some faults are noticed by requests alone.
-const TRICKLE: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What `cargo xtask situations` chooses.
 #[derive(Clone)]
@@ -62,7 +62,7 @@ pub(super) struct Site {
 }
 
 impl Options {
-    pub(super) fn of_environment() -> Self {
+    pub(super) fn from_environment() -> Self {
         let path = |name| env::var_os(name).map(PathBuf::from);
         Self {
             binary: path("QUORATE_BINARY").unwrap_or(env!("CARGO_BIN_EXE_quorate").into()),
@@ -96,8 +96,8 @@ impl Site {
     pub(super) fn start(mode: &Mode, options: Options) -> Self {
         let mut site = Self::new(mode, options);
         match mode.tier {
-            Tier::Session => session::make(&mut site),
-            Tier::Ordered | Tier::Layer2 => layout::make(&mut site),
+            Tier::Session => session::create(&mut site),
+            Tier::Ordered | Tier::Layer2 => layout::create(&mut site),
         }
         site.connect(if site.options.is_older_chain { "older-" } else { "" });
         site.start_all();
@@ -154,7 +154,7 @@ impl Site {
 
     /// All that a process has logged, in all its runs.
     pub(super) fn log(&self, process: usize) -> String {
-        let bytes = fs::read(self.processes[process].log_in(self.folder.path()));
+        let bytes = fs::read(self.processes[process].log_path(self.folder.path()));
         String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
     }
 
@@ -192,10 +192,10 @@ impl Site {
     pub(super) fn reap(&mut self, process: usize) -> Option<std::process::ExitStatus> {
         let since = Instant::now();
         while self.processes[process].is_running() {
-            if let Some(status) = self.processes[process].ended() {
+            if let Some(status) = self.processes[process].try_wait() {
                 return Some(status);
             }
-            assert!(since.elapsed() < HANG, "it does not end: {}", self.tail(process));
+            assert!(since.elapsed() < WAIT_TIMEOUT, "it does not end: {}", self.tail(process));
             sleep(Duration::from_millis(10));
         }
         None
@@ -204,14 +204,14 @@ impl Site {
     /// Starts again what ended for a tolerated cause. Any other end is a failure.
     fn supervise(&mut self) {
         for process in 0..self.processes.len() {
-            let Some(status) = self.processes[process].ended() else { continue };
+            let Some(status) = self.processes[process].try_wait() else { continue };
             let (tail, Process { name, kind, .. }) = (self.tail(process), &self.processes[process]);
             // The error is text or JSON, and may have a hint behind it.
             let last_lines = || tail.lines().rev().take(3);
             let code = self.tolerated.iter().find(|code| last_lines().any(|it| it.contains(*code)));
             // PostgreSQL does not start until the last process of its former run has ended.
-            let may_end = code.is_some() && status.code() == Some(1) || *kind == Kind::Database;
-            assert!(may_end, "{name} ended by itself with {status}: {tail}");
+            let may_exit = code.is_some() && status.code() == Some(1) || *kind == Kind::Database;
+            assert!(may_exit, "{name} ended by itself with {status}: {tail}");
             self.note(&format!("{name} ended with {code:?}"));
             sleep(Duration::from_millis(300));
             self.start_one(process);
@@ -224,9 +224,10 @@ impl Site {
         let (since, mut pause) = (Instant::now(), Duration::from_millis(2));
         while !has_happened(self) {
             self.supervise();
-            let wrong = self.clients.as_ref().map(|it| it.route.wrong.lock().unwrap().clone());
-            assert_eq!(wrong.unwrap_or_default(), [""; 0], "what clients saw is wrong");
-            assert!(since.elapsed() < HANG, "waited without success for {what}");
+            let violations =
+                self.clients.as_ref().map(|it| it.route.violations.lock().unwrap().clone());
+            assert_eq!(violations.unwrap_or_default(), [""; 0], "what clients saw is wrong");
+            assert!(since.elapsed() < WAIT_TIMEOUT, "waited without success for {what}");
             sleep(pause);
             pause = (pause * 2).min(Duration::from_millis(100));
         }
@@ -260,21 +261,24 @@ impl Site {
 
     /// Waits until the service has answered a new write.
     #[track_caller]
-    pub(super) fn serve(&mut self, when: &str) {
-        self.run(&format!("service {when}"), self.clients().insist(put("probe", b"1".to_vec())));
+    pub(super) fn wait_for_write(&mut self, when: &str) {
+        self.run(
+            &format!("service {when}"),
+            self.clients().send_with_retries(put("probe", b"1".to_vec())),
+        );
     }
 
     /// Waits until the service is back, and every process takes part in it.
     #[track_caller]
     pub(super) fn recover(&mut self) {
-        self.serve("to return");
+        self.wait_for_write("to return");
         let replicas = self.all(Kind::Replica);
         let height = |site: &mut Self, replica| site.status(replica)["height"].as_u64();
         let reached = replicas.iter().filter_map(|replica| height(self, *replica)).max();
         let mut served = Instant::now();
         self.wait("every process to take part", |site| {
-            if served.elapsed() > TRICKLE {
-                site.serve("to go on");
+            if served.elapsed() > PROBE_INTERVAL {
+                site.wait_for_write("to go on");
                 served = Instant::now();
             }
             (0..site.processes.len()).all(|process| site.takes_part(process))
@@ -301,14 +305,15 @@ impl Site {
                 status["role"] == "standby"
                     || status["role"] == "leading" && status["paired"] == true
             }
-            Kind::MiddleTier if self.processes[process].descendant("kv.py").is_none() => false,
+            Kind::Sidecar if self.processes[process].descendant("kv.py").is_none() => false,
             _ => TcpStream::connect(("127.0.0.1", port)).is_ok(),
         }
     }
 
     /// The status and the body of a page, if somebody answers.
-    pub(super) fn page(&self, at: &Endpoint, path: &str) -> Option<(u16, Vec<u8>)> {
-        let page = self.runtime.block_on(plain(at, Call::get(path, "?"), PAGE_TIMEOUT)).ok()?;
+    pub(super) fn page(&self, endpoint: &Endpoint, path: &str) -> Option<(u16, Vec<u8>)> {
+        let page =
+            self.runtime.block_on(plain(endpoint, Call::get(path, "?"), PAGE_TIMEOUT)).ok()?;
         Some((page.status, page.body.to_vec()))
     }
 
@@ -325,9 +330,9 @@ impl Site {
     }
 
     fn unchecked_status(&self, process: usize) -> Value {
-        let has_one = matches!(self.processes[process].kind, Kind::Replica | Kind::Sequencer);
+        let has_status = matches!(self.processes[process].kind, Kind::Replica | Kind::Sequencer);
         let page =
-            has_one.then(|| self.page(&self.endpoint(process), "/.well-known/quorate/status"));
+            has_status.then(|| self.page(&self.endpoint(process), "/.well-known/quorate/status"));
         page.flatten().and_then(|(_, body)| serde_json::from_slice(&body).ok()).unwrap_or_default()
     }
 
@@ -344,8 +349,8 @@ impl Drop for Site {
             if let Some(clients) = &self.clients {
                 println!("refusals: {:#?}", clients.route.refusals.lock());
             }
-            for (at, Process { name, .. }) in self.processes.iter().enumerate() {
-                println!("--- {name}: {}\n{}", self.unchecked_status(at), self.tail(at));
+            for (index, Process { name, .. }) in self.processes.iter().enumerate() {
+                println!("--- {name}: {}\n{}", self.unchecked_status(index), self.tail(index));
             }
             self.folder.disable_cleanup(true);
             println!("kept for a look: {}", self.folder.path().display());

@@ -1,8 +1,8 @@
 //! What each situation does. The steps know kinds of processes, and no single mode.
 
 use super::{
+    checks::{RecentResponses, wait_for_message},
     clients::{get, put},
-    judge::{Recent, names_cause},
     modes::{Kind, Tier},
     process::Descendant,
     site::Site,
@@ -26,14 +26,14 @@ const COUNTER_LOST: &str = "counter-lost";
 
 /// Stops and starts one process of each kind that operators start.
 pub(super) fn restart_one(site: &mut Site) {
-    for kind in site.mode.kinds().into_iter().filter(|kind| kind.child_word().is_none()) {
+    for kind in site.mode.kinds().into_iter().filter(|kind| kind.child_argument().is_none()) {
         let victim = victim(site, kind);
         under_load(site, &format!("restart {kind:?}"), |site| {
             site.stop(&[victim]);
-            do_without(site, victim);
+            check_while_down(site, victim);
             site.start_one(victim);
         });
-        rely_on(site, victim);
+        check_takes_part(site, victim);
     }
 }
 
@@ -57,15 +57,15 @@ pub(super) fn kill(site: &mut Site) {
     site.tolerated.push(COUNTER_LOST);
     for kind in site.mode.kinds() {
         let victim = victim(site, kind);
-        under_load(site, &format!("kill {kind:?}"), |site| match kind.child_word() {
-            Some(word) => {
-                let logged = site.log(victim).len();
+        under_load(site, &format!("kill {kind:?}"), |site| match kind.child_argument() {
+            Some(argument) => {
+                let offset = site.log(victim).len();
                 // An instance that a checkpoint is replacing ends without a message. So the next
                 // one is killed too, until a message comes.
                 site.wait("a message that names the killed process", |site| {
-                    let said = site.log(victim).split_off(logged);
-                    let is_named = kind.end_words().iter().any(|word| said.contains(word));
-                    let child = site.processes[victim].descendant(word).filter(|_| !is_named);
+                    let log = site.log(victim).split_off(offset);
+                    let is_named = kind.exit_messages().iter().any(|text| log.contains(text));
+                    let child = site.processes[victim].descendant(argument).filter(|_| !is_named);
                     child.inspect(|child| child.signal(Signal::KILL));
                     is_named
                 });
@@ -73,7 +73,7 @@ pub(super) fn kill(site: &mut Site) {
             None => {
                 site.processes[victim].signal(Signal::KILL);
                 site.reap(victim);
-                do_without(site, victim);
+                check_while_down(site, victim);
                 site.start_one(victim);
             }
         });
@@ -109,7 +109,7 @@ pub(super) fn pause(site: &mut Site) {
             signal(site, child, Signal::STOP);
             let since = Instant::now();
             if kind.is_redundant() {
-                site.serve("while one process is paused");
+                site.wait_for_write("while one process is paused");
             }
             site.wait("the pause to end", |_| since.elapsed() > PAUSE);
             signal(site, child, Signal::CONT);
@@ -122,36 +122,36 @@ pub(super) fn pause(site: &mut Site) {
 /// A sequencer keeps its disk here, because it cannot catch up from a pruned log.
 pub(super) fn lose_disk(site: &mut Site) {
     let victim = victim(site, Kind::Replica);
-    let logged = site.log(victim).len();
+    let offset = site.log(victim).len();
     under_load(site, "lose a disk", |site| {
         site.processes[victim].signal_all(Signal::KILL);
         site.reap(victim);
         let data = site.path(site.processes[victim].data.as_ref().unwrap());
         site.wait("the data to be gone", |_| fs::remove_dir_all(&data).is_ok());
-        do_without(site, victim);
+        check_while_down(site, victim);
         site.start_one(victim);
     });
     // CometBFT keeps the votes there, so the replica itself has lost none.
     if !site.mode.has_cometbft() {
-        names_cause(site, (victim, logged), &["disk-lost"]);
+        wait_for_message(site, victim, offset, &["disk-lost"]);
     }
-    rely_on(site, victim);
+    check_takes_part(site, victim);
 }
 
 /// A replica is away until the others have pruned all that it lacks.
 pub(super) fn after_pruning(site: &mut Site) {
     let victim = *site.all(Kind::Replica).last().unwrap();
     let others: Vec<_> = site.all(Kind::Replica).into_iter().filter(|it| *it != victim).collect();
-    let lacked = site.status(victim)["last_head"]["size"].as_u64().unwrap() + 1;
+    let first_missing = site.status(victim)["last_head"]["size"].as_u64().unwrap() + 1;
     // Killed, so that it keeps its trusted counter, as after a long crash.
     site.processes[victim].signal(Signal::KILL);
     site.reap(victim);
     site.wait("the others to prune what it lacks", |site| {
         advance(site);
-        others.iter().all(|other| kept_from(site, *other) > lacked)
+        others.iter().all(|other| kept_from(site, *other) > first_missing)
     });
     // Not every entry answers a request.
-    let mut entries = (1..=lacked).rev().cycle();
+    let mut entries = (1..=first_missing).rev().cycle();
     site.wait("a replica to say that an exchange is pruned", |site| {
         let path = format!("/.well-known/quorate/exchange/{}", entries.next().unwrap());
         site.page(&site.endpoint(others[0]), &path).is_some_and(|(status, body)| {
@@ -159,35 +159,37 @@ pub(super) fn after_pruning(site: &mut Site) {
         })
     });
     under_load(site, "come back after pruning", |site| site.start_one(victim));
-    rely_on(site, victim);
+    check_takes_part(site, victim);
 }
 
 /// Fills the disk of one process of each kind that has one, and then makes room.
 pub(super) fn fill_disk(site: &mut Site) {
     site.tolerated.push("disk-full");
-    for kind in site.mode.kinds().into_iter().filter(|kind| kind.child_word().is_none()) {
+    for kind in site.mode.kinds().into_iter().filter(|kind| kind.child_argument().is_none()) {
         let victim = victim(site, kind);
         let Some(data) = site.processes[victim].data.as_ref() else { continue };
-        let (ballast, logged) = (site.path(data).join("ballast"), site.log(victim).len());
+        let (ballast, offset) = (site.path(data).join("ballast"), site.log(victim).len());
         under_load(site, &format!("fill the disk of {kind:?}"), |site| {
             let mut write = None;
             site.wait("the full disk to be named", |site| {
                 // Pruning and rotation make room again.
                 fill(&ballast);
                 if write.as_ref().is_none_or(tokio::task::JoinHandle::is_finished) {
-                    write = Some(site.spawn(site.clients().insist(put("full", vec![b'.'; 5000]))));
+                    write = Some(
+                        site.spawn(site.clients().send_with_retries(put("full", vec![b'.'; 5000]))),
+                    );
                 }
-                let said = site.log(victim).split_off(logged);
-                ["disk-full", "No space left"].iter().any(|words| said.contains(words))
+                let log = site.log(victim).split_off(offset);
+                ["disk-full", "No space left"].iter().any(|text| log.contains(text))
             });
             fill(&ballast);
             if kind.is_redundant() {
-                site.serve("while one disk is full");
+                site.wait_for_write("while one disk is full");
             }
             fs::remove_file(&ballast).unwrap();
             site.join("the write that met the full disk", write.unwrap());
         });
-        rely_on(site, victim);
+        check_takes_part(site, victim);
     }
 }
 
@@ -197,19 +199,23 @@ pub(super) fn largest_body(site: &mut Site) {
     let (bytes, code, kind) = match site.mode.tier {
         Tier::Ordered => (32 << 20, "body-too-large", Kind::Replica),
         Tier::Layer2 => (4 << 20, "body-too-large", Kind::Replica),
-        Tier::Session => (16 << 20, "session-too-large", Kind::MiddleTier),
+        Tier::Session => (16 << 20, "session-too-large", Kind::Sidecar),
     };
     let pages = (0..bytes / 4096).map(|page| format!("{page:>8}").repeat(512));
     let body = pages.collect::<String>().into_bytes();
-    let away = *site.all(kind).last().unwrap();
-    site.processes[away].signal(Signal::KILL);
-    site.reap(away);
-    site.run("the largest body to be written", site.clients().insist(put("large", body.clone())));
+    let down = *site.all(kind).last().unwrap();
+    site.processes[down].signal(Signal::KILL);
+    site.reap(down);
+    site.run(
+        "the largest body to be written",
+        site.clients().send_with_retries(put("large", body.clone())),
+    );
     site.note("the largest body is written");
-    site.start_one(away);
+    site.start_one(down);
     site.recover();
     restart_all(site);
-    let read = site.run("the largest body to be read", site.clients().insist(get("large")));
+    let read =
+        site.run("the largest body to be read", site.clients().send_with_retries(get("large")));
     assert!(read.status == 200 && read.body == body, "another body came back: {}", read.status);
 
     let kind = match site.mode.tier {
@@ -217,46 +223,47 @@ pub(super) fn largest_body(site: &mut Site) {
         Tier::Layer2 => Kind::Sequencer,
         Tier::Session => Kind::ClientSide,
     };
-    let (asked, too_large) = (victim(site, kind), put("large", vec![b'.'; bytes + 1]));
-    let at = site.endpoint(asked);
+    let (server, too_large) = (victim(site, kind), put("large", vec![b'.'; bytes + 1]));
+    let endpoint = site.endpoint(server);
     let refused = site.run("one byte more to be refused", async move {
         // The connection may be closed before the refusal is read.
         loop {
-            if let Ok(refused) = plain(&at, too_large.clone(), Duration::from_secs(60)).await {
+            if let Ok(refused) = plain(&endpoint, too_large.clone(), Duration::from_secs(60)).await
+            {
                 return refused;
             }
         }
     });
-    let said = String::from_utf8_lossy(&refused.body);
-    assert!(refused.status == 413 && said.contains(code), "{} {said}", refused.status);
+    let text = String::from_utf8_lossy(&refused.body);
+    assert!(refused.status == 413 && text.contains(code), "{} {text}", refused.status);
     site.recover();
 }
 
 /// Lets something happen in the middle of a burst. Afterwards the burst must be answered, every
 /// process must take part, and retries must get the answers from before.
-fn under_load(site: &mut Site, what: &str, happen: impl FnOnce(&mut Site)) {
+fn under_load(site: &mut Site, what: &str, inject: impl FnOnce(&mut Site)) {
     let (clients, before) = (site.clients(), site.clients().answered());
     let burst = site.spawn(clients.clone().burst());
     site.wait("a burst to begin", |_| clients.answered() > before + 2 || burst.is_finished());
-    let recent = Recent::of(site);
+    let recent = RecentResponses::of(site);
     site.note(what);
-    happen(site);
+    inject(site);
     site.join("the burst to be answered", burst);
     site.recover();
-    recent.are_answered_as_before(site);
+    recent.check_retries(site);
 }
 
 /// While a process is down, the others serve and say that it is missing. Where nobody can take its
 /// place, a client's request fails.
-fn do_without(site: &mut Site, victim: usize) {
+fn check_while_down(site: &mut Site, victim: usize) {
     let (kind, clients) = (site.processes[victim].kind, site.clients());
     if !kind.is_redundant() {
         let failures = clients.route.failures.load(Relaxed);
-        let read = site.spawn(clients.clone().insist(get("probe")));
+        let read = site.spawn(clients.clone().send_with_retries(get("probe")));
         site.wait("a request to fail", |_| clients.route.failures.load(Relaxed) > failures);
         return read.abort();
     }
-    site.serve("while one process is down");
+    site.wait_for_write("while one process is down");
     if kind == Kind::Replica {
         let other = another(site, victim);
         site.wait("another replica to name the missing one", |site| {
@@ -267,20 +274,20 @@ fn do_without(site: &mut Site, victim: usize) {
 }
 
 /// Shows that a process that came back does its part: the service goes on without another one.
-fn rely_on(site: &mut Site, returned: usize) {
-    if !matches!(site.processes[returned].kind, Kind::Replica | Kind::MiddleTier) {
+fn check_takes_part(site: &mut Site, returned: usize) {
+    if !matches!(site.processes[returned].kind, Kind::Replica | Kind::Sidecar) {
         return;
     }
     let other = another(site, returned);
     site.processes[other].signal(Signal::STOP);
-    site.serve("that needs the process that came back");
+    site.wait_for_write("that needs the process that came back");
     site.processes[other].signal(Signal::CONT);
     site.recover();
 }
 
 /// Another process of the same kind.
-fn another(site: &Site, than: usize) -> usize {
-    site.all(site.processes[than].kind).into_iter().rfind(|it| *it != than).unwrap()
+fn another(site: &Site, process: usize) -> usize {
+    site.all(site.processes[process].kind).into_iter().rfind(|it| *it != process).unwrap()
 }
 
 /// The process of a kind whose loss hurts most; for a kind that the product starts, its parent.
@@ -288,7 +295,7 @@ fn victim(site: &mut Site, kind: Kind) -> usize {
     let role = match kind {
         Kind::Sequencer => "leading",
         Kind::Standby => "standby",
-        Kind::Instance if site.mode.tier == Tier::Session => return site.all(Kind::MiddleTier)[0],
+        Kind::Instance if site.mode.tier == Tier::Session => return site.all(Kind::Sidecar)[0],
         Kind::Replica | Kind::Instance | Kind::Counter | Kind::CometBft => "primary",
         _ => return site.all(kind)[0],
     };
@@ -306,9 +313,9 @@ fn victim(site: &mut Site, kind: Kind) -> usize {
 
 /// For a kind that the product starts: that process of a parent.
 fn child(site: &mut Site, parent: usize, kind: Kind) -> Option<Descendant> {
-    let (word, mut found) = (kind.child_word()?, None);
+    let (argument, mut found) = (kind.child_argument()?, None);
     site.wait("a child process", |site| {
-        found = site.processes[parent].descendant(word);
+        found = site.processes[parent].descendant(argument);
         found.is_some()
     });
     found

@@ -10,7 +10,7 @@ use super::{
     site::{Options, Site},
     thresholds::{cross, send},
 };
-use crate::kill_loop::{history::Ask, keys::LastCounter};
+use crate::kill_loop::{history::KeyRequest, keys::LastCounter};
 use quorate_proof::SentRequest;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -24,7 +24,7 @@ const SEEN: &str = "seen.json";
 
 /// What clients of the earlier release saw last.
 #[derive(Deserialize, Serialize)]
-struct Seen {
+struct LastSeen {
     values: BTreeMap<String, Option<u32>>,
     /// The headers of the last read of `probe`, with its idempotency key.
     headers: Vec<(String, String)>,
@@ -54,7 +54,7 @@ pub(super) fn upgraded(mode: &Mode, options: Options) -> Site {
     site.start_all();
     site.recover();
 
-    let seen: Seen = serde_json::from_slice(&fs::read(site.path(SEEN)).unwrap()).unwrap();
+    let seen: LastSeen = serde_json::from_slice(&fs::read(site.path(SEEN)).unwrap()).unwrap();
     if mode.tier != Tier::Session {
         let quorate_client::Call { method, path, query, body, .. } = get("probe");
         let retry = SentRequest { method, path, query, fields: seen.headers, body };
@@ -63,9 +63,10 @@ pub(super) fn upgraded(mode: &Mode, options: Options) -> Site {
     // The old values begin the histories of their keys, so the judge reads them again, too.
     let clients = site.clients();
     for (key, value) in &seen.values {
-        let (ask, status) = value.map_or((Ask::Get, 404), |value| (Ask::Put(value), 201));
-        let begun = clients.keys.begin(key.clone(), ask);
-        clients.keys.answered(begun, (status, b""), &mut LastCounter::default());
+        let (request, status) =
+            value.map_or((KeyRequest::Get, 404), |value| (KeyRequest::Put(value), 201));
+        let pending = clients.keys.begin(key.clone(), request);
+        clients.keys.record_response(pending, status, b"", &mut LastCounter::default());
     }
     assert_eq!(site.run("the old keys to be read", clients.read_all()), seen.values);
     site
@@ -76,9 +77,9 @@ fn written_by(mode: &Mode, options: Options) -> Site {
     let mut site = Site::start(mode, options);
     cross(&mut site);
     let values = site.run("every key to be read", site.clients().read_all());
-    let last = site.run("a last read", site.clients().insist(get("probe")));
+    let last = site.run("a last read", site.clients().send_with_retries(get("probe")));
     site.stop_all();
-    let seen = Seen { values, headers: last.sent.fields, index: last.index };
+    let seen = LastSeen { values, headers: last.sent.fields, index: last.index };
     fs::write(site.path(SEEN), serde_json::to_vec(&seen).unwrap()).unwrap();
     if env::var_os("QUORATE_STORE").is_some() {
         store(&site);
@@ -103,7 +104,7 @@ fn unpacked(mode: &Mode, options: Options) -> Site {
 
 fn tar(site: &Site, arguments: &[&str]) {
     let mut tar = Command::new("tar");
-    let done = tar.current_dir(site.path("")).arg("-f").arg(archive(&site.mode)).args(arguments);
-    let done = done.output().expect("tar runs");
-    assert!(done.status.success(), "{done:?}");
+    let output = tar.current_dir(site.path("")).arg("-f").arg(archive(&site.mode)).args(arguments);
+    let output = output.output().expect("tar runs");
+    assert!(output.status.success(), "{output:?}");
 }

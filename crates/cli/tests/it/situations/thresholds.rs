@@ -79,7 +79,7 @@ pub(super) fn sequencer_settings(site: &Site) -> &'static str {
 /// Sends requests until every threshold of the mode is crossed.
 pub(super) fn cross(site: &mut Site) {
     let has_small_window = site.mode.tier != Tier::Session && !site.options.is_older_chain;
-    let first = site.run("a first read", site.clients().insist(get("probe")));
+    let first = site.run("a first read", site.clients().send_with_retries(get("probe")));
     // Sequencers forget keys by the block, up to a quarter of a window later.
     let forgotten_after = key_window(&site.mode) * 5 / 4 + 1;
     let before = marks(site);
@@ -87,13 +87,13 @@ pub(super) fn cross(site: &mut Site) {
     site.wait("all thresholds to be crossed", |site| {
         advance(site);
         let now = marks(site).into_iter().zip(&before).filter(|(now, before)| now.1 <= before.1);
-        let mut left: Vec<_> = now.map(|(now, _)| now.0).collect();
+        let mut remaining: Vec<_> = now.map(|(now, _)| now.0).collect();
         if has_small_window && newest_index(site) <= first.index + forgotten_after {
-            left.push("key window".to_owned());
+            remaining.push("key window".to_owned());
         }
-        if left != waiting {
-            site.note(&format!("not crossed: {left:?}"));
-            waiting = left;
+        if remaining != waiting {
+            site.note(&format!("not crossed: {remaining:?}"));
+            waiting = remaining;
         }
         waiting.is_empty()
     });
@@ -110,7 +110,10 @@ pub(super) fn cross(site: &mut Site) {
 /// One burst, and the bytes that bring the next snapshot nearer.
 pub(super) fn advance(site: &mut Site) {
     site.run("a burst", site.clients().burst());
-    site.run("a long write", site.clients().insist(put("filler", vec![b'.'; FILLER_BYTES])));
+    site.run(
+        "a long write",
+        site.clients().send_with_retries(put("filler", vec![b'.'; FILLER_BYTES])),
+    );
 }
 
 /// The highest index, or position of layer 2, that a client was answered with.
@@ -129,8 +132,8 @@ fn marks(site: &mut Site) -> Vec<(String, u64)> {
     for process in [site.all(Kind::Replica), site.all(Kind::Sequencer)].concat() {
         let (name, kind) = (site.processes[process].name.clone(), site.processes[process].kind);
         let data = site.path(&name).join("data");
-        let mut mark = |what: &str, at: Option<u64>| {
-            marks.push((format!("{what} of {name}"), at.unwrap_or(0)));
+        let mut mark = |what: &str, value: Option<u64>| {
+            marks.push((format!("{what} of {name}"), value.unwrap_or(0)));
         };
         if kind == Kind::Replica {
             mark("snapshot", numbers(&data.join("snapshots"), "snapshot-", 16).max());
@@ -172,8 +175,8 @@ fn fill_replay_table(site: &mut Site) {
     let client = Client::new(policy.clone(), gateways.clone(), Options::default());
     let client = client.signing_as(signer);
     let is_full = |site: &mut Site| {
-        let answer = send(site, client.prepare(get("probe")).unwrap());
-        answer.is_some_and(|it| String::from_utf8_lossy(&it.body).contains("replay-table-full"))
+        let response = send(site, client.prepare(get("probe")).unwrap());
+        response.is_some_and(|it| String::from_utf8_lossy(&it.body).contains("replay-table-full"))
     };
     assert!(!is_full(site), "an empty replay table is full");
     assert!((0..REPLAY_TABLE_MAX).any(|_| is_full(site)), "the replay table takes too much");
@@ -183,7 +186,7 @@ fn fill_replay_table(site: &mut Site) {
 pub(super) fn send(site: &mut Site, sent: SentRequest) -> Option<Acknowledged> {
     let clients = site.clients();
     match site.run("an answer", async move { clients.route.send(0, &sent).await }) {
-        Outcome::Answered(answer) => Some(answer),
+        Outcome::Answered(response) => Some(response),
         _ => None,
     }
 }

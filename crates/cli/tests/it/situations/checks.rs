@@ -14,7 +14,7 @@ use super::{
     thresholds::{kept_from, key_window, newest_index, send},
 };
 use crate::kill_loop::{
-    checks::{is_same, no_index_is_given_twice},
+    checks::{assert_matches_log, check_indices_are_unique},
     load::Acknowledged,
 };
 use quorate_client::{Client, Options};
@@ -24,9 +24,9 @@ use std::time::Duration;
 const UNSEEN_ENTRIES: u64 = 12;
 
 /// The newest answers at some moment, which retries must get again.
-pub(super) struct Recent(Vec<Acknowledged>);
+pub(super) struct RecentResponses(Vec<Acknowledged>);
 
-impl Recent {
+impl RecentResponses {
     pub(super) fn of(site: &Site) -> Self {
         let has_keys = site.mode.tier != Tier::Session;
         let all = site.clients().acknowledged.lock().unwrap().clone();
@@ -34,7 +34,7 @@ impl Recent {
     }
 
     /// Retries those whose keys are still in the window.
-    pub(super) fn are_answered_as_before(self, site: &mut Site) {
+    pub(super) fn check_retries(self, site: &mut Site) {
         for first in self.0 {
             if first.index + key_window(&site.mode) < newest_index(site) + UNSEEN_ENTRIES {
                 site.note(&format!("the key of answer {} is too old for a retry", first.index));
@@ -45,35 +45,35 @@ impl Recent {
                 assert!(refusals.contains_key("layer2-answered-before"), "a retry is answered");
                 continue;
             };
-            let said = |it: &Acknowledged| (it.index, it.salt, it.status, it.body.clone());
-            assert_eq!(said(&again), said(&first), "a retry of {:?}", first.sent.path);
+            let summary = |it: &Acknowledged| (it.index, it.salt, it.status, it.body.clone());
+            assert_eq!(summary(&again), summary(&first), "a retry of {:?}", first.sent.path);
         }
     }
 }
 
 /// Waits until a process has logged one of these words, behind so many bytes of its log.
-pub(super) fn names_cause(site: &mut Site, (process, logged): (usize, usize), words: &[&str]) {
-    site.wait(&format!("a message with one of {words:?}"), |site| {
-        let said = site.log(process).split_off(logged);
-        words.iter().any(|word| said.contains(word))
+pub(super) fn wait_for_message(site: &mut Site, process: usize, offset: usize, texts: &[&str]) {
+    site.wait(&format!("a message with one of {texts:?}"), |site| {
+        let log = site.log(process).split_off(offset);
+        texts.iter().any(|text| log.contains(text))
     });
 }
 
 /// Judges a site that has been through its situation.
-pub(super) fn judge(site: &mut Site) {
+pub(super) fn check_site(site: &mut Site) {
     let clients = site.clients();
     site.run("a last burst", clients.clone().burst());
     site.run("every key to be read", clients.clone().read_all());
-    let judged = clients.keys.histories.judge().unwrap();
-    assert!(judged.untold == 0 && judged.operations > 2 * judged.unanswered, "{judged:?}");
-    site.note(&format!("linearizable: {judged:?}"));
+    let summary = clients.keys.histories.check().unwrap();
+    assert!(summary.undecided == 0 && summary.operations > 2 * summary.unanswered, "{summary:?}");
+    site.note(&format!("linearizable: {summary:?}"));
 
     let acknowledged = clients.acknowledged.lock().unwrap().clone();
     if site.mode.tier == Tier::Session {
-        session_evidence_verifies(site, &acknowledged);
+        check_session_evidence(site, &acknowledged);
     } else {
-        no_index_is_given_twice(&acknowledged);
-        replicas_agree(site);
+        check_indices_are_unique(&acknowledged);
+        check_replicas_agree(site);
         site.note("all replicas have one head");
         site.quorate(&[
             "audit",
@@ -83,9 +83,9 @@ pub(super) fn judge(site: &mut Site) {
         ]);
     }
     site.note("the evidence verifies");
-    log_holds(site, &acknowledged);
+    check_log(site, &acknowledged);
 
-    assert_eq!(*clients.route.wrong.lock().unwrap(), [""; 0], "what clients saw is wrong");
+    assert_eq!(*clients.route.violations.lock().unwrap(), [""; 0], "what clients saw is wrong");
     let refusals = clients.route.refusals.lock().unwrap().clone();
     site.note(&format!("refusals: {refusals:?}"));
     for code in refusals.keys() {
@@ -105,23 +105,23 @@ pub(super) fn judge(site: &mut Site) {
 }
 
 /// All replicas come to one head, and none holds evidence against another.
-fn replicas_agree(site: &mut Site) {
-    let mut states = Vec::new();
+fn check_replicas_agree(site: &mut Site) {
+    let mut statuses = Vec::new();
     site.wait("all replicas to have one head", |site| {
-        states = site.all(Kind::Replica).into_iter().map(|it| site.status(it)).collect();
-        states
+        statuses = site.all(Kind::Replica).into_iter().map(|it| site.status(it)).collect();
+        statuses
             .iter()
-            .all(|it| it["last_head"].is_object() && it["last_head"] == states[0]["last_head"])
+            .all(|it| it["last_head"].is_object() && it["last_head"] == statuses[0]["last_head"])
     });
-    for state in &states {
+    for status in &statuses {
         // An instance that was killed or paused may have been silent last.
-        let mut divergent = state["divergent"].as_array().expect("a list").iter();
-        assert!(divergent.all(|it| it["evidence"]["copy"] == "silent"), "{state}");
+        let mut divergent = status["divergent"].as_array().expect("a list").iter();
+        assert!(divergent.all(|it| it["evidence"]["copy"] == "silent"), "{status}");
     }
 }
 
 /// Each acknowledged exchange that is not pruned is in the log as it was answered.
-fn log_holds(site: &mut Site, acknowledged: &[Acknowledged]) {
+fn check_log(site: &mut Site, acknowledged: &[Acknowledged]) {
     let clients = site.clients();
     let Servers::Replicas(policy, gateways) = &clients.route.servers else { return };
     let replica =
@@ -133,28 +133,32 @@ fn log_holds(site: &mut Site, acknowledged: &[Acknowledged]) {
     assert!(!kept.is_empty(), "every exchange is pruned");
     let options = Options { attempt: Duration::from_secs(120), ..Options::default() };
     let client = Client::new(policy.clone(), Vec::new(), options);
-    let compare = |one: &Acknowledged| {
-        let (client, gateway, one) = (client.clone(), gateway.clone(), one.clone());
+    let compare = |exchange: &Acknowledged| {
+        let (client, gateway, exchange) = (client.clone(), gateway.clone(), exchange.clone());
         async move {
-            let page = client.fetch(&gateway, &format!("exchange/{}", one.index)).await.unwrap();
+            let page =
+                client.fetch(&gateway, &format!("exchange/{}", exchange.index)).await.unwrap();
             // The replica may have pruned further meanwhile.
             if page.status != 410 {
-                assert_eq!(page.status, 200, "acknowledged and lost: {}", one.index);
-                is_same(&one, &serde_json::from_slice(&page.body).expect("an exchange in JSON"));
+                assert_eq!(page.status, 200, "acknowledged and lost: {}", exchange.index);
+                assert_matches_log(
+                    &exchange,
+                    &serde_json::from_slice(&page.body).expect("an exchange in JSON"),
+                );
             }
         }
     };
-    for some in kept.chunks(32) {
-        let tasks: Vec<_> = some.iter().map(|one| site.spawn(compare(one))).collect();
+    for chunk in kept.chunks(32) {
+        let tasks: Vec<_> = chunk.iter().map(|exchange| site.spawn(compare(exchange))).collect();
         tasks.into_iter().for_each(|task| site.join("an exchange of the log", task));
     }
 }
 
 /// The gate's audit log is whole, and two middle tiers signed the first and the last answer.
-fn session_evidence_verifies(site: &Site, acknowledged: &[Acknowledged]) {
+fn check_session_evidence(site: &Site, acknowledged: &[Acknowledged]) {
     site.quorate(&["gate", "--check-log", "gate/audit.log"]);
-    for answer in [acknowledged.first(), acknowledged.last()].into_iter().flatten() {
-        let saved = format!("saved/{}.json", header(&answer.fields, "quorate-request").unwrap());
+    for response in [acknowledged.first(), acknowledged.last()].into_iter().flatten() {
+        let saved = format!("saved/{}.json", header(&response.headers, "quorate-request").unwrap());
         site.quorate(&["session", "--check", &saved, "--keys", "keys/client.keys"]);
     }
 }

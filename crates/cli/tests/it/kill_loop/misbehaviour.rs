@@ -9,7 +9,7 @@
 //! for as long as the log is long. So a Byzantine replica is named first, and what is killed
 //! meanwhile after.
 
-use super::{instances::Instances, load::World, random::Random, victims::Victims};
+use super::{instances::Instances, load::LoadState, random::Random, victims::Victims};
 use std::{
     collections::BTreeMap,
     sync::PoisonError,
@@ -18,11 +18,11 @@ use std::{
 };
 
 /// How long a habit may take to show, on a machine that also compiles.
-const SHOWS_MAX: Duration = Duration::from_secs(180);
+const EPISODE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// What an instance may do wrong; in which ways, its program says.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) enum Habit {
+pub(crate) enum Misbehaviour {
     /// Executes, and answers something else.
     Random,
     /// Answers as if it had executed nothing for a while.
@@ -38,12 +38,18 @@ pub(crate) enum Habit {
 }
 
 /// All habits.
-const HABITS: [Habit; 6] =
-    [Habit::Random, Habit::Stale, Habit::Slow, Habit::Hang, Habit::Garbage, Habit::Die];
+const MISBEHAVIOURS: [Misbehaviour; 6] = [
+    Misbehaviour::Random,
+    Misbehaviour::Stale,
+    Misbehaviour::Slow,
+    Misbehaviour::Hang,
+    Misbehaviour::Garbage,
+    Misbehaviour::Die,
+];
 
-impl Habit {
+impl Misbehaviour {
     /// Its name in the instance's program.
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Random => "random",
             Self::Stale => "stale",
@@ -55,7 +61,7 @@ impl Habit {
     }
 
     /// In how many ways it shows.
-    fn ways(self) -> usize {
+    fn variant_count(self) -> usize {
         match self {
             Self::Stale => 1,
             Self::Slow | Self::Hang => 2,
@@ -86,90 +92,105 @@ impl Habit {
     }
 
     /// Whether its answers pass for answers, so that only the other replicas can tell.
-    fn lies(self) -> bool {
+    fn is_well_formed(self) -> bool {
         matches!(self, Self::Random | Self::Stale)
     }
 }
 
 /// Whether an instance is being restored, by its replica's log.
-fn is_restored(log: &str) -> bool {
+fn is_being_restored(log: &str) -> bool {
     log.rfind("the instance of the service is to be restored")
         > log.rfind("the instance of the service was restored")
 }
 
 /// All habits, in an order from the seed.
-pub(crate) fn shuffled(random: &mut Random) -> Vec<Habit> {
-    let mut left = HABITS.to_vec();
+pub(crate) fn shuffled(random: &mut Random) -> Vec<Misbehaviour> {
+    let mut remaining = MISBEHAVIOURS.to_vec();
     let mut shuffled = Vec::new();
-    while !left.is_empty() {
-        let habit = random.one_of(&left);
-        left.retain(|one| *one != habit);
-        shuffled.push(habit);
+    while !remaining.is_empty() {
+        let misbehaviour = random.one_of(&remaining);
+        remaining.retain(|other| *other != misbehaviour);
+        shuffled.push(misbehaviour);
     }
     shuffled
 }
 
 /// What all habits of a run led to.
 #[derive(Debug, Default)]
-pub(crate) struct Done {
+pub(crate) struct EpisodeStats {
     /// How often each was taken up.
-    spells: BTreeMap<Habit, usize>,
+    episodes: BTreeMap<Misbehaviour, usize>,
     /// How often each showed, by its ways.
-    ways: BTreeMap<Habit, BTreeMap<String, usize>>,
+    variants: BTreeMap<Misbehaviour, BTreeMap<String, usize>>,
     /// How many replicas, over all spells, named the instance that lied.
-    names: BTreeMap<Habit, usize>,
+    accusers: BTreeMap<Misbehaviour, usize>,
 }
 
-impl Done {
+impl EpisodeStats {
     /// Says how often each habit really showed.
     pub(crate) fn print(&self) {
-        for (habit, spells) in &self.spells {
-            let ways = self.ways.get(habit).into_iter().flatten();
-            let ways: Vec<_> = ways.map(|(way, times)| format!("{way} {times}")).collect();
-            let named = self.names.get(habit).filter(|_| habit.lies());
-            let named = named.map_or(String::new(), |names| format!("; named {names} times"));
-            println!("{habit:?} instances, {spells} spells: {}{named}", ways.join(", "));
+        for (misbehaviour, episodes) in &self.episodes {
+            let variants = self.variants.get(misbehaviour).into_iter().flatten();
+            let variants: Vec<_> =
+                variants.map(|(variant, times)| format!("{variant} {times}")).collect();
+            let named = self.accusers.get(misbehaviour).filter(|_| misbehaviour.is_well_formed());
+            let named = named.map_or(String::new(), |accusers| format!("; named {accusers} times"));
+            println!(
+                "{misbehaviour:?} instances, {episodes} spells: {}{named}",
+                variants.join(", ")
+            );
         }
     }
 }
 
 /// A time for which one instance has a habit.
-pub(crate) struct Spell {
-    habit: Habit,
+pub(crate) struct Episode {
+    misbehaviour: Misbehaviour,
     instance: usize,
     /// The habit and its seed, as the instance is told them.
-    told: String,
+    instruction: String,
     since: Instant,
     /// How much its replica and the others had logged before.
-    logged: Vec<usize>,
+    log_offsets: Vec<usize>,
     /// How much the instance had done before.
-    done: usize,
+    recorded_before: usize,
 }
 
-impl Spell {
+impl Episode {
     /// Gives an instance a habit.
     pub(crate) fn begin(
-        habit: Habit,
-        (instance, seed): (usize, u64),
+        misbehaviour: Misbehaviour,
+        instance: usize,
+        seed: u64,
         instances: &Instances,
         victims: &mut Victims,
     ) -> Self {
-        let logged = victims.logs().iter().map(String::len).collect();
-        let done = instances.deeds(instance).len();
-        victims.note(habit.kind());
-        let told = format!("{} {seed}", habit.word());
-        instances.take_up(instance, &told);
-        Self { habit, instance, told, since: Instant::now(), logged, done }
+        let log_offsets = victims.logs().iter().map(String::len).collect();
+        let recorded_before = instances.recorded_variants(instance).len();
+        victims.record_fault(misbehaviour.kind());
+        let instruction = format!("{} {seed}", misbehaviour.name());
+        instances.set_misbehaviour(instance, &instruction);
+        Self {
+            misbehaviour,
+            instance,
+            instruction,
+            since: Instant::now(),
+            log_offsets,
+            recorded_before,
+        }
     }
 
     /// Waits until the other replicas heard of it, where they can. An instance that is restored
     /// before that, say for a slow call of the last spell, does right until it is in step again.
     pub(crate) fn wait_named(&self, instances: &mut Instances, victims: &mut Victims) {
-        if self.habit.lies() {
-            self.wait(instances, victims, |spell, instances, victims| {
-                let unnamed = spell.names(victims) == 0;
-                let pauses = unnamed && is_restored(&victims.logs()[spell.instance]);
-                instances.take_up(spell.instance, if pauses { "" } else { &spell.told });
+        if self.misbehaviour.is_well_formed() {
+            self.wait(instances, victims, |episode, instances, victims| {
+                let unnamed = episode.accusers(victims) == 0;
+                let pauses = unnamed && is_being_restored(&victims.logs()[episode.instance]);
+                instances.set_misbehaviour(
+                    episode.instance,
+                    if pauses { "" } else { &episode.instruction },
+                );
                 unnamed.then(|| "a replica that names it".to_owned()).into_iter().collect()
             });
         }
@@ -180,19 +201,19 @@ impl Spell {
         self,
         instances: &mut Instances,
         victims: &mut Victims,
-        world: &World,
-        done: &mut Done,
+        shared: &LoadState,
+        stats: &mut EpisodeStats,
     ) {
-        self.wait(instances, victims, |spell, instances, victims| {
-            spell.missing(instances, victims, world)
+        self.wait(instances, victims, |episode, instances, victims| {
+            episode.missing(instances, victims, shared)
         });
-        instances.give_up(self.instance);
-        let names = self.names(victims);
-        *done.spells.entry(self.habit).or_default() += 1;
-        *done.names.entry(self.habit).or_default() += names;
-        let ways = done.ways.entry(self.habit).or_default();
-        for (way, times) in self.ways(instances) {
-            *ways.entry(way).or_default() += times;
+        instances.clear_misbehaviour(self.instance);
+        let accusers = self.accusers(victims);
+        *stats.episodes.entry(self.misbehaviour).or_default() += 1;
+        *stats.accusers.entry(self.misbehaviour).or_default() += accusers;
+        let variants = stats.variants.entry(self.misbehaviour).or_default();
+        for (variant, times) in self.variants(instances) {
+            *variants.entry(variant).or_default() += times;
         }
     }
 
@@ -205,45 +226,49 @@ impl Spell {
     ) {
         let start = Instant::now();
         loop {
-            instances.revive();
+            instances.restart_dead();
             victims.check_deaths();
             let missing = missing(self, instances, victims);
             if missing.is_empty() {
                 return;
             }
-            let (habit, instance) = (self.habit, self.instance);
+            let (misbehaviour, instance) = (self.misbehaviour, self.instance);
             assert!(
-                start.elapsed() < SHOWS_MAX,
-                "{habit:?} of instance {instance} lacks {missing:?}"
+                start.elapsed() < EPISODE_TIMEOUT,
+                "{misbehaviour:?} of instance {instance} lacks {missing:?}"
             );
             sleep(Duration::from_millis(50));
         }
     }
 
     /// How often the instance did wrong since, in each way.
-    fn ways(&self, instances: &Instances) -> BTreeMap<String, usize> {
-        let mut ways = BTreeMap::new();
-        for way in instances.deeds(self.instance).drain(self.done..) {
-            *ways.entry(way).or_default() += 1;
+    fn variants(&self, instances: &Instances) -> BTreeMap<String, usize> {
+        let mut variants = BTreeMap::new();
+        for variant in instances.recorded_variants(self.instance).drain(self.recorded_before..) {
+            *variants.entry(variant).or_default() += 1;
         }
-        ways
+        variants
     }
 
     /// What has not shown yet.
-    fn missing(&self, instances: &Instances, victims: &Victims, world: &World) -> Vec<String> {
+    fn missing(&self, instances: &Instances, victims: &Victims, shared: &LoadState) -> Vec<String> {
         let mut missing = Vec::new();
-        let ways = self.ways(instances);
-        if ways.len() < self.habit.ways() {
-            missing.push(format!("a way besides {ways:?}"));
+        let variants = self.variants(instances);
+        if variants.len() < self.misbehaviour.variant_count() {
+            missing.push(format!("a way besides {variants:?}"));
         }
-        let own = &self.logs(victims)[self.instance];
+        let own_log = &self.logs(victims)[self.instance];
         // One that executes requests of the log has ten times as long for each.
-        let waits = matches!(self.habit, Habit::Slow | Habit::Hang);
-        let lags = || own.contains("code=\"copy-busy\"");
-        let has_long = waits && (lags() || is_restored(&victims.logs()[self.instance]));
-        let unsaid = |code: &&&str| !has_long && !own.contains(&format!("code=\"{code}\""));
-        missing.extend(self.habit.codes().iter().filter(unsaid).map(|code| (*code).to_owned()));
-        let probes = world.probes.lock().unwrap_or_else(PoisonError::into_inner);
+        let waits = matches!(self.misbehaviour, Misbehaviour::Slow | Misbehaviour::Hang);
+        let lags = || own_log.contains("code=\"copy-busy\"");
+        let has_long_timeout =
+            waits && (lags() || is_being_restored(&victims.logs()[self.instance]));
+        let is_unlogged =
+            |code: &&&str| !has_long_timeout && !own_log.contains(&format!("code=\"{code}\""));
+        missing.extend(
+            self.misbehaviour.codes().iter().filter(is_unlogged).map(|code| (*code).to_owned()),
+        );
+        let probes = shared.probes.lock().unwrap_or_else(PoisonError::into_inner);
         if !probes.iter().rev().any(|probe| probe.sent > self.since) {
             missing.push("a write that was answered meanwhile".to_owned());
         }
@@ -252,16 +277,16 @@ impl Spell {
 
     /// How many replicas, but for the one beside it, said since that this instance answers
     /// otherwise.
-    fn names(&self, victims: &Victims) -> usize {
-        let naming = format!("an instance gave another answer replica=r{} ", self.instance);
+    fn accusers(&self, victims: &Victims) -> usize {
+        let message = format!("an instance gave another answer replica=r{} ", self.instance);
         let mut logs = self.logs(victims);
         logs.remove(self.instance);
-        logs.iter().filter(|log| log.contains(&naming)).count()
+        logs.iter().filter(|log| log.contains(&message)).count()
     }
 
     /// What each replica logged since.
     fn logs(&self, victims: &Victims) -> Vec<String> {
-        let logs = victims.logs().into_iter().zip(&self.logged);
+        let logs = victims.logs().into_iter().zip(&self.log_offsets);
         // A replica that was just started again seems to have said less, until that is known.
         logs.map(|(log, from)| log.get(*from..).unwrap_or_default().to_owned()).collect()
     }
