@@ -1,6 +1,6 @@
-//! Agreed time and randomness. The modules that give them to programs have tests in their own
-//! languages, which need no cluster; their programs are run by replicas here, too. What is not
-//! installed is left out, and said.
+//! Agreed time and randomness. The modules that provide them to programs have unit tests in their
+//! own languages. These tests run those, and run the test programs on a cluster. A test is skipped,
+//! with a message, if its interpreter is missing.
 
 use crate::{
     binary::User,
@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
 const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../host/agreed/tests");
 
-/// Runs a command in the folder of the tests, which must succeed.
+/// Runs a command in the modules' test directory, and asserts that it succeeds.
 fn assert_succeeds(command: &[&str]) {
     let mut process = Command::new(command[0]);
     let process = process.args(&command[1..]).current_dir(Path::new(TESTS));
@@ -20,7 +20,7 @@ fn assert_succeeds(command: &[&str]) {
     assert!(output.status.success(), "{command:?}\n{out}{err}");
 }
 
-/// Where an interpreter is, if it is there and new enough: a command prints that.
+/// Returns the interpreter path that a command prints, or `None` if the command fails.
 fn interpreter_path(command: &[&str]) -> Option<String> {
     let output = Command::new(command[0]).args(&command[1..]).output();
     let path = output.ok().filter(|output| output.status.success());
@@ -41,7 +41,7 @@ fn node() -> Option<String> {
     interpreter_path(&["node", "-e", code])
 }
 
-/// Has four replicas run a program whose answers show the clock and much randomness.
+/// Checks that four instances agree on responses that contain the time and many random values.
 #[track_caller]
 fn assert_instances_agree(run: &str, paths: &[&str]) {
     let user = User::new();
@@ -64,7 +64,7 @@ fn assert_instances_agree(run: &str, paths: &[&str]) {
     fs::write(user.path("requests.jsonl"), requests.collect::<String>().repeat(2)).unwrap();
     let doctor = ["doctor", "determinism", "--run", run, "--files", TESTS];
     user.run(&[&doctor[..], &["--replay", "requests.jsonl"]].concat()).exits(0);
-    // An operator has everything executed once more.
+    // An audit executes all requests again.
     let audit = ["audit", "--policy", "cluster/policy.txt", "--config", "cluster/r1/quorate.toml"];
     user.run(&[&audit[..], &["cluster/r0/data"]].concat()).exits(0);
 }
@@ -93,7 +93,7 @@ fn replicas_rebuild_a_missing_common_secret_from_their_shares() {
     let user = User::new();
     let base = free_ports().to_string();
     let mut arguments = vec!["--dir", "cluster", "--port", &base];
-    // A program waits until the secret is there.
+    // A program waits until the secret exists.
     let run = python().map(|python| format!("{python} program.py {{port}}"));
     if let Some(run) = &run {
         arguments.extend(["--run", run, "--files", TESTS]);
@@ -107,7 +107,7 @@ fn replicas_rebuild_a_missing_common_secret_from_their_shares() {
     let first = secrets();
     assert!(first.len() == 4 && first.iter().all(|secret| *secret == first[0]));
     assert_eq!(dev.stop(), Some(0));
-    // As after a setup by organisations that do not know each other's shares.
+    // This is the state after a joint setup, in which no organisation knows the others' shares.
     for i in 0..4 {
         fs::remove_file(user.home.path().join(format!("cluster/r{i}/keys/common.key"))).unwrap();
     }

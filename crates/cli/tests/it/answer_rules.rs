@@ -1,4 +1,4 @@
-//! Rules about answers that all members share: clients find them in the policy.
+//! The answer rules, which all members share and which clients read from the policy.
 
 use crate::{
     binary::User,
@@ -12,7 +12,7 @@ const RULES: &str = "# quorate-answers/1 not-covered json-spelling\n\
                      # quorate-answers/1 not-covered field etag\n\
                      # quorate-answers/1 covered response-field x-total\n";
 
-/// Instances that say the same in spellings of their own, each with its own ETag.
+/// Starts instances that return equal JSON, each with its own formatting and ETag.
 fn start_instances(instances: u16) -> (String, Vec<MockGateway>) {
     let (service, listeners) = instance_listeners(instances);
     let start = |(number, listener)| {
@@ -83,7 +83,7 @@ fn answer_rules_are_in_the_policy_for_clients_auditors_and_other_verifiers() {
         .unwrap();
     assert!(by_script.stdout.starts_with(b"verified: "), "{by_script:?}");
 
-    // What a replica says is what the policy says, at its gateway and at its operations listener.
+    // A replica reports the policy's rules, at its gateway and at its operations listener.
     for url in [gateway(&ready, 2), ready["operations"][2].as_str().unwrap().to_owned()] {
         let status = user.run(&["--output", "json", "status", &url]).exits(0).json();
         assert_eq!(status["answers"], expected, "{status}");
@@ -99,7 +99,7 @@ fn answer_rules_are_in_the_policy_for_clients_auditors_and_other_verifiers() {
         assert_eq!(status()["copy"]["standing"], "in-step", "{}", status());
         wait_for("every instance to execute all of it", || status()["copy"]["next"] == 4);
     }
-    // The fifth instance spells and tags otherwise than the first.
+    // The fifth instance has a different ETag from the replicas' instances.
     let fresh = service.replace("{i}", "4");
     let audit = ["audit", "--output", "json", "--policy", "cluster/policy.txt"];
     let source = gateway(&ready, 0);
@@ -129,7 +129,7 @@ fn a_replica_with_different_answer_rules_does_not_start() {
                 covered response-field x-total; [copy] says: not-covered json-spelling, covered";
     assert!(run.stderr.contains(both), "{run:?}");
 
-    // With the file out of the way, the log tells.
+    // Without the policy file, the log reveals the mismatch.
     fs::write(&path, &original).unwrap();
     let mut dev = Dev::start(&user, &["--dir", "cluster"]);
     dev.event("ready");
@@ -139,7 +139,7 @@ fn a_replica_with_different_answer_rules_does_not_start() {
     let run = user.run(&start).fails(1, "config-policy-differs");
     assert!(run.stderr.contains("entry 0 of the log"), "{run:?}");
 
-    // Without its log, only the others can tell.
+    // Without its log, only the other replicas can detect the mismatch.
     fs::remove_dir_all(user.path("cluster/r1/data")).unwrap();
     let mut dev = Dev::start(&user, &["--dir", "cluster"]);
     let has_logged = |i: usize| {

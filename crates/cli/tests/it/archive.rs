@@ -1,4 +1,4 @@
-//! `quorate archive`, and what `audit` and `verify` make of its files.
+//! `quorate archive`, and how `audit` and `verify` read its files.
 
 use crate::{
     binary::{Run, User},
@@ -11,7 +11,7 @@ const POLICY: &str = "cluster/policy.txt";
 
 fn put(user: &User, ready: &Value, range: std::ops::Range<usize>) {
     for i in range {
-        // Who answers holds a certificate of the answer.
+        // The replica that responds has a certificate for the response, so r1 can archive it.
         let url = format!("{}/kv/key-{i}", gateway(ready, 1));
         user.run(&["curl", "-X", "PUT", "-d", &format!("value {i}"), &url]).exits(0);
     }
@@ -67,7 +67,7 @@ fn an_archive_is_written_incrementally_and_verifies_offline() {
     assert!(run.stderr.contains(&files[1]), "{run:?}");
     fs::write(path(1), second).unwrap();
 
-    // The later files need no earlier one, but for executing them again.
+    // The later files can be verified without the earlier ones, but not executed again.
     fs::remove_file(path(0)).unwrap();
     let audited = audit(&user).exits(0).json();
     assert_eq!((&audited["from"], &audited["re_executed"]), (&4.into(), &false.into()));

@@ -1,4 +1,4 @@
-//! `quorate audit` of a real cluster: what holds, and what was changed.
+//! `quorate audit` of a real cluster, with an intact log and with modified ones.
 
 use crate::{
     binary::{Run, User},
@@ -13,8 +13,8 @@ use std::{
     path::Path,
 };
 
-/// A cluster with a short history: new and replaced values, misses, retries, a reused key, signed
-/// requests.
+/// Starts a cluster with a short history: new and replaced values, misses, retries, a reused key
+/// and a signed request.
 fn cluster_with_history(user: &User) -> (Dev, serde_json::Value) {
     let base = free_ports().to_string();
     let dev = Dev::start(user, &["--dir", "cluster", "--port", &base]);
@@ -78,7 +78,7 @@ fn a_cluster_passes_its_audit_running_and_stopped() {
     assert!(read_files(Path::new(&user.path("cluster/r2/data"))) == before, "a byte was changed");
 }
 
-/// All files below a folder.
+/// Reads all files under a directory.
 fn read_files(dir: &Path) -> Vec<(String, Vec<u8>)> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir).unwrap() {
@@ -119,7 +119,7 @@ fn an_audit_names_the_entry_with_a_changed_byte() {
     );
     let state = |bytes: &[u8]| find(bytes, "\nindex 6\n") + 60;
     assert_finding(audit_flipped("log-entries", &state), "corrupt-log", 6);
-    // Found where the entry is read, or where the tile is compared.
+    // The audit detects this when it reads the entry or when it compares the tile.
     let run = audit_flipped("log-tiles-0", &|_| 7 * 32 + 5).exits(3);
     assert_eq!(run.json()["index"], 7, "{run:?}");
     let run = audit_flipped("log-certificates", &|bytes| bytes.len() / 2).exits(3);
@@ -149,7 +149,7 @@ fn an_audit_detects_a_gateway_that_serves_a_modified_log() {
         *byte = if *byte == b'A' { b'B' } else { b'A' };
     }
     audit(&user, &honest).exits(0);
-    // A state, an exchange's digest, a body, a tile, a proof, the newest head.
+    // Modify a state root, an exchange's digest, a body, a tile, a proof and the newest head.
     assert_finding(
         audit_modified("tile/entries", |body| replace(body, "\nindex 4\n", 48)),
         "audit-state",
@@ -173,7 +173,7 @@ fn an_audit_detects_a_gateway_that_serves_a_modified_log() {
     assert_finding(audit_modified("exchange/9", |body| body.clear()), "audit-exchange", 9);
 }
 
-/// Asks the honest gateway the same.
+/// Forwards a request to the correct gateway.
 fn fetch(gateway: &str, request: &SentRequest) -> (u16, Vec<u8>) {
     let address = gateway.trim_start_matches("http://");
     let mut stream = TcpStream::connect(address).unwrap();

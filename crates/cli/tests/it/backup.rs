@@ -1,4 +1,4 @@
-//! `quorate snapshot` and `quorate restore`, beside a cluster that runs.
+//! `quorate snapshot` and `quorate restore`, with a running cluster.
 
 use crate::{
     binary::{Run, User},
@@ -12,7 +12,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-/// A cluster that takes snapshots often, with a short history.
+/// Starts a cluster that takes snapshots often, and writes a short history.
 fn cluster_with_history(user: &User) -> (Dev, Value) {
     let base = free_ports().to_string();
     user.run(&["init", "--dir", "cluster", "--port", &base]).exits(0);
@@ -32,7 +32,7 @@ fn cluster_with_history(user: &User) -> (Dev, Value) {
     }
     let url = format!("{}/kv/signed", gateway(&ready, 1));
     user.run(&["curl", "--sign", "me.key", "-X", "PUT", "-d", "mine", &url]).exits(0);
-    // Genesis and thirteen requests, at each replica, and a snapshot on each disk.
+    // Wait until each replica has genesis, thirteen requests and a snapshot.
     for i in 0..4 {
         wait_for("the history and a snapshot", || {
             let status = status(user, &ready, i);
@@ -45,7 +45,7 @@ fn cluster_with_history(user: &User) -> (Dev, Value) {
     (dev, ready)
 }
 
-/// What a replica says of itself; null while it does not answer.
+/// Returns a replica's status, or null if it does not respond.
 fn status(user: &User, ready: &Value, i: usize) -> Value {
     let run = user.run(&["status", "--output", "json", &gateway(ready, i)]);
     if run.exit == 0 { run.json() } else { Value::Null }
@@ -66,13 +66,13 @@ fn restore(user: &User, replica: usize, backup: &str) -> Run {
     user.run(&["restore", "--output", "text", "--config", &config, backup])
 }
 
-/// Ends a replica of the cluster for good.
+/// Stops a replica of a cluster that runs with `--no-restart`.
 pub(crate) fn stop_replica(dev: &Dev, ready: &Value, id: usize) {
     kill_process(pid(ready["replicas"][id]["pid"].as_u64().unwrap()), Signal::TERM).unwrap();
     assert_eq!(dev.event("died")["id"], id);
 }
 
-/// A replica that was started by hand.
+/// A replica that runs under `quorate start`.
 pub(crate) struct ReplicaProcess(Child);
 
 impl ReplicaProcess {
@@ -101,7 +101,7 @@ impl Drop for ReplicaProcess {
 fn a_replica_that_lost_its_data_is_restored_rejoins_and_serves() {
     let user = User::new();
     let (dev, ready) = cluster_with_history(&user);
-    // While it runs, and while others write.
+    // The backup is taken while the replica runs.
     let report = snapshot(&user, 3, "backup").exits(0).json();
     let size = report["size"].as_u64().unwrap();
     assert!(size >= 14, "{report}");
@@ -137,7 +137,7 @@ fn a_replica_that_lost_its_data_is_restored_rejoins_and_serves() {
     let run = user.run(&["curl", &url]).exits(0);
     assert_eq!(run.stdout, "while r3 is away");
     put(&user, &ready, 3, "after", "served by r3");
-    // It votes: with another one away, the cluster needs it.
+    // The restored replica votes: with r2 stopped, a quorum needs it.
     stop_replica(&dev, &ready, 2);
     put(&user, &ready, 3, "after", "voted by r3");
     drop(dev);
@@ -182,7 +182,7 @@ fn a_damaged_forged_or_foreign_backup_is_refused_and_leaves_no_data() {
     let audited = user.run(&["audit", "--policy", "cluster/policy.txt", "damaged"]);
     audited.fails(3, "backup-damaged");
 
-    // Who can change a file can change the manifest, but not what was certified.
+    // An attacker who changes a file can change the manifest too, but not the certificates.
     for file in ["log/log-entries", "log/log-exchanges", "log/log-certificates"] {
         let name = format!("forged-{}", file.replace('/', "-"));
         copy(&name);
@@ -216,7 +216,7 @@ fn a_replica_without_a_certificate_cannot_be_backed_up() {
     assert!(leftovers.is_empty(), "{leftovers:?}");
 }
 
-/// Changes a bit in the middle of a file.
+/// Flips a bit in the middle of a file.
 fn flip(path: &str) {
     let mut bytes = fs::read(path).unwrap();
     let middle = bytes.len() / 2;
@@ -224,7 +224,7 @@ fn flip(path: &str) {
     fs::write(path, bytes).unwrap();
 }
 
-/// Makes the manifest fit a file that was changed.
+/// Updates the manifest's hash of a changed file.
 fn adjust_manifest(backup: &Path, file: &str) {
     use sha2::{Digest as _, Sha256};
     let path = backup.join("manifest.json");

@@ -1,4 +1,4 @@
-//! `quorate bench`, where it does something else than a load.
+//! The features of `quorate bench` other than generating load.
 
 use crate::{
     binary::User,
@@ -9,7 +9,7 @@ use std::{
     net::TcpStream,
 };
 
-/// The requests of a file, each behind its length.
+/// Parses a file of requests, each preceded by a line with its length.
 fn requests(mut file: &[u8]) -> Vec<Vec<u8>> {
     let mut requests = Vec::new();
     while let Some(end) = file.iter().position(|byte| *byte == b'\n') {
@@ -50,7 +50,7 @@ fn saved_requests_are_signed_and_ordered_once_each() {
     let responses: Vec<_> =
         saved.iter().enumerate().map(|(i, request)| send(&targets[i % 2], request)).collect();
     assert!(responses.iter().all(|it| it.starts_with("HTTP/1.1 201 ")), "{responses:?}");
-    // Sent again, one is answered as before; with another path, it is not the client's.
+    // A repeated request gets its first response. A changed path invalidates the signature.
     assert_eq!(index(&send(&targets[0], &saved[0])), index(&responses[0]));
     let altered = String::from_utf8_lossy(&saved[1]).replacen("/bench-", "/bunch-", 1);
     let response = send(&targets[1], altered.as_bytes());

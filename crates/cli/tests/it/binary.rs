@@ -1,4 +1,4 @@
-//! Runs `quorate` with a home folder of its own.
+//! Runs `quorate` with its own home directory.
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
@@ -9,16 +9,16 @@ use std::{
     time::Duration,
 };
 
-/// A command that runs for this long hangs, even on a slow and busy machine. It is killed, so that
-/// its test fails instead of waiting forever.
+/// The time after which a command counts as hung, even on a slow and busy machine. It is killed, so
+/// that its test fails instead of waiting forever.
 const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A person: a home folder, and nothing in the environment that could leak in.
+/// A user with a temporary home directory and an empty environment.
 pub(crate) struct User {
     pub(crate) home: tempfile::TempDir,
 }
 
-/// What a run left behind.
+/// The exit code and output of a command.
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) exit: i32,
@@ -27,12 +27,12 @@ pub(crate) struct Run {
 }
 
 impl User {
-    /// Somebody who never used Quorate.
+    /// Creates a user who has never used Quorate.
     pub(crate) fn new() -> Self {
         Self { home: tempfile::tempdir().unwrap() }
     }
 
-    /// Runs the binary in the home folder.
+    /// Runs the binary in the home directory.
     pub(crate) fn run(&self, arguments: &[&str]) -> Run {
         self.run_with(arguments, &[], b"")
     }
@@ -70,12 +70,12 @@ impl User {
         output.into()
     }
 
-    /// A path in the home folder, as text.
+    /// Returns a path in the home directory.
     pub(crate) fn path(&self, name: &str) -> String {
         self.home.path().join(name).to_str().unwrap().to_owned()
     }
 
-    /// Writes a file into the home folder.
+    /// Writes a file into the home directory, and returns its path.
     pub(crate) fn write(&self, name: &str, contents: impl AsRef<[u8]>) -> String {
         std::fs::write(self.home.path().join(name), contents).unwrap();
         self.path(name)
@@ -93,28 +93,28 @@ impl From<Output> for Run {
 }
 
 impl Run {
-    /// The run, if it ended like this.
+    /// Asserts the exit code.
     #[track_caller]
     pub(crate) fn exits(self, exit: i32) -> Self {
         assert_eq!(self.exit, exit, "{self:?}");
         self
     }
 
-    /// The run, if it failed with this code.
+    /// Asserts the exit code and the error code.
     #[track_caller]
     pub(crate) fn fails(self, exit: i32, code: &str) -> Self {
         assert!(self.stderr.contains(&format!("error[{code}]: ")), "{self:?}");
         self.exits(exit)
     }
 
-    /// Standard output as JSON.
+    /// Parses standard output as JSON.
     #[track_caller]
     pub(crate) fn json(&self) -> serde_json::Value {
         serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 }
 
-/// A file of the worked example, which another implementation made.
+/// Returns the path of a file of the example exchange, which an independent implementation wrote.
 pub(crate) fn example(name: &str) -> String {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/example");
     dir.join(name).to_str().unwrap().to_owned()

@@ -1,4 +1,5 @@
-//! A cluster in one thread: it signs with four replicas' keys whatever a test wants answered.
+//! Mocks of a cluster and a gateway. They sign any response that a test chooses with four replicas'
+//! keys.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -19,7 +20,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-/// Four replicas' keys and their log.
+/// The keys and the log of four replicas.
 pub(crate) struct MockCluster {
     pub(crate) policy: Policy,
     cosigners: Vec<SecretKey>,
@@ -28,7 +29,7 @@ pub(crate) struct MockCluster {
 }
 
 impl MockCluster {
-    /// A new cluster; `seed` sets its keys, `name` its authority.
+    /// Creates a cluster. `seed` determines its keys, and `name` is its authority.
     pub(crate) fn new(seed: u8, name: &str) -> Self {
         let key = |role, tag, i| {
             let mut bytes = [tag; 32];
@@ -51,7 +52,7 @@ impl MockCluster {
         Self { policy, cosigners, logs, frontier }
     }
 
-    /// Orders a request, answers it so, and gives the HTTP response with its proof.
+    /// Appends the exchange to the log, and returns the response with its proof.
     pub(crate) fn respond(&mut self, sent: &SentRequest, response: Response) -> ProvenResponse {
         let coverage = Coverage::default();
         let mut response = with_defaults(response, &coverage);
@@ -111,7 +112,7 @@ fn covered_request(sent: &SentRequest) -> Request {
     }
 }
 
-/// A proven answer, which a test may spoil before it is written.
+/// A response with its proof, which a test may corrupt before it is serialised.
 #[derive(Clone)]
 pub(crate) struct ProvenResponse {
     pub(crate) status: u16,
@@ -123,13 +124,13 @@ pub(crate) struct ProvenResponse {
 }
 
 impl ProvenResponse {
-    /// The response with its proof inside.
+    /// Serialises the response with an inline proof.
     pub(crate) fn inline(&self) -> Vec<u8> {
         let proof = format!("Quorate-Proof: :{}:", STANDARD.encode(&self.proof));
         self.serialise(&proof)
     }
 
-    /// The response with a link to its proof.
+    /// Serialises the response with a link to its proof.
     pub(crate) fn linked(&self) -> Vec<u8> {
         let index = self.entry.index;
         self.serialise(&format!(
@@ -156,7 +157,7 @@ impl ProvenResponse {
     }
 }
 
-/// A plain response.
+/// Serialises a response without a proof.
 pub(crate) fn plain_response(status: u16, headers: &str, body: impl AsRef<[u8]>) -> Vec<u8> {
     let body = body.as_ref();
     let length = body.len();
@@ -166,25 +167,25 @@ pub(crate) fn plain_response(status: u16, headers: &str, body: impl AsRef<[u8]>)
     [head.as_bytes(), body].concat()
 }
 
-/// A refusal as gateways write it.
+/// Serialises a refusal in the format that gateways use.
 pub(crate) fn refusal(status: u16, code: &str, headers: &str) -> Vec<u8> {
     let body = format!(r#"{{"status":{status},"code":"{code}","detail":"no","proven":false}}"#);
     plain_response(status, headers, &body)
 }
 
-/// A gateway that answers as a test says.
+/// A gateway whose responses come from a test's closure.
 pub(crate) struct MockGateway {
     pub(crate) url: String,
     received: Arc<Mutex<Vec<SentRequest>>>,
 }
 
 impl MockGateway {
-    /// Starts one, on a port of its own.
+    /// Starts a gateway on a free port.
     pub(crate) fn start(handler: impl FnMut(&SentRequest) -> Vec<u8> + Send + 'static) -> Self {
         Self::with_listener(TcpListener::bind("127.0.0.1:0").unwrap(), handler)
     }
 
-    /// Starts one on this port.
+    /// Starts a gateway on this listener.
     pub(crate) fn with_listener(
         listener: TcpListener,
         handler: impl FnMut(&SentRequest) -> Vec<u8> + Send + 'static,
@@ -204,12 +205,12 @@ impl MockGateway {
         Self { url, received }
     }
 
-    /// A gateway of a cluster that answers everything with `hello`, proof inside.
+    /// Starts a gateway that responds to every request with `hello` and an inline proof.
     pub(crate) fn honest(cluster: MockCluster) -> Self {
         Self::serving(cluster, |cluster, request| cluster.respond(request, hello()).inline())
     }
 
-    /// A gateway that serves the cluster's policy and answers the rest as a test says.
+    /// Starts a gateway that serves the cluster's policy, and passes other requests to the closure.
     pub(crate) fn serving(
         mut cluster: MockCluster,
         mut handler: impl FnMut(&mut MockCluster, &SentRequest) -> Vec<u8> + Send + 'static,
@@ -220,7 +221,7 @@ impl MockGateway {
         })
     }
 
-    /// The requests so far, those below `/.well-known/` left out.
+    /// Returns the requests so far, except those under `/.well-known/`.
     pub(crate) fn requests(&self) -> Vec<SentRequest> {
         let received = self.received.lock().unwrap();
         received
@@ -231,12 +232,12 @@ impl MockGateway {
     }
 }
 
-/// `200`, `hello`.
+/// Returns a 200 response with the body `hello`.
 pub(crate) fn hello() -> Response {
     Response::new(200).with_body("text/plain", "hello")
 }
 
-/// The value of a field of a request.
+/// Returns the value of a request header.
 pub(crate) fn request_header<'a>(request: &'a SentRequest, name: &str) -> Option<&'a str> {
     let mut headers = request.fields.iter();
     headers.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())

@@ -1,7 +1,7 @@
-//! Clusters that CometBFT orders. What happens when processes are killed, `kill_loop` tells.
+//! Clusters with the CometBFT engine.
 //!
-//! They need the program; without it they are skipped, unless the variable `QUORATE_COMETBFT_TESTS`
-//! says `required`.
+//! These tests need the CometBFT program. Without it they are skipped, unless
+//! `QUORATE_COMETBFT_TESTS` is `required`.
 
 mod crashes;
 mod rejoin;
@@ -14,7 +14,7 @@ use crate::{
 use rustix::process::{Pid, Signal, kill_process};
 use std::{env, fs, path::Path};
 
-/// The program, if it is on this machine.
+/// Returns the path of CometBFT, if it is installed.
 pub(crate) fn program() -> Option<String> {
     match quorate_node::cometbft::find(None) {
         Ok(path) => Some(path.to_str().unwrap().to_owned()),
@@ -27,7 +27,7 @@ pub(crate) fn program() -> Option<String> {
     }
 }
 
-/// The processes of the CometBFT of the replica in this folder, but not their guard.
+/// Returns the CometBFT processes of the replica in this directory, without their guard.
 pub(crate) fn processes(replica: &Path) -> Vec<Pid> {
     let home = replica.join("data/cometbft");
     let all = fs::read_dir("/proc").unwrap().flatten();
@@ -61,7 +61,7 @@ fn responses_are_proven_and_no_process_outlives_a_killed_cluster() {
     let ready = dev.event("ready");
     for i in 0..4 {
         let url = format!("{}/kv/greeting{i}", gateway(&ready, i));
-        // It verifies the proof.
+        // `curl` verifies the proof.
         user.run(&["curl", "-X", "PUT", "-d", "hello", &url]).exits(0);
     }
     let folders: Vec<_> = (0..4)

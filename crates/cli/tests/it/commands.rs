@@ -1,4 +1,4 @@
-//! The small commands.
+//! The small commands: `explain`, `completions`, `man`, `version`, `keygen` and `policy`.
 
 mod interrupted;
 mod mistyped;
@@ -61,7 +61,7 @@ fn the_version_has_a_short_and_a_verbose_form() {
     let json = user.run(&["version", "--verbose", "--output", "json"]).exits(0).json();
     assert_eq!(json["version"], version);
     assert_eq!(json["engines"][0], "pbft");
-    // A debug build names none, and says why.
+    // A debug build has no commit, and prints the reason instead.
     assert!(json["commit"].as_str().unwrap().len() > 20, "{json}");
 }
 

@@ -66,13 +66,13 @@ fn survive_kills_and_equivocation(engine: &str, lanes: usize) {
     assert_eq!(report["lanes"].as_array().map_or(0, Vec::len), lanes);
     assert!(report["origin"].as_str().unwrap().ends_with("/hybrid"));
 
-    // The primary tells the others different things: its counter certifies one of them.
+    // The primary equivocates, but its counter certifies only one of the proposals.
     let operations = ready["operations"][1].as_str().unwrap();
     user.run(&["fault", "set", "--equivocate", "r0", "--url", operations]).exits(0);
     (0..4).for_each(|i| put(&user, &gateway(&ready, 1), &format!("lie{i}")));
     user.run(&["fault", "clear", "r0", "--url", operations]).exits(0);
 
-    // One dies, then all at once. Their counters live on.
+    // One replica is killed, then the other two at once. Their counters keep running.
     kill(&ready, 0);
     put(&user, &gateway(&ready, 1), "second");
     assert_eq!((&dev.event("died")["id"], &dev.event("restarted")["id"]), (&0.into(), &0.into()));
@@ -82,7 +82,8 @@ fn survive_kills_and_equivocation(engine: &str, lanes: usize) {
     wait_until_ready(&user, &ready);
     assert_stored(&user, &gateway(&ready, 2), "second");
 
-    // Stopped, it leaves no counter behind; resumed, it agrees on the keys of new ones.
+    // A stopped cluster leaves no counter running. After a restart, it agrees on the new counters'
+    // keys.
     assert_eq!(dev.stop(), Some(0));
     let folder = Path::new(ready["dir"].as_str().unwrap()).to_owned();
     let socket = |i| folder.join(format!("r{i}/data/counter.sock"));
@@ -139,7 +140,7 @@ fn counters_with_identities_agree_and_a_wrong_identity_is_named() {
     let uid = rustix::net::sockopt::socket_peercred(socket).unwrap().uid.as_raw();
     assert_eq!(dev.stop(), Some(0));
 
-    // Where the counter's user can get at it.
+    // The counter's user must be able to read this directory.
     let home = tempfile::tempdir_in("/tmp").unwrap();
     let file = |i| format!("{}/{i}.key", home.path().display());
     chown(&home, Some(uid), None).unwrap();

@@ -1,4 +1,4 @@
-//! `quorate curl` against gateways that are honest, and some that are not.
+//! `quorate curl` with correct and Byzantine gateways.
 
 use crate::{
     binary::{User, example},
@@ -15,7 +15,7 @@ fn write_policy(user: &User, cluster: &MockCluster) -> String {
     user.write("policy.txt", cluster.policy.text())
 }
 
-/// The verdict line without its duration.
+/// Replaces the duration in a verdict line with `_`.
 fn without_duration(line: &str) -> String {
     let parts: Vec<&str> = line.trim_end().split(", ").collect();
     let [counts, entry, rest] = parts[..] else { panic!("{line}") };
@@ -325,7 +325,8 @@ fn a_changed_policy_exits_with_3_until_the_old_one_is_forgotten() {
     let mut served = 0;
     let gateway = MockGateway::start(move |request| {
         served += 1;
-        // The first two requests fetch the policy and an answer; then the cluster is another.
+        // The old cluster serves two requests, the policy and a response. Then the new one takes
+        // over.
         let cluster = if served <= 2 { &mut old } else { &mut new };
         match request.path.as_str() {
             "/.well-known/quorate/policy" => plain_response(200, "", cluster.policy.text()),

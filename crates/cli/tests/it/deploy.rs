@@ -1,4 +1,4 @@
-//! The examples of deployment, run as far as that goes without Docker and systemd.
+//! Runs the deployment examples, as far as that is possible without Docker and systemd.
 
 use crate::{
     binary::User,
@@ -15,7 +15,7 @@ fn example(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/deploy").join(name)
 }
 
-/// Replicas that end with the test.
+/// Replica processes, which are killed on drop.
 struct Replicas(Vec<Child>);
 
 impl Drop for Replicas {
@@ -27,13 +27,13 @@ impl Drop for Replicas {
     }
 }
 
-/// What follows `before` on a line of the file, as words.
+/// Returns the words after the first occurrence of `before`, up to the end of that line.
 fn words<'a>(text: &'a str, before: &str) -> Vec<&'a str> {
     let mut lines = text.lines().filter_map(|line| line.split_once(before));
     lines.next().unwrap_or_else(|| panic!("no {before}")).1.split(' ').collect()
 }
 
-/// The lists that stand behind a key, in the order of the file.
+/// Returns the JSON list after each occurrence of a key, in file order.
 fn lists(text: &str, key: &str) -> Vec<Vec<String>> {
     let lines = text.lines().filter_map(|line| line.trim().strip_prefix(key));
     lines.map(|list| serde_json::from_str(list).unwrap()).collect()
@@ -48,7 +48,7 @@ fn the_commands_of_the_compose_file_start_a_working_cluster() {
     user.run(&init).exits(0);
     let mut replicas = Replicas(Vec::new());
     for (i, command) in lists(&compose, "command: ").iter().enumerate() {
-        // The hosts of the file are known to Docker alone.
+        // Only Docker can resolve the file's host names.
         let folder = user.path(&format!("cluster/r{i}"));
         let path = format!("{folder}/quorate.toml");
         let config = fs::read_to_string(&path).unwrap();

@@ -1,4 +1,4 @@
-//! New versions of a program that the replicas run: `quorate deploy`.
+//! `quorate deploy`, which installs a new version of the replicas' program.
 
 mod accepting;
 mod late_programs;
@@ -11,7 +11,7 @@ use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use std::{fs, path::PathBuf, process::Command, thread};
 
-/// Counts in a file, and says the count in the form that another file holds.
+/// A program that keeps a count in the file `count`, and formats it with the template in `form`.
 pub(crate) const COUNTER: &str = r#"
 import http.server, sys
 
@@ -37,7 +37,7 @@ class Counter(http.server.BaseHTTPRequestHandler):
 http.server.HTTPServer(("127.0.0.1", int(sys.argv[1])), Counter).serve_forever()
 "#;
 
-/// The command line that starts it; nothing where there is no Python.
+/// Returns the command line that starts [`COUNTER`], or `None` if Python is missing.
 pub(crate) fn run_line() -> Option<String> {
     let python = Command::new("python3").args(["-c", "import sys; print(sys.executable)"]).output();
     let Ok(python) = python.map(|python| String::from_utf8(python.stdout).unwrap()) else {
@@ -54,7 +54,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// A running cluster, which ends with the second value.
+    /// Starts a cluster, which runs until the second value is dropped.
     fn start() -> Option<(Self, Dev)> {
         let (user, line) = (User::new(), run_line()?);
         fs::create_dir(user.home.path().join("app")).unwrap();
@@ -86,13 +86,13 @@ impl Fixture {
         self.user.home.path().join(format!("cluster/r{i}/data"))
     }
 
-    /// Kills a replica as it was first started. It is started again after a moment.
+    /// Kills a replica's original process. `quorate dev` restarts it shortly afterwards.
     fn kill(&self, i: usize) {
         let number = self.ready["replicas"][i]["pid"].as_u64().unwrap();
         kill_process(pid(number), Signal::KILL).unwrap();
     }
 
-    /// Waits until all instances have counted so far.
+    /// Waits until all instances are in step and have this count.
     #[track_caller]
     fn wait_for_count(&self, count: u64) {
         for i in 0..4 {
@@ -113,7 +113,7 @@ fn a_new_version_continues_from_the_state_of_the_old_one() {
         assert_eq!(fixture.count(count % 4).exits(0).stdout, count.to_string());
     }
     fixture.user.write("app/form", "count {}");
-    // Requests that come meanwhile wait, and none is lost or executed twice.
+    // Requests during the deployment wait, and none is lost or executed twice.
     let responses = thread::scope(|scope| {
         let counting = scope.spawn(|| (0..12).map(|i| fixture.count(i % 4)).collect::<Vec<_>>());
         fixture.deploy(&fixture.line).exits(0);
@@ -128,14 +128,14 @@ fn a_new_version_continues_from_the_state_of_the_old_one() {
     assert_eq!(fixture.count(1).exits(0).stdout, format!("count {next}"));
     fixture.deploy(&fixture.line).fails(1, "deploy-same-version");
 
-    // A replica is killed while the next version comes.
+    // A replica is killed during the next deployment.
     fixture.user.write("app/form", "{} counted");
     thread::scope(|scope| {
         let killing = scope.spawn(|| fixture.kill(2));
         let deployed = fixture.deploy(&fixture.line);
         killing.join().unwrap();
         if deployed.exit != 0 || deployed.stderr.contains("cannot be reached") {
-            // It was away when it was told.
+            // The replica was down when the deployment reached it.
             wait_for("the replica to be back", || fixture.status(2).is_some());
             fixture.deploy(&fixture.line);
         }
@@ -144,7 +144,7 @@ fn a_new_version_continues_from_the_state_of_the_old_one() {
     assert_eq!(fixture.count(0).exits(0).stdout, format!("{next} counted"));
     fixture.wait_for_count(next);
 
-    // One executes the whole log again, each request by the version of then.
+    // One replica replays the whole log, each request with the version that first executed it.
     fixture.kill(1);
     for entry in fs::read_dir(fixture.data(1).join("versions")).unwrap() {
         let path = entry.unwrap().path();
@@ -184,7 +184,7 @@ fn an_operator_who_accepts_a_version_just_after_the_quorum_learns_that_it_is_dep
             let run = ["deploy", "--config", &config, "--run", &fixture.line, "--files", "app"];
             fixture.user.run(&run)
         };
-        // All at once, so that the last acceptance is on its way while the third one decides.
+        // All accept at once, so that the last acceptance is in flight while the third one decides.
         let runs = thread::scope(|scope| {
             [0, 1, 2, 3].map(|i| scope.spawn(move || accept(i))).map(|it| it.join().unwrap())
         });

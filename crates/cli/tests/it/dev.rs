@@ -16,7 +16,7 @@ fn replica_pid(ready: &Value, i: usize) -> Pid {
     pid(ready["replicas"][i]["pid"].as_u64().unwrap())
 }
 
-/// PUTs through a gateway, verified.
+/// Writes a value through a gateway, and asserts that the response is verified.
 #[track_caller]
 fn put(user: &User, gateway: &str, key: &str, value: &str) {
     let url = format!("{gateway}/kv/{key}");
@@ -25,7 +25,7 @@ fn put(user: &User, gateway: &str, key: &str, value: &str) {
     assert!(run.stderr.contains("(development keys)"), "{run:?}");
 }
 
-/// GETs through a gateway, verified.
+/// Reads a value through a gateway, with a verified response.
 #[track_caller]
 fn get(user: &User, gateway: &str, key: &str) -> String {
     user.run(&["curl", &format!("{gateway}/kv/{key}")]).exits(0).stdout
@@ -54,11 +54,11 @@ fn a_cluster_serves_proven_responses_survives_kills_and_resumes() {
     let verify = ["verify", "--policy", policy, "--request", "saved/request.http", "--response"];
     user.run(&[&verify[..], &["saved/response.http"]].concat()).exits(0);
 
-    // While it runs, a second one on the same folder is refused.
+    // A second cluster in the same directory is refused while the first one runs.
     let second = user.run(&["dev", "--dir", "cluster"]).exits(1);
     assert!(second.stderr.contains("error[dev-running]"), "{second:?}");
 
-    // The primary dies; the others answer, and it comes back.
+    // The primary is killed. The others keep serving, and it restarts.
     kill_process(replica_pid(&ready, 0), Signal::KILL).unwrap();
     put(&user, &gateway(&ready, 1), "after", "primary died");
     assert_eq!(dev.event("died")["id"], 0);
@@ -66,14 +66,14 @@ fn a_cluster_serves_proven_responses_survives_kills_and_resumes() {
     wait_for("r0 to be ready again", || is_ready(&user, &gateway(&ready, 0)));
     assert_eq!(get(&user, &gateway(&ready, 0), "after"), "primary died");
 
-    // Stopped and resumed, it has everything.
+    // The cluster keeps all data across a stop and a start.
     assert_eq!(dev.stop(), Some(0));
     let mut dev = Dev::start(&user, &["--dir", "cluster"]);
     let ready = dev.event("ready");
     assert_eq!(get(&user, &gateway(&ready, 2), "after"), "primary died");
     put(&user, &gateway(&ready, 2), "k0", "again");
 
-    // All killed at one time, all come back with everything.
+    // It also keeps all data when every replica is killed at once.
     (0..4).for_each(|i| kill_process(replica_pid(&ready, i), Signal::KILL).unwrap());
     let events: Vec<_> = (0..8).map(|_| dev.events.recv_timeout(EVENT_TIMEOUT).unwrap()).collect();
     assert_eq!(events.iter().filter(|event| event["event"] == "restarted").count(), 4);
@@ -107,7 +107,7 @@ fn replicas_exit_when_their_parent_is_killed() {
     dev.child.wait().unwrap();
     for i in 0..4 {
         wait_for("a replica to end", || {
-            // A zombie of nobody's is reaped by init; in a container it may stay: no process.
+            // Init reaps an orphaned zombie, but in a container it may remain. It counts as exited.
             let stat = format!("/proc/{}/stat", ready["replicas"][i]["pid"]);
             fs::read_to_string(stat).map_or(true, |stat| stat.contains(") Z "))
         });
@@ -178,7 +178,7 @@ fn start_refuses_an_unusable_setup_with_one_clear_error() {
     };
     start("nowhere.toml", "config-unreadable");
 
-    // Another cluster's data, and another's keys.
+    // Swap in another cluster's data, and then its keys.
     let swap = |what: &str| {
         fs::rename(user.path(&format!("a/r0/{what}")), user.path("aside")).unwrap();
         fs::rename(user.path(&format!("b/r0/{what}")), user.path(&format!("a/r0/{what}"))).unwrap();
@@ -193,12 +193,12 @@ fn start_refuses_an_unusable_setup_with_one_clear_error() {
     fs::remove_file(user.path("b/r0/keys/tls.key")).unwrap();
     start("b/r0/quorate.toml", "key-missing");
 
-    // A port that somebody else holds.
+    // Another process holds the port.
     let held = TcpListener::bind(("127.0.0.1", base.parse().unwrap())).unwrap();
     start("a/r0/quorate.toml", "port-in-use");
     drop(held);
 
-    // A copy of the folder beside the running original.
+    // A copy of the directory is started while the original runs.
     let mut original = Command::new(env!("CARGO_BIN_EXE_quorate"))
         .args(["start", "--config", &user.path("a/r0/quorate.toml")])
         .stderr(Stdio::null())
@@ -210,14 +210,14 @@ fn start_refuses_an_unusable_setup_with_one_clear_error() {
     assert!(Command::new("cp").args(["-r", &from, &to]).status().unwrap().success());
     start("copy/r0/quorate.toml", "key-in-use");
 
-    // Alone it is not ready, and SIGTERM ends it all the same.
+    // A single replica is not ready, but SIGTERM still stops it cleanly.
     assert!(!is_ready(&user, &gateway));
     kill_process(pid(u64::from(original.id())), Signal::TERM).unwrap();
     wait_for("the replica to end", || original.try_wait().unwrap().is_some());
     assert_eq!(original.wait().unwrap().code(), Some(0));
 }
 
-/// What `status` says of a replica.
+/// Returns a replica's status.
 fn status(user: &User, url: &str) -> Value {
     let run = user.run(&["--output", "json", "status", url]).exits(0);
     serde_json::from_str(&run.stdout).unwrap()
@@ -241,7 +241,8 @@ fn faults_that_an_operator_injects_are_masked_and_named() {
         user.run(&[&["fault"], arguments, &["--url", &operations]].concat()).exits(0);
     };
 
-    // Through the others still verified, through itself exit 3, and the others hold its signature.
+    // The other gateways still verify. r2's own gateway gives exit code 3, and the others keep its
+    // signature as evidence.
     set(&["set", "r2", "--corrupt-responses"]);
     (0..3).for_each(|i| put(&user, &url(0), &format!("a{i}"), "hello"));
     let corrupted = user.run(&["curl", &format!("{}/kv/a1", url(2))]).exits(3);
@@ -260,13 +261,13 @@ fn faults_that_an_operator_injects_are_masked_and_named() {
     set(&["clear", "r2"]);
     assert_eq!(get(&user, &url(2), "a1"), "hello");
 
-    // A gateway that replays an old valid answer is found out by the key.
+    // The idempotency key exposes a gateway that replays an old, valid response.
     set(&["set", "r3", "--replay"]);
     let replaying = format!("{}/kv/a2", url(3));
     user.run(&["curl", &replaying]).fails(3, "not-in-log");
     set(&["clear", "r3"]);
 
-    // A mute backup is masked, and so is one that is slow.
+    // A mute backup is masked, and so is a slow one.
     set(&["set", "r3", "--mute"]);
     put(&user, &url(1), "b", "without r3");
     set(&["set", "r3", "--delay", "100"]);
@@ -283,7 +284,7 @@ fn faults_that_an_operator_injects_are_masked_and_named() {
         put(&user, &url(other), "c", "two faces");
         is_accused(&user, &url(other), accused, "equivocation")
     });
-    // Vote keys stand in configurations alone. A whole status is as good as one accusation.
+    // Vote keys are only in the configuration. `verify` accepts a whole status as evidence too.
     let full_status = status(&user, &url(other)).to_string();
     let (config, dir) = ("r0/quorate.toml", ready["dir"].as_str().unwrap());
     let config = format!("{dir}/{config}");
@@ -295,7 +296,7 @@ fn faults_that_an_operator_injects_are_masked_and_named() {
     run.fails(2, "evidence-needs-config");
     set(&["clear", &format!("r{primary}")]);
 
-    // What is held against somebody outlives the process that saw it.
+    // Evidence survives a restart of the replica that collected it.
     let evidence_at = |url: &str| status(&user, url)["divergent"].clone();
     let before = evidence_at(&url(other));
     kill_process(replica_pid(&ready, other), Signal::KILL).unwrap();
@@ -323,7 +324,7 @@ fn a_replica_that_lost_its_disk_rejoins_and_serves() {
     });
     assert_eq!(get(&user, &gateway(&ready, 2), "k3"), "kept");
 
-    // From now on its vote log is whole again: a restart needs no second rejoin.
+    // Its write-ahead log is complete again, so a restart needs no second rejoin.
     let before = status(&user, &gateway(&ready, 0))["height"].as_u64().unwrap();
     assert_eq!(dev.stop(), Some(0));
     let mut dev = Dev::start(&user, &["--dir", "cluster"]);

@@ -1,4 +1,4 @@
-//! `quorate doctor`, over instances that run in this process and over programs that it starts.
+//! `quorate doctor`, with instances that run in this process and with programs that it starts.
 
 use crate::{
     binary::{Run, User},
@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-/// Two instances on neighbouring ports, which answer as a test says by the instance's number.
+/// Two instances on adjacent ports. A test's function chooses each response by instance number.
 struct Instances {
     pattern: String,
     both: [MockGateway; 2],
@@ -52,7 +52,7 @@ impl Run {
     }
 }
 
-/// Listeners on the ports N0 and N1, and N.
+/// Binds the ports N0 and N1, and returns N with the listeners.
 fn adjacent_listeners() -> (u16, [TcpListener; 2]) {
     let process = u16::try_from(std::process::id() % 1000).unwrap();
     for step in 0..500 {
@@ -141,7 +141,7 @@ fn the_doctor_applies_a_given_configuration() {
     let config = user.path("c/r0/quorate.toml");
     let (_, run) = instances.run_doctor(&["--config", &config]);
     assert_eq!(run.exits(0).stdout, "same: 2 instances answered 5 requests alike\n");
-    // A field that is covered by configuration reaches the instances, and one that is not does not.
+    // The configuration covers this header, so it reaches the instances.
     let line = "{\"path\": \"/\", \"headers\": {\"X-Shop\": \"far\"}}";
     let replay = user.write("replay.jsonl", line);
     let (_, run) = instances.run_doctor(&["--config", &config, "--replay", &replay]);
@@ -214,7 +214,8 @@ fn a_program_that_does_not_start_is_reported_with_its_last_output() {
     assert_eq!(leftovers, 0, "its folders go with it");
 }
 
-/// A program with what makes programs differ; it says where it listens, for the test to see it end.
+/// A program with the usual sources of nondeterminism. It records its port, so that the test can
+/// see it exit.
 const PROGRAM: &str = r#"
 import http.server, json, os, sys, time, uuid
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -252,7 +253,7 @@ fn a_program_runs_in_two_different_environments_and_exits_with_all_its_children(
     user.write("app.py", PROGRAM);
     user.write("requests.jsonl", "{\"path\":\"/\"}\n");
     let path = std::env::var("PATH").unwrap();
-    // The shell is the program's parent, as a script of a user's would be.
+    // The shell is the program's parent, as a user's script would be.
     let service = "python3 app.py {port}; true";
     let arguments = ["doctor", "determinism", "--output", "json", "--service", service];
     let arguments = [&arguments[..], &["--replay", "requests.jsonl"]].concat();

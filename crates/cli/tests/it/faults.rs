@@ -1,7 +1,8 @@
-//! What strangers, clients, operators and disks do wrong, done to real processes.
+//! Faults of unknown peers, clients, operators and disks, injected into real processes.
 //!
-//! The rooms' own tests try every form of each fault; these show that the whole holds: one clear
-//! message with a code, nobody stopped, nothing panicked. docs/faults.md lists them all.
+//! Each crate's own tests try every variant of a fault. These tests check the whole system: there
+//! is one clear error with a code, no replica stops, and nothing panics. docs/internals/testing.md
+//! lists all faults.
 
 mod data;
 mod requests;
@@ -14,7 +15,7 @@ use crate::{
 use serde_json::Value;
 use std::{fs, net::SocketAddr};
 
-/// A running cluster with short time-outs.
+/// A running cluster with short timeouts.
 struct Fixture {
     user: User,
     dev: Dev,
@@ -42,12 +43,12 @@ impl Fixture {
         gateway(&self.ready, i)
     }
 
-    /// Where a listener is: 0 gateways, 1 operations, 2 links.
+    /// Returns a listener's address. `kind` is 0 for gateways, 1 for operations and 2 for links.
     fn address(&self, kind: u16, i: u16) -> SocketAddr {
         ([127, 0, 0, 1], self.base + 100 * kind + i).into()
     }
 
-    /// The cluster answers at every replica, with proofs.
+    /// Checks that every replica serves proven responses.
     #[track_caller]
     fn assert_serves(&self) {
         for i in 0..4 {
@@ -61,7 +62,7 @@ impl Fixture {
         fs::read_to_string(self.user.path(&format!("cluster/r{i}/replica.log"))).unwrap()
     }
 
-    /// It still answers, nobody died of anything, and nobody panicked.
+    /// Checks that the cluster still serves and that no replica died or panicked, and stops it.
     #[track_caller]
     fn assert_unharmed(mut self) {
         self.assert_serves();

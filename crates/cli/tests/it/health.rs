@@ -1,5 +1,5 @@
-//! The real reason, quickly, where a person looks: when nothing can be ordered, and when a replica
-//! is not ready.
+//! When nothing can be ordered, or a replica is not ready, clients and operators quickly see the
+//! real reason.
 
 use crate::{
     binary::User,
@@ -28,7 +28,7 @@ fn without_a_quorum_clients_learn_at_once_which_replicas_are_missing_and_nothing
         let process = pid(ready["replicas"][id]["pid"].as_u64().unwrap());
         kill_process(process, Signal::KILL).unwrap();
     }
-    // One waits when the quorum is lost, the other comes later.
+    // The first write is already waiting when the quorum is lost. The second arrives later.
     for (write, message) in [("one", "may still take effect"), ("two", "was not taken")] {
         let run = user.run(&["curl", "-X", "PUT", "-d", write, &url]).fails(1, "no-quorum");
         assert!(run.stderr.contains("r0 does not reach r2 and r3"), "{run:?}");

@@ -1,5 +1,5 @@
-//! An unchanged HTTP program behind the quorum, one instance beside each replica, and instances
-//! that lie, die, hang and disagree.
+//! An unchanged HTTP program behind the quorum, with one instance per replica. Some instances
+//! respond wrongly, die, hang or disagree.
 
 use crate::{
     binary::{Run, User},
@@ -20,24 +20,24 @@ use std::{
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Behaviour {
     Correct,
-    /// Executes, and says something else: its own word.
+    /// Executes the request, but responds with this text.
     RespondsWith(&'static str),
-    /// Executes, and closes the connection half-way through the answer.
+    /// Executes the request, and closes the connection before the response is complete.
     DiesHalfWay,
-    /// Never answers.
+    /// Never responds.
     Hangs,
     /// Closes every connection at once.
     Dead,
 }
 
-/// An instance of a program that counts: it knows nothing of Quorate.
+/// An instance of a program that counts requests and knows nothing about Quorate.
 #[derive(Clone)]
 struct Instance {
     behaviour: Arc<Mutex<Behaviour>>,
-    /// What it executed since it was reset.
+    /// The requests that it executed since its last reset.
     executed: Arc<Mutex<Vec<String>>>,
     resets: Arc<Mutex<u32>>,
-    /// How often it was given a state.
+    /// How often it loaded a saved state.
     loads: Arc<Mutex<u32>>,
 }
 
@@ -162,7 +162,8 @@ impl Fixture {
         Self::with_config("")
     }
 
-    /// With these lines at the end of every configuration; `{service}` is the own instance's URL.
+    /// Appends these lines to every configuration. `{service}` is the URL of that replica's
+    /// instance.
     fn with_config(lines: &str) -> Self {
         let (user, instances) = (User::new(), Instances::start());
         let base = free_ports().to_string();
@@ -184,7 +185,7 @@ impl Fixture {
         self.user.run(&["curl", "-X", "POST", &url])
     }
 
-    /// POSTs through a gateway; the answer is verified.
+    /// Sends a POST through a gateway, and asserts that the response is verified.
     #[track_caller]
     fn post(&self, i: usize, path: &str) -> String {
         let run = self.curl(i, path).exits(0);
@@ -197,7 +198,7 @@ impl Fixture {
         self.user.run(&["--output", "json", "status", operations]).exits(0).json()
     }
 
-    /// How a replica says that another's instance does.
+    /// Returns the evidence that replica `observer` has about the instance of replica `subject`.
     fn evidence(&self, observer: usize, subject: u64) -> Option<String> {
         let status = self.status(observer);
         let divergent = status["divergent"].as_array().unwrap();
@@ -224,7 +225,7 @@ fn an_unchanged_program_gets_proofs_and_a_byzantine_instance_is_named_within_a_s
         assert_eq!(fixture.status(i)["divergent"].as_array().unwrap().len(), 0);
     }
 
-    // Nothing that it says is certified, whichever gateway is asked.
+    // Its wrong response is never certified, whichever gateway the client uses.
     fixture.instances.set(3, Behaviour::RespondsWith("a lie"));
     assert_eq!(fixture.post(0, "/count"), "9");
     assert_eq!(fixture.evidence(0, 3).as_deref(), Some("differs"), "{}", fixture.status(0));
@@ -239,7 +240,7 @@ fn an_unchanged_program_gets_proofs_and_a_byzantine_instance_is_named_within_a_s
         executed_before,
         "a fenced instance is called no more"
     );
-    // The first cause stays: that it says nothing since only follows from it.
+    // The status keeps the first cause. The instance's later silence is only a consequence.
     assert_eq!(fixture.status(3)["copy"]["code"], "copy-differs");
     assert_eq!(fixture.evidence(0, 3).as_deref(), Some("differs"));
     let text = fixture.user.run(&["status", &gateway(&fixture.ready, 3)]).exits(0).stdout;
@@ -272,10 +273,10 @@ fn instances_that_disagree_cause_a_proven_502_and_the_chain_continues() {
     let run = fixture.curl(0, "/count");
     assert!(run.stdout.contains("\"code\":\"copies-disagree\""), "{run:?}");
     assert!(run.stderr.contains("verified: "), "{run:?}");
-    // They executed it all the same, so they are still in step.
+    // They did execute the request, so they are still in step.
     (0..4).for_each(|i| fixture.instances.set(i, Behaviour::Correct));
     assert_eq!(fixture.post(1, "/count"), "3");
-    // Of two pairs, one is agreed on, and the other no longer holds the service's state.
+    // One pair's response is agreed on, so the other pair no longer has the service's state.
     (0..4).for_each(|i| fixture.instances.set(i, Behaviour::RespondsWith(texts[i / 2])));
     let agreed = fixture.post(2, "/count");
     assert!(["a", "b"].contains(&&*agreed), "{agreed}");
@@ -327,7 +328,7 @@ fn replay_restores_the_instance_of_a_restarted_replica_and_a_byzantine_instance(
     wait_for("it to agree again", || fixture.evidence(0, 1).is_none());
     assert_eq!(fixture.instances.executed(1), fixture.instances.executed(0));
 
-    // No client resets an instance.
+    // A client cannot reset an instance.
     fixture.curl(0, "/RESET/").fails(1, "copy-own-path");
     assert_eq!(*fixture.instances.all[0].resets.lock().unwrap(), 0);
 }
@@ -359,7 +360,7 @@ fn an_instance_that_lost_its_state_gets_its_saved_state_and_the_later_requests()
         let run = fixture.user.run(&["--output", "json", "status", operations]);
         run.exit == 0 && run.json()["copy"]["standing"] == "in-step"
     });
-    // No client sees a state, or gives one.
+    // A client can neither read nor load a state.
     let url = format!("{}/state", gateway(&fixture.ready, 0));
     fixture.user.run(&["curl", &url]).fails(1, "copy-own-path");
     fixture.user.run(&["curl", "-X", "PUT", &url]).fails(1, "copy-own-path");

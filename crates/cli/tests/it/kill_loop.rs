@@ -1,21 +1,21 @@
-//! `kill -9` of real processes under load: nothing acknowledged is lost, nothing is done twice,
-//! nothing is out of order, and the service is back soon.
+//! Kills real processes under load with `kill -9`. No acknowledged request may be lost, executed
+//! twice or reordered, and the service must return soon.
 //!
 //! This loop runs on `pbft`, with a steady load and instances that misbehave. [`crate::situations`]
-//! takes its operations and checks through every mode.
+//! uses its operations and checks in every mode.
 //!
-//! | file | holds |
+//! | module | contains |
 //! |---|---|
-//! | this | the plan: who is killed when, and what is checked in the end |
-//! | [`victims`] | the processes |
+//! | this one | the rounds, and the final checks |
+//! | [`victims`] | the replica processes |
 //! | [`load`] | eight clients and a probe |
-//! | [`keys`] | the operations that they make |
+//! | [`keys`] | the clients' operations on keys |
 //! | [`cart`] | clients of the shopping cart |
-//! | [`instances`] | instances of a service that runs outside, which are killed too |
-//! | [`habits`] | what such instances do wrong meanwhile, and that it was noticed |
-//! | [`history`] | what they saw, judged for linearizability by a checker from elsewhere |
-//! | [`checks`] | the log, the heads, retries, gaps |
-//! | [`random`] | choices from a seed |
+//! | [`instances`] | instances of an external service, which are killed too |
+//! | [`misbehaviour`] | how those instances misbehave, and the check that it is detected |
+//! | [`history`] | the clients' histories, and an independent linearizability checker |
+//! | [`checks`] | checks of the log, the heads and retries; the downtime after kills |
+//! | [`random`] | seeded random choices |
 
 mod cart;
 pub(crate) mod checks;
@@ -52,38 +52,38 @@ const ALL: [usize; 4] = [0, 1, 2, 3];
 /// How long a cluster works undisturbed between two rounds.
 const PAUSE_BETWEEN_ROUNDS: Duration = Duration::from_millis(700);
 
-/// How long a round with instances has the full load. Each entry makes a replay longer, so on a
-/// busy machine an instance might never catch up.
+/// How long a round with instances runs at full load. Each entry makes a replay longer, so on a
+/// busy machine an instance might otherwise never catch up.
 const FULL_LOAD_MAX: Duration = Duration::from_secs(15);
 
-/// How long a slow loop goes on: a minute, or as long as a campaign says.
+/// Returns how long a slow loop runs: `QUORATE_KILL_SECONDS`, or one minute.
 fn loop_duration() -> Duration {
     let seconds = std::env::var("QUORATE_KILL_SECONDS").ok().and_then(|text| text.parse().ok());
     Duration::from_secs(seconds.unwrap_or(60))
 }
 
-/// A round: whom to kill, and when.
+/// The processes that a round kills.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Round {
-    /// A replica that does not lead.
+    /// A replica that is not the primary.
     Backup,
-    /// The one that leads.
+    /// The primary.
     Primary,
-    /// All at one time: a power failure.
+    /// All replicas at once, as in a power failure.
     All,
-    /// A replica, and again right after it was started again.
+    /// One replica, and again just after its restart.
     Recovery,
-    /// All, and all again right after they were started again.
+    /// All replicas, and again just after their restart.
     AllInRecovery,
-    /// A replica that writes a snapshot.
+    /// A replica that is writing a snapshot.
     Snapshot,
-    /// A replica whose disk is lost with it.
+    /// A replica, which also loses its disk.
     Disk(usize),
-    /// One instance of the service.
+    /// One service instance.
     Instance,
-    /// A replica, and another's instance of the service.
+    /// A replica, and another replica's instance.
     ReplicaAndInstance,
-    /// All instances of the service at one time.
+    /// All service instances at once.
     Instances,
     /// All instances and all replicas.
     Everything,
@@ -93,9 +93,9 @@ enum Round {
 struct KillLoop {
     runtime: Runtime,
     victims: Victims,
-    /// The instances of the service, where it runs outside.
+    /// The service's instances, if it is an external program.
     instances: Option<Instances>,
-    /// What those did wrong.
+    /// The record of their misbehaviour.
     stats: EpisodeStats,
     shared: Arc<LoadState>,
     load: Load,
@@ -104,12 +104,12 @@ struct KillLoop {
 }
 
 impl KillLoop {
-    /// Under a built-in service.
+    /// Starts a cluster with a built-in service.
     fn start(service: &str, work: Workload, seed: u64) -> Self {
         Self::new(service, None, work, seed)
     }
 
-    /// Under a program of which an instance runs beside each replica.
+    /// Starts a cluster with an external program, one instance per replica.
     fn with_instances(seed: u64) -> Self {
         let instances = Instances::start();
         let service = instances.service.clone();
@@ -136,7 +136,7 @@ impl KillLoop {
         Self { runtime, victims, instances, stats, shared, load, random, start }
     }
 
-    /// Goes back to the full load, and returns the time.
+    /// Returns to full load, and returns the current time.
     fn begin_round(&self) -> Instant {
         if self.instances.is_some() {
             self.shared.keep_full_load(FULL_LOAD_MAX);
@@ -144,14 +144,14 @@ impl KillLoop {
         Instant::now()
     }
 
-    /// One round, from calm to calm.
+    /// Runs one round, and waits for the cluster to recover.
     fn round(&mut self, round: Round) {
         let began = self.begin_round();
         self.kill_victims(round);
         self.wait_for_recovery(began, &format!("{round:?}"));
     }
 
-    /// A round in which one instance does wrong, along with what is killed.
+    /// Runs a round in which one instance misbehaves, in addition to the kills.
     fn round_with(&mut self, misbehaviour: Misbehaviour, round: Option<Round>) {
         let began = self.begin_round();
         let instances = self.instances.as_mut().expect("the service runs outside");
@@ -166,7 +166,7 @@ impl KillLoop {
         self.wait_for_recovery(began, &format!("{misbehaviour:?} instance {instance}, {round:?}"));
     }
 
-    /// What a round does.
+    /// Kills the round's victims.
     fn kill_victims(&mut self, round: Round) {
         match round {
             Round::Backup => {
@@ -217,7 +217,7 @@ impl KillLoop {
         }
     }
 
-    /// Waits until all is well again, and for calm.
+    /// Waits until the cluster has recovered, and then lets it run undisturbed for a moment.
     fn wait_for_recovery(&mut self, began: Instant, what: &str) {
         let instances = &mut self.instances;
         self.victims.wait_ready(|| instances.iter_mut().for_each(Instances::restart_dead));
@@ -226,47 +226,47 @@ impl KillLoop {
         sleep(PAUSE_BETWEEN_ROUNDS);
     }
 
-    /// Kills instances, which forget everything; they are started again at once.
+    /// Kills instances, which lose their state, and restarts them immediately.
     fn kill_instances(&mut self, kind: &'static str, instances: &[usize]) {
         self.victims.record_fault(kind);
         self.instances.as_mut().expect("the service runs outside").kill(instances);
     }
 
-    /// Kills, and waits until they were started again.
+    /// Kills replicas, and waits until they have restarted.
     fn kill(&mut self, kind: &'static str, victims: &[usize]) {
         self.victims.kill(kind, victims);
         self.wait_restarted(victims);
     }
 
-    /// Waits until these replicas were started again. Instances that die meanwhile are at once.
+    /// Waits until these replicas have restarted, and meanwhile restarts instances that die.
     fn wait_restarted(&mut self, victims: &[usize]) {
         let instances = &mut self.instances;
         self.victims
             .wait_restarted(victims, || instances.iter_mut().for_each(Instances::restart_dead));
     }
 
-    /// Up to 300 ms: recovery in all its stages.
+    /// Sleeps for up to 300 ms, so that the next kill hits any stage of recovery.
     fn pause(&mut self) {
         sleep(Duration::from_millis(self.random.below(300)));
     }
 
     fn lose_disk(&mut self, victim: usize) {
         self.victims.kill("one and its disk", &[victim]);
-        // It is started again three seconds later.
+        // The replica is restarted three seconds later.
         self.victims.empty_disk(victim);
         self.wait_restarted(&[victim]);
     }
 
-    /// A few answers, spread over all, to ask for again later.
+    /// Returns a few evenly spaced responses, to be retried later.
     fn sample_responses(&self) -> Vec<Acknowledged> {
         let acknowledged = self.shared.acknowledged.lock().unwrap();
-        // The window of keys is bounded: only younger ones are promised the same answer.
+        // The key window is bounded, so only recent keys are promised the same response.
         let from = acknowledged.len().saturating_sub(4000);
         let recent = &acknowledged[from..];
         recent.iter().step_by(recent.len() / 5 + 1).cloned().collect()
     }
 
-    /// Empties one disk after the other; retries give the first answers all along.
+    /// Empties these disks one by one, and checks each time that retries get their first responses.
     fn lose_disks(&mut self, disks: &[usize]) {
         let sample = self.sample_responses();
         for &disk in disks {
@@ -275,7 +275,7 @@ impl KillLoop {
         }
     }
 
-    /// Ends the load, and checks everything.
+    /// Stops the load, runs all checks, and returns how many replica processes were killed.
     fn finish(mut self) -> usize {
         let sample = self.sample_responses();
         self.round(Round::All);
@@ -328,7 +328,7 @@ impl KillLoop {
     }
 }
 
-/// All instances come to hold the same, and so does one that executes the log for the first time.
+/// Checks that all instances reach the same state, and so does a new one that replays the log.
 fn assert_instances_are_equal(victims: &Victims, instances: &mut Instances) {
     wait_for("all instances to hold the same", || {
         let states = instances.states();
@@ -365,7 +365,7 @@ fn external_instances_stay_equal_despite_misbehaviour_and_kills_for_long_slow() 
         Some(Round::Recovery),
         Some(Round::Everything),
     ];
-    // Seven rounds and six habits: each meets each of the others in the end.
+    // Seven rounds and six misbehaviours, so every combination occurs eventually.
     let mut rounds = rounds.into_iter().cycle();
     while run.start.elapsed() < loop_duration() {
         for misbehaviour in shuffled(&mut run.random) {
@@ -398,7 +398,7 @@ fn nothing_acknowledged_is_lost_when_many_processes_are_killed_slow() {
         Round::Backup,
         Round::AllInRecovery,
     ];
-    // Each kind of round at least once, which kills 19.
+    // Run each kind of round at least once, which kills 19 processes.
     while run.victims.killed() == 0 || run.start.elapsed() < loop_duration() {
         rounds.into_iter().for_each(|round| run.round(round));
     }

@@ -1,4 +1,4 @@
-//! `quorate dev --layer2`: real processes, killed where it hurts.
+//! `quorate dev --layer2` with real processes, including kills at critical moments.
 
 mod faults;
 mod forced;
@@ -27,11 +27,11 @@ use std::{
     sync::atomic::{AtomicU16, Ordering},
 };
 
-/// The first port of four replicas and two sequencers that nobody uses.
+/// Returns the first port of a free range for four replicas and two sequencers.
 fn free_ports() -> String {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let process = u16::try_from(std::process::id() % 4).unwrap();
-    // Tests that run side by side look at different ones.
+    // Concurrent tests try different ranges.
     let first = 31_000 + NEXT.fetch_add(1, Ordering::Relaxed) % 10 * 10;
     let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
     let bases = (process..process + 4).map(|block| first + block % 4 * 400);
@@ -45,7 +45,7 @@ fn sequencer(ready: &Value, i: usize) -> String {
     ready["sequencers"][i]["gateway"].as_str().unwrap().to_owned()
 }
 
-/// Waits until a member leads with a standby; tells which.
+/// Waits until a sequencer leads with a standby, and returns its number.
 fn paired_leader(ready: &Value) -> usize {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let leads = |i: &usize| {
@@ -66,7 +66,7 @@ fn paired_leader(ready: &Value) -> usize {
     leader.unwrap()
 }
 
-/// Sends a `PUT` to the sequencers, and saves the exchange.
+/// Sends a `PUT` to the sequencers, saves the exchange, and returns the receipt's id.
 #[track_caller]
 fn put(user: &User, ready: &Value, folder: &str) -> String {
     let (first, other) = (sequencer(ready, 0), sequencer(ready, 1));
@@ -119,14 +119,14 @@ fn a_response_gets_a_soft_receipt_at_once_and_a_final_one_shortly_after() {
     let run = user.run(&bench).fails(1, "bench-no-answers");
     assert!(run.stderr.contains("is a sequencer") && run.stderr.contains("--unproven"), "{run:?}");
 
-    // Who is ignored asks any replica, and learns where its answer will be.
+    // A client that the sequencers ignore sends to any replica, and gets the path of its response.
     let url = format!("{}/kv/a", gateway(&ready, 2));
     let run = user.run(&["curl", &url]).exits(0);
     let queued: Value = serde_json::from_str(&run.stdout).unwrap();
     let response = format!("{}{}", gateway(&ready, 3), queued["answer"].as_str().unwrap());
     wait_for("the forced answer", || user.run(&["curl", &response]).exits(0).stdout == "a");
 
-    // The whole log follows from its batches, executed again.
+    // The audit executes the log's batches again.
     let run = user.run(&["audit", &gateway(&ready, 0)]).exits(0);
     assert!(!run.stdout.contains("not executed"), "{run:?}");
 
@@ -136,8 +136,8 @@ fn a_response_gets_a_soft_receipt_at_once_and_a_final_one_shortly_after() {
     assert_eq!(dev.stop(), Some(0));
 }
 
-/// Saves the answer `b` once more as `lie`, with another status, as its sequencer would sign that.
-/// Tells who that is.
+/// Copies the exchange `b` to `lie`, with a different status that its sequencer's key signs.
+/// Returns the sequencer's name.
 fn forge_response(user: &User, ready: &Value) -> String {
     let policy = fs::read_to_string(ready["policy"].as_str().unwrap()).unwrap();
     let policy = Policy::parse(&policy).unwrap();

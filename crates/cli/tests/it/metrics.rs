@@ -1,4 +1,4 @@
-//! What `/metrics` exposes is what docs/metrics.md says.
+//! Checks that `/metrics` matches docs/reference/metrics.md.
 
 use crate::{
     binary::User,
@@ -12,7 +12,7 @@ use std::{
     path::Path,
 };
 
-/// The rows of the tables of metrics: name and type.
+/// Returns the name and type of each documented metric.
 fn documented() -> BTreeMap<String, String> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/metrics.md");
     let text = fs::read_to_string(path).unwrap();
@@ -26,7 +26,7 @@ fn documented() -> BTreeMap<String, String> {
     rows
 }
 
-/// The families of an exposition, a counter by the name of its samples; and every sample's name.
+/// Returns the metric families, with counters under their samples' name, and every sample's name.
 fn exposed(text: &str) -> (BTreeMap<String, String>, Vec<&str>) {
     let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")).map(|line| {
         let (name, kind) = line.split_once(' ').unwrap();
@@ -44,7 +44,7 @@ fn the_documented_metrics_are_those_that_a_replica_exposes() {
     let ready = dev.event("ready");
     let url = format!("{}/kv/greeting", gateway(&ready, 0));
     user.run(&["curl", "-X", "PUT", "-d", "hello", &url]).exits(0);
-    // A refusal, so that there is a sample with a code.
+    // Cause a refusal, so that there is a sample with a code.
     let long = format!("{}/kv/{}", gateway(&ready, 0), "k".repeat(20_000));
     user.run(&["curl", &long]).exits(1);
     let operations = ready["operations"][0].as_str().unwrap().strip_prefix("http://").unwrap();

@@ -1,8 +1,8 @@
-//! Real file systems that fill up, or turn read-only, under a replica.
+//! Real file systems that fill up, or become read-only, under a replica.
 //!
-//! Four replicas as four organisations would run them, one of them with its data folder on a small
-//! file system of its own, in a mount namespace that ends with its process: nothing is left behind,
-//! and nobody else sees it. Needs the right to mount; `.ci/run --stage mounts` runs it.
+//! Four replicas run under `quorate start`. One has its data directory on a small file system in a
+//! mount namespace that ends with its process, so the mount is private and leaves nothing behind.
+//! These tests need the right to mount: run `.ci/run --stage mounts`.
 
 use crate::{
     binary::{Run, User},
@@ -19,14 +19,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How large an image is: room for a start, and for a few hundred requests.
+/// The size of an ext4 image: enough for a start and a few hundred requests.
 const IMAGE_SIZE: &str = "24M";
 
-/// How large a file system in memory is: room for some ten thousand requests.
+/// The size of a tmpfs: enough for tens of thousands of requests.
 const MEMORY_SIZE: &str = "192M";
 
-/// Mounts file system `$1` on the data folder `$2`, fills it with what `init` or the run before
-/// left, and becomes the program that follows. `$3` is its size in memory.
+/// Mounts a file system of kind `$1` on the data directory `$2`, copies in the files from `init`
+/// unless it has data, and executes the remaining arguments. `$3` is the size of a tmpfs.
 const MOUNT_AND_RUN: &str = r#"
 kind=$1 data=$2 size=$3
 shift 3
@@ -39,13 +39,13 @@ esac
 exec "$@"
 "#;
 
-/// Whom to believe, as `init` wrote it.
+/// The policy that `init` wrote.
 const POLICY: &str = "c/policy.txt";
 
-/// How long the file system is watched while nothing can be written.
+/// How long a replica may take to report that it cannot write.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// How long a replica may take to end after SIGTERM.
+/// How long a replica may take to exit after SIGTERM.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Replica {
@@ -53,8 +53,8 @@ struct Replica {
     log: PathBuf,
 }
 
-/// Four replicas; those that are `mounted`, `me` among them, keep their data on file systems of
-/// this kind.
+/// Four replicas. Those in `mounted`, including `target`, keep their data on a file system of type
+/// `kind`.
 struct Fixture {
     user: User,
     base: u16,
@@ -73,7 +73,7 @@ impl Replica {
         self.child.try_wait().unwrap().map(|status| status.code().unwrap_or(-1))
     }
 
-    /// Asks it to end, as systemd would.
+    /// Stops the replica with SIGTERM, as systemd would.
     fn stop(&mut self) -> Option<i32> {
         let signalled = Instant::now();
         let _ = kill_process(pid(u64::from(self.child.id())), Signal::TERM);
@@ -93,7 +93,7 @@ impl Drop for Replica {
 }
 
 impl Fixture {
-    /// Makes the cluster, and starts it.
+    /// Creates and starts the cluster.
     fn start(target: u16, kind: &'static str) -> Self {
         Self::start_with(&[target], kind)
     }
@@ -102,7 +102,7 @@ impl Fixture {
         let (user, base) = (User::new(), free_ports());
         user.run(&["init", "--dir", "c", "--port", &base.to_string()]).exits(0);
         for i in 0..4 {
-            // Snapshots and new segments fall into the time without room, too.
+            // Snapshots and new segments must also occur while the disk is full.
             let path = user.path(&format!("c/r{i}/quorate.toml"));
             let mut config: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
             let snapshots: toml::Table = "every_bytes = 65536".parse().unwrap();
@@ -127,7 +127,7 @@ impl Fixture {
         fixture
     }
 
-    /// The folder on the file system, as it is called in its namespace.
+    /// Returns the target's data directory, as seen in its mount namespace.
     fn data(&self) -> PathBuf {
         self.data_of(self.target)
     }
@@ -136,7 +136,7 @@ impl Fixture {
         self.user.home.path().join(format!("c/r{i}/data"))
     }
 
-    /// The same, as it is seen from here.
+    /// Returns a replica's data directory, as seen from this process.
     fn data_from_outside(&self, i: u16) -> PathBuf {
         let root = format!("/proc/{}/root", self.replicas[usize::from(i)].child.id());
         Path::new(&root).join(self.data_of(i).strip_prefix("/").unwrap())
@@ -178,7 +178,7 @@ impl Fixture {
         command
     }
 
-    /// Starts a replica; what it says goes to a file outside its file system.
+    /// Starts a replica, with its log in a file outside its file system.
     fn spawn(&self, i: u16) -> Replica {
         let log = PathBuf::from(self.user.path(&format!("r{i}.log")));
         let file = OpenOptions::new().create(true).append(true).open(&log).unwrap();
@@ -203,7 +203,7 @@ impl Fixture {
         self.status(i).is_some_and(|status| status["ready"] == true)
     }
 
-    /// Has values written through the other replicas, each answer proven by a quorum.
+    /// Writes values through the other replicas, and asserts that each response is proven.
     #[track_caller]
     fn write(&self, prefix: &str, count: u16) {
         let value = "0123456789abcdef".repeat(256);
@@ -219,7 +219,7 @@ impl Fixture {
         }
     }
 
-    /// Leaves so many bytes of room, or a few less.
+    /// Fills the target's disk until at most `free_bytes` are left, and returns the ballast file.
     fn fill(&self, free_bytes: u64) -> PathBuf {
         self.fill_of(self.target, free_bytes)
     }
@@ -228,7 +228,7 @@ impl Fixture {
         let path = self.data_from_outside(i).join("ballast");
         let mut file = File::create(&path).unwrap();
         for piece in [64 << 10, 4 << 10, 1] {
-            // Written through, so that no block is promised that is not there.
+            // Sync each write, so that delayed allocation cannot overcommit blocks.
             while file.write_all(&vec![7; piece]).and_then(|()| file.sync_data()).is_ok() {}
         }
         file.set_len(file.metadata().unwrap().len() - free_bytes).unwrap();
@@ -236,15 +236,15 @@ impl Fixture {
         path
     }
 
-    /// Whether the replica noticed that it cannot write any more, with so many bytes of room: said
-    /// so by this code, told those who ask, and was not waited for by the others.
+    /// Checks that the target notices that it cannot write: it logs this code, its status gives the
+    /// reason, and the other replicas continue without it.
     fn check_detected(&mut self, code: &str, free_bytes: u64) -> Result<(), String> {
-        // It may have said so already, so the search begins where its last trouble ended.
+        // It may have logged the error already, so search from its last recovery.
         let before = self.target_replica().log().rfind("the disk takes writes again").unwrap_or(0);
         for n in 0..20 + free_bytes / 4096 {
             self.write(&format!("noticed{}-", n % 20), 1);
         }
-        // Less than this (a snapshot that is put off, say) is no reason to stop.
+        // A smaller problem, such as a postponed snapshot, does not count.
         let stops = |line: &str| {
             line.contains(code)
                 && ["nothing can be written", "halts"].iter().any(|words| line.contains(words))
@@ -273,7 +273,7 @@ impl Fixture {
         Ok(())
     }
 
-    /// Looks again and again while it is watched.
+    /// Repeats a check until it passes or [`DETECTION_TIMEOUT`] expires.
     fn poll(&self, check: impl Fn(&Self) -> Result<(), String>) -> Result<(), String> {
         let began = Instant::now();
         loop {
@@ -286,7 +286,7 @@ impl Fixture {
         }
     }
 
-    /// The replica has everything that the others have, and serves it.
+    /// Checks that the target has all the data that the others have, and serves it.
     #[track_caller]
     fn assert_caught_up(&self) {
         let other = self.height((self.target + 1) % 4);
@@ -298,13 +298,13 @@ impl Fixture {
             let run = self.user.run(&["curl", "--policy", POLICY, &url]).exits(0);
             assert_eq!(run.stdout.len(), 4096, "{run:?}");
         }
-        // All that lies on its disk is what a quorum signed, from the first entry to the last.
+        // Everything on its disk is certified, from the first entry to the last.
         let folder = self.data_from_outside(self.target);
         let audit = ["audit", "--policy", POLICY, utf8(&folder)];
         self.user.run(&audit).exits(0);
     }
 
-    /// Starts the replica on a file system of this kind, which has to fail.
+    /// Starts the target on a file system of this kind, where it is expected to fail.
     fn start_and_fail(&self, kind: &str) -> Run {
         let mut command = self.command(self.target, kind);
         let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -334,10 +334,11 @@ fn shell(script: &str, arguments: &[&str]) {
     assert!(status.unwrap().success(), "{script}");
 }
 
-/// A full disk: the replica says so and waits, the others go on, and with room it goes on too.
+/// Checks that a replica reports a full disk and waits, that the others continue, and that it
+/// continues once there is space.
 ///
-/// How much room there was before decides which file the last write was for: the write-ahead log,
-/// the log of entries, a mark, a snapshot.
+/// The free space beforehand decides which write fails: the write-ahead log, the log of entries, a
+/// mark or a snapshot.
 fn survive_full_disk(target: u16, kind: &'static str, free_sizes: &[u64]) {
     let mut fixture = Fixture::start(target, kind);
     fixture.write("before", 6);
@@ -390,7 +391,7 @@ fn two_full_disks_of_four_stop_the_cluster_and_lose_nothing() {
     let fixture = Fixture::start_with(&[2, 3], "tmpfs");
     fixture.write("before", 6);
     let ballast = [2, 3].map(|i| fixture.fill_of(i, 0));
-    // What a quorum cannot keep is never acknowledged, by whomever it is asked.
+    // No gateway acknowledges a request that a quorum cannot store.
     let key = "Idempotency-Key: \"8e03978e-40d5-43e8-bc93-6894a57f9324\"";
     let value = "still there ".repeat(1 << 12);
     let put = |i, max_time: &str| {
@@ -403,7 +404,7 @@ fn two_full_disks_of_four_stop_the_cluster_and_lose_nothing() {
         assert!(!run.stderr.contains("verified"), "{run:?}");
     }
     ballast.into_iter().for_each(|file| fs::remove_file(file).unwrap());
-    // It goes on by itself; the request was executed once, whoever is asked now.
+    // The cluster continues by itself, and every gateway reports the same single execution.
     let indices = (0..4).map(|i| {
         let run = put(i, "60").exits(0);
         let entry = run.stderr.split("entry ").nth(1).and_then(|rest| rest.split(',').next());
@@ -428,7 +429,7 @@ fn a_replica_survives_a_full_disk_with_delayed_allocation_on_ext4() {
 fn a_replica_whose_disk_became_read_only_resumes_after_a_restart_on_ext4() {
     let mut fixture = Fixture::start(1, "ext4");
     fixture.write("before", 6);
-    // What the kernel does itself when it finds the file system damaged.
+    // The kernel does the same when it finds the file system damaged.
     let namespace = format!("--mount=/proc/{}/ns/mnt", fixture.target_replica().child.id());
     let aborted = Command::new("nsenter")
         .args([&namespace, "mount", "-o", "remount,abort", utf8(&fixture.data())])
@@ -451,12 +452,12 @@ fn a_replica_does_not_start_where_it_cannot_write_on_ext4() {
     let mut fixture = Fixture::start(3, "ext4");
     fixture.write("before", 3);
     fixture.target_replica_mut().stop();
-    // Read-only, without data and with some.
+    // Start on a read-only disk, first without data and then with some.
     let data = fixture.data();
     fixture.start_and_fail("read-only").fails(1, "read-only");
     shell(r#"cp -a "$1.first/." "$1/""#, &[utf8(&data)]);
     fixture.start_and_fail("read-only").fails(1, "read-only");
-    // Full.
+    // Start on a full disk.
     let run_on_image = |script: &str| {
         let script = format!(r#"mount -o loop "$1.image" "$1"; {script}; umount "$1""#);
         shell(
@@ -469,7 +470,7 @@ fn a_replica_does_not_start_where_it_cannot_write_on_ext4() {
     );
     fixture.start_and_fail("ext4").fails(1, "disk-full");
     fixture.write("after", 3);
-    // With room again, it starts as if nothing had been.
+    // Once there is space, it starts normally.
     run_on_image(r#"rm "$1/ballast""#);
     let target = fixture.target;
     fixture.replicas[usize::from(target)] = fixture.spawn(target);
@@ -482,11 +483,11 @@ fn a_replica_does_not_start_where_it_cannot_write_on_ext4() {
 fn the_check_fails_for_a_replica_that_detects_nothing() {
     let mut fixture = Fixture::start(3, "tmpfs");
     fixture.write("before", 6);
-    // The ballast lies elsewhere, so the replica has no reason to say anything.
+    // The ballast is on another disk, so the replica has nothing to report.
     fs::write(fixture.user.path("ballast"), vec![7; 64 << 10]).unwrap();
     let error = fixture.check_detected("disk-full", 0).unwrap_err();
     assert!(error.contains("never said"), "{error}");
-    // One that says so and takes part all the same is found out as well.
+    // The check also detects a replica that logs the error but stays ready.
     let mut log = OpenOptions::new().append(true).open(&fixture.target_replica().log).unwrap();
     let writer = thread::spawn(move || {
         thread::sleep(Duration::from_secs(2));

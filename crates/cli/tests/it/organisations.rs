@@ -1,4 +1,4 @@
-//! Four organisations that set up a cluster together, as `examples/organisations.sh` plays them.
+//! Four organisations that set up a cluster together, as in `examples/organisations.sh`.
 
 use crate::{
     binary::User,

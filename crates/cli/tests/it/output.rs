@@ -1,5 +1,5 @@
-//! Output that cannot be written (a reader that went away, a full disk), logs in files, and clients
-//! that use up the descriptors.
+//! Output that cannot be written (a closed pipe, a full disk), log files, and clients that exhaust
+//! the file descriptors.
 
 use crate::{
     binary::{Run, User, example},
@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-/// One replica of four, alone: it logs that it reaches nobody.
+/// One replica of four, running alone, so it keeps logging that its peers are unreachable.
 struct Replica {
     child: Child,
     operations: u16,
@@ -26,7 +26,7 @@ impl Replica {
         Self::limited(user, log, "true", &[])
     }
 
-    /// Starts one from a shell, after a command that limits what it may use.
+    /// Starts a replica from a shell, after a command that limits its resources.
     fn limited(user: &User, log: Stdio, limit: &str, more: &[&str]) -> Self {
         let base = free_ports();
         user.run(&["init", "--dir", "c", "--port", &base.to_string()]).exits(0);
@@ -56,7 +56,7 @@ impl Replica {
         response.starts_with("HTTP/1.1 200 ")
     }
 
-    /// Fails unless it still answers after it had time to log a good deal.
+    /// Asserts that the replica keeps responding for two seconds, in which it logs many lines.
     #[track_caller]
     fn assert_stays_alive(&mut self) {
         for _ in 0..20 {
@@ -143,7 +143,7 @@ fn clients_cannot_take_the_descriptors_that_a_replica_needs() {
     assert!(!log.contains("no connection can be accepted"), "{log}");
 }
 
-/// Runs the binary with its results on a full disk.
+/// Runs the binary with its standard output on a full disk.
 fn run_on_full_disk(user: &User, arguments: &[&str]) -> Run {
     let full = File::options().write(true).open("/dev/full").unwrap();
     let run = Command::new(env!("CARGO_BIN_EXE_quorate"))
@@ -175,7 +175,7 @@ fn a_result_that_cannot_be_written_is_an_error() {
     ] {
         run_on_full_disk(&user, command).fails(1, "output");
     }
-    // What was found wrong outweighs it.
+    // A failed verification takes precedence over the output error.
     let wrong = [&verify[..], &["--response", &request]].concat();
     assert_eq!(run_on_full_disk(&user, &wrong).exit, 3);
 }

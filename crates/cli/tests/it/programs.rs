@@ -10,7 +10,7 @@ use rustix::process::{Signal, kill_process, test_kill_process};
 use serde_json::Value;
 use std::{fs, path::PathBuf, process::Command};
 
-/// A shop that keeps its orders in a database beside its code, and says in a file who it is.
+/// A shop that keeps its orders in a database next to its code, and writes its pid to a file.
 pub(crate) const SHOP: &str = r#"
 import http.server, os, signal, socket, sqlite3, sys, time, urllib.parse
 
@@ -62,7 +62,7 @@ class Shop(http.server.BaseHTTPRequestHandler):
 http.server.HTTPServer(("127.0.0.1", int(sys.argv[1])), Shop).serve_forever()
 "#;
 
-/// The command line that starts it. Tests run without PATH.
+/// Returns the command line that starts [`SHOP`]. Its path is absolute, as tests run without PATH.
 pub(crate) fn run_line() -> String {
     let python = Command::new("python3").args(["-c", "import sys; print(sys.executable)"]).output();
     let python = String::from_utf8(python.unwrap().stdout).unwrap();
@@ -86,7 +86,7 @@ impl Fixture {
         Self { user, base, dev, ready }
     }
 
-    /// With less time for a request than is usual, so that nobody waits long for a slow one.
+    /// Starts a cluster with a short call timeout, so that a slow request fails quickly.
     fn start_with_short_timeout() -> Self {
         let (user, base, run) = Self::prepare();
         let arguments = ["--dir", "cluster", "--port", &base];
@@ -104,7 +104,7 @@ impl Fixture {
         Self { user, base, dev, ready }
     }
 
-    /// A person with the shop's files, ports, and the command line that starts it.
+    /// Returns a user with the shop's files, the first port, and the shop's command line.
     fn prepare() -> (User, String, String) {
         let user = User::new();
         fs::create_dir(user.home.path().join("shop")).unwrap();
@@ -112,7 +112,7 @@ impl Fixture {
         (user, free_ports().to_string(), run_line())
     }
 
-    /// Asks a gateway; the answer is verified.
+    /// Sends a request to a gateway, and returns the verified body.
     #[track_caller]
     fn send(&self, i: usize, method: &str, path: &str) -> String {
         let url = format!("{}{path}", gateway(&self.ready, i));
@@ -123,7 +123,7 @@ impl Fixture {
         self.user.home.path().join(format!("cluster/r{i}/data/program/work/{name}"))
     }
 
-    /// The process of a shop.
+    /// Returns the pid of a shop.
     fn shop(&self, i: usize) -> u64 {
         fs::read_to_string(self.file(i, "pid")).unwrap().parse().unwrap()
     }
@@ -134,7 +134,7 @@ impl Fixture {
         (run.exit == 0).then(|| run.json()["copy"]["standing"].as_str().unwrap().to_owned())
     }
 
-    /// Waits until all instances are in step, without help.
+    /// Waits until all instances are in step.
     #[track_caller]
     fn wait_until_in_step(&self) {
         for i in 0..4 {
@@ -157,7 +157,7 @@ fn a_program_is_started_supervised_and_restored_automatically() {
     fixture.wait_until_in_step();
     assert_ne!(fixture.shop(1), killed);
 
-    // Somebody changes one instance's database.
+    // One instance's database is modified from outside.
     let change = "import sqlite3, sys; db = sqlite3.connect(sys.argv[1]); \
                   db.execute(\"update orders set item = 'poison'\"); db.commit()";
     let database = fixture.file(3, "shop.db");
@@ -166,7 +166,7 @@ fn a_program_is_started_supervised_and_restored_automatically() {
     assert_eq!(fixture.send(3, "GET", "/"), "tea,milk");
     fixture.wait_until_in_step();
 
-    // A replica is killed; its program ends with it.
+    // A replica is killed, and its program exits with it.
     let orphan = fixture.shop(2);
     let process = fixture.ready["replicas"][2]["pid"].as_u64().unwrap();
     kill_process(pid(process), Signal::KILL).unwrap();
@@ -174,7 +174,7 @@ fn a_program_is_started_supervised_and_restored_automatically() {
     assert_eq!(fixture.send(0, "POST", "/order/bread"), "tea,milk,bread");
     wait_for("the replica to be back", || fixture.instance_status(2).as_deref() == Some("in-step"));
 
-    // Everything is started again.
+    // The whole cluster restarts.
     let shops: Vec<_> = (0..4).map(|i| fixture.shop(i)).collect();
     assert_eq!(fixture.dev.stop(), Some(0));
     for shop in shops {
@@ -199,7 +199,7 @@ fn a_program_can_reach_neither_keys_nor_operations_listeners() {
         ["r0/keys/vote.key", "r1/keys/vote.key", "r0/data/wal", "r1/data/program/work/pid"]
     {
         let path = cluster.join(secret).canonicalize().unwrap();
-        // Own files of instance 1 are closed to the three others alone.
+        // Instance 1 can read its own files, but the other three outvote it.
         let body = fixture.send(0, "GET", &format!("/read/%2F{}", &path.to_str().unwrap()[1..]));
         assert!(["PermissionError", "FileNotFoundError"].contains(&&body[..]), "{secret}: {body}");
     }
@@ -230,7 +230,7 @@ fn no_request_can_stop_the_service() {
         });
     }
     fixture.wait_until_in_step();
-    // The program's own words tell why, where a person looks.
+    // The replica's log shows how the program exited.
     let log = fs::read_to_string(fixture.user.home.path().join("cluster/r0/replica.log")).unwrap();
     assert!(log.contains("ended with exit status: 3"), "{log}");
 }
@@ -245,7 +245,7 @@ fn the_doctor_starts_a_program_as_replicas_do() {
     let run = run_line();
     let doctor = ["doctor", "determinism", "--run", &run, "--files", "shop", "--replay"];
     user.run(&[&doctor[..], &["requests.jsonl"]].concat()).exits(0);
-    // Who it is, each of them says differently.
+    // Each instance has a different pid.
     user.write("requests.jsonl", "{\"path\": \"/read/pid\"}\n");
     user.run(&[&doctor[..], &["requests.jsonl"]].concat()).fails(1, "answers-differ");
 }

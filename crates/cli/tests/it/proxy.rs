@@ -1,4 +1,5 @@
-//! `quorate proxy` between clients that know nothing of proofs and gateways that may lie.
+//! `quorate proxy`, between clients that know nothing about proofs and gateways that may be
+//! Byzantine.
 
 use crate::{
     binary::{User, example},
@@ -46,7 +47,7 @@ impl Proxy {
         Self { child, ready, address }
     }
 
-    /// A proxy of the cluster's policy before these gateways.
+    /// Starts a proxy with the cluster's policy in front of these gateways.
     fn in_front_of(user: &User, cluster: &MockCluster, gateways: &[&str]) -> Self {
         let policy = user.write("policy.txt", cluster.policy.text());
         Self::start(user, &[&["--policy", &policy], gateways].concat())
@@ -65,7 +66,7 @@ impl Proxy {
         self.request(&format!("GET {path}"), "", "")
     }
 
-    /// Sends bytes over a connection of their own, and reads the first answer.
+    /// Sends bytes over a new connection, and reads the first response.
     fn send(&self, line: &str, request: &str) -> ReceivedResponse {
         let mut stream = TcpStream::connect(&self.address).unwrap();
         stream.write_all(request.as_bytes()).unwrap();
@@ -78,7 +79,7 @@ impl Proxy {
         String::from_utf8(response.body.to_vec()).unwrap()
     }
 
-    /// Stops it as `kill` does; tells its exit code.
+    /// Stops the proxy with SIGTERM, and returns the exit code.
     fn stop(&mut self) -> Option<i32> {
         kill_process(pid(u64::from(self.child.id())), Signal::TERM).unwrap();
         self.child.wait().unwrap().code()
@@ -92,7 +93,7 @@ impl Drop for Proxy {
     }
 }
 
-/// Reads one answer.
+/// Reads one response.
 fn read_response(stream: &mut TcpStream, method: &str) -> ReceivedResponse {
     stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     let mut bytes = Vec::new();
@@ -531,7 +532,7 @@ fn the_proxy_translates_between_its_url_and_the_services_but_not_foreign_urls() 
     assert_eq!(header(&answer, "location"), Some(format!("{own}/done?a").as_str()));
     assert_eq!(from(foreign, "").body, format!("{foreign} {foreign}/a"));
     assert_refused(&from(&format!("{own}0"), ""), 403, "origin-refused");
-    // This client can verify the answer, so it gets the answer unchanged.
+    // This client can verify the response, so it gets the response unchanged.
     let keyed = from(&own, "Idempotency-Key: 8e03978e-40d5-43e8-bc93-6894a57f9324\r\n");
     assert_eq!(header(&keyed, "location"), Some(format!("http://{NAME}/done?a").as_str()));
 }

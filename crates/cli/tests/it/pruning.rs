@@ -1,5 +1,5 @@
-//! A cluster that keeps requests and answers for a short while: proofs, archives and backups.
-//! [`crate::situations`] has what becomes of its replicas.
+//! Proofs, archives and backups of a cluster that prunes its exchanges early. [`crate::situations`]
+//! tests how its replicas recover.
 
 use crate::{
     binary::User,
@@ -16,7 +16,7 @@ use std::{
 
 const POLICY: &str = "cluster/policy.txt";
 
-/// A cluster of which each replica keeps some 200 KB of exchanges.
+/// Starts a cluster in which each replica keeps about 200 KB of exchanges.
 fn pruning_cluster(user: &User) -> (Dev, Value) {
     user.run(&["init", "--dir", "cluster", "--port", &free_ports().to_string()]).exits(0);
     let settings = "[snapshots]\nevery_bytes = 65536\ninstall_lag = 100\n\
@@ -39,12 +39,12 @@ fn status(user: &User, ready: &Value, i: usize) -> Value {
     if run.exit == 0 { run.json() } else { Value::Null }
 }
 
-/// The first entry of which a replica keeps the exchange.
+/// Returns the first entry whose exchange a replica keeps.
 fn kept_from(user: &User, ready: &Value, i: usize) -> u64 {
     status(user, ready, i)["log"]["kept_from"].as_u64().unwrap_or(0)
 }
 
-/// Puts the cluster under load until a replica has pruned up to there.
+/// Generates load until a replica has pruned the exchanges before `entry`.
 fn load(user: &User, ready: &Value, i: usize, entry: u64) {
     let target = gateway(ready, i);
     wait_for("exchanges to be pruned", || {
@@ -70,7 +70,7 @@ fn a_cluster_that_prunes_still_proves_and_can_be_audited() {
     let (_dev, ready) = pruning_cluster(&user);
     load(&user, &ready, 0, 800);
 
-    // The disk has its room back, and what is gone has a name.
+    // Pruning frees disk space, and a pruned exchange has its own error code.
     wait_for("the disk to have its room back", || {
         let file = fs::metadata(user.path("cluster/r0/data/log/log-exchanges")).unwrap();
         file.blocks() * 512 < file.len() * 3 / 4
@@ -80,8 +80,8 @@ fn a_cluster_that_prunes_still_proves_and_can_be_audited() {
     let proof = get(&gateway(&ready, 0), "/.well-known/quorate/proof/7");
     assert!(proof.starts_with("HTTP/1.1 200 "), "{proof}");
 
-    // Proofs hold, and the archive has the rest. It reaches beyond the key window, which an audit
-    // takes from the policy.
+    // Proofs still verify, and the archive has the pruned exchanges. It is longer than the key
+    // window, which the audit reads from the policy.
     let audit = ["audit", "--output", "json", "--policy", POLICY];
     for source in [&gateway(&ready, 1), "cluster/r2/data"] {
         let audited = user.run(&[&audit[..], &[source]].concat()).exits(0).json();
@@ -92,7 +92,7 @@ fn a_cluster_that_prunes_still_proves_and_can_be_audited() {
     assert_eq!((&audited["from"], &audited["re_executed"]), (&0.into(), &true.into()));
     assert!(audited["size"].as_u64() >= Some(kept_from(&user, &ready, 0)), "{audited}");
 
-    // A backup holds what is kept, and proves itself.
+    // A backup contains the remaining exchanges, and passes an audit.
     let snapshot = ["snapshot", "--config", "cluster/r3/quorate.toml", "backup"];
     user.run(&snapshot).exits(0);
     user.run(&[&audit[..], &["backup"]].concat()).exits(0);

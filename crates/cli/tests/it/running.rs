@@ -1,4 +1,4 @@
-//! A running `quorate dev`, for the tests that need one.
+//! Starts `quorate dev`, allocates ports and waits for events.
 
 use crate::binary::User;
 use rustix::process::{Pid, Signal, kill_process};
@@ -26,13 +26,13 @@ pub(crate) struct Dev {
     pub(crate) events: Receiver<Value>,
 }
 
-/// The first port of four gateways, four operations listeners, four links and four engines that
-/// nobody uses.
+/// Returns the first port of a free range for four gateways, four operations listeners, four links
+/// and four engines.
 pub(crate) fn free_ports() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     loop {
         let process = u16::try_from(std::process::id() % 40).unwrap();
-        // None comes twice in a run: a cluster's ports are free while it is killed.
+        // No range is returned twice in a run, because a killed cluster's ports look free.
         let sequence = NEXT.fetch_add(1, Ordering::Relaxed);
         let base = 11_000 + (process + sequence / 10) % 40 * 500 + sequence % 10 * 10;
         let mut ports = (0..4).flat_map(|step| (0..4).map(move |i| base + 100 * step + i));
@@ -42,13 +42,13 @@ pub(crate) fn free_ports() -> u16 {
     }
 }
 
-/// Listeners for up to ten instances of a service, whose ports differ in their last digit, and the
-/// address of each with `{i}` for that digit.
+/// Binds listeners for up to ten service instances, on ports that differ in their last digit. Also
+/// returns their URL, with `{i}` for that digit.
 pub(crate) fn instance_listeners(instances: u16) -> (String, Vec<TcpListener>) {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     loop {
-        // Below the ports that the system gives to connections, and each to one test alone: they
-        // are free while its instances are killed.
+        // These ports are below the ephemeral range. Each goes to one test only, because a killed
+        // instance's port looks free.
         let process = u16::try_from(std::process::id() % 170).unwrap();
         let tens = 200 + (process + NEXT.fetch_add(1, Ordering::Relaxed)) % 170;
         let bind = |i| TcpListener::bind(("127.0.0.1", tens * 10 + i));
@@ -75,7 +75,7 @@ impl Dev {
         Self::start_binary(Path::new(env!("CARGO_BIN_EXE_quorate")), user, arguments)
     }
 
-    /// Starts this very binary.
+    /// Starts `quorate dev` from the given binary.
     pub(crate) fn start_binary(binary: &Path, user: &User, arguments: &[&str]) -> Self {
         let mut child = Command::new(binary)
             .args(["--output", "json", "dev"])
@@ -99,7 +99,7 @@ impl Dev {
         Self { child, events }
     }
 
-    /// Waits for an event.
+    /// Waits for the next event, and asserts its name.
     #[track_caller]
     pub(crate) fn event(&self, name: &str) -> Value {
         let event = self.events.recv_timeout(EVENT_TIMEOUT).expect("an event in time");
@@ -107,7 +107,7 @@ impl Dev {
         event
     }
 
-    /// Stops it as `kill` does; tells its exit code.
+    /// Stops the cluster with SIGTERM, and returns the exit code.
     pub(crate) fn stop(&mut self) -> Option<i32> {
         kill_process(pid(u64::from(self.child.id())), Signal::TERM).unwrap();
         self.child.wait().unwrap().code()
@@ -121,7 +121,7 @@ impl Drop for Dev {
     }
 }
 
-/// The URL of a gateway.
+/// Returns the URL of a gateway.
 pub(crate) fn gateway(ready: &Value, i: usize) -> String {
     ready["gateways"][i].as_str().unwrap().to_owned()
 }

@@ -1,4 +1,4 @@
-//! The session tier's commands, as far as they need no database.
+//! The session tier's commands, as far as they work without a database.
 
 use crate::binary::User;
 use std::fs;

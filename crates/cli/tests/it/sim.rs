@@ -1,9 +1,9 @@
-//! The simulator, as people and scripts run it.
+//! The `quorate sim` commands.
 
 use crate::binary::{Run, User};
 use serde_json::Value;
 
-/// The objects on standard output, a line each.
+/// Parses standard output as one JSON object per line.
 fn objects(run: &Run) -> Vec<Value> {
     run.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }

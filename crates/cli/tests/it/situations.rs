@@ -1,20 +1,20 @@
-//! One matrix of situations for all modes: real processes, judged by what their clients saw.
+//! A matrix of situations for all modes. It runs real processes, and checks what their clients saw.
 //!
 //! A cell is one situation in one mode. It starts a site with small thresholds, crosses all of
-//! them, goes through the situation under load, and is judged. `cargo xtask situations` runs each
-//! cell in a process of its own, through the two ignored tests below.
+//! them, goes through the situation under load, and runs the final checks. `cargo xtask situations`
+//! runs each cell in its own process, through the two ignored tests below.
 //!
-//! | file | holds |
+//! | module | contains |
 //! |---|---|
 //! | [`modes`] | the table of modes |
 //! | [`table`] | the table of situations, which cells apply, and the sample |
 //! | [`steps`] | what each situation does |
 //! | [`thresholds`] | the small settings, and the check that a run crossed them |
-//! | [`judge`] | what must hold at the end of every cell |
+//! | [`checks`] | the checks at the end of every cell |
 //! | [`clients`], [`route`] | the load, and how it reaches the service of each mode |
 //! | [`site`], [`process`] | the running processes |
 //! | [`layout`], [`session`] | their files and command lines |
-//! | [`stored`] | folders that an earlier release wrote |
+//! | [`stored`] | data directories that an earlier release wrote |
 
 mod checks;
 mod clients;

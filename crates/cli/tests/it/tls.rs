@@ -1,4 +1,4 @@
-//! Gateways that others than this machine reach: by TLS, or not without a word.
+//! Gateways that other machines can reach need TLS, or an explicit `--insecure-http`.
 
 use crate::{
     binary::User,
@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-/// A file of self-signed certificates of `dev.localhost`.
+/// Returns the path of a self-signed certificate or key for `dev.localhost`.
 fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../gateway/testdata/tls").join(name)
 }
@@ -28,7 +28,7 @@ fn certificate(name: &str) -> CertificateDer<'static> {
     CertificateDer::from_pem_file(fixture(&format!("{name}.pem"))).unwrap()
 }
 
-/// The certificate that a gateway shows, and what it serves as the policy.
+/// Fetches the policy over TLS. Returns the name of the gateway's certificate, and the response.
 fn fetch_over_tls(address: SocketAddr) -> (&'static str, String) {
     let mut roots = RootCertStore::empty();
     for name in ["one", "two"] {
@@ -54,7 +54,7 @@ fn fetch_over_tls(address: SocketAddr) -> (&'static str, String) {
     (name, response)
 }
 
-/// Changes the configuration of a replica that `init` made in `c`.
+/// Changes the configuration of replica 0, which `init` created in `c`.
 fn edit(user: &User, change: impl FnOnce(&mut toml::Table)) {
     let path = user.path("c/r0/quorate.toml");
     let mut config: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
@@ -83,7 +83,7 @@ fn plain_http_beyond_loopback_is_refused_unless_explicitly_allowed() {
     });
     let run = user.run(&["start", "--config", &config]).fails(2, "insecure-http");
     assert!(run.stderr.contains("--insecure-http"), "{run:?}");
-    // With TLS, or told so, it gets as far as to look at the certificate.
+    // With TLS configured, it gets as far as loading the certificate.
     edit(&user, use_certificate);
     user.run(&["start", "--config", &config]).fails(1, "tls-unreadable");
     fs::copy(fixture("one.pem"), user.path("c/r0/cert.pem")).unwrap();
@@ -91,7 +91,7 @@ fn plain_http_beyond_loopback_is_refused_unless_explicitly_allowed() {
     user.run(&["start", "--config", &config]).fails(1, "tls-unusable");
     edit(&user, |config| {
         config.remove("tls");
-        // Taken before anything else that could keep the replica from starting.
+        // The check for plain HTTP comes before any other error at start.
         config.insert("keys".into(), "nowhere".into());
     });
     user.run(&["start", "--config", &config]).fails(2, "insecure-http");
@@ -127,7 +127,7 @@ fn only_the_configured_origins_pass_a_gateways_cors_check() {
     });
     let mut dev = Dev::start(&user, &["--dir", "c"]);
     dev.event("ready");
-    // What r0 or another replica says to a page of this origin that asks for leave.
+    // Returns the origin that a replica allows in response to a CORS preflight.
     let preflight = |i: u16, origin: &str| {
         let address = format!("127.0.0.1:{}", base + i);
         let mut socket = TcpStream::connect(&address).unwrap();
@@ -196,7 +196,7 @@ fn clients_reach_a_gateway_over_tls_if_they_trust_its_issuer() {
     let environment = [("SSL_CERT_FILE", one)];
     assert_eq!(user.run_with(&["curl", &url], &environment, b"").exits(0).stdout, "hot");
 
-    // Who issued it is not believed, the URL names another host, or nobody could be believed.
+    // The issuer is not trusted, the URL names another host, or no authority can be loaded.
     let run = curl(&["--cacert", two]).fails(1, "tls-untrusted");
     assert!(run.stderr.contains("--cacert"), "{run:?}");
     let elsewhere = format!("https://127.0.0.2:{base}/kv/tea");
@@ -208,7 +208,7 @@ fn clients_reach_a_gateway_over_tls_if_they_trust_its_issuer() {
     curl(&["--cacert", "nowhere.pem"]).fails(1, "tls-authorities");
     let empty = user.write("empty.pem", "nothing");
     curl(&["--cacert", &empty]).fails(1, "tls-authorities");
-    // The proof convinces, whichever way it came.
+    // The proof authenticates the response, whichever gateway sent it.
     let run = curl(&["--policy", "c/policy.txt", "--cacert", two, "--also", &plain]).exits(0);
     assert_eq!(run.stdout, "hot");
     assert!(run.stderr.contains("tls-untrusted"), "{run:?}");
@@ -232,7 +232,7 @@ fn clients_reach_a_gateway_over_tls_if_they_trust_its_issuer() {
 #[test]
 fn every_command_that_suggests_cacert_uses_it() {
     let user = User::new();
-    // The file is read before anything is sent, so a complaint about it shows that it is used.
+    // The file is read before anything is sent, so an error about it shows that it is used.
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("https://{}", listener.local_addr().unwrap());
     for command in [

@@ -1,4 +1,4 @@
-//! `quorate top`, as lines and on a terminal.
+//! `quorate top`, with piped output and on a terminal.
 
 use crate::{
     binary::User,
@@ -70,7 +70,7 @@ fn an_unreachable_url_and_a_foreign_server_are_errors() {
     user.run(&["top", "--interval", "1ms", &other.url]).exits(2);
 }
 
-/// A terminal with nobody before it but this test.
+/// A pseudo-terminal that this test controls.
 struct Terminal {
     controller: File,
     device: File,

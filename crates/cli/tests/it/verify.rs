@@ -1,4 +1,4 @@
-//! `quorate verify`, on the worked example that another implementation made.
+//! `quorate verify`, on the example exchange that an independent implementation wrote.
 
 use crate::{
     binary::{Run, User, example},

@@ -1,4 +1,4 @@
-//! CometBFT starts again, wherever it or its replica was killed, and is replaced when it hangs.
+//! CometBFT restarts after it or its replica is killed at any point, and is replaced if it hangs.
 
 use super::{
     processes,
@@ -10,11 +10,11 @@ use std::{
     net::TcpListener,
 };
 
-/// The steps of ABCI at every start and in every block. `InitChain` comes before the first block.
+/// The ABCI calls at every start and in every block. `InitChain` comes only before the first block.
 const STEPS: [&str; 7] =
     ["FinalizeBlock", "Info", "CheckTx", "PrepareProposal", "Query", "ProcessProposal", "Commit"];
 
-/// Each step, before the replica sees it and after it has answered, with each victim.
+/// Returns a crash point for each step and victim, before the request and after the response.
 fn points(steps: &[&str]) -> Vec<String> {
     let cases = ["before", "after"].into_iter().flat_map(|moment| {
         ["cometbft", "replica", "both"].map(|victim| format!("{moment} {victim}"))
@@ -34,7 +34,7 @@ fn run_plans(all: &mut Replicas, plan: impl Fn(usize) -> String) {
     });
 }
 
-/// All four work from their own stores, and nothing is lost.
+/// Checks that all four replicas run from their own stores, and that no write is lost.
 fn check_recovered(all: &mut Replicas) {
     all.wait_until_ready(&ALL);
     for i in ALL {
@@ -57,7 +57,7 @@ fn cometbft_and_its_replica_restart_after_a_kill_at_every_abci_step() {
 #[test]
 fn the_chain_continues_after_every_cometbft_is_killed_in_two_consecutive_blocks() {
     let Some(mut all) = Replicas::new(4).and_then(Replicas::with_relay) else { return };
-    // First between storing a block and marking its end, then after voting for the next block.
+    // Crash first between storing a block and marking its end, then after voting for the next one.
     run_plans(&mut all, |_| "1 inside cometbft\n4 inside cometbft\n".to_owned());
     check_recovered(&mut all);
 }

@@ -1,4 +1,4 @@
-//! Blocks are pruned, and a replica that misses pruned blocks comes back by itself.
+//! CometBFT prunes blocks, and a replica that lacks pruned blocks rejoins by itself.
 
 use super::replicas::{ALL, Replicas};
 use serde_json::Value;
@@ -8,7 +8,7 @@ use std::{
     os::unix::net::UnixStream,
 };
 
-/// Asks a replica's CometBFT.
+/// Sends an RPC request to a replica's CometBFT.
 fn rpc(all: &Replicas, replica: usize, path: &str) -> Value {
     let mut stream = UnixStream::connect(all.path(replica, "data/cometbft/rpc.sock")).unwrap();
     stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).unwrap();
@@ -41,7 +41,7 @@ fn a_replica_that_missed_pruned_blocks_rejoins_although_it_is_killed_meanwhile()
     prune_past(&mut all, &[0, 1, 2], next);
     fs::write(all.path(3, "plan"), "ApplySnapshotChunk after both\nCommit after both\n").unwrap();
     all.start(&[3]);
-    // The chain goes on, and prunes much faster than a CometBFT starts.
+    // The chain continues, and prunes much faster than CometBFT starts.
     all.wait_for("the crash points", |all| all.write(0) && all.read(3, "plan").is_empty());
     all.wait_until_ready(&[3]);
     all.check_votes(3, 0);

@@ -30,7 +30,7 @@ STEPS = {
     "FinalizeBlock": (20, 21),
 }
 PLAN = Path("../../plan")
-# One process reaches one point, and does not end in the middle of it.
+# A process reaches at most one crash point, and does not exit while it handles that point.
 REACHED = threading.Lock()
 CRASHING = threading.Lock()
 
@@ -103,7 +103,7 @@ def main() -> None:
     listener = socket.socket(socket.AF_UNIX)
     listener.bind("relay.sock")
     listener.listen()
-    # CometBFT has crash points of its own, between its writes: `NUMBER inside cometbft`.
+    # CometBFT has its own crash points between its writes: `NUMBER inside cometbft`.
     point = next_point()
     inside = {"FAIL_TEST_INDEX": point[0]} if point[1:2] == ["inside"] else {}
     command = [os.environ["REAL_COMETBFT"], *sys.argv[1:], "--proxy_app", "unix://relay.sock"]

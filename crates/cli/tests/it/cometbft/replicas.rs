@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Only a guard against hanging.
+/// This timeout only guards against a hang.
 const WAIT_MAX: Duration = Duration::from_secs(600);
 
 pub(super) const ALL: [usize; 4] = [0, 1, 2, 3];
@@ -20,19 +20,19 @@ pub(super) const ALL: [usize; 4] = [0, 1, 2, 3];
 pub(super) struct Replicas {
     pub(super) user: User,
     port: u16,
-    /// The real program, and the one that replicas are given.
+    /// The real CometBFT, and the program that the replicas run: CometBFT or the relay.
     real: String,
     launcher: String,
-    /// `None` for a replica that is meant to be down.
+    /// `None` for a replica that should be down.
     running: [Option<Child>; 4],
-    /// The replica that is not started again when it dies.
+    /// The replica that is not restarted when it dies.
     pub(super) stays_dead: Option<usize>,
     acknowledged: Vec<String>,
     sent: usize,
 }
 
 impl Replicas {
-    /// A cluster that is not started yet; `None` without CometBFT.
+    /// Creates a cluster without starting it. Returns `None` if CometBFT is missing.
     pub(super) fn new(keep_blocks: u64) -> Option<Self> {
         let (real, user, port) = (program()?, User::new(), free_ports());
         let init = ["init", "--dir", "c", "--engine", "cometbft", "--port", &port.to_string()];
@@ -47,7 +47,7 @@ impl Replicas {
         Some(Self { user, port, real, launcher, running, stays_dead, acknowledged, sent: 0 })
     }
 
-    /// Puts `relay.py` between each replica and its CometBFT; `None` without Python.
+    /// Puts `relay.py` between each replica and its CometBFT. Returns `None` if Python is missing.
     pub(super) fn with_relay(mut self) -> Option<Self> {
         let code = "import sys; print(sys.executable)";
         let Ok(python) = Command::new("python3").args(["-c", code]).output() else {
@@ -56,7 +56,8 @@ impl Replicas {
         };
         let python = String::from_utf8(python.stdout).unwrap();
         let source = format!("#!{} -IS\n{}", python.trim(), include_str!("relay.py"));
-        // A file that this process wrote could still be open in another test's child, and busy.
+        // `install` makes the copy: a file that this process wrote could still be open in another
+        // test's child, and executing it would fail with ETXTBSY.
         let source = self.user.write("relay.py", source);
         self.launcher = self.user.path("relay");
         assert!(
@@ -73,7 +74,7 @@ impl Replicas {
         fs::read_to_string(self.path(replica, name)).unwrap_or_default()
     }
 
-    /// The port of a replica's CometBFT.
+    /// Returns the port of a replica's CometBFT.
     pub(super) fn cometbft_port(&self, replica: usize) -> u16 {
         self.port + 300 + replica as u16
     }
@@ -95,7 +96,7 @@ impl Replicas {
         }
     }
 
-    /// Kills replicas, and waits for their CometBFTs to end.
+    /// Kills replicas, and waits for their CometBFT processes to exit.
     pub(super) fn stop(&mut self, replicas: &[usize]) {
         for mut child in replicas.iter().filter_map(|i| self.running[*i].take()) {
             let _ = child.kill();
@@ -105,7 +106,7 @@ impl Replicas {
         self.wait_for("CometBFT to end", |all| replicas.iter().all(|i| is_gone(all, i)));
     }
 
-    /// Waits for something, and meanwhile starts the replicas again that were killed.
+    /// Waits for a condition, and meanwhile restarts the replicas that were killed.
     #[track_caller]
     pub(super) fn wait_for(&mut self, what: &str, mut done: impl FnMut(&mut Self) -> bool) {
         let deadline = Instant::now() + WAIT_MAX;
@@ -127,18 +128,18 @@ impl Replicas {
         self.wait_for("readiness", |all| replicas.iter().all(|i| is_ready(all, i)));
     }
 
-    /// The body of a page of the operations listener; empty if there is no answer.
+    /// Fetches a page from the operations listener. Returns an empty body if there is no response.
     pub(super) fn operations(&self, replica: usize, path: &str) -> String {
         http(self.port + 100 + replica as u16, "GET", path, "").unwrap_or_default().1
     }
 
-    /// What `quorate status` prints.
+    /// Returns the output of `quorate status`.
     pub(super) fn status(&self, replica: usize) -> String {
         let url = format!("http://127.0.0.1:{}", self.port + replica as u16);
         self.user.run(&["status", "--output", "text", &url]).stdout
     }
 
-    /// Tries one write; tells whether it was acknowledged.
+    /// Tries one write, and returns whether it was acknowledged.
     pub(super) fn write(&mut self, replica: usize) -> bool {
         self.sent += 1;
         let path = format!("/kv/k{}", self.sent);
@@ -171,14 +172,15 @@ impl Replicas {
         });
     }
 
-    /// Shows that this replica's CometBFT votes: without another one, a quorum needs it.
+    /// Checks that this replica's CometBFT votes, by stopping another one so that a quorum needs
+    /// it.
     #[track_caller]
     pub(super) fn check_votes(&mut self, replica: usize, without: usize) {
         self.stop(&[without]);
         self.wait_for("a write that needs its vote", |all| all.write(replica));
     }
 
-    /// The last block that a replica's CometBFT committed, and the first one that it keeps.
+    /// Returns the last block that a replica's CometBFT committed, and the first one that it keeps.
     pub(super) fn heights(&self, replica: usize) -> (u64, u64) {
         let text = self.read(replica, "data/cometbft/data/quorate-height");
         let number = |line| text.lines().nth(line).and_then(|it| it.parse().ok()).unwrap_or(0);
@@ -209,7 +211,7 @@ impl Drop for Replicas {
     }
 }
 
-/// The status and the body of a response. Callers try again after a timeout.
+/// Sends a request, and returns the status and body. Callers retry after a timeout.
 fn http(port: u16, method: &str, path: &str, body: &str) -> io::Result<(u16, String)> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     stream.set_read_timeout(Some(Duration::from_secs(if method == "PUT" { 3 } else { 20 })))?;

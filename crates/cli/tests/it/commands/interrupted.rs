@@ -10,8 +10,9 @@ fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-/// Runs a command that cannot write files beyond so many blocks of 512 bytes: once with an error
-/// as on a full disk, and once killed at that write. Then it must succeed without the limit.
+/// Runs a command with a file size limit of `blocks` times 512 bytes: once so that the write fails,
+/// as on a full disk, and once so that it is killed at that write. Then runs it without the limit,
+/// and asserts that it succeeds.
 #[track_caller]
 pub(super) fn assert_survives_interruption(user: &User, blocks: u32, line: &str) {
     for (trap, is_killed) in [("trap '' XFSZ;", false), ("", true)] {
@@ -59,7 +60,7 @@ fn a_member_can_join_again_after_copying_its_program_failed() {
         user.run(&words(&line)).exits(0);
         join += &format!(" --member m{i}/member.toml");
     }
-    // These files hold the member's own keys.
+    // This directory contains the member's own keys, so it is refused.
     user.run(&words(&format!("{join} --run wrong --files ."))).fails(1, "program-files");
     fs::create_dir(user.path("shop")).unwrap();
     user.write("shop/app", [b'a'; 100_000]);

@@ -1,4 +1,4 @@
-//! A mistyped path or setting is named as such.
+//! The error for a mistyped path or setting names the real cause.
 
 use super::interrupted::assert_survives_interruption;
 use crate::{

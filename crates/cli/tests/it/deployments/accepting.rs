@@ -57,7 +57,8 @@ impl Organisations {
         (0..4).for_each(|i| wait_for(&format!("{what} at r{i}"), || condition(self.instance(i))));
     }
 
-    /// The whole answer of the listener at an offset from the first port.
+    /// Sends a request to the listener at `offset` from the first port, and returns the raw
+    /// response.
     fn send(&self, offset: u16, request: &str, body: &str) -> String {
         let address = format!("127.0.0.1:{}", self.port + offset);
         let mut stream = TcpStream::connect(&address).unwrap();
@@ -86,7 +87,7 @@ impl Organisations {
         self.user.run(&[&audit[..], arguments].concat())
     }
 
-    /// Status, the 502, readiness and the metrics name the difference.
+    /// Checks that the status, the 502, readiness and the metrics report the difference.
     fn assert_difference_is_reported(&self) {
         self.wait_for_all("all differences", |it| it["difference"]["later"] == 2);
         let command = "quorate accept-difference --entry 2 --differs body --later GET";
@@ -94,7 +95,8 @@ impl Organisations {
         assert_eq!(instance["code"], "replay-differs", "{instance}");
         assert_eq!(instance["difference"]["accept"], command, "{instance}");
         let status = self.user.run(&["status", &format!("http://127.0.0.1:{}", self.port)]);
-        // An acceptance names the log's end, so a replica must know it before any request comes.
+        // An acceptance names the end of the log, so a replica must know it before any request
+        // arrives.
         assert!(!status.stdout.contains("last head:    none"), "{status:?}");
         let mut refusal = String::new();
         wait_for("a 502", || {

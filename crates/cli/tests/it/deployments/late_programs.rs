@@ -1,4 +1,4 @@
-//! Programs that load their data late, and save it only when they are asked to end.
+//! Programs that load their data late, and save it only on SIGTERM.
 
 use super::{Fixture, run_line};
 use crate::{
@@ -7,7 +7,7 @@ use crate::{
 };
 use std::fs;
 
-/// Answers every write alike, so that no replay shows a loss.
+/// A program that gives the same response to every write, so a replay cannot reveal a lost one.
 const LATE: &str = r#"
 import http.server, os, signal, sys, threading, time
 
@@ -47,7 +47,7 @@ server.serve_forever()
 #[test]
 fn a_program_that_loads_and_saves_late_loses_no_write_at_a_checkpoint_a_restart_or_a_deployment() {
     let (user, Some(line)) = (User::new(), run_line()) else { return };
-    // The shell stays the program's parent, and ends before it.
+    // The shell remains the program's parent, and exits before it.
     let line = format!("{}; true", line.strip_prefix("exec ").unwrap());
     fs::create_dir(user.home.path().join("app")).unwrap();
     user.write("app/counter.py", LATE);
@@ -56,7 +56,7 @@ fn a_program_that_loads_and_saves_late_loses_no_write_at_a_checkpoint_a_restart_
     let program = ["--run", &line, "--files", "app", "--ready-output", "is loaded"];
     let dev = Dev::start(&user, &[cluster, program].concat());
     let fixture = Fixture { ready: dev.event("ready"), user, line };
-    // A write whose answer is lost may count as well, so the count is a lower bound.
+    // A write whose response is lost may count as well, so the count is a lower bound.
     (0..13).for_each(|_| wait_for("a write", || fixture.count(0).exit == 0));
     (0..4).for_each(|i| fixture.kill(i));
     let mut count = String::new();
@@ -67,7 +67,7 @@ fn a_program_that_loads_and_saves_late_loses_no_write_at_a_checkpoint_a_restart_
     });
     assert!(count.parse::<u32>().unwrap() >= 13, "{count} of 13 writes are left");
 
-    // The next version prints another line, and again loses nothing.
+    // The next version prints a different ready line, and again loses nothing.
     fixture.user.write("app/counter.py", LATE.replace("the count is loaded", "ready now"));
     let url = gateway(&fixture.ready, 0);
     let deploy =

@@ -1,4 +1,4 @@
-//! Configurations, keys and data folders that cannot be used: one error with a code, and no panic.
+//! An unusable configuration, key or data directory causes one error with a code, and no panic.
 
 use crate::{
     binary::User,
@@ -6,7 +6,7 @@ use crate::{
 };
 use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf};
 
-/// The replica does not start: by this code, in one line, perhaps with a hint.
+/// Checks that the replica fails to start, with this code and exactly one error line.
 #[track_caller]
 fn assert_start_fails(user: &User, exit: i32, code: &str) {
     let run = user.run(&["start", "--config", &user.path("c/r0/quorate.toml")]);
@@ -106,7 +106,7 @@ fn damaged_data_fails_start_with_one_error_and_is_never_served() {
         files.into_iter().find(has_prefix).unwrap_or_else(|| panic!("no {prefix} in {folder_name}"))
     };
     for (path, position) in [
-        // In the middle of what was durable, and in the header.
+        // Corrupt the header, and the middle of the durable data.
         (file("wal", ""), 2),
         (file("wal", ""), 5),
         (file("wal", ""), 1_000_000),
@@ -121,7 +121,7 @@ fn damaged_data_fails_start_with_one_error_and_is_never_served() {
         assert_start_fails(&user, 1, "corrupt-log");
         fs::write(&path, &good).unwrap();
     }
-    // With everything as it was, it starts.
+    // With the original files, it starts.
     let mut dev = Dev::start(&user, &["--dir", "c"]);
     dev.event("ready");
     assert_eq!(dev.stop(), Some(0));

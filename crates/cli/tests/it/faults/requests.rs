@@ -1,4 +1,4 @@
-//! Requests that no honest client sends, over raw connections to a running gateway.
+//! Invalid and hostile requests, sent over raw connections to a running gateway.
 
 use super::Fixture;
 use quorate_crypto::{Role, SecretKey};
@@ -13,17 +13,17 @@ use std::{
 
 const HOST: &str = "dev.localhost";
 
-/// What came back.
+/// The parts of a response that these tests check.
 #[derive(Debug)]
 pub(super) struct ResponseSummary {
     pub(super) status: u16,
-    /// The code of a problem document.
+    /// The `code` of a problem document.
     pub(super) code: String,
-    /// Whether it claims a place in the log.
+    /// The log index that the response claims, if any.
     pub(super) index: Option<u64>,
 }
 
-/// Sends bytes over a connection of their own, and reads the first answer.
+/// Sends bytes over a new connection, and reads the first response.
 pub(super) fn send(address: SocketAddr, bytes: &[u8]) -> ResponseSummary {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
@@ -100,7 +100,7 @@ fn a_gateway_refuses_ambiguous_framing_oversized_requests_and_path_tricks_with_a
         assert_eq!((response.status, response.code.as_str()), (*status, *code), "{bytes:.80?}");
         assert_eq!(response.index, None, "{response:?}");
     }
-    // The service's own answers, ordered and proven: a path means itself, and no file.
+    // These responses come from the service, ordered and proven. A path never refers to a file.
     let answered = [
         (text("GET /kv/../../etc/passwd", ""), 404, "not-found"),
         (text("GET /kv/%2e%2e%2f%2e%2e%2fetc%2fpasswd", ""), 404, "not-found"),
@@ -128,7 +128,8 @@ fn a_gateway_stops_reading_a_body_of_two_hundred_megabytes() {
     stream.write_all(head("PUT /kv/a", "Transfer-Encoding: chunked\r\n").as_bytes()).unwrap();
     let chunk = format!("100000\r\n{}\r\n", "a".repeat(1 << 20)).into_bytes();
     stream.set_write_timeout(Some(Duration::from_secs(5))).unwrap();
-    // 32 MiB may be a body, and 64 more are swallowed so that the client can read the refusal.
+    // A body may have 32 MiB. The gateway discards 64 more, so that the client can read the
+    // refusal.
     let sent = (0..200).take_while(|_| stream.write_all(&chunk).is_ok()).count();
     assert!(sent < 200, "all of it was taken");
     fixture.assert_unharmed();
@@ -143,7 +144,7 @@ struct SignedPut {
 }
 
 impl SignedPut {
-    /// The request in bytes, with a body that may be another than the signed one.
+    /// Serialises the request. The key that it names and its body may differ from the signed ones.
     fn bytes(&self, claimed_key: &SecretKey, body: &str) -> Vec<u8> {
         let key = format!("\"{}\"", self.idempotency_key);
         let request = Request {
@@ -199,7 +200,7 @@ fn forged_expired_and_replayed_client_signatures_and_reused_keys_have_their_code
     let honest = signed("one", now_s);
     let (status, _, first) = send_to(0, &honest.valid_bytes());
     assert!(status == 201 && first.is_some(), "{status}");
-    // Whoever replays it, wherever, gets the first answer: nothing is executed twice.
+    // A replay at any gateway gets the first response, and nothing is executed twice.
     assert_eq!(send_to(3, &honest.valid_bytes()).2, first);
 
     let forged = honest.bytes(&key(1), "jello");
@@ -208,14 +209,14 @@ fn forged_expired_and_replayed_client_signatures_and_reused_keys_have_their_code
     assert_eq!(send_to(1, &borrowed), refused("client-signature-wrong"));
     let cut = String::from_utf8(honest.valid_bytes()).unwrap().replace(";keyid=\"", ";keyid=\"A");
     assert_eq!(send_to(1, cut.as_bytes()), refused("signature-malformed"));
-    // Only replicas agree on the time, so this answer is theirs.
+    // Only the replicas have the agreed time, so this refusal is ordered and proven.
     for created_s in [now_s - 3_600, now_s + 3_600] {
         let (status, code, index) = send_to(1, &signed("late", created_s).valid_bytes());
         assert_eq!((status, code.as_str()), (401, "signature-outside-window"));
         assert!(index.is_some());
     }
 
-    // One key on two requests: the second is told so, the first keeps its answer.
+    // Two requests share a key. The second is refused, and the first keeps its response.
     let headers = "Idempotency-Key: \"8e03978e-40d5-43e8-bc93-6894a57f9324\"\r\n";
     let (_, _, first) = send_to(0, &with_body("PUT /kv/b", headers, "one"));
     let (status, code, index) = send_to(2, &with_body("PUT /kv/b", headers, "two"));
@@ -243,7 +244,7 @@ fn two_thousand_idle_and_slow_connections_block_no_client() {
     }
     let url = format!("{}/kv/busy", fixture.gateway(1));
     fixture.user.run(&["curl", "-X", "PUT", "-d", "x", &url]).exits(0);
-    // A head that drips is told so; a silent connection is closed without a word.
+    // An incomplete request head gets a 408. An idle connection is closed without a response.
     let response = read_response(slow.swap_remove(1_001));
     assert_eq!((response.status, response.code.as_str()), (408, "header-timeout"));
     let mut silent = slow.swap_remove(0);

@@ -1,4 +1,4 @@
-//! Strangers at the listeners that are not for clients.
+//! Unknown peers at the replica and operations listeners.
 
 use super::{Fixture, requests::send};
 use crate::running::{pid, wait_for};
@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-/// What is no message on any wire.
+/// Bytes that are no valid message in any protocol.
 const GARBAGE: [&[u8]; 5] =
     [b"", &[0; 64], &[0xff; 70_000], b"GET / HTTP/1.1\r\n\r\n", &[0x16, 3, 1, 2, 0, 1]];
 
@@ -49,17 +49,17 @@ fn stalled_handshakes_do_not_keep_a_replica_from_reconnecting() {
     kill_process(pid(r0), Signal::KILL).unwrap();
     assert_eq!(fixture.dev.event("died")["id"], 0);
     assert_eq!(fixture.dev.event("restarted")["id"], 0);
-    // Strangers never tire.
+    // The unknown peers keep connecting.
     stalled.extend(to.iter().cycle().take(300).map(stall));
     wait_for("r0 to be ready", || {
         let run = fixture.user.run(&["--output", "json", "status", &fixture.gateway(0)]);
         run.exit == 0 && run.json()["ready"] == true
     });
-    // The first of them have long been given up.
+    // The replica has closed the oldest of these connections by now.
     stalled[0].set_read_timeout(Some(Duration::from_secs(20))).unwrap();
     let mut rest = Vec::new();
     let _ = stalled[0].read_to_end(&mut rest);
-    // A log that strangers could fill would be a weapon.
+    // Unknown peers must not be able to flood the log.
     let warnings = fixture.log(1).lines().filter(|line| line.contains("link-stranger")).count();
     assert!((1..60).contains(&warnings), "{warnings} lines about strangers");
     fixture.assert_unharmed();

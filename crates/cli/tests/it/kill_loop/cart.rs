@@ -1,4 +1,4 @@
-//! Clients of the built-in shopping cart: what was ordered and what is left always add up.
+//! Clients of the built-in shopping cart. The ordered and the remaining items must add up.
 
 use super::{
     load::{Acknowledged, LoadState},
@@ -13,23 +13,23 @@ use std::{
     time::Duration,
 };
 
-/// What there is in the beginning, of each that clients order.
+/// The initial stock of each item that clients order.
 const STOCK: [(&str, u64); 3] = [("tea", 1_000_000), ("jam", 1_000_000), ("honey", 1_000)];
 
-/// How many orders are asked for again in the end.
+/// How many orders are read back at the end.
 const ORDERS_READ_BACK: usize = 50;
 
-/// What clients know of their orders.
+/// The clients' record of their orders.
 #[derive(Debug, Default)]
 pub(crate) struct Orders(Mutex<OrderBook>);
 
 #[derive(Debug, Default)]
 struct OrderBook {
-    /// By the order's number, what its client was answered.
+    /// The response for each order number.
     answered: BTreeMap<u64, Bytes>,
-    /// How many of an item were ordered for sure.
+    /// The confirmed quantity of each item.
     ordered: BTreeMap<&'static str, u64>,
-    /// How many may have been: nobody knows what came of these orders.
+    /// The quantity of each item in orders whose outcome is unknown.
     uncertain: BTreeMap<&'static str, u64>,
 }
 
@@ -39,7 +39,7 @@ impl Orders {
     }
 }
 
-/// One client: one session after the other, each with an order.
+/// Opens a cart session, places one order, and closes the session.
 pub(crate) async fn shop(shared: &LoadState, client: &Client, random: &mut Random) {
     let Some(opened) = send(shared, client, "POST", "/cart/sessions", Value::Null).await else {
         return;
@@ -67,7 +67,7 @@ pub(crate) async fn shop(shared: &LoadState, client: &Client, random: &mut Rando
             let before = book.answered.insert(number, response.body.clone());
             assert_eq!(before, None, "order {number} was given twice");
         } else {
-            // Only what runs out is refused.
+            // Only honey runs out.
             assert_eq!((response.status, item), (409, "honey"), "{response:?}");
         }
     });
@@ -94,8 +94,8 @@ fn parsed(response: &Acknowledged) -> Value {
     serde_json::from_slice(&response.body).expect("JSON")
 }
 
-/// What is left is what there was without what was ordered, and orders are what they were. Returns
-/// how many items were ordered.
+/// Checks that the remaining stock is the initial stock minus the orders, and that orders are
+/// unchanged. Returns how many items were ordered.
 pub(crate) async fn check_stock(shared: &LoadState) -> u64 {
     let client = shared.client(0);
     let response = client.send(Call::get("/cart/items".to_owned(), "?")).await.expect("an answer");

@@ -1,4 +1,4 @@
-//! What must hold of a cluster whatever was killed.
+//! The properties that a cluster must keep, whichever processes were killed.
 
 use super::{
     load::{Acknowledged, LoadState, Probe},
@@ -19,16 +19,16 @@ const FETCHERS: usize = 8;
 /// How long replicas may take to agree after the load has ended.
 const AGREE_MAX: Duration = Duration::from_secs(60);
 
-/// What is asked of the log.
+/// The counts from a check of the log.
 #[derive(Debug, Default)]
 pub(crate) struct LogCounts {
     pub(crate) exchanges: usize,
-    /// How many replicas had an exchange only behind a snapshot that they installed.
+    /// How often a replica lacked an exchange, because it had installed a later snapshot.
     pub(crate) misses: usize,
 }
 
-/// Every acknowledged exchange stands in the log at its index, as it was answered, and no two
-/// stand at one.
+/// Checks that every acknowledged exchange is in the log at its index, as the client saw it, and
+/// that no two share an index.
 pub(crate) async fn check_nothing_is_lost(shared: &Arc<LoadState>) -> LogCounts {
     let acknowledged = shared.acknowledged.lock().unwrap().clone();
     check_indices_are_unique(&acknowledged);
@@ -57,7 +57,7 @@ pub(crate) async fn check_nothing_is_lost(shared: &Arc<LoadState>) -> LogCounts 
     sum
 }
 
-/// No two requests were answered with the same index.
+/// Checks that no two requests got the same index.
 pub(crate) fn check_indices_are_unique(acknowledged: &[Acknowledged]) {
     let mut by_index = BTreeMap::new();
     for exchange in acknowledged {
@@ -70,7 +70,7 @@ pub(crate) fn check_indices_are_unique(acknowledged: &[Acknowledged]) {
     }
 }
 
-/// Finds one exchange at a replica; tells how many did not have it.
+/// Finds an exchange at some replica, and returns how many replicas before it lacked it.
 async fn find_in_log(shared: &LoadState, exchange: &Acknowledged) -> usize {
     let client = shared.client(0);
     let mut gateways = shared.gateways.clone();
@@ -88,7 +88,7 @@ async fn find_in_log(shared: &LoadState, exchange: &Acknowledged) -> usize {
     panic!("acknowledged and lost: {exchange:?}");
 }
 
-/// Compares what a client holds with what the log holds.
+/// Compares a client's record of an exchange with the log's.
 pub(crate) fn assert_matches_log(exchange: &Acknowledged, logged: &Value) {
     let (request, response) = (&logged["request"], &logged["response"]);
     let same = [
@@ -116,14 +116,14 @@ pub(crate) fn assert_matches_log(exchange: &Acknowledged, logged: &Value) {
     }
 }
 
-/// The idempotency key of a request.
+/// Returns a request's idempotency key.
 fn key_of(exchange: &Acknowledged) -> String {
     let mut headers = exchange.sent.fields.iter();
     let key = headers.find(|(name, _)| name == "idempotency-key");
     key.expect("every request has a key").1.clone()
 }
 
-/// Retried under its key, at every gateway by itself, a request gets the answer that it had.
+/// Checks that a retry with the same key gets the first response, at every gateway.
 pub(crate) async fn check_retries(shared: &Arc<LoadState>, sample: &[Acknowledged]) {
     for exchange in sample {
         for first in 0..shared.gateways.len() {
@@ -140,10 +140,10 @@ pub(crate) async fn check_retries(shared: &Arc<LoadState>, sample: &[Acknowledge
     }
 }
 
-/// How long a head must stay the newest one: what clients no longer wait for may still be ordered.
+/// How long the newest head must stay unchanged. An abandoned request may still be ordered.
 const QUIET: Duration = Duration::from_secs(1);
 
-/// Once nobody asks, all replicas name the same head, that covers all that was acknowledged.
+/// Waits until all replicas report the same head, and it covers all acknowledged requests.
 pub(crate) fn wait_for_common_head(shared: &LoadState, victims: &mut Victims) -> Value {
     let last_index =
         shared.acknowledged.lock().unwrap().iter().map(|entry| entry.index).max().unwrap();
@@ -167,7 +167,7 @@ pub(crate) fn wait_for_common_head(shared: &LoadState, victims: &mut Victims) ->
         }
         let quiet = newest.1.elapsed() >= QUIET;
         if quiet && same(&heads) && same(&heights) && head["size"].as_u64() > Some(last_index) {
-            // An instance that was killed may have been silent last; nobody lied.
+            // A killed instance may be reported as silent, but no replica may be accused.
             let accusations = |status: &Value| -> usize {
                 let all = status["divergent"].as_array().expect("a list").iter();
                 all.filter(|entry| entry["evidence"]["copy"].is_null()).count()
@@ -184,7 +184,7 @@ pub(crate) fn wait_for_common_head(shared: &LoadState, victims: &mut Victims) ->
     }
 }
 
-/// Every replica's newest checkpoint says the same: origin, size, root.
+/// Checks that every replica's newest C2SP checkpoint has the same origin, size and root.
 pub(crate) async fn check_checkpoints(shared: &LoadState) {
     let client = shared.client(0);
     let mut first: Option<String> = None;
@@ -196,8 +196,8 @@ pub(crate) async fn check_checkpoints(shared: &LoadState) {
     }
 }
 
-/// A counter stands where its acknowledged steps brought it: none lost, none taken twice. Returns
-/// how many steps that were.
+/// Checks that each counter equals its acknowledged increments, with none lost or doubled. Returns
+/// the total number of increments.
 pub(crate) async fn check_counters(shared: &LoadState) -> u32 {
     let client = shared.client(0);
     let mut steps = 0;
@@ -214,7 +214,7 @@ pub(crate) async fn check_counters(shared: &LoadState) -> u32 {
     steps
 }
 
-/// Gaps after kills, by kind: until the first success of a write that was sent after the kill.
+/// Returns the downtimes by kind of kill: the time until a write that was sent after it succeeds.
 pub(crate) fn gaps(kills: &[Kill], probes: &[Probe]) -> BTreeMap<&'static str, Vec<Duration>> {
     let mut gaps: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for kill in kills {
@@ -229,7 +229,7 @@ pub(crate) fn gaps(kills: &[Kill], probes: &[Probe]) -> BTreeMap<&'static str, V
 pub(crate) fn print_gaps(mut gaps: BTreeMap<&'static str, Vec<Duration>>) {
     for (kind, gaps) in &mut gaps {
         gaps.sort();
-        // The nearest rank.
+        // This is the nearest-rank method.
         let percentile = |p: usize| gaps[(gaps.len() * p).div_ceil(100).max(1) - 1].as_millis();
         println!(
             "gap after kill: {kind:<18} p50 {:>5} ms  p99 {:>5} ms  ({} kills)",

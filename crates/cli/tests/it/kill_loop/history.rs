@@ -1,8 +1,8 @@
-//! What clients asked and saw, judged by a checker from elsewhere.
+//! The clients' histories, and their check for linearizability.
 //!
-//! The histories go to the Wing-Gong-Lowe checker of the crate `todc-utils`, one a key: registers
-//! are linearizable if and only if each of them is. What a key of the `kv` service answers is
-//! written down here once, as [`KeyRequest::apply`].
+//! The Wing-Gong-Lowe checker of the crate `todc-utils` checks one history per key: a set of
+//! registers is linearizable if and only if each of them is. [`KeyRequest::apply`] is the
+//! specification of a key in the `kv` service.
 
 use std::{
     cell::Cell,
@@ -17,19 +17,19 @@ use todc_utils::{
     specifications::Specification,
 };
 
-/// The most operations in one history: the checker's time grows faster than their number.
+/// The maximum length of one history. The checker's time grows faster than linearly.
 pub(crate) const OPERATIONS_MAX: u64 = 250;
 
-/// The most steps that the checker takes for one key. Where many requests were never answered, and
-/// each may have been executed at any time, their orders are too many to try.
+/// The maximum number of checker steps per key. An unanswered request may have been executed at any
+/// time, so many of them allow too many orders to try.
 const STEPS_MAX: u64 = 2_000_000;
 
 thread_local! {
-    /// How many more steps it may take.
+    /// The checker's remaining steps.
     static STEPS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// What a client asks of a key. Values are numbers.
+/// A client's request for one key. Values are numbers.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum KeyRequest {
     Put(u32),
@@ -38,7 +38,7 @@ pub(crate) enum KeyRequest {
     Cas { expect: Option<u32>, set: u32 },
 }
 
-/// What a client saw: the status, and the value that a 200 to GET or a 409 to CAS tells.
+/// A response: its status, and the value in a 200 to GET or a 409 to CAS.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct KeyResponse {
     pub(crate) status: u16,
@@ -46,7 +46,7 @@ pub(crate) struct KeyResponse {
 }
 
 impl KeyRequest {
-    /// What the service answers when a key has this value, and the value afterwards.
+    /// Returns the service's response when the key has this value, and the value afterwards.
     fn apply(self, value: Option<u32>) -> (KeyResponse, Option<u32>) {
         let exists = value.is_some();
         let (status, returned, after) = match self {
@@ -60,14 +60,14 @@ impl KeyRequest {
     }
 }
 
-/// An operation as the checker sees it; without `seen`, one that nobody ever answered.
+/// An operation as the checker sees it. It has no response if it was never answered.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Operation {
     request: KeyRequest,
     response: Option<KeyResponse>,
 }
 
-/// One key.
+/// The checker's specification of one key.
 struct KeySpecification;
 
 impl Specification for KeySpecification {
@@ -86,7 +86,7 @@ impl Specification for KeySpecification {
     }
 }
 
-/// The history of one key, in the order of real time.
+/// The history of one key, in real-time order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeyHistory {
     actions: Vec<(usize, Action<Operation>)>,
@@ -95,7 +95,7 @@ pub(crate) struct KeyHistory {
 }
 
 impl KeyHistory {
-    /// Notes that a request is about to be sent; returns the number of the operation.
+    /// Records that a request is about to be sent, and returns the operation's id.
     fn call(&mut self, request: KeyRequest) -> usize {
         let id = self.calls;
         self.calls += 1;
@@ -104,23 +104,23 @@ impl KeyHistory {
         id
     }
 
-    /// Notes that its answer is here.
+    /// Records an operation's response.
     fn record_response(&mut self, id: usize, response: KeyResponse) {
         let request = self.open.remove(&id).expect("an operation is answered once");
         self.actions.push((id, Action::Response(Operation { request, response: Some(response) })));
     }
 
-    /// Notes that it was not executed, and never will be.
+    /// Removes an operation that was not executed and never will be.
     fn withdraw(&mut self, id: usize) {
         self.open.remove(&id);
         self.actions.retain(|(other, _)| *other != id);
     }
 
-    /// Whether there is an order that explains it all; `None` if it takes too long to tell.
+    /// Returns whether the history is linearizable, or `None` if the check takes too long.
     ///
-    /// An operation without an answer may have been executed at any time after its call, or never:
-    /// it responds at the very end, where it can no longer be told from one that never was. A read
-    /// without an answer says nothing and is left out.
+    /// An unanswered operation may have been executed at any time after its call, or never. So it
+    /// gets a response at the very end, where it is indistinguishable from one that never ran. An
+    /// unanswered read has no effect and is dropped.
     pub(crate) fn is_linearizable(&self) -> Option<bool> {
         let reads: BTreeSet<_> = self
             .open
@@ -145,33 +145,33 @@ impl KeyHistory {
 #[derive(Debug, Default)]
 pub(crate) struct Histories(Mutex<BTreeMap<String, KeyHistory>>);
 
-/// What was judged.
+/// The counts from a linearizability check.
 #[derive(Debug, Default)]
 pub(crate) struct CheckSummary {
     pub(crate) keys: usize,
     pub(crate) operations: usize,
     pub(crate) unanswered: usize,
-    /// Keys of which it takes too long to tell.
+    /// The keys whose check took too long.
     pub(crate) undecided: usize,
 }
 
 impl Histories {
-    /// Notes that a request about a key is about to be sent; returns the number of the operation.
+    /// Records that a request for a key is about to be sent, and returns the operation's id.
     pub(crate) fn call(&self, key: &str, request: KeyRequest) -> usize {
         self.with(|keys| keys.entry(key.to_owned()).or_default().call(request))
     }
 
-    /// Notes that its answer is here.
+    /// Records an operation's response.
     pub(crate) fn record_response(&self, key: &str, id: usize, response: KeyResponse) {
         self.with(|keys| keys.entry(key.to_owned()).or_default().record_response(id, response));
     }
 
-    /// Notes that it was not executed, and never will be.
+    /// Removes an operation that was not executed and never will be.
     pub(crate) fn withdraw(&self, key: &str, id: usize) {
         self.with(|keys| keys.entry(key.to_owned()).or_default().withdraw(id));
     }
 
-    /// Judges every key; fails with the history that nothing explains.
+    /// Checks every key. Fails with the first history that is not linearizable.
     pub(crate) fn check(&self) -> Result<CheckSummary, String> {
         let keys = self.with(|keys| keys.clone());
         let mut summary = CheckSummary::default();
@@ -194,7 +194,7 @@ impl Histories {
         Ok(summary)
     }
 
-    /// How many CAS of a key succeeded, and how many were never answered.
+    /// Returns for each key how many CAS operations succeeded, and how many were never answered.
     pub(crate) fn cas_counts(&self) -> BTreeMap<String, (u32, u32)> {
         let succeeded = |history: &KeyHistory| {
             let is_success = |action: &Action<Operation>| {
@@ -225,8 +225,8 @@ impl Histories {
 mod tests {
     use super::*;
 
-    /// A history in which eight clients write, read, delete and count, as a correct service
-    /// answers them; each operation overlaps with the seven around it.
+    /// Returns a history in which eight clients write, read, delete and count on a correct service.
+    /// Each operation overlaps with the seven around it.
     fn valid_history(operations: usize) -> KeyHistory {
         let (mut history, mut value, mut waiting) = (KeyHistory::default(), None, Vec::new());
         for i in 0..operations {
@@ -241,7 +241,7 @@ mod tests {
             value = after;
             waiting.push((history.call(request), response));
             if waiting.len() == 8 {
-                // Not in the order of execution: answers overtake each other.
+                // Responses arrive in a different order from their execution.
                 let (id, response) = waiting.remove((i * 5) % 8);
                 history.record_response(id, response);
             }
@@ -252,13 +252,13 @@ mod tests {
         history
     }
 
-    /// One operation after all others.
+    /// Appends an operation that overlaps with no other.
     fn append(history: &mut KeyHistory, request: KeyRequest, status: u16, value: Option<u32>) {
         let id = history.call(request);
         history.record_response(id, KeyResponse { status, value });
     }
 
-    /// The sound history, followed by two writes that their clients saw succeed.
+    /// Returns the valid history, followed by two acknowledged writes.
     fn with_a_write() -> KeyHistory {
         let mut history = valid_history(300);
         append(&mut history, KeyRequest::Put(9_000), 204, None);
@@ -283,11 +283,11 @@ mod tests {
 
     #[test]
     fn a_lost_write_is_noticed() {
-        // As if the key had never been written.
+        // The read behaves as if the key had never been written.
         let mut history = with_a_write();
         append(&mut history, KeyRequest::Get, 404, None);
         assert_eq!(history.is_linearizable(), Some(false));
-        // By its status alone: a PUT creates what an acknowledged PUT had left.
+        // The status alone reveals it: a PUT creates a key that an acknowledged PUT had written.
         let mut history = with_a_write();
         append(&mut history, KeyRequest::Put(9_002), 201, None);
         assert_eq!(history.is_linearizable(), Some(false));
@@ -301,12 +301,12 @@ mod tests {
         append(&mut history, KeyRequest::Put(9_003), 204, None);
         append(&mut history, KeyRequest::Get, 200, Some(9_002));
         assert_eq!(history.is_linearizable(), Some(false));
-        // A counter that one client moved once stands two higher.
+        // One client increments a counter once, but it grows by two.
         let mut history = KeyHistory::default();
         append(&mut history, KeyRequest::Cas { expect: None, set: 1 }, 200, None);
         append(&mut history, KeyRequest::Cas { expect: Some(1), set: 2 }, 409, Some(2));
         assert_eq!(history.is_linearizable(), Some(false));
-        // A DELETE whose second execution is what its client heard of.
+        // The client gets the response of a DELETE's second execution.
         let mut history = with_a_write();
         append(&mut history, KeyRequest::Delete, 404, None);
         assert_eq!(history.is_linearizable(), Some(false));
@@ -340,7 +340,7 @@ mod tests {
             append(&mut history, KeyRequest::Get, 200, Some(read));
             assert_eq!(history.is_linearizable(), Some(linearizable), "{read}");
         }
-        // But not twice.
+        // It cannot take effect twice.
         let mut history = with_a_write();
         history.call(KeyRequest::Put(9_009));
         append(&mut history, KeyRequest::Get, 200, Some(9_009));

@@ -1,5 +1,5 @@
-//! The instances of a service that runs outside: processes that forget everything when they are
-//! killed, and that do wrong when they are told to.
+//! The instances of an external service: processes that lose their state when killed, and that
+//! misbehave on request.
 
 use crate::running::{instance_listeners, wait_for};
 use std::{
@@ -11,26 +11,25 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// The program, of which each instance is a process.
+/// The program that each instance runs.
 const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/kill_loop/kv.py");
 
-/// The exit code of an instance that died by its habit.
+/// The exit code of an instance that died on purpose.
 const DIED: i32 = 86;
 
-/// What each replica's configuration says of its instance.
+/// Each replica's settings for its instance.
 const TABLE: &str = "restore = \"snapshot\"\nsnapshot_entries = 200\n\
                      save_url = \"{service}/internal/state\"\n\
                      load_url = \"{service}/internal/state\"\n\
                      reset_url = \"{service}/internal/reset\"\n";
 
-/// See the module.
+/// The instance processes, one per replica.
 pub(crate) struct Instances {
-    /// Where they are, with `{i}` for the replica's number.
+    /// Their URL, with `{i}` for the replica's number.
     pub(crate) service: String,
     ports: Vec<u16>,
     processes: Vec<Child>,
-    /// Holds a folder for each instance, through which it is told its habit, and tells its
-    /// behaviours.
+    /// Contains a directory per instance, with the files `misbehaviour` and `record`.
     folder: TempDir,
     killed: usize,
 }
@@ -50,13 +49,13 @@ impl Instances {
         Self { service, ports, processes, folder, killed: 0 }
     }
 
-    /// The table `[copy]` of a replica.
+    /// Returns a replica's `[copy]` table.
     pub(crate) fn table(&self, replica: usize) -> toml::Table {
         let service = self.service.replace("{i}", &replica.to_string());
         TABLE.replace("{service}", &service).parse().unwrap()
     }
 
-    /// Kills instances as `kill -9` does, and starts them again, empty.
+    /// Kills instances with SIGKILL, and restarts them with an empty state.
     pub(crate) fn kill(&mut self, instances: &[usize]) {
         for &instance in instances {
             let process = &mut self.processes[instance];
@@ -74,7 +73,7 @@ impl Instances {
         self.processes[instance] = spawn(self.ports[instance], Some(&dir));
     }
 
-    /// Starts those again that died by their habit.
+    /// Restarts the instances that died on purpose.
     pub(crate) fn restart_dead(&mut self) {
         for instance in 0..self.processes.len() {
             if let Some(status) = self.processes[instance].try_wait().unwrap() {
@@ -84,30 +83,30 @@ impl Instances {
         }
     }
 
-    /// Tells an instance its habit, and a seed.
+    /// Sets an instance's misbehaviour and seed.
     pub(crate) fn set_misbehaviour(&self, instance: usize, misbehaviour: &str) {
         let dir = folder_of(&self.folder, instance);
         fs::write(dir.join("habit.new"), misbehaviour).unwrap();
         fs::rename(dir.join("habit.new"), dir.join("habit")).unwrap();
     }
 
-    /// Tells an instance to do right from now on.
+    /// Makes an instance behave correctly again.
     pub(crate) fn clear_misbehaviour(&self, instance: usize) {
         fs::remove_file(folder_of(&self.folder, instance).join("habit")).unwrap();
     }
 
-    /// In which ways an instance did wrong so far, one after the other.
+    /// Returns the variants of misbehaviour that an instance has recorded, in order.
     pub(crate) fn recorded_variants(&self, instance: usize) -> Vec<String> {
         let record = fs::read_to_string(folder_of(&self.folder, instance).join("deeds"));
         record.unwrap_or_default().lines().map(str::to_owned).collect()
     }
 
-    /// How many were killed.
+    /// Returns how many instances were killed.
     pub(crate) fn killed(&self) -> usize {
         self.killed
     }
 
-    /// The URL of an instance that nobody called yet.
+    /// Starts an additional, empty instance, and returns its URL.
     pub(crate) fn start_fresh(&mut self) -> String {
         let (_, listeners) = instance_listeners(1);
         let port = listeners.into_iter().map(port).next().unwrap();
@@ -116,7 +115,7 @@ impl Instances {
         format!("http://127.0.0.1:{port}")
     }
 
-    /// What each instance holds, the fresh one's included.
+    /// Returns the state of each instance, including the additional one.
     pub(crate) fn states(&self) -> Vec<String> {
         self.ports.iter().map(|port| state(*port)).collect()
     }
@@ -139,7 +138,7 @@ fn folder_of(folder: &TempDir, instance: usize) -> PathBuf {
     folder.path().join(instance.to_string())
 }
 
-/// Starts an instance, again where somebody's connection had taken its port meanwhile.
+/// Starts an instance. Retries if another connection has taken its port meanwhile.
 fn spawn(port: u16, dir: Option<&Path>) -> Child {
     let start = || {
         let mut command = Command::new("python3");

@@ -1,4 +1,4 @@
-//! The operations that clients make on keys, whichever way they reach the service.
+//! The clients' operations on keys, independent of how they reach the service.
 
 use super::{
     history::{Histories, KeyRequest, KeyResponse},
@@ -7,19 +7,19 @@ use super::{
 use quorate_client::Call;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
-/// Keys in use at a time. The last ones are counters, moved by CAS alone.
+/// How many keys are in use at a time. The last ones are counters, which only CAS changes.
 const SLOTS: usize = 5;
 const COUNTERS: usize = 1;
 
-/// Bytes that follow a written number, so that snapshots come often.
+/// The width to which a written number is padded, so that snapshots are frequent.
 const PADDING: usize = 1024;
 
 /// The keys that all clients share, with their histories.
 pub(crate) struct Keys {
     pub(crate) histories: Histories,
-    /// Sets these keys apart from those of an earlier run on the same data.
+    /// Separates these keys from those of an earlier run on the same data.
     prefix: &'static str,
-    /// After this many operations a key is left alone, and a new one takes its slot.
+    /// After this many operations, a new key replaces the one in a slot.
     operations_max: u64,
     calls: [AtomicU64; SLOTS],
     values: AtomicU32,
@@ -29,7 +29,7 @@ pub(crate) struct Keys {
 #[derive(Default)]
 pub(crate) struct LastCounter(String, Option<u32>);
 
-/// An operation that is in its key's history, without an answer so far.
+/// An operation that is in its key's history and has no response yet.
 pub(crate) struct PendingOperation {
     key: String,
     request: KeyRequest,
@@ -61,12 +61,12 @@ impl Keys {
         self.begin(key, request)
     }
 
-    /// Notes that this operation is about to be sent.
+    /// Records that this operation is about to be sent.
     pub(crate) fn begin(&self, key: String, request: KeyRequest) -> PendingOperation {
         PendingOperation { id: self.histories.call(&key, request), key, request }
     }
 
-    /// Notes the service's answer, and returns the value in it.
+    /// Records the service's response, and returns the value in it.
     pub(crate) fn record_response(
         &self,
         PendingOperation { key, request, id }: PendingOperation,
@@ -84,13 +84,13 @@ impl Keys {
         value
     }
 
-    /// Notes that the operation was not executed, and never will be.
+    /// Removes an operation that was not executed and never will be.
     pub(crate) fn withdraw(&self, PendingOperation { key, id, .. }: PendingOperation) {
         self.histories.withdraw(&key, id);
     }
 
-    /// Notes a no-agreement error. Unless no instance got the request, the operation stays open:
-    /// nobody knows its answer.
+    /// Records a no-agreement error. After `copies-silent` the request counts as not executed.
+    /// Otherwise its outcome is unknown, and the operation stays open.
     pub(crate) fn record_no_agreement(&self, pending: PendingOperation, body: &[u8]) {
         if String::from_utf8_lossy(body).contains("copies-silent") {
             self.withdraw(pending);
@@ -99,7 +99,7 @@ impl Keys {
 }
 
 impl PendingOperation {
-    /// The operation's request.
+    /// Returns the operation's request.
     pub(crate) fn call(&self) -> Call {
         let path = format!("/kv/{}", self.key);
         let text = |value: Option<u32>| value.map_or("null".to_owned(), |v| format!("\"{v}\""));

@@ -20,7 +20,7 @@ import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-# In which ways each habit shows, by turns.
+# The variants of each misbehaviour, which are used in turn.
 VARIANTS = {
     "random": ("random content", "random status", "random value"),
     "stale": ("stale",),
@@ -30,10 +30,10 @@ VARIANTS = {
     "die": ("die before", "die after", "die half-way"),
 }
 
-# Near the two seconds that a copy has, and over them.
+# Just under and just over an instance's timeout of two seconds.
 DELAYS = {"slow near": 1.5, "slow over": 2.5}
 
-# The exit code of a copy that died by its habit.
+# The exit code of an instance that died on purpose.
 DIED = 86
 
 values = {}
@@ -140,7 +140,7 @@ class Handler(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
         request = self.command, self.path, body
         with lock:
-            # What a replica asks by itself comes without it.
+            # The replica's own requests have no index, and are always handled correctly.
             variant = misbehaviour.draw() if "Quorate-Index" in self.headers else None
             response = None
             if variant not in ("hang before", "die before"):
@@ -186,7 +186,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def reset(self, half):
         self.wfile.write(half)
-        # Closed at once, with what is still on its way thrown away.
+        # Close immediately, and discard unsent data.
         self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         os.close(self.connection.detach())
         self.close_connection = True

@@ -1,4 +1,4 @@
-//! Eight clients and a probe: what they ask, what they were answered, what they must remember.
+//! The load: eight clients and a probe, with a record of their requests and responses.
 
 use super::{
     cart::{Orders, shop},
@@ -18,29 +18,29 @@ use std::{
 };
 use tokio::{task::JoinHandle, time::MissedTickBehavior};
 
-/// How many clients work at a time: as many as the checker judges in reasonable time.
+/// How many clients run at a time. The checker would take too long for more.
 const CLIENTS: u64 = 8;
 
 /// How often the probe writes.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How many of its writes are open at most: more would keep a slow machine from ever catching up.
+/// The maximum number of open probe writes. More would keep a slow machine from catching up.
 const PROBES_MAX: usize = 40;
 
-/// What each client and the probe wait between two requests while the load is light.
+/// The pause between two requests of a client or the probe, under light load.
 const LIGHT_LOAD_PAUSE: Duration = Duration::from_millis(400);
 
-/// How long a client insists before it counts a request as never answered.
+/// How long a client retries before it counts a request as unanswered.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// An answer that a client has verified and may rely on for ever.
+/// A response that a client has verified and may rely on permanently.
 #[derive(Clone, Debug)]
 pub(crate) struct Acknowledged {
     pub(crate) sent: SentRequest,
     pub(crate) index: u64,
     pub(crate) salt: [u8; 16],
     pub(crate) status: u16,
-    /// All fields but the proof.
+    /// All headers except the proof.
     pub(crate) headers: Vec<(String, String)>,
     pub(crate) body: Bytes,
 }
@@ -60,14 +60,14 @@ impl From<Answer> for Acknowledged {
     }
 }
 
-/// One write of the probe that succeeded.
+/// A successful write of the probe.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Probe {
     pub(crate) sent: Instant,
     pub(crate) done: Instant,
 }
 
-/// What clients ask for.
+/// The kind of requests that clients send.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Workload {
     /// Keys and values.
@@ -76,18 +76,18 @@ pub(crate) enum Workload {
     Carts,
 }
 
-/// What all clients share.
+/// The state that all clients share.
 pub(crate) struct LoadState {
     pub(crate) work: Workload,
     pub(crate) orders: Orders,
-    /// Proven answers that say that the instances of the service gave none in common.
+    /// The number of no-agreement errors.
     pub(crate) no_agreement_errors: AtomicU64,
     pub(crate) policy: Arc<Policy>,
     pub(crate) gateways: Vec<Endpoint>,
     pub(crate) keys: Keys,
     pub(crate) acknowledged: Mutex<Vec<Acknowledged>>,
     pub(crate) probes: Mutex<Vec<Probe>>,
-    /// Answers that nobody should have given: without a valid proof, or refused for good.
+    /// Responses that must never occur: those without a valid proof, and permanent refusals.
     pub(crate) violations: Mutex<Vec<String>>,
     light_load_from: Mutex<Option<Instant>>,
     stop: AtomicBool,
@@ -110,7 +110,7 @@ impl LoadState {
         }
     }
 
-    /// Has the full load go on for so long, and a light one after that.
+    /// Keeps the full load for this long, and then switches to light load.
     pub(crate) fn keep_full_load(&self, time: Duration) {
         *self.light_load_from.lock().unwrap() = Some(Instant::now() + time);
     }
@@ -123,7 +123,7 @@ impl LoadState {
         }
     }
 
-    /// A client that asks the gateways in turn, beginning with one of them.
+    /// Returns a client that tries the gateways in turn, starting with number `first`.
     pub(crate) fn client(&self, first: usize) -> Client {
         let mut gateways = self.gateways.clone();
         gateways.rotate_left(first % self.gateways.len());
@@ -135,7 +135,7 @@ impl LoadState {
         Client::new(self.policy.clone(), gateways, options)
     }
 
-    /// Sends a request, with one key, until a verified answer is there.
+    /// Retries a request with the same key until it gets a verified response.
     pub(crate) async fn send_with_retries(
         &self,
         client: &Client,
@@ -164,14 +164,14 @@ impl LoadState {
         None
     }
 
-    /// How many requests the clients were answered, the probe's and no-agreement errors aside.
+    /// Returns how many responses the clients got, without probes and no-agreement errors.
     pub(crate) fn answered(&self) -> usize {
         let all = self.acknowledged.lock().unwrap().iter().filter(|it| it.status != 502).count();
         all.saturating_sub(self.probes.lock().unwrap().len())
     }
 }
 
-/// The clients at work.
+/// The running clients.
 pub(crate) struct Load {
     shared: Arc<LoadState>,
     tasks: Vec<JoinHandle<()>>,
@@ -186,7 +186,7 @@ impl Load {
         Self { shared: shared.clone(), tasks }
     }
 
-    /// Lets everybody finish what they began.
+    /// Stops the clients, and waits for their open requests.
     pub(crate) async fn stop(self) {
         self.shared.stop.store(true, Relaxed);
         for task in self.tasks {
@@ -195,7 +195,7 @@ impl Load {
     }
 }
 
-/// One client: one operation after the other.
+/// Runs one client, which sends one operation at a time.
 async fn run_client(shared: Arc<LoadState>, n: u64, mut random: Random) {
     let client = shared.client(usize::try_from(n).unwrap());
     while shared.work == Workload::Carts && !shared.stop.load(Relaxed) {
@@ -220,7 +220,7 @@ async fn run_client(shared: Arc<LoadState>, n: u64, mut random: Random) {
     }
 }
 
-/// A write every 20 ms, without waiting for the one before, at each gateway in turn.
+/// Sends a write every 20 ms to each gateway in turn, without waiting for the previous one.
 async fn probe(shared: Arc<LoadState>) {
     let clients: Vec<_> = (0..shared.gateways.len()).map(|first| shared.client(first)).collect();
     let mut interval = tokio::time::interval(PROBE_INTERVAL);
@@ -264,7 +264,7 @@ async fn probe(shared: Arc<LoadState>) {
     }
 }
 
-/// Adds to a list.
+/// Appends to a shared list.
 pub(crate) fn push<T>(list: &Mutex<Vec<T>>, item: T) {
     list.lock().unwrap_or_else(PoisonError::into_inner).push(item);
 }

@@ -1,13 +1,11 @@
-//! Instances that do wrong for a while, one at a time: that is as many as four replicas can bear.
+//! Instances that misbehave for a while. Four replicas tolerate one at a time.
 //!
-//! A spell lasts until it was seen from both ends: the instance wrote down what it did, and the
-//! replica beside it, or the others, say so in their logs. One that does not show in all its ways
-//! fails the run.
+//! An episode lasts until both sides have seen it: the instance has recorded what it did, and its
+//! own replica or the others have logged it. The run fails unless every variant occurs.
 //!
-//! Only while an instance is in step do the other replicas hear what it answers. One that is killed
-//! before it lied there lies to its own replica alone, while that brings it back, time and again
-//! for as long as the log is long. So a Byzantine replica is named first, and what is killed
-//! meanwhile after.
+//! The other replicas see an instance's responses only while it is in step. An instance that is
+//! killed earlier gives wrong responses only to its own replica, which then restores it again and
+//! again. So a round first waits until the others name the instance, and then kills.
 
 use super::{instances::Instances, load::LoadState, random::Random, victims::Victims};
 use std::{
@@ -17,27 +15,26 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a habit may take to show, on a machine that also compiles.
+/// How long a misbehaviour may take to occur, on a machine that also compiles.
 const EPISODE_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// What an instance may do wrong; in which ways, its program says.
+/// A way in which an instance misbehaves. `kv.py` defines the variants of each.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Misbehaviour {
-    /// Executes, and answers something else.
+    /// Executes the request, but sends a random response.
     Random,
-    /// Answers as if it had executed nothing for a while.
+    /// Responds from an old state.
     Stale,
-    /// Takes nearly as long as it may, or longer, by turns.
+    /// Takes alternately just under and just over the timeout.
     Slow,
-    /// Accepts the request and never answers.
+    /// Accepts the request and never responds.
     Hang,
-    /// Speaks no HTTP, or breaks off in the middle of it and resets the connection.
+    /// Sends something other than HTTP, or resets the connection during the response.
     Garbage,
-    /// Dies before, in or after a request.
+    /// Dies before, during or after a request.
     Die,
 }
 
-/// All habits.
 const MISBEHAVIOURS: [Misbehaviour; 6] = [
     Misbehaviour::Random,
     Misbehaviour::Stale,
@@ -48,7 +45,7 @@ const MISBEHAVIOURS: [Misbehaviour; 6] = [
 ];
 
 impl Misbehaviour {
-    /// Its name in the instance's program.
+    /// Returns its name in `kv.py`.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Random => "random",
@@ -60,7 +57,7 @@ impl Misbehaviour {
         }
     }
 
-    /// In how many ways it shows.
+    /// Returns how many variants it has.
     fn variant_count(self) -> usize {
         match self {
             Self::Stale => 1,
@@ -69,7 +66,7 @@ impl Misbehaviour {
         }
     }
 
-    /// Its name among the kills.
+    /// Returns its label in the report of kills.
     fn kind(self) -> &'static str {
         match self {
             Self::Random => "copy: random",
@@ -81,7 +78,7 @@ impl Misbehaviour {
         }
     }
 
-    /// The codes by which the replica beside the instance names what it saw.
+    /// Returns the error codes that the instance's own replica logs for it.
     fn codes(self) -> &'static [&'static str] {
         match self {
             Self::Random | Self::Stale => &["copy-differs"],
@@ -91,19 +88,20 @@ impl Misbehaviour {
         }
     }
 
-    /// Whether its answers pass for answers, so that only the other replicas can tell.
+    /// Returns whether the responses are well-formed, so that only the other replicas can detect
+    /// it.
     fn is_well_formed(self) -> bool {
         matches!(self, Self::Random | Self::Stale)
     }
 }
 
-/// Whether an instance is being restored, by its replica's log.
+/// Returns whether a replica's log shows that its instance is being restored.
 fn is_being_restored(log: &str) -> bool {
     log.rfind("the instance of the service is to be restored")
         > log.rfind("the instance of the service was restored")
 }
 
-/// All habits, in an order from the seed.
+/// Returns all misbehaviours, in a seeded order.
 pub(crate) fn shuffled(random: &mut Random) -> Vec<Misbehaviour> {
     let mut remaining = MISBEHAVIOURS.to_vec();
     let mut shuffled = Vec::new();
@@ -115,19 +113,19 @@ pub(crate) fn shuffled(random: &mut Random) -> Vec<Misbehaviour> {
     shuffled
 }
 
-/// What all habits of a run led to.
+/// The statistics of all misbehaviour in a run.
 #[derive(Debug, Default)]
 pub(crate) struct EpisodeStats {
-    /// How often each was taken up.
+    /// The number of episodes of each misbehaviour.
     episodes: BTreeMap<Misbehaviour, usize>,
-    /// How often each showed, by its ways.
+    /// How often each variant occurred.
     variants: BTreeMap<Misbehaviour, BTreeMap<String, usize>>,
-    /// How many replicas, over all spells, named the instance that lied.
+    /// How many replicas named the instance, summed over all episodes.
     accusers: BTreeMap<Misbehaviour, usize>,
 }
 
 impl EpisodeStats {
-    /// Says how often each habit really showed.
+    /// Prints how often each misbehaviour occurred.
     pub(crate) fn print(&self) {
         for (misbehaviour, episodes) in &self.episodes {
             let variants = self.variants.get(misbehaviour).into_iter().flatten();
@@ -143,21 +141,21 @@ impl EpisodeStats {
     }
 }
 
-/// A time for which one instance has a habit.
+/// A period in which one instance misbehaves.
 pub(crate) struct Episode {
     misbehaviour: Misbehaviour,
     instance: usize,
-    /// The habit and its seed, as the instance is told them.
+    /// The misbehaviour and its seed, in the format that `kv.py` reads.
     instruction: String,
     since: Instant,
-    /// How much its replica and the others had logged before.
+    /// The length of each replica's log at the start.
     log_offsets: Vec<usize>,
-    /// How much the instance had done before.
+    /// How many misbehaviours the instance had recorded at the start.
     recorded_before: usize,
 }
 
 impl Episode {
-    /// Gives an instance a habit.
+    /// Makes an instance misbehave.
     pub(crate) fn begin(
         misbehaviour: Misbehaviour,
         instance: usize,
@@ -180,8 +178,9 @@ impl Episode {
         }
     }
 
-    /// Waits until the other replicas heard of it, where they can. An instance that is restored
-    /// before that, say for a slow call of the last spell, does right until it is in step again.
+    /// Waits until another replica has named the instance, if the others can detect this
+    /// misbehaviour. An instance that is being restored, for example after a slow call in the last
+    /// episode, behaves correctly until it is in step again.
     pub(crate) fn wait_named(&self, instances: &mut Instances, victims: &mut Victims) {
         if self.misbehaviour.is_well_formed() {
             self.wait(instances, victims, |episode, instances, victims| {
@@ -196,7 +195,7 @@ impl Episode {
         }
     }
 
-    /// Waits until it showed, from both ends, while the service went on; then ends it.
+    /// Ends the episode once both sides have seen it and the service has answered a write.
     pub(crate) fn end(
         self,
         instances: &mut Instances,
@@ -241,7 +240,7 @@ impl Episode {
         }
     }
 
-    /// How often the instance did wrong since, in each way.
+    /// Returns how often each variant occurred in this episode.
     fn variants(&self, instances: &Instances) -> BTreeMap<String, usize> {
         let mut variants = BTreeMap::new();
         for variant in instances.recorded_variants(self.instance).drain(self.recorded_before..) {
@@ -250,7 +249,7 @@ impl Episode {
         variants
     }
 
-    /// What has not shown yet.
+    /// Returns the events that have not occurred yet.
     fn missing(&self, instances: &Instances, victims: &Victims, shared: &LoadState) -> Vec<String> {
         let mut missing = Vec::new();
         let variants = self.variants(instances);
@@ -258,7 +257,7 @@ impl Episode {
             missing.push(format!("a way besides {variants:?}"));
         }
         let own_log = &self.logs(victims)[self.instance];
-        // One that executes requests of the log has ten times as long for each.
+        // An instance that replays the log has ten times the timeout, so it may not time out.
         let waits = matches!(self.misbehaviour, Misbehaviour::Slow | Misbehaviour::Hang);
         let lags = || own_log.contains("code=\"copy-busy\"");
         let has_long_timeout =
@@ -275,8 +274,7 @@ impl Episode {
         missing
     }
 
-    /// How many replicas, but for the one beside it, said since that this instance answers
-    /// otherwise.
+    /// Returns how many other replicas logged a different response from this instance.
     fn accusers(&self, victims: &Victims) -> usize {
         let message = format!("an instance gave another answer replica=r{} ", self.instance);
         let mut logs = self.logs(victims);
@@ -284,10 +282,10 @@ impl Episode {
         logs.iter().filter(|log| log.contains(&message)).count()
     }
 
-    /// What each replica logged since.
+    /// Returns each replica's log since the start of the episode.
     fn logs(&self, victims: &Victims) -> Vec<String> {
         let logs = victims.logs().into_iter().zip(&self.log_offsets);
-        // A replica that was just started again seems to have said less, until that is known.
+        // A restarted replica's log looks shorter until the restart event is handled.
         logs.map(|(log, from)| log.get(*from..).unwrap_or_default().to_owned()).collect()
     }
 }

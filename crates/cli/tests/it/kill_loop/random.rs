@@ -1,4 +1,4 @@
-//! Choices from a seed, so that a run can be repeated as far as real processes allow.
+//! Seeded random choices, so that a run can be repeated as far as real processes allow.
 
 use std::{env, time::SystemTime};
 
@@ -6,7 +6,7 @@ use std::{env, time::SystemTime};
 #[derive(Clone, Debug)]
 pub(crate) struct Random(u64);
 
-/// The seed in `QUORATE_SEED`, or a new one.
+/// Returns the seed in `QUORATE_SEED`, or a new one.
 pub(crate) fn seed() -> u64 {
     let given = env::var("QUORATE_SEED").ok().map(|seed| seed.parse().expect("QUORATE_SEED"));
     given.unwrap_or_else(|| {
@@ -16,7 +16,7 @@ pub(crate) fn seed() -> u64 {
 }
 
 impl Random {
-    /// A generator of its own for each user of one seed.
+    /// Creates an independent generator for each stream of one seed.
     pub(crate) fn new(seed: u64, stream: u64) -> Self {
         Self(seed ^ Self(stream).next())
     }
@@ -28,12 +28,12 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `bound`.
+    /// Returns a number below `bound`.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }
 
-    /// One of several.
+    /// Picks one of the items.
     pub(crate) fn one_of<T: Copy>(&mut self, items: &[T]) -> T {
         let bound = u64::try_from(items.len()).unwrap();
         items[usize::try_from(self.below(bound)).unwrap()]

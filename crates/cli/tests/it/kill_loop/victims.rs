@@ -1,4 +1,4 @@
-//! The replicas' processes: killed, waited for, killed again.
+//! Kills the replica processes, and tracks their restarts.
 
 use super::instances::Instances;
 use crate::{
@@ -16,10 +16,10 @@ use std::{
 };
 use tokio::runtime::Handle;
 
-/// Bytes of requests between two snapshots: the least that a configuration may say.
+/// The bytes of requests between two snapshots. This is the minimum that a configuration allows.
 const SNAPSHOT_BYTES: u64 = 64 << 10;
 
-/// Entries from which on a replica that lags installs a snapshot: a few seconds' worth.
+/// The lag, in entries, at which a replica installs a snapshot. This is a few seconds of load.
 const INSTALL_LAG: u64 = 200;
 
 /// How long replicas may take to be ready after a kill, on a machine that also compiles.
@@ -32,15 +32,15 @@ pub(crate) struct Kill {
     pub(crate) at: Instant,
 }
 
-/// A cluster whose processes are there to be killed.
+/// A cluster whose processes a test kills.
 pub(crate) struct Victims {
     user: User,
     dev: Dev,
     pids: Vec<Pid>,
-    /// Those that this test killed: any other that dies has failed.
+    /// The processes that this test killed. Any other exit is a failure.
     killed: HashSet<Pid>,
     folders: Vec<PathBuf>,
-    /// What processes logged that are no longer there, for each replica.
+    /// For each replica, the logs of its earlier processes.
     earlier_logs: Vec<String>,
     heads: BTreeMap<u64, String>,
     runtime: Handle,
@@ -51,10 +51,10 @@ pub(crate) struct Victims {
 }
 
 impl Victims {
-    /// Starts four replicas of a service, or with copies of it, that take snapshots often.
+    /// Starts four replicas that take snapshots often, with a built-in service or with instances.
     pub(crate) fn start(runtime: Handle, service: &str, instances: Option<&Instances>) -> Self {
         let user = User::new();
-        // A build meanwhile must not exchange the binary that replicas are started again from.
+        // Use a copy, so that a concurrent build cannot replace the binary between restarts.
         let binary = user.home.path().join("quorate");
         fs::copy(env!("CARGO_BIN_EXE_quorate"), &binary).unwrap();
         let port = free_ports().to_string();
@@ -92,17 +92,17 @@ impl Victims {
         }
     }
 
-    /// Asks through this client from now on.
+    /// Sets the client that fetches statuses.
     pub(crate) fn set_client(&mut self, client: Client) {
         self.client = Some(client);
     }
 
-    /// How many processes were killed.
+    /// Returns how many processes were killed.
     pub(crate) fn killed(&self) -> usize {
         self.killed.len()
     }
 
-    /// Kills replicas at one time, as `kill -9` does, and notes it as a kill of this kind.
+    /// Kills replicas with SIGKILL, and records a kill of this kind.
     pub(crate) fn kill(&mut self, kind: &'static str, replicas: &[usize]) {
         self.kills.push(Kill { kind, at: Instant::now() });
         for &replica in replicas {
@@ -111,7 +111,7 @@ impl Victims {
         }
     }
 
-    /// Waits until these replicas were started again, and does something meanwhile.
+    /// Waits until these replicas have restarted, and calls `meanwhile` repeatedly.
     pub(crate) fn wait_restarted(&mut self, replicas: &[usize], mut meanwhile: impl FnMut()) {
         let mut waiting: BTreeSet<_> = replicas.iter().copied().collect();
         let mut last_event = Instant::now();
@@ -131,12 +131,12 @@ impl Victims {
         }
     }
 
-    /// Removes all that a replica, which was just killed, has on its disk.
+    /// Removes the data of a replica that was just killed.
     pub(crate) fn empty_disk(&self, replica: usize) {
         fs::remove_dir_all(self.folders[replica].join("data")).unwrap();
     }
 
-    /// Waits until all replicas are ready, and does something meanwhile.
+    /// Waits until all replicas are ready, and calls `meanwhile` repeatedly.
     pub(crate) fn wait_ready(&mut self, mut meanwhile: impl FnMut()) {
         let start = Instant::now();
         loop {
@@ -157,7 +157,7 @@ impl Victims {
         }
     }
 
-    /// Which replica leads, by the word of most.
+    /// Returns the primary that most replicas report.
     pub(crate) fn primary(&mut self) -> usize {
         let statuses: Vec<_> = (0..self.pids.len()).filter_map(|i| self.status(i)).collect();
         let primaries = statuses.iter().filter_map(|status| status["primary"].as_u64());
@@ -181,8 +181,8 @@ impl Victims {
         }
     }
 
-    /// What a replica says of itself, if it answers. No two replicas, nor one at two times, may
-    /// ever name two heads of one size.
+    /// Returns a replica's status, if it responds. Asserts that all heads of one size that any
+    /// replica ever reports are equal.
     pub(crate) fn status(&mut self, replica: usize) -> Option<Value> {
         let client = self.client.as_ref().expect("a client was given");
         let response =
@@ -197,12 +197,12 @@ impl Victims {
         Some(status)
     }
 
-    /// How many sizes of the log were seen with their heads.
+    /// Returns how many different log sizes the reported heads had.
     pub(crate) fn heads(&self) -> usize {
         self.heads.len()
     }
 
-    /// Fails if a replica died that nobody killed.
+    /// Fails if a replica died that the test did not kill.
     pub(crate) fn check_deaths(&mut self) {
         loop {
             match self.dev.events.try_recv() {
@@ -212,7 +212,7 @@ impl Victims {
         }
     }
 
-    /// Takes note of an event; tells which replica was started again.
+    /// Handles an event of `quorate dev`, and returns the replica that restarted, if any.
     fn handle_event(&mut self, event: &Value) -> Option<usize> {
         let process = pid(event["pid"].as_u64().unwrap());
         let replica = usize::try_from(event["id"].as_u64().unwrap()).unwrap();
@@ -227,7 +227,7 @@ impl Victims {
         None
     }
 
-    /// The audit of a gateway's log, executed again by a fresh instance.
+    /// Audits a gateway's log, and executes it again on a fresh instance.
     pub(crate) fn audit(&self, fresh: &str) {
         let gateway = format!("http://{}", self.gateways[1].authority());
         let policy = self.policy.to_str().unwrap();
@@ -237,12 +237,12 @@ impl Victims {
         assert_eq!(report["re_executed"], true, "{report}");
     }
 
-    /// Notes that other processes than replicas are killed now.
+    /// Records a fault that is not the kill of a replica.
     pub(crate) fn record_fault(&mut self, kind: &'static str) {
         self.kills.push(Kill { kind, at: Instant::now() });
     }
 
-    /// What each replica has logged, in all its processes.
+    /// Returns each replica's log, across all its restarts.
     pub(crate) fn logs(&self) -> Vec<String> {
         let log = |replica: usize| {
             self.earlier_logs[replica].clone() + &self.read_log(replica, "replica.log")
@@ -260,7 +260,7 @@ impl Victims {
         lines[lines.len().saturating_sub(40)..].join("\n")
     }
 
-    /// Stops the cluster as people do.
+    /// Stops the cluster with SIGTERM.
     pub(crate) fn stop(mut self) {
         self.check_deaths();
         assert_eq!(self.dev.stop(), Some(0));
@@ -268,7 +268,7 @@ impl Victims {
 }
 
 impl Drop for Victims {
-    /// What a failure left on the disks is the best witness of it.
+    /// Keeps the data directories after a failure, for debugging.
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.user.home.disable_cleanup(true);

@@ -1,4 +1,4 @@
-//! `kill -9` under load: of the sequencer, of a quorum of the replicas, and of everything.
+//! `kill -9` under load: of the sequencer, of a quorum of replicas, and of all processes.
 
 use super::{free_ports, paired_leader, sequencer, settle};
 use crate::{
@@ -16,7 +16,7 @@ use std::{
     thread,
 };
 
-/// Clients, and what a pair promised them: the folder and the receipt of each answer.
+/// Clients, with the directory and receipt id of each response that a sequencer pair promised.
 pub(super) struct Load<'a> {
     user: &'a User,
     sent: AtomicUsize,
@@ -28,7 +28,7 @@ impl<'a> Load<'a> {
         Self { user, sent: AtomicUsize::new(0), promised: Mutex::default() }
     }
 
-    /// Writes a fresh key. Whether a pair promised it; none without an answer.
+    /// Writes a new key. Returns whether a pair promised it, or `None` without a response.
     pub(super) fn put(&self, ready: &Value, body: &str, max_time: &str) -> Option<bool> {
         let folder = format!("n{}", self.sent.fetch_add(1, Relaxed));
         let (url, other) = (format!("{}/kv/{folder}", sequencer(ready, 0)), sequencer(ready, 1));
@@ -40,7 +40,7 @@ impl<'a> Load<'a> {
         Some(is_paired)
     }
 
-    /// Kills processes while clients write, each for so many seconds at most.
+    /// Kills processes while clients write. Each write waits for at most `max_time` seconds.
     fn kill(&self, ready: &Value, victims: &[u64], max_time: &str) {
         wait_for("the promise of a pair", || self.put(ready, "x", "60") == Some(true));
         thread::scope(|scope| {
@@ -49,13 +49,13 @@ impl<'a> Load<'a> {
             }
             self.put(ready, "x", "60");
             for victim in victims {
-                // Some end with their parent.
+                // Some have already exited with their parent.
                 let _ = kill_process(pid(*victim), Signal::KILL);
             }
         });
     }
 
-    /// Every promise is final, and what was promised.
+    /// Checks that every promised response becomes final, unchanged.
     pub(super) fn check(&self, ready: &Value) {
         for (folder, id) in self.promised.lock().unwrap().drain(..) {
             settle(self.user, ready, &folder, &id);
@@ -67,7 +67,7 @@ pub(super) fn pids(ready: &Value, kind: &str) -> Vec<u64> {
     ready[kind].as_array().unwrap().iter().map(|it| it["pid"].as_u64().unwrap()).collect()
 }
 
-/// Waits until killed processes have let go of their ports.
+/// Waits until killed processes have released their ports.
 pub(super) fn wait_for_free_ports(ports: impl Iterator<Item = u16> + Clone) {
     wait_for("free ports", || ports.clone().all(|it| TcpListener::bind(("127.0.0.1", it)).is_ok()));
 }

@@ -1,4 +1,4 @@
-//! With one replica paused: a take-over, and then a forced request with no sequencer at all.
+//! A failover, and then a forced request without any sequencer, while one replica is paused.
 
 use super::{faults::pids, free_ports, paired_leader, sequencer};
 use crate::{
@@ -25,7 +25,7 @@ fn header<'a>(response: &'a ReceivedResponse, name: &str) -> Option<&'a str> {
     response.fields.iter().find(|(it, _)| it == name).map(|(_, value)| value.as_str())
 }
 
-/// Lets a paused process go on, also when the test fails.
+/// Resumes a paused process on drop, even if the test fails.
 struct Paused(u64);
 
 impl Drop for Paused {
@@ -59,7 +59,7 @@ fn a_paused_replica_blocks_neither_a_failover_nor_an_unpolled_forced_request() {
         assert_ne!(status, 200);
         status == 404
     });
-    // Reading the log orders nothing, so only the replicas' own ticks move the clock.
+    // Reading the log orders nothing, so only the replicas' own ticks advance the clock.
     wait_for("the replicas to execute it", || {
         loop {
             let exchange =

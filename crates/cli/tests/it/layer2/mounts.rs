@@ -1,4 +1,4 @@
-//! A member whose disk fills up. Needs the right to mount; `.ci/run --stage mounts` runs it.
+//! A sequencer whose disk fills up. This needs the right to mount: run `.ci/run --stage mounts`.
 
 use super::{
     faults::{Load, pids},
@@ -14,11 +14,11 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-/// Moves the data folder to a small file system that nobody else sees.
+/// Moves the data directory to a small, private file system.
 const USE_SMALL_DISK: &str =
     "cp -a data first; mount -t tmpfs -o size=2M tmpfs data; cp -a first/. data";
 
-/// Runs a member after a line of shell. It ends with the test, which holds its standard input.
+/// Runs a shell command and then a sequencer, which exits when the test closes its standard input.
 fn start_sequencer(user: &User, number: usize, setup: &str) -> Child {
     Command::new("unshare")
         .args(["--mount", "--propagation", "private", "sh", "-euc"])

@@ -132,7 +132,7 @@ def works(attempt: Callable[[], object]) -> bool:
 
 
 def main() -> None:
-    # A worker that leaves the process group, and whose parent is gone at once.
+    # Start a worker that leaves the process group, and whose parent exits immediately.
     worker = f"sh -c 'while :; do sleep 1; done' {FACTS['worker']} &"
     subprocess.run(worker, shell=True, check=True, start_new_session=True)
     result = {name: works(attempt) for name, attempt in ATTEMPTS.items()}

@@ -1,7 +1,7 @@
-//! The sandbox holds what `quorate status` says, on this system and on older ones.
+//! The sandbox enforces what `quorate status` reports, on this kernel and on older ones.
 //!
-//! One replica runs `probe.py`, which aims only at files, sockets and processes of its test. Where
-//! the tests run as root, each also runs as a user without privileges.
+//! One replica runs `probe.py`, which touches only files, sockets and processes of its test. If the
+//! tests run as root, each also runs as an unprivileged user.
 
 use crate::running::{free_ports, pid, wait_for};
 use rustix::process::{Signal, geteuid, kill_process};
@@ -21,16 +21,16 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-/// The system's own, which every user can run.
+/// The system's interpreter, which every user can run.
 const PYTHON: &str = "/usr/bin/python3";
 
 const NOBODY: u32 = 65_534;
 
-/// A folder in the shared `/tmp`, with a cluster whose commands run as one user.
+/// A directory in the shared `/tmp`, with a cluster whose commands run as one user.
 struct Fixture {
     children: Vec<Child>,
     folder: tempfile::TempDir,
-    /// The binary, opened: the other user may be kept out of its folder.
+    /// The open binary, because the other user may have no access to its directory.
     binary: fs::File,
     user: Option<u32>,
     base: u16,
@@ -46,7 +46,7 @@ impl Drop for Fixture {
 }
 
 impl Fixture {
-    /// One for each user that the tests can run as.
+    /// Returns a fixture for each user that the tests can run as.
     fn for_each_user() -> impl Iterator<Item = Self> {
         let can_switch_user = Command::new("true").uid(NOBODY).gid(NOBODY).status().is_ok();
         let other = (geteuid().is_root() && can_switch_user).then_some(Some(NOBODY));
@@ -115,7 +115,7 @@ impl Fixture {
 }
 
 fn chown_recursively(path: &Path, user: u32) {
-    // A replica that runs may remove a file meanwhile.
+    // A running replica may remove a file meanwhile.
     let _ = lchown(path, Some(user), Some(user));
     if !path.is_symlink() {
         fs::read_dir(path)
@@ -126,7 +126,7 @@ fn chown_recursively(path: &Path, user: u32) {
     }
 }
 
-/// A replica whose program has tried everything.
+/// A replica whose program has finished all its attempts.
 struct ProbedReplica {
     fixture: Fixture,
     replica: u32,
@@ -136,7 +136,7 @@ struct ProbedReplica {
 }
 
 impl ProbedReplica {
-    /// `limit` makes the system older, and `settings` go into `[copy]`.
+    /// Starts the replica. `limit` simulates an older kernel, and `settings` go into `[copy]`.
     fn start(mut fixture: Fixture, limit: &str, settings: &str) -> Self {
         let name = fixture.folder.path().file_name().unwrap().to_str().unwrap().to_owned();
         let sockets = (
@@ -196,7 +196,7 @@ impl ProbedReplica {
         self.sandbox["enforced"].as_array().unwrap().contains(&protection.into())
     }
 
-    /// Compares what the program could do with what the status says.
+    /// Compares what the program could do with what the status reports.
     fn check(&self) {
         let Self { fixture, sandbox, .. } = self;
         let context = format!("as {:?} with {sandbox:#}\n{}", fixture.user, fixture.log());
@@ -229,7 +229,7 @@ impl ProbedReplica {
         assert!(text.contains("enforced: files, truncation, "), "{text}");
     }
 
-    /// The program's detached worker, if it runs.
+    /// Returns the pid of the program's detached worker, if it is running.
     fn worker(&self) -> Option<u32> {
         let name = format!("worker{}\0", self.fixture.folder.path().file_name()?.to_str()?);
         processes().find(|id| {
@@ -259,7 +259,7 @@ fn fixtures_with_python() -> impl Iterator<Item = Fixture> {
     Fixture::for_each_user().filter(move |_| has_python)
 }
 
-/// Checks each of these systems, and that a replica's death leaves nothing of its program.
+/// Checks the sandbox under each limit, and that no process of the program outlives its replica.
 fn check_sandbox(limits: &[&str], settings: &str, more: impl Fn(&ProbedReplica)) {
     for limit in limits {
         for fixture in fixtures_with_python() {
@@ -349,7 +349,7 @@ fn a_standalone_counter_outlives_its_replica_and_serves_no_other_user_or_chain()
     fixture.configure(|text| format!("counter_socket = {socket:?}\n{text}"));
     assert!(refusal(fixture.quorate(start)).contains("it serves the chain"));
 
-    // Root is always served.
+    // A counter always serves root.
     if user != "0" {
         let other = folder.path().join("other.sock");
         fixture.spawn(&mut counter("61001", &other));

@@ -1,10 +1,10 @@
-//! The one judge of what clients saw, in every mode and after every situation.
+//! The checks of what clients saw, which are the same in every mode and situation.
 //!
 //! | promise | check |
 //! |---|---|
-//! | nothing acknowledged is lost or doubled | every key is read again, and its history is linearizable; the log holds each exchange that it has not pruned; a retry gets its first answer, or a sequencer says that it took effect |
-//! | proofs verify | [`super::route`] verifies each answer and each final receipt; the log passes an audit |
-//! | service returns without a person | every process takes part again, and all replicas have one head |
+//! | nothing acknowledged is lost or doubled | every key is read again, and its history is linearizable; the log has each exchange that it has not pruned; a retry gets its first response, or a sequencer says that it took effect |
+//! | proofs verify | [`super::route`] verifies each response and each final receipt; the log passes an audit |
+//! | the service recovers by itself | every process takes part again, and all replicas have the same head |
 //! | messages name the cause | each refusal has a detail, and a code that `quorate explain` knows; nothing panicked |
 
 use super::{
@@ -20,10 +20,10 @@ use crate::kill_loop::{
 use quorate_client::{Client, Options};
 use std::time::Duration;
 
-/// Entries that no client was answered with, such as a replica's rejoin, at most.
+/// The maximum number of entries that no client sees, such as those of a replica's rejoin.
 const UNSEEN_ENTRIES: u64 = 12;
 
-/// The newest answers at some moment, which retries must get again.
+/// The newest responses at some moment, which retries must get again.
 pub(super) struct RecentResponses(Vec<Acknowledged>);
 
 impl RecentResponses {
@@ -33,7 +33,7 @@ impl RecentResponses {
         Self(all.into_iter().rev().take(if has_keys { 3 } else { 0 }).collect())
     }
 
-    /// Retries those whose keys are still in the window.
+    /// Retries the requests whose keys are still in the window, and compares the responses.
     pub(super) fn check_retries(self, site: &mut Site) {
         for first in self.0 {
             if first.index + key_window(&site.mode) < newest_index(site) + UNSEEN_ENTRIES {
@@ -51,7 +51,7 @@ impl RecentResponses {
     }
 }
 
-/// Waits until a process has logged one of these words, behind so many bytes of its log.
+/// Waits until a process has logged one of these texts, after the first `offset` bytes of its log.
 pub(super) fn wait_for_message(site: &mut Site, process: usize, offset: usize, texts: &[&str]) {
     site.wait(&format!("a message with one of {texts:?}"), |site| {
         let log = site.log(process).split_off(offset);
@@ -59,7 +59,7 @@ pub(super) fn wait_for_message(site: &mut Site, process: usize, offset: usize, t
     });
 }
 
-/// Judges a site that has been through its situation.
+/// Runs the final checks on a site.
 pub(super) fn check_site(site: &mut Site) {
     let clients = site.clients();
     site.run("a last burst", clients.clone().burst());
@@ -104,7 +104,7 @@ pub(super) fn check_site(site: &mut Site) {
     }
 }
 
-/// All replicas come to one head, and none holds evidence against another.
+/// Checks that all replicas reach the same head, and that none has evidence against another.
 fn check_replicas_agree(site: &mut Site) {
     let mut statuses = Vec::new();
     site.wait("all replicas to have one head", |site| {
@@ -114,13 +114,13 @@ fn check_replicas_agree(site: &mut Site) {
             .all(|it| it["last_head"].is_object() && it["last_head"] == statuses[0]["last_head"])
     });
     for status in &statuses {
-        // An instance that was killed or paused may have been silent last.
+        // A killed or paused instance may still be reported as silent.
         let mut divergent = status["divergent"].as_array().expect("a list").iter();
         assert!(divergent.all(|it| it["evidence"]["copy"] == "silent"), "{status}");
     }
 }
 
-/// Each acknowledged exchange that is not pruned is in the log as it was answered.
+/// Checks that each acknowledged exchange is in the log as its client saw it, unless it is pruned.
 fn check_log(site: &mut Site, acknowledged: &[Acknowledged]) {
     let clients = site.clients();
     let Servers::Replicas(policy, gateways) = &clients.route.servers else { return };
@@ -154,7 +154,7 @@ fn check_log(site: &mut Site, acknowledged: &[Acknowledged]) {
     }
 }
 
-/// The gate's audit log is whole, and two middle tiers signed the first and the last answer.
+/// Checks the gate's audit log, and that two instances signed the first and the last response.
 fn check_session_evidence(site: &Site, acknowledged: &[Acknowledged]) {
     site.quorate(&["gate", "--check-log", "gate/audit.log"]);
     for response in [acknowledged.first(), acknowledged.last()].into_iter().flatten() {

@@ -1,7 +1,7 @@
 //! The load: bursts of the kill loop's operations.
 //!
-//! A burst begins when the one before it is answered. So a slow machine gets no more requests than
-//! a fast one, and no retry can fall behind the small key window.
+//! A burst starts when the previous one is answered. So a slow machine gets no more requests than a
+//! fast one, and no retry can fall outside the small key window.
 
 use super::route::{Outcome, Route, Servers, keyed};
 use crate::kill_loop::{
@@ -21,15 +21,15 @@ use std::{
 };
 use tokio::task::JoinSet;
 
-/// How many clients work at a time, and how many operations each makes in a burst.
+/// How many clients run at a time, and how many operations each sends in a burst.
 const CLIENTS: usize = 4;
 const OPERATIONS: usize = 4;
 
-/// Operations on one key. They are few, so that later writes do not hide a lost one: every key is
-/// read in the end.
+/// The number of operations per key. It is small, so that later writes do not hide a lost one:
+/// every key is read at the end.
 const KEY_OPERATIONS: u64 = 10;
 
-/// All clients of a site, and what they were answered.
+/// All clients of a site, and the responses that they got.
 pub(super) struct Clients {
     pub(super) route: Route,
     pub(super) keys: Keys,
@@ -48,7 +48,7 @@ impl Clients {
         self.acknowledged.lock().unwrap().len()
     }
 
-    /// One burst. It ends when every promise of a sequencer in it is final.
+    /// Runs one burst, and waits until all its soft receipts are final.
     pub(super) async fn burst(self: Arc<Self>) {
         let clients = (0..CLIENTS).map(|client| self.clone().run_client(client));
         clients.collect::<JoinSet<_>>().join_all().await;
@@ -75,7 +75,7 @@ impl Clients {
         }
     }
 
-    /// Repeats a request that does no harm twice, until the service itself has answered it.
+    /// Repeats an idempotent request until the service itself has responded.
     pub(super) async fn send_with_retries(self: Arc<Self>, call: Call) -> Acknowledged {
         for gateway in 0.. {
             if let Outcome::Answered(response) =
@@ -90,7 +90,7 @@ impl Clients {
         unreachable!("the site's guard ends the wait")
     }
 
-    /// Reads every key that was ever used, as a part of its history.
+    /// Reads every key that was ever used, and adds the reads to the histories.
     pub(super) async fn read_all(self: Arc<Self>) -> BTreeMap<String, Option<u32>> {
         let read = |key: String| {
             let clients = self.clone();
@@ -118,7 +118,7 @@ impl Clients {
     }
 }
 
-/// A write of a key that no history is about.
+/// Returns a write to a key that has no history.
 pub(super) fn put(key: &str, body: Vec<u8>) -> Call {
     Call { method: "PUT".into(), body: body.into(), ..get(key) }
 }

@@ -14,10 +14,10 @@ use toml::{Table, Value};
 /// The names of the sequencers, by position.
 const SEQUENCERS: [&str; 2] = ["s0", "s1"];
 
-/// The size of a data folder that is to be filled.
+/// The size of a data directory that a test fills.
 const SMALL_DISK: &str = "size=48M";
 
-/// Makes a new cluster as `quorate init` does, with small thresholds.
+/// Creates a cluster with `quorate init`, and sets small thresholds.
 pub(super) fn create(site: &mut Site) {
     let (mode, port) = (site.mode, site.options.port.to_string());
     let (replicas, engine) = (mode.replicas().to_string(), mode.engine.expect("an engine"));
@@ -38,7 +38,7 @@ pub(super) fn create(site: &mut Site) {
     adopt(site);
 }
 
-/// Writes the policy of a cluster that never ran again, after a setting in it was changed.
+/// Rewrites the policy of a cluster that has never run, after one of its settings was changed.
 pub(crate) fn write_policy(cluster: &Path, replicas: u16) {
     let text = fs::read_to_string(cluster.join("r0/quorate.toml")).unwrap();
     let config = Config::parse(&text, cluster.join("r0")).unwrap();
@@ -47,7 +47,8 @@ pub(crate) fn write_policy(cluster: &Path, replicas: u16) {
     }
 }
 
-/// Takes the cluster in the site's folder as the site's processes, at the site's ports.
+/// Adds the cluster in the site's directory to the site's processes, and moves it to the site's
+/// ports.
 pub(super) fn adopt(site: &mut Site) {
     let (replicas, port) = (site.mode.replicas(), site.options.port);
     for replica in 0..replicas {
@@ -71,7 +72,7 @@ pub(super) fn adopt(site: &mut Site) {
     }
 }
 
-/// Adds a process to the site, with its data on a small disk where the site has those.
+/// Adds a process to the site. Its data is on a small disk if the site uses those.
 pub(super) fn add(site: &mut Site, process: Process) {
     if let Some(data) = process.data.as_ref().map(|data| site.path(data)) {
         fs::create_dir_all(&data).unwrap();
@@ -82,11 +83,11 @@ pub(super) fn add(site: &mut Site, process: Process) {
     site.processes.push(process);
 }
 
-/// Writes the program into the folder `app`, and returns its command line.
+/// Writes the program into the directory `app`, and returns its command line.
 pub(super) fn write_program(site: &Site) -> String {
     fs::create_dir(site.path("app")).unwrap();
     fs::write(site.path("app/kv.py"), include_str!("kv.py")).unwrap();
-    // A stored folder has to run on other machines.
+    // A stored cluster must also run on other machines.
     let python = python().filter(|_| !site.options.is_older_chain);
     format!("exec {} kv.py {{port}}", python.as_deref().unwrap_or("python3"))
 }
@@ -150,7 +151,7 @@ fn merge(into: &mut Table, from: Table) {
     }
 }
 
-/// Moves a folder onto a file system in memory, which ends with this process's mount namespace.
+/// Moves a directory to a tmpfs, which ends with this process's mount namespace.
 fn mount_small_disk(folder: &Path) {
     let namespace = |process: &str| fs::read_link(format!("/proc/{process}/ns/mnt")).unwrap();
     let parent = std::os::unix::process::parent_id().to_string();
@@ -163,6 +164,6 @@ fn mount_small_disk(folder: &Path) {
 }
 
 pub(super) fn unmount(folder: &Path) {
-    // The mount ends with this process anyway; it only keeps the folder from being removed.
+    // The mount ends with this process anyway, but it would prevent removing the directory.
     let _ = Command::new("umount").arg("--lazy").arg(folder).status();
 }

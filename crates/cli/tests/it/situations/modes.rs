@@ -36,7 +36,7 @@ pub(super) struct Mode {
     pub(super) service: Service,
 }
 
-/// Whom clients ask.
+/// The processes that clients send their requests to.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Tier {
     /// The gateways of the replicas.
@@ -47,7 +47,7 @@ pub(super) enum Tier {
     Session,
 }
 
-/// What executes requests. Both answer in the same way.
+/// The service that executes requests. Both kinds give the same responses.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Service {
     Kv,
@@ -59,7 +59,7 @@ pub(super) enum Service {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Kind {
     Replica,
-    /// As a victim, the sequencer that leads.
+    /// As a victim, this means the leader.
     Sequencer,
     Standby,
     Database,
@@ -96,12 +96,12 @@ impl Mode {
         self.engine_kind().is_some_and(|kind| kind.fault_model() == FaultModel::Hybrid)
     }
 
-    /// How many replicas survive one fault.
+    /// Returns how many replicas tolerate one fault.
     pub(super) fn replicas(&self) -> u16 {
         if self.has_counters() { 3 } else { 4 }
     }
 
-    /// Why no log is ever pruned in this mode, if so.
+    /// Returns the reason why this mode never prunes its log, if any.
     pub(super) fn never_prunes(&self) -> Option<&'static str> {
         match self.tier {
             Tier::Session => Some("the session tier has no log to catch up from"),
@@ -112,7 +112,7 @@ impl Mode {
         }
     }
 
-    /// The kinds of processes that run in this mode; those that the product starts come first.
+    /// Returns the kinds of processes in this mode. Those that Quorate starts itself come first.
     pub(super) fn kinds(&self) -> Vec<Kind> {
         let started_by_product = [
             (Kind::Counter, self.has_counters()),
@@ -130,7 +130,7 @@ impl Mode {
         present.chain(started_by_operators.iter().copied()).collect()
     }
 
-    /// A program that this mode needs and this machine lacks.
+    /// Returns a message if this mode needs a program that is not installed.
     pub(super) fn missing(&self) -> Option<String> {
         if self.has_program() && python().is_none() {
             return Some("python3 is not installed".to_owned());
@@ -144,12 +144,13 @@ impl Mode {
 }
 
 impl Kind {
-    /// Whether the service goes on while one process of this kind is away.
+    /// Returns whether the service continues while one process of this kind is down.
     pub(super) fn is_redundant(self) -> bool {
         !matches!(self, Self::Database | Self::Gate | Self::ClientSide)
     }
 
-    /// For a kind that the product starts by itself: words with which its parent logs its end.
+    /// For a kind that Quorate starts itself, returns the texts with which its parent logs its
+    /// exit.
     pub(super) fn exit_messages(self) -> &'static [&'static str] {
         match self {
             Self::Counter => &["counter-lost"],
@@ -158,7 +159,7 @@ impl Kind {
         }
     }
 
-    /// For a kind that the product starts by itself: a word of its command line.
+    /// For a kind that Quorate starts itself, returns an argument that identifies its process.
     pub(super) fn child_argument(self) -> Option<&'static str> {
         match self {
             Self::Instance => Some("kv.py"),
@@ -169,7 +170,7 @@ impl Kind {
     }
 }
 
-/// The interpreter itself: `python3` may be a wrapper that a confined program cannot run.
+/// Returns the real interpreter. `python3` may be a wrapper that a sandboxed program cannot run.
 pub(super) fn python() -> Option<String> {
     let output = Command::new("python3").args(["-c", "import sys; print(sys.executable)"]).output();
     let path = String::from_utf8(output.ok()?.stdout).ok()?;

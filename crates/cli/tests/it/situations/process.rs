@@ -11,19 +11,19 @@ use std::{
     sync::LazyLock,
 };
 
-/// CometBFT, which a process with another home folder might not find.
+/// The path of CometBFT, which a process with a different home directory might not find.
 static COMETBFT: LazyLock<Option<PathBuf>> =
     LazyLock::new(|| quorate_node::cometbft::find(None).ok());
 
-/// A process that can be started again and again.
+/// A process that can be restarted any number of times.
 pub(super) struct Process {
     pub(super) name: String,
     pub(super) kind: Kind,
-    /// Where it takes requests.
+    /// The port on which it accepts requests.
     pub(super) port: u16,
-    /// Its data folder below the site's folder, if it has one.
+    /// Its data directory, relative to the site's directory.
     pub(super) data: Option<PathBuf>,
-    /// Another program than `quorate`, and the user and group that run it.
+    /// The program, if it is not `quorate`, and the user and group that run it.
     pub(super) external: Option<(PathBuf, Option<(u32, u32)>)>,
     arguments: Vec<String>,
     child: Option<Child>,
@@ -31,7 +31,7 @@ pub(super) struct Process {
     orphans: Vec<Descendant>,
 }
 
-/// A process by its id and its start time, because ids are used again.
+/// A process, identified by its id and its start time, because ids are reused.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Descendant {
     id: u64,
@@ -50,7 +50,7 @@ impl Process {
         self
     }
 
-    /// Starts it in the site's folder. Its output goes to `NAME.log` there.
+    /// Starts the process in the site's directory, with its output in `NAME.log`.
     pub(super) fn start(&mut self, quorate: &Path, folder: &Path) {
         assert!(self.child.is_none(), "{} runs", self.name);
         let log = OpenOptions::new().create(true).append(true).open(self.log_path(folder)).unwrap();
@@ -71,14 +71,14 @@ impl Process {
         self.child.is_some()
     }
 
-    /// How it ended, the first time that this is asked after its end.
+    /// Returns the exit status, only on the first call after the process has exited.
     pub(super) fn try_wait(&mut self) -> Option<ExitStatus> {
         let status = self.child.as_mut()?.try_wait().unwrap()?;
         self.child = None;
         Some(status)
     }
 
-    /// Signals it, and remembers its descendants in case they outlive it.
+    /// Signals the process, and remembers its descendants in case they outlive it.
     pub(super) fn signal(&mut self, signal: Signal) {
         self.orphans = self.descendants();
         if let Some(child) = &self.child {
@@ -86,13 +86,13 @@ impl Process {
         }
     }
 
-    /// Signals it and all its descendants.
+    /// Signals the process and all its descendants.
     pub(super) fn signal_all(&mut self, signal: Signal) {
         self.signal(signal);
         self.orphans.iter().for_each(|descendant| descendant.signal(signal));
     }
 
-    /// The descendant that has this word in its command line.
+    /// Returns the descendant that has this argument in its command line.
     pub(super) fn descendant(&self, argument: &str) -> Option<Descendant> {
         self.descendants().into_iter().rev().find(|descendant| {
             let line = fs::read_to_string(format!("/proc/{}/cmdline", descendant.id));
@@ -100,7 +100,7 @@ impl Process {
         })
     }
 
-    /// All living descendants of this run and of earlier ones, parents first.
+    /// Returns all living descendants of this run and of earlier ones, parents first.
     fn descendants(&self) -> Vec<Descendant> {
         let ids = fs::read_dir("/proc").unwrap().flatten();
         let ids = ids.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
@@ -130,10 +130,10 @@ impl Drop for Process {
 }
 
 impl Descendant {
-    /// The living process with this id, and its parent's id.
+    /// Returns the living process with this id, and its parent's id.
     fn with_parent(id: u64) -> Option<(Self, u64)> {
         let stat = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
-        // The columns after the name, from the state on; proc_pid_stat(5) lists them.
+        // These are the columns after the name, starting with the state. See proc_pid_stat(5).
         let columns: Vec<_> = stat.rsplit_once(") ")?.1.split(' ').collect();
         let (parent, started) = (columns.get(1)?.parse().ok()?, columns.get(19)?.parse().ok()?);
         (columns[0] != "Z").then_some((Self { id, started }, parent))
@@ -143,7 +143,7 @@ impl Descendant {
         Self::with_parent(self.id).is_some_and(|(now, _)| now.started == self.started)
     }
 
-    /// Signals it, unless it has ended.
+    /// Signals the process, unless it has exited.
     pub(super) fn signal(self, signal: Signal) {
         if self.is_alive() {
             let _ = kill_process(pid(self.id), signal);
@@ -151,7 +151,7 @@ impl Descendant {
     }
 }
 
-/// A command that works in a site's folder, with none of the tester's own settings.
+/// Returns a command that runs in a site's directory, without the developer's own settings.
 pub(super) fn command_in(program: &Path, folder: &Path) -> Command {
     let mut command = Command::new(program);
     command.current_dir(folder).env_clear().env("HOME", folder).env("TMPDIR", folder);

@@ -1,4 +1,4 @@
-//! How a client reaches the service of each mode, and checks what comes back.
+//! How a client reaches the service of each mode, and verifies the responses.
 
 use crate::kill_loop::load::{Acknowledged, push};
 use quorate_client::{
@@ -19,41 +19,41 @@ use std::{
 };
 use tokio::time::sleep;
 
-/// How long the first try at a gateway may take. Each round of tries doubles it, so that a slow
-/// machine answers in the end.
+/// The timeout of the first attempt at a gateway. Each round of attempts doubles it, so that a slow
+/// machine responds eventually.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(120);
 
-/// The pause between two rounds of tries.
+/// The pause between two rounds of attempts.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Whom clients ask.
+/// The servers that clients send their requests to.
 pub(super) enum Servers {
     Replicas(Arc<Policy>, Vec<Endpoint>),
     Sequencers(Arc<Policy>, Vec<Endpoint>),
     ClientSide(Endpoint),
 }
 
-/// What came of a request.
+/// The outcome of a request.
 pub(super) enum Outcome {
-    /// The service answered, and the answer verified.
+    /// The service responded, and the response verified.
     Answered(Acknowledged),
-    /// The instances gave no common answer; this is the body of the error.
+    /// A no-agreement error, with its body.
     NotAgreed(Vec<u8>),
-    /// The request reached nobody.
+    /// The request reached no server.
     NotSent,
     /// It failed in a mode without idempotency keys, and may have been executed.
     Unknown,
 }
 
-/// The way to the service, with all that went wrong on it.
+/// The route to the service, with a record of all errors on it.
 pub(super) struct Route {
     pub(super) servers: Servers,
     /// The codes of all refusals, each with its last detail.
     pub(super) refusals: Mutex<BTreeMap<String, String>>,
-    /// What no client may ever see.
+    /// Responses that no client may ever see.
     pub(super) violations: Mutex<Vec<String>>,
-    /// How many tries ended without an answer.
+    /// How many attempts got no response.
     pub(super) failures: AtomicU64,
 }
 
@@ -63,10 +63,10 @@ impl Route {
         Self { servers, refusals, violations, failures }
     }
 
-    /// Sends a request, first to the gateway of this number. Where keys make that safe, it tries
-    /// until there is an answer; whoever waits for it has the guard against hanging.
+    /// Sends a request, starting with gateway number `first`. If idempotency keys make it safe, it
+    /// retries until there is a response. The caller must enforce a timeout.
     pub(super) async fn send(&self, first: usize, sent: &SentRequest) -> Outcome {
-        // Gateways take a second more for each MiB.
+        // Gateways allow one more second per MiB.
         let mut attempt = ATTEMPT_TIMEOUT + Duration::from_secs(4 * (sent.body.len() as u64 >> 20));
         loop {
             let outcome = match &self.servers {
@@ -116,8 +116,8 @@ impl Route {
         })
     }
 
-    /// The promise of a pair counts at once. That of a sequencer alone may become void, so the
-    /// client waits for the quorum then.
+    /// Sends a request to the sequencers. A pair's soft receipt counts immediately. One from a
+    /// single sequencer may become void, so the client then waits for the final receipt.
     async fn send_to_sequencers(
         &self,
         policy: &Policy,
@@ -130,7 +130,7 @@ impl Route {
             for waits in [false, true] {
                 call.fields.extend(waits.then(|| ("prefer".to_owned(), "wait=final".to_owned())));
                 let response = plain(sequencer, call.clone(), attempt).await.ok();
-                // After a restart, a sequencer has no answers from before its checkpoint.
+                // After a restart, a sequencer has no responses from before its checkpoint.
                 let is_forgotten = response.as_ref().is_some_and(|it| it.status == 410);
                 let response = self.unless_refused(response);
                 if is_forgotten {
@@ -153,7 +153,7 @@ impl Route {
         None
     }
 
-    /// The response, unless it is missing or a refusal.
+    /// Returns the response, unless it is missing or a refusal.
     fn unless_refused(&self, response: Option<ReceivedResponse>) -> Option<ReceivedResponse> {
         let is_answer = |it: &ReceivedResponse| {
             it.status == 502 || header(&it.fields, "quorate-soft").is_some()
@@ -166,7 +166,7 @@ impl Route {
         None
     }
 
-    /// Waits until the quorum has proven what a pair of sequencers promised.
+    /// Waits for the final receipt of a response that a pair of sequencers promised.
     pub(super) async fn settle(&self, answer: &Acknowledged) {
         let Servers::Sequencers(policy, sequencers) = &self.servers else { return };
         let Acknowledged { sent, status, headers, body, .. } = answer.clone();
@@ -191,7 +191,7 @@ impl Route {
                     }
                     return;
                 }
-                // The replicas' instances did not confirm it, which a program's promise allows.
+                // The replicas' instances did not confirm it, which is allowed for a program.
                 Ok(page) if page.status == 502 => {
                     return drop(self.record_no_agreement(&page.body));
                 }
@@ -208,7 +208,7 @@ impl Route {
                 return Outcome::Answered(acknowledged(sent, response, 0, [0; 16]));
             }
             Ok(response) => {
-                // Where the middle tiers agree on an error, it is the program's own.
+                // If the instances agree on an error, it comes from the program itself.
                 if !is_agreed(&response) {
                     self.record_refusal(&response);
                 }
@@ -227,7 +227,8 @@ impl Route {
         Outcome::NotAgreed(body.to_vec())
     }
 
-    /// A correct request may only be refused for now, or by a replica that lacks its first answer.
+    /// Records a refusal. A valid request may only be refused temporarily, or by a replica that no
+    /// longer has its first response.
     fn record_refusal(&self, response: &ReceivedResponse) {
         if !matches!(response.status, 408 | 409 | 410 | 429 | 502 | 503 | 504) {
             let body = String::from_utf8_lossy(&response.body);
@@ -250,7 +251,7 @@ impl Route {
     }
 }
 
-/// A request with a fresh idempotency key.
+/// Adds a new idempotency key to a request.
 pub(super) fn keyed(call: Call) -> SentRequest {
     let Call { method, path, query, fields: mut headers, body } = call;
     headers.push(("idempotency-key".to_owned(), idempotency_key().unwrap()));
@@ -261,7 +262,8 @@ pub(super) fn header<'a>(headers: &'a [(String, String)], name: &str) -> Option<
     headers.iter().find(|(it, _)| it.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
 }
 
-/// The soft receipt of a sequencer's answer, and whether a pair or the quorum vouches for it.
+/// Verifies a sequencer's response. Returns its soft receipt, and whether a pair or the quorum
+/// signed it.
 fn verify_receipts(
     policy: &Policy,
     sent: &SentRequest,

@@ -1,5 +1,5 @@
-//! The session tier as several hosts run it: PostgreSQL, a gate, three middle tiers and a client
-//! side, each a process of its own.
+//! The session tier as it runs on several hosts: PostgreSQL, a gate, three sidecars and a client
+//! side, each in its own process.
 
 use super::{
     layout::{add, write_program},
@@ -20,7 +20,7 @@ use std::{
 
 const TABLE: &str = "CREATE TABLE kv (key text PRIMARY KEY, value text NOT NULL)";
 
-/// The folder of PostgreSQL's programs: on `PATH`, or where Debian keeps them.
+/// Returns the directory of PostgreSQL's programs, from `PATH` or Debian's location.
 pub(super) fn postgres() -> Option<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let path = env::var_os("PATH").unwrap_or_default();
@@ -28,7 +28,7 @@ pub(super) fn postgres() -> Option<PathBuf> {
     folders.find(|folder| ["initdb", "postgres", "psql"].iter().all(|it| folder.join(it).exists()))
 }
 
-/// Starts the database and the gate, and adds the processes that need what the gate prints.
+/// Starts the database and the gate, and adds the processes that need the gate's URLs.
 pub(super) fn create(site: &mut Site) {
     let port = site.options.port;
     let address = |offset: u16| format!("127.0.0.1:{}", port + offset);
@@ -83,7 +83,8 @@ fn start_database(site: &mut Site, port: u16) {
     assert!(initialised.status.success(), "{initialised:?}");
 
     let number = port.to_string();
-    // Without fsync it still survives `kill -9`. Shared memory in files ends with the folder.
+    // Without fsync it still survives `kill -9`. File-backed shared memory is removed with the
+    // directory.
     let settings = ["-c", "listen_addresses=127.0.0.1", "-c", "dynamic_shared_memory_type=mmap"];
     let arguments = [&["-D", "postgres", "-p", &number, "-k", "", "-F"][..], &settings].concat();
     let mut database = Process::new("postgres", Kind::Database, port, &arguments);
@@ -98,7 +99,7 @@ fn create_table(programs: &Path, port: &str) -> bool {
     Command::new(programs.join("psql")).args(arguments).output().unwrap().status.success()
 }
 
-/// An id of the user `postgres`, or of `nobody` where there is none.
+/// Returns the uid or gid of the user `postgres`, or of `nobody` if there is no such user.
 fn id(which: &str) -> u32 {
     let output = Command::new("id").args([which, "postgres"]).output().unwrap().stdout;
     String::from_utf8_lossy(&output).trim().parse().unwrap_or(65_534)

@@ -1,4 +1,4 @@
-//! The processes of one cell, kept as a service manager keeps them.
+//! The processes of one cell, supervised as a service manager would.
 
 use super::{
     clients::{Clients, put},
@@ -24,25 +24,25 @@ use std::{
 use tempfile::TempDir;
 use tokio::{runtime::Runtime, task::JoinHandle};
 
-/// After this time without the awaited event, the site hangs.
+/// The time after which a wait counts as a hang.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// How long a process has for a page about itself before it is asked again.
+/// The timeout for fetching a status or metrics page.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often a request is sent while the site recovers: some faults are noticed by requests alone.
+/// How often a request is sent while the site recovers. Only a request reveals some faults.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What `cargo xtask situations` chooses.
+/// The options that `cargo xtask situations` passes.
 #[derive(Clone)]
 pub(super) struct Options {
     pub(super) binary: PathBuf,
     /// An earlier release, for the upgrade.
     pub(super) older: Option<PathBuf>,
-    /// The first port; nobody else uses the ten from there, nor those 100, 200 and 300 above them.
+    /// The first port. The site owns the ten ports from there, and those 100, 200 and 300 above.
     pub(super) port: u16,
     pub(super) small_disks: bool,
-    /// Whether an earlier release begins the chain, which then lacks the newer settings.
+    /// Whether an earlier release started the chain, which then lacks the newer settings.
     pub(super) is_older_chain: bool,
 }
 
@@ -51,10 +51,10 @@ pub(super) struct Site {
     pub(super) mode: Mode,
     pub(super) options: Options,
     pub(super) processes: Vec<Process>,
-    /// The codes with which a process may end by itself now. It is started again then.
+    /// The error codes with which a process may currently exit by itself. It is then restarted.
     pub(super) tolerated: Vec<&'static str>,
     clients: Option<Arc<Clients>>,
-    /// The root of the log at each size that a replica ever named.
+    /// The root of the log at each size that a replica has reported.
     heads: BTreeMap<u64, String>,
     runtime: Runtime,
     began: Instant,
@@ -75,7 +75,7 @@ impl Options {
 }
 
 impl Site {
-    /// An empty folder, in which nothing runs yet.
+    /// Creates a site with an empty directory and no processes.
     pub(super) fn new(mode: &Mode, options: Options) -> Self {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         Self {
@@ -92,7 +92,7 @@ impl Site {
         }
     }
 
-    /// Makes a new site, and waits until it serves.
+    /// Creates a site, and waits until it serves.
     pub(super) fn start(mode: &Mode, options: Options) -> Self {
         let mut site = Self::new(mode, options);
         match mode.tier {
@@ -105,7 +105,7 @@ impl Site {
         site
     }
 
-    /// Makes the clients, whose keys begin with this prefix.
+    /// Creates the clients, whose keys begin with this prefix.
     pub(super) fn connect(&mut self, prefix: &'static str) {
         let all = |kind| self.all(kind).into_iter().map(|it| self.endpoint(it)).collect::<Vec<_>>();
         let policy = || Arc::new(read_policy(&self.path("policy.txt")).unwrap());
@@ -136,14 +136,14 @@ impl Site {
         self.folder.path().join(name)
     }
 
-    /// Runs a command of `quorate` in the site's folder, which must succeed.
+    /// Runs a `quorate` command in the site's directory, and asserts that it succeeds.
     #[track_caller]
     pub(super) fn quorate(&self, arguments: &[&str]) -> Run {
         let mut command = command_in(&self.options.binary, self.folder.path());
         Run::from(command.args(arguments).output().unwrap()).exits(0)
     }
 
-    /// The processes of a kind, by their positions.
+    /// Returns the indices of the processes of a kind.
     pub(super) fn all(&self, kind: Kind) -> Vec<usize> {
         (0..self.processes.len()).filter(|it| self.processes[*it].kind == kind).collect()
     }
@@ -152,7 +152,7 @@ impl Site {
         Endpoint::parse(&format!("127.0.0.1:{}", self.processes[process].port)).unwrap()
     }
 
-    /// All that a process has logged, in all its runs.
+    /// Returns a process's log, across all its restarts.
     pub(super) fn log(&self, process: usize) -> String {
         let bytes = fs::read(self.processes[process].log_path(self.folder.path()));
         String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
@@ -162,7 +162,7 @@ impl Site {
         self.processes[process].start(&self.options.binary, self.folder.path());
     }
 
-    /// Starts all that do not run.
+    /// Starts all processes that are not running.
     pub(super) fn start_all(&mut self) {
         for process in 0..self.processes.len() {
             if !self.processes[process].is_running() {
@@ -171,7 +171,7 @@ impl Site {
         }
     }
 
-    /// Stops processes as a service manager does. Each must end without an error.
+    /// Stops processes as a service manager does. Each must exit without an error.
     pub(super) fn stop(&mut self, processes: &[usize]) {
         for &process in processes {
             // On SIGTERM PostgreSQL waits for its clients.
@@ -188,7 +188,7 @@ impl Site {
         self.stop(&(0..self.processes.len()).collect::<Vec<_>>());
     }
 
-    /// Waits for the end of a process that was signalled.
+    /// Waits for a signalled process to exit.
     pub(super) fn reap(&mut self, process: usize) -> Option<std::process::ExitStatus> {
         let since = Instant::now();
         while self.processes[process].is_running() {
@@ -201,15 +201,15 @@ impl Site {
         None
     }
 
-    /// Starts again what ended for a tolerated cause. Any other end is a failure.
+    /// Restarts processes that exited with a tolerated error. Any other exit is a failure.
     fn supervise(&mut self) {
         for process in 0..self.processes.len() {
             let Some(status) = self.processes[process].try_wait() else { continue };
             let (tail, Process { name, kind, .. }) = (self.tail(process), &self.processes[process]);
-            // The error is text or JSON, and may have a hint behind it.
+            // The error is text or JSON, and a hint may follow it.
             let last_lines = || tail.lines().rev().take(3);
             let code = self.tolerated.iter().find(|code| last_lines().any(|it| it.contains(*code)));
-            // PostgreSQL does not start until the last process of its former run has ended.
+            // PostgreSQL does not start until the last process of its previous run has exited.
             let may_exit = code.is_some() && status.code() == Some(1) || *kind == Kind::Database;
             assert!(may_exit, "{name} ended by itself with {status}: {tail}");
             self.note(&format!("{name} ended with {code:?}"));
@@ -218,7 +218,7 @@ impl Site {
         }
     }
 
-    /// Waits for an event, and keeps the processes meanwhile.
+    /// Waits for an event, and supervises the processes meanwhile.
     #[track_caller]
     pub(super) fn wait(&mut self, what: &str, mut has_happened: impl FnMut(&mut Self) -> bool) {
         let (since, mut pause) = (Instant::now(), Duration::from_millis(2));
@@ -233,7 +233,7 @@ impl Site {
         }
     }
 
-    /// Lets clients begin something.
+    /// Spawns a client task.
     pub(super) fn spawn<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -241,14 +241,14 @@ impl Site {
         self.runtime.spawn(work)
     }
 
-    /// Waits for the end of what clients began.
+    /// Waits for a client task to finish.
     #[track_caller]
     pub(super) fn join<T>(&mut self, what: &str, task: JoinHandle<T>) -> T {
         self.wait(what, |_| task.is_finished());
         self.runtime.block_on(task).expect("a client that does not panic")
     }
 
-    /// Has clients do something, and waits for its end.
+    /// Runs a client task to completion.
     #[track_caller]
     pub(super) fn run<T: Send + 'static>(
         &mut self,
@@ -310,15 +310,15 @@ impl Site {
         }
     }
 
-    /// The status and the body of a page, if somebody answers.
+    /// Returns the status and body of a page, if the server responds.
     pub(super) fn page(&self, endpoint: &Endpoint, path: &str) -> Option<(u16, Vec<u8>)> {
         let page =
             self.runtime.block_on(plain(endpoint, Call::get(path, "?"), PAGE_TIMEOUT)).ok()?;
         Some((page.status, page.body.to_vec()))
     }
 
-    /// What a replica or a sequencer says of itself; null if it does not answer. No two replicas,
-    /// nor one at two times, may name two heads of one size.
+    /// Returns a replica's or sequencer's status, or null if it does not respond. Asserts that all
+    /// heads of one size that any replica ever reports are equal.
     pub(super) fn status(&mut self, process: usize) -> Value {
         let status = self.unchecked_status(process);
         let head = &status["last_head"];

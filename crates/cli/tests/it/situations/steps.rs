@@ -1,4 +1,4 @@
-//! What each situation does. The steps know kinds of processes, and no single mode.
+//! The steps of each situation. They depend on the kinds of processes, not on a specific mode.
 
 use super::{
     checks::{RecentResponses, wait_for_message},
@@ -18,10 +18,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a process is paused at least where nobody can take its place.
+/// The minimum time for which a process is paused, even if no other can replace it.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// A replica ends with this code when its trusted counter is gone or silent.
+/// A replica exits with this code when its trusted counter is gone or silent.
 const COUNTER_LOST: &str = "counter-lost";
 
 /// Stops and starts one process of each kind that operators start.
@@ -60,8 +60,8 @@ pub(super) fn kill(site: &mut Site) {
         under_load(site, &format!("kill {kind:?}"), |site| match kind.child_argument() {
             Some(argument) => {
                 let offset = site.log(victim).len();
-                // An instance that a checkpoint is replacing ends without a message. So the next
-                // one is killed too, until a message comes.
+                // An instance that a checkpoint is replacing exits without a message. So keep
+                // killing the next one until a message appears.
                 site.wait("a message that names the killed process", |site| {
                     let log = site.log(victim).split_off(offset);
                     let is_named = kind.exit_messages().iter().any(|text| log.contains(text));
@@ -100,7 +100,7 @@ pub(super) fn pause(site: &mut Site) {
         let victim = victim(site, kind);
         let signal = |site: &mut Site, child: Option<Descendant>, signal| match child {
             Some(child) => child.signal(signal),
-            // Each connection to PostgreSQL has a process of its own.
+            // Each connection to PostgreSQL has its own process.
             None if kind == Kind::Database => site.processes[victim].signal_all(signal),
             None => site.processes[victim].signal(signal),
         };
@@ -117,7 +117,7 @@ pub(super) fn pause(site: &mut Site) {
     }
 }
 
-/// A replica's machine is replaced: its processes are killed, and its data folder is gone.
+/// Replaces a replica's machine: kills its processes, and removes its data directory.
 ///
 /// A sequencer keeps its disk here, because it cannot catch up from a pruned log.
 pub(super) fn lose_disk(site: &mut Site) {
@@ -131,26 +131,26 @@ pub(super) fn lose_disk(site: &mut Site) {
         check_while_down(site, victim);
         site.start_one(victim);
     });
-    // CometBFT keeps the votes there, so the replica itself has lost none.
+    // With CometBFT, the engine keeps the votes, so the replica itself has lost none.
     if !site.mode.has_cometbft() {
         wait_for_message(site, victim, offset, &["disk-lost"]);
     }
     check_takes_part(site, victim);
 }
 
-/// A replica is away until the others have pruned all that it lacks.
+/// Keeps a replica down until the others have pruned the entries that it lacks.
 pub(super) fn after_pruning(site: &mut Site) {
     let victim = *site.all(Kind::Replica).last().unwrap();
     let others: Vec<_> = site.all(Kind::Replica).into_iter().filter(|it| *it != victim).collect();
     let first_missing = site.status(victim)["last_head"]["size"].as_u64().unwrap() + 1;
-    // Killed, so that it keeps its trusted counter, as after a long crash.
+    // Kill it, so that its trusted counter keeps running, as after a long crash.
     site.processes[victim].signal(Signal::KILL);
     site.reap(victim);
     site.wait("the others to prune what it lacks", |site| {
         advance(site);
         others.iter().all(|other| kept_from(site, *other) > first_missing)
     });
-    // Not every entry answers a request.
+    // Not every entry has an exchange.
     let mut entries = (1..=first_missing).rev().cycle();
     site.wait("a replica to say that an exchange is pruned", |site| {
         let path = format!("/.well-known/quorate/exchange/{}", entries.next().unwrap());
@@ -162,7 +162,7 @@ pub(super) fn after_pruning(site: &mut Site) {
     check_takes_part(site, victim);
 }
 
-/// Fills the disk of one process of each kind that has one, and then makes room.
+/// Fills the disk of one process of each kind that has one, and then frees it.
 pub(super) fn fill_disk(site: &mut Site) {
     site.tolerated.push("disk-full");
     for kind in site.mode.kinds().into_iter().filter(|kind| kind.child_argument().is_none()) {
@@ -172,7 +172,7 @@ pub(super) fn fill_disk(site: &mut Site) {
         under_load(site, &format!("fill the disk of {kind:?}"), |site| {
             let mut write = None;
             site.wait("the full disk to be named", |site| {
-                // Pruning and rotation make room again.
+                // Pruning and rotation free space again.
                 fill(&ballast);
                 if write.as_ref().is_none_or(tokio::task::JoinHandle::is_finished) {
                     write = Some(
@@ -193,8 +193,8 @@ pub(super) fn fill_disk(site: &mut Site) {
     }
 }
 
-/// The largest documented body is written while a replica is away, and read before and after a
-/// restart of all. One byte more is refused by name.
+/// Writes the largest documented body while a replica is down, and reads it after a full restart.
+/// Checks that one more byte is refused with the right code.
 pub(super) fn largest_body(site: &mut Site) {
     let (bytes, code, kind) = match site.mode.tier {
         Tier::Ordered => (32 << 20, "body-too-large", Kind::Replica),
@@ -239,8 +239,8 @@ pub(super) fn largest_body(site: &mut Site) {
     site.recover();
 }
 
-/// Lets something happen in the middle of a burst. Afterwards the burst must be answered, every
-/// process must take part, and retries must get the answers from before.
+/// Injects a fault in the middle of a burst. Afterwards the burst must be answered, every process
+/// must take part, and retries must get their first responses.
 fn under_load(site: &mut Site, what: &str, inject: impl FnOnce(&mut Site)) {
     let (clients, before) = (site.clients(), site.clients().answered());
     let burst = site.spawn(clients.clone().burst());
@@ -253,8 +253,8 @@ fn under_load(site: &mut Site, what: &str, inject: impl FnOnce(&mut Site)) {
     recent.check_retries(site);
 }
 
-/// While a process is down, the others serve and say that it is missing. Where nobody can take its
-/// place, a client's request fails.
+/// Checks that the others serve while a process is down, and report it as missing. If no other
+/// process can replace it, a client's request must fail.
 fn check_while_down(site: &mut Site, victim: usize) {
     let (kind, clients) = (site.processes[victim].kind, site.clients());
     if !kind.is_redundant() {
@@ -273,7 +273,7 @@ fn check_while_down(site: &mut Site, victim: usize) {
     }
 }
 
-/// Shows that a process that came back does its part: the service goes on without another one.
+/// Checks that a restarted process takes part: the service continues while another one is paused.
 fn check_takes_part(site: &mut Site, returned: usize) {
     if !matches!(site.processes[returned].kind, Kind::Replica | Kind::Sidecar) {
         return;
@@ -285,12 +285,12 @@ fn check_takes_part(site: &mut Site, returned: usize) {
     site.recover();
 }
 
-/// Another process of the same kind.
+/// Returns another process of the same kind.
 fn another(site: &Site, process: usize) -> usize {
     site.all(site.processes[process].kind).into_iter().rfind(|it| *it != process).unwrap()
 }
 
-/// The process of a kind whose loss hurts most; for a kind that the product starts, its parent.
+/// Returns the most important process of a kind, or its parent if Quorate starts that kind.
 fn victim(site: &mut Site, kind: Kind) -> usize {
     let role = match kind {
         Kind::Sequencer => "leading",
@@ -311,7 +311,7 @@ fn victim(site: &mut Site, kind: Kind) -> usize {
     found.unwrap()
 }
 
-/// For a kind that the product starts: that process of a parent.
+/// Returns a parent's child process of this kind, if Quorate starts that kind.
 fn child(site: &mut Site, parent: usize, kind: Kind) -> Option<Descendant> {
     let (argument, mut found) = (kind.child_argument()?, None);
     site.wait("a child process", |site| {
@@ -321,7 +321,7 @@ fn child(site: &mut Site, parent: usize, kind: Kind) -> Option<Descendant> {
     found
 }
 
-/// Appends to a file until its disk takes no further byte.
+/// Appends to a file until its disk is completely full.
 fn fill(ballast: &Path) {
     let Ok(mut file) = OpenOptions::new().create(true).append(true).open(ballast) else { return };
     for piece in [1 << 20, 4096, 1] {

@@ -1,7 +1,7 @@
-//! Sites whose data an earlier release wrote: a moment ago, or for `testdata/stored`.
+//! Sites whose data an earlier release wrote, either just now or in `testdata/stored`.
 //!
-//! An archive there holds a development cluster after a run that crossed the thresholds of that
-//! release, and `seen.json` with what its clients saw last.
+//! An archive there contains a development cluster after a run that crossed that release's
+//! thresholds, and `seen.json` with the last values that its clients saw.
 
 use super::{
     clients::get,
@@ -22,22 +22,22 @@ use std::{
 
 const SEEN: &str = "seen.json";
 
-/// What clients of the earlier release saw last.
+/// The last values and response that clients of the earlier release saw.
 #[derive(Deserialize, Serialize)]
 struct LastSeen {
     values: BTreeMap<String, Option<u32>>,
     /// The headers of the last read of `probe`, with its idempotency key.
     headers: Vec<(String, String)>,
-    /// The index of its answer.
+    /// The index of its response.
     index: u64,
 }
 
-/// Where the stored folder of a mode is, if there is one.
+/// Returns the path of a mode's archive, which may not exist.
 pub(super) fn archive(mode: &Mode) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("testdata/stored/{}.tar.xz", mode.name))
 }
 
-/// A site that runs on older data, and has shown that all of it is there.
+/// Starts a site on older data, and checks that all of that data is there.
 pub(super) fn upgraded(mode: &Mode, options: Options) -> Site {
     let options = Options { is_older_chain: true, ..options };
     let mut site = match options.older.clone() {
@@ -60,7 +60,7 @@ pub(super) fn upgraded(mode: &Mode, options: Options) -> Site {
         let retry = SentRequest { method, path, query, fields: seen.headers, body };
         assert_eq!(send(&mut site, retry).map(|it| it.index), Some(seen.index), "an old retry");
     }
-    // The old values begin the histories of their keys, so the judge reads them again, too.
+    // The old values start the histories of their keys, so the final checks read them again too.
     let clients = site.clients();
     for (key, value) in &seen.values {
         let (request, status) =

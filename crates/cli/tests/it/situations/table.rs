@@ -16,7 +16,7 @@ pub(super) const SITUATIONS: [Situation; 9] = [
     Situation { name: "after-pruning", needs: Needs::Pruning, run: steps::after_pruning },
     Situation { name: "fill-disk", needs: Needs::SmallDisks, run: steps::fill_disk },
     Situation { name: "largest-body", needs: Needs::Nothing, run: steps::largest_body },
-    // The upgrade is how this site starts. The restart shows that what it wrote then opens, too.
+    // This site starts with the upgrade. The restart checks that the data it wrote since opens too.
     Situation { name: "upgrade", needs: Needs::OlderData, run: steps::restart_all },
 ];
 
@@ -28,13 +28,13 @@ pub(super) struct Situation {
     pub(super) run: fn(&mut Site),
 }
 
-/// What a situation needs of its site.
+/// A situation's requirement on its site.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Needs {
     Nothing,
     Replicas,
     Pruning,
-    /// Each data folder is a small file system of its own.
+    /// Each data directory is its own small file system.
     SmallDisks,
     /// An earlier release wrote the data.
     OlderData,
@@ -45,7 +45,7 @@ impl Situation {
         self.needs == Needs::SmallDisks
     }
 
-    /// Why this situation cannot happen in a mode, if so.
+    /// Returns the reason why this situation cannot happen in a mode, if any.
     pub(super) fn inapplicable(&self, mode: &Mode, has_older_binary: bool) -> Option<&'static str> {
         match self.needs {
             Needs::Replicas if mode.tier == Tier::Session => Some(
@@ -69,7 +69,7 @@ impl Situation {
     }
 }
 
-/// One cell for each mode, by their names: the situations in turn, where they apply.
+/// Returns the names of one cell per mode, taking the applicable situations in turn.
 pub(super) fn sample() -> Vec<(&'static str, &'static str)> {
     let mut waiting = SITUATIONS.to_vec();
     let cell = |mode: &Mode| {

@@ -7,8 +7,8 @@
 //! | pruning | `log.keep_bytes`, `log.keep_entries` | every replica has pruned further |
 //! | block pruning | `log.keep_blocks` | every CometBFT may prune further |
 //! | checkpoint | `copy.checkpoint_entries`, a sequencer's `checkpoint_records` | each has written a newer one |
-//! | replay table | `ordering.replay_table_max` | a signed request is refused for lack of room |
-//! | key window | `ordering.key_window` | a request under an old key is executed again |
+//! | replay table | `ordering.replay_table_max` | a signed request is refused because the table is full |
+//! | key window | `ordering.key_window` | a request with an old key is executed again |
 //!
 //! The session tier has none of these.
 
@@ -26,16 +26,16 @@ use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
 
 const REPLAY_TABLE_MAX: usize = 2;
 
-/// Written with each burst while thresholds are crossed: more than half of a snapshot's bytes.
+/// The bytes written with each burst to cross the thresholds: over half the snapshot interval.
 const FILLER_BYTES: usize = 40 << 10;
 
-/// For how many entries a key is remembered and its answer is kept: those of several bursts.
+/// Returns for how many entries a key and its response are kept. This covers several bursts.
 pub(super) fn key_window(mode: &Mode) -> u64 {
-    // The outcomes of a program take entries of their own.
+    // A program's outcomes take additional entries.
     if mode.has_program() && mode.tier == Tier::Ordered { 112 } else { 56 }
 }
 
-/// What is added to each replica's configuration.
+/// Returns the settings that are added to each replica's configuration.
 pub(super) fn replica_settings(site: &Site) -> toml::Table {
     let (mode, is_new) = (site.mode, !site.options.is_older_chain);
     let window = key_window(&mode);
@@ -53,7 +53,7 @@ pub(super) fn replica_settings(site: &Site) -> toml::Table {
         text += &format!("ordering.replay_table_max = {REPLAY_TABLE_MAX}\n");
     }
     if mode.has_program() {
-        // A busy machine may need long for the largest body.
+        // A busy machine may take a long time for the largest body.
         text += "copy.call_timeout_ms = 20000\n";
     }
     if mode.has_program() && mode.tier == Tier::Ordered {
@@ -62,13 +62,13 @@ pub(super) fn replica_settings(site: &Site) -> toml::Table {
     text.parse().unwrap()
 }
 
-/// What is added to each replica's configuration once no earlier release reads it any more.
+/// Returns the replica settings that are added only once no earlier release reads the file.
 pub(super) fn newer_replica_settings(site: &Site) -> toml::Table {
     let prunes_blocks = site.mode.has_cometbft() && !site.runs_older_release();
     if prunes_blocks { "log.keep_blocks = 8".parse().unwrap() } else { toml::Table::new() }
 }
 
-/// What is added to each sequencer's configuration.
+/// Returns the settings that are added to each sequencer's configuration.
 pub(super) fn sequencer_settings(site: &Site) -> &'static str {
     match site.runs_older_release() {
         true => "",
@@ -80,7 +80,7 @@ pub(super) fn sequencer_settings(site: &Site) -> &'static str {
 pub(super) fn cross(site: &mut Site) {
     let has_small_window = site.mode.tier != Tier::Session && !site.options.is_older_chain;
     let first = site.run("a first read", site.clients().send_with_retries(get("probe")));
-    // Sequencers forget keys by the block, up to a quarter of a window later.
+    // Sequencers forget keys in blocks, up to a quarter of a window later.
     let forgotten_after = key_window(&site.mode) * 5 / 4 + 1;
     let before = marks(site);
     let mut waiting = Vec::new();
@@ -107,7 +107,7 @@ pub(super) fn cross(site: &mut Site) {
     site.recover();
 }
 
-/// One burst, and the bytes that bring the next snapshot nearer.
+/// Runs one burst, and writes filler bytes that bring the next snapshot closer.
 pub(super) fn advance(site: &mut Site) {
     site.run("a burst", site.clients().burst());
     site.run(
@@ -116,17 +116,17 @@ pub(super) fn advance(site: &mut Site) {
     );
 }
 
-/// The highest index, or position of layer 2, that a client was answered with.
+/// Returns the highest index, or layer 2 position, in any client's response.
 pub(super) fn newest_index(site: &Site) -> u64 {
     site.clients().acknowledged.lock().unwrap().iter().map(|it| it.index).max().unwrap_or(0)
 }
 
-/// The first entry whose exchange a replica keeps.
+/// Returns the first entry whose exchange a replica keeps.
 pub(super) fn kept_from(site: &mut Site, replica: usize) -> u64 {
     site.status(replica)["log"]["kept_from"].as_u64().unwrap_or(0)
 }
 
-/// For each threshold of each process, a number that grows when it is crossed.
+/// Returns a number for each threshold of each process, which grows when it is crossed.
 fn marks(site: &mut Site) -> Vec<(String, u64)> {
     let (mode, is_older, mut marks) = (site.mode, site.runs_older_release(), Vec::new());
     for process in [site.all(Kind::Replica), site.all(Kind::Sequencer)].concat() {
@@ -159,7 +159,7 @@ fn marks(site: &mut Site) -> Vec<(String, u64)> {
     marks
 }
 
-/// The numbers that follow a prefix in the names of a folder's files.
+/// Returns the numbers that follow a prefix in the file names of a directory.
 fn numbers(folder: &Path, prefix: &'static str, radix: u32) -> impl Iterator<Item = u64> {
     fs::read_dir(folder).into_iter().flatten().flatten().filter_map(move |file| {
         let name = file.file_name().into_string().ok()?;
@@ -182,7 +182,7 @@ fn fill_replay_table(site: &mut Site) {
     assert!((0..REPLAY_TABLE_MAX).any(|_| is_full(site)), "the replay table takes too much");
 }
 
-/// Sends a request as it is; nothing if the instances did not agree on an answer.
+/// Sends a request unchanged. Returns `None` if the service gave no agreed response.
 pub(super) fn send(site: &mut Site, sent: SentRequest) -> Option<Acknowledged> {
     let clients = site.clients();
     match site.run("an answer", async move { clients.route.send(0, &sent).await }) {
