@@ -25,7 +25,7 @@ fn interpreter_path(command: &[&str]) -> Option<String> {
     let output = Command::new(command[0]).args(&command[1..]).output();
     let path = output.ok().filter(|output| output.status.success());
     if path.is_none() {
-        println!("left out: `{}` fails here", command.join(" "));
+        println!("skipped: `{}` fails on this machine", command.join(" "));
     }
     path.map(|output| String::from_utf8(output.stdout).unwrap().trim().to_owned())
 }
@@ -54,10 +54,10 @@ fn assert_instances_agree(run: &str, paths: &[&str]) {
         let url = format!("{}{path}", gateway(&ready, i));
         responses.insert(user.run(&["curl", &url]).exits(0).stdout);
     }
-    assert_eq!(responses.len(), 4 * paths.len(), "two requests drew the same: {responses:?}");
+    assert_eq!(responses.len(), 4 * paths.len(), "two requests got the same values: {responses:?}");
     for i in 0..4 {
         let log = fs::read_to_string(user.path(&format!("cluster/r{i}/replica.log"))).unwrap();
-        assert!(!log.contains("copy-"), "an instance answered otherwise: {log}");
+        assert!(!log.contains("copy-"), "an instance responded differently: {log}");
     }
     let requests =
         paths.iter().map(|path| format!("{{\"method\": \"GET\", \"path\": \"{path}\"}}\n"));

@@ -97,7 +97,7 @@ fn answer_rules_are_in_the_policy_for_clients_auditors_and_other_verifiers() {
         let operations = ready["operations"][i].as_str().unwrap();
         let status = || user.run(&["--output", "json", "status", operations]).exits(0).json();
         assert_eq!(status()["copy"]["standing"], "in-step", "{}", status());
-        wait_for("every instance to execute all of it", || status()["copy"]["next"] == 4);
+        wait_for("every instance to execute all requests", || status()["copy"]["next"] == 4);
     }
     // The fifth instance has a different ETag from the replicas' instances.
     let fresh = service.replace("{i}", "4");
@@ -146,7 +146,7 @@ fn a_replica_with_different_answer_rules_does_not_start() {
         let log = fs::read_to_string(user.path(&format!("cluster/r{i}/replica.log")));
         log.is_ok_and(|log| log.contains("code=\"link-policy-differs\""))
     };
-    wait_for("everybody to say that r1 has another policy", || (0..4).all(has_logged));
+    wait_for("every replica to log that r1 has another policy", || (0..4).all(has_logged));
     dev.stop();
     for code in
         ["link-policy-differs", "config-policy-differs", "config-answers-differ", "policy-answers"]

@@ -44,7 +44,7 @@ fn an_archive_is_written_incrementally_and_verifies_offline() {
         assert_eq!(report["files"].as_array().unwrap().len(), 1, "{report}");
         files.push(report["files"][0].as_str().unwrap().to_owned());
     }
-    assert_eq!(archive(&user)["files"], Value::Array(Vec::new()), "all was written");
+    assert_eq!(archive(&user)["files"], Value::Array(Vec::new()), "nothing is left to archive");
 
     let audited = audit(&user).exits(0).json();
     assert_eq!((&audited["size"], &audited["re_executed"]), (&10.into(), &true.into()));

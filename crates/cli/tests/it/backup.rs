@@ -132,7 +132,7 @@ fn a_replica_that_lost_its_data_is_restored_rejoins_and_serves() {
     wait_for("r3 to rejoin", || status(&user, &ready, 3)["ready"] == true);
     let log = log();
     assert!(log.contains("disk-lost"), "it must know that its votes are gone: {log}");
-    assert!(log.contains(&format!("size={size}")), "it begins where the backup ends: {log}");
+    assert!(log.contains(&format!("size={size}")), "it must start where the backup ends: {log}");
     let url = format!("{}/kv/later-2", gateway(&ready, 3));
     let run = user.run(&["curl", &url]).exits(0);
     assert_eq!(run.stdout, "while r3 is away");
@@ -199,7 +199,7 @@ fn a_damaged_forged_or_foreign_backup_is_refused_and_leaves_no_data() {
     run.fails(2, "backup-other-cluster");
     restore(&user, 1, "cluster").fails(2, "backup-format");
     restore(&user, 1, "nowhere").fails(2, "backup-format");
-    assert!(!Path::new(&data).exists(), "a refused backup leaves nothing");
+    assert!(!Path::new(&data).exists(), "a refused backup must leave no data");
 }
 
 #[test]

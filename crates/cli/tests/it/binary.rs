@@ -66,7 +66,7 @@ impl User {
         let output = child.wait_with_output().unwrap();
         drop(finished_sender);
         let status = output.status;
-        assert!(status.code().is_some(), "`quorate {}` ended by {status}", arguments.join(" "));
+        assert!(status.code().is_some(), "`quorate {}` was killed: {status}", arguments.join(" "));
         output.into()
     }
 

@@ -70,5 +70,5 @@ fn responses_are_proven_and_no_process_outlives_a_killed_cluster() {
     let running = || folders.iter().map(|folder| processes(folder).len()).sum::<usize>();
     assert_eq!(running(), 4);
     kill_process(pid(u64::from(dev.child.id())), Signal::KILL).unwrap();
-    wait_for("all CometBFTs to end", || running() == 0);
+    wait_for("all CometBFT processes to exit", || running() == 0);
 }

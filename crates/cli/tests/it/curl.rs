@@ -267,7 +267,7 @@ fn a_busy_gateway_is_not_awaited_beyond_the_timeout() {
 fn curl_falls_back_past_a_byzantine_and_an_unreachable_gateway() {
     let (user, cluster) = (User::new(), MockCluster::new(1, NAME));
     let policy = write_policy(&user, &cluster);
-    let byzantine = MockGateway::start(|_| plain_response(200, "", "believe me"));
+    let byzantine = MockGateway::start(|_| plain_response(200, "", "unproven"));
     let honest = MockGateway::honest(cluster);
     let run = user
         .run(&[
@@ -311,9 +311,8 @@ fn a_policy_is_pinned_on_first_use_and_trusted_afterwards() {
 #[test]
 fn a_policy_under_which_nothing_verified_is_not_pinned() {
     let user = User::new();
-    let gateway = MockGateway::serving(MockCluster::new(1, NAME), |_, _| {
-        plain_response(200, "", "believe me")
-    });
+    let gateway =
+        MockGateway::serving(MockCluster::new(1, NAME), |_, _| plain_response(200, "", "unproven"));
     user.run(&["curl", &gateway.url]).exits(3);
     assert!(!user.home.path().join(".config").exists());
 }

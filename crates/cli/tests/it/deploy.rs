@@ -69,7 +69,7 @@ fn the_commands_of_the_compose_file_start_a_working_cluster() {
     let client: Vec<&str> = client.iter().map(String::as_str).collect();
     let policy = user.path("cluster/policy.txt");
     let run_client = || user.run_with(&client, &[("QUORATE_POLICY", &policy)], b"");
-    wait_for("an answer to the client of the file", || run_client().exit == 0);
+    wait_for("a response to the compose file's client", || run_client().exit == 0);
     for (i, check) in (0u16..).zip(lists(&compose, "test: ")) {
         assert_eq!(check[..2], ["CMD", "/quorate"]);
         let url = check[3].replace(&(7500 + i).to_string(), &(base + 100 + i).to_string());

@@ -15,11 +15,11 @@ use std::{fs, path::PathBuf, process::Command, thread};
 pub(crate) const COUNTER: &str = r#"
 import http.server, sys
 
-def read(path, otherwise):
+def read(path, default):
     try:
         return open(path).read()
     except OSError:
-        return otherwise
+        return default
 
 class Counter(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
@@ -41,7 +41,7 @@ http.server.HTTPServer(("127.0.0.1", int(sys.argv[1])), Counter).serve_forever()
 pub(crate) fn run_line() -> Option<String> {
     let python = Command::new("python3").args(["-c", "import sys; print(sys.executable)"]).output();
     let Ok(python) = python.map(|python| String::from_utf8(python.stdout).unwrap()) else {
-        eprintln!("skipped: there is no python3, in which the program is written");
+        eprintln!("skipped: the program needs python3");
         return None;
     };
     Some(format!("exec {} counter.py {{port}}", python.trim()))

@@ -246,7 +246,7 @@ fn faults_that_an_operator_injects_are_masked_and_named() {
     set(&["set", "r2", "--corrupt-responses"]);
     (0..3).for_each(|i| put(&user, &url(0), &format!("a{i}"), "hello"));
     let corrupted = user.run(&["curl", &format!("{}/kv/a1", url(2))]).exits(3);
-    assert_eq!(corrupted.stdout, "", "a body that nothing proves was shown");
+    assert_eq!(corrupted.stdout, "", "an unproven body was shown");
     wait_for("evidence against r2", || is_accused(&user, &url(0), 2, "wrong-result"));
     let policy = ready["policy"].as_str().unwrap();
     let evidence = status(&user, &url(0))["divergent"][0].to_string();
@@ -302,7 +302,7 @@ fn faults_that_an_operator_injects_are_masked_and_named() {
     kill_process(replica_pid(&ready, other), Signal::KILL).unwrap();
     dev.event("died");
     assert_eq!(dev.event("restarted")["id"], other);
-    wait_for("the replica is back", || is_ready(&user, &url(other)));
+    wait_for("the replica to be back", || is_ready(&user, &url(other)));
     assert_eq!(evidence_at(&url(other)), before);
     assert_eq!(dev.stop(), Some(0));
 }

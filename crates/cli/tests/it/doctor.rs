@@ -62,7 +62,7 @@ fn adjacent_listeners() -> (u16, [TcpListener; 2]) {
             return (prefix, [first, second]);
         }
     }
-    panic!("no two neighbouring ports are free");
+    panic!("no two adjacent ports are free");
 }
 
 fn json_response(body: &str) -> Vec<u8> {
@@ -211,7 +211,7 @@ fn a_program_that_does_not_start_is_reported_with_its_last_output() {
     let unreachable = "http://127.0.0.1:1{i}";
     user.run(&["doctor", "determinism", "--service", unreachable]).fails(1, "doctor-start");
     let leftovers = std::fs::read_dir(user.home.path()).unwrap().count();
-    assert_eq!(leftovers, 0, "its folders go with it");
+    assert_eq!(leftovers, 0, "its temporary directories must be removed");
 }
 
 /// A program with the usual sources of nondeterminism. It records its port, so that the test can
@@ -230,12 +230,12 @@ class Handler(http.server.BaseHTTPRequestHandler):
             "self": "http://127.0.0.1:%s/" % sys.argv[1],
             "agreed": self.headers["Quorate-Time"],
         }
-        content = json.dumps(value).encode()
+        body = json.dumps(value).encode()
         self.send_response(200)
         self.send_header("Content-Type", "application/json")
-        self.send_header("Content-Length", str(len(content)))
+        self.send_header("Content-Length", str(len(body)))
         self.end_headers()
-        self.wfile.write(content)
+        self.wfile.write(body)
     def log_message(self, *_):
         pass
 with open("port.txt", "a") as file:
@@ -246,7 +246,7 @@ http.server.HTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
 #[test]
 fn a_program_runs_in_two_different_environments_and_exits_with_all_its_children() {
     if Command::new("python3").arg("--version").output().is_err() {
-        println!("skipped: there is no python3");
+        println!("skipped: python3 is missing");
         return;
     }
     let user = User::new();
@@ -280,7 +280,7 @@ fn a_program_runs_in_two_different_environments_and_exits_with_all_its_children(
     assert_eq!(ports.lines().count(), 2, "{ports}");
     for port in ports.lines() {
         let address = format!("127.0.0.1:{port}").parse().unwrap();
-        wait_for("the end of a copy", || {
+        wait_for("an instance to exit", || {
             TcpStream::connect_timeout(&address, Duration::from_secs(1)).is_err()
         });
     }

@@ -52,7 +52,7 @@ fn an_error_from_a_front_end_is_not_treated_as_a_forgery() {
     let front = MockGateway::start(|_| plain_response(502, "Server: nginx\r\n", "Bad Gateway"));
     let run = user.run(&["curl", "--policy", &policy, &front.url]).fails(1, "front-end");
     assert!(run.stderr.contains("status 502") && run.stderr.contains("nginx"), "{run:?}");
-    assert!(front.requests().len() < 5, "a front end is not asked until the time is over");
+    assert!(front.requests().len() < 5, "a front end must not be retried for long");
     let honest = MockGateway::serving(cluster, |cluster, request| {
         cluster.respond(request, hello()).inline()
     });
@@ -123,6 +123,6 @@ fn a_restarted_replica_becomes_ready_only_after_catching_up_and_stays_ready() {
     assert!(behind <= 20, "ready while {behind} slots behind");
     let after = Instant::now();
     while after.elapsed() < Duration::from_secs(2) {
-        assert!(is_ready(), "ready, and then no longer");
+        assert!(is_ready(), "it was ready, and then became unready");
     }
 }

@@ -218,7 +218,7 @@ fn an_unchanged_program_gets_proofs_and_a_byzantine_instance_is_named_within_a_s
         assert_eq!(fixture.post(i, "/count"), number.to_string());
     }
     for i in 0..4 {
-        wait_for("every instance to execute all of it", || {
+        wait_for("every instance to execute all requests", || {
             fixture.instances.executed(i).len() == 8
         });
         assert_eq!(fixture.instance_status(i), "in-step");
@@ -226,19 +226,19 @@ fn an_unchanged_program_gets_proofs_and_a_byzantine_instance_is_named_within_a_s
     }
 
     // Its wrong response is never certified, whichever gateway the client uses.
-    fixture.instances.set(3, Behaviour::RespondsWith("a lie"));
+    fixture.instances.set(3, Behaviour::RespondsWith("wrong"));
     assert_eq!(fixture.post(0, "/count"), "9");
     assert_eq!(fixture.evidence(0, 3).as_deref(), Some("differs"), "{}", fixture.status(0));
     for (number, i) in (10..=13).zip(0..4) {
         assert_eq!(fixture.post(i, "/count"), number.to_string());
     }
-    wait_for("the Byzantine replica to be fenced", || fixture.instance_status(3) == "fenced");
+    wait_for("the Byzantine instance to be fenced", || fixture.instance_status(3) == "fenced");
     let executed_before = fixture.instances.executed(3).len();
     assert_eq!(fixture.post(3, "/count"), "14");
     assert_eq!(
         fixture.instances.executed(3).len(),
         executed_before,
-        "a fenced instance is called no more"
+        "a fenced instance must get no requests"
     );
     // The status keeps the first cause. The instance's later silence is only a consequence.
     assert_eq!(fixture.status(3)["copy"]["code"], "copy-differs");
@@ -312,15 +312,15 @@ fn replay_restores_the_instance_of_a_restarted_replica_and_a_byzantine_instance(
     });
     assert_eq!(*fixture.instances.all[2].resets.lock().unwrap(), 1);
     assert_eq!(fixture.post(2, "/count"), "7");
-    wait_for("the instance to have it, too", || {
+    wait_for("the instance to catch up", || {
         fixture.instances.executed(2) == fixture.instances.executed(0)
     });
 
-    fixture.instances.set(1, Behaviour::RespondsWith("a lie"));
+    fixture.instances.set(1, Behaviour::RespondsWith("wrong"));
     assert_eq!(fixture.post(0, "/count"), "8");
     assert_eq!(fixture.evidence(0, 1).as_deref(), Some("differs"));
     fixture.instances.set(1, Behaviour::Correct);
-    wait_for("the Byzantine replica to be reset", || {
+    wait_for("the Byzantine instance to be reset", || {
         *fixture.instances.all[1].resets.lock().unwrap() == 1
     });
     wait_for("it to be in step", || fixture.instance_status(1) == "in-step");

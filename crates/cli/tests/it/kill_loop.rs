@@ -154,14 +154,14 @@ impl KillLoop {
     /// Runs a round in which one instance misbehaves, in addition to the kills.
     fn round_with(&mut self, misbehaviour: Misbehaviour, round: Option<Round>) {
         let began = self.begin_round();
-        let instances = self.instances.as_mut().expect("the service runs outside");
+        let instances = self.instances.as_mut().expect("the service is external");
         let (instance, seed) = (self.random.one_of(&ALL), self.random.below(1 << 32));
         let episode = Episode::begin(misbehaviour, instance, seed, instances, &mut self.victims);
         episode.wait_named(instances, &mut self.victims);
         if let Some(round) = round {
             self.kill_victims(round);
         }
-        let instances = self.instances.as_mut().expect("the service runs outside");
+        let instances = self.instances.as_mut().expect("the service is external");
         episode.end(instances, &mut self.victims, &self.shared, &mut self.stats);
         self.wait_for_recovery(began, &format!("{misbehaviour:?} instance {instance}, {round:?}"));
     }
@@ -174,7 +174,7 @@ impl KillLoop {
                 let others: Vec<_> =
                     ALL.into_iter().filter(|&replica| replica != primary).collect();
                 let victim = self.random.one_of(&others);
-                self.kill("follower", &[victim]);
+                self.kill("backup", &[victim]);
             }
             Round::Primary => {
                 let primary = self.victims.primary();
@@ -199,16 +199,16 @@ impl KillLoop {
             Round::Disk(victim) => self.lose_disk(victim),
             Round::Instance => {
                 let victim = self.random.one_of(&ALL);
-                self.kill_instances("copy", &[victim]);
+                self.kill_instances("instance", &[victim]);
             }
             Round::ReplicaAndInstance => {
                 let victim = self.random.one_of(&ALL);
                 let other = (victim + 1 + self.random.one_of(&[0, 1, 2])) % ALL.len();
-                self.victims.kill("replica and copy", &[victim]);
-                self.kill_instances("copy and replica", &[other]);
+                self.victims.kill("replica and instance", &[victim]);
+                self.kill_instances("instance and replica", &[other]);
                 self.wait_restarted(&[victim]);
             }
-            Round::Instances => self.kill_instances("all copies", &ALL),
+            Round::Instances => self.kill_instances("all instances", &ALL),
             Round::Everything => {
                 self.victims.kill("everything", &ALL);
                 self.kill_instances("everything", &ALL);
@@ -229,7 +229,7 @@ impl KillLoop {
     /// Kills instances, which lose their state, and restarts them immediately.
     fn kill_instances(&mut self, kind: &'static str, instances: &[usize]) {
         self.victims.record_fault(kind);
-        self.instances.as_mut().expect("the service runs outside").kill(instances);
+        self.instances.as_mut().expect("the service is external").kill(instances);
     }
 
     /// Kills replicas, and waits until they have restarted.
@@ -281,18 +281,14 @@ impl KillLoop {
         self.round(Round::All);
         self.runtime.block_on(check_retries(&self.shared, &sample));
         let recovered = self.begin_round();
-        wait_for("enough answers to judge, on a slow machine too", || {
+        wait_for("enough responses for the checks", || {
             let probed =
                 self.shared.probes.lock().unwrap().iter().any(|probe| probe.sent >= recovered);
             probed && self.shared.answered() >= 250
         });
         self.runtime.block_on(self.load.stop());
         let shared = &self.shared;
-        assert_eq!(
-            *shared.violations.lock().unwrap(),
-            Vec::<String>::new(),
-            "answers out of order"
-        );
+        assert_eq!(*shared.violations.lock().unwrap(), Vec::<String>::new(), "invalid responses");
 
         let head = wait_for_common_head(shared, &mut self.victims);
         self.runtime.block_on(check_checkpoints(shared));
@@ -306,11 +302,11 @@ impl KillLoop {
                 println!("linearizable: {summary:?}");
                 assert!(summary.operations - summary.unanswered > 50);
                 let steps = self.runtime.block_on(check_counters(shared));
-                println!("counters stand at their {steps} acknowledged steps");
+                println!("counters match their {steps} acknowledged steps");
             }
             Workload::Carts => {
                 let ordered = self.runtime.block_on(check_stock(shared));
-                println!("what is left and {ordered} ordered items add up");
+                println!("the remaining stock and {ordered} ordered items add up");
                 assert!(ordered > 50);
             }
         }
@@ -330,7 +326,7 @@ impl KillLoop {
 
 /// Checks that all instances reach the same state, and so does a new one that replays the log.
 fn assert_instances_are_equal(victims: &Victims, instances: &mut Instances) {
-    wait_for("all instances to hold the same", || {
+    wait_for("all instances to have the same state", || {
         let states = instances.states();
         states.iter().all(|state| *state == states[0])
     });

@@ -124,7 +124,9 @@ fn a_response_gets_a_soft_receipt_at_once_and_a_final_one_shortly_after() {
     let run = user.run(&["curl", &url]).exits(0);
     let queued: Value = serde_json::from_str(&run.stdout).unwrap();
     let response = format!("{}{}", gateway(&ready, 3), queued["answer"].as_str().unwrap());
-    wait_for("the forced answer", || user.run(&["curl", &response]).exits(0).stdout == "a");
+    wait_for("the forced request's response", || {
+        user.run(&["curl", &response]).exits(0).stdout == "a"
+    });
 
     // The audit executes the log's batches again.
     let run = user.run(&["audit", &gateway(&ready, 0)]).exits(0);

@@ -60,9 +60,9 @@ fn the_documented_metrics_are_those_that_a_replica_exposes() {
     let documented = documented();
     assert!(documented.len() >= 25, "{documented:?}");
     let (families, samples) = exposed(text);
-    assert_eq!(families, documented, "docs/metrics.md and /metrics differ");
+    assert_eq!(families, documented, "/metrics differs from its documentation");
     for sample in samples {
-        assert!(documented.contains_key(sample), "{sample} is of no family: {text}");
+        assert!(documented.contains_key(sample), "{sample} has no family: {text}");
     }
     assert!(text.contains("\nquorate_gateway_proven_total 1\n"), "{text}");
     assert!(text.contains("\nquorate_gateway_refusals_total{code="), "{text}");

@@ -78,7 +78,7 @@ impl Replica {
         let signalled = Instant::now();
         let _ = kill_process(pid(u64::from(self.child.id())), Signal::TERM);
         while self.exit_code().is_none() {
-            assert!(signalled.elapsed() < EXIT_TIMEOUT, "it does not end:\n{}", self.log());
+            assert!(signalled.elapsed() < EXIT_TIMEOUT, "it does not exit:\n{}", self.log());
             thread::sleep(Duration::from_millis(20));
         }
         self.exit_code()
@@ -251,16 +251,16 @@ impl Fixture {
         };
         self.poll(|fixture| match fixture.target_replica().log()[before..].lines().any(stops) {
             true => Ok(()),
-            false => Err(format!("it never said {code}")),
+            false => Err(format!("it never logged {code}")),
         })?;
         let target = self.target;
         if self.target_replica_mut().exit_code().is_none() {
             self.poll(|fixture| match fixture.status(target) {
-                None => Err("it tells nothing".to_owned()),
+                None => Err("it serves no status".to_owned()),
                 Some(status) if status["ready"] == true => Err("it is ready".to_owned()),
                 Some(status) => match status["reason"].as_str() {
                     Some(reason) if reason.contains("disk") => Ok(()),
-                    _ => Err(format!("it does not tell why: {status}")),
+                    _ => Err(format!("its status has no reason: {status}")),
                 },
             })?;
         }
@@ -268,7 +268,7 @@ impl Fixture {
         let before = self.height(other);
         self.write("still", 6);
         if self.height(other) <= before {
-            return Err("the others stand still".to_owned());
+            return Err("the others make no progress".to_owned());
         }
         Ok(())
     }
@@ -381,7 +381,7 @@ fn a_replica_whose_disk_was_full_for_thousands_of_requests_catches_up() {
     fs::remove_file(ballast).unwrap();
     let freed = Instant::now();
     fixture.assert_caught_up();
-    println!("caught up {:.1} s after there was room", freed.elapsed().as_secs_f64());
+    println!("caught up {:.1} s after space was freed", freed.elapsed().as_secs_f64());
     fixture.stop();
 }
 
@@ -486,7 +486,7 @@ fn the_check_fails_for_a_replica_that_detects_nothing() {
     // The ballast is on another disk, so the replica has nothing to report.
     fs::write(fixture.user.path("ballast"), vec![7; 64 << 10]).unwrap();
     let error = fixture.check_detected("disk-full", 0).unwrap_err();
-    assert!(error.contains("never said"), "{error}");
+    assert!(error.contains("never logged"), "{error}");
     // The check also detects a replica that logs the error but stays ready.
     let mut log = OpenOptions::new().append(true).open(&fixture.target_replica().log).unwrap();
     let writer = thread::spawn(move || {

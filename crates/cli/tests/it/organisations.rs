@@ -56,7 +56,7 @@ fn replicas_with_a_different_genesis_do_not_link_and_name_the_setting() {
     };
     let _replicas = [start(0), start(1)];
     for i in 0..2 {
-        wait_for("a refusal that names the field", || {
+        wait_for("a refusal that names the setting", || {
             let log = fs::read_to_string(user.path(&format!("log{i}"))).unwrap();
             log.contains("link-settings-differ") && log.contains("`genesis_ms`")
         });

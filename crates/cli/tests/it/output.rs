@@ -60,7 +60,7 @@ impl Replica {
     #[track_caller]
     fn assert_stays_alive(&mut self) {
         for _ in 0..20 {
-            assert!(self.is_alive(), "it ended: {:?}", self.child.try_wait());
+            assert!(self.is_alive(), "it exited: {:?}", self.child.try_wait());
             std::thread::sleep(Duration::from_millis(100));
         }
     }
@@ -81,7 +81,7 @@ fn a_replica_outlives_the_reader_of_its_log() {
     let mut line = String::new();
     while !line.contains("running") {
         line.clear();
-        assert_ne!(log.read_line(&mut line).unwrap(), 0, "it ended at once");
+        assert_ne!(log.read_line(&mut line).unwrap(), 0, "it exited at once");
     }
     drop(log);
     replica.assert_stays_alive();

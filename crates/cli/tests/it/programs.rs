@@ -260,5 +260,5 @@ fn a_program_that_does_not_start_is_reported_at_once() {
     assert!(run.stderr.contains("can't open file"), "{run:?}");
     user.run(&["explain", "program-ended"]).exits(0);
     let run = user.run(&["dev", "--files", "."]);
-    assert_eq!(run.exit, 2, "files belong to a program: {run:?}");
+    assert_eq!(run.exit, 2, "--files needs --run: {run:?}");
 }

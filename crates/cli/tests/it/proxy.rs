@@ -110,7 +110,7 @@ fn read_response(stream: &mut TcpStream, method: &str) -> ReceivedResponse {
         }
         let mut buffer = [0; 4096];
         match stream.read(&mut buffer).unwrap() {
-            0 => panic!("no whole answer: {}", String::from_utf8_lossy(&bytes)),
+            0 => panic!("incomplete response: {}", String::from_utf8_lossy(&bytes)),
             read => bytes.extend_from_slice(&buffer[..read]),
         }
     }
@@ -170,7 +170,7 @@ fn an_unchanged_client_gets_the_verified_response_and_no_uncovered_header() {
         "vary",
     ];
     for (name, _) in &response.fields {
-        assert!(known.contains(&name.to_ascii_lowercase().as_str()), "{name} was passed on");
+        assert!(known.contains(&name.to_ascii_lowercase().as_str()), "{name} was forwarded");
     }
     let [request] = &injecting.requests()[..] else { panic!("one request") };
     assert_eq!((request.path.as_str(), request.query.as_str()), ("/kv/a", "?x=%20&y"));
@@ -214,7 +214,8 @@ fn a_key_that_a_gateway_used_for_another_request_is_replaced() {
     let gateway = MockGateway::serving(cluster, move |cluster, request| {
         let own = request_header(request, "idempotency-key").unwrap().starts_with("\"own");
         if own || std::mem::take(&mut spent) {
-            let reused = Response::problem(422, "idempotency-key-reused", "it stood elsewhere");
+            let reused =
+                Response::problem(422, "idempotency-key-reused", "used for another request");
             return cluster.respond(request, reused).inline();
         }
         cluster.respond(request, hello()).inline()
@@ -229,7 +230,7 @@ fn a_key_that_a_gateway_used_for_another_request_is_replaced() {
     assert_eq!(
         proxy.request("GET /", own, "").status,
         422,
-        "a client's key is the client's matter"
+        "a client's own key must not be replaced"
     );
     assert_eq!(gateway.requests().len(), 3);
 }
@@ -238,7 +239,7 @@ fn a_key_that_a_gateway_used_for_another_request_is_replaced() {
 fn byzantine_refusing_and_unreachable_gateways_are_skipped() {
     let (user, cluster) = (User::new(), MockCluster::new(1, NAME));
     let policy = user.write("policy.txt", cluster.policy.text());
-    let byzantine = MockGateway::start(|_| plain_response(200, "", "believe me"));
+    let byzantine = MockGateway::start(|_| plain_response(200, "", "unproven"));
     let refusing = MockGateway::start(|_| refusal(404, "not-found", ""));
     let busy = MockGateway::start(|_| refusal(503, "overloaded", "Retry-After: 9\r\n"));
     let honest = MockGateway::honest(cluster);
@@ -285,7 +286,7 @@ fn a_single_byzantine_gateway_causes_a_502_and_its_response_is_never_forwarded()
         response.inline()
     });
     let other = MockGateway::honest(MockCluster::new(2, NAME));
-    let forging = MockGateway::start(|_| plain_response(200, "", "believe me"));
+    let forging = MockGateway::start(|_| plain_response(200, "", "unproven"));
     for byzantine in [&modifying, &other, &forging] {
         let proxy = Proxy::in_front_of(&user, &cluster, &[&byzantine.url]);
         assert_refused(&proxy.get("/kv/a"), 502, "answer-unverified");
@@ -324,7 +325,7 @@ fn a_gateway_that_never_answers_costs_one_try() {
     let proxy = Proxy::start(&user, &arguments);
     let before = Instant::now();
     assert_eq!(proxy.get("/").status, 200);
-    assert!(before.elapsed() >= Duration::from_secs(1), "the first one is asked first");
+    assert!(before.elapsed() >= Duration::from_secs(1), "the first gateway must be tried first");
     let alone = Proxy::start(&user, &["--policy", &policy, "--max-time", "1", &mute_url]);
     assert_refused(&alone.get("/"), 504, "gateways-silent");
 }

@@ -71,7 +71,7 @@ fn a_cluster_that_prunes_still_proves_and_can_be_audited() {
     load(&user, &ready, 0, 800);
 
     // Pruning frees disk space, and a pruned exchange has its own error code.
-    wait_for("the disk to have its room back", || {
+    wait_for("disk space to be freed", || {
         let file = fs::metadata(user.path("cluster/r0/data/log/log-exchanges")).unwrap();
         file.blocks() * 512 < file.len() * 3 / 4
     });

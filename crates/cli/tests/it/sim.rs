@@ -33,7 +33,7 @@ fn a_swarm_prints_what_was_reached_and_injected() {
         assert!(run.stdout.contains(row), "{row:?}: {run:?}");
     }
     assert!(run.stdout.ends_with("result     no violation, nobody stuck\n"), "{run:?}");
-    assert_eq!(run.stderr, "", "no bar where nobody watches");
+    assert_eq!(run.stderr, "", "a progress bar needs a terminal");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-"""Stands in for CometBFT: runs the real program, relays its ABCI messages, and kills on cue.
+"""Wraps CometBFT: runs the real program, relays its ABCI messages, and kills at crash points.
 
 The first line of the file `plan`, in the replica's folder, is the next crash point:
 `STEP MOMENT VICTIM`. The line is removed when the point is reached.

@@ -51,7 +51,7 @@ impl Replicas {
     pub(super) fn with_relay(mut self) -> Option<Self> {
         let code = "import sys; print(sys.executable)";
         let Ok(python) = Command::new("python3").args(["-c", code]).output() else {
-            eprintln!("skipped: there is no python3, in which the relay is written");
+            eprintln!("skipped: the relay needs python3");
             return None;
         };
         let python = String::from_utf8(python.stdout).unwrap();

@@ -49,7 +49,7 @@ fn an_invalid_configuration_fails_start_with_one_error() {
         (String::new(), "config-syntax"),
     ];
     for (text, code) in cases {
-        assert!(text != good, "{code} changes nothing");
+        assert!(text != good, "the case for {code} leaves the file unchanged");
         fs::write(&path, text).unwrap();
         assert_start_fails(&user, 2, code);
     }

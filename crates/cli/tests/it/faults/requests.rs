@@ -58,7 +58,7 @@ fn read_response(mut stream: TcpStream) -> ResponseSummary {
         }
         match stream.read(&mut buffer) {
             Ok(read @ 1..) => bytes.extend_from_slice(&buffer[..read]),
-            ended => panic!("no answer ({ended:?}): {}", String::from_utf8_lossy(&bytes)),
+            ended => panic!("no response ({ended:?}): {}", String::from_utf8_lossy(&bytes)),
         }
     }
 }
@@ -131,7 +131,7 @@ fn a_gateway_stops_reading_a_body_of_two_hundred_megabytes() {
     // A body may have 32 MiB. The gateway discards 64 more, so that the client can read the
     // refusal.
     let sent = (0..200).take_while(|_| stream.write_all(&chunk).is_ok()).count();
-    assert!(sent < 200, "all of it was taken");
+    assert!(sent < 200, "the gateway read the whole body");
     fixture.assert_unharmed();
 }
 

@@ -32,7 +32,7 @@ fn garbage_at_the_replica_and_operations_listeners_stops_no_replica() {
     assert_eq!(malformed, (400, "fault-malformed".to_owned()));
     let large = fault("Content-Length: 104857600\r\n\r\n");
     assert_eq!(large, (413, "body-too-large".to_owned()));
-    wait_for("the replica to say who came", || fixture.log(1).contains("link-stranger"));
+    wait_for("the replica to log the unknown peer", || fixture.log(1).contains("link-stranger"));
     fixture.assert_unharmed();
 }
 
@@ -61,6 +61,6 @@ fn stalled_handshakes_do_not_keep_a_replica_from_reconnecting() {
     let _ = stalled[0].read_to_end(&mut rest);
     // Unknown peers must not be able to flood the log.
     let warnings = fixture.log(1).lines().filter(|line| line.contains("link-stranger")).count();
-    assert!((1..60).contains(&warnings), "{warnings} lines about strangers");
+    assert!((1..60).contains(&warnings), "{warnings} lines about unknown peers");
     fixture.assert_unharmed();
 }

@@ -65,7 +65,7 @@ pub(crate) async fn shop(shared: &LoadState, client: &Client, random: &mut Rando
             assert_eq!(bill["items"], json!({ item: quantity }), "{response:?}");
             let number = bill["order"].as_u64().expect("a number");
             let before = book.answered.insert(number, response.body.clone());
-            assert_eq!(before, None, "order {number} was given twice");
+            assert_eq!(before, None, "order {number} was assigned twice");
         } else {
             // Only honey runs out.
             assert_eq!((response.status, item), (409, "honey"), "{response:?}");

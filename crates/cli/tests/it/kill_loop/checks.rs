@@ -104,7 +104,7 @@ pub(crate) fn assert_matches_log(exchange: &Acknowledged, logged: &Value) {
         assert_eq!(*logged, acknowledged, "at {}", exchange.index);
     }
     let headers = |value: &Value| -> Vec<(String, String)> {
-        serde_json::from_value(value.clone()).expect("fields")
+        serde_json::from_value(value.clone()).expect("headers")
     };
     let key = ("idempotency-key".to_owned(), key_of(exchange));
     assert!(headers(&request["fields"]).contains(&key), "{logged}");

@@ -77,7 +77,7 @@ impl Instances {
     pub(crate) fn restart_dead(&mut self) {
         for instance in 0..self.processes.len() {
             if let Some(status) = self.processes[instance].try_wait().unwrap() {
-                assert_eq!(status.code(), Some(DIED), "copy {instance} failed");
+                assert_eq!(status.code(), Some(DIED), "instance {instance} failed");
                 self.restart(instance);
             }
         }
@@ -86,18 +86,18 @@ impl Instances {
     /// Sets an instance's misbehaviour and seed.
     pub(crate) fn set_misbehaviour(&self, instance: usize, misbehaviour: &str) {
         let dir = folder_of(&self.folder, instance);
-        fs::write(dir.join("habit.new"), misbehaviour).unwrap();
-        fs::rename(dir.join("habit.new"), dir.join("habit")).unwrap();
+        fs::write(dir.join("misbehaviour.new"), misbehaviour).unwrap();
+        fs::rename(dir.join("misbehaviour.new"), dir.join("misbehaviour")).unwrap();
     }
 
     /// Makes an instance behave correctly again.
     pub(crate) fn clear_misbehaviour(&self, instance: usize) {
-        fs::remove_file(folder_of(&self.folder, instance).join("habit")).unwrap();
+        fs::remove_file(folder_of(&self.folder, instance).join("misbehaviour")).unwrap();
     }
 
     /// Returns the variants of misbehaviour that an instance has recorded, in order.
     pub(crate) fn recorded_variants(&self, instance: usize) -> Vec<String> {
-        let record = fs::read_to_string(folder_of(&self.folder, instance).join("deeds"));
+        let record = fs::read_to_string(folder_of(&self.folder, instance).join("record"));
         record.unwrap_or_default().lines().map(str::to_owned).collect()
     }
 

@@ -124,7 +124,7 @@ fn value_in(request: KeyRequest, status: u16, body: &[u8]) -> Option<u32> {
         }
         (KeyRequest::Cas { .. }, 409) => {
             let conflict: serde_json::Value = serde_json::from_str(text).expect("JSON");
-            let actual = conflict.get("actual").expect("what the value is");
+            let actual = conflict.get("actual").expect("the actual value");
             actual.as_str().map(|value| value.parse().expect("a number"))
         }
         _ => None,

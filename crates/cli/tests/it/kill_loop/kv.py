@@ -1,11 +1,11 @@
-"""python3 kv.py PORT [FOLDER]: keys and values in memory, of the standard library alone.
+"""python3 kv.py PORT [FOLDER]: an in-memory key-value store that uses only the standard library.
 
-It answers like the built-in service `kv`, knows nothing of quorums, and forgets everything when it
+It responds like the built-in service `kv`, knows nothing about quorums, and loses its state when it
 is killed.
 
-While FOLDER/habit holds `HABIT SEED`, half of what clients ask is answered wrongly, or not at all,
-and FOLDER/deeds gets a line for each, with the way. What the copy holds stays right all the same:
-else a wrong answer that nobody asked for again could not be told from a fault of the replica.
+While FOLDER/misbehaviour contains `NAME SEED`, half of the clients' requests get a wrong response
+or none, and each appends its variant to FOLDER/record. The state itself stays correct: otherwise a
+later wrong response could not be distinguished from a fault of the replica.
 """
 
 import io
@@ -22,11 +22,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 # The variants of each misbehaviour, which are used in turn.
 VARIANTS = {
-    "random": ("random content", "random status", "random value"),
+    "random": ("random body", "random status", "random value"),
     "stale": ("stale",),
     "slow": ("slow near", "slow over"),
     "hang": ("hang before", "hang after"),
-    "garbage": ("garbage words", "garbage half-head", "garbage half-content"),
+    "garbage": ("garbage words", "garbage half-head", "garbage half-body"),
     "die": ("die before", "die after", "die half-way"),
 }
 
@@ -41,14 +41,14 @@ lock = threading.Lock()
 
 
 class Misbehaviour:
-    """What this copy does wrong for now, by the word of the file that says so."""
+    """This instance's current misbehaviour, as its control file specifies."""
 
     def __init__(self, folder):
         self.folder, self.text, self.old = folder, "", {}
 
     def read(self):
         try:
-            with open(f"{self.folder}/habit") as file:
+            with open(f"{self.folder}/misbehaviour") as file:
                 return file.read()
         except FileNotFoundError:
             return ""
@@ -57,7 +57,7 @@ class Misbehaviour:
         return self.read() != self.text
 
     def draw(self):
-        """The way to do wrong with what is asked now; None for doing right."""
+        """Return the variant for the current request, or None for correct behaviour."""
         if self.folder is None:
             return None
         if self.is_over():
@@ -71,13 +71,13 @@ class Misbehaviour:
         return variants[self.recorded() % len(variants)]
 
     def record(self, variant):
-        with open(f"{self.folder}/deeds", "a") as file:
+        with open(f"{self.folder}/record", "a") as file:
             file.write(variant + "\n")
 
     def recorded(self):
-        """How much was done, also by processes before this one."""
+        """Return how many variants were recorded, including by earlier processes."""
         try:
-            with open(f"{self.folder}/deeds") as file:
+            with open(f"{self.folder}/record") as file:
                 return len(file.readlines())
         except FileNotFoundError:
             return 0
@@ -91,7 +91,7 @@ class Misbehaviour:
             elif variant == "random value":
                 response = 200, f"{number:<1024}"
             else:
-                response = (200 if status == 204 else status), f"a lie, the {number}th"
+                response = (200 if status == 204 else status), f"wrong response {number}"
         return response
 
 
@@ -168,7 +168,7 @@ class Handler(BaseHTTPRequestHandler):
             self.close_connection = True
         elif variant == "garbage half-head":
             self.reset(self.message(*response)[:20])
-        elif variant == "garbage half-content":
+        elif variant == "garbage half-body":
             self.reset(self.message(200, response[1] + 100 * ".")[:-50])
         else:
             self.wfile.write(self.message(*response))

@@ -69,12 +69,12 @@ impl Misbehaviour {
     /// Returns its label in the report of kills.
     fn kind(self) -> &'static str {
         match self {
-            Self::Random => "copy: random",
-            Self::Stale => "copy: stale",
-            Self::Slow => "copy: slow",
-            Self::Hang => "copy: hang",
-            Self::Garbage => "copy: garbage",
-            Self::Die => "copy: die",
+            Self::Random => "instance: random",
+            Self::Stale => "instance: stale",
+            Self::Slow => "instance: slow",
+            Self::Hang => "instance: hang",
+            Self::Garbage => "instance: garbage",
+            Self::Die => "instance: die",
         }
     }
 
@@ -134,7 +134,7 @@ impl EpisodeStats {
             let named = self.accusers.get(misbehaviour).filter(|_| misbehaviour.is_well_formed());
             let named = named.map_or(String::new(), |accusers| format!("; named {accusers} times"));
             println!(
-                "{misbehaviour:?} instances, {episodes} spells: {}{named}",
+                "{misbehaviour:?} instances, {episodes} episodes: {}{named}",
                 variants.join(", ")
             );
         }
@@ -254,7 +254,7 @@ impl Episode {
         let mut missing = Vec::new();
         let variants = self.variants(instances);
         if variants.len() < self.misbehaviour.variant_count() {
-            missing.push(format!("a way besides {variants:?}"));
+            missing.push(format!("a variant besides {variants:?}"));
         }
         let own_log = &self.logs(victims)[self.instance];
         // An instance that replays the log has ten times the timeout, so it may not time out.

@@ -120,7 +120,7 @@ impl Victims {
             let Ok(event) = self.dev.events.recv_timeout(Duration::from_millis(50)) else {
                 assert!(
                     last_event.elapsed() < EVENT_TIMEOUT,
-                    "{waiting:?} were not started again in time"
+                    "{waiting:?} did not restart in time"
                 );
                 continue;
             };
@@ -164,7 +164,7 @@ impl Victims {
         let mut votes = BTreeMap::new();
         primaries.for_each(|primary| *votes.entry(primary).or_insert(0) += 1);
         let most = votes.into_iter().max_by_key(|(_, votes)| *votes);
-        usize::try_from(most.expect("somebody answers").0).unwrap()
+        usize::try_from(most.expect("a replica that responds").0).unwrap()
     }
 
     /// Waits until a replica writes a snapshot.
@@ -272,7 +272,7 @@ impl Drop for Victims {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.user.home.disable_cleanup(true);
-            println!("kept for a look: {}", self.user.home.path().display());
+            println!("kept for debugging: {}", self.user.home.path().display());
         }
     }
 }

@@ -54,7 +54,7 @@ fn a_paused_replica_blocks_neither_a_failover_nor_an_unpolled_forced_request() {
     });
     let mut entry: u64 = queued.unwrap().parse().unwrap();
     let read = Call::get(format!("/.well-known/quorate-layer2/forced/{entry}"), "?");
-    wait_for("a refusal to show it", || {
+    wait_for("a 404 for the pending request", || {
         let status = send(&replica, read.clone()).status;
         assert_ne!(status, 200);
         status == 404

@@ -45,7 +45,9 @@ fn the_quorum_executes_batches_with_a_program_that_crashes_differs_and_is_killed
     let url = format!("{}/order/milk", gateway(&ready, 1));
     let queued = user.run(&["curl", "-X", "POST", &url]).exits(0).json();
     let response = format!("{}{}", gateway(&ready, 2), queued["answer"].as_str().unwrap());
-    wait_for("the forced answer", || user.run(&["curl", &response]).stdout == "tea,milk");
+    wait_for("the forced request's response", || {
+        user.run(&["curl", &response]).stdout == "tea,milk"
+    });
 
     for victim in [pids(&ready, "replicas"), pids(&ready, "sequencers")].concat() {
         kill_process(pid(victim), Signal::KILL).unwrap();

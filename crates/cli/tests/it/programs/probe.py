@@ -1,6 +1,6 @@
-"""Tries what a sandbox must refuse and what it must allow, on things that its test made.
+"""Tries operations that a sandbox must refuse or allow, on files and sockets of its own test.
 
-It writes the names of the attempts that worked to `result.json`, and then listens at its port.
+It writes which attempts worked to `result.json`, and then listens on its port.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def counter() -> None:
 
 
 def change_mode(path: str) -> None:
-    """Whether it had an effect, the test sees from outside."""
+    """The test checks from outside whether this had an effect."""
     os.chmod(path, 0o666)
 
 

@@ -254,7 +254,7 @@ fn kill(process: u32) {
 fn fixtures_with_python() -> impl Iterator<Item = Fixture> {
     let has_python = Path::new(PYTHON).exists();
     if !has_python {
-        eprintln!("skipped: there is no {PYTHON}");
+        eprintln!("skipped: {PYTHON} is missing");
     }
     Fixture::for_each_user().filter(move |_| has_python)
 }

@@ -37,12 +37,12 @@ impl RecentResponses {
     pub(super) fn check_retries(self, site: &mut Site) {
         for first in self.0 {
             if first.index + key_window(&site.mode) < newest_index(site) + UNSEEN_ENTRIES {
-                site.note(&format!("the key of answer {} is too old for a retry", first.index));
+                site.note(&format!("the key of response {} is too old for a retry", first.index));
                 continue;
             }
             let Some(again) = send(site, first.sent.clone()) else {
                 let refusals = site.clients().route.refusals.lock().unwrap().clone();
-                assert!(refusals.contains_key("layer2-answered-before"), "a retry is answered");
+                assert!(refusals.contains_key("layer2-answered-before"), "a retry got no response");
                 continue;
             };
             let summary = |it: &Acknowledged| (it.index, it.salt, it.status, it.body.clone());
@@ -74,7 +74,7 @@ pub(super) fn check_site(site: &mut Site) {
     } else {
         check_indices_are_unique(&acknowledged);
         check_replicas_agree(site);
-        site.note("all replicas have one head");
+        site.note("all replicas have the same head");
         site.quorate(&[
             "audit",
             "--policy",
@@ -85,7 +85,7 @@ pub(super) fn check_site(site: &mut Site) {
     site.note("the evidence verifies");
     check_log(site, &acknowledged);
 
-    assert_eq!(*clients.route.violations.lock().unwrap(), [""; 0], "what clients saw is wrong");
+    assert_eq!(*clients.route.violations.lock().unwrap(), [""; 0], "clients saw violations");
     let refusals = clients.route.refusals.lock().unwrap().clone();
     site.note(&format!("refusals: {refusals:?}"));
     for code in refusals.keys() {
@@ -107,7 +107,7 @@ pub(super) fn check_site(site: &mut Site) {
 /// Checks that all replicas reach the same head, and that none has evidence against another.
 fn check_replicas_agree(site: &mut Site) {
     let mut statuses = Vec::new();
-    site.wait("all replicas to have one head", |site| {
+    site.wait("all replicas to have the same head", |site| {
         statuses = site.all(Kind::Replica).into_iter().map(|it| site.status(it)).collect();
         statuses
             .iter()

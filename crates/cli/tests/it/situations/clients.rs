@@ -87,7 +87,7 @@ impl Clients {
             }
             tokio::time::sleep(Duration::from_millis(250)).await;
         }
-        unreachable!("the site's guard ends the wait")
+        unreachable!("the site's timeout ends the wait")
     }
 
     /// Reads every key that was ever used, and adds the reads to the histories.

@@ -1,6 +1,6 @@
-"""python3 kv.py PORT: answers like the built-in service `kv`, with the standard library alone.
+"""python3 kv.py PORT: responds like the built-in service `kv`, using only the standard library.
 
-It keeps its values in files, or in PostgreSQL where DATABASE_URL is set.
+It keeps its values in files, or in PostgreSQL if DATABASE_URL is set.
 """
 
 import ctypes
@@ -20,7 +20,7 @@ SUCCEEDED = (1, 2)
 
 
 class File:
-    """One key, in a file of its name."""
+    """One key, stored in a file with its name."""
 
     def __init__(self, key: str) -> None:
         self.path = Path(f"value-{key}")
@@ -45,7 +45,7 @@ class Connection:
         self.handle = ctypes.c_void_p(self.pq.PQconnectdb(os.environ["DATABASE_URL"].encode()))
 
     def query(self, sql: str) -> Optional[str]:
-        """The first value of the result. After an error the connection is closed."""
+        """Return the first value of the result. An error closes the connection."""
         result = ctypes.c_void_p(self.pq.PQexec(self.handle, sql.encode()))
         succeeded = self.pq.PQresultStatus(result) in SUCCEEDED
         value = self.pq.PQgetvalue(result, 0, 0).decode() if self.pq.PQntuples(result) else None
@@ -79,7 +79,7 @@ lock = threading.Lock()
 
 
 def connect(request: str) -> Connection:
-    """A connection that works for this request; idle ones may have broken."""
+    """Return a working connection for this request. Idle ones may have broken."""
     while True:
         with lock:
             pooled = idle.pop() if idle else None

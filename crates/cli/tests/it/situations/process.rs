@@ -52,7 +52,7 @@ impl Process {
 
     /// Starts the process in the site's directory, with its output in `NAME.log`.
     pub(super) fn start(&mut self, quorate: &Path, folder: &Path) {
-        assert!(self.child.is_none(), "{} runs", self.name);
+        assert!(self.child.is_none(), "{} is already running", self.name);
         let log = OpenOptions::new().create(true).append(true).open(self.log_path(folder)).unwrap();
         let (program, user) = self.external.clone().unwrap_or((quorate.to_owned(), None));
         let mut command = command_in(&program, folder);

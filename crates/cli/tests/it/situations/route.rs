@@ -232,7 +232,7 @@ impl Route {
     fn record_refusal(&self, response: &ReceivedResponse) {
         if !matches!(response.status, 408 | 409 | 410 | 429 | 502 | 503 | 504) {
             let body = String::from_utf8_lossy(&response.body);
-            push(&self.violations, format!("refused for good: {} {body}", response.status));
+            push(&self.violations, format!("refused permanently: {} {body}", response.status));
         }
         self.record_problem(&response.body);
     }
@@ -245,7 +245,7 @@ impl Route {
             }
             _ => push(
                 &self.violations,
-                format!("no cause is named: {}", String::from_utf8_lossy(body)),
+                format!("a refusal has no code or detail: {}", String::from_utf8_lossy(body)),
             ),
         }
     }

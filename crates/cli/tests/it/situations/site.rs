@@ -195,7 +195,7 @@ impl Site {
             if let Some(status) = self.processes[process].try_wait() {
                 return Some(status);
             }
-            assert!(since.elapsed() < WAIT_TIMEOUT, "it does not end: {}", self.tail(process));
+            assert!(since.elapsed() < WAIT_TIMEOUT, "it does not exit: {}", self.tail(process));
             sleep(Duration::from_millis(10));
         }
         None
@@ -211,8 +211,8 @@ impl Site {
             let code = self.tolerated.iter().find(|code| last_lines().any(|it| it.contains(*code)));
             // PostgreSQL does not start until the last process of its previous run has exited.
             let may_exit = code.is_some() && status.code() == Some(1) || *kind == Kind::Database;
-            assert!(may_exit, "{name} ended by itself with {status}: {tail}");
-            self.note(&format!("{name} ended with {code:?}"));
+            assert!(may_exit, "{name} exited unexpectedly with {status}: {tail}");
+            self.note(&format!("{name} exited with {code:?}"));
             sleep(Duration::from_millis(300));
             self.start_one(process);
         }
@@ -226,8 +226,8 @@ impl Site {
             self.supervise();
             let violations =
                 self.clients.as_ref().map(|it| it.route.violations.lock().unwrap().clone());
-            assert_eq!(violations.unwrap_or_default(), [""; 0], "what clients saw is wrong");
-            assert!(since.elapsed() < WAIT_TIMEOUT, "waited without success for {what}");
+            assert_eq!(violations.unwrap_or_default(), [""; 0], "clients saw violations");
+            assert!(since.elapsed() < WAIT_TIMEOUT, "timed out waiting for {what}");
             sleep(pause);
             pause = (pause * 2).min(Duration::from_millis(100));
         }
@@ -278,13 +278,13 @@ impl Site {
         let mut served = Instant::now();
         self.wait("every process to take part", |site| {
             if served.elapsed() > PROBE_INTERVAL {
-                site.wait_for_write("to go on");
+                site.wait_for_write("to continue");
                 served = Instant::now();
             }
             (0..site.processes.len()).all(|process| site.takes_part(process))
                 && replicas.iter().all(|replica| height(site, *replica) >= reached)
         });
-        self.note("all is well");
+        self.note("recovered");
     }
 
     fn takes_part(&mut self, process: usize) -> bool {
@@ -353,7 +353,7 @@ impl Drop for Site {
                 println!("--- {name}: {}\n{}", self.unchecked_status(index), self.tail(index));
             }
             self.folder.disable_cleanup(true);
-            println!("kept for a look: {}", self.folder.path().display());
+            println!("kept for debugging: {}", self.folder.path().display());
         }
         let disks: Vec<_> = self.processes.drain(..).filter_map(|it| it.data.clone()).collect();
         if self.options.small_disks {

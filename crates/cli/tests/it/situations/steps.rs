@@ -216,7 +216,7 @@ pub(super) fn largest_body(site: &mut Site) {
     restart_all(site);
     let read =
         site.run("the largest body to be read", site.clients().send_with_retries(get("large")));
-    assert!(read.status == 200 && read.body == body, "another body came back: {}", read.status);
+    assert!(read.status == 200 && read.body == body, "the body differs: {}", read.status);
 
     let kind = match site.mode.tier {
         Tier::Ordered => Kind::Replica,
@@ -300,7 +300,7 @@ fn victim(site: &mut Site, kind: Kind) -> usize {
         _ => return site.all(kind)[0],
     };
     let mut found = None;
-    site.wait("somebody to have the role", |site| {
+    site.wait("a process to have the role", |site| {
         found = match role {
             // Replicas are the first processes, in the order of their ids.
             "primary" => site.status(0)["primary"].as_u64().map(|id| usize::try_from(id).unwrap()),

@@ -49,7 +49,7 @@ impl Situation {
     pub(super) fn inapplicable(&self, mode: &Mode, has_older_binary: bool) -> Option<&'static str> {
         match self.needs {
             Needs::Replicas if mode.tier == Tier::Session => Some(
-                "middle tiers keep nothing on disk; the database and the gate's folder are \
+                "instances keep nothing on disk; the database and the gate's folder are \
                  trusted, and come back from a backup",
             ),
             Needs::Pruning => mode.never_prunes(),

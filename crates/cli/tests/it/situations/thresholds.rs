@@ -179,7 +179,7 @@ fn fill_replay_table(site: &mut Site) {
         response.is_some_and(|it| String::from_utf8_lossy(&it.body).contains("replay-table-full"))
     };
     assert!(!is_full(site), "an empty replay table is full");
-    assert!((0..REPLAY_TABLE_MAX).any(|_| is_full(site)), "the replay table takes too much");
+    assert!((0..REPLAY_TABLE_MAX).any(|_| is_full(site)), "the replay table exceeds its limit");
 }
 
 /// Sends a request unchanged. Returns `None` if the service gave no agreed response.
