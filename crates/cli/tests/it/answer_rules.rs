@@ -125,7 +125,7 @@ fn a_replica_with_different_answer_rules_does_not_start() {
     assert_ne!(other, original);
     fs::write(&path, &other).unwrap();
     let run = user.run(&start).fails(2, "config-answers-differ");
-    let both = "the policy says of answers: not-covered json-spelling, not-covered field etag, \
+    let both = "the policy says: not-covered json-spelling, not-covered field etag, \
                 covered response-field x-total; [copy] says: not-covered json-spelling, covered";
     assert!(run.stderr.contains(both), "{run:?}");
 

@@ -74,7 +74,7 @@ fn equal_instances_get_equal_requests_and_are_reported_as_equal() {
     let instances = Instances::new(|_, request| json_response(&format!("{:?}", request.path)));
     let (_, run) = instances.run_doctor(&[]);
     let run = run.exits(0);
-    assert_eq!(run.stdout, "same: 2 instances answered 5 requests alike\n");
+    assert_eq!(run.stdout, "same: 2 instances gave equal responses to 5 requests\n");
     assert!(run.stderr.contains("--replay"), "{run:?}");
     let received = instances.both.each_ref().map(MockGateway::requests);
     assert_eq!(received[0], received[1]);
@@ -122,7 +122,10 @@ fn the_doctor_proposes_settings_and_counts_the_remaining_differences() {
     assert_eq!(found["differing_when_configured"], 1);
     let (_, run) = instances.run_doctor(&[]);
     assert!(run.stdout.contains("\n  --canonical-json --volatile-field etag\n"), "{run:?}");
-    assert!(run.stdout.contains("with it, 1 of 5 requests are answered differently"), "{run:?}");
+    assert!(
+        run.stdout.contains("with these settings, 1 of 5 requests are answered differently"),
+        "{run:?}"
+    );
 }
 
 #[test]
@@ -140,7 +143,7 @@ fn the_doctor_applies_a_given_configuration() {
     user.run(&[&init[..], &rules].concat()).exits(0);
     let config = user.path("c/r0/quorate.toml");
     let (_, run) = instances.run_doctor(&["--config", &config]);
-    assert_eq!(run.exits(0).stdout, "same: 2 instances answered 5 requests alike\n");
+    assert_eq!(run.exits(0).stdout, "same: 2 instances gave equal responses to 5 requests\n");
     // The configuration covers this header, so it reaches the instances.
     let line = "{\"path\": \"/\", \"headers\": {\"X-Shop\": \"far\"}}";
     let replay = user.write("replay.jsonl", line);
@@ -175,7 +178,7 @@ fn a_replay_file_determines_the_requests() {
     );
     let arguments = ["doctor", "determinism", "--service", &instances.pattern, "--replay", &file];
     let run = user.run(&arguments).exits(0);
-    assert_eq!(run.stdout, "same: 2 instances answered 2 requests alike\n");
+    assert_eq!(run.stdout, "same: 2 instances gave equal responses to 2 requests\n");
     let [posted, got, again @ ..] = &instances.both[1].requests()[..] else { panic!("requests") };
     assert_eq!((posted.query.as_str(), &posted.body[..]), ("?x=1", &b"{\"item\":\"tea\"}"[..]));
     assert_eq!(request_header(posted, "content-type"), Some("application/json"));
@@ -207,7 +210,7 @@ fn a_program_that_does_not_start_is_reported_with_its_last_output() {
     let temporary = [("TMPDIR", user.home.path().to_str().unwrap())];
     let arguments = ["doctor", "determinism", "--service", service];
     let run = user.run_with(&arguments, &temporary, b"").fails(1, "doctor-start");
-    assert!(run.stderr.contains("hint: it said: no module named app"), "{run:?}");
+    assert!(run.stderr.contains("hint: its last output: no module named app"), "{run:?}");
     let unreachable = "http://127.0.0.1:1{i}";
     user.run(&["doctor", "determinism", "--service", unreachable]).fails(1, "doctor-start");
     let leftovers = std::fs::read_dir(user.home.path()).unwrap().count();

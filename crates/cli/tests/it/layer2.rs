@@ -130,7 +130,7 @@ fn a_response_gets_a_soft_receipt_at_once_and_a_final_one_shortly_after() {
 
     // The audit executes the log's batches again.
     let run = user.run(&["audit", &gateway(&ready, 0)]).exits(0);
-    assert!(!run.stdout.contains("not executed"), "{run:?}");
+    assert!(run.stdout.contains("; re-executed, "), "{run:?}");
 
     let run = user.run(&["receipt", "--from", &sequencer(&ready, 0), &"0".repeat(32)]).exits(1);
     assert!(run.stderr.contains("error[not-found]"), "{run:?}");

@@ -107,8 +107,8 @@ fn sighup_reopens_the_log_file_and_does_not_stop_the_replica() {
     fs::rename(&log, &moved).unwrap();
     let process = pid(u64::from(replica.child.id()));
     kill_process(process, Signal::HUP).unwrap();
-    wait_for("lines in the new file", || has(&log, "opened anew"));
-    assert!(!has(&moved, "opened anew"));
+    wait_for("lines in the new file", || has(&log, "reopened the log file"));
+    assert!(!has(&moved, "reopened the log file"));
     replica.assert_stays_alive();
     kill_process(process, Signal::TERM).unwrap();
     assert_eq!(replica.child.wait().unwrap().code(), Some(0));

@@ -34,7 +34,7 @@ fn an_audit_log_that_was_changed_does_not_verify() {
     let user = User::new();
     fs::write(user.path("audit.log"), "{\"do\":\"operation\",\"previous\":\"\"}\n").unwrap();
     let intact = user.run(&["gate", "--check-log", "audit.log"]).exits(0);
-    assert!(intact.stdout.starts_with("whole: 1 lines, 1 operations"), "{intact:?}");
+    assert!(intact.stdout.starts_with("intact: 1 lines, 1 operations"), "{intact:?}");
     fs::write(user.path("audit.log"), "{\"do\":\"operation\",\"previous\":\"a\"}\n").unwrap();
     user.run(&["gate", "--check-log", "audit.log"]).fails(3, "gate-log-changed");
 }

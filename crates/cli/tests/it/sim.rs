@@ -29,7 +29,7 @@ fn a_swarm_ends_with_a_summary() {
 #[test]
 fn a_swarm_prints_what_was_reached_and_injected() {
     let run = User::new().run(&["sim", "swarm", "--seeds", "4", "--replicas", "4"]).exits(0);
-    for row in ["seeds      4 from 0 on", "replicas   4 in 4", "reached    ", "faults     "] {
+    for row in ["seeds      4 starting at 0", "replicas   4 in 4", "reached    ", "faults     "] {
         assert!(run.stdout.contains(row), "{row:?}: {run:?}");
     }
     assert!(run.stdout.ends_with("result     no violation, nobody stuck\n"), "{run:?}");
@@ -51,7 +51,7 @@ fn a_run_prints_its_plan_its_outcome_and_how_to_repeat_it() {
     for row in ["seed 7", "fault      at 400ms  crash: r0, down for 2000ms", "view changes 1"] {
         assert!(run.stdout.contains(row), "{row:?}: {run:?}");
     }
-    let again = "again      quorate sim run view-change --seed 7 --replicas 4\n";
+    let again = "repeat     quorate sim run view-change --seed 7 --replicas 4\n";
     assert!(run.stdout.ends_with(again), "{run:?}");
     let json = user.run(&["sim", "run", "view-change", "--seed", "7", "--output", "json"]);
     assert_eq!(json.exits(0).json()["failures"], serde_json::json!([]));
@@ -101,7 +101,7 @@ fn a_run_is_drawn_as_svg() {
 fn a_plan_that_does_not_fail_is_not_minimised() {
     let user = User::new();
     let run = user.run(&["sim", "run", "calm", "--minimise"]).exits(0);
-    assert!(run.stderr.contains("nothing to make smaller"), "{run:?}");
+    assert!(run.stderr.contains("nothing to minimise"), "{run:?}");
     assert!(!std::path::Path::new(&user.path("minimal.toml")).exists());
 }
 
@@ -110,7 +110,7 @@ fn crash_points_are_sampled_and_can_be_repeated() {
     let user = User::new();
     let crash_points = ["sim", "crash-points", "--course", "steady"];
     let run = user.run(&[&crash_points[..], &["--one-in", "40"]].concat()).exits(0);
-    assert!(run.stdout.contains("crashes at ") && run.stdout.contains("in all "), "{run:?}");
+    assert!(run.stdout.contains("crashes at ") && run.stdout.contains("\ntotal "), "{run:?}");
     let json = [&crash_points[..], &["--at", "7", "--output", "json"]].concat();
     let done = objects(&user.run(&json).exits(0)).pop().unwrap();
     assert_eq!((done["crashes"].as_u64(), done["failures"].as_u64()), (Some(2), Some(0)));

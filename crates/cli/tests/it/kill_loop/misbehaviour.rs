@@ -276,7 +276,7 @@ impl Episode {
 
     /// Returns how many other replicas logged a different response from this instance.
     fn accusers(&self, victims: &Victims) -> usize {
-        let message = format!("an instance gave another answer replica=r{} ", self.instance);
+        let message = format!("an instance gave a different answer replica=r{} ", self.instance);
         let mut logs = self.logs(victims);
         logs.remove(self.instance);
         logs.iter().filter(|log| log.contains(&message)).count()

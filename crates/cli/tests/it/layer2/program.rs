@@ -61,7 +61,7 @@ fn the_quorum_executes_batches_with_a_program_that_crashes_differs_and_is_killed
     let ready = events.find(|it| it["event"] == "ready").unwrap();
     assert_eq!(post(&user, &ready, "order/rum").exits(0).stdout, "tea,milk,rum");
     let audit = ["audit", "--config", "c/r0/quorate.toml", &gateway(&ready, 0)];
-    assert!(!user.run(&audit).exits(0).stdout.contains("not executed"));
+    assert!(user.run(&audit).exits(0).stdout.contains("; re-executed by "));
     assert_eq!(dev.stop(), Some(0));
 }
 
