@@ -29,7 +29,7 @@ mod stored;
 mod table;
 mod thresholds;
 
-pub(crate) use layout::write_policy;
+pub(crate) use layout::{move_ports, write_policy};
 
 use modes::MODES;
 use serde_json::json;

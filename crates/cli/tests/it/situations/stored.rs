@@ -6,11 +6,14 @@
 use super::{
     clients::get,
     layout,
-    modes::{Kind, Mode, Tier},
+    modes::{Kind, MODES, Mode, Tier},
     site::{Options, Site},
     thresholds::{cross, send},
 };
-use crate::kill_loop::{history::KeyRequest, keys::LastCounter};
+use crate::{
+    kill_loop::{history::KeyRequest, keys::LastCounter},
+    running::free_ports,
+};
 use quorate_proof::SentRequest;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -107,4 +110,16 @@ fn tar(site: &Site, arguments: &[&str]) {
     let output = tar.current_dir(site.path("")).arg("-f").arg(archive(&site.mode)).args(arguments);
     let output = output.output().expect("tar runs");
     assert!(output.status.success(), "{output:?}");
+}
+
+/// The sample of cells does not upgrade this mode. Its log is pruned, so an instance can get in
+/// step only from a stored checkpoint.
+#[test]
+fn a_stored_cluster_with_trusted_counters_and_program_checkpoints_starts_with_all_its_data() {
+    let mode = MODES.iter().find(|mode| mode.name == "hybster-program").unwrap();
+    if let Some(missing) = mode.missing() {
+        return eprintln!("skipped: {missing}");
+    }
+    let options = Options { port: free_ports(), older: None, ..Options::from_environment() };
+    upgraded(mode, options).stop_all();
 }

@@ -89,3 +89,9 @@ fn the_sample_touches_every_mode_and_every_situation() {
         assert!(sample.iter().any(|cell| cell.1 == situation.name), "{}", situation.name);
     }
 }
+
+/// No other test of every change opens the data directories of an earlier release's sequencers.
+#[test]
+fn the_sample_upgrades_layer_2() {
+    assert!(sample().contains(&("layer2-pbft-kv", "upgrade")));
+}

@@ -1,0 +1,145 @@
+//! Data that earlier releases wrote stays readable. `testdata/README.md` describes the files.
+
+use crate::{
+    binary::User,
+    running::{Dev, EVENT_TIMEOUT, free_ports, gateway},
+    situations::move_ports,
+};
+use quorate_client::{Call, Client, Options, Url, read_policy};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::{collections::BTreeMap, fs, path::Path, process::Command, sync::Arc};
+use tokio::{runtime::Runtime, task::JoinSet};
+
+const STORED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/stored");
+
+const POLICY: &str = "cluster/policy.txt";
+
+/// How many reads are sent at once. They share batches, which saves processor time.
+const CONCURRENT_READS: usize = 32;
+
+/// The contents of `expected.json`: what the clients of the earlier release saw.
+#[derive(Deserialize)]
+struct Expected {
+    values: BTreeMap<String, String>,
+    keyed: KeyedWrite,
+}
+
+/// A `PUT` with an idempotency key, and the status and log index of its response.
+#[derive(Deserialize)]
+struct KeyedWrite {
+    path: String,
+    headers: Vec<(String, String)>,
+    body: String,
+    status: u16,
+    index: u64,
+}
+
+/// Unpacks a stored cluster into `cluster`, and moves it to free ports.
+fn unpack(user: &User, dir: &str) {
+    let mut tar = Command::new("tar");
+    tar.args(["--no-same-owner", "-xJf", &format!("{dir}/cluster.tar.xz")]);
+    assert!(tar.current_dir(user.home.path()).status().unwrap().success());
+    let port = free_ports();
+    for replica in 0..4 {
+        let name = format!("cluster/r{replica}/quorate.toml");
+        let mut config = fs::read_to_string(user.path(&name)).unwrap().parse().unwrap();
+        move_ports(&mut config, replica, port);
+        user.write(&name, config.to_string());
+    }
+}
+
+/// Checks that a retry of the keyed write gets its first response, and reads every value back.
+/// The client verifies the proof of each response.
+async fn check_responses(client: Client, expected: Expected) {
+    let KeyedWrite { path, headers, body, status, index } = expected.keyed;
+    let method = "PUT".to_owned();
+    let retry = Call { method, fields: headers, body: body.into(), ..Call::get(path, "?") };
+    let first = client.send(retry).await.unwrap();
+    assert_eq!((first.response.status, first.verdict.facts.index.0), (status, index));
+
+    let read = |(key, value): (String, String)| {
+        let client = client.clone();
+        async move {
+            let encoded: String = key.bytes().map(percent_encode).collect();
+            let call = Call::get(format!("/kv/{encoded}"), "?");
+            let response = client.send(call).await.unwrap().response;
+            assert_eq!((response.status, response.body), (200, value.into()), "{key}");
+        }
+    };
+    let values: Vec<_> = expected.values.into_iter().collect();
+    assert!(!values.is_empty());
+    for chunk in values.chunks(CONCURRENT_READS) {
+        chunk.iter().cloned().map(read).collect::<JoinSet<_>>().join_all().await;
+    }
+}
+
+fn percent_encode(byte: u8) -> String {
+    if byte.is_ascii_alphanumeric() { char::from(byte).into() } else { format!("%{byte:02X}") }
+}
+
+/// Audits a log from its first entry, and returns the report.
+fn audit(user: &User, source: &str) -> Value {
+    let report = user.run(&["audit", "--output", "json", "--policy", POLICY, source]);
+    let report = report.exits(0).json();
+    assert_eq!(report["from"], 0, "{report}");
+    report
+}
+
+/// Starts the stored cluster of a data format, and checks its values, its log and its saved
+/// exchange. Returns the stopped cluster's user, and the audit report from a gateway.
+fn check_format(format: u8) -> (User, Value) {
+    let (user, dir) = (User::new(), format!("{STORED}/format-{format}"));
+    unpack(&user, &dir);
+    // The header of the log's mark has the format version at offset 6.
+    let mark = fs::read(user.path("cluster/r0/data/log/log-mark")).unwrap();
+    assert_eq!(mark[6..8], [format, 0]);
+
+    let mut dev = Dev::start(&user, &["--dir", "cluster"]);
+    let ready = dev.event("ready");
+    let policy = Arc::new(read_policy(Path::new(&user.path(POLICY))).unwrap());
+    let gateways = (0..4).map(|i| Url::parse(&gateway(&ready, i)).unwrap().endpoint).collect();
+    let options = Options { deadline: EVENT_TIMEOUT, ..Options::default() };
+    let expected = fs::read(format!("{dir}/expected.json")).unwrap();
+    Runtime::new().unwrap().block_on(async {
+        let client = Client::new(policy, gateways, options);
+        check_responses(client, serde_json::from_slice(&expected).unwrap()).await;
+    });
+    let report = audit(&user, &gateway(&ready, 2));
+    assert_eq!(dev.stop(), Some(0));
+
+    let [policy, request, response] =
+        ["policy.txt", "request.http", "response.http"].map(|name| format!("{dir}/{name}"));
+    let verify = ["verify", "--policy", &policy, "--request", &request, "--response", &response];
+    user.run(&verify).exits(0);
+    (user, report)
+}
+
+#[test]
+fn a_cluster_in_format_2_starts_with_all_its_data() {
+    let (_, report) = check_format(2);
+    assert_eq!(report["re_executed"], true, "{report}");
+}
+
+#[test]
+fn a_cluster_in_format_3_starts_with_all_its_data() {
+    let (user, _) = check_format(3);
+    // This log is pruned. Only its archive has all exchanges, once the newest ones are added.
+    let archive = "cluster/r2/archive";
+    user.run(&["archive", "--config", "cluster/r2/quorate.toml", "--out", archive]).exits(0);
+    let report = audit(&user, archive);
+    assert_eq!(report["re_executed"], true, "{report}");
+}
+
+#[test]
+fn the_audit_log_of_an_earlier_gate_is_read_as_that_gate_read_it() {
+    let log = format!("{STORED}/gate-audit.jsonl");
+    let summary = User::new().run(&["gate", "--output", "json", "--check-log", &log]);
+    let summary = summary.exits(0).json();
+    let head = "246a19e1e055aa13ce99010b7140d04cdaf7d20ad731f85b760d425ea0f25ead";
+    let expected =
+        json!({"lines": 13, "operations": 6, "committed": 2, "deviations": 1, "head": head});
+    for (name, value) in expected.as_object().unwrap() {
+        assert_eq!(&summary[name], value, "{name}");
+    }
+}
