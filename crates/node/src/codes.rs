@@ -347,7 +347,10 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
     "config-data-differs":
         "The data is intact, but was written with different settings than quorate.toml has now, \
          such as another `service` or `engine`. Restore the setting. Do not remove the data.";
-    "disk-lost": "The vote log is gone. The replica neither votes nor leads until it has rejoined.";
+    "disk-lost":
+        "The vote log is gone. The replica neither votes nor leads until it has rejoined. It \
+         fetches the state from the others by itself, so keep a quorum of them running. See \
+         docs/operate/recover.md.";
     "log-needed":
         "`[log]` limits how long requests and responses are kept, but nothing is pruned: a fresh \
          instance of an external service replays the log from its beginning. `quorate archive` \

@@ -11,7 +11,7 @@
 //! | [`cometbft`], [`orderer`] | CometBFT, a program beside each replica, as an engine |
 //! | [`engine`] | the configured engine, as one type |
 //! | [`adversary`] | conflicting messages, for a simulated Byzantine replica |
-//! | `conformance` | the test suite that every engine passes |
+//! | `conformance` | the test suite of the engines that exchange messages |
 //!
 //! `wire` and `ordering` import no engine. Engines do not import each other; only `engine` composes
 //! them. Rules that comments cite by name are in `docs/internals/rules.md`.

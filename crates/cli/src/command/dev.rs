@@ -75,7 +75,7 @@ pub(crate) struct Dev {
     /// folder, removed on exit]
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// The port of the first gateway [default: 7400]
+    /// The port of the first gateway [default: 7400, or 8400 with --session]
     #[arg(long)]
     port: Option<u16>,
     /// The public host name (authority) that all replicas serve [default: dev.localhost]

@@ -23,6 +23,10 @@ use serde_json::json;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use upstream::VerifyingUpstream;
 
+/// Unlike other commands, the proxy never trusts the policy that a gateway serves.
+const POLICY_HELP: &str =
+    "The policy to trust [default: $QUORATE_POLICY, or the policy pinned for one of the gateways]";
+
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate proxy --policy policy.txt https://a.example https://b.example\n  \
@@ -33,6 +37,7 @@ use upstream::VerifyingUpstream;
     tried in the given order. A gateway that is down, slow, busy or Byzantine is skipped, and\n\
     tried again later. At SIGTERM, the proxy finishes the requests in progress.\n\
     docs/guide/verify.md describes how each part of a request is handled.")]
+#[command(mut_arg("policy", |it| it.help(POLICY_HELP)))]
 pub(crate) struct Proxy {
     #[command(flatten)]
     policy: trust::PolicyArgument,
