@@ -53,7 +53,7 @@ impl Service for Cart {
             Operation::Review(session) => review(cx.state(), session),
             Operation::Order(session) => order(cx, session),
             Operation::Close(session) => close(cx.state(), session),
-            Operation::GetOrder(number) => get_order(cx.state(), number),
+            Operation::GetOrder(number) => show_order(cx.state(), number),
         });
         // Both variants hold a response. `Err` only allows early returns.
         result.unwrap_or_else(|problem| problem)
@@ -172,7 +172,7 @@ fn close(state: &mut State, session: &str) -> Result<Response, Response> {
     if state.delete(session_key(session)) { Ok(Response::new(204)) } else { Err(no_session()) }
 }
 
-fn get_order(state: &State, number: &str) -> Result<Response, Response> {
+fn show_order(state: &State, number: &str) -> Result<Response, Response> {
     let order: Option<Bill> = load(state, &order_key(number));
     let missing = || Response::problem(404, "not-found", "there is no order of this number");
     Ok(json(200, &order.ok_or_else(missing)?))

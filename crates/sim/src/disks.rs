@@ -132,7 +132,7 @@ pub(crate) struct DiskState {
 }
 
 impl DiskState {
-    pub(crate) fn is_slow(&self) -> bool {
+    pub(crate) fn is_delayed(&self) -> bool {
         self.lasting_fault == Some(DiskFault::Slow)
     }
 }
@@ -248,7 +248,7 @@ impl World {
 
     /// Draws the duration of a disk operation.
     pub(crate) fn disk_time(&mut self, id: MachineId, work: DiskWork) -> Duration {
-        let slow = self.machines[id.position()].disk_state.is_slow();
+        let slow = self.machines[id.position()].disk_state.is_delayed();
         let rng = &mut self.disks.rng;
         let max = u64::try_from(self.plan.fsync_max.as_nanos()).unwrap_or(1);
         let sync = rng.below(max) + 1;
@@ -265,7 +265,7 @@ impl World {
 
     /// Draws the time to read a page.
     pub(crate) fn read_time(&mut self, id: MachineId) -> Duration {
-        match self.machines[id.position()].disk_state.is_slow() {
+        match self.machines[id.position()].disk_state.is_delayed() {
             true => Duration::from_nanos(self.disks.rng.below(READ_NS_MAX)),
             false => Duration::ZERO,
         }
@@ -274,7 +274,7 @@ impl World {
     /// Postpones a start while a slow disk is being read. Returns whether it did.
     pub(crate) fn delays_start(&mut self, id: MachineId) -> bool {
         let machine = &mut self.machines[id.position()];
-        if !machine.disk_state.is_slow() || machine.disk_state.read {
+        if !machine.disk_state.is_delayed() || machine.disk_state.read {
             return false;
         }
         machine.disk_state.read = true;

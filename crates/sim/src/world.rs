@@ -319,7 +319,7 @@ impl World {
         match Process::start(&self.cluster, replica, options, self.now, &mut actions) {
             Ok(mut process) => {
                 (machine.could_vote, machine.transfer) = (process.replica().may_vote(), None);
-                process.set_slow_disk(machine.disk_state.is_slow());
+                process.set_slow_disk(machine.disk_state.is_delayed());
                 machine.process = Some(process);
                 self.check_unseen_entries(id);
                 self.perform(id, &mut actions);

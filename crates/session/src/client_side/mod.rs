@@ -286,7 +286,7 @@ impl Shared {
         };
         let cookies = head.headers.get_all(header::COOKIE).iter();
         let cookie = cookies.filter_map(|it| session_cookie(it.to_str().ok()?)).next();
-        let (session, is_new) = self.sessions.get_or_create(cookie, &name);
+        let (session, is_new) = self.sessions.find_or_create(cookie, &name);
         let mut state = session.state.lock().await;
         let Ok(_permit) = self.concurrency.acquire().await else { return stopping() };
         let request = OutgoingRequest::next(head, body, &session.name, &mut state, time, retry);

@@ -78,7 +78,7 @@ impl Sessions {
 
     /// Returns the session that the cookie names, and whether the client needs a new cookie. A
     /// client without a valid cookie gets a session named `fresh`.
-    pub(crate) fn get_or_create(&self, cookie: Option<&str>, fresh: &str) -> (Arc<Session>, bool) {
+    pub(crate) fn find_or_create(&self, cookie: Option<&str>, fresh: &str) -> (Arc<Session>, bool) {
         let Inner { live, order } = &mut *locked(&self.inner);
         // Evict the oldest sessions if they are idle, or if the table is full.
         for _ in 0..2 {
@@ -124,11 +124,11 @@ mod tests {
     fn a_session_is_named_at_its_first_request_and_found_by_its_cookie() {
         let sessions = Sessions::new(3);
         let (name, _) = random_name().unwrap();
-        let (first, is_new) = sessions.get_or_create(None, &name);
+        let (first, is_new) = sessions.find_or_create(None, &name);
         assert!(is_new && first.name == name);
         let cookies = format!("a=b; {COOKIE}={name}");
         let (second, is_new) =
-            sessions.get_or_create(session_cookie(&cookies), &random_name().unwrap().0);
+            sessions.find_or_create(session_cookie(&cookies), &random_name().unwrap().0);
         assert!(!is_new && Arc::ptr_eq(&first, &second));
         assert_eq!(session_cookie("a=b"), None);
     }

@@ -171,7 +171,7 @@ async fn a_sidecar_detects_a_client_side_that_sends_different_requests() {
     let key = ClientKey::read(&folder.path().join(CLIENT_KEYS)).unwrap().pop();
     let instance = Instance::new(endpoint, key, &options(Vec::new()));
     let chain = |paths: [&str; 5]| {
-        let session = Sessions::new(3).get_or_create(None, "ab").0;
+        let session = Sessions::new(3).find_or_create(None, "ab").0;
         let mut state = session.state.try_lock().unwrap();
         paths.map(|path| {
             let head = Request::get(path).body(()).unwrap().into_parts().0;

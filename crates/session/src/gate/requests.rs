@@ -107,7 +107,7 @@ impl Requests {
     }
 
     /// Returns the request with this name, and creates it if necessary.
-    pub(crate) fn get_or_create(
+    pub(crate) fn find_or_create(
         &self,
         name: &str,
         replica: ReplicaId,
@@ -221,7 +221,7 @@ mod tests {
     fn a_request_that_executed_something_cannot_start_again() {
         let requests = requests(0);
         for name in ["busy", "idle"] {
-            let request = requests.get_or_create(name, R0).unwrap();
+            let request = requests.find_or_create(name, R0).unwrap();
             if name == "busy" {
                 for replica in [R0, ReplicaId(1)] {
                     let operation = Arc::default();
@@ -235,18 +235,18 @@ mod tests {
         }
         requests.sweep();
         assert!(
-            requests.get_or_create("busy", R0).is_err()
-                && requests.get_or_create("idle", R0).is_ok()
+            requests.find_or_create("busy", R0).is_err()
+                && requests.find_or_create("idle", R0).is_ok()
         );
-        assert!(requests.get_or_create("before", R0).is_err());
+        assert!(requests.find_or_create("before", R0).is_err());
     }
 
     #[test]
     fn a_name_with_an_old_time_is_refused() {
         let name = |time: u64| format!("{time:012x}{:020x}", 7);
-        assert!(requests(9).get_or_create(&name(wall_clock().0), R0).is_ok());
+        assert!(requests(9).find_or_create(&name(wall_clock().0), R0).is_ok());
         assert!(
-            requests(9).get_or_create(&name(wall_clock().0 - 2 * NAME_AGE_MS_MAX), R0).is_err()
+            requests(9).find_or_create(&name(wall_clock().0 - 2 * NAME_AGE_MS_MAX), R0).is_err()
         );
     }
 

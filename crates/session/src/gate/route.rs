@@ -315,7 +315,7 @@ impl Connection {
             }
             None => {
                 let name = self.request.as_deref().unwrap_or_default();
-                (self.core.requests.get_or_create(name, self.replica), None)
+                (self.core.requests.find_or_create(name, self.replica), None)
             }
         };
         let counts = !self.transaction.has_left_snapshot;
