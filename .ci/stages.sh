@@ -211,7 +211,7 @@ stage_install() {
 # Creates a workspace in which the unpacked packages use each other, not a registry's versions. It
 # has this workspace's lock file and profiles, so that the dependencies are not built again.
 packages_as_workspace() {
-    local package name page=docs/rust-service.md
+    local package name page=docs/guide/rust-service.md
     {
         printf '[workspace]\nresolver = "3"\nmembers = ["quorate*", "shop"]\n\n[patch.crates-io]\n'
         for package in "$1"/quorate*; do

@@ -39,7 +39,7 @@ fail() { reason=$*; exit 1; }
 # require_on_page COMMAND: fails unless the page has this line.
 require_on_page() {
   step=$1
-  grep -qxF -- "$1" docs/tour.md || fail "docs/tour.md has no such line"
+  grep -qxF -- "$1" docs/guide/tour.md || fail "docs/guide/tour.md has no such line"
 }
 # substitute COMMAND: prints the command with this run's ports and folders.
 substitute() {

@@ -20,7 +20,7 @@ use std::{
     process::ExitCode,
 };
 
-const TABLE: &str = "docs/seeded-bugs.md";
+const TABLE: &str = "docs/internals/seeded-bugs.md";
 
 /// A bug gets `SEEDS_FACTOR` times the seeds that the table records for it, and at least
 /// `SEEDS_MIN`, because every change to the plans changes what each seed does. If that fails, every

@@ -56,7 +56,7 @@ fn mismatches(table: &str, code: &str, sources: &[TextFile]) -> Vec<String> {
 
 #[test]
 fn the_table_of_seeded_bugs_matches_the_code() {
-    let (table, code) = (read("docs/seeded-bugs.md"), read("crates/types/src/bug.rs"));
+    let (table, code) = (read("docs/internals/seeded-bugs.md"), read("crates/types/src/bug.rs"));
     assert!(bugs(&code).len() >= 40, "only {} bugs were seen", bugs(&code).len());
     assert_none(
         mismatches(&table, &code, &files(".rs")),

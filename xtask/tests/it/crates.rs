@@ -178,7 +178,7 @@ fn the_architecture_shows_the_same_table() {
 
 #[test]
 fn the_decisions_mention_every_dependency() {
-    let decisions = read("docs/decisions.md");
+    let decisions = read("docs/internals/decisions.md");
     let (_, table) = decisions.split_once("\n## Dependencies\n").unwrap();
     let used: BTreeSet<&str> = members()
         .flat_map(|member| list(member, "dependencies"))
@@ -189,7 +189,7 @@ fn the_decisions_mention_every_dependency() {
     let violations = used.into_iter().filter(|name| !table.contains(&format!("`{name}`")));
     assert_none(
         violations.map(str::to_owned).collect(),
-        "dependencies without a line in docs/decisions.md",
+        "dependencies without a line in docs/internals/decisions.md",
     );
 }
 

@@ -16,8 +16,8 @@ fn the_repository_has_its_documents() {
         "deny.toml",
         "justfile",
         ".ci/run",
-        "docs/decisions.md",
-        "docs/operations.md",
+        "docs/internals/decisions.md",
+        "docs/operate/setup.md",
     ];
     let missing = expected.iter().filter(|path| !root().join(path).is_file());
     assert_none(missing.map(|path| (*path).to_owned()).collect(), "documents that are missing");
@@ -153,7 +153,7 @@ fn the_readme_links_to_every_page() {
 
 #[test]
 fn the_programs_on_the_page_about_services_are_those_that_ci_runs() {
-    let page = read("docs/upstream.md");
+    let page = read("docs/guide/program.md");
     for (language, program) in [("python", "flask/orders.py"), ("js", "express/orders.mjs")] {
         let program = read(&format!("examples/services/{program}"));
         assert!(page.contains(&format!("```{language}\n{program}```\n")), "{language}");

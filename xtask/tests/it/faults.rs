@@ -54,7 +54,7 @@ fn missing(table: &str, tests: &BTreeSet<String>) -> Vec<String> {
 
 #[test]
 fn every_fault_has_tests_and_every_test_named_for_one_exists() {
-    let table = read("docs/faults.md");
+    let table = read("docs/internals/testing.md");
     let tests = tests(&files(".rs"));
     assert!(tests.len() > 400, "only {} tests were seen", tests.len());
     assert!(rows(&table).count() > 30, "only {} faults were seen", rows(&table).count());

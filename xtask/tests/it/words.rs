@@ -36,14 +36,22 @@ const AVOIDED: [(&str, &str); 28] = [
 ];
 
 /// Released names and frozen bytes, which cannot change. A line that contains one is exempt.
-const ALLOWED: [&str; 5] = [
-    // A public method, and a value in a cluster's configuration.
+const ALLOWED: [&str; 12] = [
+    // A public method, a line of a policy, and a value in the JSON of `quorate doctor`.
     "begin_anew",
+    "covered field etag",
     "not-covered field",
+    "the content from byte",
+    // Keys of the simulator's plans.
+    "clocks_mended",
+    "cast.liars",
+    "\"liars\"",
+    "`liars`",
     // The domain of a signature.
     "quorate-dqbft-wish/1",
     // The texts of refusals, which replicas must agree on.
-    "a content of at most",
+    "the content must be {",
+    "the content is too long",
     "the covered request fields are too long",
 ];
 
