@@ -20,8 +20,7 @@ fn module_of(source: &TextFile) -> Option<&str> {
 
 /// Returns the words in a file's `use crate::` statements and in other paths that leave its module.
 fn imported_words(source: &TextFile) -> Vec<String> {
-    let lines = source.text.lines().take_while(|line| *line != "#[cfg(test)]");
-    let code: Vec<_> = lines.map(|line| line.split("//").next().unwrap_or_default()).collect();
+    let code: Vec<_> = source.production_code().map(|(_, line)| line).collect();
     let code = code.join(" ");
     // In a module's root file, `super` is the crate.
     let is_root = source.path.ends_with("/mod.rs") || !source.path[SOURCES.len()..].contains('/');
@@ -70,6 +69,7 @@ fn an_import_of_an_engine_is_noticed_in_any_form() {
     assert_eq!(count("wire/a.rs", "use crate::{\n    To,\n    pbft::Pbft,\n};"), 1);
     assert_eq!(count("hybster/a.rs", "let x = crate::pbft::f();"), 1);
     assert_eq!(count("hybster/mod.rs", "use super::pbft;"), 1);
+    assert_eq!(count("hybster/mod.rs", "#[cfg(test)]\nmod tests;\nuse crate::pbft;"), 1);
     assert_eq!(count("ordering/a.rs", "use crate::Engine;"), 1);
     assert_eq!(count("ordering/a.rs", "use crate::wire::Body; // See crate::pbft."), 0);
     assert_eq!(count("engine.rs", "use crate::pbft::Pbft;"), 0);

@@ -1,6 +1,6 @@
 //! Checks that `Replica` only dispatches, and that its parts own the state and the decisions.
 
-use crate::tree::{assert_none, files, read};
+use crate::tree::{assert_none, code, files, read};
 
 const DISPATCHER: &str = "crates/replica/src/replica.rs";
 
@@ -9,7 +9,7 @@ const FIELDS_MAX: usize = 12;
 
 /// Whether a line adds methods to `Replica`, or borrows one mutably.
 fn reaches_into_replica(line: &str) -> bool {
-    let code = line.split("//").next().unwrap_or_default().trim();
+    let code = code(line).trim();
     let mut words = code.split(|c: char| !c.is_alphanumeric() && c != '_');
     words.any(|word| word == "Replica")
         && (code.starts_with("impl") || code.contains("&mut Replica"))
@@ -19,10 +19,9 @@ fn reaches_into_replica(line: &str) -> bool {
 fn only_the_dispatcher_implements_replica_or_borrows_it_mutably() {
     let mut violations = Vec::new();
     for source in files(".rs") {
-        let is_part = source.path.starts_with("crates/replica/src/")
-            && source.path != DISPATCHER
-            && !source.path.contains("/tests");
-        let lines = source.text.lines().filter(|line| is_part && reaches_into_replica(line));
+        let is_part = source.path.starts_with("crates/replica/src/") && source.path != DISPATCHER;
+        let lines = source.production_code().map(|(_, line)| line);
+        let lines = lines.filter(|line| is_part && reaches_into_replica(line));
         violations.extend(lines.map(|line| format!("{}: {line}", source.path)));
     }
     assert_none(violations, "parts that reach into `Replica`");

@@ -1,6 +1,6 @@
 //! Checks the size of the source files, and what they may contain.
 
-use crate::tree::{TextFile, assert_none, files};
+use crate::tree::{TextFile, assert_none, code, files};
 
 /// The most lines in a file, without its tests.
 const LINES_MAX: usize = 800;
@@ -20,28 +20,15 @@ fn sources() -> Vec<TextFile> {
     sources
 }
 
-fn is_test(path: &str) -> bool {
-    path.contains("/tests/") || path.ends_with("/tests.rs")
-}
-
-/// Returns the numbered lines of a file up to its tests.
-fn production_lines(source: &TextFile) -> impl Iterator<Item = (usize, &str)> {
-    let limit = if is_test(&source.path) { 0 } else { usize::MAX };
-    let lines = source.text.lines().take(limit).enumerate();
-    lines.take_while(|(_, line)| *line != "#[cfg(test)]").map(|(index, line)| (index + 1, line))
-}
-
-/// Removes a line's comment. It also cuts a string that contains two slashes.
-fn code(line: &str) -> &str {
-    line.split("//").next().unwrap_or_default()
-}
-
 /// Returns the location and text of each line outside tests that `matches` accepts.
 fn matching_lines(matches: impl Fn(&str, &str) -> bool) -> Vec<String> {
     let sources = sources();
     let locations =
         sources.iter().filter(|source| !source.path.starts_with(RULES_DIR)).flat_map(|source| {
-            let lines = production_lines(source).filter(|(_, line)| matches(&source.path, line));
+            let lines = source
+                .production_lines()
+                .into_iter()
+                .filter(|(_, line)| matches(&source.path, line));
             lines
                 .map(|(index, line)| format!("{}:{index}: {}", source.path, line.trim()))
                 .collect::<Vec<_>>()
@@ -61,7 +48,7 @@ fn has_word(line: &str, word: &str) -> bool {
 #[test]
 fn a_file_has_at_most_800_lines_without_its_tests() {
     let sources = sources();
-    let long = sources.iter().map(|source| (source, production_lines(source).count()));
+    let long = sources.iter().map(|source| (source, source.production_lines().len()));
     let long = long.filter(|(_, lines)| *lines > LINES_MAX);
     let long = long.map(|(source, lines)| format!("{}: {lines} lines", source.path));
     assert_none(long.collect(), "files of more than 800 lines");
