@@ -246,7 +246,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             }
             Input::FromOrderer(it) => self.drive(at, protocol::Input::FromOrderer(it), out),
             Input::Timer(Timer::Engine(it)) => self.drive(at, protocol::Input::Timer(it), out),
-            Input::Timer(Timer::Batch) => self.demand.batcher_mut().end_pause(),
+            Input::Timer(Timer::Batch) => self.demand.on_batch_timer(),
             Input::Timer(Timer::Request) => {
                 let overdue = self.demand.check_timeouts(at.now, &self.outcomes, facts!(self), out);
                 self.suspect(at, overdue, out);
@@ -255,7 +255,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             // `check_outcome_due` runs after every input, so this timer only has to cause one.
             Input::Timer(Timer::Reports) => {}
             Input::Timer(Timer::Sync) => {
-                self.recovery.syncer_mut().retry();
+                self.recovery.on_sync_timer();
                 self.request_next_page(at, out);
             }
             Input::Link { peer, up: true } => {
@@ -345,7 +345,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         if let Err(reason) = restored {
             return self.halt(reason, out);
         }
-        snapshot.into_iter().for_each(|it| self.recovery.snapshots_mut().keep(it));
+        snapshot.into_iter().for_each(|it| self.recovery.keep_snapshot(it));
         self.recovery.arm_tick(out);
         let (mut votes, mut disks) = (Vec::with_capacity(records.len()), None);
         for record in records {
@@ -460,7 +460,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             }
             Engine::Commit { slot, command, state, own, .. } => {
                 if own {
-                    self.demand.batcher_mut().on_decided(at.now);
+                    self.demand.on_own_batch_decided(at.now);
                 }
                 let ordered = Ordered::new(slot, command.clone()).with_state(state);
                 inputs.extend(self.commit(ordered, out).map(protocol::Input::Stable));
@@ -479,10 +479,10 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
                 inputs.extend(self.fill_input());
             }
             Engine::Leave { to, proposer } => self.demand.leave(to, proposer, out),
-            Engine::Room(room) => self.demand.batcher_mut().set_room(room),
+            Engine::Room(room) => self.demand.set_room(room),
             Engine::Returned(batch) if self.config.has_lanes && self.outcomes.take_back(&batch) => {
             }
-            Engine::Returned(batch) => self.demand.batcher_mut().take_back(batch),
+            Engine::Returned(batch) => self.demand.take_back(batch),
             Engine::Behind { stable } => {
                 let stable =
                     stable.certificate.and_then(|it| self.adopt_certificate(it, true, out));
@@ -493,7 +493,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             Engine::ToOrderer(request) => {
                 // The external orderer alone orders this batch, until the engine returns it.
                 if let ToOrderer::Order(batch) = &request {
-                    self.demand.batcher_mut().on_ordered(batch);
+                    self.demand.on_ordered(batch);
                 }
                 out.push(Effect::ToOrderer(request));
             }
@@ -504,7 +504,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         self.demand.follow_outcomes(&self.outcomes, &self.log);
         while self.demand.is_proposer(self.voter.votes())
             && let is_crowded = self.judge.is_crowded(self.demand.view(), &self.log)
-            && let Some(batch) = self.demand.batcher_mut().next(at, is_crowded)
+            && let Some(batch) = self.demand.next_batch(at, is_crowded)
         {
             self.drive(at, protocol::Input::Propose(batch), out);
         }
@@ -552,7 +552,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             let batch = Batch { time: at.clock, items: vec![Item::Outcome(outcome)] };
             self.drive(at, protocol::Input::Propose(batch), out);
         } else {
-            self.demand.batcher_mut().enqueue_outcome(outcome);
+            self.demand.enqueue_outcome(outcome);
             self.propose(at, out);
         }
     }
@@ -566,13 +566,13 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         if slot <= self.log.executed() {
             // State transfer or a restart executed this slot from the log. The log lacks the
             // engine's state, which a certificate needs.
-            let result = self.log.certifier_mut().complete(slot, ordered.state());
+            let result = self.log.add_engine_state(&ordered);
             return self.on_certification(result, out);
         }
         if self.config.has_instances
             && let Some(batch) = ordered.batch()
         {
-            self.demand.batcher_mut().on_ordered(batch);
+            self.demand.on_ordered(batch);
             self.outcomes.on_decided(slot, batch, self.log.stable_slot());
         }
         self.log.insert_decided(ordered);
@@ -590,7 +590,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             && let Some(answers) = self.outcomes.answers(slot, || self.log.calls(slot), votes, out)
         {
             if answers.is_new {
-                self.demand.batcher_mut().on_answers(&answers.responses);
+                self.demand.on_answers(&answers.responses);
             }
             let recorded = self.log.execute(slot, answers.responses)?;
             stable = self.publish(recorded, out).or(stable);
@@ -630,16 +630,16 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     fn publish(&mut self, recorded: Recorded, out: &mut Effects<P>) -> Option<Stable> {
         let engine = recorded.engine.clone();
         let tickets = self.demand.on_executed(&recorded, out);
-        self.recovery.snapshots_mut().on_executed(&recorded, &self.log);
+        self.recovery.on_executed(&recorded, &self.log);
         out.push(Effect::Append { from: recorded.from, items: recorded.items.clone() });
-        let cosign = self.log.certifier_mut().open(recorded, tickets);
+        let cosign = self.log.cosign(recorded, tickets);
         self.collectors.send(cosign, engine.as_deref(), self.demand.primary(), facts!(self), out);
         let mut stable = None;
-        for (replica, cosign) in self.log.certifier_mut().take_early(cosign.slot) {
+        for (replica, cosign) in self.log.take_early_cosigns(cosign.slot) {
             let result = self.log.add_cosign(replica, cosign, out);
             stable = self.on_certification(result, out).or(stable);
         }
-        let result = self.log.certifier_mut().take_proof();
+        let result = self.log.take_early_proof();
         self.on_certification(result, out).or(stable)
     }
 
@@ -658,7 +658,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         self.collectors.broadcast_proof(&certificate, out);
         self.forget_through(certificate.slot());
         out.extend(answers.into_iter().map(|(ticket, reply)| Effect::Reply { ticket, reply }));
-        self.recovery.snapshots_mut().on_certified(&certificate, out);
+        self.recovery.on_certified(&certificate, out);
         Some(Stable::certified(certificate))
     }
 
@@ -678,7 +678,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         out: &mut Effects<P>,
     ) -> Option<Stable> {
         let executed = self.recovery.on_certificate(certificate, may_transfer, &self.log, out)?;
-        let result = self.log.certifier_mut().adopt(executed);
+        let result = self.log.adopt(executed);
         self.on_certification(result, out)
     }
 
@@ -686,7 +686,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         match self.recovery.on_sync(from, message, &self.log, &mut self.quota, out) {
             Step::Idle => return,
             Step::Adopt(certificate) => {
-                let may_transfer = self.recovery.peers().is_stalled() || !self.voter.votes();
+                let may_transfer = self.recovery.may_transfer(self.voter.votes());
                 let stable = self.adopt_certificate(certificate, may_transfer, out);
                 return self.drive_stable(at, stable, out);
             }
@@ -743,13 +743,13 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             return self.halt(format!("a transferred state is wrong: {reason}"), out);
         }
         let target = snapshot.certificate.clone();
-        self.recovery.snapshots_mut().save(snapshot, out);
+        self.recovery.save_snapshot(snapshot, out);
         self.finish_transfer(at, target, out);
     }
 
     /// Cuts the log back to the executed slots. A later tick starts another transfer if needed.
     fn abort_transfer(&mut self, at: Moment, out: &mut Effects<P>) {
-        self.recovery.syncer_mut().finish();
+        self.recovery.abort_transfer();
         self.log.discard_stored(out);
         self.execute_and_drive(at, out);
     }
@@ -762,18 +762,17 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         out: &mut Effects<P>,
     ) {
         let slot = target.slot();
-        let reached = self.log.execution().map(|execution| *execution.record());
-        let Some(reached) = reached.filter(|record| record.slot >= slot) else {
+        if !self.log.has_executed(slot) {
             return self.abort_transfer(at, out);
-        };
+        }
         self.recovery.finish_transfer();
         self.demand.on_transfer_finished(&self.log);
-        if reached.slot == slot && reached != target.record {
-            return self
-                .halt(format!("slot {slot}: the certified log leads to another state"), out);
-        }
-        if slot > self.log.stable_slot() {
-            self.demand.defer_replies(self.log.certifier_mut().restart(target.clone()));
+        let tickets = match self.log.adopt_target(&target) {
+            Ok(tickets) => tickets,
+            Err(reason) => return self.halt(reason, out),
+        };
+        if let Some(tickets) = tickets {
+            self.demand.defer_replies(tickets);
             self.forget_through(slot);
             out.push(Effect::Certify(target.clone()));
             self.drive(at, protocol::Input::Installed(Stable::certified(target)), out);

@@ -24,7 +24,8 @@ use crate::{
 use quorate_proof::EntryKind;
 use quorate_protocol::{Protocol, To};
 use quorate_types::{
-    Asked, Batch, Digest, Index, Item, QueueUsage, Refusal, Rejoin, ReplicaId, Slot, Time, View,
+    Asked, Batch, Digest, Index, Item, Moment, Outcome, QueueUsage, Refusal, Rejoin, ReplicaId,
+    Response, Slot, Time, View,
     bug::{Bug, seeded},
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -105,10 +106,6 @@ impl Demand {
 
     pub(crate) fn batcher(&self) -> &Batcher {
         &self.batcher
-    }
-
-    pub(crate) fn batcher_mut(&mut self) -> &mut Batcher {
-        &mut self.batcher
     }
 
     pub(crate) fn queue_usage(&self) -> impl Iterator<Item = QueueUsage> {
@@ -364,6 +361,39 @@ impl Demand {
         if let Some(after) = self.batcher.pause_timer() {
             out.push(Effect::Timer { timer: Timer::Batch, after });
         }
+    }
+
+    pub(crate) fn on_batch_timer(&mut self) {
+        self.batcher.end_pause();
+    }
+
+    /// Returns the next batch to propose, if one is due.
+    pub(crate) fn next_batch(&mut self, at: Moment, is_crowded: bool) -> Option<Batch> {
+        self.batcher.next(at, is_crowded)
+    }
+
+    pub(crate) fn enqueue_outcome(&mut self, outcome: Outcome) {
+        self.batcher.enqueue_outcome(outcome);
+    }
+
+    pub(crate) fn set_room(&mut self, room: u32) {
+        self.batcher.set_room(room);
+    }
+
+    pub(crate) fn take_back(&mut self, batch: Batch) {
+        self.batcher.take_back(batch);
+    }
+
+    pub(crate) fn on_own_batch_decided(&mut self, now: Time) {
+        self.batcher.on_decided(now);
+    }
+
+    pub(crate) fn on_ordered(&mut self, batch: &Batch) {
+        self.batcher.on_ordered(batch);
+    }
+
+    pub(crate) fn on_answers(&mut self, answers: &[Response]) {
+        self.batcher.on_answers(answers);
     }
 
     // --- rejoins and no-ops --------------------------------------------------------------------

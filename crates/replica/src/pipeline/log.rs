@@ -16,7 +16,7 @@ use super::{
 use crate::{
     config::Config,
     message::{Cosign, ExecProof, Progress},
-    port::{Effect, Effects},
+    port::{Effect, Effects, Ticket},
     recovery::{snapshot::Snapshot, sync::by_slot},
 };
 use quorate_crypto::{Cosigner, Verifier};
@@ -69,10 +69,6 @@ impl Log {
 
     pub(crate) fn certifier(&self) -> &Certifier {
         &self.certifier
-    }
-
-    pub(crate) fn certifier_mut(&mut self) -> &mut Certifier {
-        &mut self.certifier
     }
 
     /// Verifies a certificate's cosignatures, and its path to the state record.
@@ -158,6 +154,51 @@ impl Log {
 
     fn decided_max(&self) -> u64 {
         self.config.window.saturating_mul(2)
+    }
+
+    // --- certificates --------------------------------------------------------------------------
+
+    /// Starts to certify a recorded slot. Returns this replica's cosignature.
+    pub(crate) fn cosign(
+        &mut self,
+        recorded: Recorded,
+        tickets: Vec<(Ticket, Index, bool)>,
+    ) -> Cosign {
+        self.certifier.open(recorded, tickets)
+    }
+
+    pub(crate) fn take_early_cosigns(&mut self, slot: Slot) -> BTreeMap<ReplicaId, Cosign> {
+        self.certifier.take_early(slot)
+    }
+
+    pub(crate) fn take_early_proof(&mut self) -> Certification {
+        self.certifier.take_proof()
+    }
+
+    /// Adds the engine's state to a slot that was executed from the log.
+    pub(crate) fn add_engine_state(&mut self, ordered: &Ordered) -> Certification {
+        self.certifier.complete(ordered.slot(), ordered.state())
+    }
+
+    pub(crate) fn adopt(&mut self, certificate: Arc<StableCertificate>) -> Certification {
+        self.certifier.adopt(certificate)
+    }
+
+    pub(crate) fn has_executed(&self, slot: Slot) -> bool {
+        self.execution.as_ref().is_some_and(|execution| execution.record().slot >= slot)
+    }
+
+    /// Makes a transfer's executed target stable. If it was not stable before, returns the tickets
+    /// that waited for a certificate. An error is the reason to halt.
+    pub(crate) fn adopt_target(
+        &mut self,
+        target: &Arc<StableCertificate>,
+    ) -> Result<Option<Vec<(Ticket, Index)>>, String> {
+        let (slot, reached) = (target.slot(), self.execution().map(Execution::record));
+        if reached.is_some_and(|record| record.slot == slot && *record != target.record) {
+            return Err(format!("slot {slot}: the certified log leads to another state"));
+        }
+        Ok((slot > self.stable_slot()).then(|| self.certifier.restart(target.clone())))
     }
 
     // --- slots from the engine -----------------------------------------------------------------

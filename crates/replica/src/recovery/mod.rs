@@ -20,7 +20,7 @@ pub mod sync;
 use crate::{
     config::Config,
     message::{Message, Progress, Sync},
-    pipeline::{Facts, execute::Diverged, log::Log},
+    pipeline::{Facts, execute::Diverged, log::Log, record::Recorded},
     port::{Effect, Effects, Record, Timer},
     quota::Quota,
 };
@@ -35,6 +35,7 @@ use quorate_types::{
     bug::{Bug, seeded},
 };
 use rejoin::Rejoining;
+use snapshot::Snapshot;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use sync::{Step, Syncer};
 
@@ -98,16 +99,31 @@ impl Recovery {
         self.rejoining.iter().for_each(|it| it.check_invariants(&self.config));
     }
 
-    pub(crate) fn snapshots_mut(&mut self) -> &mut Snapshots {
-        &mut self.snapshots
-    }
-
     pub(crate) fn syncer(&self) -> &Syncer {
         &self.syncer
     }
 
-    pub(crate) fn syncer_mut(&mut self) -> &mut Syncer {
-        &mut self.syncer
+    // --- snapshots -----------------------------------------------------------------------------
+
+    /// Keeps the snapshot that the replica started from, to serve it to peers.
+    pub(crate) fn keep_snapshot(&mut self, snapshot: Arc<Snapshot>) {
+        self.snapshots.keep(snapshot);
+    }
+
+    pub(crate) fn save_snapshot<P: Protocol>(&mut self, snapshot: Snapshot, out: &mut Effects<P>) {
+        self.snapshots.save(snapshot, out);
+    }
+
+    pub(crate) fn on_executed(&mut self, recorded: &Recorded, log: &Log) {
+        self.snapshots.on_executed(recorded, log);
+    }
+
+    pub(crate) fn on_certified<P: Protocol>(
+        &mut self,
+        certificate: &Arc<StableCertificate>,
+        out: &mut Effects<P>,
+    ) {
+        self.snapshots.on_certified(certificate, out);
     }
 
     // --- progress ------------------------------------------------------------------------------
@@ -175,6 +191,11 @@ impl Recovery {
             let message = Message::Sync(Sync::AskCertificate);
             out.push(Effect::Send { to: To::One(peer), message });
         }
+    }
+
+    /// Whether a certificate that a peer sent on request may start a transfer.
+    pub(crate) fn may_transfer(&self, votes: bool) -> bool {
+        self.peers.is_stalled() || !votes
     }
 
     /// Checks a peer's certificate, and returns it if it is new and its slot is executed here. A
@@ -247,6 +268,14 @@ impl Recovery {
         }
         self.syncer.rewind(log.frontier());
         None
+    }
+
+    pub(crate) fn on_sync_timer(&mut self) {
+        self.syncer.retry();
+    }
+
+    pub(crate) fn abort_transfer(&mut self) {
+        self.syncer.finish();
     }
 
     pub(crate) fn finish_transfer(&mut self) {
