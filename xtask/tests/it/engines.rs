@@ -1,7 +1,7 @@
 //! Checks that the engines in the crate `protocol` are siblings, and that only `engine` composes
 //! them.
 
-use crate::tree::{TextFile, assert_none, files};
+use crate::tree::{TextFile, assert_none, files, read};
 
 const SOURCES: &str = "crates/protocol/src/";
 
@@ -57,6 +57,30 @@ fn no_module_but_engine_imports_an_engine() {
         assert!(sources.iter().any(|it| module_of(it) == Some(module)), "{module} is missing");
     }
     assert_none(forbidden_imports(&sources), "only `engine` may import an engine");
+}
+
+#[test]
+fn every_engine_checks_its_invariants() {
+    let sources = files(".rs");
+    let has_check = |module: &str| {
+        let own = sources.iter().filter(|source| module_of(source) == Some(module));
+        own.flat_map(TextFile::production_code).any(|(_, it)| it.contains("fn check_invariants"))
+    };
+    let engines = sources.iter().filter_map(module_of).filter(|it| !SHARED.contains(it));
+    let unchecked = engines.filter(|engine| !has_check(engine)).map(str::to_owned);
+    assert_none(unchecked.collect(), "engines without `check_invariants`");
+}
+
+/// `Voting` decides how many votes are enough, and who receives a broadcast.
+#[test]
+fn the_slot_engine_names_no_quorum_and_never_sends_to_all() {
+    let banned = ["quorum", "one_correct", ".f()", "To::All"];
+    let path = format!("{SOURCES}ordering/engine.rs");
+    let source = TextFile { text: read(&path), path };
+    let lines =
+        source.production_code().filter(|(_, it)| banned.iter().any(|word| it.contains(word)));
+    let lines = lines.map(|(number, line)| format!("{}:{number}: {}", source.path, line.trim()));
+    assert_none(lines.collect(), "decisions that belong to `Voting`");
 }
 
 #[test]
