@@ -253,8 +253,8 @@ pub struct Dqbft<V: Voting> {
     statuses: Statuses,
     /// Whether the current message caused any effect. Most votes cause none.
     had_effects: bool,
-    /// The instance that got the last input.
-    last_instance: u32,
+    /// The instances that the last input reached, for [`Self::check_invariants`].
+    touched: Vec<u32>,
 }
 
 impl<V: Voting> Dqbft<V> {
@@ -290,7 +290,7 @@ impl<V: Voting> Dqbft<V> {
             bootstrap_deadline: None,
             statuses: Statuses::default(),
             had_effects: false,
-            last_instance: 0,
+            touched: Vec::new(),
             config,
         }
     }
@@ -318,8 +318,8 @@ impl<V: Voting> Dqbft<V> {
         usage
     }
 
-    /// Checks the engine's invariants. Of the instances it checks only the one that got the last
-    /// input, so that the cost does not grow with the cluster.
+    /// Checks the engine's invariants. Of the instances it checks only those that the last input
+    /// reached, so that the cost grows only with that input's own work.
     ///
     /// # Panics
     /// If an invariant is broken.
@@ -333,13 +333,14 @@ impl<V: Voting> Dqbft<V> {
         assert!(first_decided.is_none_or(|it| it > self.committed), "a committed slot still waits");
         let is_in_view = self.primary.is_some() || self.pending_verdicts.is_empty();
         assert!(is_in_view, "a proposal of a view that was left waits for a verdict");
-        let Some(at) = self.state.owner(self.last_instance).map(ReplicaId::position) else {
-            return self.order.check_invariants();
-        };
-        if let (Some(lane), Some(position)) = (self.lanes.get(at), self.state.positions.get(at)) {
-            let is_ahead = lane.decided.first_key_value().is_none_or(|it| it.0 > position);
-            assert!(is_ahead, "a committed lane position still waits");
-            lane.engine.check_invariants();
+        for &instance in &self.touched {
+            if let Some(engine) = self.engine(instance) {
+                engine.check_invariants();
+            }
+            if let Some((lane, position)) = self.lane(instance).zip(self.state.position(instance)) {
+                let is_ahead = lane.decided.first_key_value().is_none_or(|it| *it.0 > position);
+                assert!(is_ahead, "a committed lane position still waits");
+            }
         }
     }
 
@@ -378,8 +379,10 @@ impl<V: Voting> Dqbft<V> {
     fn dispatch(&mut self, at: Moment, instance: u32, input: LaneInput<V>, out: &mut Out<V>) {
         let (mut inputs, mut next) = (VecDeque::new(), Some((instance, input)));
         let mut outbox = Outbox::new();
-        self.last_instance = instance;
         while let Some((instance, input)) = next {
+            if self.touched.last() != Some(&instance) {
+                self.touched.push(instance);
+            }
             if let Some(engine) = self.engine_mut(instance) {
                 engine.handle(at, input, &mut outbox);
             }
@@ -620,6 +623,7 @@ impl<V: Voting> Protocol for Dqbft<V> {
     }
 
     fn handle(&mut self, at: Moment, input: Input<Self>, out: &mut Outbox<Self>) {
+        self.touched.clear();
         match input {
             Input::Start { records, stable } if self.lanes.is_empty() => {
                 self.start(at, records, stable, out);

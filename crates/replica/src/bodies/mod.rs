@@ -171,6 +171,20 @@ impl Bodies {
         for peer in (0..).map(ReplicaId).take(self.peers.len()) {
             while self.advance(now, peer, out).is_some() {}
         }
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
+    }
+
+    /// Checks each peer's queue and transfer, in constant time per peer.
+    fn check_invariants(&self) {
+        for Peer { waiting, found, transfer, .. } in &self.peers {
+            assert!(waiting.len() <= WAITING_MAX, "waiting messages are bounded");
+            let names = waiting.front().map_or(&[][..], |first| &first.names);
+            assert!(found.len() <= names.len(), "found bodies belong to the first message");
+            let is_next = |it: &Transfer| names.get(found.len()) == Some(&it.name);
+            assert!(transfer.iter().all(is_next), "a transfer fetches the next missing body");
+        }
     }
 
     fn on_message(&mut self, now: Time, from: ReplicaId, message: Message, out: &mut Vec<Effect>) {

@@ -124,6 +124,7 @@ impl Demand {
         assert!(!is_expecting || self.is_timer_armed, "a timer runs while anything waits");
         assert!(self.offers.len() <= self.config.committee.n(), "only members offer rejoins");
         self.batcher.check_invariants();
+        self.no_ops.check_invariants();
     }
 
     // --- who leads -----------------------------------------------------------------------------

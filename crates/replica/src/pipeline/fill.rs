@@ -25,6 +25,11 @@ pub(super) struct NoOps {
 }
 
 impl NoOps {
+    pub(super) fn check_invariants(&self) {
+        let is_required = self.first_owed.is_none_or(|(slot, _)| slot <= self.for_rejoin);
+        assert!(is_required, "only a slot that a rejoin needs is owed");
+    }
+
     /// Requires the log to reach a slot, so that a replica can rejoin.
     pub(super) fn require(&mut self, through: Slot) {
         self.for_rejoin = self.for_rejoin.max(through);

@@ -150,6 +150,7 @@ impl Log {
         // The log is empty until the replica starts.
         assert!(size == 0 || next == Some(Index(size)), "the log ends where execution ends");
         self.certifier.check_invariants();
+        self.execution.iter().for_each(|execution| execution.replay().check_invariants());
     }
 
     fn decided_max(&self) -> u64 {

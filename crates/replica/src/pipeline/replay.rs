@@ -293,6 +293,14 @@ impl ReplayTable {
         &self.map
     }
 
+    pub(crate) fn check_invariants(&self) {
+        for queue in [&self.plain, &self.signed] {
+            let has_block = !queue.blocks.is_empty();
+            assert!(has_block || queue.oldest.is_empty(), "a remembered record is in a block");
+            assert!(has_block || !queue.is_stale, "only an existing block waits to be saved");
+        }
+    }
+
     /// The size and the bound of each collection. A slot adds at most `items_max` records, and old
     /// records are forgotten at its end.
     pub(crate) fn queue_usage(&self, items_max: u64) -> [QueueUsage; 4] {

@@ -94,6 +94,14 @@ impl Bootstrap {
         Self { others, disks, greeted_by, remembered_by, is_lost: false, nonce }
     }
 
+    pub(super) fn check_invariants(&self) {
+        let is_recorded = self.disks.others.len() >= self.others;
+        assert!(
+            self.greeted_by.len() < self.others || is_recorded,
+            "all peers' disks are recorded once all have greeted"
+        );
+    }
+
     pub(super) fn disks(&self) -> &Disks {
         &self.disks
     }

@@ -97,6 +97,7 @@ impl Recovery {
         self.syncer.check_invariants();
         self.snapshots.check_invariants();
         self.rejoining.iter().for_each(|it| it.check_invariants(&self.config));
+        self.bootstrap.iter().for_each(Bootstrap::check_invariants);
     }
 
     pub(crate) fn syncer(&self) -> &Syncer {
