@@ -110,13 +110,19 @@ impl EngineKind {
     /// Whether every replica proposes, in a lane of its own.
     #[must_use]
     pub fn has_lanes(self) -> bool {
-        matches!(self, Self::DqPbft | Self::DqHybster | Self::Destiny)
+        match self {
+            Self::DqPbft | Self::DqHybster | Self::Destiny => true,
+            Self::Pbft | Self::Hybster | Self::LinearHybster | Self::CometBft => false,
+        }
     }
 
     /// Whether votes go to a collector, which forwards a quorum of them to all replicas.
     #[must_use]
     pub fn is_linear(self) -> bool {
-        matches!(self, Self::LinearHybster | Self::Destiny)
+        match self {
+            Self::LinearHybster | Self::Destiny => true,
+            Self::Pbft | Self::DqPbft | Self::Hybster | Self::DqHybster | Self::CometBft => false,
+        }
     }
 
     /// Whether a cluster of this size sends its cosignatures to collectors. With lanes that costs a
@@ -262,7 +268,7 @@ impl Equivocates for Engine {
             Self::Pbft(engine) => engine.contradiction(message),
             Self::DqPbft(engine) => engine.contradiction(message),
             // In these engines a replica does not sign its own votes.
-            _ => None,
+            Self::Hybster(_) | Self::DqHybster(_) | Self::CometBft(_) => None,
         }
     }
 }
