@@ -486,7 +486,7 @@ impl<S: Subject> Network<S> {
             Effect::Judge { instance, slot, view, digest, .. }
             | Effect::Vet { instance, slot, view, digest, .. } => {
                 if self.stale_verdicts {
-                    stale_verdicts(node, now, (instance, slot), view, digest);
+                    stale_verdicts(node, now, instance, slot, view, digest);
                 }
                 let verdict = if node.refuses { Verdict::Refused } else { Verdict::Accepted };
                 let input = Input::Verdict { instance, slot, view, digest, verdict };
@@ -674,7 +674,8 @@ impl<S: Subject> Network<S> {
 fn stale_verdicts<S: Subject>(
     node: &mut Node<S>,
     now: Time,
-    (instance, slot): (u32, Slot),
+    instance: u32,
+    slot: Slot,
     view: View,
     digest: Digest,
 ) {

@@ -112,7 +112,7 @@ pub struct DqbftConfig {
     pub items_max: usize,
     /// Roughly the most bytes of requests in a slot. A single batch may exceed it.
     pub bytes_max: usize,
-    /// How far a new slot's time may lie from this replica's clock.
+    /// How far a new slot's time may differ from this replica's clock.
     pub clock_skew_max: Duration,
     /// With this many undecided slots, the order's primary gathers references until they fill a
     /// slot or [`Self::linger`] has passed.

@@ -1,4 +1,4 @@
-//! Gives a lane back to its owner (section 3.2.5).
+//! Gives a lane back to its owner (the DQBFT paper, arXiv 2109.00097, section 3.2.5).
 //!
 //! The owner's next view may be many views ahead. A replica that left for it alone could not
 //! return, and the others would follow it only one timeout at a time. So replicas vote first:

@@ -38,7 +38,7 @@ pub(super) struct HistoryRules {
 
 /// The result of a valid new-view message.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct OpenedView {
+pub(super) struct CheckedNewView {
     /// The summary that replicas acknowledge.
     pub(super) summary: ViewSummary,
     /// The certificate of its stable slot.
@@ -133,7 +133,7 @@ impl HistoryRules {
     }
 
     /// Evaluates a new-view message. Returns `None` if no correct primary would send it.
-    pub(super) fn open(&self, new_view: &HybsterNewView) -> Option<OpenedView> {
+    pub(super) fn check_new_view(&self, new_view: &HybsterNewView) -> Option<CheckedNewView> {
         let HybsterNewView { view, view_changes, signer, .. } = new_view;
         let mut tally = Tally::new(self.committee);
         let is_valid = |message: &Arc<HybsterViewChange>| {
@@ -170,7 +170,7 @@ impl HistoryRules {
         let all = !complete && kept.is_none();
         let (stable, certificate, implied) = self.choose(view_changes);
         let summary = ViewSummary { view: *view, stable, implied, keys, since, all };
-        Some(OpenedView { summary, certificate })
+        Some(CheckedNewView { summary, certificate })
     }
 
     /// The highest stable slot in the messages with its certificate, and for each slot above it,

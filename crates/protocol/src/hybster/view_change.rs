@@ -6,7 +6,7 @@
 use super::{
     State,
     counter::{OwnCounter, TrustedCounter},
-    history::{HistoryRules, MOVES_PER_MESSAGE_MAX, OpenedView},
+    history::{CheckedNewView, HistoryRules, MOVES_PER_MESSAGE_MAX},
     vetting::Vetting,
 };
 use crate::{
@@ -49,7 +49,7 @@ pub(super) struct Views {
     own: Option<Arc<HybsterViewChange>>,
     pub(super) view_changes: ViewChanges<Received>,
     /// The new-view message of the awaited view, until that view is established.
-    opened: Option<(OpenedView, Arc<HybsterNewView>)>,
+    checked_new_view: Option<(CheckedNewView, Arc<HybsterNewView>)>,
     /// The view and summary that this replica acknowledged last.
     acked: Option<(View, Digest)>,
     acks: BTreeMap<ReplicaId, Ack>,
@@ -69,7 +69,7 @@ impl Views {
             pending_keys: Vec::new(),
             own: None,
             view_changes: ViewChanges::new(committee),
-            opened: None,
+            checked_new_view: None,
             acked: None,
             acks: BTreeMap::new(),
             tried_new_keys: false,
@@ -134,8 +134,8 @@ impl Views {
         assert!(self.base_view() <= Some(view), "the base is above the replica's view");
         assert!(self.counter.highest_view() <= view, "the counter is above the replica's view");
         assert!(self.acked.is_none_or(|it| it.0 <= view), "a later view was acknowledged");
-        let opened = self.opened.as_ref().map(|(it, _)| it.summary.view);
-        let is_awaited = opened.is_none_or(|it| it == view && !state.is_active());
+        let checked = self.checked_new_view.as_ref().map(|(it, _)| it.summary.view);
+        let is_awaited = checked.is_none_or(|it| it == view && !state.is_active());
         assert!(is_awaited, "the new-view message is not for the awaited view");
     }
 
@@ -148,7 +148,7 @@ impl Views {
             return;
         }
         state.leave_view(to);
-        self.opened = None;
+        self.checked_new_view = None;
         self.vetting.forget_verdicts();
         self.counter.pending_moves.push(to);
         state.persist(Record::Leaving(to));
@@ -276,19 +276,20 @@ impl Views {
     pub(super) fn awaits_new_view(&self, committee: Committee, view: View) -> bool {
         let complete = self.view_changes.from(view).filter(|(_, it)| it.is_complete);
         // A replica may have followed a new-view message without any view-change message.
-        self.opened.is_some()
+        self.checked_new_view.is_some()
             || tally(committee, complete.map(|(signer, _)| signer)).is_quorum()
             || self.view_changes.from(view).count() == committee.n()
     }
 
     /// Forwards the complete view-change messages if no new-view message arrives. Their senders may
-    /// be Byzantine and may have told nobody else. The messages are large, so this happens once per
-    /// view, and they go only to the next primary and to the replicas that have not left.
+    /// be Byzantine and may have sent them to no other replica. The messages are large, so this
+    /// happens once per view, and they go only to the next primary and to the replicas that have
+    /// not left.
     pub(super) fn forward_view_changes<C: Command>(&mut self, state: &mut State<C>) {
         let (view, committee) = (state.view(), state.config.committee);
         if state.is_active()
             || !state.progress.has_waited_part(state.now, 3)
-            || self.opened.is_some()
+            || self.checked_new_view.is_some()
             || std::mem::replace(&mut self.forwarded, view) == view
         {
             return;
@@ -308,7 +309,7 @@ impl Views {
     /// only after all replicas have sent a message, so the primary waits a while for them. It does
     /// not wait twice in a row, because a Byzantine replica may ask for that and then stop.
     pub(super) fn try_new_view<C: Command>(&mut self, state: &mut State<C>) -> Option<Step> {
-        if !state.is_next_primary() || self.opened.is_some() {
+        if !state.is_next_primary() || self.checked_new_view.is_some() {
             return None;
         }
         let (rules, view, committee) = (rules(state), state.view(), state.config.committee);
@@ -343,7 +344,8 @@ impl Views {
     // Acknowledging and entering a view.
 
     pub(super) fn wants_new_view<C: Command>(&self, state: &State<C>, view: View) -> bool {
-        state.is_ahead(view) && self.opened.as_ref().is_none_or(|(it, _)| it.summary.view < view)
+        state.is_ahead(view)
+            && self.checked_new_view.as_ref().is_none_or(|(it, _)| it.summary.view < view)
     }
 
     pub(super) fn on_new_view<C: Command>(
@@ -354,7 +356,7 @@ impl Views {
         if !self.wants_new_view(state, message.view) {
             return None;
         }
-        let Some(opened) = rules(state).open(&message) else {
+        let Some(checked) = rules(state).check_new_view(&message) else {
             state.accuse_malformed(message.signer);
             return None;
         };
@@ -366,8 +368,8 @@ impl Views {
             }
             state.leave_view(message.view);
         }
-        self.tried_new_keys |= opened.summary.all;
-        self.opened = Some((opened, message));
+        self.tried_new_keys |= checked.summary.all;
+        self.checked_new_view = Some((checked, message));
         self.acknowledge(state)
     }
 
@@ -388,7 +390,7 @@ impl Views {
     /// Acknowledges the new-view message once all commands that it implies are on this replica's
     /// disk. So at least one correct replica holds them.
     pub(super) fn acknowledge<C: Command>(&mut self, state: &mut State<C>) -> Option<Step> {
-        let (OpenedView { summary, .. }, message) = self.opened.clone()?;
+        let (CheckedNewView { summary, .. }, message) = self.checked_new_view.clone()?;
         let (me, view, digest) = (state.config.me, summary.view, summary.digest());
         let has_sent = self.acks.get(&me).is_some_and(|ack| ack.view >= view);
         // A replica acknowledges one summary per view. After a restart it repeats that one.
@@ -436,7 +438,7 @@ impl Views {
 
     /// Enters the view once enough replicas have acknowledged the same summary.
     fn try_establish<C: Command>(&mut self, state: &mut State<C>) -> Option<Step> {
-        let OpenedView { summary, certificate } = self.opened.as_ref()?.0.clone();
+        let CheckedNewView { summary, certificate } = self.checked_new_view.as_ref()?.0.clone();
         let expected = (summary.view, summary.digest());
         let acks = self.acks.values().filter(|ack| (ack.view, ack.digest) == expected);
         let acks = acks.map(|ack| Ballot { signer: ack.signer, signature: ack.signature });
@@ -499,7 +501,7 @@ impl Views {
         self.counter.enter_view();
         self.vetting = Vetting::default();
         self.pending_keys.retain(|it| it.view > view);
-        (self.own, self.opened, self.tried_new_keys) = (None, None, false);
+        (self.own, self.checked_new_view, self.tried_new_keys) = (None, None, false);
         self.view_changes.drop_through(view);
         self.acks.retain(|_, ack| ack.view > view);
         self.base = Some(Arc::clone(&base));
@@ -525,7 +527,7 @@ impl Views {
         let theirs = self.view_changes.of(peer).filter(|it| it.message.view == peer_view);
         let their_base = theirs.and_then(|it| Some(it.message.base.as_ref()?.summary.view));
         let base = self.base.clone().filter(|_| self.base_view() > their_base);
-        let new_view = self.opened.as_ref().map(|(_, it)| Arc::clone(it));
+        let new_view = self.checked_new_view.as_ref().map(|(_, it)| Arc::clone(it));
         let ack = self.acks.get(&me).filter(|ack| ack.view == state.view());
         let bodies = [
             base.map(Body::Established),

@@ -1,4 +1,5 @@
-//! The engine that fills slots: it proposes, has proposals judged, and emits decisions in order.
+//! The engine that fills slots: it proposes, asks the replica to judge proposals, and emits
+//! decisions in order.
 
 use super::{
     Counted, Event, OrderingConfig, OrderingState, SlotVotes, Step, Timer, ViewStart, Voting,
@@ -74,7 +75,7 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
     pub fn check_invariants(&self) {
         if self.state.started {
             let is_reported = self.room == Some(self.state.room());
-            assert!(is_reported, "the replica was not told the current room");
+            assert!(is_reported, "the engine has not reported how many proposals it can take");
             invariants::check(&self.state, &self.voting);
         }
     }
@@ -355,7 +356,7 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
                 proposal.judgement = Judgement::Accepted;
                 self.vote(slot);
             }
-            // This takes more than f faulty replicas.
+            // Another command is decided, which needs more than f faulty replicas.
             Some(_) => {
                 proposal.judgement = Judgement::Refused;
                 self.suspect();
@@ -553,7 +554,7 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
             state.slots.pop_first();
         }
         if let Some(below) = state.window.forget() {
-            // The certificate goes first: it tells a restart from which slot on records are whole.
+            // The certificate goes first: it shows the first slot whose records are complete.
             state.persist_stable();
             restart::forget(state, &self.voting, below);
         }
@@ -571,7 +572,7 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
     /// Suspects the primary for a reason of this replica's own.
     fn suspect(&mut self) {
         if self.state.active {
-            self.state.progress.complain();
+            self.state.progress.note_own_suspicion();
         }
         self.ask_to_leave();
     }
@@ -671,7 +672,7 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
         }
     }
 
-    /// Arms the timers and reports the room, after each input.
+    /// Arms the timers and reports how many proposals the engine can take, after each input.
     fn settle(&mut self) {
         let state = &mut self.state;
         let has_open_slot = state.has_open_slot();
@@ -713,7 +714,7 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
         self.resume();
     }
 
-    /// Tells the replica again what it must know, and asks the peers for what is new.
+    /// Repeats the effects that the replica needs after a restart, and asks the peers for updates.
     fn resume(&mut self) {
         let view = self.state.view;
         let primary = self.state.primary(view);

@@ -42,7 +42,7 @@ struct Peer {
     times_followed: u32,
     /// Through how many more views this replica follows it this time.
     views_to_follow: u32,
-    /// When this replica last told it that it lags.
+    /// When this replica last sent the lagging peer an update.
     updated_at: Option<Time>,
     /// The highest slot for which it had a proposal, and when that last rose.
     reached: Option<Slot>,

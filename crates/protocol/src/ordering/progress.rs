@@ -17,7 +17,7 @@ pub(crate) struct Progress {
     is_armed: bool,
     suspects_until: Option<Time>,
     /// Whether this replica had a reason of its own to suspect the primary of this view.
-    has_complained: bool,
+    has_own_suspicion: bool,
     committed_at: Time,
     /// How often this replica has asked for a state transfer without success.
     failed_transfers: u32,
@@ -121,8 +121,8 @@ impl Progress {
     }
 
     /// Notes that this replica has a reason of its own to suspect the primary.
-    pub(super) fn complain(&mut self) {
-        self.has_complained = true;
+    pub(super) fn note_own_suspicion(&mut self) {
+        self.has_own_suspicion = true;
     }
 
     /// Starts or renews the suspicion. Returns whether it is new.
@@ -137,11 +137,11 @@ impl Progress {
     pub(super) fn leave_view(&mut self, for_peer: bool) {
         // Such a view has not failed. Otherwise a faulty replica that stays ahead of idle views
         // could raise the timeout to its maximum, and then stall its own view for that long.
-        if for_peer && !self.has_complained {
+        if for_peer && !self.has_own_suspicion {
             self.timeout.on_decision();
         }
         self.timeout.on_leave();
-        self.has_complained = false;
+        self.has_own_suspicion = false;
         self.suspects_until = None;
         self.waiting_since = None;
         self.is_armed = false;

@@ -159,11 +159,11 @@ impl Outcomes {
         let fetched = self.awaited.as_ref().map_or(0, |it| it.fetched.len());
         let known_max = slots.saturating_add(KEPT_BELOW_STABLE);
         [
-            QueueUsage::new("copies.known", self.slots.len(), known_max),
-            QueueUsage::new("copies.reports-of-a-slot", reports, n),
-            QueueUsage::new("copies.ordered", self.ordered.len(), slots),
-            QueueUsage::new("copies.fetched", fetched, self.config.limits.batch_items_max as u64),
-            QueueUsage::new("copies.accused", self.accused.len(), n),
+            QueueUsage::new("outcomes.known", self.slots.len(), known_max),
+            QueueUsage::new("outcomes.reports-of-a-slot", reports, n),
+            QueueUsage::new("outcomes.ordered", self.ordered.len(), slots),
+            QueueUsage::new("outcomes.fetched", fetched, self.config.limits.batch_items_max as u64),
+            QueueUsage::new("outcomes.accused", self.accused.len(), n),
         ]
     }
 

@@ -80,7 +80,7 @@ impl Certified {
 
 /// A slot whose head lacks a quorum.
 #[derive(Debug)]
-struct Open {
+struct UncertifiedSlot {
     recorded: Recorded,
     message: Vec<u8>,
     tickets: Vec<(Ticket, Index, bool)>,
@@ -126,7 +126,7 @@ pub(crate) struct Certifier {
     verifier: Verifier,
     origin: String,
     /// The uncertified slots. They are boxed, so that changing the map moves only pointers.
-    open: BTreeMap<Slot, Box<Open>>,
+    open: BTreeMap<Slot, Box<UncertifiedSlot>>,
     /// Cosignatures for slots that this replica has not executed yet.
     early: BTreeMap<Slot, BTreeMap<ReplicaId, Cosign>>,
     /// Verified proofs for slots that this replica has not executed yet, by the log's size.
@@ -246,7 +246,7 @@ impl Certifier {
         let signature = self.cosigner.cosign(&message);
         let signed = BTreeMap::from([(self.me, signature)]);
         let different = BTreeMap::new();
-        let open = Open { recorded, message, tickets, signed, different };
+        let open = UncertifiedSlot { recorded, message, tickets, signed, different };
         self.open.insert(slot, Box::new(open));
         Cosign { slot, head, time, signature }
     }

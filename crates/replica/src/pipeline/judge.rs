@@ -150,9 +150,9 @@ impl Judge {
     pub(crate) fn queue_usage(&self) -> [QueueUsage; 3] {
         let slots = Outcomes::slots_max(&self.config);
         [
-            QueueUsage::new("copies.judged", self.judged.len(), slots),
-            QueueUsage::new("copies.proposed", self.outcomes.len(), slots),
-            QueueUsage::new("copies.held-back", self.held_back.len(), slots),
+            QueueUsage::new("outcomes.judged", self.judged.len(), slots),
+            QueueUsage::new("outcomes.proposed", self.outcomes.len(), slots),
+            QueueUsage::new("outcomes.held-back", self.held_back.len(), slots),
         ]
     }
 

@@ -43,7 +43,7 @@ use std::{collections::VecDeque, time::Duration};
 /// The shortest time for which a signed request is remembered, in agreed time.
 pub const SIGNED_KEPT: Duration = Duration::from_secs(600);
 
-/// How far a client signature's `created` may lie from the slot's agreed time.
+/// How far a client signature's `created` may differ from the slot's agreed time.
 pub const SIGNED_WINDOW: Duration = Duration::from_secs(300);
 
 /// The record of one request.

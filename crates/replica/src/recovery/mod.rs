@@ -53,7 +53,7 @@ pub(crate) struct Recovery {
     bootstrap: Option<Bootstrap>,
     /// For each rejoining peer, the last nonce that this replica answered, and since when.
     answered: BTreeMap<ReplicaId, (Digest, Time)>,
-    /// What the last [`Effect::Ready`] said.
+    /// The value of the last [`Effect::Ready`].
     is_ready: bool,
 }
 

@@ -61,15 +61,15 @@ fn a_changed_request_or_state_or_order_is_found_and_named() {
 #[test]
 fn an_uncovered_header_is_refused_although_it_changes_nothing() {
     let (log, _, _) = written(4);
-    fn field() -> (String, String) {
+    fn header() -> (String, String) {
         ("x-forged".to_owned(), "1".to_owned())
     }
     let mut of_response = log.clone();
-    of_response[2].exchange.as_mut().unwrap().response.fields.push(field());
+    of_response[2].exchange.as_mut().unwrap().response.fields.push(header());
     assert_eq!(replay_log(&of_response).unwrap_err(), Index(2));
     let mut of_request = log;
     let exchange = of_request[3].exchange.as_mut().unwrap();
-    Arc::make_mut(&mut exchange.request).fields.push(field());
+    Arc::make_mut(&mut exchange.request).fields.push(header());
     assert_eq!(replay_log(&of_request).unwrap_err(), Index(3));
 }
 

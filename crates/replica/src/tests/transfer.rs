@@ -325,13 +325,13 @@ fn an_exchange_with_anything_that_its_entry_does_not_cover_is_refused() {
         change(Arc::make_mut(&mut exchange.request), &mut exchange.response);
         assert!(!rules.is_valid_exchange(&item), "{reason}");
     };
-    fn field() -> (String, String) {
+    fn header() -> (String, String) {
         ("x-uncovered".to_owned(), "1".to_owned())
     }
     assert_eq!(good.exchange.as_ref().unwrap().response.status, 204);
     refuse(|_, response| response.body = Bytes::from_static(b"x"), "the body of a 204");
-    refuse(|_, response| response.fields.push(field()), "a response header");
-    refuse(|request, _| request.fields.push(field()), "a request header");
+    refuse(|_, response| response.fields.push(header()), "a response header");
+    refuse(|request, _| request.fields.push(header()), "a request header");
     refuse(|request, _| request.salt = Salt([9; 16]), "another salt");
 }
 

@@ -107,7 +107,8 @@ impl State {
         for (at, view_changes) in self.new_views(view).into_iter().enumerate() {
             let signer = rules().committee.primary(view);
             let new_view = HybsterNewView { view, view_changes, signer, signature: UNSIGNED };
-            let Some(history::OpenedView { summary, .. }) = rules().open(&new_view) else {
+            let Some(history::CheckedNewView { summary, .. }) = rules().check_new_view(&new_view)
+            else {
                 if at == 0 {
                     return Err("the correct replicas cannot open a view");
                 }

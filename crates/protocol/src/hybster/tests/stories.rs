@@ -56,8 +56,8 @@ impl Fixture {
         CounterMove { from: certified.old, to: View(view), signature: certified.signature }
     }
 
-    pub(super) fn votes(&self, replica: u16, slot: u64, word: u64) -> Ballot {
-        let digest = digest_of(Some(&TestCommand(word)));
+    pub(super) fn votes(&self, replica: u16, slot: u64, command: u64) -> Ballot {
+        let digest = digest_of(Some(&TestCommand(command)));
         let header = Header { view: View(3), slot: Slot(slot), digest };
         let request = vote_request(0, header);
         let certified = self.cluster.attest(ReplicaId(replica), &request).unwrap();
@@ -90,12 +90,12 @@ impl Fixture {
         Arc::new(view_change)
     }
 
-    fn open(
+    fn check(
         &self,
         view: u64,
         view_changes: &[&Arc<HybsterViewChange>],
-    ) -> Option<history::OpenedView> {
-        self.rules.open(&self.new_view(view, view_changes))
+    ) -> Option<history::CheckedNewView> {
+        self.rules.check_new_view(&self.new_view(view, view_changes))
     }
 
     pub(super) fn new_view(
@@ -140,15 +140,15 @@ fn a_commit_survives_views_that_were_skipped() {
     ];
     for (at, message) in incomplete.iter().enumerate() {
         assert!(!message.is_complete(), "forgery {at}");
-        assert_eq!(fixture.open(5, &[message, &away]), None, "forgery {at}");
+        assert_eq!(fixture.check(5, &[message, &away]), None, "forgery {at}");
     }
     let digest = digest_of(Some(&TestCommand(7)));
     let header = Header { view: View(3), slot: Slot(1), digest };
     let entry = Prepared { header, proposal, prepares: Vec::new() };
     let truth = fixture.view_change(0, 5, vec![first, second], vec![entry]);
-    let opened = fixture.open(5, &[&truth, &away]).unwrap();
-    assert_eq!(opened.summary.implied, [digest]);
-    assert!(opened.summary.keys == fixture.base.summary.keys && !opened.summary.all);
+    let checked = fixture.check(5, &[&truth, &away]).unwrap();
+    assert_eq!(checked.summary.implied, [digest]);
+    assert!(checked.summary.keys == fixture.base.summary.keys && !checked.summary.all);
 }
 
 #[test]
@@ -166,15 +166,16 @@ fn new_keys_need_view_changes_and_acknowledgements_from_all() {
         )
     };
     let view_changes = [view_change(0), view_change(1), view_change(2)];
-    let without = fixture.open(4, &[&view_changes[0], &view_changes[1]]).unwrap();
+    let without = fixture.check(4, &[&view_changes[0], &view_changes[1]]).unwrap();
     assert_eq!(
         without.summary.keys, fixture.base.summary.keys,
         "two replicas continue without the third"
     );
-    assert_eq!(fixture.open(4, &[&view_changes[0], &view_changes[2]]), None);
-    let opened = fixture.open(4, &[&view_changes[0], &view_changes[1], &view_changes[2]]).unwrap();
-    assert!(opened.summary.all && opened.summary.key(ReplicaId(2)) == Some(view_changes[2].key));
-    let mut established = Fixture::established(&fixture.cluster, opened.summary);
+    assert_eq!(fixture.check(4, &[&view_changes[0], &view_changes[2]]), None);
+    let checked =
+        fixture.check(4, &[&view_changes[0], &view_changes[1], &view_changes[2]]).unwrap();
+    assert!(checked.summary.all && checked.summary.key(ReplicaId(2)) == Some(view_changes[2].key));
+    let mut established = Fixture::established(&fixture.cluster, checked.summary);
     assert!(fixture.rules.is_established(&established));
     established.acks.pop();
     assert!(!fixture.rules.is_established(&established));
@@ -187,7 +188,7 @@ fn an_old_counter_is_useless_beside_its_successor() {
     let fixture = Fixture::new();
     let old = fixture.view_change(2, 5, vec![fixture.moved(2, 5, 0)], Vec::new());
     let known = fixture.view_change(0, 5, vec![fixture.moved(0, 5, 0)], Vec::new());
-    assert!(fixture.open(5, &[&known, &old]).is_some());
+    assert!(fixture.check(5, &[&known, &old]).is_some());
     let mut with_pending_key = HybsterViewChange::clone(&known);
     fixture.cluster.restart_counter(ReplicaId(2));
     with_pending_key.pending_keys =
@@ -197,10 +198,10 @@ fn an_old_counter_is_useless_beside_its_successor() {
         .key(ReplicaId(0))
         .sign(&with_pending_key.statement(&fixture.cluster.domain, 0));
     let with_pending_key = Arc::new(with_pending_key);
-    assert_eq!(fixture.open(5, &[&with_pending_key, &old]), None);
+    assert_eq!(fixture.check(5, &[&with_pending_key, &old]), None);
     let other = fixture.view_change(1, 5, vec![fixture.moved(1, 5, 0)], Vec::new());
-    let opened = fixture.open(5, &[&with_pending_key, &other]).unwrap();
-    assert_eq!(opened.summary.key(ReplicaId(2)), None, "it votes in no view before all agree");
+    let checked = fixture.check(5, &[&with_pending_key, &other]).unwrap();
+    assert_eq!(checked.summary.key(ReplicaId(2)), None, "it votes in no view before all agree");
 }
 
 #[test]
@@ -302,8 +303,8 @@ fn nobody_can_announce_another_key_for_a_running_counter() {
         view_change.signature = fixture.cluster.key(view_change.signer).sign(&bytes);
         Arc::new(view_change)
     };
-    let opened = fixture.open(5, &[&with_pending_key(output), &second]).unwrap();
-    assert_eq!(opened.summary.keys, fixture.base.summary.keys);
+    let checked = fixture.check(5, &[&with_pending_key(output), &second]).unwrap();
+    assert_eq!(checked.summary.keys, fixture.base.summary.keys);
     let body = Body::HybsterViewChange(with_pending_key(KeyAnnouncement {
         key: PublicKey([9; 32]),
         ..output

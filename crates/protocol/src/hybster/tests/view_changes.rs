@@ -89,8 +89,8 @@ impl Harness {
     }
 }
 
-fn header(slot: u64, word: u64) -> Header {
-    Header { view: View(3), slot: Slot(slot), digest: digest_of(Some(&TestCommand(word))) }
+fn header(slot: u64, command: u64) -> Header {
+    Header { view: View(3), slot: Slot(slot), digest: digest_of(Some(&TestCommand(command))) }
 }
 
 #[test]
@@ -194,10 +194,11 @@ fn records_of_the_earlier_form_lead_to_a_complete_view_change() {
 /// r0 shows a proposal only in its view-change message. r2 leads view 5, and r0 leads view 6.
 #[test]
 fn no_view_takes_over_a_proposal_that_nobody_would_vote_for() {
-    for (view, word) in [(5, 1), (5, BAD), (6, 1), (6, BAD)] {
+    for (view, command) in [(5, 1), (5, BAD), (6, 1), (6, BAD)] {
         let mut harness = Harness::new();
-        let (fixture, header) = (&harness.fixture, header(1, word));
-        let entry = Prepared { header, proposal: fixture.votes(0, 1, word), prepares: Vec::new() };
+        let (fixture, header) = (&harness.fixture, header(1, command));
+        let entry =
+            Prepared { header, proposal: fixture.votes(0, 1, command), prepares: Vec::new() };
         let forged = fixture.view_change(0, view, vec![fixture.moved(0, view, 0)], vec![entry]);
         let other = fixture.view_change(1, view, vec![fixture.moved(1, view, 0)], Vec::new());
         let new_view = Arc::new(fixture.new_view(view, &[&forged, &other]));
@@ -211,10 +212,10 @@ fn no_view_takes_over_a_proposal_that_nobody_would_vote_for() {
         harness.receive(Body::Payload(Payload {
             slot,
             digest,
-            command: Arc::new(TestCommand(word)),
+            command: Arc::new(TestCommand(command)),
         }));
         let has_acknowledged = harness.sent.iter().any(|body| matches!(body, Body::Ack(_)));
-        assert_eq!(has_acknowledged, word != BAD, "view {view}");
+        assert_eq!(has_acknowledged, command != BAD, "view {view}");
     }
 }
 

@@ -525,8 +525,8 @@ fn a_restart_resumes_the_view_change() {
 }
 
 impl Rig {
-    fn accept_own(&mut self, slot: u64, word: u64) {
-        let asked = self.handle(Input::Propose(TestCommand(word)));
+    fn accept_own(&mut self, slot: u64, command: u64) {
+        let asked = self.handle(Input::Propose(TestCommand(command)));
         assert!(summary(&asked).starts_with(&format!("judge({slot})")));
         self.answer(&asked, true);
     }

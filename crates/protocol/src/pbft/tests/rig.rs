@@ -65,20 +65,20 @@ impl Rig {
         self.engine.wants(ReplicaId(via), &self.cluster.message(body))
     }
 
-    pub(super) fn propose(&self, view: u64, slot: u64, word: u64) -> Body<TestCommand> {
-        let command = Some(Arc::new(TestCommand(word)));
+    pub(super) fn propose(&self, view: u64, slot: u64, command: u64) -> Body<TestCommand> {
+        let command = Some(Arc::new(TestCommand(command)));
         let primary = self.cluster.committee.primary(View(view)).0;
         let digest = digest_of(command.as_deref());
         let vote = self.cluster.vote(primary, Phase::PrePrepare, view, slot, digest);
         Body::PrePrepare(PrePrepare { vote, command })
     }
 
-    pub(super) fn prepare(&self, by: u16, view: u64, slot: u64, word: u64) -> Body<TestCommand> {
-        Body::Prepare(self.cluster.vote(by, Phase::Prepare, view, slot, digest(word)))
+    pub(super) fn prepare(&self, by: u16, view: u64, slot: u64, command: u64) -> Body<TestCommand> {
+        Body::Prepare(self.cluster.vote(by, Phase::Prepare, view, slot, digest(command)))
     }
 
-    pub(super) fn commit(&self, by: u16, view: u64, slot: u64, word: u64) -> Body<TestCommand> {
-        Body::Commit(self.cluster.vote(by, Phase::Commit, view, slot, digest(word)))
+    pub(super) fn commit(&self, by: u16, view: u64, slot: u64, command: u64) -> Body<TestCommand> {
+        Body::Commit(self.cluster.vote(by, Phase::Commit, view, slot, digest(command)))
     }
 
     /// Answers every `Judge` in these effects.
@@ -104,18 +104,18 @@ impl Rig {
     }
 
     /// Delivers a proposal and accepts it.
-    pub(super) fn accept(&mut self, view: u64, slot: u64, word: u64) -> Effects {
+    pub(super) fn accept(&mut self, view: u64, slot: u64, command: u64) -> Effects {
         let primary = self.cluster.committee.primary(View(view)).0;
-        let body = self.propose(view, slot, word);
+        let body = self.propose(view, slot, command);
         let asked = self.receive(primary, body);
         self.answer(&asked, true)
     }
 
-    pub(super) fn prepared(&self, view: u64, slot: u64, word: u64) -> Prepared {
+    pub(super) fn prepared(&self, view: u64, slot: u64, command: u64) -> Prepared {
         let committee = self.cluster.committee;
-        let header = Header { view: View(view), slot: Slot(slot), digest: digest(word) };
+        let header = Header { view: View(view), slot: Slot(slot), digest: digest(command) };
         let ballot = |by: ReplicaId, phase| {
-            let vote = self.cluster.vote(by.0, phase, view, slot, digest(word));
+            let vote = self.cluster.vote(by.0, phase, view, slot, digest(command));
             Ballot { signer: by, signature: vote.signature }
         };
         let primary = committee.primary(View(view));
@@ -129,9 +129,9 @@ impl Rig {
     }
 
     /// A decision that the others made without this replica.
-    pub(super) fn decided(&self, view: u64, slot: u64, word: u64) -> Decided<TestCommand> {
+    pub(super) fn decided(&self, view: u64, slot: u64, command: u64) -> Decided<TestCommand> {
         let others = self.cluster.committee.replicas().filter(|it| *it != self.me);
-        self.decided_by(others, view, slot, word)
+        self.decided_by(others, view, slot, command)
     }
 
     pub(super) fn decided_by(
@@ -139,15 +139,15 @@ impl Rig {
         voters: impl Iterator<Item = ReplicaId>,
         view: u64,
         slot: u64,
-        word: u64,
+        command: u64,
     ) -> Decided<TestCommand> {
-        let header = Header { view: View(view), slot: Slot(slot), digest: digest(word) };
+        let header = Header { view: View(view), slot: Slot(slot), digest: digest(command) };
         let ballot = |by: ReplicaId| {
-            let vote = self.cluster.vote(by.0, Phase::Commit, view, slot, digest(word));
+            let vote = self.cluster.vote(by.0, Phase::Commit, view, slot, digest(command));
             Ballot { signer: by, signature: vote.signature }
         };
         let commits = voters.take(self.cluster.committee.quorum()).map(ballot).collect();
-        Decided { header, command: Some(Arc::new(TestCommand(word))), commits }
+        Decided { header, command: Some(Arc::new(TestCommand(command))), commits }
     }
 
     pub(super) fn view_change(&self, by: u16, view: u64, prepared: Vec<Prepared>) -> ViewChange {
@@ -206,8 +206,8 @@ impl Rig {
     }
 }
 
-pub(super) fn digest(word: u64) -> Digest {
-    digest_of(Some(&TestCommand(word)))
+pub(super) fn digest(command: u64) -> Digest {
+    digest_of(Some(&TestCommand(command)))
 }
 
 pub(super) fn stable(slot: u64) -> Stable {
@@ -280,7 +280,7 @@ pub(super) fn summary(effects: &Effects) -> String {
         Effect::Enter { view, .. } => format!("enter({view})"),
         Effect::Leave { to, .. } => format!("leave({to})"),
         Effect::Room(room) => format!("room({room})"),
-        Effect::Returned(word) => format!("returned({})", word.0),
+        Effect::Returned(command) => format!("returned({})", command.0),
         Effect::Behind { stable } => format!("behind({})", stable.slot),
         Effect::Accuse(it) => format!("accuse({}, {})", it.replica, it.charge),
         Effect::Timer { .. } | Effect::Attest(_) | Effect::Vet { .. } | Effect::ToOrderer(_) => {

@@ -70,11 +70,7 @@ impl World {
     }
 
     /// The state after a greeting, if it changes anything. A voting replica only repeats itself.
-    fn delivered(
-        &self,
-        (from, to, greeting): (u16, u16, Greeting),
-        careless: bool,
-    ) -> Option<Self> {
+    fn delivered(&self, from: u16, to: u16, greeting: Greeting, careless: bool) -> Option<Self> {
         let mut machine = self.machines[usize::from(to)].clone();
         machine.process.on_greeting(ReplicaId(from), greeting);
         let all_greet = machine.process.greeted_by.len() == machine.process.others;
@@ -112,7 +108,7 @@ impl World {
     fn next(&self, careless: bool) -> [Vec<Self>; 2] {
         let (mut next, mut faults) = (Vec::new(), Vec::new());
         let sent = self.sent.iter().filter(|(_, to, _)| !self.votes(*to));
-        next.extend(sent.filter_map(|sent| self.delivered(*sent, careless)));
+        next.extend(sent.filter_map(|&(from, to, it)| self.delivered(from, to, it, careless)));
         let add = |to: &mut Vec<Self>, step: &dyn Fn(&mut Self)| {
             let mut world = self.clone();
             step(&mut world);

@@ -158,7 +158,8 @@ impl Space {
         all
     }
 
-    fn events(&self, (union, restarts, refusals): Offer) -> Vec<Event> {
+    fn events(&self, offer: Offer) -> Vec<Event> {
+        let (union, restarts, refusals) = offer;
         let mut events = vec![Event::Propose, Event::Change];
         if restarts {
             events.extend([false, true].map(|notes| Event::Restart { notes }));

@@ -13,13 +13,13 @@ pub(super) fn command(letter: &str) -> Result<TestCommand, String> {
     }
 }
 
-fn letter(word: &TestCommand) -> char {
-    u8::try_from(word.0).map_or('?', char::from)
+fn letter(command: &TestCommand) -> char {
+    u8::try_from(command.0).map_or('?', char::from)
 }
 
 /// Formats a slot's command.
 pub(super) fn command_name(command: Option<&TestCommand>) -> String {
-    command.map_or_else(|| "no-op".to_owned(), |word| letter(word).to_string())
+    command.map_or_else(|| "no-op".to_owned(), |command| letter(command).to_string())
 }
 
 /// Formats the command that has this digest.
