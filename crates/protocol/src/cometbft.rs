@@ -11,24 +11,26 @@
 //!
 //! # Rules
 //!
-//! 1. Each valid command of a block fills the next slot, with the block's time. An entry that is
-//!    not a command, or that the replica refuses, fills none. That depends only on the block.
-//! 2. The position of the last slot in the blocks ([`BlockPosition`]) is replicated state, and is
-//!    certified with the slot. The engine continues from there after a restart or a state transfer,
-//!    and CometBFT delivers the blocks again.
-//! 3. The engine runs at most two windows ahead of the certified slot. It confirms a block when it
-//!    has processed all of it, and CometBFT waits for that before the next block. The engine
-//!    reports its [`Backlog`], so that validators keep room for an outcome that the first slot may
-//!    need.
-//! 4. Each replica submits its own clients' requests to its own CometBFT. While that process is
-//!    down or stalled, it forwards them to one other replica. Copies in every mempool would make
-//!    blocks several times as long.
-//! 5. The engine submits a command again until it is decided. CometBFT accepts the same bytes once
-//!    while it remembers them, and a request that is ordered twice is executed once.
-//! 6. One replica proposes the outcomes of an external service, and the next one takes over after a
-//!    timeout. Replicas need not agree on whose turn it is: a proposal out of turn costs one slot.
-//! 7. CometBFT may have pruned the blocks that the log needs next. A block after such a gap waits
-//!    until a state transfer has closed the gap.
+//! - **Slot per command.** Each valid command of a block fills the next slot, with the block's
+//!   time. An entry that is not a command, or that the replica refuses, fills none. That depends
+//!   only on the block.
+//! - **Certified position.** The position of the last slot in the blocks ([`BlockPosition`]) is
+//!   replicated state, and is certified with the slot. The engine continues from there after a
+//!   restart or a state transfer, and CometBFT delivers the blocks again.
+//! - **Bounded lead.** The engine runs at most two windows ahead of the certified slot. It confirms
+//!   a block when it has processed all of it, and CometBFT waits for that before the next block.
+//!   The engine reports its [`Backlog`], so that validators keep room for an outcome that the first
+//!   slot may need.
+//! - **Own requests.** Each replica submits its own clients' requests to its own CometBFT. While
+//!   that process is down or stalled, it forwards them to one other replica. Copies in every
+//!   mempool would make blocks several times as long.
+//! - **Resubmission.** The engine submits a command again until it is decided. CometBFT accepts the
+//!   same bytes once while it remembers them, and a request that is ordered twice is executed once.
+//! - **Outcome turns.** One replica proposes the outcomes of an external service, and the next one
+//!   takes over after a timeout. Replicas need not agree on whose turn it is: a proposal out of
+//!   turn costs one slot.
+//! - **Pruned blocks.** CometBFT may have pruned the blocks that the log needs next. A block after
+//!   such a gap waits until a state transfer has closed the gap.
 
 use crate::{
     Effect, Input, Outbox, Protocol, Stable, Verdict,
@@ -218,7 +220,8 @@ impl CometBft {
         ]
     }
 
-    /// Checks the invariants behind rules 1 to 3 and 5.
+    /// Checks the invariants behind the rules *slot per command*, *certified position*,
+    /// *bounded lead* and *resubmission*.
     ///
     /// # Panics
     /// If an invariant is broken.

@@ -22,28 +22,29 @@
 //!
 //! # Rules
 //!
-//! 1. A replica votes slot by slot. It persists the proposal, and then asks its counter
-//!    (`Effect::Attest`). A replica that crashes in between repeats the request and gets the same
-//!    certificate.
-//! 2. A replica that leaves a view moves its counter to the next one. The certificate of that move
-//!    shows the counter's last value, (view, k), so the view-change message must hold a proposal
-//!    for every slot through k. The message also shows every move since the last view that the
-//!    replica entered, so it cannot hide a vote behind a view that nobody else heard of.
-//! 3. A view is **established** when a quorum has acknowledged its new-view message, and only then
-//!    do replicas vote in it. One of that quorum is correct, so the message was valid and a correct
-//!    replica holds every payload that the view proposes again. A view-change message starts from
-//!    the last established view that its sender knows, its **base**, and repeats what that view
-//!    implied.
-//! 4. The established view lists the counters' keys. A restarted counter has a new key, which
-//!    counts only after *all* replicas have sent a view-change message and acknowledged a new view.
-//!    Then a correct replica has reported whatever was committed. Until then, the counter's replica
-//!    executes, cosigns and answers, but neither votes nor leads.
-//! 5. A replica may acknowledge new keys and never learn whether all others did. Its view-change
-//!    messages then show what each replica signed about its key (`pending_keys`). A replica that
-//!    announced another key than the newest base lists counts under neither key, until all agree
-//!    again. So keeping an old counter alive beside its successor gains nothing.
+//! - **Persist first.** A replica votes slot by slot. It persists the proposal, and then asks its
+//!   counter (`Effect::Attest`). A replica that crashes in between repeats the request and gets the
+//!   same certificate.
+//! - **No hidden vote.** A replica that leaves a view moves its counter to the next one. The
+//!   certificate of that move shows the counter's last value, (view, k), so the view-change message
+//!   must hold a proposal for every slot through k. The message also shows every move since the
+//!   last view that the replica entered, so it cannot hide a vote behind a view that nobody else
+//!   heard of.
+//! - **Established views.** A view is **established** when a quorum has acknowledged its new-view
+//!   message, and only then do replicas vote in it. One of that quorum is correct, so the message
+//!   was valid and a correct replica holds every payload that the view proposes again. A
+//!   view-change message starts from the last established view that its sender knows, its **base**,
+//!   and repeats what that view implied.
+//! - **Agreed keys.** The established view lists the counters' keys. A restarted counter has a new
+//!   key, which counts only after *all* replicas have sent a view-change message and acknowledged a
+//!   new view. Then a correct replica has reported whatever was committed. Until then, the
+//!   counter's replica executes, cosigns and answers, but neither votes nor leads.
+//! - **Pending keys.** A replica may acknowledge new keys and never learn whether all others did.
+//!   Its view-change messages then show what each replica signed about its key (`pending_keys`). A
+//!   replica that announced another key than the newest base lists counts under neither key, until
+//!   all agree again. So keeping an old counter alive beside its successor gains nothing.
 //!
-//! `tests/model.rs` checks rules 2 to 5.
+//! `tests/model.rs` checks all these rules except *persist first*.
 //!
 //! # Safety
 //!

@@ -39,27 +39,27 @@
 //!
 //! # Invariants
 //!
-//! 1. A replica votes once per phase, view and slot, and never in a view below its last
-//!    `ViewChange`.
-//! 2. A replica persists a vote, a `ViewChange` or a `NewView` before it sends it, so invariant 1
-//!    holds across restarts. A batch costs two barriers: one before `Prepare` (or `PrePrepare`),
-//!    and one before `Commit`.
-//! 3. A replica sends a `Commit` only after it has persisted the prepared certificate and the
-//!    payload. So it can write the decision itself without a barrier.
-//! 4. A replica votes in a view above 0 only after it has checked the view's `NewView`, and only
-//!    above that message's h.
+//! - **One vote.** A replica votes once per phase, view and slot, and never in a view below its
+//!   last `ViewChange`.
+//! - **Persist first.** A replica persists a vote, a `ViewChange` or a `NewView` before it sends
+//!   it, so *one vote* holds across restarts. A batch costs two barriers: one before `Prepare` (or
+//!   `PrePrepare`), and one before `Commit`.
+//! - **Prepared before commit.** A replica sends a `Commit` only after it has persisted the
+//!   prepared certificate and the payload. So it can write the decision itself without a barrier.
+//! - **Checked view.** A replica votes in a view above 0 only after it has checked the view's
+//!   `NewView`, and only above that message's h.
 //!
 //! # Safety
 //!
 //! *Within a view.* Two prepared certificates for one view and slot share a correct replica, which
-//! voted once (invariants 1 and 2). So they name the same digest, and so do all correct `Commit`
-//! votes.
+//! voted once (by *one vote* and *persist first*). So they name the same digest, and so do all
+//! correct `Commit` votes.
 //!
 //! *Across views.* Suppose that view v decides d in slot s. A quorum sent `Commit` for d, and its
-//! correct members had persisted the certificate for (v, s, d) (invariant 3). Any later `NewView`
-//! holds a `ViewChange` from one of them. Either h is at least s, and nobody votes on s in that
-//! view (invariant 4). Or the messages hold a certificate for s of view v or higher. By induction
-//! every such certificate names d, so the new view proposes d again.
+//! correct members had persisted the certificate for (v, s, d) (by *prepared before commit*). Any
+//! later `NewView` holds a `ViewChange` from one of them. Either h is at least s, and nobody votes
+//! on s in that view (by *checked view*). Or the messages hold a certificate for s of view v or
+//! higher. By induction every such certificate names d, so the new view proposes d again.
 //!
 //! # Deviations from the paper
 //!
