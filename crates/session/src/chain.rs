@@ -43,7 +43,7 @@ pub(crate) fn derived_headers(
     };
     // Instances derive their randomness from this seed and their common secret.
     let seed = hex(&Sha256::digest(format!("quorate-seed/1 {name}")));
-    // A program that writes the trace into its SQL needs no other way to name the request.
+    // The trace id is the name, so a program that puts it in SQL comments names its request.
     let trace = format!("00-{name}-{}-01", &seed[..16]);
     [(DERIVED[0], name), (DERIVED[1], seed), (DERIVED[2], trace)]
 }
@@ -53,7 +53,7 @@ pub(crate) fn time_of(name: &str) -> Option<u64> {
     Some(u64::from_str_radix(name.get(..12)?, 16).ok()? & !KEYED_BIT)
 }
 
-/// Returns the hash of the `Idempotency-Key` in such a name.
+/// Returns the hash of the `Idempotency-Key` in a request's name, if the name has one.
 pub(crate) fn key_of(name: &str) -> Option<u64> {
     let is_keyed = name.len() == 32 && name.starts_with('8');
     u64::from_str_radix(name.get(12..28).filter(|_| is_keyed)?, 16).ok()

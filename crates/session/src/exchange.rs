@@ -1,8 +1,8 @@
 //! One HTTP exchange with a program or a sidecar, over pooled connections, and its headers.
 //!
-//! A request that meets a closing connection cannot be sent again, since the program may have read
-//! it. So the client does not reuse a connection that the server is likely to close: one that
-//! returned a 5xx status, or was idle for long.
+//! If the server closes a connection while a request is on its way, the client cannot send the
+//! request again: the program may have read it. So the client does not reuse a connection that the
+//! server is likely to close: one that returned a 5xx status, or was idle for long.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response, request::Parts};

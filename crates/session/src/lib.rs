@@ -45,7 +45,7 @@ pub use tls::Tls;
 use sha2::{Digest as _, Sha256};
 use std::io;
 
-/// Adds bytes to a hash, after their length, so that the boundaries between parts count.
+/// Hashes a part with its length in front, so that `ab`, `c` and `a`, `bc` hash differently.
 fn hash_part(hash: &mut Sha256, part: &[u8]) {
     hash.update((part.len() as u64).to_be_bytes());
     hash.update(part);

@@ -1,4 +1,4 @@
-//! The modules with which unchanged programs tell the gate the request of each statement.
+//! Modules that make an unchanged program tell the gate which request each statement belongs to.
 //!
 //! Environment variables make Python and Node load a small module before the program. The modules
 //! are in `crates/session/program`, and document how they work. They need the modules for agreed

@@ -21,7 +21,7 @@ pub(crate) const REPEATED: &str = "quorate-repeated";
 const BYTES_MAX: usize = 64 << 20;
 const ENTRY_BYTES: usize = 1 << 10;
 
-/// Several clients may choose the same key if it is shorter, so their cookies then count too.
+/// Two clients may choose the same key if it is shorter than this, so cookies tell them apart.
 const UNIQUE_KEY_BYTES: usize = 22;
 
 fn hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> String {

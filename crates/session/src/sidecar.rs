@@ -36,8 +36,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How many request names are remembered, so that no request is forwarded twice.
 const SEEN_MAX: usize = 1 << 20;
 
-/// The bodies that a client side may vote on, the first two only if it has no keys. They must not
-/// change, because the sidecars may run different releases.
+/// The bodies of refusals. A client side may vote on them (on the first two only if it has no
+/// keys), so they must not change: the sidecars may run different releases.
 const TOO_LARGE: &str = "the content is too long\n";
 const FORBIDDEN: &str = "this middle tier takes new requests of its client side alone\n";
 const KEY_REUSED: &str = "the Idempotency-Key was used for another request\n";

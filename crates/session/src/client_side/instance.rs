@@ -20,7 +20,7 @@ use std::{
 };
 use tokio::sync::Semaphore;
 
-/// How many requests may wait for a lagging instance. It misses any further ones.
+/// How many requests may wait for a lagging instance. Further requests are not sent to it.
 const WAITING_MAX: usize = 1_000;
 
 /// An instance's reply, after its MAC was checked if there is a key.

@@ -356,7 +356,8 @@ impl Shared {
                         while let Some((replica, answer)) = receiver.recv().await {
                             ballot.add(replica, answer.ok().map(|it| it.reply));
                         }
-                        // A retry must fail on an instance that lost the cached reply.
+                        // If a correct sidecar answered a retry from its cache, blame nobody: the
+                        // gate makes the retry fail on an instance that lost its cached reply.
                         if !repeated.has_one_correct() && shared.options.votes {
                             shared.report_deviations(&ballot, &request);
                         }

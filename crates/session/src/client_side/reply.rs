@@ -84,7 +84,7 @@ pub(crate) enum BallotState {
     Agreed,
     /// f + 1 equal replies are still possible.
     Open,
-    /// They are no longer possible.
+    /// f + 1 equal replies are no longer possible.
     Failed,
 }
 

@@ -94,7 +94,7 @@ impl Sessions {
             *last_used = Instant::now();
             return (Arc::clone(session), false);
         }
-        // A client keeps its session name from an earlier run.
+        // Keep the name in a valid cookie, even if the session was evicted or predates a restart.
         let is_name = |it: &&str| it.len() == 32 && it.bytes().all(|byte| byte.is_ascii_hexdigit());
         let reused = cookie.filter(is_name);
         let name = reused.unwrap_or(fresh).to_owned();

@@ -29,10 +29,10 @@ use tokio::sync::{mpsc, oneshot};
 /// How many operations may wait for the disk.
 const WAITING_MAX: usize = 10_000;
 
-/// How many bytes may wait for a full disk. Beyond that, lines are lost and the log stops.
+/// How many bytes may wait in memory while the disk is full. Beyond that, the log stops.
 const UNWRITTEN_BYTES_MAX: usize = 256 << 20;
 
-/// After a restart, the requests with an operation this recent count as ended.
+/// After a restart, the gate refuses the requests that ran an operation within this time.
 const REMEMBERED_MS: u64 = 600_000;
 
 /// How many nonces a check remembers, to detect a signature that is used twice.
@@ -72,7 +72,7 @@ pub struct AuditSummary {
     pub signed: u64,
     /// The requests that committed a change under an `Idempotency-Key`.
     pub(crate) keys: IdempotencyKeys,
-    /// The changes without an outcome, by request and transaction number.
+    /// The transactions whose commit has no logged outcome, by request and transaction number.
     pub(crate) unsettled: BTreeMap<(String, u64), TransactionId>,
     /// The requests that executed something recently.
     pub(crate) sessions: BTreeSet<String>,
@@ -86,7 +86,7 @@ pub(crate) struct TransactionId {
     pub(crate) number: String,
     /// The server's start time.
     pub(crate) server: String,
-    /// How many bytes of its write-ahead log were on disk.
+    /// How many bytes of the server's write-ahead log were on disk when the gate queried the id.
     pub(crate) wal: Option<u64>,
 }
 
@@ -96,9 +96,9 @@ impl AuditSummary {
         Self::check(path, &[])
     }
 
-    /// As [`Self::read`], and checks the signatures of every operation from the first signed one
-    /// on. Earlier ones are from before the gate had keys. `keys` has each key set that the gate
-    /// has used, oldest first. A set no longer counts once a later one has signed.
+    /// Like [`Self::read`], but also checks the signatures of all operations from the first signed
+    /// one on; earlier ones ran before the gate had keys. `keys` lists the gate's key sets, oldest
+    /// first. After a line that a newer set signed, the older sets are no longer accepted.
     pub fn check(path: &Path, mut keys: &[Vec<PublicKey>]) -> Result<Self, AuditLogError> {
         let mut nonces = HashSet::new();
         let file_error = |reason| AuditLogError::File(path.to_owned(), reason);
@@ -236,7 +236,7 @@ impl AuditLog {
 
 impl Drop for AuditLog {
     fn drop(&mut self) {
-        // The thread holds the file a moment longer.
+        // Unlock explicitly: the sync thread keeps the file open a moment longer.
         let _ = self.file.unlock();
     }
 }
@@ -254,7 +254,7 @@ fn drain_into(mut file: impl Write, bytes: &mut Vec<u8>) -> io::Result<()> {
     Ok(())
 }
 
-/// Syncs once for all waiting callers. After a failed sync, no later one proves anything.
+/// Syncs the file once for all waiting callers. After a failure, data may be lost, so all fail.
 fn run_syncs(file: &File, mut waiting: mpsc::Receiver<oneshot::Sender<Result<(), String>>>) {
     let (mut batch, mut synced) = (Vec::new(), Ok(()));
     while waiting.blocking_recv_many(&mut batch, WAITING_MAX) > 0 {

@@ -1,4 +1,4 @@
-//! Decides which names are harmless, according to PostgreSQL's catalog.
+//! Uses PostgreSQL's catalog to decide which names are harmless: using them changes nothing.
 //!
 //! A function is harmless if it is built in or part of an extension, and is not volatile. An
 //! extension's function with a text argument must be immutable. A user's function in SQL or
@@ -29,7 +29,7 @@ const NOT_HARMLESS: &str = "{txid_current,pg_current_xact_id,table_to_xml,schema
     database_to_xml,table_to_xml_and_xmlschema,schema_to_xml_and_xmlschema,\
     database_to_xml_and_xmlschema}";
 
-/// Keywords that a parenthesis may follow.
+/// Keywords that may come before a parenthesis, and so look like function calls.
 const KEYWORDS: &str = "all and any array as between by case cast coalesce decimal distinct else \
     except exists filter from greatest group having ilike in intersect join lateral least like \
     limit materialized not nullif offset on or over row select some then trim union using values \
@@ -58,11 +58,11 @@ const UNSTABLE_WORDS: &str = "now current_timestamp current_date current_time lo
     gen_random_uuid uuidv4 uuidv7 pg_sleep pg_locks pg_cursors pg_backend_pid age timestamp \
     timestamptz date time";
 
-/// How much the names in a text could change, from least to most.
+/// How much a text could change through the names that it uses, from least to most.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Risk {
     Harmless,
-    /// It calls nothing worse than `set_config`.
+    /// It calls only harmless functions and [`SESSION_FUNCTIONS`].
     Session,
     /// It calls a name that the catalog did not have.
     Unknown,
@@ -78,7 +78,7 @@ pub(crate) struct Catalog {
     harmless: HashSet<String>,
     built_in: HashSet<String>,
     user_defined: HashSet<String>,
-    /// Functions that are not harmless and that `a.f` can call.
+    /// Functions that are not harmless and that the field syntax `a.f` can call as `f(a)`.
     field_functions: HashSet<String>,
     /// Relations and types that are not harmless.
     risky_objects: HashSet<String>,
@@ -108,7 +108,7 @@ pub(super) fn may_read(script: &Script) -> bool {
         || script.has_form(&[SqlForm::Query]) && !script.calls.iter().all(is_constant)
 }
 
-/// Whether a text contains one of these names, even in code that the gate does not parse.
+/// Whether a text contains one of these names. Also searches unparsed code, such as a `DO` block.
 fn mentions(script: &Script, names: &HashSet<String>) -> bool {
     let code = if script.has_code() { script.text.to_lowercase() } else { String::new() };
     names.iter().any(|it| script.words.contains(it) || code.contains(&it.to_lowercase()))

@@ -9,11 +9,11 @@ use super::{
 /// The kind of a batch.
 #[derive(Clone, Copy)]
 pub(super) struct BatchClass {
-    /// It only changes its connection.
+    /// It changes only its connection's state, as `BEGIN` and `SET` do.
     pub(super) is_session: bool,
     /// It has only queries.
     pub(super) is_query: bool,
-    /// Its queries give every instance the same result at any time.
+    /// All its queries are lookups: they give every instance the same result at any time.
     pub(super) is_lookup: bool,
     pub(super) risk: Risk,
     /// It calls a function that may change the schema or a setting.

@@ -4,17 +4,18 @@
 //! 2. They are on disk before anything that a rollback would not undo: a commit, or a call of a
 //!    function that is not harmless.
 //! 3. The transaction's id is on disk before its commit, so that PostgreSQL can report the outcome
-//!    of a commit whose reply was lost. If one message holds a whole transaction and does not begin
-//!    with a plain change, the gate cannot query the id; the outcome is then `unknown`.
-//! 4. Among the requests with one `Idempotency-Key`, only the first to commit a change may do so.
+//!    of a commit whose reply was lost. If one message holds a whole transaction that sets modes or
+//!    has more than queries, writes and `COPY`, the gate cannot query the id. If the reply is then
+//!    lost, the logged outcome is `unknown`.
+//! 4. Of the requests with the same `Idempotency-Key`, only the first may commit changes.
 
 use super::{
     audit_log::TransactionId,
     catalog::Risk,
     core::Core,
     operation::{Action, Batch, Outcome, Phase},
+    owned::OwnedConnection,
     signed::log_signatures,
-    slots::Slot,
     sql::{SqlForm, WRITING_FORMS},
     upstream::{Upstream, row_texts},
     vote::{Decision, OperationError, OperationResult},
@@ -39,7 +40,7 @@ const ASSIGN_XID: &str = "SELECT pg_catalog.pg_current_xact_id()::text, \
 /// How long the gate keeps asking an unreachable database for the outcome of a commit.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The audit log's state for a slot's transaction.
+/// The audit log's state for the transaction on an owned connection.
 #[derive(Debug, Default)]
 pub(crate) struct AuditState {
     request: Arc<str>,
@@ -48,7 +49,7 @@ pub(crate) struct AuditState {
     has_changed: bool,
     /// The id in a `changes` line that has no outcome yet. Its number is empty if it is unknown.
     pending_xid: Option<TransactionId>,
-    /// Whether this transaction has claimed its request's key.
+    /// Whether this transaction has claimed its request's `Idempotency-Key`.
     has_claimed: bool,
     /// Whether the gate's query for the id began an implicit transaction.
     is_implicit: bool,
@@ -106,15 +107,16 @@ impl Core {
         self.audit_log.write(audit.line("operation", line));
     }
 
-    /// Applies the rules above before a batch runs.
+    /// Before a batch runs, logs the transaction's id, claims the `Idempotency-Key` and syncs the
+    /// log, as far as this module's rules require.
     pub(super) async fn prepare_commit(
         &self,
-        slot: &mut Slot,
+        owned: &mut OwnedConnection,
         batch: &Batch,
         risk: Risk,
     ) -> OperationResult<CommitPlan> {
         use SqlForm::{Ambiguous, Begin, Commit, Cursor, Other, Query, Rollback, Write};
-        let (upstream, forms) = (&slot.pooled.upstream, batch.forms());
+        let (upstream, forms) = (&owned.pooled.upstream, batch.forms());
         let calls =
             risk >= Risk::Unknown && batch.has_form(&[Query, Cursor]) || risk > Risk::Unknown;
         let changes = calls || batch.has_form(WRITING_FORMS);
@@ -127,18 +129,18 @@ impl Core {
             || forms.iter().any(|it| matches!(it, Commit | Ambiguous))
             || forms.contains(&Rollback) && forms.len() > 1
             || ends_copy && upstream.phase == Phase::Copying { is_simple: true };
-        slot.has_changed |= changes;
-        slot.audit.has_changed |= changes;
-        if slot.audit.has_changed && self.idempotency_keys.is_taken(&slot.audit.request) {
+        owned.has_changed |= changes;
+        owned.audit.has_changed |= changes;
+        if owned.audit.has_changed && self.idempotency_keys.is_taken(&owned.audit.request) {
             return Err(OperationError::Repeated);
         }
-        if may_commit && slot.audit.has_changed && slot.audit.pending_xid.is_none() {
-            self.assign_xid(slot, batch, changes).await?;
+        if may_commit && owned.audit.has_changed && owned.audit.pending_xid.is_none() {
+            self.assign_xid(owned, batch, changes).await?;
         }
-        let commits = may_commit && slot.audit.pending_xid.is_some();
-        if commits && !slot.audit.has_claimed {
-            self.idempotency_keys.claim(&slot.audit.request)?;
-            slot.audit.has_claimed = true;
+        let commits = may_commit && owned.audit.pending_xid.is_some();
+        if commits && !owned.audit.has_claimed {
+            self.idempotency_keys.claim(&owned.audit.request)?;
+            owned.audit.has_claimed = true;
         }
         match commits || calls {
             true => self.audit_log.sync().await.map_err(log_error)?,
@@ -147,20 +149,20 @@ impl Core {
         let is_plain = forms.iter().all(|it| matches!(it, Write | Query)) && batch.is_synced();
         Ok(CommitPlan {
             may_commit,
-            queries_xid: changes && is_plain && !may_commit && slot.audit.pending_xid.is_none(),
+            queries_xid: changes && is_plain && !may_commit && owned.audit.pending_xid.is_none(),
         })
     }
 
-    /// Queries the id inside the transaction that the batch is about to use. The query takes the
-    /// snapshot, so the batch has to begin with a statement that would take it anyway.
+    /// Queries and logs the id of the transaction that the batch is about to use. That query takes
+    /// the transaction's snapshot, so it runs only if the batch would take the snapshot anyway.
     async fn assign_xid(
         &self,
-        slot: &mut Slot,
+        owned: &mut OwnedConnection,
         batch: &Batch,
         changes: bool,
     ) -> OperationResult<()> {
         use SqlForm::{Begin, Commit, Copy, Query, Write};
-        let (upstream, forms) = (&mut slot.pooled.upstream, batch.forms());
+        let (upstream, forms) = (&mut owned.pooled.upstream, batch.forms());
         let rest = forms.strip_prefix(&[Begin]).unwrap_or(&forms);
         let rest = rest.strip_suffix(&[Commit]).unwrap_or(rest);
         let is_plain = rest.iter().all(|it| matches!(it, Write | Query | Copy))
@@ -172,32 +174,32 @@ impl Core {
         }
         let mut row = Some(vec![String::new(); 2]);
         if is_plain && !is_failed {
-            slot.audit.is_implicit = upstream.is_idle() && forms.first() != Some(&Begin);
+            owned.audit.is_implicit = upstream.is_idle() && forms.first() != Some(&Begin);
             let sql = if changes { ASSIGN_XID } else { XID_IF_ASSIGNED };
             row = query_unsynced(upstream, sql).await?;
         }
-        self.log_changes(slot, row);
+        self.log_changes(owned, row);
         Ok(())
     }
 
-    fn log_changes(&self, slot: &mut Slot, row: Option<Vec<String>>) {
+    fn log_changes(&self, owned: &mut OwnedConnection, row: Option<Vec<String>>) {
         let Some(Ok([number, wal])) = row.map(<[String; 2]>::try_from) else { return };
-        let (server, wal) = (slot.pooled.upstream.server_start.clone(), wal.parse().ok());
+        let (server, wal) = (owned.pooled.upstream.server_start.clone(), wal.parse().ok());
         let line = json!({ "xid": number, "server": server, "wal": wal });
-        self.audit_log.write(slot.audit.line("changes", line));
-        slot.audit.pending_xid = Some(TransactionId { number, server, wal });
+        self.audit_log.write(owned.audit.line("changes", line));
+        owned.audit.pending_xid = Some(TransactionId { number, server, wal });
     }
 
     /// Runs a batch, and logs the outcome of its transaction if that ends.
     pub(super) async fn run_audited(
         &self,
-        slot: &mut Slot,
+        owned: &mut OwnedConnection,
         batch: &Arc<Batch>,
         plan: CommitPlan,
         cancelled: impl Future<Output = ()>,
     ) -> OperationResult<Outcome> {
-        let upstream = &mut slot.pooled.upstream;
-        let (was_failed, is_implicit) = (upstream.has_failed, &mut slot.audit.is_implicit);
+        let upstream = &mut owned.pooled.upstream;
+        let (was_failed, is_implicit) = (upstream.has_failed, &mut owned.audit.is_implicit);
         let result = async {
             upstream.put_batch(batch)?;
             if plan.queries_xid {
@@ -219,10 +221,10 @@ impl Core {
         };
         let (outcome, row) = match result.await {
             Ok(result) => result,
-            Err(error) if plan.may_commit => return self.recover(slot, batch, error).await,
+            Err(error) if plan.may_commit => return self.recover(owned, batch, error).await,
             Err(error) => return Err(error.into()),
         };
-        self.log_changes(slot, row);
+        self.log_changes(owned, row);
         let forms = batch.forms();
         let is_end = |form: &SqlForm| matches!(form, SqlForm::Commit | SqlForm::Rollback);
         let ends = forms.iter().filter(|it| is_end(it)).count();
@@ -239,8 +241,8 @@ impl Core {
                 true => "committed",
                 false => "aborted",
             };
-            self.log_end(&mut slot.audit, event);
-            slot.audit.has_changed &= !is_single_transaction;
+            self.log_end(&mut owned.audit, event);
+            owned.audit.has_changed &= !is_single_transaction;
         }
         Ok(outcome)
     }
@@ -258,21 +260,21 @@ impl Core {
     /// Asks the database for the outcome of a batch that may have committed but has no reply.
     async fn recover(
         &self,
-        slot: &mut Slot,
+        owned: &mut OwnedConnection,
         batch: &Arc<Batch>,
         error: io::Error,
     ) -> OperationResult<Outcome> {
-        let Some(xid) = slot.audit.pending_xid.clone() else { return Err(error.into()) };
-        slot.pooled.upstream.close();
+        let Some(xid) = owned.audit.pending_xid.clone() else { return Err(error.into()) };
+        owned.pooled.upstream.close();
         let Ok(event) = self.settle(&xid).await else {
-            // The line keeps no outcome, so the gate asks again at its next start.
-            (slot.audit.pending_xid, slot.audit.has_claimed) = (None, false);
+            // Log no outcome, so that the gate asks the database again at its next start.
+            (owned.audit.pending_xid, owned.audit.has_claimed) = (None, false);
             return Err(error.into());
         };
-        self.log_end(&mut slot.audit, event);
+        self.log_end(&mut owned.audit, event);
         match (event, batch.0.as_slice(), batch.forms().as_slice()) {
             ("committed", [Action::Query(_)], [SqlForm::Commit]) => {
-                slot.custom = None;
+                owned.custom = None;
                 Ok(Outcome::completed(batch, "COMMIT"))
             }
             ("aborted", ..) => Err(error.into()),
@@ -284,10 +286,10 @@ impl Core {
 
     /// Returns the outcome of a commit whose reply is lost, as the audit log's `do` value.
     ///
-    /// After a crash, the server reuses ids that it had not persisted. So an id from before its
-    /// last start counts only if it is below the first id after the recovery. If only one server
-    /// process crashed, the start time stays. A later checkpoint that needs no redo then shows the
-    /// recovery.
+    /// After a crash, the server reuses transaction ids that it had not persisted. So if the server
+    /// has recovered since, and the id is not below the next id of its last checkpoint, the commit
+    /// was lost. A new start time reveals a recovery. If only one server process crashed, the start
+    /// time stays, but a later checkpoint that needs no redo reveals it.
     pub(crate) async fn settle(&self, xid: &TransactionId) -> io::Result<&'static str> {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         let Ok(number) = xid.number.parse::<u64>() else { return Ok("unknown") };
@@ -322,13 +324,13 @@ impl Core {
     }
 }
 
-/// Whether the transaction that an Execute began is still open after a Query. Newer versions of
-/// PostgreSQL keep it open until Sync.
+/// Whether the implicit transaction that the gate's query for the id began is still open after the
+/// driver's Query. Newer versions of PostgreSQL keep it open until Sync.
 fn is_left_open(outcome: &Outcome) -> bool {
     outcome.phase == Phase::Ready && outcome.status == b'T'
 }
 
-/// Commits such a transaction, and rewrites the reply to that of a Query in autocommit mode.
+/// Commits that implicit transaction, and makes the reply look like one in autocommit mode.
 async fn end_implicit(upstream: &mut Upstream, outcome: &mut Outcome) -> io::Result<()> {
     // After a Query, a Sync commits only if another message comes before it.
     let batch = Arc::new(Batch(vec![Action::Define("quorate".to_owned()), Action::Sync]));

@@ -27,7 +27,7 @@ use tokio::{io::AsyncWriteExt as _, time::sleep};
 const EXECUTIONS_MAX: usize = 1_000;
 const MESSAGES_MAX: usize = 20_000;
 
-/// How many temporary objects of earlier requests are remembered.
+/// How many names of temporary objects that ended with earlier requests are remembered.
 const LOST_MAX: usize = 1_000;
 
 /// The reason why a connection closes: its socket, or a fatal error for the driver.
@@ -57,14 +57,15 @@ pub(super) struct Connection {
     pub(super) settings: Arc<Settings>,
     /// The name of the request that it serves.
     pub(super) request: Option<String>,
-    /// The slot that it last used, and that slot's request.
-    pub(super) slot: Option<(u64, Arc<str>)>,
+    /// The id of the owned connection that it last used, and the request that owns it.
+    pub(super) owned_id: Option<(u64, Arc<str>)>,
+    /// The temporary tables, locks and other state that it has on that owned connection.
     pub(super) leftovers: LocalState,
-    /// Whether the program discarded the slot's state.
-    pub(super) drops_slot: bool,
-    /// The state that ended with earlier requests, although PostgreSQL would have kept it.
+    /// Whether the program ran `DISCARD`, so that it may no longer need the owned connection.
+    pub(super) drops_owned: bool,
+    /// The state that the gate dropped when earlier requests ended. PostgreSQL would have kept it.
     lost: LocalState,
-    /// Whether an earlier request had a slot.
+    /// Whether it used an owned connection for an earlier request.
     pub(super) has_served: bool,
     pub(super) transaction: Transaction,
     pub(super) private: Option<PrivateConnection>,
@@ -77,7 +78,7 @@ pub(super) struct Connection {
     pub(super) out: BytesMut,
     frames: Reader,
     socket: Writer,
-    /// A Parse that took a snapshot, until the driver's next Sync.
+    /// A Parse that took a snapshot outside a transaction. It is kept until the driver's next Sync.
     prepared: Option<Arc<Batch>>,
     /// The settings that PostgreSQL reported at a Sync that the gate added.
     parameter_status: BytesMut,
@@ -98,9 +99,9 @@ impl Connection {
             replica,
             settings,
             request,
-            slot: None,
+            owned_id: None,
             leftovers: LocalState::default(),
-            drops_slot: false,
+            drops_owned: false,
             lost: LocalState::default(),
             has_served: false,
             transaction: Transaction::default(),
@@ -128,7 +129,7 @@ impl Connection {
             }
         };
         self.leave_transaction().await;
-        self.leave_slot().await;
+        self.leave_owned().await;
         if let Disconnect::Fatal(error) = end {
             self.out.extend_from_slice(&error);
             let _ = self.flush().await;
@@ -183,7 +184,7 @@ impl Connection {
         self.track_snapshot(&plan.batch);
         let is_ready = self.transaction.phase == Phase::Ready;
         let is_empty = plan.batch.0.iter().all(|it| matches!(it, Action::Sync));
-        // Add the optional Sync, so that instances that omit it reach the same state.
+        // Drivers may omit this Sync. Add it, so that all instances reach the same state.
         let is_complete = plan.batch.only_prepares()
             || plan.batch.forms() == [SqlForm::Begin] && plan.batch.is_self_contained();
         if is_ready && !is_synced && is_complete {
@@ -249,7 +250,8 @@ impl Connection {
         }
     }
 
-    /// Tracks a Parse of a query: it keeps `BEGIN` from setting modes, unless a Sync comes between.
+    /// Remembers a Parse that took a snapshot. Until a Sync, PostgreSQL then refuses to let `BEGIN`
+    /// set transaction modes, and the gate has to reproduce that error.
     fn track_snapshot(&mut self, batch: &Batch) {
         let is_idle = self.transaction.is_idle();
         if let Some(prepared) = self.prepared.take_if(|_| is_idle && batch.any(|it| it.sets_modes))
@@ -276,19 +278,20 @@ impl Connection {
         let has_failed = std::mem::take(&mut self.transaction).has_failed;
         self.names.end_transaction();
         self.listening.end_transaction(!has_failed);
-        if std::mem::take(&mut self.drops_slot) && self.leftovers.is_empty() {
-            self.leave_slot().await;
+        if std::mem::take(&mut self.drops_owned) && self.leftovers.is_empty() {
+            self.leave_owned().await;
         }
-        self.release_slot_of_old_request().await;
+        self.release_owned_of_old_request().await;
         self.listening.apply(&self.core, self.replica).await.map_err(|reason| {
             let message = format!("the transaction is committed, but its LISTEN failed: {reason}");
             Disconnect::fatal("08006", &message, "use one connection for all channels")
         })
     }
 
-    /// Releases the slot once the connection serves another request.
-    async fn release_slot_of_old_request(&mut self) {
-        let is_other = self.slot.as_ref().is_some_and(|it| Some(&*it.1) != self.request.as_deref());
+    /// Leaves the owned connection once the driver serves another request. Records the lost state.
+    async fn release_owned_of_old_request(&mut self) {
+        let is_other =
+            self.owned_id.as_ref().is_some_and(|it| Some(&*it.1) != self.request.as_deref());
         if is_other && self.transaction.voted.is_none() {
             let LocalState { temporary, has_locks, has_settings, .. } = self.leftovers.clone();
             self.lost.temporary.extend(temporary);
@@ -299,22 +302,22 @@ impl Connection {
             self.lost.has_settings |= has_settings;
             self.names.aliases.retain(|_, it| !it.1);
             self.has_served = true;
-            self.leave_slot().await;
+            self.leave_owned().await;
         }
     }
 
-    pub(super) async fn leave_slot(&mut self) {
+    pub(super) async fn leave_owned(&mut self) {
         self.leftovers = LocalState::default();
-        if let Some((id, _)) = self.slot.take() {
-            self.core.slots.leave(id, self.replica).await;
+        if let Some((id, _)) = self.owned_id.take() {
+            self.core.owned.leave(id, self.replica).await;
         }
     }
 
-    /// Adopts the request that a text names. Refuses a text that needs an earlier request's state.
+    /// Switches to the request that a text names. Refuses a text that needs state in `self.lost`.
     async fn inspect(&mut self, plan: &mut BatchPlan, script: &Script, values: &[Value]) {
         if let Some(name) = script.request(values) {
             self.request = Some(name).filter(|it| !it.is_empty());
-            self.release_slot_of_old_request().await;
+            self.release_owned_of_old_request().await;
         }
         let catalog = self.core.catalog();
         if catalog.listens(script) {
@@ -393,7 +396,7 @@ impl Connection {
             if is_parse && let Some(Action::Prepare(sql)) = plan.batch.0.last() {
                 let name = sql.script.request(&[]).filter(|_| !sql.script.sets);
                 self.request = name.or(self.request.take()).filter(|it| !it.is_empty());
-                self.release_slot_of_old_request().await;
+                self.release_owned_of_old_request().await;
             }
             executions += usize::from(executed.is_some());
             let is_long = executions == EXECUTIONS_MAX || bytes > MESSAGE_BYTES_MAX;

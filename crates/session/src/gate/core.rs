@@ -6,11 +6,11 @@ use super::{
     catalog::Catalog,
     idempotency_keys::IdempotencyKeys,
     operation::{Batch, Outcome, truncate_chars},
+    owned::OwnedConnections,
     pool::{Pool, PooledConnection},
     requests::Requests,
     scram::ScramVerifier,
     settings::{OpenConnections, SettingValues, Settings},
-    slots::Slots,
     vote::OperationError,
     wire::frames,
 };
@@ -42,7 +42,7 @@ const CATALOG_TTL: Duration = Duration::from_secs(10);
 /// Anybody can send a wrong password, so the gate warns at most once in this time.
 const WARNING_PERIOD: Duration = Duration::from_secs(10);
 
-/// How many different reads are counted, and the count from which a read is common.
+/// How many different reads are counted, and the count from which a read is no longer rare.
 const READS_MAX: usize = 100_000;
 const COMMON_READ_COUNT: u8 = 8;
 
@@ -92,7 +92,7 @@ pub(crate) struct Core {
     pub(crate) audit_log: AuditLog,
     pub(crate) idempotency_keys: IdempotencyKeys,
     pub(crate) requests: Requests,
-    pub(crate) slots: Slots,
+    pub(crate) owned: OwnedConnections,
     pub(crate) pool: Pool,
     /// One pool per instance, so that no instance can use up the connections of another.
     pub(crate) private_pools: Vec<Pool>,
@@ -107,7 +107,7 @@ pub(crate) struct Core {
     pub(crate) catalog: Mutex<(Arc<Catalog>, Instant)>,
     /// PostgreSQL's reply to each spelling of `BEGIN`, which never changes.
     pub(crate) begins: Mutex<HashMap<String, Arc<Outcome>>>,
-    /// How often instances got each read after a vote, as the first operation of a request.
+    /// For each read, how often an instance got its voted outcome as the first of a request.
     pub(crate) reads: Mutex<HashMap<Digest, u8>>,
     /// The database's default transaction modes.
     pub(crate) modes: SettingValues,
@@ -197,7 +197,7 @@ impl Core {
         *count = count.saturating_add(1);
     }
 
-    /// Whether f + 1 instances have sent this read before, but rarely. It may fill a cache.
+    /// Whether f + 1 instances have sent this read before, but rarely, as when they fill a cache.
     pub(crate) fn is_rare(&self, batch: &Batch) -> bool {
         locked(&self.reads).get(&batch.digest()).is_some_and(|count| *count < COMMON_READ_COUNT)
     }

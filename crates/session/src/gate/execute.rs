@@ -4,8 +4,8 @@ use super::{
     catalog::Risk,
     core::Core,
     operation::{Action, Batch, Operation, Outcome},
+    owned::OwnedConnection,
     requests::Request,
-    slots::Slot,
     sql::{Effect, SqlForm},
     vote::{Ballot, Decision, OperationError, OperationResult, Task},
 };
@@ -55,85 +55,89 @@ impl Core {
                 self.update_ballot(&request, |it| it.record_outcome(decision.position, outcome));
             }
             Task::Abort(id) => {
-                if let Some(slot) = self.slots.claim(id).await {
-                    self.abort(slot).await;
+                if let Some(owned) = self.owned.claim(id).await {
+                    self.abort(owned).await;
                 }
             }
         }
     }
 
-    /// Rolls back a slot's transaction, and takes the slot away from its request.
-    pub(crate) async fn abort(&self, mut slot: Slot) {
-        self.slots.remove(slot.id);
-        self.log_end(&mut slot.audit, "aborted");
-        // The custom settings that the transaction defined are not known.
-        slot.pooled.upstream.must_discard |= slot.custom.is_some();
-        slot.pooled.release().await;
+    /// Rolls back an owned connection's transaction, and returns the connection to the pool.
+    pub(crate) async fn abort(&self, mut owned: OwnedConnection) {
+        self.owned.remove(owned.id);
+        self.log_end(&mut owned.audit, "aborted");
+        // Close the connection if the transaction may have defined unknown custom settings.
+        owned.pooled.upstream.must_discard |= owned.custom.is_some();
+        owned.pooled.release().await;
     }
 
     async fn execute(&self, request: &Request, decision: &Decision) -> OperationResult<Outcome> {
-        let mut slot = match decision.position.step {
+        let mut owned = match decision.position.step {
             0 => self.begin(request, decision).await?,
             _ => {
-                let id = request.ballot().slot(decision.position.transaction);
+                let id = request.ballot().owned_id(decision.position.transaction);
                 let gone = "the transaction was open for too long, or its connection broke";
-                let slot = self.slots.claim(id.unwrap_or(u64::MAX)).await;
-                slot.ok_or_else(|| OperationError::Aborted(gone.to_owned()))?
+                let owned = self.owned.claim(id.unwrap_or(u64::MAX)).await;
+                owned.ok_or_else(|| OperationError::Aborted(gone.to_owned()))?
             }
         };
-        let outcome = self.run_step(&mut slot, request, decision).await;
+        let outcome = self.run_step(&mut owned, request, decision).await;
         if outcome.is_ok() {
-            self.slots.park(slot).await;
+            self.owned.park(owned).await;
         } else {
-            slot.pooled.upstream.must_discard = true;
-            self.abort(slot).await;
+            owned.pooled.upstream.must_discard = true;
+            self.abort(owned).await;
         }
         outcome
     }
 
-    /// Returns the slot for a new transaction.
-    async fn begin(&self, request: &Request, decision: &Decision) -> OperationResult<Slot> {
+    /// Returns the owned connection for a new transaction: the voters' last one, or a new one.
+    async fn begin(
+        &self,
+        request: &Request,
+        decision: &Decision,
+    ) -> OperationResult<OwnedConnection> {
         let Decision { position, operation, .. } = decision;
         // While the disk is full, a new transaction would only add to the unwritten lines.
         self.check_log()?;
-        let mut slot = self.slots.claim(operation.slot.unwrap_or(u64::MAX)).await;
-        if let Some(busy) = slot.take_if(|it| !it.pooled.upstream.is_idle()) {
-            self.slots.park(busy).await;
+        let mut owned = self.owned.claim(operation.owned_id.unwrap_or(u64::MAX)).await;
+        if let Some(busy) = owned.take_if(|it| !it.pooled.upstream.is_idle()) {
+            self.owned.park(busy).await;
         }
-        if let Some(closed) = slot.take_if(|it| it.pooled.upstream.is_closed()) {
-            self.slots.remove(closed.id);
+        if let Some(closed) = owned.take_if(|it| it.pooled.upstream.is_closed()) {
+            self.owned.remove(closed.id);
         }
-        let mut slot = match slot {
-            Some(slot) => slot,
-            None if operation.is_pinned && operation.slot.is_some() => {
+        let mut owned = match owned {
+            Some(owned) => owned,
+            None if operation.is_pinned && operation.owned_id.is_some() => {
                 let reason = "the request lost its database connection, and with it temporary \
                               tables, locks and lastval(): it was idle for too long, or broke";
                 return Err(OperationError::Aborted(reason.to_owned()));
             }
             None => {
-                let taken = self.pool.take_or_reclaim(&operation.settings, || self.slots.reclaim());
-                self.slots.add(taken.await?)
+                let taken = self.pool.take_or_reclaim(&operation.settings, || self.owned.reclaim());
+                self.owned.add(taken.await?)
             }
         };
-        slot.audit.begin(&request.name, position.transaction);
-        Ok(slot)
+        owned.audit.begin(&request.name, position.transaction);
+        Ok(owned)
     }
 
     async fn run_step(
         &self,
-        slot: &mut Slot,
+        owned: &mut OwnedConnection,
         request: &Request,
         decision: &Decision,
     ) -> OperationResult<Outcome> {
         let Decision { position, operation, .. } = decision;
         if position.step == 0 {
-            self.replay_prelude(slot, operation).await?;
+            self.replay_prelude(owned, operation).await?;
         }
         let batch = &operation.batch;
-        let risk = self.track_state(slot, batch);
+        let risk = self.track_state(owned, batch);
         self.counters.operations.fetch_add(1, Ordering::Relaxed);
-        self.log_operation(&slot.audit, decision);
-        let plan = self.prepare_commit(slot, batch, risk).await?;
+        self.log_operation(&owned.audit, decision);
+        let plan = self.prepare_commit(owned, batch, risk).await?;
         let cancelled = async {
             loop {
                 let changed = request.changed.notified();
@@ -143,43 +147,47 @@ impl Core {
                 changed.await;
             }
         };
-        let mut outcome = self.run_audited(slot, batch, plan, cancelled).await?;
-        outcome.slot = Some(slot.id);
-        slot.has_portal |= batch.0.iter().any(|it| match it {
+        let mut outcome = self.run_audited(owned, batch, plan, cancelled).await?;
+        outcome.owned_id = Some(owned.id);
+        owned.has_portal |= batch.0.iter().any(|it| match it {
             Action::Bind { portal, .. } => portal.is_empty() && !batch.is_self_contained(),
             Action::Execute { portal, rows, .. } => portal.is_empty() && *rows > 0,
             _ => false,
         });
         if outcome.is_idle() {
-            slot.has_portal = false;
-            self.read_state(slot, &mut outcome).await?;
+            owned.has_portal = false;
+            self.read_state(owned, &mut outcome).await?;
         }
         Ok(outcome)
     }
 
-    /// Brings a slot to the state that the voters' transactions had before their first vote.
-    async fn replay_prelude(&self, slot: &mut Slot, operation: &Operation) -> io::Result<()> {
-        slot.pooled.upstream.apply(&operation.settings).await?;
+    /// Applies the voters' settings to an owned connection, and runs their prelude on it.
+    async fn replay_prelude(
+        &self,
+        owned: &mut OwnedConnection,
+        operation: &Operation,
+    ) -> io::Result<()> {
+        owned.pooled.upstream.apply(&operation.settings).await?;
         for batch in &operation.prelude {
-            self.track_state(slot, batch);
-            slot.pooled.upstream.run(batch, pending()).await?;
+            self.track_state(owned, batch);
+            owned.pooled.upstream.run(batch, pending()).await?;
         }
         // After an error, PostgreSQL would skip the operation without a reply.
-        let is_skipped = slot.pooled.upstream.has_failed && !operation.batch.forms().is_empty();
-        match slot.pooled.upstream.status == operation.status && !is_skipped {
+        let is_skipped = owned.pooled.upstream.has_failed && !operation.batch.forms().is_empty();
+        match owned.pooled.upstream.status == operation.status && !is_skipped {
             true => Ok(()),
             false => Err(io::Error::other("could not replay the start of the transaction")),
         }
     }
 
     /// Records whether a batch may change the state of its connection. Returns its risk.
-    fn track_state(&self, slot: &mut Slot, batch: &Batch) -> Risk {
+    fn track_state(&self, owned: &mut OwnedConnection, batch: &Batch) -> Risk {
         use SqlForm::{Ambiguous, Copy, Cursor, Other, Query, Session, Write};
         let catalog = self.catalog();
         let risk = batch.bound().map(|it| catalog.risk(it.0)).max().unwrap_or(Risk::Harmless);
         let has_triggers = !catalog.settings.is_empty() && batch.has_form(&[Write, Copy]);
         let computes = batch.any(|it| catalog.computes_settings(it));
-        slot.pooled.upstream.must_discard |= computes;
+        owned.pooled.upstream.must_discard |= computes;
         let may_change = risk >= Risk::Unknown && batch.has_form(&[Query])
             || computes
             || risk == Risk::UserDefined
@@ -190,12 +198,15 @@ impl Core {
                 it.sets || it.has(&["pg_settings"]) || it.calls.iter().any(is_lasting)
             });
         if may_change {
-            slot.pooled.upstream.track_custom_settings(batch, slot.custom.get_or_insert_default());
+            owned
+                .pooled
+                .upstream
+                .track_custom_settings(batch, owned.custom.get_or_insert_default());
         }
         let discards =
             batch.any(|it| it.statements.iter().any(|it| it.effect == Effect::DiscardAll));
-        slot.has_unknown_setting &= !discards;
-        slot.has_unknown_setting |= computes || batch.any(|it| it.has(&["setseed"]));
+        owned.has_unknown_setting &= !discards;
+        owned.has_unknown_setting |= computes || batch.any(|it| it.has(&["setseed"]));
         if batch.any(|it| it.has(&["create", "alter", "drop"]) && it.has(&["function", "view"])) {
             self.expire_catalog();
         }
@@ -203,13 +214,17 @@ impl Core {
     }
 
     /// Queries the state that a transaction left on its connection.
-    async fn read_state(&self, slot: &mut Slot, outcome: &mut Outcome) -> io::Result<()> {
-        let Some(mut custom) = slot.custom.take() else { return Ok(()) };
+    async fn read_state(
+        &self,
+        owned: &mut OwnedConnection,
+        outcome: &mut Outcome,
+    ) -> io::Result<()> {
+        let Some(mut custom) = owned.custom.take() else { return Ok(()) };
         let catalog = self.catalog();
         custom.extend(catalog.settings.iter().filter(|it| it.contains('.')).cloned());
-        let mut state = slot.pooled.upstream.query_state(&custom).await?;
-        state.leftovers.has_settings = slot.has_unknown_setting;
-        slot.has_leftovers = !state.leftovers.is_empty();
+        let mut state = owned.pooled.upstream.query_state(&custom).await?;
+        state.leftovers.has_settings = owned.has_unknown_setting;
+        owned.has_leftovers = !state.leftovers.is_empty();
         outcome.state = Some(state);
         Ok(())
     }

@@ -97,7 +97,7 @@ impl Connection {
         if self.transaction.has_hidden_change || sets && has_ended {
             return Err(io::Error::other("the settings of its transaction are not known"));
         }
-        // No reset removes the name of a custom setting.
+        // A reset cannot remove the name of a custom setting, so do not reuse the connection.
         upstream.must_discard |= sets;
         for batch in history.iter().filter(|it| sets && !it.forms().is_empty()) {
             upstream.run(&with_sync(batch), pending()).await?;

@@ -88,8 +88,8 @@ impl Subscriptions {
         }
     }
 
-    /// Listens before a batch that may commit a `LISTEN`, so that the connection receives the
-    /// notifications of the same transaction.
+    /// Starts to listen before a batch that may commit a `LISTEN`, so that the driver also gets the
+    /// notifications that the same transaction sends.
     pub(super) async fn listen_before_commit(
         &mut self,
         core: &Core,
@@ -110,7 +110,7 @@ impl Subscriptions {
         self.listen_to(channels, core, replica).await
     }
 
-    /// Listens to the channels that were committed.
+    /// Makes the database connection listen to exactly the channels that the driver has committed.
     pub(super) async fn apply(&mut self, core: &Core, replica: ReplicaId) -> io::Result<()> {
         if self.has_overflowed || self.wanted.len() > TRACKED_MAX {
             return Err(io::Error::other("it has too many channels"));

@@ -4,7 +4,8 @@ use super::{core::Core, pool::Pool, upstream::Upstream};
 use std::{io, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
-/// Well below PostgreSQL's `deadlock_timeout`, so that no private read causes a deadlock error.
+/// How often the gate checks for private connections that block others. This is well below
+/// PostgreSQL's `deadlock_timeout`, so that no read without a vote causes a deadlock error.
 const LOCK_PERIOD: Duration = Duration::from_millis(100);
 
 const TERMINATE_BLOCKERS: &str = "SELECT pg_catalog.pg_terminate_backend(blocker) FROM \
@@ -16,8 +17,8 @@ pub(super) async fn expire_idle(core: Arc<Core>) {
     loop {
         sleep(Duration::from_secs(1)).await;
         core.requests.sweep();
-        for slot in core.slots.expired(core.idle_timeout) {
-            core.abort(slot).await;
+        for owned in core.owned.expired(core.idle_timeout) {
+            core.abort(owned).await;
         }
     }
 }

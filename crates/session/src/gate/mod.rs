@@ -5,21 +5,31 @@
 //!
 //! PostgreSQL runs every statement as it was sent, and the gate learns the transaction's status and
 //! the settings from it. A statement that may change the database runs once f + 1 instances have
-//! voted for it, on a connection that its request owns. Read `route`, `vote`, `slots`, `private`
-//! and `commit` first: each states the rules of one part.
+//! voted for it. The comments use these terms:
+//!
+//! - The *driver* is the PostgreSQL client library in an instance's program.
+//! - A *request* is the HTTP request that the program serves. The program *names* it to the gate.
+//! - A *text* is the SQL in one message, and a *batch* is a group of messages that run together.
+//! - An *operation* is a batch that instances vote on. Its *outcome* is PostgreSQL's replies.
+//! - The *prelude* is the batches of a transaction before its first vote, such as `BEGIN`.
+//! - Operations run on an *owned* database connection, which belongs to one request.
+//! - A *private* database connection runs statements for one instance, without a vote.
+//! - A *lookup* is a query with the same result for all instances, such as a driver's type query.
+//!
+//! Read `route`, `vote`, `owned`, `private` and `commit` first: each states the rules of one part.
 //!
 //! | file | holds |
 //! |---|---|
 //! | this | the gate's options, startup and listener |
 //! | `handshake`, `scram`, `settings` | how an instance connects and authenticates |
 //! | `connection` | an instance's messages, in batches |
-//! | `lexer`, `sql`, `catalog` | the forms and names that are harmless |
+//! | `lexer`, `sql`, `catalog` | the checks that decide whether SQL may change the database |
 //! | `plan`, `reply`, `format` | from messages to an operation, and from its outcome to replies |
 //! | `operation` | the subject of a vote, and its outcome |
 //! | `class`, `transaction`, `route` | the kind of a batch, its transaction, and where it runs |
 //! | `vote`, `requests` | the vote, without I/O; the requests that are remembered |
-//! | `execute`, `slots`, `state` | the single execution, on a connection that the request owns |
-//! | `private`, `maintenance` | work without a vote; periodic tasks, which also end its locks |
+//! | `execute`, `owned`, `state` | running each operation once, on an owned connection |
+//! | `private`, `maintenance` | statements without a vote; periodic cleanup and lock checks |
 //! | `commit`, `audit_log`, `idempotency_keys` | the audit log; one effect per `Idempotency-Key` |
 //! | `signed`, `relay` | signatures on votes, and the relay that creates them |
 //! | `listen`, `cancel` | notifications and cancel requests |
@@ -43,6 +53,7 @@ mod lexer;
 mod listen;
 mod maintenance;
 mod operation;
+mod owned;
 mod plan;
 mod pool;
 mod private;
@@ -53,7 +64,6 @@ mod route;
 mod scram;
 mod settings;
 mod signed;
-mod slots;
 mod sql;
 mod state;
 mod tls;
@@ -74,13 +84,13 @@ use crate::{
 };
 use audit_log::AuditLog;
 use connection::Connection;
+use owned::OwnedConnections;
 use pool::Pool;
 use quorate_types::{Committee, CommitteeError, FaultModel, plain_text};
 use requests::Requests;
 use scram::ScramVerifier;
 use serde_json::json;
 use settings::SettingValues;
-use slots::Slots;
 use std::{
     fs, io,
     net::SocketAddr,
@@ -103,17 +113,17 @@ const PASSWORDS: &str = "passwords";
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HANDSHAKES_MAX: usize = 100;
 
-/// How many connections each instance may have to the gate, and how many private ones.
+/// How many connections each instance may have to the gate, and how many private connections.
 const CONNECTIONS_MAX: usize = 200;
 const PRIVATE_MAX: usize = 8;
 
 /// How many connections the gate's catalog queries share.
 const CATALOG_CONNECTIONS_MAX: usize = 2;
 
-/// A read waits for a vote for the vote timeout divided by this.
+/// A read waits this fraction of the vote timeout for equal votes, and then runs without a vote.
 const READ_WAIT_DIVISOR: u32 = 40;
 
-/// How many connections of each instance may listen.
+/// How many connections of each instance may use `LISTEN`.
 const LISTENERS_MAX: usize = 8;
 
 /// How many bytes of results are kept for slow instances.
@@ -201,7 +211,7 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// Connects to the database, binds the address, and settles the commits that a crash left open.
+    /// Connects to the database, listens, and logs the outcome of commits that a crash interrupted.
     pub async fn open(options: GateOptions) -> Result<Self, GateError> {
         let committee = Committee::new(options.replicas, FaultModel::Hybrid);
         let committee = committee.map_err(GateError::Replicas)?;
@@ -228,7 +238,7 @@ impl Gate {
             audit_log,
             idempotency_keys: summary.keys,
             requests: Requests::new(committee, REPLIES_BYTES_MAX, ended),
-            slots: Slots::new(committee),
+            owned: OwnedConnections::new(committee),
             pool: Pool::new(database, options.connections_max),
             private_pools: pools(database, PRIVATE_MAX),
             reader_pools: options.reader.as_ref().map_or(Vec::new(), |it| pools(it, PRIVATE_MAX)),
@@ -331,7 +341,7 @@ async fn serve(core: Arc<Core>, socket: TcpStream, handshake_permit: OwnedSemaph
     }
 }
 
-/// Queries the settings that are specific to the gate's login, and its search path.
+/// Queries the settings that are specific to the gate's login, and that login's `search_path`.
 const LOGIN_SETTINGS: &str = "SELECT lower(name), setting FROM pg_settings \
     WHERE source IN ('user', 'database user') AND context = 'user' UNION ALL SELECT 'search_path', \
     replace(current_setting('search_path'), '\"$user\"', quote_ident(current_user))";
@@ -360,7 +370,7 @@ async fn check_database(
     let rows = upstream.query(LOGIN_SETTINGS, &[]).await.map_err(failed)?.into_iter();
     let mut settings: SettingValues =
         rows.flat_map(<[String; 2]>::try_from).map(Into::into).collect();
-    // Row security would show this login different rows, which is worse than an error.
+    // With row security, the read-only login would see other rows. Make such a query fail instead.
     settings.insert("row_security".to_owned(), "off".to_owned());
     let failed = |reason| GateError::Database(reader.to_string(), reason);
     let mut reading = Upstream::connect(reader).await.map_err(failed)?;

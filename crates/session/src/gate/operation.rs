@@ -1,7 +1,7 @@
 //! Operations, on which instances vote, and their outcomes.
 //!
-//! A [`Batch`] holds a driver's messages in a form that does not depend on its caches: a statement
-//! is its text, whether or not the driver had prepared it, and names are the gate's aliases.
+//! A [`Batch`] does not depend on what the driver has cached. It holds each statement's text, even
+//! if the driver prepared it earlier, and the gate's aliases instead of the driver's names.
 
 use super::{
     lexer::without_dollar_tags,
@@ -29,7 +29,7 @@ pub(crate) struct Sql {
     /// The part that is voted on: the comments around it may differ between instances.
     pub(crate) core: Range<usize>,
     pub(crate) types: Vec<u32>,
-    /// The types that PostgreSQL inferred when the driver prepared it. They outlast a migration.
+    /// The parameter types that PostgreSQL inferred at the Parse. They hold even after a migration.
     pub(crate) inferred: Option<Vec<u32>>,
     pub(crate) script: Arc<Script>,
 }
@@ -55,9 +55,9 @@ pub(crate) enum Action {
     Execute { portal: String, rows: i32, script: Arc<Script> },
     /// Closes a portal.
     Close(String),
-    /// Creates a placeholder for `DEALLOCATE` to remove, since the gate holds the real statement.
+    /// Prepares an empty statement for `DEALLOCATE` to remove: only the gate has the driver's one.
     Define(String),
-    /// Fails in PostgreSQL, so that an error of the gate has the effect of any other error.
+    /// Provokes an error in PostgreSQL, so that a refusal by the gate also fails the transaction.
     Fail,
     /// Ends a group of messages.
     Sync,
@@ -127,7 +127,8 @@ impl Action {
         }
     }
 
-    /// Keeps only what another voter has too, so that no single instance chooses anything.
+    /// Drops the formats, comments and inferred types that differ in another voter's equal action.
+    /// The vote does not cover them, and no single instance may choose them.
     fn merge(&mut self, other: &Self) {
         if let (Self::Bind { formats, .. }, Self::Bind { formats: theirs, .. }) =
             (&mut *self, other)
@@ -201,7 +202,7 @@ impl Batch {
             && self.0.iter().all(|it| matches!(it, Action::Prepare(_) | Action::Sync))
     }
 
-    /// Whether it neither needs a portal of an earlier batch nor leaves a named one.
+    /// Whether it executes each portal that it binds, and uses no named portal and no earlier one.
     pub(crate) fn is_self_contained(&self) -> bool {
         let mut is_bound = false;
         for action in &self.0 {
@@ -245,7 +246,7 @@ impl Batch {
         Digest(hash.finalize().into())
     }
 
-    /// Whether an equal batch also has the same comments, formats and inferred types.
+    /// Whether a batch with the same digest also has the same comments, formats and inferred types.
     pub(crate) fn is_identical(&self, other: &Self) -> bool {
         self.0.len() == other.0.len()
             && self.0.iter().zip(&other.0).all(|pair| {
@@ -325,7 +326,7 @@ fn merge(batch: &mut Arc<Batch>, other: &Batch) {
     }
 }
 
-/// A batch and its context. The context matters only at the start of a transaction.
+/// A batch and its context: the settings, prelude and connection with which a transaction begins.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Operation {
     pub(crate) batch: Arc<Batch>,
@@ -337,9 +338,9 @@ pub(crate) struct Operation {
     pub(crate) has_default_begin: bool,
     /// The transaction's status after the prelude.
     pub(crate) status: u8,
-    /// The slot that the driver's connection used last.
-    pub(crate) slot: Option<u64>,
-    /// Whether the operation depends on that slot's state. If so, the vote covers the slot.
+    /// The id of the owned connection that the driver's connection used last.
+    pub(crate) owned_id: Option<u64>,
+    /// Whether the operation needs that connection's state. If so, the vote also covers its id.
     pub(crate) is_pinned: bool,
     /// Whether it is a read, which an instance with a warm cache may leave out.
     pub(crate) is_read: bool,
@@ -355,7 +356,7 @@ impl Operation {
     pub(crate) fn context(&self) -> Digest {
         let mut hash = Sha256::new_with_prefix("quorate-context/1");
         self.settings.voted().for_each(|part| hash_part(&mut hash, part.as_bytes()));
-        hash.update(self.slot.filter(|_| self.is_pinned).unwrap_or(u64::MAX).to_be_bytes());
+        hash.update(self.owned_id.filter(|_| self.is_pinned).unwrap_or(u64::MAX).to_be_bytes());
         self.voted_prelude().for_each(|(digest, _)| hash.update(digest.0));
         Digest(hash.finalize().into())
     }
@@ -368,14 +369,14 @@ impl Operation {
         })
     }
 
-    /// Keeps only what an equal operation of another voter has too.
+    /// Keeps only the details that another voter's equal operation has too.
     pub(crate) fn merge(&mut self, other: &Self) {
         merge(&mut self.batch, &other.batch);
         self.prelude.iter_mut().zip(&other.prelude).for_each(|(ours, theirs)| merge(ours, theirs));
         if self.settings != other.settings {
             Arc::make_mut(&mut self.settings).merge(&other.settings);
         }
-        self.slot = self.slot.filter(|_| self.slot == other.slot);
+        self.owned_id = self.owned_id.filter(|_| self.owned_id == other.owned_id);
         self.is_read &= other.is_read;
     }
 
@@ -462,9 +463,9 @@ pub(crate) enum Phase {
     /// PostgreSQL sent ReadyForQuery.
     #[default]
     Ready,
-    /// It waits for Sync, and has a transaction open until then.
+    /// PostgreSQL waits for Sync, and keeps a transaction open until then.
     Unsynced,
-    /// It waits for the data of a `COPY` that came in a Query, or in an Execute.
+    /// PostgreSQL waits for `COPY` data. `is_simple` means that a Query began it, not an Execute.
     Copying { is_simple: bool },
 }
 
@@ -480,8 +481,8 @@ pub(crate) struct Outcome {
     /// The last transaction status that PostgreSQL reported: `I`, `T` or `E`.
     pub(crate) status: u8,
     pub(crate) phase: Phase,
-    /// The slot on which the batch ran.
-    pub(crate) slot: Option<u64>,
+    /// The id of the owned connection on which the batch ran.
+    pub(crate) owned_id: Option<u64>,
     /// The connection's state afterwards, if that may have changed.
     pub(crate) state: Option<ConnectionState>,
 }

@@ -1,7 +1,8 @@
 //! Turns a driver's messages into a [`Batch`], without I/O.
 //!
-//! The gate holds prepared statements itself, since each driver prepares and closes them according
-//! to its own cache. Savepoints, portals, cursors and `PREPARE` statements get the gate's aliases.
+//! The gate stores prepared statements itself, since each driver prepares and closes them according
+//! to its own cache. Drivers also choose their own names for savepoints, portals, cursors and
+//! `PREPARE` statements, so the gate replaces those with aliases that are equal for all instances.
 
 use super::{
     format::parameter_types,
@@ -39,7 +40,7 @@ pub(super) struct Portal {
     /// The formats that this instance wants, and the row description from the batch as it ran.
     pub(super) formats: Vec<i16>,
     pub(super) columns: Option<Bytes>,
-    /// Whether it was bound on a connection that is gone.
+    /// Whether it was bound on a database connection that the driver no longer uses.
     pub(super) is_lost: bool,
 }
 
@@ -57,7 +58,7 @@ pub(super) enum StepKind {
     Plain,
     Query,
     Parse(String, PreparedStatement),
-    /// A Parse whose errors count, although a refusal follows.
+    /// A Parse that the gate then refuses. The driver gets its reply only if that is an error.
     Hidden,
     Bind {
         portal: String,
@@ -90,7 +91,7 @@ pub(super) struct BatchPlan {
     pub(super) steps: Vec<Step>,
     /// For each reply: its action, and the edits of that action's text.
     pub(super) parts: Vec<(usize, TextEdits)>,
-    /// The batch's changes to statements and portals, unless an error comes first.
+    /// The statements and portals that the batch creates or closes (`None`), if it does not fail.
     statements: HashMap<String, Option<PreparedStatement>>,
     portals: HashMap<String, Option<Arc<Script>>>,
     /// The statement that the last action prepared or bound, and the first of its replies.
@@ -110,7 +111,8 @@ pub(super) struct DriverNames {
 }
 
 impl DriverNames {
-    /// Returns a name's alias. New aliases are numbered in order, so instances get equal ones.
+    /// Returns a name's alias. If there is none and `create` is set, assigns the next number, which
+    /// is the same for all instances. `Some(true)` makes the alias outlive the transaction.
     fn substitute(&mut self, space: Namespace, name: &str, create: Option<bool>) -> Option<String> {
         let key = (space, truncate_name(name).to_owned());
         if let Some((alias, outlives_transaction)) = self.aliases.get_mut(&key) {
@@ -322,7 +324,7 @@ impl BatchPlan {
         let is_bound = self.portals.insert(name.clone(), None).flatten().is_some();
         let alias = names.portal(&name, None);
         let is_open = names.portals.get(&name).is_some_and(|it| !it.is_lost);
-        // The next Bind replaces the unnamed portal, and nothing can reach it until then.
+        // An unnamed portal that ran to its end needs no Close: the next Bind replaces it.
         let has_run = matches!(self.batch.0.last(), Some(Action::Execute { rows: 0, .. }));
         let is_complete = name.is_empty() && has_run && self.batch.is_self_contained();
         self.step(self.parts.len(), StepKind::ClosePortal(name.clone()));
@@ -395,7 +397,7 @@ impl BatchPlan {
             return self.refuse("54000", "the connection has too many portals", "");
         }
         let (sql, edits) = self.sql(names, &prepared, true);
-        // Drop the Prepare, so that the action equals that of an instance that parsed earlier.
+        // Drop the Prepare, so that the batch is the same as if the statement had been cached.
         if self.bound.is_none()
             && let Some((_, part)) = self.last.take_if(|it| it.0 == statement)
         {
@@ -412,8 +414,8 @@ impl BatchPlan {
     }
 }
 
-/// Whether the batch has to end after this statement, because its outcome decides what the next
-/// messages mean, or because it belongs to the prelude.
+/// Whether the batch has to end after this statement: it removes names that the next messages may
+/// use, or it is a `BEGIN`, which belongs to the prelude.
 pub(super) fn ends_batch(script: &Script) -> bool {
     script.has_form(&[SqlForm::Begin])
         || script.statements.iter().any(|it| {

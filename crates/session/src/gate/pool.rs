@@ -16,7 +16,7 @@ use tokio::{
 /// How long an operation waits for a connection.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How often it tries to reclaim a connection while it waits.
+/// How often a waiting operation tries to take an unused connection from another request.
 const RECLAIM_PERIOD: Duration = Duration::from_millis(10);
 
 /// A bounded number of connections of one login.
@@ -65,7 +65,7 @@ impl Pool {
         self.take_or_reclaim(settings, || None).await
     }
 
-    /// As [`Self::take`]. While all connections are in use, `reclaim` may give up a spare one.
+    /// Like [`Self::take`], but calls `reclaim` to free a connection while all are in use.
     pub(crate) async fn take_or_reclaim(
         &self,
         settings: &Settings,
@@ -101,8 +101,8 @@ impl Pool {
         Ok(PooledConnection { upstream, lease })
     }
 
-    /// Takes a matching idle connection. A reset keeps the startup settings and the names of
-    /// custom settings.
+    /// Takes an idle connection that can get these settings. A reset cannot change the startup
+    /// settings or remove the names of custom settings, so both must already fit.
     fn take_idle(&self, settings: &Settings) -> Option<Upstream> {
         let mut idle = locked(&self.0.idle);
         let fits = |it: &Upstream| {
@@ -130,7 +130,7 @@ impl PooledConnection {
     /// Rolls back, resets and keeps the connection for the next user.
     pub(crate) async fn release(self) {
         let Self { mut upstream, lease } = self;
-        // A Sync would commit what an unsynced connection did.
+        // Close a connection that waits for Sync: resetting it would commit its open transaction.
         let is_usable = upstream.phase == super::operation::Phase::Ready && !upstream.must_discard;
         if is_usable && upstream.reset().await.is_ok() {
             locked(&lease.pool.0.idle).push(upstream);

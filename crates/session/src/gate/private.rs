@@ -6,8 +6,9 @@
 //! another one, and the gate ends it if another connection waits for one of its locks.
 //!
 //! A read inside a voted transaction has to see that transaction's writes. PostgreSQL's locks show
-//! whether it touches any. If so, it borrows the transaction's connection, inside a savepoint that
-//! is always rolled back, and is cancelled as soon as a voted operation arrives.
+//! whether it reads a table that the transaction wrote. If so, the read borrows the owned
+//! connection. It runs there inside a savepoint that is always rolled back, and is cancelled as
+//! soon as a voted operation needs the connection.
 
 use super::{
     catalog::{Catalog, Risk, may_read},
@@ -40,7 +41,7 @@ const SET: &str = "SELECT pg_catalog.set_config($1, $2, false)";
 const DEFAULTS: [(&str, &str); 2] =
     [("default_transaction_read_only", "on"), ("default_transaction_isolation", "repeatable read")];
 
-/// Whether process `$1` wrote to a relation that this one read, or changed the schema.
+/// Returns a row if process `$1` wrote to a relation that this one read, or changed the schema.
 const OVERLAPS: &str = "WITH locks AS MATERIALIZED (SELECT * FROM pg_catalog.pg_locks) \
     SELECT FROM locks WHERE pid = $1::int AND mode NOT IN ('AccessShareLock', 'RowShareLock') \
     AND locktype = 'relation' AND (mode <> 'RowExclusiveLock' OR relation IN \
@@ -53,11 +54,11 @@ pub(super) struct PrivateConnection {
     custom: Option<BTreeSet<String>>,
     /// Whether [`DEFAULTS`] are set.
     has_defaults: bool,
-    /// Set while it is read-only until the next Sync; `true` if a savepoint enforces that.
+    /// `Some` while the gate keeps it read-only, until the next Sync; `true` if by a savepoint.
     guard: Option<bool>,
 }
 
-/// Whether a batch can neither leave a read-only transaction nor change how its texts are read.
+/// Whether a batch has no statement that writes, or that could switch off read-only mode.
 fn stays_read_only(batch: &Batch, may_begin: bool) -> bool {
     use SqlForm::{Begin, Commit, Cursor, Query, Rollback, Session, Show};
     let forms = batch.forms();
@@ -92,7 +93,7 @@ impl PrivateConnection {
         interrupt: impl Future<Output = ()>,
     ) -> io::Result<Outcome> {
         let upstream = &mut self.pooled.upstream;
-        // Drivers' pools reset each returned connection, and querying the settings is slow.
+        // Querying settings is slow, so skip it for a `RESET ALL` that has nothing to reset.
         let has_values = !upstream.settings.values.is_empty();
         if batch.any(|it| it.assigns || it.sets && has_values) {
             upstream.track_custom_settings(batch, self.custom.get_or_insert_default());
@@ -205,13 +206,13 @@ impl Connection {
                 && it.text.to_lowercase().contains("isolation")
                 || it.has_form(&[SqlForm::Show]) && it.has(&["all"])
         };
-        // The query would show the isolation level of the gate's own transaction.
+        // Without a vote, the query would show the level to which the gate lowered the isolation.
         if is_lowered && batch.any(shows_level) {
             return Ok(false);
         }
         let cached = self.core.catalog();
         let is_plain = |it: &Script| !it.reads_tables() && cached.risk(it) <= Risk::Session;
-        // The cache knows the names in a read that f + 1 instances have sent before.
+        // If f + 1 instances have sent a read before, the cached catalog suffices for its names.
         let is_known = !batch.any(|it| cached.risk(it) > Risk::Harmless) && !self.core.has_reader();
         if !batch.any(|it| !is_plain(it)) || is_known && self.core.is_rare(batch) {
             return Ok(true);
@@ -281,7 +282,7 @@ impl Connection {
         Ok(Some(outcome))
     }
 
-    /// Runs a read for this instance alone. Returns `None` if that could change its result.
+    /// Runs a read without a vote. Returns `None` if that is unsafe or could change its result.
     pub(super) async fn read_unvoted(
         &mut self,
         batch: &Arc<Batch>,
@@ -292,19 +293,19 @@ impl Connection {
         }
         let transaction = &self.transaction;
         let state = transaction.voted_state();
-        let needs_slot = batch.0.iter().filter_map(Action::sql).any(|sql| {
+        let needs_owned = batch.0.iter().filter_map(Action::sql).any(|sql| {
             let is_listed =
                 class.is_lookup && sql.script.reads_tables() && !sql.script.has(&["pg_type"]);
             self.leftovers.temporary.iter().any(|it| is_listed || sql.script.words.contains(&it.0))
                 || self.leftovers.has_names && !sql.script.names.is_empty()
         });
         let is_pinned =
-            needs_slot || self.leftovers.has_settings || transaction.is_opaque && state.is_some();
-        // A description depends only on what names mean. The Bind that follows checks its columns.
+            needs_owned || self.leftovers.has_settings || transaction.is_opaque && state.is_some();
+        // A Describe does not depend on data, so it may run elsewhere. Bind checks its columns.
         let mut names = batch.0.iter().filter_map(Action::sql).flat_map(|it| &it.script.names);
         let has_same_description = batch.only_prepares()
             && names.all(|it| it.space == Namespace::Savepoint)
-            && !needs_slot
+            && !needs_owned
             && !self.leftovers.has_settings
             && !transaction.has_hidden_change;
         let is_lost =
@@ -313,7 +314,7 @@ impl Connection {
         let in_snapshot = transaction.is_isolated && !class.is_lookup && is_open;
         let mut outcome = None;
         if is_pinned || in_snapshot {
-            outcome = self.read_on_slot(batch, state).await;
+            outcome = self.read_on_owned(batch, state).await;
         }
         if outcome.is_none() && is_pinned && has_same_description {
             let described = self.read_on_private(batch, state).await.ok().flatten();
@@ -322,14 +323,14 @@ impl Connection {
         if outcome.is_none() && !is_pinned && !is_lost {
             outcome = self.read_on_private(batch, state).await.ok().flatten();
             if is_open && outcome.as_ref().is_none_or(|it| it.failed.is_some()) {
-                outcome = self.read_on_slot(batch, state).await.or(outcome);
+                outcome = self.read_on_owned(batch, state).await.or(outcome);
             }
         }
         self.core.counters.private.fetch_add(1, Ordering::Relaxed);
         Some(self.with_driver_status(without_sync(outcome?, batch), batch))
     }
 
-    /// Reads on a private connection, unless that misses the transaction's writes.
+    /// Reads on a private connection. Returns `None` if that may miss the transaction's writes.
     async fn read_on_private(
         &mut self,
         batch: &Arc<Batch>,
@@ -340,7 +341,7 @@ impl Connection {
         if private.pooled.upstream.phase != Phase::Ready {
             return Ok(None);
         }
-        let process = self.slot.as_ref().and_then(|it| self.core.slots.process(it.0));
+        let process = self.owned_id.as_ref().and_then(|it| self.core.owned.process(it.0));
         let is_checked =
             reads && self.transaction.has_changed && state == Some(TransactionState::Open);
         if is_checked && private.pooled.upstream.is_idle() {
@@ -350,7 +351,7 @@ impl Connection {
             private.make_read_only(reads && self.transaction.is_serializable).await?;
         }
         if state == Some(TransactionState::Open) && private.guard == Some(true) {
-            // The driver's own transaction may hold the lock.
+            // Limit the wait for locks: the driver's own voted transaction may hold them.
             private.pooled.upstream.execute(&["SET LOCAL lock_timeout = 200"]).await?;
         }
         let interrupt = async { drop(timeout(RUN_TIMEOUT, self.cancel.requested()).await) };
@@ -360,10 +361,10 @@ impl Connection {
             let process = process.to_string();
             is_valid = private.pooled.upstream.query(OVERLAPS, &[Some(&process)]).await?.is_empty();
         }
-        // The transaction may have ended meanwhile, and its locks with it.
+        // If the transaction ended meanwhile, its locks are gone and the check proved nothing.
         let now = self.transaction.voted_state();
         is_valid &= !is_checked || now == state && process.is_some();
-        // Later reads of an isolated transaction need the same snapshot.
+        // At `REPEATABLE READ` and above, keep the connection: later reads need the same snapshot.
         let is_kept = self.transaction.is_isolated && state.is_none() && outcome.status == b'T';
         if is_kept {
             private.finish(&mut outcome, false).await?;
@@ -375,8 +376,8 @@ impl Connection {
         Ok(is_valid.then_some(outcome))
     }
 
-    /// Reads on the request's slot, and undoes any effect on that connection.
-    async fn read_on_slot(
+    /// Borrows the request's owned connection for a read, and then rolls the read back.
+    async fn read_on_owned(
         &self,
         batch: &Arc<Batch>,
         state: Option<TransactionState>,
@@ -388,11 +389,11 @@ impl Connection {
         if !(is_open || state.is_none() && !has_settings) || !(only_prepares || may_borrow) {
             return None;
         }
-        let id = self.slot.as_ref()?.0;
-        let mut slot = self.core.slots.borrow(id, self.replica)?;
-        let upstream = &mut slot.pooled.upstream;
+        let id = self.owned_id.as_ref()?.0;
+        let mut owned = self.core.owned.borrow(id, self.replica)?;
+        let upstream = &mut owned.pooled.upstream;
         let (before, after): (&[&str], &[&str]) = match (upstream.status, upstream.phase) {
-            (b'T', Phase::Ready) if is_open && (only_prepares || !slot.has_portal) => {
+            (b'T', Phase::Ready) if is_open && (only_prepares || !owned.has_portal) => {
                 (&[SAVEPOINT, READ_ONLY], &["ROLLBACK TO quorate", "RELEASE quorate"])
             }
             (b'I', Phase::Ready)
@@ -401,7 +402,7 @@ impl Connection {
                 (&["BEGIN READ ONLY"], &["ROLLBACK"])
             }
             _ => {
-                self.core.slots.park(slot).await;
+                self.core.owned.park(owned).await;
                 return None;
             }
         };
@@ -410,20 +411,20 @@ impl Connection {
             upstream.execute(before).await?;
             let interrupt = async {
                 let _ =
-                    timeout(BORROW_TIMEOUT, self.core.slots.wait_for_claim(id, self.replica)).await;
+                    timeout(BORROW_TIMEOUT, self.core.owned.wait_for_claim(id, self.replica)).await;
                 is_interrupted = true;
             };
             let outcome = upstream.run_bounded(&with_sync(batch), interrupt).await?;
             upstream.execute(after).await.map(|()| outcome)
         };
         let Ok(outcome) = result.await else {
-            slot.pooled.upstream.must_discard = true;
-            self.core.abort(slot).await;
+            owned.pooled.upstream.must_discard = true;
+            self.core.abort(owned).await;
             return None;
         };
-        self.core.slots.park(slot).await;
+        self.core.owned.park(owned).await;
         let outcome = outcome.filter(|it| !is_interrupted || it.failed.is_none())?;
-        Some(Outcome { slot: Some(id), ..outcome })
+        Some(Outcome { owned_id: Some(id), ..outcome })
     }
 }
 

@@ -205,9 +205,9 @@ impl Connection {
             Effect::DiscardAll => {
                 forget(Namespace::Statement, None);
                 forget(Namespace::Portal, None);
-                self.drops_slot = true;
+                self.drops_owned = true;
             }
-            Effect::DiscardSequences => self.drops_slot = true,
+            Effect::DiscardSequences => self.drops_owned = true,
             _ => {}
         }
     }

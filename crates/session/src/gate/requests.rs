@@ -30,8 +30,8 @@ const ENDED_MAX: usize = 1 << 20;
 /// How long a request that executed nothing is kept.
 const UNEXECUTED_TTL: Duration = Duration::from_secs(15);
 
-/// How many bytes one instance may add per second, and the cost of a new request. So no instance
-/// can fill the memory that all share.
+/// How many bytes one instance may add per second, and how many a new request counts for. The limit
+/// keeps one instance from filling the memory that all share.
 const ADDED_BYTES_MAX: usize = 32 << 20;
 const REQUEST_BYTES: usize = 16 << 10;
 

@@ -10,9 +10,9 @@
 //! | is any other read | it is voted on; if no equal vote comes, it runs without a vote |
 //! | is anything else | it is voted on; outside of a request it is refused |
 //!
-//! A read without a vote runs outside its transaction's snapshot. At `REPEATABLE READ` and above,
-//! the instance's later votes in that transaction therefore do not count. Nor do its later votes in
-//! the request, if the read may have seen later changes of that request.
+//! A read without a vote may run outside its transaction's snapshot. At `REPEATABLE READ` and
+//! above, the instance's later votes in that transaction then do not count. If the read may have
+//! seen later changes of its request, the instance's later votes in that request do not count.
 
 use super::{
     catalog::Risk,
@@ -31,13 +31,13 @@ use bytes::Bytes;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep_until};
 
-/// After this time, the gate compares a vote that has no match with those of other instances.
+/// After this time without equal votes, the gate checks whether a change can still get them.
 const COMPARE_AFTER: Duration = Duration::from_secs(1);
 
 const AGREEMENT_HINT: &str = "values that a program generates, such as times and ids, must be \
     agreed on, or come from a database default";
 
-/// An outcome and whether its connection is gone, or an error of the gate.
+/// An outcome and whether the unnamed portal is lost with its connection, or an error of the gate.
 pub(super) type Routed = Result<Result<(Arc<Outcome>, bool), Bytes>, Disconnect>;
 
 impl Connection {
@@ -157,7 +157,8 @@ impl Connection {
         }
     }
 
-    /// Ends a read-only transaction at once: the result is the same for every instance.
+    /// Ends a transaction that only read, without waiting for votes: the reply is always the same.
+    /// Returns the reply's tag, or `None` if the batch is not such a `COMMIT` or `ROLLBACK`.
     fn end_read_only(&mut self, batch: &Arc<Batch>, forms: &[SqlForm]) -> Option<&'static str> {
         let transaction = &self.transaction;
         let tag = match batch.first_statement().to_ascii_uppercase().as_str() {
@@ -183,7 +184,7 @@ impl Connection {
         Some(tag)
     }
 
-    /// Gives the outcome from another connection this connection's status and phase.
+    /// Puts the driver's transaction status and phase into an outcome from another connection.
     pub(super) fn with_driver_status(&self, mut outcome: Outcome, batch: &Batch) -> Arc<Outcome> {
         let (status, phase) = (self.transaction.status, self.transaction.phase);
         let status = if outcome.failed.is_some() && status == b'T' { b'E' } else { status };
@@ -241,7 +242,7 @@ impl Connection {
                 let name = before.values.get(APPLICATION).cloned();
                 settings.values.extend(name.map(|it| (APPLICATION.to_owned(), it)));
             }
-            if outcome.slot.is_some() {
+            if outcome.owned_id.is_some() {
                 self.leftovers.clone_from(&state.leftovers);
             }
         }
@@ -265,7 +266,7 @@ impl Connection {
             transaction.note_private_query();
         }
         transaction.has_left_snapshot |=
-            transaction.is_isolated && !class.is_lookup && outcome.slot.is_none();
+            transaction.is_isolated && !class.is_lookup && outcome.owned_id.is_none();
         if outcome.failed.is_none() {
             return (outcome, true);
         }
@@ -294,7 +295,7 @@ impl Connection {
             has_default_begin: prelude.first().is_some_and(|it| self.modes().match_begin(it)),
             prelude,
             status: self.transaction.status,
-            slot: self.slot.as_ref().map(|it| it.0),
+            owned_id: self.owned_id.as_ref().map(|it| it.0),
             is_pinned: !self.leftovers.is_empty()
                 || batch.any(|it| it.has(&["lastval", "currval"])),
             batch,
@@ -361,7 +362,7 @@ impl Connection {
             None => core.vote_timeout,
             Some(class) if transaction.has_left_snapshot || class.is_lookup => core.read_wait / 10,
             _ if transaction.is_isolated && !transaction.is_idle() => core.vote_timeout / 2,
-            // A restarted instance should have its cache filled before its next request comes.
+            // This read probably refills a restarted instance's cache, so it gets no equal vote.
             _ if is_first && core.is_rare(batch) => Duration::ZERO,
             _ if request.ballot().is_probably_alone(ticket) => core.read_wait / 10,
             _ => core.read_wait,
@@ -403,7 +404,7 @@ impl Connection {
             if let Some(class) = read.take_if(|_| is_due) {
                 let tick = request.ballot().tick();
                 match self.read_unvoted(batch, class).await {
-                    // The others may soon get the same error, which fails the transaction.
+                    // Keep waiting: if others send this read too, its error fails the transaction.
                     Some(outcome)
                         if outcome.failed.is_some() && self.transaction.voted.is_some() =>
                     {
@@ -417,7 +418,7 @@ impl Connection {
                             return Ok((None, outcome));
                         }
                     }
-                    // Another instance may have borrowed the connection just now.
+                    // The owned connection may be lent to another instance, so try again later.
                     None if failure.is_none() => {
                         let pause = start.elapsed().max(core.read_wait / 10);
                         (read, read_deadline) = (Some(class), Instant::now() + pause);
@@ -446,7 +447,8 @@ impl Connection {
         }
     }
 
-    /// Returns a vote's state. Applies rule `never-from-the-future` to a read that others ran.
+    /// Returns a vote's state. If the outcome is a read that saw changes which this instance has
+    /// not asked for yet, stops counting the instance's votes (rule `never-from-the-future`).
     fn poll(&self, ballot: &mut Ballot, ticket: Ticket, batch: &Batch) -> VoteState {
         let state = ballot.poll(ticket);
         let is_seen = |change: &Batch| self.core.catalog().may_overlap(batch, change);
@@ -457,7 +459,8 @@ impl Connection {
         state
     }
 
-    /// Ends a vote with a read that began at `tick`, unless the vote has another result by now.
+    /// Answers a vote with an unvoted read that began at `tick`. Returns `false` if the vote has
+    /// another result by now.
     fn answer_unvoted(
         &self,
         ballot: &mut Ballot,
@@ -473,13 +476,13 @@ impl Connection {
         }
         // This instance alone chose the time of its snapshot, so others must not get the result.
         let transaction = &self.transaction;
-        match transaction.is_isolated && !transaction.is_idle() && outcome.slot.is_none() {
+        match transaction.is_isolated && !transaction.is_idle() && outcome.owned_id.is_none() {
             true => ballot.withdraw(ticket),
             false => ballot.answer(ticket, tick, outcome),
         }
     }
 
-    /// Tracks a step that ran after a vote.
+    /// Records a step that ran after a vote, and the owned connection on which it ran.
     async fn track_voted_step(
         &mut self,
         request: &Arc<Request>,
@@ -491,10 +494,10 @@ impl Connection {
         self.transaction.track_step(request, position, outcome, class);
         let is_read = class.changes_no_data();
         let has_state = outcome.state.as_ref().is_some_and(|it| !it.leftovers.is_empty());
-        let is_other = self.slot.as_ref().map(|it| it.0) != outcome.slot;
-        if is_other && (self.slot.is_none() || !is_read || has_state || !outcome.is_idle()) {
-            self.leave_slot().await;
-            self.slot = outcome.slot.map(|id| (id, Arc::clone(&request.name)));
+        let is_other = self.owned_id.as_ref().map(|it| it.0) != outcome.owned_id;
+        if is_other && (self.owned_id.is_none() || !is_read || has_state || !outcome.is_idle()) {
+            self.leave_owned().await;
+            self.owned_id = outcome.owned_id.map(|id| (id, Arc::clone(&request.name)));
         }
     }
 
@@ -514,7 +517,7 @@ impl Connection {
     async fn fail(&mut self, batch: &Batch, failure: &OperationError) -> Bytes {
         self.break_transaction(batch).await;
         if matches!(failure, OperationError::Aborted(_) | OperationError::Database(_)) {
-            self.leave_slot().await;
+            self.leave_owned().await;
         }
         failure.response()
     }

@@ -5,7 +5,7 @@ use ring::{hmac, pbkdf2};
 use sha2::{Digest as _, Sha256};
 use std::num::NonZeroU32;
 
-/// PostgreSQL uses the same number.
+/// The number of PBKDF2 iterations, as in PostgreSQL.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).unwrap();
 
 /// The name of the only mechanism.
@@ -60,7 +60,7 @@ impl ScramVerifier {
 }
 
 impl ScramExchange {
-    /// Checks the instance's last message. Returns the gate's, which authenticates the gate.
+    /// Checks the instance's last message. Returns the reply, which proves the gate's identity.
     pub(crate) fn finish(self, last: &str) -> Option<String> {
         let (unproven, proof) = last.rsplit_once(",p=")?;
         let proof: [u8; 32] = BASE64.decode(proof).ok()?.try_into().ok()?;

@@ -1,7 +1,7 @@
 //! The settings of a driver's connection, and the check that instances connect with equal ones.
 //!
-//! It takes f + 1 instances to keep another out, so a Byzantine one gains nothing by connecting
-//! first. Each vote compares the settings again.
+//! The gate refuses a connection only if f + 1 instances use other settings. So a Byzantine
+//! instance cannot lock the others out by connecting first. Each vote compares the settings again.
 
 use super::operation::{DISPLAY_CHARS_MAX, truncate_chars};
 use quorate_system::locked;
@@ -19,14 +19,14 @@ pub(crate) const APPLICATION: &str = "application_name";
 /// Values by the lower-case names of their settings.
 pub(crate) type SettingValues = BTreeMap<String, String>;
 
-/// How a driver's connection differs from a new one of the gate's login.
+/// How a driver's connection differs from a new connection with the gate's login.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Settings {
     /// The settings from the startup message, which `RESET` restores.
     pub(crate) startup: SettingValues,
-    /// The settings that it has changed since, as PostgreSQL reports them.
+    /// The settings that the driver has changed since, as PostgreSQL reports them.
     pub(crate) values: SettingValues,
-    /// The custom settings that it has ever set. PostgreSQL never forgets their names.
+    /// The custom settings that the driver has ever set. PostgreSQL never forgets their names.
     pub(crate) defined: BTreeSet<String>,
 }
 
@@ -40,7 +40,7 @@ impl Settings {
         pairs(&self.startup).chain([""]).chain(pairs(&self.values))
     }
 
-    /// Drops what the vote does not cover and another voter does not share.
+    /// Keeps only the settings that `other` has too.
     pub(crate) fn merge(&mut self, other: &Self) {
         self.startup.retain(|name, value| other.startup.get(name) == Some(value));
         self.values.retain(|name, value| other.values.get(name) == Some(value));
@@ -65,11 +65,11 @@ fn difference(agreed: &SettingValues, own: &SettingValues) -> Option<String> {
     Some(format!("the setting {name} is {}, elsewhere {}", display(own), display(agreed)))
 }
 
-/// How often an instance waits for others to connect with its settings, and how long each time.
+/// How often a new connection checks whether others now share its settings, and the pause between.
 const TRIES_MAX: usize = 40;
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A connection's startup settings. They count while the connection holds this value.
+/// A connection's startup settings. They stay in [`OpenConnections`] until this value is dropped.
 #[derive(Debug)]
 pub(super) struct StartupSettings {
     replica: ReplicaId,
@@ -113,7 +113,8 @@ impl OpenConnections {
             holders.entry(&it.settings).or_insert_with(|| Tally::new(committee)).add(it.replica);
         }
         holders.retain(|_, tally| tally.has_one_correct());
-        // An instance that agrees with the others in one pool may be the first to open a second.
+        // Admit an instance if any of its connections agrees with f others. It may be the first to
+        // open a second pool with other settings.
         if holders.values().any(|tally| tally.contains(own.replica)) {
             return None;
         }

@@ -120,7 +120,7 @@ impl SignedStatements {
     }
 }
 
-/// Returns the voters' signatures. Omits a request or a text that equals that of the line.
+/// Returns the voters' signatures for a log line, without the request and SQL that the line has.
 pub(super) fn log_signatures(
     request: &str,
     logged: &[LoggedStatement],

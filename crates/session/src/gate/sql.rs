@@ -1,8 +1,9 @@
 //! Extracts what the gate has to know about a text before PostgreSQL runs it.
 //!
-//! This is a strict list of forms, not a parser. It chooses where a text runs, and finds the names
-//! that differ between instances. It never decides what a statement does: anything not on the list
-//! is [`SqlForm::Other`], and runs as it was sent once f + 1 instances have voted for it.
+//! This is not a parser: it matches statements against a strict list of forms. The gate uses the
+//! result to choose where a text runs, and to find the names that differ between instances.
+//! Anything not on the list is [`SqlForm::Other`], and runs unchanged once f + 1 instances have
+//! voted for it.
 
 use super::{
     lexer::{Token, TokenKind, is_in_word, tokenize, without_dollar_tags},
@@ -36,7 +37,7 @@ pub(crate) enum SqlForm {
     /// It changes only the state of its connection, such as `SET`, `DISCARD` or `LISTEN`.
     Session,
     Show,
-    /// A query without `INTO`, row locks and changes. Its functions may still change something.
+    /// A query without `INTO`, row locks or writes. Its functions may still change something.
     Query,
     /// `DECLARE` over such a query, `FETCH`, `MOVE` or `CLOSE`.
     Cursor,
@@ -44,7 +45,7 @@ pub(crate) enum SqlForm {
     Write,
     Copy,
     Other,
-    /// It may contain any statements.
+    /// The gate cannot split the text reliably, so it may contain any statements.
     Ambiguous,
 }
 
@@ -91,7 +92,7 @@ pub(crate) enum Namespace {
     Statement,
 }
 
-/// A name that each instance chooses for itself.
+/// The name of a savepoint, cursor or prepared statement, which each instance chooses for itself.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalName {
     pub(crate) space: Namespace,
@@ -212,7 +213,7 @@ impl Script {
         self.only_names_request && name.is_some_and(|it| it.eq_ignore_ascii_case(SESSION))
     }
 
-    /// Returns the custom settings that it may change. PostgreSQL lists these nowhere.
+    /// Returns the custom settings that it may change. `pg_settings` does not list those.
     pub(crate) fn custom_settings(&self, values: &[Value]) -> Vec<String> {
         let mut names: Vec<_> = self.settings.iter().filter_map(|it| it.0.text(values)).collect();
         if self.has_code() {

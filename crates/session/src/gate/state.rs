@@ -33,7 +33,7 @@ const STATE: &str = "\
     UNION ALL SELECT 'n', name, '' FROM pg_catalog.pg_cursors WHERE is_holdable \
     UNION ALL SELECT 'n', name, '' FROM pg_catalog.pg_prepared_statements WHERE from_sql";
 
-/// The state that only one database connection has, and that ends with its request.
+/// State that the gate cannot copy to another database connection, and that ends with its request.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct LocalState {
     /// Temporary objects, and whether each may hold rows.

@@ -59,20 +59,21 @@ impl TransactionModes {
 pub(super) struct Transaction {
     pub(super) status: u8,
     pub(super) phase: Phase,
-    /// Its request and its next step, from its first vote on.
+    /// Its request and the position of its next step; `None` before its first vote.
     pub(super) voted: Option<(Arc<Request>, Position)>,
-    /// Its batches that only changed the connection. Replaying them gives another the same state.
+    /// Its batches that changed only connection state. The gate replays them on other connections.
     pub(super) history: Vec<Arc<Batch>>,
-    /// Whether it changed the connection or the schema in a way that the history lacks.
+    /// Whether it changed the connection or the schema in a way that `history` does not replay.
     pub(super) is_opaque: bool,
-    /// Whether that may be a setting or DDL, which can change the meaning of names and values.
+    /// Whether that change may be a setting or DDL, which can alter what names and values mean.
     pub(super) has_hidden_change: bool,
+    /// Whether its isolation level may be `REPEATABLE READ` or `SERIALIZABLE`.
     pub(super) is_isolated: bool,
     pub(super) is_serializable: bool,
     pub(super) has_changed: bool,
     pub(super) has_failed: bool,
     pub(super) has_voted_query: bool,
-    /// The index in the history at which a query of this instance alone took the snapshot.
+    /// The index in `history` at which a query without a vote took the transaction's snapshot.
     private_query: Option<usize>,
     /// Whether its private connection has read tables.
     pub(super) has_read_unvoted: bool,
@@ -135,13 +136,13 @@ impl Transaction {
         }
     }
 
-    /// Records a failed batch, which decides what a later `COMMIT AND CHAIN` keeps.
+    /// Adds an error to the history, since it affects what a later `COMMIT AND CHAIN` keeps.
     pub(super) fn remember_failure(&mut self, outcome: &Outcome) {
         let sync = (outcome.phase == Phase::Ready).then_some(Action::Sync);
         self.remember(&Arc::new(Batch([Action::Fail].into_iter().chain(sync).collect())));
     }
 
-    /// Records a query that the history lacks, since other instances may not have sent it.
+    /// Notes that a query took the snapshot. `history` omits it, as others may not have sent it.
     pub(super) fn note_private_query(&mut self) {
         self.private_query.get_or_insert(self.history.len());
     }
@@ -152,7 +153,7 @@ impl Transaction {
     }
 
     /// Records the isolation level that the transaction may have after a batch. Returns whether the
-    /// history has changed, so that a private connection has to replay it.
+    /// history has changed, so that the caller has to replace the private connection.
     pub(super) fn note_modes(&mut self, modes: &TransactionModes, batch: &Batch) -> bool {
         self.note_isolation(&modes.0[0]);
         let may_keep_snapshot = self.is_isolated && self.has_read_unvoted;
@@ -162,7 +163,7 @@ impl Transaction {
         let Some(index) = self.private_query.take_if(|_| batch.any(|it| it.sets_modes)) else {
             return false;
         };
-        // PostgreSQL refuses to change the modes after a query.
+        // PostgreSQL refuses to change modes after a query. Add one, so that a replay fails too.
         self.history.insert(index.min(self.history.len()), Arc::new(Batch::query("SELECT")));
         !may_keep_snapshot && !self.is_opaque
     }
@@ -187,7 +188,7 @@ impl Transaction {
         let next = Position { step: position.step + 1, ..position };
         self.voted = (!outcome.is_idle()).then(|| (Arc::clone(request), next));
         self.has_voted_query |= outcome.failed.is_none() && batch.has_form(&[Query, Write]);
-        // A chained transaction has no snapshot yet.
+        // `AND CHAIN` may have started a new transaction, which has no snapshot yet.
         self.has_voted_query &= !batch.has_form(&[Commit, Rollback, Ambiguous]);
         self.has_changed |= !class.changes_no_data();
         if class.is_session && batch.is_self_contained() && outcome.failed.is_none() {

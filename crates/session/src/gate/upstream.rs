@@ -107,11 +107,11 @@ pub(crate) struct Upstream {
     pub(crate) cancel_key: CancelKey,
     pub(crate) status: u8,
     pub(crate) phase: Phase,
-    /// Whether it skips messages until Sync.
+    /// Whether an error occurred, so that PostgreSQL skips all messages until Sync.
     pub(crate) has_failed: bool,
-    /// Whether `settings` may list custom settings that it does not have.
+    /// Whether `settings` may list custom settings that were never defined on this connection.
     pub(crate) may_lack_settings: bool,
-    /// Whether a reset would leave something behind.
+    /// Whether it has state that a reset cannot remove, so that the pool must close it.
     pub(crate) must_discard: bool,
     /// The server's start time, in Unix seconds.
     pub(crate) server_start: String,
@@ -484,7 +484,7 @@ impl Upstream {
                     return Err(io::Error::new(io::ErrorKind::FileTooLarge, error));
                 }
                 Err(error) => return Err(failed.map_or(error, io::Error::other)),
-                // Another connection listens for the program.
+                // Drop notifications: the program gets them through a dedicated connection.
                 Ok(frame) if frame.tag() == b'A' => continue,
                 Ok(frame) => frame,
             };

@@ -8,17 +8,17 @@
 //!    context (settings and prelude). An instance counts once per step.
 //! 2. **Catch up.** An instance that asks for a decided step gets its outcome. With its first
 //!    operation it joins the oldest transaction that begins that way and that it is not in yet.
-//! 3. **Reads may be left out.** An instance with a warm cache skips reads that succeeded. It never
-//!    gets a read that began before a change whose outcome it has.
-//! 4. **Reads may be added.** A read that gets no equal vote runs for its instance alone. Others
-//!    that ask for it at the same position get the same outcome, unless it is older than something
-//!    that they have seen. So a Byzantine instance cannot make a correct one read stale data.
+//! 3. **Skipped reads.** An instance with a warm cache may skip reads that succeeded. Once it has
+//!    the outcome of a change, it never gets the outcome of a read that began before that change.
+//! 4. **Unvoted reads.** A read that gets no equal vote runs for its instance alone. Others that
+//!    ask for it at the same position get the same outcome, unless it is older than an outcome that
+//!    they already have. So a Byzantine instance cannot make a correct one read stale data.
 //! 5. **Deviate.** Any operation other than the decided one is a deviation.
-//! 6. **Give up.** An instance that gets an error of the gate withdraws its vote and leaves the
-//!    transaction. The transaction is aborted once f + 1 have left, or no operation can get f + 1.
-//! 7. **Once.** A vote for a change counts only if its instance took part in every equal change of
-//!    the request. Caches can put two correct instances into different transactions, and a
-//!    Byzantine one could otherwise complete the same change in both.
+//! 6. **Give up.** An instance that gets an error from the gate withdraws its vote and leaves the
+//!    transaction. The gate aborts it once f + 1 have left, or no operation can get f + 1 votes.
+//! 7. **Change once.** A vote for a change counts only if its instance took part in every earlier
+//!    equal change of the request. Caches can put two correct instances into different
+//!    transactions, and a Byzantine one could otherwise vote with each and make the change twice.
 //! 8. **Never from the future.** A lagging instance's read may see later changes of the same
 //!    request. Its later votes then do not count, so no change is based on such a read.
 
@@ -67,7 +67,7 @@ pub(crate) type ExecutionResult = OperationResult<Arc<Outcome>>;
 #[derive(Clone, Debug)]
 pub(crate) struct Vote {
     pub(crate) replica: ReplicaId,
-    /// Its next step, once it is in a transaction.
+    /// The position of the instance's next step; `None` if the operation begins a transaction.
     pub(crate) position: Option<Position>,
     pub(crate) operation: Arc<Operation>,
     /// Whether the vote counts. If not, its instance still gets the outcome that others decide.
@@ -87,7 +87,7 @@ pub(crate) enum VoteState {
     Open,
     /// It is decided, and PostgreSQL has not replied yet.
     Running,
-    /// The outcome, with the step unless it was an unvoted read.
+    /// The outcome, and the step's position unless it was an unvoted read.
     Done(Option<Position>, ExecutionResult),
     /// The other instances continued without this operation.
     Skipped(OperationError),
@@ -105,7 +105,7 @@ pub(crate) struct Decision {
 #[derive(Clone, Debug)]
 pub(crate) enum Task {
     Execute(Decision),
-    /// Roll back the transaction on this slot.
+    /// Roll back the transaction on the owned connection with this id.
     Abort(u64),
 }
 
@@ -127,7 +127,7 @@ struct Transaction {
     steps: Vec<Step>,
     /// Whether a further step can follow the last outcome.
     is_open: bool,
-    slot: Option<u64>,
+    owned_id: Option<u64>,
     aborted: Option<OperationError>,
 }
 
@@ -153,7 +153,7 @@ struct UnvotedRead {
     receivers: Tally,
 }
 
-/// The times at which the last change and the last operation that an instance has seen ended.
+/// When the last change, and the last operation of any kind, that an instance has seen ended.
 #[derive(Clone, Copy, Debug, Default)]
 struct Progress {
     change: u64,
@@ -176,9 +176,11 @@ enum StepMatch {
     End,
     /// The vote has reached a running read, whose outcome decides whether it may be skipped.
     Running,
+    /// The step at this index differs from the vote, and may not be skipped.
     Other(usize),
 }
 
+/// The votes, decisions and outcomes of one request.
 #[derive(Clone, Debug)]
 pub(crate) struct Ballot {
     committee: Committee,
@@ -187,7 +189,7 @@ pub(crate) struct Ballot {
     waiting: BTreeMap<Ticket, PendingVote>,
     seen: Vec<Progress>,
     changes: BTreeMap<Digest, ChangeCount>,
-    /// The instances whose votes no longer count, under rule 8.
+    /// The instances whose votes no longer count (**Never from the future**).
     disqualified: Tally,
     /// A logical clock that orders the events of this request.
     clock: u64,
@@ -237,7 +239,7 @@ impl Ballot {
         Ok(ticket)
     }
 
-    /// Applies rules 1, 2 and 6 to all pending votes.
+    /// Applies the rules **Decide**, **Catch up** and **Give up** to all pending votes.
     pub(crate) fn advance(&mut self) -> Vec<Task> {
         let mut tasks = Vec::new();
         for ticket in self.waiting.keys().copied().collect::<Vec<_>>() {
@@ -258,7 +260,7 @@ impl Ballot {
             if let Some(error) = self.abort_reason(number) {
                 let transaction = &mut self.transactions[number];
                 (transaction.is_open, transaction.aborted) = (false, Some(error));
-                tasks.extend(transaction.slot.map(Task::Abort));
+                tasks.extend(transaction.owned_id.map(Task::Abort));
             }
         }
         tasks
@@ -310,7 +312,7 @@ impl Ballot {
         }
     }
 
-    /// Whether a vote counts under rules 7 and 8.
+    /// Whether a vote counts under the rules **Change once** and **Never from the future**.
     fn counts(&self, waiting: &PendingVote) -> bool {
         let has_joined_all = |it: &ChangeCount| {
             it.joined.get(&waiting.vote.replica).is_some_and(|count| *count >= it.decided)
@@ -352,8 +354,9 @@ impl Ballot {
             std::array::from_fn(|_| Tally::new(self.committee));
         let transaction = number.unwrap_or(self.transactions.len());
         if number.is_none() {
-            let (steps, slot, aborted) = Default::default();
-            let new = Transaction { context, members, left, steps, is_open: false, slot, aborted };
+            let (steps, owned_id, aborted) = Default::default();
+            let new =
+                Transaction { context, members, left, steps, is_open: false, owned_id, aborted };
             self.transactions.push(new);
         }
         let (is_read, started, kept) = (operation.is_read, self.tick(), Arc::clone(&operation));
@@ -397,7 +400,8 @@ impl Ballot {
         step.is_read &= outcome.as_ref().is_ok_and(|it| it.failed.is_none());
         match &outcome {
             Ok(outcome) => {
-                (transaction.is_open, transaction.slot) = (!outcome.is_idle(), outcome.slot);
+                (transaction.is_open, transaction.owned_id) =
+                    (!outcome.is_idle(), outcome.owned_id);
                 self.size += outcome.size();
             }
             Err(error) => transaction.aborted = Some(error.clone()),
@@ -442,7 +446,7 @@ impl Ballot {
         }
     }
 
-    /// Returns the index of an unvoted read whose outcome a vote may share, under rule 4.
+    /// Returns the index of an earlier read whose outcome a vote may share (**Unvoted reads**).
     fn find_shared_read(&self, waiting: &PendingVote) -> Option<usize> {
         let (vote, seen) = (&waiting.vote, self.seen.get(waiting.vote.replica.position())?);
         self.unvoted.iter().position(|it| {
@@ -484,7 +488,7 @@ impl Ballot {
         (pending.step.is_none() && self.find_shared_read(pending).is_none()).then_some(pending)
     }
 
-    /// Answers a vote with a read that began at `started`, unless it has another result by now.
+    /// Answers a vote with an unvoted read. Returns `false` if the vote has another result by now.
     pub(crate) fn answer(&mut self, ticket: Ticket, started: u64, outcome: &Arc<Outcome>) -> bool {
         let Some(pending) = self.unanswered(ticket).cloned() else { return false };
         let (replica, ended, receivers) =
@@ -515,7 +519,7 @@ impl Ballot {
         self.steps_ahead(replica).map(|it| &*it.operation.batch)
     }
 
-    /// Returns those of them that ended before the read whose outcome the instance just got.
+    /// Returns the changes that an instance has not asked for, but that its last read could see.
     pub(crate) fn changes_passed(&self, replica: ReplicaId) -> impl Iterator<Item = &Batch> {
         let seen =
             self.seen.get(replica.position()).filter(|it| it.read > 0 && it.change < self.changed);
@@ -525,12 +529,13 @@ impl Ballot {
         passed.map(|it| &*it.operation.batch)
     }
 
-    /// Stops counting an instance's votes, under rule 8.
+    /// Stops counting an instance's votes (**Never from the future**).
     pub(crate) fn disqualify(&mut self, replica: ReplicaId) {
         self.disqualified.add(replica);
     }
 
-    /// Ends a vote whose read may have seen such a change (rule 8), unless it is decided by now.
+    /// Withdraws a vote whose read may have seen [`Self::changes_ahead`], and disqualifies its
+    /// instance (**Never from the future**). Returns `false` if the vote has another result by now.
     pub(crate) fn answer_ahead(&mut self, ticket: Ticket) -> bool {
         let Some(pending) = self.unanswered(ticket) else { return false };
         self.disqualify(pending.vote.replica);
@@ -591,8 +596,8 @@ impl Ballot {
         self.waiting.get(&ticket).is_none_or(|it| it.step.is_none())
     }
 
-    /// Withdraws a vote, unless it is decided. If the vote stayed, a Byzantine instance could
-    /// complete both it and the program's retry.
+    /// Withdraws a vote, unless it is decided. If the vote stayed, a Byzantine instance could add
+    /// the missing vote to both it and the program's retry, and the operation would run twice.
     pub(crate) fn withdraw(&mut self, ticket: Ticket) -> bool {
         let is_open = self.is_open(ticket);
         if is_open {
@@ -653,8 +658,8 @@ impl Ballot {
         }
     }
 
-    pub(crate) fn slot(&self, transaction: usize) -> Option<u64> {
-        self.transactions.get(transaction)?.slot
+    pub(crate) fn owned_id(&self, transaction: usize) -> Option<u64> {
+        self.transactions.get(transaction)?.owned_id
     }
 
     pub(crate) fn is_executed(&self) -> bool {

@@ -28,7 +28,11 @@ impl World {
     fn outcome(&mut self, letter: char, is_open: bool) -> Arc<Outcome> {
         self.executed.push(letter);
         let status = if is_open && letter != '.' { b'T' } else { b'I' };
-        Arc::new(Outcome { status, slot: Some(self.executed.len() as u64), ..Outcome::default() })
+        Arc::new(Outcome {
+            status,
+            owned_id: Some(self.executed.len() as u64),
+            ..Outcome::default()
+        })
     }
 
     /// Lets the ballot decide, and gives instances their outcomes.
@@ -44,7 +48,7 @@ impl World {
             if let VoteState::Done(position, Ok(outcome)) = self.ballot.poll(ticket) {
                 let next = position.map(|it| Position { step: it.step + 1, ..it });
                 instance.at = next.or(instance.at).filter(|_| !outcome.is_idle());
-                instance.outcomes.push((letter(program, instance.next), outcome.slot.unwrap()));
+                instance.outcomes.push((letter(program, instance.next), outcome.owned_id.unwrap()));
                 (instance.next, instance.ticket) = (instance.next + 1, None);
             }
         }
@@ -71,7 +75,7 @@ impl World {
                     continue;
                 }
                 let instance = &mut world.instances[id];
-                instance.outcomes.push((letter, outcome.slot.unwrap()));
+                instance.outcomes.push((letter, outcome.owned_id.unwrap()));
                 (instance.next, instance.ticket) = (instance.next + 1, None);
             } else {
                 let (batch, is_read) = (Batch::query(&letter.to_string()), letter.is_lowercase());
