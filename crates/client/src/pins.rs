@@ -159,7 +159,7 @@ impl Pins {
         let linked = fs::hard_link(&temporary, &path);
         let _ = fs::remove_file(&temporary);
         match linked {
-            Ok(()) => Ok(()),
+            Ok(()) => self.sync_dir(),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 if read_policy(&path)?.text() == policy.text() {
                     return Ok(());
@@ -201,7 +201,8 @@ impl Pins {
         let _ = fs::remove_file(self.held_path(endpoint));
         let path = self.permanent_path(endpoint);
         let temporary = self.write_temporary(&path, policy)?;
-        fs::rename(&temporary, &path).map_err(|source| PinError::Io { path, source })
+        fs::rename(&temporary, &path).map_err(|source| PinError::Io { path, source })?;
+        self.sync_dir()
     }
 
     /// Removes an endpoint's pin. Returns whether there was one.
@@ -217,6 +218,12 @@ impl Pins {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(was_held),
             Err(source) => Err(PinError::Io { path, source }),
         }
+    }
+
+    /// Makes a new pin's name durable. A pin lost to a power failure would allow another first use.
+    fn sync_dir(&self) -> Result<(), PinError> {
+        let synced = fs::File::open(&self.dir).and_then(|dir| dir.sync_all());
+        synced.map_err(|source| PinError::Io { path: self.dir.clone(), source })
     }
 
     fn write_temporary(&self, path: &Path, policy: &Policy) -> Result<PathBuf, PinError> {

@@ -1,8 +1,8 @@
 //! Writes and reads the private files in a replica's `keys/`.
 
 use quorate_crypto::{CommonSecret, KeyError, ReplicaKeys, Role, SecretKey, SecretShare};
-use quorate_system::files::Staging;
-use std::{fs::File, path::Path};
+use quorate_system::files::{Staging, sync_parent};
+use std::path::Path;
 
 /// Writes the secret that all replicas share into a replica's `keys` folder.
 pub fn save_common_secret(common: &CommonSecret, keys: &Path) -> Result<(), KeyError> {
@@ -40,7 +40,7 @@ impl Secrets {
     pub(crate) fn save(&self, folder: &Path) -> Result<(), KeyError> {
         self.keys.save(folder)?;
         self.share.create(folder)?;
-        let synced = File::open(folder).and_then(|folder| folder.sync_all());
+        let synced = sync_parent(&folder.join(Role::Share.file_name()));
         synced.map_err(|source| KeyError::Io { path: folder.to_owned(), source })
     }
 }

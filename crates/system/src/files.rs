@@ -57,8 +57,12 @@ fn write_with_mode(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     // A half-written file must not keep a full disk full.
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
     written.inspect_err(|_| drop(fs::remove_file(&unfinished)))?;
-    fs::rename(&unfinished, path)?;
-    sync_parent(path)
+    rename(Path::new(&unfinished), path)
+}
+
+/// Renames a file or folder whose contents are durable, and makes the new name durable.
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to).and_then(|()| sync_parent(to))
 }
 
 /// Writes or replaces several files, and keeps their modes. All of them change, or none.

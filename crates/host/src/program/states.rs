@@ -13,7 +13,7 @@ use super::{
     },
 };
 use borsh::{BorshDeserialize, BorshSerialize};
-use quorate_system::files::sync_parent;
+use quorate_system::files::rename;
 use quorate_types::{Digest, Index};
 use std::{
     fs::{self, File},
@@ -74,8 +74,7 @@ impl ProgramVersions {
 
     fn commit_file(&self, file: &Path, next: Index, digest: &Digest) -> Result<(), FilesError> {
         let state_path = self.state_path(next, digest);
-        let named = fs::rename(file, &state_path).and_then(|()| sync_parent(&state_path));
-        named.map_err(FilesError::at(&state_path))
+        rename(file, &state_path).map_err(FilesError::at(&state_path))
     }
 
     /// Removes the packed states before entry `from`, except for the newest one.
@@ -121,8 +120,7 @@ impl ProgramVersions {
         File::open(&file).and_then(|file| file.sync_all()).map_err(&to_error)?;
         self.commit_file(&file, manifest.next, &state.digest)?;
         write_manifest(&folder, &manifest)?;
-        sync_all(&folder).and_then(|()| fs::rename(&folder, &to)).map_err(&to_error)?;
-        sync_parent(&to).map_err(&to_error)?;
+        sync_all(&folder).and_then(|()| rename(&folder, &to)).map_err(&to_error)?;
         Ok(true)
     }
 }

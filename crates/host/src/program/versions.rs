@@ -23,7 +23,7 @@ use super::{FilesError, ProgramPlan, Readiness, copy_files, files};
 use crate::FIRST_INDEX;
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::sha256;
-use quorate_system::files::{make_folder, sync_parent, write};
+use quorate_system::files::{make_folder, rename, write};
 use quorate_types::{Digest, Index, UnixMillis, Wire};
 use sha2::{Digest as _, Sha256};
 use std::{
@@ -145,8 +145,7 @@ impl ProgramVersions {
         if to.exists() {
             return Ok((version, false));
         }
-        sync_all(unfinished).and_then(|()| fs::rename(unfinished, &to)).map_err(&to_error)?;
-        sync_parent(&to).map_err(&to_error)?;
+        sync_all(unfinished).and_then(|()| rename(unfinished, &to)).map_err(&to_error)?;
         Ok((version, true))
     }
 
@@ -384,10 +383,8 @@ fn version_digest(command: &str, folder: &Path) -> io::Result<Digest> {
 
 /// Commits a state, after making all its files durable.
 pub(super) fn write_manifest(folder: &Path, manifest: &Manifest) -> Result<(), FilesError> {
-    let to_error = FilesError::at(folder);
-    let (new, path) = (folder.join("note.new"), folder.join("note"));
-    fs::write(&new, manifest.to_wire()).and_then(|()| sync_all(folder)).map_err(&to_error)?;
-    fs::rename(new, &path).and_then(|()| sync_parent(&path)).map_err(to_error)
+    sync_all(folder).map_err(FilesError::at(folder))?;
+    write(&folder.join("note"), manifest.to_wire()).map_err(FilesError::at(folder))
 }
 
 /// Hashes a file without reading all of it into memory.

@@ -18,19 +18,18 @@ use quorate_host::{
     program::{Port, Program as ManagedProgram, ProgramPlan, SandboxExceptions},
 };
 use quorate_proof::Coverage;
+use quorate_system::{Child, Restart};
 use quorate_types::{Call, Digest, Index, Request, UnixMillis};
-use rustix::process::{Pid, Signal, kill_process_group};
 use std::{
     fs::{self, File},
     os::unix::fs::symlink,
     path::{Path, PathBuf},
-    process::Stdio,
     sync::Arc,
     time::Duration,
 };
 use tokio::{
     net::TcpStream,
-    process::{Child, Command},
+    process::Command,
     time::{Instant, sleep},
 };
 
@@ -212,19 +211,17 @@ impl Launcher {
         let stdout = File::create(&log).map_err(failed)?;
         let stderr = stdout.try_clone().map_err(failed)?;
         let variables = SHELL_VARIABLES.iter().chain(MACHINE_VARIABLES);
-        let child = Command::new("sh")
-            .arg("-c")
-            .arg(&line)
+        let mut command = Command::new("sh");
+        // A `Child` gets an open pipe as its input, and a program that reads it would block.
+        command
+            .args(["-c", &format!("exec </dev/null; {line}")])
             .current_dir(&working_dir)
             .env("PWD", &working_dir)
             .env("TMPDIR", &temp_dir)
             .envs(variables.map(|(name, values)| (name, values[number])))
-            .stdin(Stdio::null())
             .stdout(stdout)
-            .stderr(stderr)
-            .process_group(0)
-            .kill_on_drop(true)
-            .spawn()
+            .stderr(stderr);
+        let child = Child::start(&mut command, Restart::NEVER)
             .map_err(|error| Failure::failed("doctor-start", format!("`{line}`: {error}")))?;
         Ok(ShellProgram { child, log, line, port })
     }
@@ -259,7 +256,7 @@ impl Instance {
                 return Err(Failure::failed("doctor-start", format!("{endpoint}: {error}"))
                     .hint("is the instance running?"));
             };
-            if let Some(status) = program.child.try_wait().ok().flatten() {
+            if let Ok(Some((_, status))) = program.child.reap() {
                 return Err(program.failure(&format!("exited before it listened ({status})")));
             }
             if Instant::now() > deadline {
@@ -315,10 +312,7 @@ impl ShellProgram {
 
 impl Drop for ShellProgram {
     fn drop(&mut self) {
-        let id = self.child.id().and_then(|id| i32::try_from(id).ok());
-        if let Some(group) = id.and_then(Pid::from_raw) {
-            let _ = kill_process_group(group, Signal::KILL);
-        }
+        self.child.kill_group();
     }
 }
 
