@@ -56,10 +56,7 @@ pub(crate) struct Dev {
     /// [default: 4, or 3 with trusted counters]
     #[arg(long)]
     replicas: Option<u16>,
-    /// The ordering engine: pbft; dqpbft, in which every replica proposes; or cometbft, which runs
-    /// as a separate program next to each replica. With trusted counters and 2f+1 replicas:
-    /// hybster, dqhybster, and for many replicas linear-hybster, destiny [default: pbft]
-    #[arg(long)]
+    #[arg(long, help = format!("{} [default: pbft]", setup::ENGINE_HELP))]
     engine: Option<String>,
     /// The CometBFT binary for --engine cometbft [default: the one on PATH, or where Go installs
     /// it]

@@ -2,7 +2,7 @@
 
 use crate::{
     Console, Exit, Failure, Program,
-    setup::{AnswerArguments, ProgramArguments, failure, service_for},
+    setup::{AnswerArguments, ENGINE_HELP, ProgramArguments, failure, service_for},
 };
 use quorate_config::{ClusterPlan, CreatedCluster, JoinedCluster};
 use serde_json::json;
@@ -26,10 +26,7 @@ pub(crate) struct Init {
     /// The folder to create the cluster in
     #[arg(long)]
     dir: PathBuf,
-    /// The ordering engine: pbft; dqpbft, in which every replica proposes; or cometbft, which runs
-    /// as a separate program next to each replica. With trusted counters and 2f+1 replicas:
-    /// hybster, dqhybster, and for many replicas linear-hybster, destiny
-    #[arg(long, default_value = "pbft")]
+    #[arg(long, default_value = "pbft", help = ENGINE_HELP)]
     engine: String,
     /// The service: `kv`, `cart`, or the `http://HOST:PORT` of an HTTP program with one instance
     /// per replica; `{i}` in the URL is replaced by the replica's number [default: kv]
