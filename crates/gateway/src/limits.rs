@@ -49,7 +49,8 @@ pub struct Limits {
     /// The maximum number of requests in progress per client address, or per /64 for IPv6 (429).
     pub in_flight_per_client_max: usize,
     /// The maximum total size of the request bodies in progress (503), at least `body_bytes_max`.
-    /// If the chain's `rules` are 2, the default is sixteen times that, from 64 to 256 MiB.
+    /// If the chain's `rules` are 2, the default is 16 times `body_bytes_max`, which for this is
+    /// first clamped to between 4 and 16 MiB. So that default is between 64 and 256 MiB.
     pub in_flight_body_bytes_max: usize,
     /// The maximum number of open streams per HTTP/2 connection.
     pub streams_max: u32,
