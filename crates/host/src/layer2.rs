@@ -78,7 +78,8 @@ impl Unbatcher {
     pub async fn call(
         &mut self,
         call: &Call,
-        (instance, mut program): (&mut ServiceInstance, Option<&mut Program>),
+        instance: &mut ServiceInstance,
+        mut program: Option<&mut Program>,
         timeout_factor: u32,
     ) -> Result<Response, NoAnswer> {
         self.next = call.index.next();
@@ -129,12 +130,12 @@ pub async fn serve_sequencer(plan: ProgramPlan, rules: CallRules, mut jobs: Rece
                 match instance.call_for_layer2(&call, timeout_factor).await {
                     Ok(answer) => _ = reply.send(answer),
                     Err(reason) => {
-                        warn!(%reason, code = reason.code(), "the instance is to be restored")
+                        warn!(%reason, code = reason.code(), "the instance must be restored")
                     }
                 }
             }
             (InstanceJob::Call { .. }, _) => {
-                warn!(code = "program-ended", "the instance is to be restored")
+                warn!(code = "program-ended", "the instance must be restored")
             }
         }
     }

@@ -47,20 +47,21 @@ pub(super) struct Restorer<D> {
     metrics: Arc<InstanceMetrics>,
     /// The instance has executed everything before this position, unless it is lost.
     next: Index,
-    /// The origin of a replay that continues. After a start on an empty log, the requests that the
-    /// replica then fetches are the real restore, and need the checks of one.
+    /// The origin to assume for the next replay. After a start on an empty log, the replay of
+    /// fetched requests counts as a restore, and gets the same checks.
     replay_origin: ReplayOrigin,
     /// Whether the instance may have executed anything since its reset.
     has_executed: bool,
+    /// Whether the instance's state is unknown, so that it must be restored.
     is_lost: bool,
     /// The sockets on which the instance listened at the last connect, if they are visible.
     listeners: Option<Vec<u64>>,
-    /// The last slot that the instance executed, until it is known whether it kept up.
+    /// The last slot that the instance executed, until its answers are known to be the agreed ones.
     served: Option<ServedSlot>,
     review: ReplayReview,
     crashing: CrashingRequests,
     holdback: Holdback,
-    /// Whether the instance itself caused the last loss, and not a request.
+    /// Whether the instance itself, and not a request, caused the last loss of its state.
     failed_by_itself: bool,
 }
 
@@ -79,8 +80,9 @@ enum ReplayOrigin {
 #[derive(Debug)]
 struct ServedSlot {
     slot: Slot,
-    /// The answers that it gave. They may be fewer than `calls`.
+    /// The instance's answers. There may be fewer than `calls`.
     answers: Vec<(Index, Response)>,
+    /// The number of calls that needed an answer.
     calls: usize,
     /// The position after the slot's last call.
     end: Index,
@@ -143,10 +145,10 @@ impl<D: Disk> Restorer<D> {
         if self.review.is_stopped() {
             self.review.tick().await;
             let schedule = self.schedule.as_ref().zip(self.metrics.blocked_at());
-            let is_bypassed =
+            let has_later_state =
                 schedule.is_some_and(|(schedule, entry)| schedule.has_state_after(entry));
             // An operator may have fixed the instance and restarted it.
-            if is_bypassed || self.is_replaced() {
+            if has_later_state || self.is_replaced() {
                 self.review.try_again();
                 self.publish();
             }
@@ -200,7 +202,7 @@ impl<D: Disk> Restorer<D> {
     }
 
     /// Returns whether the log has a request that the instance has not executed. A replica that has
-    /// lost its disk gets such requests from the others, without a call.
+    /// lost its disk fetches such requests from its peers, and its instance gets no call for them.
     pub(super) fn misses_request(&mut self) -> bool {
         // With a version schedule, `scan` skips the entries that are not requests.
         while self.schedule.is_none() && self.next < self.history.end() {
@@ -221,7 +223,7 @@ impl<D: Disk> Restorer<D> {
         !self.is_lost && self.scan().inspect_err(|loss| self.mark_lost(loss)).unwrap_or(false)
     }
 
-    /// Returns whether a lost instance can try another version than in the last attempt.
+    /// Returns whether a lost instance can try a version that the last attempt did not have.
     pub(super) fn has_new_version(&mut self) -> bool {
         let Some(schedule) = self.schedule.as_mut().filter(|_| self.is_lost) else { return false };
         schedule.scan_ahead(&self.history).is_ok_and(|()| schedule.is_switch_due())
@@ -243,8 +245,8 @@ impl<D: Disk> Restorer<D> {
         Ok(schedule.is_switch_due())
     }
 
-    /// Handles the agreement on a slot. If the instance did not keep up, its answers may have been
-    /// correct but late, so they are compared with the log.
+    /// Handles the agreement on a slot. `kept_up` is whether the instance gave the agreed answers
+    /// in time. If not, they may have been correct but late, so they are compared with the log.
     pub(super) fn on_agreed(&mut self, slot: Slot, kept_up: bool) {
         if self.served.as_ref().is_some_and(|served| served.slot == slot) {
             if kept_up {
@@ -261,8 +263,8 @@ impl<D: Disk> Restorer<D> {
         self.served.as_ref().is_some_and(|served| served.end <= self.history.end())
     }
 
-    /// Compares the instance's last answers with the log, once. The replica may have fetched the
-    /// slot from others, and then reports no agreement.
+    /// Compares the instance's last answers with the log, once. This is also needed if the replica
+    /// fetched the slot from its peers, because [`Self::on_agreed`] is not called then.
     pub(super) fn check_served(&mut self) {
         let Some(served) = self.served.take() else { return };
         let check = |(index, answer): &(Index, Response)| {
@@ -280,7 +282,8 @@ impl<D: Disk> Restorer<D> {
         }
     }
 
-    /// Returns whether the instance was alone, and must leave a request of this time to the others.
+    /// Returns whether the instance must skip a request with this agreed time, because it recently
+    /// executed one that too few other instances answered.
     pub(super) fn waits_for_others(&mut self, time: UnixMillis) -> bool {
         self.holdback.must_wait(time) && !self.history.is_last_answered()
     }
@@ -304,23 +307,23 @@ impl<D: Disk> Restorer<D> {
             self.metrics.publish_missing(*entry);
         }
         let problem = InstanceProblem { code, reason: reason.to_string() };
-        let is_known = self.metrics.problem().as_ref() == Some(&problem);
+        let is_repeated = self.metrics.problem().as_ref() == Some(&problem);
         self.metrics.publish_problem(problem, !self.can_restore());
         if self.review.is_stopped() {
             let reason = self.metrics.problem().map(|it| it.reason).unwrap_or_default();
             warn!(reason, code, "the instance of the service is stopped");
         } else if loss.is_waiting_for_secret() {
-            if !is_known {
+            if !is_repeated {
                 info!(%reason, code, "the service's program is not started yet");
             }
         } else if self.can_restore() {
-            warn!(%reason, code, "the instance of the service is to be restored");
+            warn!(%reason, code, "restoring the service instance");
         } else if has_changed {
             warn!(%reason, code, "the state of the service's instance is unknown");
             warn!(
                 code = "copy-fenced",
-                "the instance of the service is fenced: this replica orders and records, and \
-                 reports no answers of its own"
+                "the instance of the service is fenced: this replica still orders and logs \
+                 requests, but sends no answers from its instance"
             );
         }
     }
@@ -441,13 +444,13 @@ impl<D: Disk> Restorer<D> {
                 Some(answer) => Difference::between(index, logged, &answer),
                 None => return Ok(None),
             },
-            // An instance that only lagged has kept its state, so it may be late like any other.
-            Err(late) if self.is_harmless(call, &late) && origin == ReplayOrigin::Lagging => {
+            // An instance that only lagged has kept its state, so a read may time out harmlessly.
+            Err(loss) if self.is_harmless(call, &loss) && origin == ReplayOrigin::Lagging => {
                 return Ok(None);
             }
             // After a restore, this read may be the only request that shows a lost write.
-            Err(late) if self.is_harmless(call, &late) => {
-                Difference::unanswered(index, logged, &late.to_string())
+            Err(loss) if self.is_harmless(call, &loss) => {
+                Difference::unanswered(index, logged, &loss.to_string())
             }
             // No batch can be skipped, because all later ones build on it.
             Err(loss) if !loss.is_caused_by_request() || self.layer2.is_some() => return Err(loss),
@@ -459,15 +462,15 @@ impl<D: Disk> Restorer<D> {
         if !self.review.is_accepted(index, logged, difference.parts, &self.history).await {
             return Ok(Some(difference));
         }
-        // A write that an unready program drops may differ in the accepted parts alone, and so may
-        // the only read that shows the loss.
+        // A program that is not ready may drop a write. An accepted difference could hide that, in
+        // the write or in a later read. Only a read whose path operators named needs no check.
         if !(is_read && self.layer2.is_none() && self.review.is_named(index, logged)) {
             self.check_may_skip(index, origin)?;
         }
         Ok(None)
     }
 
-    /// Lets a restore skip an entry only if the program had the longest time to get ready.
+    /// Lets a restore skip an entry only if the program was given the maximum start-up time.
     fn check_may_skip(&mut self, index: Index, origin: ReplayOrigin) -> Result<(), StateLoss> {
         let is_safe = origin == ReplayOrigin::Lagging || self.review.require_longest_wait();
         if is_safe { Ok(()) } else { Err(StateLoss::MaybeUnready(index)) }
@@ -483,7 +486,7 @@ impl<D: Disk> Restorer<D> {
     ) -> Result<Difference, StateLoss> {
         self.crashing.count_failure(call.index);
         if is_read_only(&call.request) {
-            // A read may have side effects, so an unready program gets time before it is skipped.
+            // A read may have side effects, so the program gets more start-up time before a skip.
             self.review.wait_longer();
             return Err(loss);
         }
@@ -495,7 +498,7 @@ impl<D: Disk> Restorer<D> {
         Ok(Difference::unanswered(call.index, logged, &loss.to_string()))
     }
 
-    /// Decides what follows from a difference that is not accepted.
+    /// Handles a difference that is not accepted. Returns the reason why the state is lost.
     async fn reject(
         &mut self,
         first: Difference,
@@ -519,9 +522,9 @@ impl<D: Disk> Restorer<D> {
         if lists_all {
             // Operators learn of all differences at once. The state is discarded afterwards.
             while let Ok(Some((later, _))) = self.next_difference(origin).await {
-                let is_over = later.parts == Parts::NO_ANSWER;
+                let is_last = later.parts == Parts::NO_ANSWER;
                 self.review.record_later(later);
-                if is_over {
+                if is_last {
                     break;
                 }
             }
@@ -537,7 +540,7 @@ impl<D: Disk> Restorer<D> {
     async fn restore_base(&mut self) -> Result<ReplayOrigin, StateLoss> {
         self.instance.disconnect();
         self.review.begin_attempt(&self.history).await;
-        // If another process listens at the first call, it lacks the state that is loaded now.
+        // Remember the sockets: a process that replaces this one lacks the state loaded below.
         let listeners = if self.program.is_none() { self.instance.listeners() } else { None };
         if let Some(snapshots) = &mut self.snapshots
             && let Some(next) = snapshots.load(self.history.end()).await?
@@ -571,11 +574,11 @@ impl<D: Disk> Restorer<D> {
     /// Returns whether to take a snapshot now. The instance must be in step, and everything that it
     /// executed must be agreed and in the log.
     pub(super) fn is_save_due(&self) -> bool {
-        let is_settled = !self.is_lost && self.served.is_none() && self.next <= self.history.end();
-        is_settled && self.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_due(self.next))
+        let is_in_step = !self.is_lost && self.served.is_none() && self.next <= self.history.end();
+        is_in_step && self.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_due(self.next))
     }
 
-    /// Takes a snapshot. It is kept only if the instance was not replaced before or during that.
+    /// Takes a snapshot, and keeps it unless the instance was replaced before or while it is taken.
     pub(super) async fn save(&mut self) {
         // The listening sockets are only checked while there is no connection.
         self.instance.disconnect();
@@ -616,8 +619,8 @@ impl<D: Disk> Restorer<D> {
             }
             match self.execute(call, factor).await {
                 // The request is a read, so the instance's state is the same with and without it.
-                Err(late) if self.is_harmless(call, &late) => {
-                    debug!(reason = %late, code = late.code(), "the instance may finish late");
+                Err(loss) if self.is_harmless(call, &loss) => {
+                    debug!(reason = %loss, code = loss.code(), "the instance may finish late");
                     self.metrics.publish_late(slot);
                     served.calls -= 1;
                     answers.push(None);
@@ -677,7 +680,7 @@ impl<D: Disk> Restorer<D> {
                 for index in layer2.missed(call.index.min(self.history.end())) {
                     self.history.item(index)?.exchange.iter().for_each(|it| layer2.observe(it));
                 }
-                layer2.call(call, (&mut self.instance, self.program.as_mut()), factor).await
+                layer2.call(call, &mut self.instance, self.program.as_mut(), factor).await
             }
         };
         match result {

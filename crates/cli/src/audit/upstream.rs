@@ -207,7 +207,7 @@ impl FreshInstance {
         let call = Call { index: entry.index, time: entry.time, seed, request };
         let program = self.owned.as_mut().and_then(|it| it.program.as_mut());
         let answer = match &mut self.layer2 {
-            Some(layer2) => layer2.call(&call, (&mut self.instance, program), 1).await,
+            Some(layer2) => layer2.call(&call, &mut self.instance, program, 1).await,
             None => {
                 if let Some(program) = program {
                     program.begin_request(call.time);

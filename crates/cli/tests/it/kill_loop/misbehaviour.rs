@@ -97,7 +97,7 @@ impl Misbehaviour {
 
 /// Returns whether a replica's log shows that its instance is being restored.
 fn is_being_restored(log: &str) -> bool {
-    log.rfind("the instance of the service is to be restored")
+    log.rfind("restoring the service instance")
         > log.rfind("the instance of the service was restored")
 }
 
