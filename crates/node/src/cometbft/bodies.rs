@@ -5,15 +5,16 @@
 //!
 //! # Rules
 //!
-//! 1. A batch with a large body waits in the pools as an outline, which is never executed. A
-//!    proposer that has the bodies puts a *vouched* copy before it, and that copy is executed. So
-//!    an outline whose bodies nobody has leaves the pools like any other junk.
-//! 2. A validator votes for a block only when all vouched bodies are on its disk. So f + 1 correct
-//!    replicas can send them to a replica that missed the vote.
-//! 3. After a proposal with bodies has failed, the next one for that block has none. So bodies that
-//!    a Byzantine replica sends to only a few peers cost one round, and cannot stop the chain.
-//! 4. A replica deletes bodies when its durable log is certified past their block. A peer that
-//!    needs them later gets the log by state transfer, and skips the block.
+//! - **Vouching.** A batch with a large body waits in the pools as an outline, which is never
+//!   executed. A proposer that has the bodies puts a *vouched* copy before it, and that copy is
+//!   executed. So an outline whose bodies nobody has leaves the pools like any other junk.
+//! - **Store before voting.** A validator votes for a block only when all vouched bodies are on its
+//!   disk. So f + 1 correct replicas can send them to a replica that missed the vote.
+//! - **Retry without bodies.** After a proposal with bodies has failed, the next one for that block
+//!   has none. So bodies that a Byzantine replica sends to only a few peers cost one round, and
+//!   cannot stop the chain.
+//! - **Late deletion.** A replica deletes bodies when its durable log is certified past their
+//!   block. A peer that needs them later gets the log by state transfer, and skips the block.
 
 use super::{
     body_store::BodyStore,
@@ -86,7 +87,8 @@ impl BlockBodies {
         }
     }
 
-    /// Adds vouched copies to a proposal (rules 1 and 3). Outlines that do not fit keep waiting.
+    /// Adds vouched copies to a proposal (**Vouching**, **Retry without bodies**). Outlines that do
+    /// not fit keep waiting.
     pub(super) fn vouch(&self, height: u64, pool: Vec<Bytes>) -> Vec<Bytes> {
         if self.last_proposed.load(Relaxed) == height {
             return pool;
@@ -110,7 +112,8 @@ impl BlockBodies {
         txs
     }
 
-    /// Fetches and stores a proposal's bodies. Returns whether this replica may vote (rule 2).
+    /// Fetches and stores a proposal's bodies (**Store before voting**). Returns whether this
+    /// replica may vote.
     pub(super) async fn store_for_vote(self: &Arc<Self>, height: u64, txs: &[Bytes]) -> bool {
         let vouched: Vec<Outline> = txs.iter().filter_map(|it| Transaction::vouched(it)).collect();
         if vouched.is_empty() {
@@ -148,8 +151,8 @@ impl BlockBodies {
         }
     }
 
-    /// Applies rule 4 until the process ends. `certified` is the block of the newest certificate in
-    /// the log. A restart replays that block, so its bodies stay.
+    /// Applies **Late deletion** until the process ends. `certified` is the block of the newest
+    /// certificate in the log. A restart replays that block, so its bodies stay.
     pub(super) async fn sweep(
         self: Arc<Self>,
         certified: watch::Receiver<u64>,

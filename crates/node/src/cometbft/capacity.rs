@@ -6,14 +6,16 @@
 //!
 //! # Rules
 //!
-//! 1. A proposer adds batches until one window of slots is uncertified.
-//! 2. A validator votes for up to half a window more, because it may learn of a certificate later.
-//! 3. Beyond that, a block holds one batch at most, with an outcome for a slot that has none. This
-//!    takes one slot and frees another, so the backlog does not grow.
-//! 4. The proposer verifies that outcome and proposes it alone, so that forged ones cannot keep the
-//!    real one waiting.
-//! 5. An outcome can become unnecessary while validators are locked on its block. So after more
-//!    than f failed rounds any single batch gets a vote, if it leaves a slot for the next outcome.
+//! - **Proposer's limit.** A proposer adds batches until one window of slots is uncertified.
+//! - **Validator's margin.** A validator votes for up to half a window more, because it may learn
+//!   of a certificate later.
+//! - **Outcomes only.** Beyond that, a block holds one batch at most, with an outcome for a slot
+//!   that has none. This takes one slot and frees another, so the backlog does not grow.
+//! - **Verified outcome.** The proposer verifies that outcome and proposes it alone, so that forged
+//!   ones cannot keep the real one waiting.
+//! - **Locked block.** An outcome can become unnecessary while validators are locked on its block.
+//!   So after more than f failed rounds any single batch gets a vote, if it leaves a slot for the
+//!   next outcome.
 
 use super::transaction::Transaction;
 use bytes::Bytes;

@@ -2,14 +2,14 @@
 //!
 //! # Rules
 //!
-//! 1. A transaction waits in an [`Envelope`] that a member signed. Each member has a quota, and the
-//!    pool has room for all quotas. So a Byzantine member can fill only its own.
-//! 2. Replicas of earlier releases sign nothing. While one may be running, bare transactions share
-//!    one more quota.
-//! 3. An envelope expires after [`LIFETIME_BLOCKS`], and a decided transaction is refused for as
-//!    long. So nobody can fill another member's quota with old envelopes.
-//! 4. After each block CometBFT rechecks every waiting transaction. The quotas are recounted from
-//!    these checks, so they never drift from the real pool.
+//! - **Quotas.** A transaction waits in an [`Envelope`] that a member signed. Each member has a
+//!   quota, and the pool has room for all quotas. So a Byzantine member can fill only its own.
+//! - **Bare transactions.** Replicas of earlier releases sign nothing. While one may be running,
+//!   bare transactions share one more quota.
+//! - **Expiry.** An envelope expires after [`LIFETIME_BLOCKS`], and a decided transaction is
+//!   refused for as long. So nobody can fill another member's quota with old envelopes.
+//! - **Recount.** After each block CometBFT rechecks every waiting transaction. The quotas are
+//!   recounted from these checks, so they never drift from the real pool.
 
 use super::{envelope::Envelope, transaction::Transaction};
 use bytes::Bytes;
@@ -48,7 +48,7 @@ pub(super) enum Refusal {
 /// The kind of a `CheckTx` request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Check {
-    /// The transaction is new; `bare` tells whether rule 2 applies.
+    /// The transaction is new; `bare` is whether the rule **Bare transactions** applies.
     New { bare: bool },
     /// It was accepted before the last block.
     Recheck,
@@ -167,7 +167,7 @@ impl Pool {
         }
     }
 
-    /// Applies rule 4. CometBFT locks its pool from `Commit` until it has rechecked everything.
+    /// Starts the **Recount**. CometBFT locks its pool from `Commit` until all is rechecked.
     pub(super) fn commit(&mut self) {
         self.usage.clear();
     }
