@@ -48,7 +48,7 @@ pub(crate) struct Curl {
     #[arg(short = 'X', long = "request", value_name = "METHOD")]
     method: Option<String>,
     /// A header, as `Name: value`
-    #[arg(short = 'H', long = "header", value_name = "FIELD")]
+    #[arg(short = 'H', long = "header", value_name = "HEADER")]
     headers: Vec<String>,
     /// Data to send; `@FILE` reads a file and `@-` reads standard input, both without line ends. As
     /// in curl, several values are joined with `&`, and the default `Content-Type` is

@@ -96,7 +96,7 @@ fn text(status: &Status) -> String {
     }
     if let Some(InstanceStatus { url, state, next, reason, .. }) = &status.instance {
         let next = next.map_or(String::new(), |next| format!(", before entry {next}"));
-        line("copy", format!("{url}, {state}{next}"));
+        line("instance", format!("{url}, {state}{next}"));
         for reason in reason.iter().flat_map(|reason| reason.lines()) {
             line("", reason.to_owned());
         }
@@ -134,7 +134,7 @@ fn divergent_lines(all: &[DivergentReplica], peers: &[PeerStatus]) -> Vec<(&'sta
     for replica in silent {
         let cause = match peers.iter().any(|peer| peer.id == replica.id && !peer.connected) {
             true => "the link to that replica is down",
-            false => "the line `copy` in the status of that replica says why",
+            false => "the line `instance` in the status of that replica says why",
         };
         lines.push(("SILENT", format!("{}; {cause}", describe(replica))));
     }

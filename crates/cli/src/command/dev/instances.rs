@@ -77,7 +77,7 @@ pub(super) fn describe(replicas: &[(&Replica, u32)]) -> (String, String) {
         return (service.clone(), String::new());
     }
     let all: Vec<_> = replicas.iter().map(|(it, _)| it.config.file().service.as_str()).collect();
-    ("an external service".to_owned(), format!("copies     {}\n", all.join(" ")))
+    ("an external service".to_owned(), format!("instances  {}\n", all.join(" ")))
 }
 
 /// Reports that an instance is out of step, or in step again.

@@ -26,14 +26,14 @@ use std::{collections::BTreeMap, num::NonZero, time::Instant};
     checks must pass. The exit code is 1 if any check fails.")]
 pub(crate) struct CrashPoints {
     /// Run only this scenario [default: all]
-    #[arg(long, value_name = "COURSE", value_parser = scenarios())]
-    course: Option<String>,
+    #[arg(long = "course", value_name = "SCENARIO", value_parser = scenarios())]
+    scenario: Option<String>,
     /// Test only one in N crash points
     #[arg(long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     one_in: u64,
     /// Test only the crash point with this number
-    #[arg(long, value_name = "PLACE", conflicts_with = "one_in")]
+    #[arg(long, value_name = "NUMBER", conflicts_with = "one_in")]
     at: Option<u64>,
     /// The number of power failures to test at each point, in addition to one process crash
     #[arg(long, value_name = "N", default_value_t = 1)]
@@ -56,13 +56,14 @@ impl CrashPoints {
         let engine = self.engine.kind(None)?;
         let (one_in, at, losses) = (self.one_in, self.at, self.losses);
         let options = CrashOptions { engine, one_in, at, losses, threads };
-        let chosen =
-            |course: &CrashScenario| self.course.as_deref().is_none_or(|it| it == course.name());
+        let chosen = |scenario: &CrashScenario| {
+            self.scenario.as_deref().is_none_or(|it| it == scenario.name())
+        };
         let (started, mut total) = (Instant::now(), CrashReport::default());
-        for course in CrashScenario::ALL.into_iter().filter(chosen) {
-            let report = crash_points(course, options);
-            let text = scenario_text(engine, course, &report);
-            console.result(&scenario_json(engine, course, &report), text.trim_end());
+        for scenario in CrashScenario::ALL.into_iter().filter(chosen) {
+            let report = crash_points(scenario, options);
+            let text = scenario_text(engine, scenario, &report);
+            console.result(&scenario_json(engine, scenario, &report), text.trim_end());
             total.merge(report);
         }
         let seconds = (started.elapsed().as_secs_f64() * 10.0).round() / 10.0;
@@ -86,7 +87,7 @@ impl CrashPoints {
 
     /// Lists the kinds of crash point that a complete run never reached.
     fn missed(&self, total: &CrashReport) -> Option<String> {
-        let all = self.course.is_none() && self.at.is_none() && self.one_in == 1;
+        let all = self.scenario.is_none() && self.at.is_none() && self.one_in == 1;
         let missed = CrashSite::ALL.into_iter().filter(|site| !total.sites.contains_key(site));
         let missed: Vec<&str> = missed.map(CrashSite::name).collect();
         (all && !missed.is_empty()).then(|| missed.join(", "))
@@ -94,35 +95,35 @@ impl CrashPoints {
 }
 
 /// Formats the result of a scenario, with a command that repeats each failure.
-fn scenario_text(engine: EngineKind, course: CrashScenario, report: &CrashReport) -> String {
+fn scenario_text(engine: EngineKind, scenario: CrashScenario, report: &CrashReport) -> String {
     let (mut out, crashes) = (String::new(), with_commas(report.points));
     let summary = format!("{crashes} crashes at {} points", with_commas(report.passed));
     let sites = report.sites.iter().map(|(site, count)| format!("{} {count}", site.name()));
-    row(&mut out, course.name(), std::iter::once(summary).chain(sites));
+    row(&mut out, scenario.name(), std::iter::once(summary).chain(sites));
     for (point, power, failure) in &report.failures {
         let cause = if *power { "power failure" } else { "process crash" };
-        out += &format!("{}  # {cause}: {failure}\n", repeat_command(engine, course, *point));
+        out += &format!("{}  # {cause}: {failure}\n", repeat_command(engine, scenario, *point));
     }
     out
 }
 
-fn scenario_json(engine: EngineKind, course: CrashScenario, report: &CrashReport) -> Value {
+fn scenario_json(engine: EngineKind, scenario: CrashScenario, report: &CrashReport) -> Value {
     let sites = report.sites.iter().map(|(site, count)| (site.name(), *count));
     let failure = |(point, power, failure): &(u64, bool, quorate_sim::Failure)| {
         json!({
             "at": point, "power": power, "check": failure.violation.check.name(),
-            "reason": failure.violation.reason, "repeat": repeat_command(engine, course, *point),
+            "reason": failure.violation.reason, "repeat": repeat_command(engine, scenario, *point),
         })
     };
     json!({
-        "event": "course", "course": course.name(), "crashes": report.points,
+        "event": "course", "course": scenario.name(), "crashes": report.points,
         "places": report.passed, "crashes_at": sites.collect::<BTreeMap<_, _>>(),
         "failures": report.failures.iter().map(failure).collect::<Vec<_>>(),
     })
 }
 
-fn repeat_command(engine: EngineKind, course: CrashScenario, point: u64) -> String {
-    let command = format!("quorate sim crash-points --course {} --at {point}", course.name());
+fn repeat_command(engine: EngineKind, scenario: CrashScenario, point: u64) -> String {
+    let command = format!("quorate sim crash-points --course {} --at {point}", scenario.name());
     match engine {
         EngineKind::Pbft => command,
         other => format!("{command} --engine {}", other.name()),

@@ -66,7 +66,7 @@ fn summary(snapshot: &ClusterSnapshot) -> (Style, String) {
     let ClusterSnapshot { ready, members, linked, quorum, view, primary, height, .. } = *snapshot;
     let mut text = format!("{ready} of {members} ready");
     if linked > 0 {
-        let _ = write!(text, ", {linked} more linked but not polled (pass their URLs)");
+        let _ = write!(text, ", {linked} more connected (pass their URLs to poll them)");
     }
     let lacks_quorum = ready + linked < quorum;
     if lacks_quorum {

@@ -132,7 +132,7 @@ impl AccessList {
             if open.len() + pending.len() + self.links.len() > OPEN_MAX {
                 let at = path.parent().unwrap_or(&path).display();
                 return Err(io::Error::other(format!(
-                    "more than {OPEN_MAX} files are next to a replica's keys or data, as in {at}"
+                    "more than {OPEN_MAX} files are beside a replica's keys or data; see {at}"
                 )));
             }
             if !ancestors.contains(path.as_path()) {
@@ -238,8 +238,8 @@ fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 fn resolve(path: impl AsRef<Path>) -> PathBuf {
     let path = path.as_ref();
     let resolved = path.ancestors().find_map(|ancestor| {
-        let (there, rest) = (ancestor.canonicalize().ok()?, path.strip_prefix(ancestor).ok()?);
-        Some(there.iter().chain(rest).collect())
+        let (resolved, rest) = (ancestor.canonicalize().ok()?, path.strip_prefix(ancestor).ok()?);
+        Some(resolved.iter().chain(rest).collect())
     });
     resolved.unwrap_or_else(|| path.to_owned())
 }

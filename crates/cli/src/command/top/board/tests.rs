@@ -232,7 +232,7 @@ fn linked_replicas_without_a_url_are_not_shown_as_missing() {
     let alone = Status { peers: peers.collect(), ..status(0) };
     fixture.record(0, 0, Ok(alone));
     let line = render(&fixture.snapshot(10), 200, 50)[1].clone();
-    let expected = "1 of 4 ready, 2 more linked but not polled (pass their URLs)   view 2";
+    let expected = "1 of 4 ready, 2 more connected (pass their URLs to poll them)   view 2";
     assert!(line.text.starts_with(expected), "{line:?}");
     assert_eq!(line.style, Style::Plain, "there are enough replicas for a quorum");
 }
