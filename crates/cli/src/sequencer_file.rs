@@ -13,7 +13,8 @@ use std::{
 #[serde(deny_unknown_fields)]
 pub(crate) struct SequencerFile {
     /// Its position among the sequencers in the policy.
-    pub(crate) member: u8,
+    #[serde(rename = "member")]
+    pub(crate) number: u8,
     /// The chain's policy.
     pub(crate) policy: PathBuf,
     /// Its key file, which has the format of a client's key.

@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn layer_2_is_described_in_two_lines() {
-        let member = |name: &str, role: Option<&str>| SequencerStatus {
+        let sequencer = |name: &str, role: Option<&str>| SequencerStatus {
             name: name.to_owned(),
             url: String::new(),
             role: role.map(str::to_owned),
@@ -139,7 +139,7 @@ mod tests {
             settled: 118,
             unposted_bytes: 900,
             oldest_pending_ms: 40,
-            sequencers: vec![member("s0", Some("leading")), member("s1", Some("standby"))],
+            sequencers: vec![sequencer("s0", Some("leading")), sequencer("s1", Some("standby"))],
         };
         assert_eq!(leader_text(&layer2), "s0 leads in term 2, s1 standby");
         let heights = "soft height 120, final height 118, 2 not final: 900 bytes, the oldest 40 ms";

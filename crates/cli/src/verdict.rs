@@ -36,8 +36,8 @@ pub(crate) struct VerdictReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     elapsed_ms: Option<f64>,
     /// The position in layer 2's order, if the proof is a final receipt.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    place: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none", rename = "place")]
+    position: Option<u64>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -76,7 +76,7 @@ impl VerdictReport {
                 .map(FaultModel::as_str),
             development: verdict.development,
             elapsed_ms: None,
-            place: None,
+            position: None,
         }
     }
 
@@ -112,7 +112,8 @@ pub(crate) struct SoftReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     standby: Option<String>,
     synced: bool,
-    place: u64,
+    #[serde(rename = "place")]
+    position: u64,
     epoch: u64,
     time: u64,
     final_by: u64,
@@ -152,7 +153,7 @@ impl AnyReport {
     /// Describes a final receipt.
     pub(crate) fn settled(verdict: &FinalVerdict, origin: &str, first_use: bool) -> Self {
         let report = VerdictReport::new(&verdict.verdict, origin, first_use);
-        Self::Proven(VerdictReport { place: Some(verdict.place), ..report })
+        Self::Proven(VerdictReport { position: Some(verdict.place), ..report })
     }
 
     /// Describes a soft receipt.
@@ -166,7 +167,7 @@ impl AnyReport {
             sequencer: receipt.promise.0.clone(),
             standby: receipt.second.as_ref().map(|(name, _)| name.clone()),
             synced: receipt.seal.synced,
-            place: receipt.place,
+            position: receipt.place,
             epoch: receipt.seal.epoch,
             time: receipt.time.0,
             final_by: verdict.final_by.0,

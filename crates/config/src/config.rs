@@ -687,7 +687,7 @@ fn check_cometbft_ports(file: &ConfigFile) -> Result<(), ConfigError> {
 /// Returns the largest body that the cluster can carry.
 fn body_bytes_max(file: &ConfigFile) -> usize {
     match file.rules {
-        // Under rules 1, slots and links have no room for more.
+        // With `rules = 1`, slots and links have no room for more.
         1 => 4 << 20,
         // A sequencer's batch includes the bodies of its requests.
         _ if !file.layer2.is_empty() => 8 << 20,

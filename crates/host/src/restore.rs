@@ -578,7 +578,7 @@ impl<D: Disk> Restorer<D> {
         is_in_step && self.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_due(self.next))
     }
 
-    /// Takes a snapshot, and keeps it unless the instance was replaced before or while it is taken.
+    /// Takes a snapshot, and keeps it unless the instance is replaced before it is complete.
     pub(super) async fn save(&mut self) {
         // The listening sockets are only checked while there is no connection.
         self.instance.disconnect();

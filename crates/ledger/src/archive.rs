@@ -175,7 +175,8 @@ pub fn write<S: Disk, T: Disk>(
     log: &LogReader<S>,
     first: u64,
     size_max: u64,
-    (to, writer): (&T, &str),
+    to: &T,
+    writer: &str,
 ) -> Result<Option<ArchivePart>, ArchiveError> {
     let Some(certificate) = end_certificate(log, first, size_max)? else { return Ok(None) };
     let part = ArchivePart { first, end: certificate.head.size };

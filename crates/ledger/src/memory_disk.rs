@@ -192,7 +192,7 @@ impl MemoryDisk {
     }
 
     /// Sets a file's bytes durably, ignoring all faults.
-    pub fn place(&self, file: &str, bytes: impl Into<Vec<u8>>) {
+    pub fn set_file(&self, file: &str, bytes: impl Into<Vec<u8>>) {
         let mut folder = self.lock();
         let id = folder.create(file);
         folder.durable_names.insert(file.to_owned(), id);

@@ -7,7 +7,7 @@
 //! | module | contents |
 //! |---|---|
 //! | this one | the state, and the choice of a role |
-//! | `order` | the leader: ordering, groups of records, soft answers |
+//! | `order` | the leader: ordering, pieces, soft answers |
 //! | `follow` | the standby: executing the leader's records |
 //! | `post` | posting to the base layer, and handling its answers |
 //! | `settle` | marking records as final or void |
@@ -48,7 +48,7 @@ use crate::{
     units::{LocalTime, Position},
 };
 use instance::Source;
-use order::Group;
+use order::PendingPiece;
 use post::Post;
 use quorate_crypto::SecretKey;
 use quorate_proof::{
@@ -156,9 +156,9 @@ pub struct Sequencer {
     /// The first position that is not final.
     settled: Position,
     peer: Peer,
-    /// The number of executed records that are not in a group yet.
-    ungrouped: u64,
-    groups: VecDeque<Group>,
+    /// The number of executed records that are not in a piece yet.
+    uncut: u64,
+    pending: VecDeque<PendingPiece>,
     /// When the current read of the base layer's log began.
     reading_since: Option<LocalTime>,
     /// Whether the leader has reported diverging records, and the log was read since.
@@ -262,7 +262,7 @@ impl Sequencer {
         self.drive_instance();
         self.seal_checked();
         self.acknowledge();
-        self.cut_groups();
+        self.cut_pieces();
         self.answer_ready();
         self.answer_final();
         self.post_next();
@@ -429,7 +429,7 @@ impl Sequencer {
         if self.role != Role::Broken {
             self.role = Role::Looking(self.now.0);
         }
-        self.groups.clear();
+        self.pending.clear();
         self.sealing.cancel();
         self.unsealed_since = None;
         self.peer.is_following = false;

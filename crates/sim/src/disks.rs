@@ -43,7 +43,8 @@ pub enum DiskFault {
     /// Every operation is slow.
     Slow,
     /// One operation fails, or silently does the wrong thing.
-    Strikes {
+    #[serde(rename = "strikes")]
+    FailsOnce {
         /// What happens to it.
         #[serde(with = "crate::plain")]
         fault: memory_disk::InjectedFault,
@@ -63,7 +64,7 @@ impl DiskFault {
     /// Draws a fault that any disk may have.
     #[must_use]
     pub fn draw(rng: &mut Rng) -> Self {
-        let fails = |fault, after| Self::Strikes { fault, after };
+        let fails = |fault, after| Self::FailsOnce { fault, after };
         match rng.below(8) {
             0 | 1 => Self::Full { room: rng.below(6_000) },
             2 => Self::ReadOnly,
@@ -79,9 +80,9 @@ impl DiskFault {
     pub fn draw_silent(rng: &mut Rng) -> Self {
         let after = rng.below(40);
         match rng.below(6) {
-            0 => Self::Strikes { fault: memory_disk::InjectedFault::LostWrite, after },
-            1 => Self::Strikes { fault: memory_disk::InjectedFault::ForgottenWrite, after },
-            2 => Self::Strikes { fault: memory_disk::InjectedFault::MisdirectedWrite, after },
+            0 => Self::FailsOnce { fault: memory_disk::InjectedFault::LostWrite, after },
+            1 => Self::FailsOnce { fault: memory_disk::InjectedFault::ForgottenWrite, after },
+            2 => Self::FailsOnce { fault: memory_disk::InjectedFault::MisdirectedWrite, after },
             3 => Self::IgnoresSyncs,
             _ => Self::Rots { bits: rng.range(1, 6) },
         }
@@ -91,7 +92,7 @@ impl DiskFault {
     #[must_use]
     pub fn is_silent(self) -> bool {
         match self {
-            Self::Strikes { fault, .. } => SILENT_FAULTS.contains(&fault.name()),
+            Self::FailsOnce { fault, .. } => SILENT_FAULTS.contains(&fault.name()),
             Self::Rots { .. } | Self::IgnoresSyncs => true,
             Self::Full { .. } | Self::ReadOnly | Self::Slow => false,
         }
@@ -100,7 +101,7 @@ impl DiskFault {
     /// Returns whether the fault lasts for a while.
     #[must_use]
     pub fn lasts(self) -> bool {
-        !matches!(self, Self::Strikes { .. } | Self::Rots { .. })
+        !matches!(self, Self::FailsOnce { .. } | Self::Rots { .. })
     }
 }
 
@@ -110,7 +111,7 @@ impl std::fmt::Display for DiskFault {
             Self::Full { room } => write!(f, "only {room} bytes free"),
             Self::ReadOnly => f.write_str("read-only"),
             Self::Slow => f.write_str("slow"),
-            Self::Strikes { fault, after } => {
+            Self::FailsOnce { fault, after } => {
                 write!(f, "{} after {after} operations", fault.name())
             }
             Self::IgnoresSyncs => f.write_str("ignores fsyncs"),
@@ -139,7 +140,7 @@ impl DiskState {
 
 /// The fault state that concerns all disks.
 #[derive(Debug)]
-pub(crate) struct Disks {
+pub(crate) struct DiskFaultState {
     rng: Rng,
     /// Machines whose disks may corrupt data, from the moment that such a fault is injected.
     untrusted: BTreeSet<MachineId>,
@@ -150,7 +151,7 @@ pub(crate) struct Disks {
     crash_plan: Option<CrashPlan>,
 }
 
-impl Disks {
+impl DiskFaultState {
     pub(crate) fn new(rng: Rng) -> Self {
         let (untrusted, wipe_scheduled) = (BTreeSet::new(), BTreeSet::new());
         Self { rng, untrusted, wipe_scheduled, ever_untrusted: BTreeSet::new(), crash_plan: None }
@@ -183,7 +184,7 @@ impl World {
         let seed = self.disks.rng.draw();
         let machine = &mut self.machines[id.position()];
         match kind {
-            DiskFault::Strikes { fault, after } => machine.disk.inject_after(after, fault),
+            DiskFault::FailsOnce { fault, after } => machine.disk.inject_after(after, fault),
             DiskFault::Rots { bits } => (0..bits).for_each(|bit| {
                 machine.disk.flip_random_bit(seed.wrapping_add(bit));
             }),

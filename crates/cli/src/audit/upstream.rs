@@ -87,9 +87,9 @@ impl FreshInstance {
         let endpoint = program.restart().await;
         let endpoint = endpoint.map_err(|error| Failure::failed(error.code(), error))?;
         let url = format!("http://{}", endpoint.authority());
-        let upstream = Self::connect(endpoint, url, Some(&config), policy)?;
-        let retries = upstream.layer2.is_none().then_some(retries);
-        Ok(Self { owned: Some(owned), retries, ..upstream })
+        let instance = Self::connect(endpoint, url, Some(&config), policy)?;
+        let retries = instance.layer2.is_none().then_some(retries);
+        Ok(Self { owned: Some(owned), retries, ..instance })
     }
 
     fn connect(

@@ -63,7 +63,7 @@ impl Archive {
         loop {
             // A disk keeps its files open, and an archive may have many.
             let disk = FileDisk::open(&self.out).map_err(|error| to_failure(error.into()))?;
-            match archive::write(&log, end, log.size(), (&disk, WRITER)).map_err(to_failure)? {
+            match archive::write(&log, end, log.size(), &disk, WRITER).map_err(to_failure)? {
                 Some(part) => {
                     end = part.end;
                     files.push(part.to_string());

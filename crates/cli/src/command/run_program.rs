@@ -6,13 +6,13 @@ use quorate_host::program::run_program;
 #[derive(clap::Args)]
 pub(crate) struct RunProgram {
     /// The replica's instructions, as JSON
-    order: String,
+    instructions: String,
 }
 
 impl RunProgram {
     /// Runs the program. This process exits with it.
     pub(crate) fn run(self, _: &Console) -> Result<Exit, Failure> {
-        match run_program(&self.order) {
+        match run_program(&self.instructions) {
             Ok(never) => match never {},
             Err(reason) => Err(Failure::failed("program-start", reason)),
         }

@@ -123,7 +123,7 @@ impl Sequencer {
                     format!("{} does not configure a program for this chain", path.display());
                 Failure::usage("sequencer-config", message)
             })?;
-        let number = config.committee().n() + usize::from(file.member);
+        let number = config.committee().n() + usize::from(file.number);
         plan.number = u16::try_from(number).unwrap_or(u16::MAX);
         plan.closed.extend([canonical(&file.key)?, canonical(&file.data)?]);
         let executor = Executor::for_program(rules.coverage.clone(), authority);
@@ -156,12 +156,12 @@ fn settings(file: &SequencerFile, policy: &Arc<Policy>) -> Result<Settings, Fail
     let sequencers =
         layer_members(policy.text()).map_err(|error| Failure::usage(error.code(), &error))?;
     let key = SecretKey::read(&file.key, Role::Client).map_err(key_failure)?;
-    let expected_key = sequencers.get(usize::from(file.member)).map(|member| member.key);
+    let expected_key = sequencers.get(usize::from(file.number)).map(|sequencer| sequencer.key);
     if expected_key != Some(key.public()) {
         let message = format!(
             "the policy does not name the key {} as sequencer {}",
             file.key.display(),
-            file.member
+            file.number
         );
         return Err(Failure::usage("sequencer-key", message));
     }
@@ -178,7 +178,7 @@ fn settings(file: &SequencerFile, policy: &Arc<Policy>) -> Result<Settings, Fail
         return Err(Failure::usage("sequencer-config", message)
             .hint("correct `data`; if the sequencer has lost its disk, create the folder empty"));
     }
-    let SequencerFile { member: me, synced, thresholds, .. } = *file;
+    let SequencerFile { number: me, synced, thresholds, .. } = *file;
     let (policy, start_timeout) = (Arc::clone(policy), Duration::ZERO);
     Ok(Settings { me, sequencers, policy, key, synced, thresholds, start_timeout })
 }

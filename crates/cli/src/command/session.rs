@@ -35,7 +35,7 @@ pub(crate) struct Session {
     /// An instance's URL. Repeat the option for each instance, in the order of their numbers at the
     /// gate
     #[arg(long, value_name = "URL")]
-    #[arg(required_unless_present_any = ["make_keys", "door", "run", "check"])]
+    #[arg(required_unless_present_any = ["make_keys", "sidecar", "run", "check"])]
     replica: Vec<String>,
     /// The address that clients connect to
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8400")]

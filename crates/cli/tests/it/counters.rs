@@ -69,7 +69,7 @@ fn survive_kills_and_equivocation(engine: &str, lanes: usize) {
     // The primary equivocates, but its counter certifies only one of the proposals.
     let operations = ready["operations"][1].as_str().unwrap();
     user.run(&["fault", "set", "--equivocate", "r0", "--url", operations]).exits(0);
-    (0..4).for_each(|i| put(&user, &gateway(&ready, 1), &format!("lie{i}")));
+    (0..4).for_each(|i| put(&user, &gateway(&ready, 1), &format!("key{i}")));
     user.run(&["fault", "clear", "r0", "--url", operations]).exits(0);
 
     // One replica is killed, then the other two at once. Their counters keep running.

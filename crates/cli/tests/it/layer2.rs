@@ -138,7 +138,7 @@ fn a_response_gets_a_soft_receipt_at_once_and_a_final_one_shortly_after() {
     assert_eq!(dev.stop(), Some(0));
 }
 
-/// Copies the exchange `b` to `lie`, with a different status that its sequencer's key signs.
+/// Copies the exchange `b` to `forged`, with a different status that its sequencer's key signs.
 /// Returns the sequencer's name.
 fn forge_response(user: &User, ready: &Value) -> String {
     let policy = fs::read_to_string(ready["policy"].as_str().unwrap()).unwrap();
@@ -156,9 +156,9 @@ fn forge_response(user: &User, ready: &Value) -> String {
     receipt.second = None;
     received.fields.iter_mut().find(|(name, _)| name == "quorate-soft").unwrap().1 =
         receipt.value();
-    fs::create_dir(user.path("lie")).unwrap();
-    fs::write(user.path("lie/request.http"), read("b/request.http")).unwrap();
-    fs::write(user.path("lie/response.http"), write_response(&received, &sent.method)).unwrap();
+    fs::create_dir(user.path("forged")).unwrap();
+    fs::write(user.path("forged/request.http"), read("b/request.http")).unwrap();
+    fs::write(user.path("forged/response.http"), write_response(&received, &sent.method)).unwrap();
     receipt.promise.0
 }
 
@@ -171,8 +171,8 @@ fn convict_byzantine_sequencer(user: &User, ready: &Value) {
         ["evidence", "accuse", "--policy", policy, "--from", &from, "--gateways", &gateway];
     user.run(&[&accuse[..], &["b"]].concat()).fails(1, "evidence-none");
     for (more, charge) in [("b", "two-answers"), ("--submit", "false-answer")] {
-        user.run(&[&accuse[..], &["lie", more]].concat()).exits(0);
-        let file = format!("lie/evidence-{name}.json");
+        user.run(&[&accuse[..], &["forged", more]].concat()).exits(0);
+        let file = format!("forged/evidence-{name}.json");
         let output = user.run(&["verify", "--policy", policy, "--evidence", &file]).exits(0).stdout;
         assert!(
             output.starts_with(&format!("convicted: sequencer {name} of {charge}: ")),
@@ -200,10 +200,10 @@ fn a_sequencer_that_signed_two_orders_is_convicted_offline() {
     let (user, cluster) = (User::new(), MockCluster::new(3, "dev.localhost"));
     let keys: Vec<_> =
         (0..2).map(|i| SecretKey::from_seed(Role::Client, &[b's' + i; 32])).collect();
-    let member =
+    let sequencer =
         |(i, key): (usize, &SecretKey)| LayerMember { name: format!("s{i}"), key: key.public() };
-    let members: Vec<_> = keys.iter().enumerate().map(member).collect();
-    let policy = user.write("policy.txt", layer_lines(&members) + cluster.policy.text());
+    let sequencers: Vec<_> = keys.iter().enumerate().map(sequencer).collect();
+    let policy = user.write("policy.txt", layer_lines(&sequencers) + cluster.policy.text());
     let signed = |chain: u8| {
         let (chain, outcomes) = (Digest([chain; 32]), Digest::ZERO);
         let (epoch, first, next, synced) = (4, 17, 18, true);
@@ -212,8 +212,8 @@ fn a_sequencer_that_signed_two_orders_is_convicted_offline() {
         let text = seal.text(Word::Seal, cluster.policy.origin_text());
         (seal, Word::Seal, keys[1].sign(text.as_bytes()))
     };
-    let check = |member, seals| {
-        let evidence = user.write("evidence.json", Evidence { sequencer: member, seals }.to_json());
+    let check = |sequencer, seals| {
+        let evidence = user.write("evidence.json", Evidence { sequencer, seals }.to_json());
         user.run(&["verify", "--policy", &policy, "--evidence", &evidence])
     };
     let output = check(1, [signed(1), signed(2)]).exits(0).stdout;

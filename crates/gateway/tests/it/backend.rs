@@ -180,8 +180,8 @@ impl Backend for MockReplicas {
             }
             "/broken" => {
                 let mut submitted = self.order(request);
-                let field = ("x-total".to_owned(), "a\nb".to_owned());
-                submitted.proven.response.fields.push(field);
+                let header = ("x-total".to_owned(), "a\nb".to_owned());
+                submitted.proven.response.fields.push(header);
                 Ok(submitted)
             }
             _ => Ok(self.order(request)),

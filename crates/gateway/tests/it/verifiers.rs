@@ -6,7 +6,7 @@
 
 use crate::{
     example::{POLICY, REQUEST, RESPONSE, judge},
-    sealed::{Draft, Files, field, files},
+    sealed::{Draft, Files, files, header},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_proof::Coverage;
@@ -26,8 +26,8 @@ fn exchanges() -> Vec<Files> {
         let mut draft = Draft { coverage, index: 617, size: 1000, ..Draft::default() };
         draft.request.method = method.to_owned();
         draft.request.query = "?q=%3F&r".to_owned();
-        draft.request.fields.insert(1, field("cookie", "a=1; b=2"));
-        draft.request.fields.push(field("x-api-key", ""));
+        draft.request.fields.insert(1, header("cookie", "a=1; b=2"));
+        draft.request.fields.push(header("x-api-key", ""));
         draft.response.status = status;
         for (name, value) in [("set-cookie", "a=1"), ("set-cookie", "b=2, c"), ("x-total", "1")] {
             draft.response = draft.response.with_field(name, value);

@@ -40,14 +40,14 @@ async fn send(
 fn request(
     method: &str,
     target: &str,
-    fields: &[(&str, &str)],
+    headers: &[(&str, &str)],
     body: &str,
 ) -> Request<Full<Bytes>> {
     let mut request = Request::builder()
         .method(method)
         .uri(format!("http://{AUTHORITY}{target}"))
         .version(Version::HTTP_2);
-    for (name, value) in fields {
+    for (name, value) in headers {
         request = request.header(*name, *value);
     }
     request.body(Full::new(Bytes::from(body.to_owned()))).unwrap()
@@ -58,7 +58,7 @@ async fn the_same_request_is_the_same_exchange_in_both_versions() {
     let gateway = TestGateway::start().await;
     let mut sender = connect(gateway.address).await;
     let key = ("idempotency-key", "\"8e03978e-40d5-43e8-bc93-6894a57f9324\"");
-    for (method, target, fields, body) in [
+    for (method, target, headers, body) in [
         ("PUT", "/kv/a", vec![key, ("content-type", "text/plain")], "hello"),
         ("GET", "/kv/a", vec![key, ("accept", "*/*"), ("x-other", "1")], ""),
         ("POST", "/echo//../%2e?a=b&%20?", vec![("authorization", "Bearer x")], "x"),
@@ -66,13 +66,13 @@ async fn the_same_request_is_the_same_exchange_in_both_versions() {
         ("HEAD", "/kv/a", vec![("cookie", "a=1; b=2")], ""),
         ("GET", "/cookies", vec![], ""),
     ] {
-        let lines: String = fields.iter().map(|(n, v)| format!("{n}: {v}\r\n")).collect();
+        let lines: String = headers.iter().map(|(n, v)| format!("{n}: {v}\r\n")).collect();
         let length = format!("Content-Length: {}\r\n", body.len());
         let length = if body.is_empty() { "" } else { &length };
         let text =
             format!("{method} {target} HTTP/1.1\r\nHost: {AUTHORITY}\r\n{lines}{length}\r\n{body}");
         let (sent, one) = round_trip(gateway.address, &text).await;
-        let two = send(&mut sender, request(method, target, &fields, body)).await;
+        let two = send(&mut sender, request(method, target, &headers, body)).await;
         let first = verify(gateway.replicas.policy(), &Strict, &sent, &one).unwrap();
         let second = verify(gateway.replicas.policy(), &Strict, &sent, &two).unwrap();
         assert_eq!(second.facts.index.0, first.facts.index.0 + 1);

@@ -29,7 +29,7 @@ fn write_part(
     first: u64,
     size_max: u64,
 ) -> Option<ArchivePart> {
-    archive::write(&log.reader(), first, size_max, (disk, "test")).unwrap()
+    archive::write(&log.reader(), first, size_max, disk, "test").unwrap()
 }
 
 #[test]
@@ -73,16 +73,16 @@ fn every_changed_byte_and_every_truncation_is_detected() {
     for offset in 0..intact.len() {
         let mut bytes = intact.clone();
         bytes[offset] ^= 1;
-        disk.place(&file, bytes);
+        disk.set_file(&file, bytes);
         let error = read(&disk, part).unwrap_err();
         assert!(error.to_string().contains(&file), "byte {offset}: {error}");
-        disk.place(&file, &intact[..offset]);
+        disk.set_file(&file, &intact[..offset]);
         assert!(read(&disk, part).is_err(), "cut to {offset} bytes");
     }
-    disk.place(&file, [&intact[..], b"more"].concat());
+    disk.set_file(&file, [&intact[..], b"more"].concat());
     assert!(read(&disk, part).is_err());
     let other = ArchivePart { first: 10, end: 21 };
-    disk.place(&other.to_string(), intact);
+    disk.set_file(&other.to_string(), intact);
     assert!(read(&disk, other).is_err(), "the file has the wrong name");
 }
 
@@ -93,7 +93,7 @@ fn a_power_loss_never_leaves_a_partial_file_under_its_final_name() {
         let disk = MemoryDisk::new();
         write_part(&disk, &log, 0, 10);
         disk.stop_after(stop);
-        let written = archive::write(&log.reader(), 10, 40, (&disk, "test"));
+        let written = archive::write(&log.reader(), 10, 40, &disk, "test");
         let done = written.is_ok();
         for seed in 0..8 {
             let crashed = disk.crash(seed);
@@ -109,7 +109,7 @@ fn a_full_disk_leaves_no_partial_file_and_keeps_earlier_files() {
     let (log, disk) = (log(), MemoryDisk::new());
     write_part(&disk, &log, 0, 10);
     disk.limit_space(Some(100));
-    let error = archive::write(&log.reader(), 10, 40, (&disk, "test")).unwrap_err();
+    let error = archive::write(&log.reader(), 10, 40, &disk, "test").unwrap_err();
     assert_eq!(error.code(), "disk-full");
     assert_eq!(disk.list().unwrap().len(), 1);
     disk.limit_space(None);

@@ -129,7 +129,7 @@ fn truncating_an_unsynced_file_at_any_byte_shortens_the_log() {
         let (bytes, ends) = (disk.bytes(file).unwrap(), ends(&disk, file));
         for cut in 0..bytes.len() {
             let disk = disk.fork();
-            disk.place(file, &bytes[..cut]);
+            disk.set_file(file, &bytes[..cut]);
             let opened = Log::open(disk.clone(), owner());
             if cut < HEADER && cut > 0 {
                 // The header was durable before anything else was written.
@@ -151,7 +151,7 @@ fn truncating_an_unsynced_file_at_any_byte_shortens_the_log() {
     let first = HEADER + (bytes.len() - HEADER) / 2;
     for cut in HEADER..bytes.len() {
         let disk = disk.fork();
-        disk.place(CERTIFICATES, &bytes[..cut]);
+        disk.set_file(CERTIFICATES, &bytes[..cut]);
         let mut log = open_log(&disk);
         assert_has_items(&log, 12);
         assert_eq!(certificates_kept(&log), u64::from(cut >= first));
@@ -173,7 +173,7 @@ fn truncating_synced_bytes_is_corruption() {
         let bytes = disk.bytes(file).unwrap();
         for cut in 0..bytes.len() {
             let disk = disk.fork();
-            disk.place(file, &bytes[..cut]);
+            disk.set_file(file, &bytes[..cut]);
             match Log::open(disk, owner()) {
                 Ok(opened) => {
                     assert!(cut >= durable, "{file} cut at {cut}");
@@ -196,7 +196,7 @@ fn truncated_or_deleted_derived_files_are_rebuilt() {
         let bytes = disk.bytes(&file).unwrap();
         for cut in (0..bytes.len()).filter(|cut| cut % 41 == 0 || cut + 40 > bytes.len()) {
             let disk = disk.fork();
-            disk.place(&file, &bytes[..cut]);
+            disk.set_file(&file, &bytes[..cut]);
             let log = open_log(&disk);
             assert_eq!(log.size(), 290, "{file} cut at {cut}");
             assert!(disk.bytes(&file).unwrap().len() >= cut);

@@ -163,7 +163,7 @@ fn a_pruned_log_without_an_intact_pruned_file_is_refused() {
             ["corrupt-log", "unknown-format", "foreign-data"].contains(&code),
             "{offset}: {error}"
         );
-        disk.place(PRUNED, intact.clone());
+        disk.set_file(PRUNED, intact.clone());
     }
     disk.remove(PRUNED).unwrap();
     assert_eq!(Log::open(disk, owner()).unwrap_err().code(), "corrupt-log");

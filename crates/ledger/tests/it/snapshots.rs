@@ -85,11 +85,11 @@ fn a_damaged_snapshot_is_skipped_with_a_warning() {
         flipped.flip(&file_name(6), byte as u64, (byte % 8) as u8);
         assert_eq!(newest(&flipped), (Some(5), 1), "bit of byte {byte} flipped");
         let cut = disk.fork();
-        cut.place(&file_name(6), &bytes[..byte]);
+        cut.set_file(&file_name(6), &bytes[..byte]);
         assert_eq!(newest(&cut), (Some(5), 1), "cut at {byte}");
     }
     let longer = disk.fork();
-    longer.place(&file_name(6), [&bytes[..], b"more"].concat());
+    longer.set_file(&file_name(6), [&bytes[..], b"more"].concat());
     assert_eq!(newest(&longer), (Some(6), 0), "bytes after the end frame are ignored");
 }
 

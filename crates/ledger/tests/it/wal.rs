@@ -108,7 +108,7 @@ fn truncating_the_newest_segment_at_any_byte_keeps_its_complete_records() {
     assert_eq!(ends.last(), Some(&bytes.len()));
     for cut in 0..=bytes.len() {
         let disk = MemoryDisk::new();
-        disk.place(FIRST, &bytes[..cut]);
+        disk.set_file(FIRST, &bytes[..cut]);
         let found = open(&disk).unwrap();
         let complete = ends.iter().filter(|end| **end <= cut).count() as u64;
         assert_eq!(found.records, records(0..complete), "cut at {cut}");
@@ -135,7 +135,7 @@ fn truncating_an_older_segment_at_any_byte_is_corruption() {
     let bytes = disk.bytes(FIRST).unwrap();
     for cut in 0..bytes.len() {
         let disk = disk.fork();
-        disk.place(FIRST, &bytes[..cut]);
+        disk.set_file(FIRST, &bytes[..cut]);
         assert_eq!(open(&disk).unwrap_err().code(), "corrupt-log", "cut at {cut}");
     }
     assert_eq!(open(&disk).unwrap().records, records(0..count + 2));
@@ -197,8 +197,8 @@ fn segments_that_are_missing_or_swapped_are_corrupt() {
         assert_eq!(open(&gap).unwrap_err().code(), "corrupt-log", "{missing}");
     }
     let swapped = disk.fork();
-    swapped.place(FIRST, disk.bytes(SECOND).unwrap());
-    swapped.place(SECOND, disk.bytes(FIRST).unwrap());
+    swapped.set_file(FIRST, disk.bytes(SECOND).unwrap());
+    swapped.set_file(SECOND, disk.bytes(FIRST).unwrap());
     assert_eq!(open(&swapped).unwrap_err().code(), "corrupt-log");
 }
 
@@ -219,7 +219,7 @@ fn data_of_another_cluster_replica_or_version_is_refused_with_the_reason() {
     bytes[6] = 9;
     let crc = crc32fast::hash(&bytes[..52]);
     bytes[52..56].copy_from_slice(&crc.to_le_bytes());
-    disk.place(FIRST, bytes);
+    disk.set_file(FIRST, bytes);
     let error = open(&disk).unwrap_err();
     assert_eq!(error.code(), "unknown-format");
     assert!(error.to_string().contains("version 9"));
@@ -244,7 +244,7 @@ fn zeros_and_garbage_after_the_records_are_a_torn_tail() {
     let bytes = disk.bytes(FIRST).unwrap();
     for tail in [vec![0; 4096], vec![0xff; 100], (0..=255).collect(), bytes.clone()] {
         let disk = MemoryDisk::new();
-        disk.place(FIRST, [bytes.clone(), tail.clone()].concat());
+        disk.set_file(FIRST, [bytes.clone(), tail.clone()].concat());
         let found = open(&disk).unwrap();
         assert_eq!(found.records, records(0..count));
         assert_eq!(found.truncated_bytes, tail.len() as u64);

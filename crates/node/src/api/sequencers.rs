@@ -21,7 +21,8 @@ const UNPAIRED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Deserialize)]
 struct SequencerPage {
     role: String,
-    epoch: u64,
+    #[serde(rename = "epoch")]
+    term: u64,
     paired: bool,
     soft: u64,
     #[serde(rename = "final")]
@@ -95,10 +96,10 @@ fn merge_pages(previous: &Layer2Status, pages: &[Option<SequencerPage>]) -> Laye
         Some((sequencer.name.clone(), page))
     });
     // Two sequencers may claim to lead for a moment. The one with the later term is right.
-    match leading.max_by_key(|(_, page)| page.epoch) {
+    match leading.max_by_key(|(_, page)| page.term) {
         Some((name, page)) => Layer2Status {
             leader: Some(name),
-            term: page.epoch,
+            term: page.term,
             paired: page.paired,
             soft: page.soft,
             settled: page.settled,
@@ -130,28 +131,22 @@ pub(crate) fn write_metrics(sequencers: Option<&Arc<SequencerPoller>>, metrics: 
 mod tests {
     use super::*;
 
-    fn page(role: &str, epoch: u64, soft: u64) -> Option<SequencerPage> {
+    fn page(role: &str, term: u64, soft: u64) -> Option<SequencerPage> {
         let (paired, settled, unposted_bytes, oldest_pending_ms) = (true, soft - 1, 512, 40);
         let role = role.to_owned();
-        Some(SequencerPage {
-            role,
-            epoch,
-            paired,
-            soft,
-            settled,
-            unposted_bytes,
-            oldest_pending_ms,
-        })
+        Some(SequencerPage { role, term, paired, soft, settled, unposted_bytes, oldest_pending_ms })
     }
 
     #[test]
     fn the_leader_of_the_latest_term_is_trusted_and_the_heights_stay_without_a_leader() {
-        let member = |name: &str| {
+        let sequencer = |name: &str| {
             let url = format!("http://{name}.example:7404");
             SequencerStatus { name: name.to_owned(), url, role: None }
         };
-        let none =
-            Layer2Status { sequencers: vec![member("s0"), member("s1")], ..Default::default() };
+        let none = Layer2Status {
+            sequencers: vec![sequencer("s0"), sequencer("s1")],
+            ..Default::default()
+        };
         let first = merge_pages(&none, &[page("leading", 2, 10), page("standby", 2, 10)]);
         assert_eq!((first.leader.as_deref(), first.soft, first.settled), (Some("s0"), 10, 9));
         assert_eq!(first.sequencers[1].role.as_deref(), Some("standby"));

@@ -6,7 +6,7 @@ use quorate_gateway::Fault;
 use quorate_proof::{cosignature_message, head_text};
 use quorate_protocol::{
     To,
-    wire::{Body, Header, Message as Pbft, Phase, PrePrepare, Vote, digest_of},
+    wire::{Body, Header, Message as EngineMessage, Phase, PrePrepare, Vote, digest_of},
 };
 use quorate_replica::Message;
 use quorate_types::{Batch, Committee, ReplicaId, UnixMillis};
@@ -42,7 +42,7 @@ impl FaultFilter {
     }
 
     /// Sends the message to one half of the peers, and a conflicting one to the other half.
-    fn equivocate(&self, to: To, message: Pbft<Batch>, out: &mut Vec<(To, PeerMessage)>) {
+    fn equivocate(&self, to: To, message: EngineMessage<Batch>, out: &mut Vec<(To, PeerMessage)>) {
         let Some(other) = self.conflicting(&message).filter(|_| to == To::All) else {
             return out.push((to, Message::Engine(message)));
         };
@@ -54,7 +54,7 @@ impl FaultFilter {
     }
 
     /// Builds a correctly signed message of the same kind, view and slot, with another digest.
-    fn conflicting(&self, message: &Pbft<Batch>) -> Option<Pbft<Batch>> {
+    fn conflicting(&self, message: &EngineMessage<Batch>) -> Option<EngineMessage<Batch>> {
         let instance = message.instance;
         let sign = |header: Header, phase| {
             Vote::sign(header, phase, self.me, &self.signer, &self.domain, instance)
@@ -76,6 +76,6 @@ impl FaultFilter {
             Body::Commit(vote) => Body::Commit(altered(vote, Phase::Commit)),
             _ => return None,
         };
-        Some(Pbft { instance, body })
+        Some(EngineMessage { instance, body })
     }
 }

@@ -21,7 +21,7 @@ const TROUBLE_MAX: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Readiness {
     ready: bool,
-    /// Whether it was behind, or could not vote, since it was ready last.
+    /// Whether the replica has been behind, or unable to vote, since it was last ready.
     was_behind: bool,
     /// The time since which `ready` has disagreed with whether the replica works.
     changed_at: Option<Instant>,

@@ -294,7 +294,7 @@ impl Pruner {
         if archived >= wanted {
             return Ok((archived, false));
         }
-        let written = archive::write(&self.reader, archived, wanted, (&disk, &self.writer))?;
+        let written = archive::write(&self.reader, archived, wanted, &disk, &self.writer)?;
         Ok((written.map_or(archived, |part| part.end), written.is_some()))
     }
 }

@@ -58,32 +58,33 @@ impl MembersError {
 /// # Errors
 /// [`MembersError`] if the lines are invalid. An unrecognized layer 2 line is never ignored.
 pub fn layer_members(policy: &str) -> Result<Vec<LayerMember>, MembersError> {
-    let mut members: Vec<LayerMember> = Vec::new();
+    let mut sequencers: Vec<LayerMember> = Vec::new();
     for (number, line) in (1..).zip(policy.lines()) {
         let Some(rest) = line.strip_prefix(LINE_PREFIX) else { continue };
-        let member = parse_member(rest).ok_or(MembersError::Line(number))?;
-        if members.iter().any(|other| other.name == member.name || other.key == member.key) {
-            return Err(MembersError::Twice(member.name));
+        let sequencer = parse_sequencer(rest).ok_or(MembersError::Line(number))?;
+        if sequencers.iter().any(|other| other.name == sequencer.name || other.key == sequencer.key)
+        {
+            return Err(MembersError::Twice(sequencer.name));
         }
-        members.push(member);
-        if members.len() > MEMBERS_MAX {
-            return Err(MembersError::Count(members.len()));
+        sequencers.push(sequencer);
+        if sequencers.len() > MEMBERS_MAX {
+            return Err(MembersError::Count(sequencers.len()));
         }
     }
-    if members.len() == 1 {
+    if sequencers.len() == 1 {
         return Err(MembersError::Count(1));
     }
-    Ok(members)
+    Ok(sequencers)
 }
 
 /// Writes the policy lines for these sequencers.
 #[must_use]
-pub fn layer_lines(members: &[LayerMember]) -> String {
+pub fn layer_lines(sequencers: &[LayerMember]) -> String {
     let line = |it: &LayerMember| format!("{LINE_PREFIX}1 {} {}\n", it.name, base64(it.key));
-    members.iter().map(line).collect()
+    sequencers.iter().map(line).collect()
 }
 
-fn parse_member(rest: &str) -> Option<LayerMember> {
+fn parse_sequencer(rest: &str) -> Option<LayerMember> {
     let (name, key) = rest.strip_prefix("1 ")?.split_once(' ')?;
     let key = PublicKey(base64_array(key)?);
     (is_name(name) && is_sound_key(&key)).then(|| LayerMember { name: name.to_owned(), key })

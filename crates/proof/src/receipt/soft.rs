@@ -166,8 +166,8 @@ pub fn verify_soft(
     sent: &SentRequest,
     received: &ReceivedResponse,
 ) -> Result<SoftVerdict, ReceiptError> {
-    let members = layer_members(policy.text())?;
-    if members.is_empty() {
+    let sequencers = layer_members(policy.text())?;
+    if sequencers.is_empty() {
         return Err(ReceiptError::NoLayer);
     }
     let mut receipt = SoftReceipt::parse(required_header(&received.fields, "quorate-soft")?)?;
@@ -179,12 +179,12 @@ pub fn verify_soft(
     let root = root_from_path(&outcome.leaf(), position, size, &receipt.path);
     receipt.seal.outcomes = root.ok_or(ReceiptError::Other)?;
     let by = &receipt.promise.0;
-    check_signature(policy, check, &members, &receipt.seal, Word::Promise, &receipt.promise)?;
+    check_signature(policy, check, &sequencers, &receipt.seal, Word::Promise, &receipt.promise)?;
     if let Some(second) = &receipt.second {
         if second.0 == *by {
             return Err(ReceiptError::Stranger(second.0.clone()));
         }
-        check_signature(policy, check, &members, &receipt.seal, Word::Seal, second)?;
+        check_signature(policy, check, &sequencers, &receipt.seal, Word::Seal, second)?;
     }
     let remaining_ms = receipt.seal.end.saturating_sub(receipt.seal.clock);
     Ok(SoftVerdict {
@@ -198,16 +198,16 @@ pub fn verify_soft(
 fn check_signature(
     policy: &Policy,
     check: &impl SignatureCheck,
-    members: &[LayerMember],
+    sequencers: &[LayerMember],
     seal: &Seal,
     word: Word,
     signed: &(String, Signature),
 ) -> Result<(), ReceiptError> {
     let (name, signature) = signed;
-    let member = members.iter().find(|member| member.name == *name);
-    let member = member.ok_or_else(|| ReceiptError::Stranger(name.clone()))?;
+    let sequencer = sequencers.iter().find(|sequencer| sequencer.name == *name);
+    let sequencer = sequencer.ok_or_else(|| ReceiptError::Stranger(name.clone()))?;
     let text = seal.text(word, policy.origin_text());
-    match check.check(&member.key, text.as_bytes(), signature) {
+    match check.check(&sequencer.key, text.as_bytes(), signature) {
         true => Ok(()),
         false => Err(ReceiptError::Signature(name.clone())),
     }

@@ -56,14 +56,14 @@ fn the_example_texts_are_rebuilt_byte_for_byte() {
 
 #[test]
 fn the_example_exchange_is_rebuilt_byte_for_byte() {
-    let field = |name: &str, value: &str| (name.to_owned(), value.to_owned());
+    let header = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     let request = Request {
         method: "POST".to_owned(),
         path: "/orders".to_owned(),
         query: "?".to_owned(),
         fields: vec![
-            field("content-type", "application/json"),
-            field("idempotency-key", "\"8e03978e-40d5-43e8-bc93-6894a57f9324\""),
+            header("content-type", "application/json"),
+            header("idempotency-key", "\"8e03978e-40d5-43e8-bc93-6894a57f9324\""),
         ],
         body: Vec::from("{\"item\":\"tea\",\"qty\":2}").into(),
         salt: Salt(std::array::from_fn(|at| at as u8)),

@@ -2,7 +2,7 @@
 
 use crate::{
     example::{POLICY, REQUEST, RESPONSE, judge},
-    sealed::{Draft, field},
+    sealed::{Draft, header},
 };
 use quorate_proof::{
     ReceivedResponse, SentRequest, parse_request, parse_response, write_request, write_response,
@@ -174,20 +174,20 @@ fn the_writer_replaces_the_framing_headers() {
         path: "/a".to_owned(),
         query: "?b".to_owned(),
         fields: vec![
-            field("host", "other"),
-            field("Content-Length", "9"),
-            field("transfer-encoding", "chunked"),
-            field("accept", "\u{e9}"),
+            header("host", "other"),
+            header("Content-Length", "9"),
+            header("transfer-encoding", "chunked"),
+            header("accept", "\u{e9}"),
         ],
         body: Vec::new().into(),
     };
     let file = write_request(&sent, "shop.example");
     assert_eq!(file, b"GET /a?b HTTP/1.1\r\nHost: shop.example\r\naccept: \xe9\r\n\r\n");
     let read = parse_request(&file).unwrap();
-    assert_eq!(read.fields, [field("Host", "shop.example"), field("accept", "\u{e9}")]);
+    assert_eq!(read.fields, [header("Host", "shop.example"), header("accept", "\u{e9}")]);
     let received = ReceivedResponse {
         status: 200,
-        fields: vec![field("connection", "close"), field("etag", "\"1\"")],
+        fields: vec![header("connection", "close"), header("etag", "\"1\"")],
         body: Vec::from("hi").into(),
     };
     let file = write_response(&received, "GET");

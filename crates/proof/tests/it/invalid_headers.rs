@@ -1,6 +1,6 @@
 //! Tests that invalid headers, bodies and exchanges are refused.
 
-use crate::sealed::{Draft, Sealed, field, request};
+use crate::sealed::{Draft, Sealed, header, request};
 use quorate_proof::{Coverage, ExchangeError, exchange_base, with_defaults};
 use quorate_types::Response;
 
@@ -17,10 +17,10 @@ fn quorate_headers_appear_exactly_once() {
     ] {
         let mut sealed = Sealed::default();
         let (_, value) =
-            sealed.received.fields.iter().find(|(field, _)| field == name).cloned().unwrap();
-        sealed.received.fields.push(field(&name.to_lowercase(), &value));
+            sealed.received.fields.iter().find(|(other, _)| other == name).cloned().unwrap();
+        sealed.received.fields.push(header(&name.to_lowercase(), &value));
         assert_eq!(sealed.outcome(), Err("field-repeated"), "{name}");
-        sealed.received.fields.retain(|(field, _)| !field.eq_ignore_ascii_case(name));
+        sealed.received.fields.retain(|(other, _)| !other.eq_ignore_ascii_case(name));
         assert_eq!(sealed.outcome(), Err("field-missing"), "{name}");
     }
 }
@@ -90,7 +90,7 @@ fn a_change_to_the_request_or_response_is_refused() {
         ("not-in-log", |s| s.sent.path = "/orders/".to_owned()),
         ("not-in-log", |s| s.sent.query = "?a".to_owned()),
         ("not-in-log", |s| s.sent.body = Vec::from("{}").into()),
-        ("not-in-log", |s| s.sent.fields.push(field("accept", "*/*"))),
+        ("not-in-log", |s| s.sent.fields.push(header("accept", "*/*"))),
         ("not-in-log", |s| s.sent.fields.truncate(1)),
         ("not-in-log", |s| s.received.status = 200),
         ("content-digest-wrong", |s| s.received.body = Vec::new().into()),
@@ -109,13 +109,13 @@ fn a_change_to_the_request_or_response_is_refused() {
 #[test]
 fn uncovered_headers_and_the_case_of_names_do_not_matter() {
     let mut sealed = Sealed::default();
-    sealed.sent.fields.extend([field("User-Agent", "x"), field("User-Agent", "\u{e9}")]);
+    sealed.sent.fields.extend([header("User-Agent", "x"), header("User-Agent", "\u{e9}")]);
     sealed.sent.fields[0].0 = "CONTENT-Type".to_owned();
     sealed.received.fields.extend([
-        field("Date", "now"),
-        field("Link", "<a>"),
-        field("Link", "<b>"),
-        field("Quorate-Weather", "fine"),
+        header("Date", "now"),
+        header("Link", "<a>"),
+        header("Link", "<b>"),
+        header("Quorate-Weather", "fine"),
     ]);
     assert_eq!(sealed.outcome(), Ok(3));
 }
@@ -132,17 +132,17 @@ fn whitespace_matters_inside_a_value_but_not_around_it() {
 #[test]
 fn a_repeated_covered_header_is_refused() {
     let mut sealed = Sealed::default();
-    sealed.sent.fields.push(field("Content-Type", "application/json"));
+    sealed.sent.fields.push(header("Content-Type", "application/json"));
     assert_eq!(sealed.outcome(), Err("field-repeated"));
     let mut sealed = Sealed::default();
-    sealed.received.fields.push(field("Location", "/orders/42"));
+    sealed.received.fields.push(header("Location", "/orders/42"));
     assert_eq!(sealed.outcome(), Err("field-repeated"));
 }
 
 #[test]
 fn a_covered_value_outside_ascii_is_refused() {
     let mut sealed = Sealed::default();
-    sealed.sent.fields.push(field("accept", "\u{e9}"));
+    sealed.sent.fields.push(header("accept", "\u{e9}"));
     assert_eq!(sealed.outcome(), Err("field-value"));
     let mut sealed = Sealed::default();
     sealed.set("location", "/\u{7f}");
@@ -155,10 +155,10 @@ fn content_encoding_and_uncovered_content_range_are_refused() {
         [("Content-Encoding", "content-coded"), ("content-range", "content-partial")]
     {
         let mut sealed = Sealed::default();
-        sealed.received.fields.push(field(name, "identity"));
+        sealed.received.fields.push(header(name, "identity"));
         assert_eq!(sealed.outcome(), Err(expected));
         let mut sealed = Sealed::default();
-        sealed.sent.fields.push(field(name, "identity"));
+        sealed.sent.fields.push(header(name, "identity"));
         assert_eq!(sealed.outcome(), Err(expected));
     }
 }
@@ -178,9 +178,9 @@ fn a_content_range_that_the_exchange_covers_is_accepted() {
 fn a_content_digest_in_a_request_must_match_the_body() {
     let mut sealed = Sealed::default();
     let valid = quorate_proof::content_digest(&sealed.sent.body);
-    sealed.sent.fields.push(field("Content-Digest", &valid));
+    sealed.sent.fields.push(header("Content-Digest", &valid));
     assert_eq!(sealed.outcome(), Ok(3));
-    sealed.sent.fields.push(field("Content-Digest", &format!("sha-512=:AAAA:, {valid}")));
+    sealed.sent.fields.push(header("Content-Digest", &format!("sha-512=:AAAA:, {valid}")));
     assert_eq!(sealed.outcome(), Ok(3));
     sealed.sent.fields.remove(sealed.sent.fields.len() - 2);
     for invalid in [
@@ -190,7 +190,7 @@ fn a_content_digest_in_a_request_must_match_the_body() {
         valid.replace("sha-256", "sha-512"),
     ] {
         sealed.sent.fields.pop();
-        sealed.sent.fields.push(field("Content-Digest", &invalid));
+        sealed.sent.fields.push(header("Content-Digest", &invalid));
         assert_eq!(sealed.outcome(), Err("content-digest-wrong"), "{invalid}");
     }
 }
@@ -242,10 +242,10 @@ fn covered(request: &[&str], response: &[&str]) -> Coverage {
 fn extra_headers_are_covered_announced_and_bound() {
     let mut draft =
         Draft { coverage: covered(&["x-api-key"], &["x-total", "x-page"]), ..Draft::default() };
-    draft.request.fields.push(field("x-api-key", "secret"));
+    draft.request.fields.push(header("x-api-key", "secret"));
     draft.response = draft.response.with_field("x-page", "").with_field("x-other", "dropped");
     let mut sealed = draft.seal();
-    let announced = field("quorate-covers", "x-api-key;req, x-total, x-page");
+    let announced = header("quorate-covers", "x-api-key;req, x-total, x-page");
     assert!(sealed.received.fields.contains(&announced));
     assert!(!sealed.received.fields.iter().any(|(name, _)| name == "x-other"));
     assert_eq!(sealed.outcome(), Ok(3));
@@ -279,7 +279,7 @@ fn an_exchange_with_everything_is_written_line_by_line() {
         ("idempotency-key", "\"k\""),
         ("x-a", "1"),
     ]
-    .map(|(name, value)| field(name, value))
+    .map(|(name, value)| header(name, value))
     .to_vec();
     request.body = Vec::new().into();
     let coverage = covered(&["x-a"], &["x-a"]);
@@ -328,7 +328,7 @@ fn an_exchange_with_everything_is_written_line_by_line() {
 fn defaults_are_added_once_and_the_service_overrides_them() {
     let own = Response::new(200).with_field("cache-control", "max-age=60");
     let own = with_defaults(own, &Coverage::default());
-    assert_eq!(own.fields, [field("cache-control", "max-age=60")]);
+    assert_eq!(own.fields, [header("cache-control", "max-age=60")]);
     let again = with_defaults(own.clone(), &Coverage::default());
     assert_eq!(again, own);
     let covers = covered(&[], &["x-a"]);
@@ -336,7 +336,7 @@ fn defaults_are_added_once_and_the_service_overrides_them() {
     let fields = with_defaults(forged, &covers).fields;
     assert_eq!(
         fields,
-        [field("cache-control", "no-store, no-transform"), field("quorate-covers", "x-a")]
+        [header("cache-control", "no-store, no-transform"), header("quorate-covers", "x-a")]
     );
 }
 

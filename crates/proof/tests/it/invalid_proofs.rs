@@ -28,7 +28,7 @@ fn lines_with_unknown_names_or_ids_are_ignored() {
         public(&sealed.quorum.cosigners[0]),
     );
     for unknown in [
-        named_line("stranger.example", key.id, &[7; 72]),
+        named_line("unknown.example", key.id, &[7; 72]),
         named_line(&key.name, [1, 2, 3, 4], &[7; 72]),
         named_line(ORIGIN, [1, 2, 3, 4], &[7; 64]),
         named_line("post-quantum.example", [6; 4], &[7; 2428]),
@@ -221,7 +221,7 @@ fn a_proof_text_must_be_canonical() {
 fn base64_with_pad_bits_set_is_refused_even_on_unknown_lines() {
     let mut sealed = Sealed::default();
     // The base64 of 68 bytes ends in one `=`, and the character before it has two unused bits.
-    let line = named_line("stranger.example", [0; 4], &[0; 64]);
+    let line = named_line("unknown.example", [0; 4], &[0; 64]);
     let invalid = line.replace("A=\n", "B=\n");
     assert_ne!(line, invalid);
     let valid = sealed.proof() + &line;

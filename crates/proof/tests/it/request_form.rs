@@ -1,6 +1,6 @@
 //! Tests the form that gateways and replicas require of a request.
 
-use crate::sealed::{field, request};
+use crate::sealed::{header, request};
 use quorate_proof::{Coverage, check_request, split_target};
 use quorate_types::{ClientSignature, PublicKey, Request, Signature};
 
@@ -15,7 +15,7 @@ fn outcome(change: impl FnOnce(&mut Request)) -> Result<(), (u16, &'static str)>
 fn a_well_formed_request_is_accepted() {
     assert_eq!(outcome(|_| {}), Ok(()));
     assert_eq!(outcome(|r| r.fields.clear()), Ok(()));
-    assert_eq!(outcome(|r| r.fields.push(field("x-a", ""))), Ok(()));
+    assert_eq!(outcome(|r| r.fields.push(header("x-a", ""))), Ok(()));
     assert_eq!(outcome(|r| r.path = "/".to_owned()), Ok(()));
     assert_eq!(outcome(|r| r.path = "/../%zz//\"<>".to_owned()), Ok(()));
     assert_eq!(outcome(|r| r.query = "?a=/?&b".to_owned()), Ok(()));
@@ -55,18 +55,18 @@ fn a_target_splits_at_its_first_question_mark() {
 fn headers_must_be_covered_ordered_unique_and_trimmed() {
     let key = "\"8e03978e-40d5-43e8-bc93-6894a57f9324\"";
     for (fields, expected) in [
-        (vec![field("host", "a")], "field-uncovered"),
-        (vec![field("Accept", "a")], "field-uncovered"),
-        (vec![field("content-digest", "a")], "field-uncovered"),
-        (vec![field("quorate-covers", "a")], "field-uncovered"),
-        (vec![field("accept", "a"), field("accept", "a")], "field-repeated"),
-        (vec![field("accept", "a"), field("content-type", "a")], "field-repeated"),
-        (vec![field("x-a", "a"), field("idempotency-key", key)], "field-repeated"),
-        (vec![field("accept", " a")], "field-value"),
-        (vec![field("accept", "a\t")], "field-value"),
-        (vec![field("accept", "a\r\nb")], "field-value"),
-        (vec![field("accept", "\u{e9}")], "field-value"),
-        (vec![field("accept", "\u{7f}")], "field-value"),
+        (vec![header("host", "a")], "field-uncovered"),
+        (vec![header("Accept", "a")], "field-uncovered"),
+        (vec![header("content-digest", "a")], "field-uncovered"),
+        (vec![header("quorate-covers", "a")], "field-uncovered"),
+        (vec![header("accept", "a"), header("accept", "a")], "field-repeated"),
+        (vec![header("accept", "a"), header("content-type", "a")], "field-repeated"),
+        (vec![header("x-a", "a"), header("idempotency-key", key)], "field-repeated"),
+        (vec![header("accept", " a")], "field-value"),
+        (vec![header("accept", "a\t")], "field-value"),
+        (vec![header("accept", "a\r\nb")], "field-value"),
+        (vec![header("accept", "\u{e9}")], "field-value"),
+        (vec![header("accept", "\u{7f}")], "field-value"),
     ] {
         let found = outcome(|r| r.fields = fields.clone());
         assert_eq!(found, Err((400, expected)), "{fields:?}");
@@ -75,7 +75,7 @@ fn headers_must_be_covered_ordered_unique_and_trimmed() {
 
 #[test]
 fn a_key_is_a_quoted_string_of_at_most_255_bytes() {
-    let check_key = |value: String| outcome(|r| r.fields = vec![field("idempotency-key", &value)]);
+    let check_key = |value: String| outcome(|r| r.fields = vec![header("idempotency-key", &value)]);
     assert_eq!(check_key(format!("\"{}\"", "k".repeat(253))), Ok(()));
     assert_eq!(check_key(format!("\"{}\"", "k".repeat(254))), Err((400, "key-too-long")));
     assert_eq!(check_key(format!("\"{}\"", "\\\"".repeat(11))), Ok(()));
@@ -96,7 +96,7 @@ fn a_key_is_a_quoted_string_of_at_most_255_bytes() {
 #[test]
 fn a_key_without_quotes_is_the_same_key() {
     let with = |value: String| {
-        let fields = vec![field("idempotency-key", &value)];
+        let fields = vec![header("idempotency-key", &value)];
         Request { fields, ..request() }
     };
     let coverage = Coverage::default();
@@ -114,11 +114,11 @@ fn a_key_without_quotes_is_the_same_key() {
 
 #[test]
 fn only_an_anonymous_key_needs_128_bits() {
-    let short = field("idempotency-key", &format!("\"{}\"", "k".repeat(21)));
-    let long = field("idempotency-key", &format!("\"{}\"", "k".repeat(22)));
+    let short = header("idempotency-key", &format!("\"{}\"", "k".repeat(21)));
+    let long = header("idempotency-key", &format!("\"{}\"", "k".repeat(22)));
     assert_eq!(outcome(|r| r.fields = vec![short.clone()]), Err((400, "key-too-short")));
     assert_eq!(outcome(|r| r.fields = vec![long]), Ok(()));
-    let known = vec![field("authorization", "Bearer x"), short.clone()];
+    let known = vec![header("authorization", "Bearer x"), short.clone()];
     assert_eq!(outcome(|r| r.fields = known), Ok(()));
     let signature = ClientSignature {
         key: PublicKey([1; 32]),
@@ -139,7 +139,7 @@ fn a_request_that_leaves_no_room_for_a_response_gets_414_or_431() {
     assert_eq!(target, Err((414, "target-too-long")));
     let query = outcome(|r| r.query = format!("?{long}"));
     assert_eq!(query, Err((414, "target-too-long")));
-    let fields = outcome(|r| r.fields = vec![field("cookie", &long)]);
+    let fields = outcome(|r| r.fields = vec![header("cookie", &long)]);
     assert_eq!(fields, Err((431, "fields-too-long")));
     assert_eq!(outcome(|r| r.path = format!("/{}", "a".repeat(60_000))), Ok(()));
 }

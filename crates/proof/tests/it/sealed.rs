@@ -91,7 +91,7 @@ pub(crate) struct Draft {
     pub(crate) size: u64,
 }
 
-pub(crate) fn field(name: &str, value: &str) -> (String, String) {
+pub(crate) fn header(name: &str, value: &str) -> (String, String) {
     (name.to_owned(), value.to_owned())
 }
 
@@ -101,8 +101,8 @@ pub(crate) fn request() -> Request {
         path: "/orders".to_owned(),
         query: "?".to_owned(),
         fields: vec![
-            field("content-type", "application/json"),
-            field("idempotency-key", "\"8e03978e-40d5-43e8-bc93-6894a57f9324\""),
+            header("content-type", "application/json"),
+            header("idempotency-key", "\"8e03978e-40d5-43e8-bc93-6894a57f9324\""),
         ],
         body: Vec::from("{\"item\":\"tea\",\"qty\":2}").into(),
         salt: Salt(std::array::from_fn(|at| at as u8)),
@@ -162,19 +162,19 @@ impl Draft {
         let path = frontier.append(&leaves).swap_remove(self.index as usize);
         let head = Head { size: self.size, root: frontier.root() };
         let Request { method, path: target, query, fields, body, salt, .. } = self.request;
-        let content = quorate_proof::response_content(&method, &response).to_vec();
+        let response_body = quorate_proof::response_content(&method, &response).to_vec();
         let mut received = ReceivedResponse {
             status: response.status,
             fields: response.fields.clone(),
-            body: content.into(),
+            body: response_body.into(),
         };
         received.fields.extend([
-            field("Content-Digest", &quorate_proof::content_digest(&received.body)),
-            field("Quorate-Index", &entry.index.to_string()),
-            field("Quorate-Epoch", &entry.epoch.to_string()),
-            field("Quorate-Time", &entry.time.to_string()),
-            field("Quorate-State", &digest_value(&entry.state)),
-            field("Quorate-Salt", &salt_value(&salt)),
+            header("Content-Digest", &quorate_proof::content_digest(&received.body)),
+            header("Quorate-Index", &entry.index.to_string()),
+            header("Quorate-Epoch", &entry.epoch.to_string()),
+            header("Quorate-Time", &entry.time.to_string()),
+            header("Quorate-State", &digest_value(&entry.state)),
+            header("Quorate-Salt", &salt_value(&salt)),
         ]);
         let sent = SentRequest { method, path: target, query, fields, body };
         let policy = quorum.policy(3);
@@ -205,7 +205,7 @@ impl Sealed {
     /// Sets a response header, and removes all others with that name.
     pub(crate) fn set(&mut self, name: &str, value: &str) {
         self.received.fields.retain(|(other, _)| !other.eq_ignore_ascii_case(name));
-        self.received.fields.push(field(name, value));
+        self.received.fields.push(header(name, value));
     }
 
     pub(crate) fn verdict(&self) -> Result<Verdict, &'static str> {

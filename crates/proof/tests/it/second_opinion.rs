@@ -5,7 +5,7 @@
 
 use crate::{
     example::{POLICY, PROOF, REQUEST, RESPONSE, judge},
-    sealed::{Draft, Files, field, files, public, request},
+    sealed::{Draft, Files, files, header, public, request},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use ed25519_dalek::SigningKey;
@@ -61,8 +61,8 @@ pub(crate) fn exchanges() -> Vec<Files> {
             size: 1000,
             ..Draft::default()
         };
-        draft.request.fields.insert(1, field("cookie", "a=1; b=2"));
-        draft.request.fields.push(field("x-api-key", ""));
+        draft.request.fields.insert(1, header("cookie", "a=1; b=2"));
+        draft.request.fields.push(header("x-api-key", ""));
         draft.request.query = "?q=%3F&r".to_owned();
         draft.response = draft
             .response
@@ -155,7 +155,7 @@ fn another_implementation_agrees_on_whole_proofs_and_on_broken_ones() {
 fn request_json(request: &Request, content_digest: bool) -> Value {
     let mut headers = request.fields.clone();
     if content_digest {
-        headers.push(field("content-digest", &quorate_proof::content_digest(&request.body)));
+        headers.push(header("content-digest", &quorate_proof::content_digest(&request.body)));
     }
     let query = if request.query == "?" { "" } else { &request.query };
     json!({
@@ -181,7 +181,7 @@ fn another_implementation_of_rfc_9421_builds_the_same_exchanges() {
         };
         for (name, value) in [("if-match", "\"1\""), ("x-a", ""), ("x-a", "a,\tb")] {
             if rng.below(2) == 0 && request.field(name).is_none() {
-                request.fields.push(field(name, value));
+                request.fields.push(header(name, value));
             }
         }
         request
@@ -196,7 +196,7 @@ fn another_implementation_of_rfc_9421_builds_the_same_exchanges() {
         let params = base.rsplit_once(": ").map(|(_, params)| params.to_owned()).unwrap();
         let mut headers = response.fields.clone();
         let body = quorate_proof::response_content(&request.method, &response);
-        headers.push(field("Content-Digest", &quorate_proof::content_digest(body)));
+        headers.push(header("Content-Digest", &quorate_proof::content_digest(body)));
         inputs.push(json!({
             "params": params,
             "request": request_json(&request, true),

@@ -232,7 +232,7 @@ fn the_script_counts_and_rejects_signatures_as_the_verifier_does() {
     }
     let mut sealed = Sealed::default();
     let head = sealed.head_text();
-    let unknown = named_line("stranger.example", [1; 4], &[7; 72]);
+    let unknown = named_line("unknown.example", [1; 4], &[7; 72]);
     let invalid = sealed.quorum.cosigner_line(3, "another\n", TIME_S);
     let late = sealed.quorum.cosigner_line(3, &head, 1 << 63);
     let twice = sealed.quorum.checkpoint(&head, &[0, 1, 1]);

@@ -52,10 +52,10 @@ impl Sequencer {
             return;
         }
         self.peer.is_following = leads;
-        let groups = || self.groups.iter().filter(|_| leads);
-        let grouped = groups().find(|group| !group.piece.records.is_empty());
-        let ungrouped = self.chain.tip().next - if leads { self.ungrouped } else { 0 };
-        let until = grouped.map_or(ungrouped, |group| group.piece.first);
+        let pending = || self.pending.iter().filter(|_| leads);
+        let first_pending = pending().find(|it| !it.piece.records.is_empty());
+        let uncut = self.chain.tip().next - if leads { self.uncut } else { 0 };
+        let until = first_pending.map_or(uncut, |it| it.piece.first);
         let mut from = next;
         while from < until {
             let next = self.chain.piece_end(from, until, &self.settings.thresholds);
@@ -63,9 +63,8 @@ impl Sequencer {
             from = next;
             self.effects.push(Effect::Send(PeerMessage::Piece(piece)));
         }
-        // Send even the groups that the standby has, so that it seals them in this term.
-        let resent =
-            groups().flat_map(|group| [Some(group.piece.clone()), group.order_only_piece()]);
+        // Send even the pieces that the standby has, so that it seals them in this term.
+        let resent = pending().flat_map(|it| [Some(it.piece.clone()), it.order_only_piece()]);
         self.effects.extend(resent.flatten().map(|piece| Effect::Send(PeerMessage::Piece(piece))));
     }
 
@@ -115,7 +114,7 @@ impl Sequencer {
         for ticket in self.tickets.split_off(&next).into_values().flatten() {
             self.effects.push(Effect::Answer(ticket, Err(not_leading())));
         }
-        self.ungroup();
+        self.discard_pieces();
         if undone.is_empty() {
             return;
         }
@@ -123,12 +122,12 @@ impl Sequencer {
         self.offers.push_undone(next, undone);
     }
 
-    /// Dissolves the groups, so that records without all signatures go into new ones.
-    pub(super) fn ungroup(&mut self) {
-        self.groups.clear();
+    /// Discards the pending pieces, so that records without all signatures go into new ones.
+    pub(super) fn discard_pieces(&mut self) {
+        self.pending.clear();
         let sealed = self.seals.iter().map(|sealed| sealed.seal.next()).max();
         let sealed = sealed.unwrap_or_default().max(self.settled);
-        self.ungrouped = self.chain.tip().next.since(sealed);
+        self.uncut = self.chain.tip().next.since(sealed);
     }
 
     /// Checks and executes a piece from the peer.

@@ -29,20 +29,20 @@ const AGE_MS_MAX: u64 = 6_000;
 /// The age of the known base layer state at which the leader stops ordering.
 const STALENESS_MS_MAX: u64 = 8_000;
 
-/// The most groups that wait for the standby.
-const GROUPS_MAX: usize = 16;
+/// The most pieces that wait for the standby.
+const PENDING_PIECES_MAX: usize = 16;
 
 /// A piece that waits to be written and sealed.
 #[derive(Debug)]
-pub(super) struct Group {
+pub(super) struct PendingPiece {
     pub(super) sealed: SealedRecords,
     pub(super) piece: Piece,
     /// The number of the write that holds it.
     pub(super) written: u64,
 }
 
-impl Group {
-    /// Returns the empty piece whose seal replaced the group's, if the standby did not confirm it.
+impl PendingPiece {
+    /// If the standby did not confirm the outcomes, returns the piece that seals only the order.
     pub(super) fn order_only_piece(&self) -> Option<Piece> {
         let (seal, (_, signature)) = (self.sealed.seal, *self.sealed.signatures.first()?);
         let (before, first, records, forced) = (seal.chain, seal.next(), Vec::new(), Vec::new());
@@ -115,7 +115,7 @@ impl Sequencer {
         Some(Refusal::new(503, "layer2-behind", detail).retry_after(1))
     }
 
-    /// Returns why nothing may be ordered now, if so (rule `bounded-tail`).
+    /// Returns why the leader must not order now, or `None` (rule `bounded-tail`).
     pub(super) fn backpressure(&self) -> Option<String> {
         let (clock, tip) = (self.clock(), self.chain.tip().next);
         if self.is_upgrading() {
@@ -142,7 +142,7 @@ impl Sequencer {
         self.chain.record(self.settled).map_or(LayerTime::MAX, |record| record.deadline)
     }
 
-    /// Returns the earliest due time of the known forced requests not ordered before `position`.
+    /// Returns the earliest due time of the forced requests that still wait at `position`.
     pub(super) fn first_due(&self, position: Position) -> LayerTime {
         let waiting = self.layer.waiting.iter();
         let untaken =
@@ -176,19 +176,18 @@ impl Sequencer {
         let (position, bytes) = (self.chain.tip().next, record.encode_with(claim));
         let execution = self.chain.push_decoded(bytes, Some(&(record, claim)), forced);
         self.track(execution, response);
-        self.ungrouped += 1;
+        self.uncut += 1;
         if let Source::Client(ticket) = source {
             self.tickets.entry(position).or_default().push(ticket);
         }
     }
 
-    /// Notes the time of the record that was just appended, and caches its answer. `called` is the
-    /// response of a program's instance.
-    pub(super) fn track(&mut self, execution: Execution, called: Option<Response>) {
+    /// Notes the time of the record that was just appended, and caches its answer.
+    pub(super) fn track(&mut self, execution: Execution, instance_response: Option<Response>) {
         let Execution { outcome, id, salt, response } = execution;
         let (position, time) = (Position(outcome.place), outcome.time);
         self.ordered_at.push_back((position + 1, self.now));
-        if let Some(response) = response.or(called) {
+        if let Some(response) = response.or(instance_response) {
             self.answers.insert(position, CachedAnswer { id, time, salt, response, sealed: None });
         }
     }
@@ -215,48 +214,48 @@ impl Sequencer {
         }
     }
 
-    /// Puts new records into groups and sends them, as far as there is room.
-    pub(super) fn cut_groups(&mut self) {
+    /// Puts new records into pieces and sends them, as far as there is room.
+    pub(super) fn cut_pieces(&mut self) {
         if self.role != Role::Leading {
             return;
         }
-        // The peer may have posted records that are in no group here.
-        self.ungrouped = self.ungrouped.min(self.chain.tip().next - self.settled);
-        // Records that arrive while the disk is busy share the next group, sync and seal.
-        while self.ungrouped > 0 && self.groups.len() < GROUPS_MAX && !self.is_storing() {
+        // The peer may have posted records that are in no piece here.
+        self.uncut = self.uncut.min(self.chain.tip().next - self.settled);
+        // Records that arrive while the disk is busy share the next piece, sync and seal.
+        while self.uncut > 0 && self.pending.len() < PENDING_PIECES_MAX && !self.is_storing() {
             let tip = self.chain.tip().next;
-            let first = tip - self.ungrouped;
+            let first = tip - self.uncut;
             let next = self.chain.piece_end(first, tip, &self.settings.thresholds);
-            self.ungrouped = tip - next;
-            self.send_group(first, next);
+            self.uncut = tip - next;
+            self.send_piece(first, next);
         }
     }
 
     fn is_storing(&self) -> bool {
-        self.groups.back().is_some_and(|group| group.written > self.persisted)
+        self.pending.back().is_some_and(|it| it.written > self.persisted)
     }
 
     /// Seals the tail again in a new term. Answered records get one seal without outcomes per
     /// piece, so that every batch can be short (rule `seal-in-pieces`).
     pub(super) fn reseal(&mut self) {
-        self.ungroup();
-        let (mut next, answered) = (self.settled, self.chain.tip().next - self.ungrouped);
+        self.discard_pieces();
+        let (mut next, answered) = (self.settled, self.chain.tip().next - self.uncut);
         while next < answered {
             next = self.chain.piece_end(next, answered, &self.settings.thresholds);
-            self.send_group(next, next);
+            self.send_piece(next, next);
         }
     }
 
-    fn send_group(&mut self, first: Position, next: Position) {
+    fn send_piece(&mut self, first: Position, next: Position) {
         let Some((piece, leaves)) = self.sign_piece(first, next) else { return };
-        self.persist_as(&super::WalRecord::Group(Box::new(piece.clone())), true);
+        self.persist_as(&super::WalRecord::Created(Box::new(piece.clone())), true);
         self.sealing.checked = self.sealing.checked.max(next);
         if self.peer.is_following {
             self.send(PeerMessage::Piece(piece.clone()));
         }
         let signatures = vec![(self.settings.me, piece.signature)];
         let sealed = SealedRecords { seal: piece.seal, leaves, signatures };
-        self.groups.push_back(Group { sealed, piece, written: self.written });
+        self.pending.push_back(PendingPiece { sealed, piece, written: self.written });
     }
 
     /// Signs the records in `first..next` as a piece, and returns it with their outcomes.
@@ -293,42 +292,43 @@ impl Sequencer {
         Some((Piece { before: before.chain, first, records, forced, seal, signature }, leaves))
     }
 
-    /// Adds the standby's signature to its group.
+    /// Adds the standby's signature to its piece.
     pub(super) fn on_ack(&mut self, seal: &Seal, signature: Signature) {
         if !self.settings.is_signed_by_peer(seal.text(Word::Seal, self.origin()), &signature) {
             return;
         }
-        if let Some(group) = self.groups.iter_mut().find(|group| group.sealed.seal == *seal)
-            && group.sealed.signatures.len() == 1
+        if let Some(pending) = self.pending.iter_mut().find(|it| it.sealed.seal == *seal)
+            && pending.sealed.signatures.len() == 1
         {
-            group.sealed.signatures.push((self.settings.peer(), signature));
+            pending.sealed.signatures.push((self.settings.peer(), signature));
         }
     }
 
-    /// Handles a group whose outcomes the standby did not confirm. The leader seals only the order,
-    /// so that the group can be posted, and its clients wait for the quorum.
+    /// Handles a piece whose outcomes the standby did not confirm. The leader seals only the order,
+    /// so that the piece can be posted, and its clients wait for the quorum.
     pub(super) fn on_unconfirmed(&mut self, seal: &Seal) {
         if self.role != Role::Leading || seal.first >= seal.next {
             return;
         }
-        let is_match = |group: &&mut Group| group.sealed.seal == *seal;
+        let is_match = |pending: &&mut PendingPiece| pending.sealed.seal == *seal;
         let order_only = Seal { first: seal.next, outcomes: merkle_root(&[]), ..*seal };
         let signature = self.sign(&order_only, Word::Seal);
-        let Some(group) = self.groups.iter_mut().find(is_match) else { return };
+        let Some(pending) = self.pending.iter_mut().find(is_match) else { return };
         let signatures = vec![(self.settings.me, signature)];
-        group.sealed = SealedRecords { seal: order_only, leaves: Vec::new(), signatures };
-        self.effects
-            .extend(group.order_only_piece().map(|piece| Effect::Send(PeerMessage::Piece(piece))));
+        pending.sealed = SealedRecords { seal: order_only, leaves: Vec::new(), signatures };
+        self.effects.extend(
+            pending.order_only_piece().map(|piece| Effect::Send(PeerMessage::Piece(piece))),
+        );
     }
 
-    /// Answers the clients of the groups that are stored and fully signed.
+    /// Answers the clients of the pieces that are stored and fully signed.
     pub(super) fn answer_ready(&mut self) {
         if self.role != Role::Leading {
             return;
         }
-        while self.groups.front().is_some_and(|group| self.is_ready(group)) {
-            let Some(group) = self.groups.pop_front() else { break };
-            let sealed = Arc::new(group.sealed);
+        while self.pending.front().is_some_and(|it| self.is_ready(it)) {
+            let Some(pending) = self.pending.pop_front() else { break };
+            let sealed = Arc::new(pending.sealed);
             self.answers.seal(&sealed);
             self.persist(&super::WalRecord::Seal(sealed.seal, sealed.signatures.clone()));
             let promise = self.sign(&sealed.seal, Word::Promise);
@@ -343,21 +343,21 @@ impl Sequencer {
             self.seals.push_back(sealed);
             self.unsealed_since = None;
         }
-        let waits = self.groups.front().is_some_and(|group| group.written <= self.persisted);
+        let waits = self.pending.front().is_some_and(|it| it.written <= self.persisted);
         if waits && self.is_paired() {
             self.unsealed_since.get_or_insert(self.now);
-        } else if self.groups.is_empty() {
+        } else if self.pending.is_empty() {
             self.unsealed_since = None;
         }
     }
 
-    fn is_ready(&self, group: &Group) -> bool {
-        let (end, next) = (LayerTime(group.sealed.seal.end), group.sealed.seal.next());
+    fn is_ready(&self, pending: &PendingPiece) -> bool {
+        let (end, next) = (LayerTime(pending.sealed.seal.end), pending.sealed.seal.next());
         // A seal by the leader alone is accepted only after the notice period.
         let earliest = self.layer.clock.max(self.layer.notice_end);
         let in_time = end.min(self.tail_deadline()) >= earliest || next <= self.settled;
-        let is_signed = !self.is_paired() || group.sealed.signatures.len() > 1;
-        group.written <= self.persisted && in_time && is_signed
+        let is_signed = !self.is_paired() || pending.sealed.signatures.len() > 1;
+        pending.written <= self.persisted && in_time && is_signed
     }
 
     /// Answers the clients that still wait at a final position, which needs no second seal.

@@ -111,7 +111,7 @@ impl Sequencer {
             }
         }
         if self.role == Role::Leading && self.chain.tip() != tip {
-            self.ungroup();
+            self.discard_pieces();
         }
         self.adopt_state(answer, asked_at, None);
         // Before this start, it may have sealed records in this term that its disk lost.

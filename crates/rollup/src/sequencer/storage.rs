@@ -30,7 +30,7 @@ use std::{
 pub enum WalRecord {
     /// Records that this sequencer may have sealed: its own as leader, and all records that a build
     /// without [`WalRecord::Received`] wrote.
-    Group(Box<Piece>),
+    Created(Box<Piece>),
     /// A seal and its signatures.
     Seal(Seal, Vec<(u8, Signature)>),
     /// The proof of a final batch, and the first unread entry of the base layer's log.
@@ -105,8 +105,8 @@ impl Sequencer {
             cursor,
             settled: point.next,
             peer: Peer::default(),
-            ungrouped: 0,
-            groups: VecDeque::new(),
+            uncut: 0,
+            pending: VecDeque::new(),
             reading_since: None,
             has_diverged: false,
             keeps_sealed_tail: false,
@@ -147,7 +147,7 @@ impl Sequencer {
 
     fn recover(&mut self, record: WalRecord) {
         match record {
-            WalRecord::Group(piece) => {
+            WalRecord::Created(piece) => {
                 let seal = piece.seal;
                 self.recover_records(*piece);
                 self.recover_checked(&seal);

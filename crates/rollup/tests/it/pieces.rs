@@ -70,7 +70,9 @@ fn disks_with_one_seal_for_a_large_tail_recover_an_hour_later() {
         net.kill(number);
         let record = std::mem::take(net.disk(number)).into_iter();
         net.disk(number).extend(record.filter_map(|record| match record {
-            WalRecord::Received(piece) | WalRecord::Group(piece) => Some(WalRecord::Group(piece)),
+            WalRecord::Received(piece) | WalRecord::Created(piece) => {
+                Some(WalRecord::Created(piece))
+            }
             _ => None,
         }));
     }

@@ -206,7 +206,7 @@ fn a_receipt_says_synced_only_if_both_disks_are() {
     let receipt = &leader.net.requests[&ticket].answer.as_ref().unwrap().as_ref().unwrap().receipt;
     assert!(receipt.second.is_some() && !receipt.seal.synced);
     let first = leader.net.disk(0).iter().find_map(|record| match record {
-        quorate_rollup::sequencer::WalRecord::Group(piece) => piece.records.first().cloned(),
+        quorate_rollup::sequencer::WalRecord::Created(piece) => piece.records.first().cloned(),
         _ => None,
     });
     leader.chain.push(first.unwrap(), None);

@@ -12,7 +12,7 @@ fn visit(engine: EngineKind, one_in: u64, losses: u64) -> CrashReport {
         let report =
             crash_points(scenario, CrashOptions { engine, one_in, at: None, losses, threads });
         let (name, points, passed) = (scenario.name(), report.points, report.passed);
-        println!("{name}: {points} crashes at {passed} places: {:?}", report.sites);
+        println!("{name}: {points} crashes at {passed} crash points: {:?}", report.sites);
         assert!(points > 0, "{name} visited nothing");
         sum.merge(report);
     }

@@ -106,7 +106,7 @@ impl Layer2Arguments {
                 _ => Thresholds::default(),
             };
             let file = SequencerFile {
-                member: u8::try_from(position).unwrap_or(0),
+                number: u8::try_from(position).unwrap_or(0),
                 policy: "../policy.txt".into(),
                 key: "client.key".into(),
                 data: "data".into(),

@@ -137,7 +137,7 @@ impl Report {
     /// Formats the report as JSON.
     pub(super) fn json(&self) -> Value {
         let findings = self.findings.iter().map(|finding| {
-            // Programs may parse `place`, so its forms do not follow the wording of the text.
+            // Programs may parse `place`, so it keeps the released wording.
             let place = match &finding.location {
                 Location::Byte(offset) => format!("the content from byte {offset} on"),
                 location => location.to_string(),

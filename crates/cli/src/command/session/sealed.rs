@@ -46,8 +46,9 @@ pub(super) struct SealedArguments {
     replicas: u16,
     /// Run a sidecar in front of the instance at this URL: accept only sealed requests, and seal
     /// its responses
-    #[arg(long, value_name = "URL", conflicts_with_all = ["replica", "run"], requires = "key")]
-    door: Option<String>,
+    #[arg(long = "door", value_name = "URL", requires = "key")]
+    #[arg(conflicts_with_all = ["replica", "run"])]
+    sidecar: Option<String>,
     /// Like --door, but also run the instance's program, which must listen on `{port}`
     #[arg(long, value_name = "COMMAND", conflicts_with = "replica")]
     #[arg(requires_all = ["key", "database"])]
@@ -74,7 +75,7 @@ impl SealedArguments {
     /// Returns whether the options select one of this module's actions.
     pub(super) fn is_enabled(&self) -> bool {
         self.make_keys.is_some()
-            || self.door.is_some()
+            || self.sidecar.is_some()
             || self.run.is_some()
             || self.check.is_some()
     }
@@ -132,7 +133,7 @@ impl SealedArguments {
             if let Some(url) = url.filter(|_| !console.is_json()) {
                 console.line(format_args!("database {url}"));
             }
-            let program = parse_instance_url(self.door.as_deref().unwrap_or_default())?.endpoint;
+            let program = parse_instance_url(self.sidecar.as_deref().unwrap_or_default())?.endpoint;
             let (_events, receiver) = mpsc::channel(1);
             let sidecar = serve_sidecar(listen, certificate, program, key, receiver, console);
             return runtime.block_on(sidecar);
