@@ -178,19 +178,22 @@ impl Episode {
         }
     }
 
-    /// Waits until another replica has named the instance, if the others can detect this
-    /// misbehaviour. An instance that is being restored, for example after a slow call in the last
-    /// episode, behaves correctly until it is in step again.
+    /// If the responses are well-formed, waits until another replica has named the instance and its
+    /// own replica has noticed. After a kill, that replica would only see the replay differ.
+    /// An instance that is being restored, for example after a slow call in the last episode,
+    /// behaves correctly until it is in step again.
     pub(crate) fn wait_named(&self, instances: &mut Instances, victims: &mut Victims) {
         if self.misbehaviour.is_well_formed() {
             self.wait(instances, victims, |episode, instances, victims| {
-                let unnamed = episode.accusers(victims) == 0;
+                let own_log = &episode.logs(victims)[episode.instance];
+                let unnamed =
+                    episode.accusers(victims) == 0 || !own_log.contains("code=\"copy-differs\"");
                 let pauses = unnamed && is_being_restored(&victims.logs()[episode.instance]);
                 instances.set_misbehaviour(
                     episode.instance,
                     if pauses { "" } else { &episode.instruction },
                 );
-                unnamed.then(|| "a replica that names it".to_owned()).into_iter().collect()
+                unnamed.then(|| "detection by both sides".to_owned()).into_iter().collect()
             });
         }
     }
