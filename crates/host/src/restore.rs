@@ -335,8 +335,7 @@ impl<D: Disk> Restorer<D> {
         if self.is_lost || self.has_executed || !is_unsent {
             self.mark_lost(loss);
         } else {
-            let code = loss.code();
-            warn!(reason = %loss, code, "the instance of the service has missed requests");
+            warn!(reason = %loss, code = loss.code(), "the service instance has missed requests");
         }
     }
 
@@ -624,7 +623,6 @@ impl<D: Disk> Restorer<D> {
                     self.metrics.publish_late(slot);
                     served.calls -= 1;
                     answers.push(None);
-                    self.next = call.index.next();
                 }
                 Ok(mut answer) => {
                     bytes = bytes.saturating_add(answer.body.len());
@@ -633,13 +631,13 @@ impl<D: Disk> Restorer<D> {
                     }
                     served.answers.push((call.index, answer.clone()));
                     answers.push(Some(answer));
-                    self.next = call.index.next();
                 }
                 Err(loss) => {
                     self.fail(&loss);
                     break;
                 }
             }
+            self.next = call.index.next();
         }
         if !self.is_lost && !served.answers.is_empty() {
             self.replay_origin = ReplayOrigin::Lagging;

@@ -72,9 +72,8 @@ impl Host {
         let restorer = Restorer::new(parts, Arc::clone(&metrics));
         let backoff = RestoreBackoff::default();
         let worker = Worker { queue, restorer, backoff, metrics: Arc::clone(&metrics) };
-        thread::Builder::new()
-            .name("instance".into())
-            .spawn(move || runtime.block_on(worker.run()))?;
+        let builder = thread::Builder::new().name("instance".into());
+        builder.spawn(move || runtime.block_on(worker.run()))?;
         Ok(Self { work, on_answers, metrics })
     }
 

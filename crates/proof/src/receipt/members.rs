@@ -62,8 +62,7 @@ pub fn layer_members(policy: &str) -> Result<Vec<LayerMember>, MembersError> {
     for (number, line) in (1..).zip(policy.lines()) {
         let Some(rest) = line.strip_prefix(LINE_PREFIX) else { continue };
         let sequencer = parse_sequencer(rest).ok_or(MembersError::Line(number))?;
-        if sequencers.iter().any(|other| other.name == sequencer.name || other.key == sequencer.key)
-        {
+        if sequencers.iter().any(|it| it.name == sequencer.name || it.key == sequencer.key) {
             return Err(MembersError::Twice(sequencer.name));
         }
         sequencers.push(sequencer);

@@ -194,16 +194,13 @@ impl Sequencer {
 
     /// Gives a retry the first answer.
     fn answer_retry(&mut self, ticket: Ticket, position: Position) {
-        match self.soft_answer(position) {
-            _ if self.answers.is_unconfirmed(position) => {
-                self.effects.push(Effect::Answer(ticket, Err(unconfirmed())))
-            }
-            Some(answer) => self.effects.push(Effect::Answer(ticket, Ok(Box::new(answer)))),
-            None if self.is_unexecuted(position) => {
-                self.effects.push(Effect::Answer(ticket, Err(busy())))
-            }
-            None => self.tickets.entry(position).or_default().push(ticket),
-        }
+        let answer = match self.soft_answer(position) {
+            _ if self.answers.is_unconfirmed(position) => Err(unconfirmed()),
+            Some(answer) => Ok(Box::new(answer)),
+            None if self.is_unexecuted(position) => Err(busy()),
+            None => return self.tickets.entry(position).or_default().push(ticket),
+        };
+        self.effects.push(Effect::Answer(ticket, answer));
     }
 
     /// Orders a forced request that was fetched.
@@ -316,9 +313,8 @@ impl Sequencer {
         let Some(pending) = self.pending.iter_mut().find(is_match) else { return };
         let signatures = vec![(self.settings.me, signature)];
         pending.sealed = SealedRecords { seal: order_only, leaves: Vec::new(), signatures };
-        self.effects.extend(
-            pending.order_only_piece().map(|piece| Effect::Send(PeerMessage::Piece(piece))),
-        );
+        let message = pending.order_only_piece().map(PeerMessage::Piece);
+        self.effects.extend(message.map(Effect::Send));
     }
 
     /// Answers the clients of the pieces that are stored and fully signed.

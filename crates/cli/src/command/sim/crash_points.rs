@@ -56,9 +56,8 @@ impl CrashPoints {
         let engine = self.engine.kind(None)?;
         let (one_in, at, losses) = (self.one_in, self.at, self.losses);
         let options = CrashOptions { engine, one_in, at, losses, threads };
-        let chosen = |scenario: &CrashScenario| {
-            self.scenario.as_deref().is_none_or(|it| it == scenario.name())
-        };
+        let chosen =
+            |it: &CrashScenario| self.scenario.as_deref().is_none_or(|name| name == it.name());
         let (started, mut total) = (Instant::now(), CrashReport::default());
         for scenario in CrashScenario::ALL.into_iter().filter(chosen) {
             let report = crash_points(scenario, options);
