@@ -90,7 +90,7 @@ fn survive_kills_and_equivocation(engine: &str, lanes: usize) {
     wait_for("the counters to end", || (0..3).all(|i| !socket(i).exists()));
     let mut dev = Dev::start(&user, &["--dir", "cluster"]);
     let ready = dev.event("ready");
-    assert_stored(&user, &gateway(&ready, 0), "lie3");
+    assert_stored(&user, &gateway(&ready, 0), "key3");
     put(&user, &gateway(&ready, 2), "third");
     let audited = user.run(&["audit", &gateway(&ready, 1)]).exits(0);
     assert!(audited.stdout.contains("by 2 of 3 replicas"), "{audited:?}");
