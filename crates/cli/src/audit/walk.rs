@@ -186,6 +186,8 @@ impl<'a> LogWalk<'a> {
     /// Notes that the source does not publish exchanges.
     pub(super) fn mark_exchanges_withheld(&mut self, reason: &str) {
         self.summary.withheld = Some(reason.to_owned());
+        // An instance cannot replay requests that the audit does not get.
+        self.summary.not_executed.take_if(|it| it == NEEDS_INSTANCE);
         self.summary.not_executed.get_or_insert_with(|| reason.to_owned());
         self.execution = None;
     }
@@ -439,6 +441,16 @@ mod tests {
         assert_eq!(walk.skip_exchanges(0), Ok(()));
         assert_eq!(walk.skip_exchanges(32).unwrap_err().code, "audit-from");
         assert_eq!(walk.finish().unwrap().executed_by, None);
+    }
+
+    #[test]
+    fn withheld_requests_of_a_program_are_reported_without_advice_to_use_an_instance() {
+        let policy = Policy::parse(include_str!("../../testdata/example/policy.txt")).unwrap();
+        let (head, services) = (Head { size: 100, root: Digest::ZERO }, Services::default());
+        let replayer = Replayer::Service(Some(quorate_config::PROGRAM_SERVICE.to_owned()));
+        let mut walk = LogWalk::new(&policy, head, 0, &services, replayer).unwrap();
+        walk.mark_exchanges_withheld("not published");
+        assert_eq!(walk.finish().unwrap().not_executed.unwrap(), "not published");
     }
 
     #[test]
