@@ -27,6 +27,7 @@ pub(crate) async fn listen(address: SocketAddr) -> Result<TcpListener, Failure> 
     TcpListener::bind(address).await.map_err(|error| {
         let code = if error.kind() == ErrorKind::AddrInUse { "port-in-use" } else { "listen" };
         Failure::failed(code, format!("cannot listen on {address}: {error}"))
+            .hint("free this address, or choose another")
     })
 }
 

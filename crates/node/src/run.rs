@@ -373,7 +373,8 @@ async fn bind(address: SocketAddr) -> Result<TcpListener, RunError> {
     TcpListener::bind(address).await.map_err(|error| match error.kind() {
         std::io::ErrorKind::AddrInUse => {
             let (port, ip) = (address.port(), address.ip());
-            RunError::new("port-in-use", format!("port {port} on {ip} is in use"))
+            let remedy = "stop the process that uses it, or change `[listen]`";
+            RunError::new("port-in-use", format!("port {port} on {ip} is in use; {remedy}"))
         }
         _ => RunError::new("listen", format!("cannot listen on {address}: {error}")),
     })

@@ -40,7 +40,7 @@ const ATTEMPTS_MAX: u32 = 3;
     quorate restore --config cluster/r3/quorate.toml backup-r3\n\n\
     Copies the log up to its newest certified head, its certificates, the newest snapshot and\n\
     the policy, but no keys or votes. The replica may be running. The backup gets its final\n\
-    name only after an audit that executes all requests again.")]
+    name only after it has passed an audit. That audit does not run an HTTP program.")]
 pub(crate) struct Snapshot {
     /// The replica's quorate.toml
     #[arg(long)]

@@ -72,7 +72,7 @@ pub enum BackupError {
     #[error("the snapshot is damaged: {0}")]
     SnapshotMalformed(String),
     /// The destination is not empty.
-    #[error("{0} already exists; restore never overwrites")]
+    #[error("{0} already exists; restore never overwrites, so move it away first")]
     Exists(String),
     /// The replica's keys or its `data` setting cannot be used, or the replica runs.
     #[error(transparent)]
