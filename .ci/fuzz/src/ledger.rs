@@ -17,7 +17,7 @@ fn damage(disk: &MemoryDisk, bytes: &[u8]) -> bool {
     let files: Vec<String> = disk.list().expect("no faults").into_iter().map(|f| f.0).collect();
     if kind & 1 == 1 {
         let file = &files[usize::from(kind >> 1) % files.len()];
-        disk.place(file, rest);
+        disk.set_file(file, rest);
         return true;
     }
     for edit in rest.chunks_exact(5) {
@@ -32,7 +32,7 @@ fn damage(disk: &MemoryDisk, bytes: &[u8]) -> bool {
             2 => data[offset] = value,
             _ => drop(data.remove(offset)),
         }
-        disk.place(file, data);
+        disk.set_file(file, data);
     }
     false
 }
