@@ -16,7 +16,7 @@ if [ "${1:-}" = --install ]; then
         RUNLEVEL=1 apt-get install -q -y --no-install-recommends wrk etcd-server
     fi
     PATH=$peers:$PATH command -v cometbft > /dev/null ||
-        GOBIN=$peers go install github.com/cometbft/cometbft/cmd/cometbft@v0.38.26
+        GOBIN=$peers go install github.com/cometbft/cometbft/cmd/cometbft@v0.38.27
     go build -C bench/etcd -o "$peers/etcd-load" .
 fi
 exec cargo xtask compare "$@"
