@@ -36,7 +36,7 @@ pub(crate) struct Verify {
     #[arg(required_unless_present_any = ["evidence", "archive"])]
     response: Option<PathBuf>,
     /// Reject a response whose agreed time is more than this many seconds ago
-    #[arg(long, value_name = "SECONDS", conflicts_with = "archive")]
+    #[arg(long, value_name = "SECONDS")]
     max_age: Option<u64>,
     /// Check evidence: the output of `quorate status --output json`, one element of its
     /// `divergent`, or a file of evidence against a sequencer; - reads standard input
@@ -60,6 +60,9 @@ impl Verify {
             return evidence::run(console, &self.policy, path, self.config.as_deref());
         }
         if let Some(path) = &self.archive {
+            if self.max_age.is_some() {
+                console.note("warning: --max-age does not apply to an archive");
+            }
             return archive::run(console, &self.policy, path, self.entry);
         }
         let (Some(request), Some(response)) = (&self.request, &self.response) else {
@@ -169,8 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn an_age_limit_is_refused_where_it_would_be_ignored() {
-        assert!(parse("verify --archive a").is_ok());
-        assert!(parse("verify --archive a --max-age 60").is_err());
+    fn an_age_limit_is_still_accepted_with_an_archive() {
+        assert!(parse("verify --archive a --max-age 60").is_ok());
     }
 }
