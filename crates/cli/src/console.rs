@@ -151,6 +151,21 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn a_path_that_is_not_utf_8_is_reported_without_a_panic() {
+        use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _};
+        for line in ["quorate keygen", "quorate session --make-keys"] {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join(OsStr::from_bytes(b"\xff"));
+            let words = line.split(' ').map(OsStr::new).chain([path.as_os_str()]);
+            let parser = Command::augment_subcommands(clap::Command::new("quorate"));
+            let command = Command::from_arg_matches(&parser.get_matches_from(words)).unwrap();
+            let lines =
+                json_lines(|console| assert!(command.run(&Program::new(), console).is_ok()));
+            assert_eq!(lines.len(), 1, "{line}");
+        }
+    }
+
+    #[test]
     fn commands_that_write_files_report_them_in_json() {
         assert_eq!(run("quorate session --make-keys DIR/keys")[0]["replicas"], 3);
         let rows =

@@ -363,7 +363,7 @@ impl ReadyReport {
         let mut json = json!({
             "event": "ready",
             "policy": policy,
-            "dir": folder.path,
+            "dir": folder.path.to_string_lossy(),
             "gateways": gateways,
             "operations": operations,
             "replicas": replicas.iter().map(replica_json).collect::<Vec<_>>(),

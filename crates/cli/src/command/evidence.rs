@@ -103,7 +103,8 @@ fn acknowledge(replica: u16, files: Vec<EvidenceFile>, console: &Console) -> Res
 fn show(file: &EvidenceFile, console: &Console) {
     let EvidenceFile { path, divergent, acknowledged } = file;
     let (id, charge) = (divergent.id, file.charge());
+    let path = path.to_string_lossy();
     let json = json!({ "id": id, "charge": charge, "acknowledged": acknowledged, "file": path });
     let state = if *acknowledged { "acknowledged" } else { "NEW" };
-    console.result(&json, format_args!("r{id:<4} {charge:<16} {state:<13} {}", path.display()));
+    console.result(&json, format_args!("r{id:<4} {charge:<16} {state:<13} {path}"));
 }

@@ -43,7 +43,8 @@ impl Keygen {
         let public =
             if self.counter { key.public().to_string() } else { STANDARD.encode(key.public().0) };
         let text = format!("{}: a {role} key, public {public}", self.file.display());
-        console.result(&serde_json::json!({ "file": self.file, "public": public }), text);
+        let file = self.file.to_string_lossy();
+        console.result(&serde_json::json!({ "file": file, "public": public }), text);
         Ok(Exit::Done)
     }
 
@@ -62,7 +63,8 @@ impl Keygen {
         let named = [("vote", vote), ("cosign", cosign), ("log", log), ("tls", tls)];
         let public = BTreeMap::from(named.map(|(name, key)| (name, key.to_string())));
         let text = named.map(|(name, key)| format!("{name} = \"{key}\"")).join("\n");
-        console.result(&serde_json::json!({ "folder": self.file, "public": public }), text);
+        let folder = self.file.to_string_lossy();
+        console.result(&serde_json::json!({ "folder": folder, "public": public }), text);
         Ok(Exit::Done)
     }
 }

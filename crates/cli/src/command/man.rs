@@ -33,7 +33,8 @@ impl Man {
         let mut written = Vec::new();
         write_pages(quorate, &dir, &mut written)?;
         let text = format!("{} pages in {}", written.len(), dir.display());
-        console.result(&serde_json::json!({ "dir": dir, "pages": written }), text);
+        console
+            .result(&serde_json::json!({ "dir": dir.to_string_lossy(), "pages": written }), text);
         Ok(Exit::Done)
     }
 }

@@ -45,7 +45,7 @@ impl MemberCommand {
         let member = NewMember { name, host, port, gateway, address, dir };
         let file = quorate_config::new_member(&member).map_err(|error| failure(&error))?;
         if console.is_json() {
-            console.json(&json!({ "member": file }));
+            console.json(&json!({ "member": file.to_string_lossy() }));
             return Ok(Exit::Done);
         }
         console.line(format_args!("member    {}", file.display()));

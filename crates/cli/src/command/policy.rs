@@ -143,7 +143,7 @@ impl Forget {
 
 fn print_result(console: &Console, action: &str, pin: &std::path::Path, done: bool) {
     let text = if done { &format!("{action}: {}", pin.display()) } else { "nothing was pinned" };
-    console.result(&serde_json::json!({ action: done, "file": pin }), text);
+    console.result(&serde_json::json!({ action: done, "file": pin.to_string_lossy() }), text);
 }
 
 impl<'a> PolicyReport<'a> {

@@ -276,7 +276,7 @@ fn print_ready(
     if console.is_json() {
         console.json(&json!({
             "event": "ready", "url": format!("http://{address}"), "instances": urls, "log": log,
-            "dir": folder,
+            "dir": folder.to_string_lossy(),
         }));
         return;
     }

@@ -161,7 +161,7 @@ fn looks_like_a_time(text: &str) -> bool {
         && (words.any(is_name)
             || has_digits_around(text, b'-')
             || has_digits_around(text, b':')
-            || text.len() <= 10 && ['.', '/'].iter().any(|it| text.matches(*it).count() == 2))
+            || (text.len() <= 10 && ['.', '/'].iter().any(|it| text.matches(*it).count() == 2)))
 }
 
 /// Whether the separator occurs with two digits on each side.

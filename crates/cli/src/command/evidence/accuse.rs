@@ -162,9 +162,10 @@ impl Accuse {
             return Err(Failure::failed("evidence-not-taken", message)
                 .hint("pass the replicas' gateways with --gateways"));
         }
+        let file = file.to_string_lossy();
         let json = json!({ "name": name, "charge": charge, "file": file, "struck": banned });
         let suffix = if banned { "; the replicas have banned it" } else { "" };
-        console.result(&json, format!("{charge} by sequencer {name}: {}{suffix}", file.display()));
+        console.result(&json, format!("{charge} by sequencer {name}: {file}{suffix}"));
         Ok(())
     }
 

@@ -101,8 +101,9 @@ impl SealedArguments {
                 create_key_folders(staged, self.replicas)
             })?;
             let json = json!({
-                "folder": folder, "replicas": self.replicas,
-                "client_keys": folder.join(CLIENT_KEYS), "gate_keys": folder.join(GATE_KEYS),
+                "folder": folder.to_string_lossy(), "replicas": self.replicas,
+                "client_keys": folder.join(CLIENT_KEYS).to_string_lossy(),
+                "gate_keys": folder.join(GATE_KEYS).to_string_lossy(),
             });
             let text = format!(
                 "{0}/r0 and so on: a folder for each instance\n\
