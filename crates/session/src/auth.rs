@@ -77,8 +77,14 @@ pub struct ClientKey {
 }
 
 /// The key that the client side shares with one instance.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct MacKey([u8; 32]);
+
+impl std::fmt::Debug for MacKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("MacKey(..)")
+    }
+}
 
 /// The key that verifies an instance's signatures.
 #[derive(Clone, Copy, Debug)]

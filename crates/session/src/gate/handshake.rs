@@ -150,6 +150,7 @@ pub(super) async fn accept_instance(
     }
     handshake.flush().await?;
     let Handshake { mut frames, socket, .. } = handshake;
+    // Only a peer that has authenticated may send large messages.
     frames.bytes_max = MESSAGE_BYTES_MAX;
     let Ok((replica, registration, settings, request, cancel)) = accepted else { return Ok(None) };
     Ok(Some(Accepted { replica, frames, socket, registration, settings, request, cancel }))
