@@ -7,6 +7,7 @@
 //! | [`keys`] | idempotency keys, for at-most-once execution |
 //! | [`execute`] | the execution of one record, which is the same everywhere |
 //! | [`layer`] | who may lead, and which batches are accepted |
+//! | [`rules`] | the settings that the policy fixes |
 //! | [`message`] | messages to the base layer, and its answers |
 //! | [`layered`] | the base layer's side: a service that wraps the user's |
 //! | [`ticker`] | when a replica advances the clock for a forced request |
@@ -32,6 +33,7 @@ pub mod layered;
 pub mod message;
 pub mod port;
 pub mod record;
+pub mod rules;
 pub mod run;
 pub mod sequencer;
 pub mod thresholds;
