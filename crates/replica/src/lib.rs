@@ -36,6 +36,7 @@
 
 mod assemble;
 pub mod bodies;
+pub mod checkpoints;
 pub mod config;
 pub mod message;
 mod outcomes;

@@ -12,7 +12,7 @@ use super::{
         write_manifest,
     },
 };
-use borsh::{BorshDeserialize, BorshSerialize};
+pub use quorate_replica::checkpoints::PackedState;
 use quorate_system::files::rename;
 use quorate_types::{Digest, Index};
 use std::{
@@ -27,17 +27,6 @@ const STATE_PREFIX: &str = "state-";
 
 /// The file that is being fetched.
 const FETCH_FILE: &str = "unfinished-state";
-
-/// The description of a packed state.
-#[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub struct PackedState {
-    /// The instance had executed everything before this entry.
-    pub next: Index,
-    /// The file's hash.
-    pub digest: Digest,
-    /// The file's length.
-    pub bytes: u64,
-}
 
 impl ProgramVersions {
     /// Returns the packed states of this replica, the oldest first.

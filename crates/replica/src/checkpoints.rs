@@ -1,0 +1,31 @@
+//! What replicas and sequencers exchange about a service's program.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use quorate_types::{Digest, Index};
+use std::fmt;
+
+/// The description of a program's packed state.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct PackedState {
+    /// The instance had executed everything before this entry.
+    pub next: Index,
+    /// The file's hash.
+    pub digest: Digest,
+    /// The file's length.
+    pub bytes: u64,
+}
+
+/// The values that programs get from the common secret. They do not reveal that secret.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Eq, PartialEq)]
+pub struct ProgramSecret {
+    /// The secret from which a program's random values derive.
+    pub secret: [u8; 32],
+    /// The seed that determines the order of Python's sets.
+    pub hash_seed: u32,
+}
+
+impl fmt::Debug for ProgramSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ProgramSecret")
+    }
+}
