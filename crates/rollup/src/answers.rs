@@ -108,12 +108,21 @@ impl AnswerCache {
         self.answers.get(&position)
     }
 
-    /// Adds an answer, and drops the oldest ones if the cache is full.
+    /// Whether large answers that clients still wait for take too much memory.
+    pub fn is_overfull(&self) -> bool {
+        self.bytes > 4 * ANSWER_BYTES_MAX
+    }
+
+    /// Adds an answer. [`Self::trim`] must follow.
     pub fn insert(&mut self, position: Position, answer: CachedAnswer) {
         self.bytes += answer.bytes();
-        self.answers.insert(position, answer);
+        self.bytes -= self.answers.insert(position, answer).map_or(0, |old| old.bytes());
+    }
+
+    /// Drops the oldest answers if the cache is full. Their size alone drops none from `awaited` on.
+    pub fn trim(&mut self, awaited: Position) {
         while self.answers.len() as u64 > self.thresholds.answers_kept
-            || self.bytes > ANSWER_BYTES_MAX
+            || self.bytes > ANSWER_BYTES_MAX && self.answers.range(..awaited).next().is_some()
         {
             let Some((_, oldest)) = self.answers.pop_first() else { break };
             self.bytes -= oldest.bytes();

@@ -2,14 +2,15 @@
 //!
 //! The chain can roll back as far as its checkpoint, which is final: it restores that state and
 //! executes the remaining records again. If the service is a program, the chain holds no service
-//! state, and keeps all records so that the program's instance can replay them.
+//! state, and the program's instance executes the records later.
 
 use crate::{
     execute::{Executor, Placement},
     keys::KeyTable,
     layer::Upgrade,
     record::{ClaimedRecord, Record, RecordRequest, RequestId, chain_digest},
-    thresholds::Thresholds,
+    rules::LayerRules,
+    thresholds::{INLINE_BYTES_MAX, Thresholds},
     units::{LayerTime, Position},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -18,6 +19,9 @@ use quorate_proof::receipt::Outcome;
 use quorate_service::State;
 use quorate_types::{Call, Digest, Index, Request, Response, Salt, UnixMillis};
 use std::collections::{BTreeMap, VecDeque};
+
+/// About the memory that a record takes besides its bytes.
+const RECORD_OVERHEAD_BYTES: u64 = 512;
 
 /// The end of a prefix of the chain.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
@@ -59,6 +63,11 @@ pub struct ExecutedRecord {
 }
 
 impl ExecutedRecord {
+    /// The size of the forced request that the record refers to.
+    fn forced_bytes(&self) -> u64 {
+        self.forced.as_ref().map_or(0, |(_, request)| request.bytes() as u64)
+    }
+
     /// Returns the request that the record itself holds, unless it is forced or malformed.
     fn inline_request(&self) -> Option<Request> {
         match Record::decode_claimed(&self.bytes)?.0.request {
@@ -95,6 +104,11 @@ pub struct Chain {
     records: VecDeque<ExecutedRecord>,
     /// The position of each forced request in `records`, by its log entry.
     forced: BTreeMap<Index, Position>,
+    /// The total size of those requests.
+    forced_bytes: u64,
+    /// The versions of the program, by the first position that each executes.
+    pub(crate) deployments: BTreeMap<Position, Digest>,
+    pub(crate) rules: LayerRules,
     /// The newest known upgrade, which determines the version for later records.
     pub(crate) upgrade: Option<Upgrade>,
     tip: ChainPoint,
@@ -102,21 +116,40 @@ pub struct Chain {
 
 impl Chain {
     /// Creates a chain that continues from a checkpoint.
-    pub fn new(executor: Executor, tip: ChainPoint, state: State, keys: KeyTable) -> Self {
-        let (start, start_state) = (tip, state.clone());
-        let (next_start, records, forced, upgrade) = Default::default();
+    pub fn new(
+        executor: Executor,
+        rules: LayerRules,
+        tip: ChainPoint,
+        state: State,
+        mut keys: KeyTable,
+    ) -> Self {
+        keys.allow_rewind_to(tip.next.0);
         Self {
             executor,
-            start,
-            start_state,
-            next_start,
+            start: tip,
+            start_state: state.clone(),
+            next_start: None,
             state,
             keys,
-            records,
-            forced,
-            upgrade,
+            records: VecDeque::new(),
+            forced: BTreeMap::new(),
+            forced_bytes: 0,
+            deployments: BTreeMap::new(),
+            rules,
+            upgrade: None,
             tip,
         }
+    }
+
+    /// Discards all records, and continues from a later final state.
+    pub(crate) fn jump_to(&mut self, tip: ChainPoint, state: State, mut keys: KeyTable) {
+        keys.allow_rewind_to(tip.next.0);
+        (self.start, self.start_state, self.next_start) = (tip, state.clone(), None);
+        (self.tip, self.state, self.keys) = (tip, state, keys);
+        self.records.clear();
+        self.forced.clear();
+        self.deployments.clear();
+        self.forced_bytes = 0;
     }
 
     /// The version under which the next record is executed.
@@ -186,9 +219,31 @@ impl Chain {
 
     /// Returns the end of the longest piece that begins at `first` and ends by `until`.
     pub fn piece_end(&self, first: Position, until: Position, thresholds: &Thresholds) -> Position {
-        let fits =
-            |next: &Position| thresholds.is_piece(*next - first, self.bytes_between(first, *next));
-        (first + 1).until(until + 1).take_while(fits).last().unwrap_or(first)
+        let (mut end, mut forced_bytes) = (first, 0);
+        for record in self.records_between(first, until) {
+            let next = record.after.next;
+            // The write-ahead log stores a piece together with its forced requests.
+            if forced_bytes > INLINE_BYTES_MAX as u64
+                || !thresholds.is_piece(next - first, self.bytes_between(first, next))
+            {
+                break;
+            }
+            (end, forced_bytes) = (next, forced_bytes + record.forced_bytes());
+        }
+        end
+    }
+
+    /// Returns the first switch of the program after `position`, if the chain has reached it.
+    pub(crate) fn switch_after(&self, position: Position) -> Option<Position> {
+        let distance = self.rules.checkpoint_positions.filter(|_| self.executor.is_program());
+        let checkpoint = distance.map(|it| Position(position.0 / it * it).saturating_add(it));
+        let deployment = self.deployments.range(position + 1..).next().map(|(next, _)| *next);
+        checkpoint.into_iter().chain(deployment).min().filter(|next| *next <= self.tip.next)
+    }
+
+    /// Returns the version of the program that takes over at this position, if one does.
+    pub(crate) fn deployment_at(&self, position: Position) -> Option<Digest> {
+        self.deployments.get(&position).copied()
     }
 
     fn offset(&self) -> u64 {
@@ -215,6 +270,18 @@ impl Chain {
         self.push_decoded(bytes, None, None);
     }
 
+    /// Appends a record that the replicas executed, unless its time is after `latest_ms`.
+    pub(crate) fn push_final(
+        &mut self,
+        bytes: Bytes,
+        forced: Option<(Index, Request)>,
+        latest_ms: u64,
+    ) {
+        let record = self.executor.decode(&bytes).filter(|(record, _)| record.time.0 <= latest_ms);
+        let forced = forced.filter(|(entry, _)| record.is_some() && !self.has_forced(*entry));
+        self.push_decoded(bytes, record.as_ref(), forced);
+    }
+
     /// Appends and executes a record. `forced` is the request that it refers to, if any.
     pub fn push(&mut self, bytes: Bytes, forced: Option<(Index, Request)>) -> Execution {
         let record = self.executor.decode(&bytes);
@@ -239,6 +306,11 @@ impl Chain {
             Some(RecordRequest::Forced(_)) => forced.as_ref().map(|(_, request)| request),
             None => None,
         };
+        let is_forced = timed.is_some_and(|it| matches!(it.request, RecordRequest::Forced(_)));
+        let deployed =
+            request.filter(|_| is_forced).and_then(|it| self.executor.deployed_version(it));
+        self.deployments.extend(deployed.map(|version| (position + 1, version)));
+        let request = request.filter(|_| deployed.is_none());
         let (version, state, keys) = (self.version(), &mut self.state, &mut self.keys);
         let (outcome, response) = match request {
             Some(request) => self.executor.execute(at, version, request, claim, state, keys),
@@ -253,7 +325,7 @@ impl Chain {
         if let Some((entry, _)) = forced.as_ref().filter(|_| timed.is_some()) {
             self.forced.entry(*entry).or_insert(position);
         }
-        self.records.push_back(ExecutedRecord {
+        let record = ExecutedRecord {
             offset: self.offset(),
             bytes,
             forced,
@@ -263,7 +335,9 @@ impl Chain {
             leaf: outcome.leaf(),
             needs_call,
             has_valid_time: timed.is_some(),
-        });
+        };
+        self.forced_bytes += record.forced_bytes();
+        self.records.push_back(record);
         Execution { outcome, id, salt, response }
     }
 
@@ -281,6 +355,8 @@ impl Chain {
         self.keys.rewind(self.start.next.0);
         self.next_start = None;
         self.forced.clear();
+        self.forced_bytes = 0;
+        self.deployments.retain(|position, _| *position <= self.start.next);
         for record in records {
             match record.has_valid_time {
                 true => _ = self.push(record.bytes, record.forced),
@@ -292,25 +368,55 @@ impl Chain {
         Some(undone.into_iter().filter_map(request).collect())
     }
 
-    /// Advances the checkpoint once enough records are final. Returns whether it advanced.
-    pub fn settle(&mut self, settled: Position, thresholds: &Thresholds) -> bool {
-        if self.executor.is_program() {
-            return false;
+    /// The number of records since the checkpoint.
+    pub(crate) fn record_count(&self) -> u64 {
+        self.records.len() as u64
+    }
+
+    /// Whether the records since the checkpoint exceed a multiple of the thresholds. A large state
+    /// is saved less often, so that checkpoints stay a fraction of all writes.
+    pub(crate) fn exceeds(&self, factor: u64, thresholds: &Thresholds) -> bool {
+        let bytes = self.bytes_from(self.start.next) + self.forced_bytes;
+        let is_large = self.state.bytes() > Thresholds::MAX.checkpoint_bytes;
+        match is_large {
+            true => {
+                bytes + self.record_count() * RECORD_OVERHEAD_BYTES
+                    >= factor * self.state.bytes() / 2
+            }
+            false => {
+                bytes >= factor * thresholds.checkpoint_bytes
+                    || self.record_count() >= factor * thresholds.checkpoint_records
+            }
         }
-        if let Some(start) = self.next_start.take_if(|(point, _)| point.next <= settled) {
-            let ChainPoint { next, time, .. } = start.0;
-            self.records.retain(|record| record.after.next > next);
-            (self.start, self.start_state) = start;
-            self.keys.allow_rewind_to(next.0);
-            self.keys.signed.forget_expired(time);
-            self.forced.retain(|_, position| *position >= next);
+    }
+
+    /// Sets the state aside when a checkpoint is due, and makes it the checkpoint once `limit` has
+    /// reached it. No record before `limit` may be rolled back. Returns whether it advanced.
+    pub fn settle(&mut self, limit: Position, thresholds: &Thresholds) -> bool {
+        if let Some((point, state)) = self.next_start.take_if(|(point, _)| point.next <= limit) {
+            self.start_state = state;
+            self.drop_before(point);
             return true;
         }
-        let is_due = self.bytes_from(self.start.next) >= thresholds.checkpoint_bytes
-            || self.records.len() as u64 >= thresholds.checkpoint_records;
-        if is_due && self.next_start.is_none() {
+        if self.next_start.is_none() && self.exceeds(1, thresholds) {
             self.next_start = Some((self.tip, self.state.clone()));
         }
         false
+    }
+
+    /// Moves the checkpoint to a final point. The caller sets the service's state, if there is one.
+    pub(crate) fn drop_before(&mut self, point: ChainPoint) {
+        while let Some(record) = self.records.pop_front() {
+            if record.after.next > point.next {
+                self.records.push_front(record);
+                break;
+            }
+            self.forced_bytes -= record.forced_bytes();
+        }
+        self.start = point;
+        self.keys.allow_rewind_to(point.next.0);
+        self.keys.signed.forget_expired(point.time);
+        self.forced.retain(|_, position| *position >= point.next);
+        self.deployments.retain(|position, _| *position >= point.next);
     }
 }

@@ -7,7 +7,7 @@ use crate::{
     units::Position,
 };
 use quorate_proof::{ChainRules, passing::FIRST_ANSWER, receipt::BatchProof};
-use quorate_replica::was_called;
+use quorate_replica::{deploy, was_called};
 use quorate_types::{Exchange, Index, Request, Response, Wire as _};
 
 /// Returns the earlier entries that hold the overdue requests which this exchange executed.
@@ -15,12 +15,16 @@ pub fn overdue_entries(exchange: &Exchange) -> Vec<Index> {
     overdue(exchange).map(|(_, overdue)| overdue.entries).unwrap_or_default()
 }
 
-/// Returns the request of an exchange if the exchange added it to the forced queue.
+/// Returns the request of an exchange if the exchange added it to the forced queue: a client's
+/// request, or the acceptance that decided a deployment.
 pub fn queued_request(exchange: &Exchange) -> Option<Request> {
     let Exchange { request, response } = exchange;
     let is_first = response.field(FIRST_ANSWER).is_none();
-    let is_queued = response.status == 202 && is_first && !request.path.starts_with(PREFIX);
-    is_queued.then(|| Request::clone(request))
+    let is_queued = match deploy::is_deployment(ChainRules::NEWEST, request) {
+        true => deploy::decided(ChainRules::NEWEST, exchange).is_some(),
+        false => response.status == 202 && !request.path.starts_with(PREFIX),
+    };
+    (is_queued && is_first).then(|| Request::clone(request))
 }
 
 /// Whether a program's instances executed an entry but agreed on no answer.

@@ -3,16 +3,17 @@
 use crate::{
     keys::{KeyEntry, KeyTable},
     record::{ClaimedRecord, Record, RequestId},
+    thresholds::BODY_BYTES_MAX,
 };
 use quorate_proof::{
     ChainRules, Coverage, FieldRules, SignatureCheck as _, Strict, client_signature::expires_s,
     created_s, exchange_digest, passing::FIRST_ANSWER, receipt::Outcome, sha256, signature_base,
 };
 use quorate_service::{Context, Service, State};
-use quorate_types::{Call, Digest, Index, Request, Response, UnixMillis};
+use quorate_types::{Acceptance, Call, Digest, Index, Request, Response, UnixMillis};
 
-/// The largest response body.
-const BODY_BYTES_MAX: usize = 8 << 20;
+/// The largest response body in version 1.
+const V1_BODY_BYTES_MAX: usize = 8 << 20;
 
 /// The largest difference between a signature's creation time and the record's time, in seconds.
 const SIGNED_WINDOW_S: u64 = 300;
@@ -67,6 +68,16 @@ impl Executor {
         self.service.is_none()
     }
 
+    /// Returns another executor for the same program.
+    pub(crate) fn for_same_program(&self) -> Self {
+        Self::for_program(self.coverage.clone(), &self.authority)
+    }
+
+    /// Returns the version of the program that a forced request deploys, if it is such a decision.
+    pub(crate) fn deployed_version(&self, forced: &Request) -> Option<Digest> {
+        Acceptance::in_request(forced).filter(|_| self.is_program()).map(|it| it.version)
+    }
+
     /// Decodes a record. A record with a claim is malformed unless the service is a program.
     pub fn decode(&self, bytes: &[u8]) -> Option<ClaimedRecord> {
         Record::decode_claimed(bytes).filter(|(_, claim)| claim.is_none() || self.is_program())
@@ -105,7 +116,8 @@ impl Executor {
             keys.signed.push(at.position, entry, valid_s);
         }
         keys.push(if is_executed { entry } else { KeyEntry::default() });
-        match response.map(|response| self.exchange(request, response)) {
+        let bytes_max = if version > 1 { BODY_BYTES_MAX } else { V1_BODY_BYTES_MAX };
+        match response.map(|response| self.exchange(request, response, bytes_max)) {
             Some((response, exchange)) => (at.outcome(exchange), Some(response)),
             None => (at.outcome(claim.unwrap_or(Digest::ZERO)), None),
         }
@@ -126,7 +138,8 @@ impl Executor {
 
     /// Converts an instance's answer into the client's response and the digest of the exchange.
     pub fn finish_call(&self, request: &Request, answer: Response) -> (Response, Digest) {
-        self.exchange(request, sanitize(answer))
+        // The chain's own limit for bodies has been applied to the answer already.
+        self.exchange(request, sanitize(answer), BODY_BYTES_MAX)
     }
 
     /// Fills a position whose record has no executable request.
@@ -198,8 +211,13 @@ impl Executor {
 
     /// Returns the client's response and the salted digest of the exchange. A response that no
     /// proof can cover becomes the same 500 everywhere.
-    fn exchange(&self, request: &Request, response: Response) -> (Response, Digest) {
-        let fits = response.body.len() <= BODY_BYTES_MAX;
+    fn exchange(
+        &self,
+        request: &Request,
+        response: Response,
+        bytes_max: usize,
+    ) -> (Response, Digest) {
+        let fits = response.body.len() <= bytes_max;
         let rules = self.header_rules();
         let response = rules.response(request, response);
         let base = |response: &Response| rules.base(&self.authority, request, response);

@@ -17,6 +17,9 @@
 //! | a signed request's key is kept | for the key window | also until its signature expires |
 //! | a batch whose first records are final | is skipped | has its other records executed |
 //! | an `Idempotency-Key` without quotes | is refused | is accepted |
+//! | the forced queue holds | 12 MiB | 96 MiB |
+//! | a response has at most | 8 MiB | 32 MiB |
+//! | [`Step::Yield`] | is malformed | swaps leader and standby |
 //!
 //! No record may be promised under one version and executed under another. So the leader posts its
 //! tail first, and the step is accepted only when there is no pair and no notice period. The step
@@ -84,7 +87,7 @@ pub struct ForcedRequest {
     pub due: LayerTime,
     /// A hash of the client, for the quota.
     pub client: u64,
-    /// The request's size.
+    /// The request's size, or 0 for the decision on a deployment.
     pub bytes: u64,
 }
 
@@ -159,6 +162,8 @@ pub enum Step {
     Tick,
     /// Switches to this version at the next position.
     Upgrade(u32),
+    /// Makes this standby the leader, and keeps the pair. It must sign too.
+    Yield(u8),
 }
 
 /// The reason why the base layer skipped a batch, a step or evidence. Its text is logged.
@@ -247,6 +252,9 @@ impl LayerState {
             Step::Upgrade(version) if self.leader == Some(sequencer) => {
                 self.upgrade(version, next, chain)?;
             }
+            Step::Yield(standby) if self.leader == Some(sequencer) && standby != sequencer => {
+                self.yield_to(standby, next, chain)?;
+            }
             _ => return Err(SkipReason::Ended),
         }
         self.term = self.term.saturating_add(1);
@@ -274,6 +282,18 @@ impl LayerState {
         }
         let upgrade = Upgrade { version, since: next };
         self.upgraded = Some(UpgradeState { upgrade, tick_entry: 0, signed_from: next });
+        Ok(())
+    }
+
+    /// The pair's seals stay valid, so no notice period is needed.
+    fn yield_to(&mut self, standby: u8, next: u64, chain: &Digest) -> Result<(), SkipReason> {
+        if !self.pair.is_some_and(|pair| pair.sequencers.contains(&standby)) {
+            return Err(SkipReason::Ended);
+        }
+        if (next, chain) != (self.next, &self.chain) {
+            return Err(SkipReason::Conflict);
+        }
+        self.leader = Some(standby);
         Ok(())
     }
 

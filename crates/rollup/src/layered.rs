@@ -7,19 +7,24 @@
 mod forced;
 mod hosted;
 mod stored;
+mod switch;
 
 pub use hosted::{PendingEntry, ProgramLayer};
+pub(crate) use stored::split;
+pub use stored::{next_position, waiting_requests};
+pub use switch::Switch;
 
 use crate::{
     accusation::Accusation,
     execute::{Executor, Placement, is_signature_valid},
     keys::{KeyTable, KeyWindow},
-    layer::{AHEAD_MS_MAX, LayerState, SkipReason, Step, VERSION},
+    layer::{AHEAD_MS_MAX, LayerState, SkipReason, Step},
     message::{
         BATCH_BYTES_MAX, BATCH_RECORDS_MAX, BaseAnswer, Batch, Evidence, OVERDUE_HEADER, Overdue,
         PREFIX, SignedStep, signers,
     },
     record::{ClaimedRecord, Record, RecordRequest, RequestId, chain_digest, fold_digest},
+    rules::LayerRules,
 };
 use quorate_proof::{
     Frontier, Policy,
@@ -37,6 +42,7 @@ pub struct Layered {
     executor: Executor,
     sequencers: Vec<LayerMember>,
     policy: Arc<Policy>,
+    rules: LayerRules,
     /// A cache of the key table, with the chain digest that it belongs to. If the state has another
     /// digest, the table is loaded from the state again.
     keys: Option<(Digest, KeyTable)>,
@@ -53,6 +59,13 @@ struct Transaction<'a> {
     pending: &'a mut hosted::PendingWork,
 }
 
+impl Transaction<'_> {
+    /// Whether a record's time may follow the time `before`.
+    fn is_timely(&self, record: &Record, before: UnixMillis) -> bool {
+        record.time >= before && record.time.0 <= self.now.0.saturating_add(AHEAD_MS_MAX)
+    }
+}
+
 impl Layered {
     /// Wraps a service. `sequencers` are the ones that `policy` names.
     pub fn new(
@@ -60,8 +73,11 @@ impl Layered {
         sequencers: Vec<LayerMember>,
         policy: Arc<Policy>,
     ) -> Self {
-        let executor = Executor::new(service, &policy.origin().name);
-        Self { executor, sequencers, policy, keys: None }
+        Self::with(Executor::new(service, &policy.origin().name), sequencers, policy)
+    }
+
+    fn with(executor: Executor, sequencers: Vec<LayerMember>, policy: Arc<Policy>) -> Self {
+        Self { executor, sequencers, rules: LayerRules::of(&policy), policy, keys: None }
     }
 
     fn answer(&mut self, tx: &mut Transaction<'_>, request: &Request) -> Response {
@@ -141,6 +157,9 @@ impl Layered {
         if records.iter().flatten().any(|(record, _)| record.deadline < tx.layer.clock) {
             return Err(SkipReason::Late);
         }
+        if self.executor.is_program() {
+            tx.check_switches(&self.rules, &records)?;
+        }
         Ok((batch, records))
     }
 
@@ -160,16 +179,28 @@ impl Layered {
         Ok(BaseAnswer { first, count, outcomes, ..BaseAnswer::default() })
     }
 
-    /// Executes one record. A record that cannot be executed still fills its position.
+    /// Executes one record, and notes a checkpoint that follows it.
     fn execute_record(
         &mut self,
         tx: &mut Transaction<'_>,
         position: u64,
         record: Option<&ClaimedRecord>,
     ) -> Outcome {
-        let latest = tx.now.0.saturating_add(AHEAD_MS_MAX);
-        let timed =
-            record.filter(|(record, _)| record.time >= tx.layer.time && record.time.0 <= latest);
+        let outcome = self.fill_position(tx, position, record);
+        if self.executor.is_program() && self.rules.is_checkpoint(position + 1) {
+            tx.note_switch(position + 1, None);
+        }
+        outcome
+    }
+
+    /// A record that cannot be executed still fills its position.
+    fn fill_position(
+        &mut self,
+        tx: &mut Transaction<'_>,
+        position: u64,
+        record: Option<&ClaimedRecord>,
+    ) -> Outcome {
+        let timed = record.filter(|(record, _)| tx.is_timely(record, tx.layer.time));
         let Some((Record { request: source, time, .. }, claim)) = timed else {
             return Executor::skip(Placement { position, time: tx.layer.time }, &mut tx.keys);
         };
@@ -181,6 +212,10 @@ impl Layered {
             RecordRequest::Forced(entry) => {
                 forced = tx.take_forced(*entry);
                 let Some(request) = &forced else { return Executor::skip(at, &mut tx.keys) };
+                if let Some(version) = self.executor.deployed_version(request) {
+                    tx.note_switch(position + 1, Some(version));
+                    return Executor::skip(at, &mut tx.keys);
+                }
                 request
             }
         };
@@ -204,7 +239,10 @@ impl Layered {
         let time = tx.now.max(tx.layer.time);
         let mut overdue = Overdue { time, clock, entries: Vec::new() };
         while let Some(&waiting) = tx.layer.waiting.first().filter(|first| first.due <= clock) {
-            if tx.pending.follows_silence {
+            if self.executor.is_program() && tx.is_switching() {
+                break;
+            }
+            if tx.pending.follows_silence && !switch::is_deployment(&waiting) {
                 tx.abandon(waiting.entry);
                 break;
             }
@@ -227,8 +265,11 @@ impl Layered {
         let signed = SignedStep::from_wire(body, 4096).map_err(|_| SkipReason::Malformed)?;
         let is_valid = signed.is_valid(&self.sequencers, self.policy.origin_text());
         let signer = match signed.step {
-            // Older builds cannot decode this step, and their logs must replay equally.
-            Step::Upgrade(version) if !is_valid || version > VERSION => {
+            // Older builds cannot decode these steps, and their logs must replay equally.
+            Step::Upgrade(version) if !is_valid || version > self.rules.version() => {
+                return Err(SkipReason::Malformed);
+            }
+            Step::Yield(_) if !is_valid || tx.layer.version() == 1 => {
                 return Err(SkipReason::Malformed);
             }
             // Anybody may advance the clock. A tick that names a future entry counts as anonymous,

@@ -18,7 +18,6 @@
 //! | [`port`] | a sequencer's inputs and effects |
 //! | [`sequencer`] | leader and standby, without I/O |
 //! | [`derive`](mod@derive) | the order of layer 2, derived from the base layer's log |
-//! | [`run`] | the driver: a sequencer with sockets and a disk |
 //!
 //! The named rules that comments cite are in `docs/internals/rules.md`.
 
@@ -34,7 +33,7 @@ pub mod message;
 pub mod port;
 pub mod record;
 pub mod rules;
-pub mod run;
+
 pub mod sequencer;
 pub mod thresholds;
 pub mod ticker;

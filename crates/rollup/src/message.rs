@@ -63,7 +63,7 @@ pub struct SignedStep {
     pub next: u64,
     /// The digest over all records before it.
     pub chain: Digest,
-    /// The signatures of the sequencer and, for [`Step::Pair`], of the new standby.
+    /// The signatures of the sequencer and of the standby that the step names, if any.
     pub signatures: Vec<(u8, Signature)>,
 }
 
@@ -83,6 +83,7 @@ impl SignedStep {
             Step::Pair(standby) => format!("pair {standby}"),
             Step::Tick => "tick".to_owned(),
             Step::Upgrade(version) => format!("upgrade {version}"),
+            Step::Yield(standby) => format!("yield {standby}"),
         };
         let chain = STANDARD.encode(chain.0);
         format!(
@@ -96,8 +97,8 @@ impl SignedStep {
     pub fn is_valid(&self, sequencers: &[LayerMember], origin: &str) -> bool {
         let signed = signers(sequencers, &self.text(origin), &self.signatures);
         let standby = match self.step {
-            Step::Pair(standby) => standby,
-            _ => self.sequencer,
+            Step::Pair(standby) | Step::Yield(standby) => standby,
+            Step::Lead | Step::Drop | Step::Tick | Step::Upgrade(_) => self.sequencer,
         };
         signed.contains(&self.sequencer) && signed.contains(&standby)
     }

@@ -9,7 +9,8 @@ use crate::{
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_proof::receipt::{BatchProof, Seal, SoftReceipt};
-use quorate_types::{Call, Digest, Index, Refusal, Request, Response, Signature};
+use quorate_service::State;
+use quorate_types::{Call, Digest, Index, Refusal, Request, Response, Signature, UnixMillis};
 
 /// Identifies a client that waits for an answer.
 pub type Ticket = u64;
@@ -43,12 +44,20 @@ pub enum Input {
     Fetched(Index, Option<Request>),
     /// The result of [`Effect::ReadLogSize`]. `None` if too few replicas answered.
     LogSize(Option<u64>),
-    /// The result of [`Effect::ReadBase`]: the executed records, and the current state.
+    /// The state that an [`Effect::ReadBase`] leads to. It comes before the read's records.
+    ReadBegan(Box<BaseAnswer>),
+    /// One page of that read, and the first entry after the page.
+    Derived(Vec<DerivedRecords>, Index),
+    /// The end of that read: the last records, and the state after them.
     BaseRead(Vec<DerivedRecords>, Box<BaseAnswer>),
-    /// The instance has completed an [`Effect::Restart`].
-    Restarted,
-    /// The instance's answer to [`Effect::Call`], if it gave one.
-    CallAnswered(Option<Response>),
+    /// The replicas' map before this entry. It replaces the part of a read up to there.
+    Install(State, Index),
+    /// The result of [`Effect::ReadHistory`], and the first entry after it.
+    History(Vec<DerivedRecords>, Index),
+    /// The result of [`Effect::Force`].
+    Forced(Ticket, Result<(), Refusal>),
+    /// The program's instance has finished its job, or has exited.
+    Instance(InstanceEvent),
     /// The result of [`Effect::ReadAcceptance`].
     Acceptance(Index, bool),
     /// Time has passed.
@@ -69,7 +78,6 @@ pub struct DerivedRecords {
 }
 
 /// An action for the driver, which performs them in order.
-#[expect(clippy::large_enum_variant, reason = "each is applied at once")]
 #[derive(Debug)]
 pub enum Effect {
     /// Answer a client.
@@ -104,10 +112,14 @@ pub enum Effect {
     ReadBase(Index),
     /// Save this evidence against the other sequencer, and post it to the base layer.
     Convict(Box<Evidence>),
-    /// Restart the program's instance, however long that takes.
-    Restart,
-    /// Have the instance execute a request.
-    Call(Call),
+    /// Fetch a state of the base layer that is not before this position, and then read its log.
+    ReadState(Position),
+    /// Read one page of the base layer's log from this entry, for an instance that replays it.
+    ReadHistory(Index),
+    /// Submit a client's large request to the base layer, which adds it to the forced queue.
+    Force(Ticket, Request),
+    /// Give the program's instance a job. It has no other one.
+    Instance(InstanceJob),
     /// Check in the base layer's log whether a quorum of operators accepts that a replay answers
     /// the batch in this entry differently.
     ReadAcceptance(Index),
@@ -115,8 +127,62 @@ pub enum Effect {
     Log(String),
     /// The records before this position are final.
     Final(Position),
-    /// Save a checkpoint, and drop the writes that it covers.
+    /// Sync the write-ahead log, then save a checkpoint and drop the writes that it covers.
     Checkpoint(Box<Checkpoint>),
+    /// The same, but later writes depend on this checkpoint. None is on disk before it is.
+    Installed(Box<Checkpoint>),
+}
+
+/// A job for a program's instance.
+#[derive(Clone, Debug)]
+pub enum InstanceJob {
+    /// Try once to start the program from the newest files that were kept.
+    Restart,
+    /// Execute a request.
+    Call {
+        /// The request.
+        call: Call,
+        /// Whether the request has no position yet. A replayed request gets more time.
+        is_ahead: bool,
+    },
+    /// Stop the program, and keep its files.
+    Switch {
+        /// The first position that the files do not include. All earlier ones are final.
+        next: Position,
+        /// The time of the last record before it.
+        time: UnixMillis,
+        /// The version that takes over. `None` keeps the version.
+        version: Option<Digest>,
+    },
+}
+
+/// A report of a program's instance.
+#[derive(Clone, Debug)]
+pub enum InstanceEvent {
+    /// The result of [`InstanceJob::Restart`].
+    Restarted {
+        /// The first position that the kept files do not include, also if the start failed.
+        next: Position,
+        /// The version that executes that position, if it is known.
+        version: Option<Digest>,
+        /// The reason why the program does not run.
+        problem: Option<InstanceProblem>,
+    },
+    /// The answer to [`InstanceJob::Call`], if the instance gave one.
+    Answered(Option<Response>),
+    /// [`InstanceJob::Switch`] has ended. The next restart shows whether the files were kept.
+    Switched,
+    /// The program exited between two jobs.
+    Exited,
+}
+
+/// The reason why a program does not run.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct InstanceProblem {
+    /// A stable code that `quorate explain` knows.
+    pub code: &'static str,
+    /// A description for operators.
+    pub reason: String,
 }
 
 /// A response with its soft receipt.
@@ -139,12 +205,20 @@ pub struct Piece {
     pub first: Position,
     /// The records' bytes.
     pub records: Vec<Bytes>,
-    /// The forced requests that they refer to.
+    /// The forced requests that they refer to. Only the write-ahead log holds them: the receiver
+    /// fetches them from the base layer.
     pub forced: Vec<(Index, Request)>,
     /// The sender's seal.
     pub seal: Seal,
     /// The sender's signature.
     pub signature: Signature,
+}
+
+impl Piece {
+    /// Returns the message that carries this piece.
+    pub(crate) fn message(&self) -> PeerMessage {
+        PeerMessage::Piece(Self { records: self.records.clone(), forced: Vec::new(), ..*self })
+    }
 }
 
 /// A message between the two sequencers.
@@ -201,4 +275,15 @@ pub enum PeerMessage {
     Unconfirmed(Seal),
     /// The sender syncs its disk only after it has sealed, so no seal may say `synced`.
     Unsynced,
+    /// The leader will order the forced request of this entry, so the standby can fetch it now.
+    Expect(Index),
+    /// The leader asks its standby to lead. Both sign the step.
+    Yield {
+        /// The term in which the leader asks.
+        term: u64,
+        /// The position after the leader's last record, which is final.
+        next: Position,
+    },
+    /// The standby agrees to lead.
+    YieldConsent(Signature),
 }

@@ -18,12 +18,21 @@
 //! | `signing` | the checks that keep an honest sequencer from being convicted |
 //! | `instance` | the instance of a program |
 //! | `replay` | an instance that replays the records differently |
+//! | `switch` | checkpoints and new versions of a program |
+//! | `history` | old records for an instance that replays from the start |
+//! | `handover` | a leader without a program yields to its standby |
+//! | `large` | requests that are too large for a record |
 //! | `storage` | the write-ahead log's records, and recovery from them |
+//! | `checkpoint` | a final state, and its stored forms |
 
 mod check;
+mod checkpoint;
 mod follow;
 mod freshness;
+mod handover;
+mod history;
 mod instance;
+mod large;
 mod offers;
 mod order;
 mod post;
@@ -31,10 +40,13 @@ mod replay;
 mod settle;
 mod signing;
 mod storage;
+mod switch;
 mod upgrade;
 
+pub use checkpoint::Checkpoint;
+pub use instance::InstanceStatus;
 pub use replay::Difference;
-pub use storage::{Checkpoint, WalRecord};
+pub use storage::WalRecord;
 
 use crate::{
     accusation::QuorumOutcome,
@@ -67,6 +79,8 @@ const HELLO_INTERVAL_MS: u64 = 100;
 
 /// The time without a message after which the peer counts as silent.
 const PEER_TIMEOUT_MS: u64 = 500;
+/// That time while a large request keeps the peer busy.
+const BUSY_PEER_TIMEOUT_MS: u64 = 2_000;
 
 /// How long a starting sequencer waits for a leader, multiplied by its index plus one.
 const LEADER_TIMEOUT_MS: u64 = 600;
@@ -163,6 +177,12 @@ pub struct Sequencer {
     reading_since: Option<LocalTime>,
     /// Whether the leader has reported diverging records, and the log was read since.
     has_diverged: bool,
+    /// Whether the current read does not continue the chain.
+    has_gap: bool,
+    /// Old records, while the instance is behind the checkpoint.
+    history: Option<history::History>,
+    /// How many states of the base layer were installed since the start.
+    installs: u64,
     /// Whether it keeps sealed records that the leader lacks. It catches up once they are resolved.
     keeps_sealed_tail: bool,
     /// The clients that wait for the answer at each position.
@@ -174,12 +194,15 @@ pub struct Sequencer {
     /// The number of writes that were requested, and the number that are on disk.
     written: u64,
     persisted: u64,
-    post: Option<Post>,
+    /// The posts in flight, oldest first.
+    posts: VecDeque<Post>,
     post_count: u64,
     post_after: LocalTime,
     /// The forced requests that the leader is fetching, or has in its tail.
     forced: BTreeSet<Index>,
     offers: offers::Offers,
+    large: large::LargeRequests,
+    handover: handover::Handover,
     sealing: check::Sealing,
     /// It may seal only in terms after this one. `None` until it has read the base layer.
     closed_term: Option<u64>,
@@ -206,7 +229,7 @@ pub enum RequestStatus {
 }
 
 /// A sequencer's status, for operators.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub struct SequencerStatus {
     /// Its role.
     pub role: Role,
@@ -228,6 +251,14 @@ pub struct SequencerStatus {
     pub version: u32,
     /// The reason why its instance does not serve, once every attempt to replay has failed.
     pub difference: Option<Difference>,
+    /// The position of its checkpoint.
+    pub checkpoint: u64,
+    /// The number of records in memory.
+    pub records_kept: u64,
+    /// How many states of the base layer it has installed since its start.
+    pub installs: u64,
+    /// Its instance, if the service is a program.
+    pub instance: Option<InstanceStatus>,
 }
 
 impl Sequencer {
@@ -246,26 +277,29 @@ impl Sequencer {
                 self.send_hello();
             }
             Input::PostAnswered { post, answer, proof } => self.on_answer(post, &answer, *proof),
-            Input::Fetched(entry, request) if self.fetching.remove(&entry) => {
-                self.store_fetched(entry, request);
-            }
-            Input::Fetched(entry, request) => self.order_forced(entry, request),
+            Input::Fetched(entry, request) => self.on_fetched(entry, request),
+            Input::Forced(ticket, result) => self.on_forced(ticket, result),
             Input::LogSize(size) => self.on_log_size(size),
             Input::BaseRead(derived, answer) => self.on_base_read(derived, &answer),
-            Input::Restarted => self.on_restarted(),
-            Input::CallAnswered(answer) => self.on_call_answered(answer),
+            Input::ReadBegan(answer) => self.adopt_version(&answer.layer),
+            Input::Derived(derived, next) => self.on_derived(derived, next),
+            Input::Install(state, next) => self.install(state, next),
+            Input::History(derived, next) => self.on_history(derived, next),
+            Input::Instance(event) => self.on_instance(event),
             Input::Acceptance(entry, is_accepted) => self.on_acceptance(entry, is_accepted),
             Input::Timer => {}
         }
         self.update_role();
         self.drain_offers();
         self.drive_instance();
+        self.resolve_large();
         self.seal_checked();
         self.acknowledge();
         self.cut_pieces();
         self.answer_ready();
         self.answer_final();
         self.post_next();
+        self.answers.trim(self.tickets.keys().next().copied().unwrap_or(Position::MAX));
         out.append(&mut self.effects);
     }
 
@@ -299,7 +333,21 @@ impl Sequencer {
             age_ms: self.age_ms(),
             version: self.layer.version(),
             difference: self.instance.replay.fatal_difference(),
+            checkpoint: self.chain.start.next.0,
+            records_kept: self.chain.record_count(),
+            installs: self.installs,
+            instance: self.instance_status(),
         }
+    }
+
+    /// The first unread entry of the base layer's log.
+    pub fn cursor(&self) -> Index {
+        self.cursor
+    }
+
+    /// The first position that is not final.
+    pub fn settled(&self) -> Position {
+        self.settled
     }
 
     fn log(&mut self, message: impl Into<String>) {
@@ -346,6 +394,9 @@ impl Sequencer {
             PeerMessage::Consent { term, signature } => self.peer.consent = Some((term, signature)),
             PeerMessage::Offer(requests) => self.on_offer(requests),
             PeerMessage::Unsynced => self.peer.is_unsynced = true,
+            PeerMessage::Expect(entry) => self.on_expect(entry),
+            PeerMessage::Yield { term, next } => self.consent_to_lead(term, next),
+            PeerMessage::YieldConsent(signature) => self.handover.consent = Some(signature),
         }
     }
 
@@ -361,7 +412,9 @@ impl Sequencer {
     }
 
     fn is_peer_silent(&self) -> bool {
-        !self.peer.is_up || self.now.since(self.peer.heard_at) > PEER_TIMEOUT_MS
+        let is_busy = self.now < self.large.busy_until;
+        let timeout = if is_busy { BUSY_PEER_TIMEOUT_MS } else { PEER_TIMEOUT_MS };
+        !self.peer.is_up || self.now.since(self.peer.heard_at) > timeout
     }
 
     /// Sends a hello if one is due, and changes the role if the peer's state requires it.
@@ -390,8 +443,7 @@ impl Sequencer {
             Role::Leading if self.peer.leading && !self.is_peer_silent() => self.check_leader(),
             _ => {}
         }
-        let is_stopped = self.instance.replay.fatal_difference().is_some();
-        if is_stopped && matches!(self.role, Role::Claiming | Role::Leading) {
+        if self.is_stopped() && matches!(self.role, Role::Claiming | Role::Leading) {
             self.step_down();
         }
     }
@@ -419,7 +471,7 @@ impl Sequencer {
 
     /// Asks the base layer who leads, because both sequencers claim to.
     fn check_leader(&mut self) {
-        if self.post.is_none() && self.now.since(self.freshness.answered_at) > PEER_TIMEOUT_MS {
+        if self.posts.is_empty() && self.now.since(self.freshness.answered_at) > PEER_TIMEOUT_MS {
             self.post_step(Step::Tick, Vec::new());
         }
     }
@@ -433,7 +485,8 @@ impl Sequencer {
         self.sealing.cancel();
         self.unsealed_since = None;
         self.peer.is_following = false;
-        for ticket in std::mem::take(&mut self.tickets).into_values().flatten() {
+        let tickets = std::mem::take(&mut self.tickets).into_values().flatten();
+        for ticket in tickets.chain(self.large.take_tickets()) {
             self.effects.push(Effect::Answer(ticket, Err(not_leading())));
         }
     }

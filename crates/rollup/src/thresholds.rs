@@ -5,11 +5,14 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The largest request body. A batch must fit into one request of the base layer.
-pub const BODY_BYTES_MAX: usize = 4 << 20;
+/// The largest body of a request or a response.
+pub const BODY_BYTES_MAX: usize = 32 << 20;
+/// The largest body that a new record holds itself. A larger one goes through the forced queue.
+pub const INLINE_BYTES_MAX: usize = 1 << 20;
 
-/// The largest record that a sequencer creates or accepts from its peer.
-pub const RECORD_BYTES_MAX: usize = BODY_BYTES_MAX + (128 << 10);
+/// The largest record that a sequencer accepts. A batch must fit into one request of the base
+/// layer, and a tail from an earlier build may hold bodies of 4 MiB.
+pub const RECORD_BYTES_MAX: usize = (4 << 20) + (128 << 10);
 
 /// `[thresholds]` in `sequencer.toml`. Each default is also the highest value.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]

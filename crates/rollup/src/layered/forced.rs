@@ -13,8 +13,9 @@ use quorate_types::{Index, Request, Response, Wire as _};
 const WAITING_MAX: usize = 64;
 const WAITING_PER_CLIENT_MAX: usize = 16;
 
-/// The most bytes in the queue.
-const WAITING_BYTES_MAX: u64 = 12 << 20;
+/// The most bytes in the queue: since version 2, and before.
+const WAITING_BYTES_MAX: u64 = 96 << 20;
+const V1_WAITING_BYTES_MAX: u64 = 12 << 20;
 
 /// The most answers that are stored, and the largest body of one.
 const ANSWERS_MAX: usize = 256;
@@ -29,9 +30,11 @@ impl Transaction<'_> {
         let client_count = waiting.iter().filter(|forced| forced.client == client).count();
         let bytes = request.bytes() as u64;
         let total: u64 = waiting.iter().map(|forced| forced.bytes).sum();
+        let bytes_max =
+            if self.layer.version() > 1 { WAITING_BYTES_MAX } else { V1_WAITING_BYTES_MAX };
         if waiting.len() >= WAITING_MAX
             || client_count >= WAITING_PER_CLIENT_MAX
-            || total.saturating_add(bytes) > WAITING_BYTES_MAX
+            || total.saturating_add(bytes) > bytes_max
         {
             let detail = "too many requests wait to be forced into layer 2; try again later, under \
                           a new Idempotency-Key, or ask a sequencer";

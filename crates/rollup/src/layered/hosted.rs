@@ -8,18 +8,19 @@
 //! record carries the sequencer's claim, and an instance only confirms it or not. Which records are
 //! executed never depends on an answer.
 
-use super::{Layered, forced::store_answer};
+use super::{Layered, Switch, forced::store_answer, switch};
 use crate::{
     execute::Executor,
     message::{BaseAnswer, OVERDUE_HEADER, PREFIX},
     record::{RequestId, merkle_root},
 };
+use bytes::Bytes;
 use quorate_proof::{
     Coverage, Policy,
     receipt::{LayerMember, Outcome},
 };
 use quorate_service::{Context, State};
-use quorate_types::{Call, Digest, Index, Response};
+use quorate_types::{Call, Digest, Index, Request, Response, Wire as _};
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
@@ -35,8 +36,12 @@ pub struct ProgramLayer {
     state: State,
     /// For each entry, whether it executed its batch, and which requests were overdue. The log
     /// lacks this if the instances disagreed; sequencers then request `entry/N`.
-    entries: BTreeMap<Index, (bool, Option<String>)>,
+    entries: EntryResults,
 }
+
+type EntryResults = BTreeMap<Index, (bool, Option<String>)>;
+/// The stored form of a [`ProgramLayer`]: the items of its map, and the results.
+type SavedLayer = (Vec<(Bytes, Bytes)>, EntryResults);
 
 /// The work that an entry leaves to the instance.
 #[derive(Debug, Default)]
@@ -63,7 +68,7 @@ impl ProgramLayer {
     /// Creates the initial state. `sequencers` are the ones that `policy` names.
     pub fn new(coverage: Coverage, sequencers: Vec<LayerMember>, policy: Arc<Policy>) -> Self {
         let executor = Executor::for_program(coverage, &policy.origin().name);
-        let layered = Layered { executor, sequencers, policy, keys: None };
+        let layered = Layered::with(executor, sequencers, policy);
         Self { layered, state: State::new(), entries: BTreeMap::new() }
     }
 
@@ -71,6 +76,37 @@ impl ProgramLayer {
     pub fn reset(&mut self) {
         (self.state, self.layered.keys) = (State::new(), None);
         self.entries.clear();
+    }
+
+    /// Adds the acceptance that decided a deployment in this entry to the forced queue.
+    pub fn add_deployment(&mut self, entry: Index, request: &Request) {
+        switch::enqueue_deployment(&mut self.state, entry, request);
+    }
+
+    /// Returns the last point at which the program must restart from its files.
+    pub fn switch(&self) -> Option<Switch> {
+        switch::last(&self.state)
+    }
+
+    /// Encodes the state. Equal states have equal bytes.
+    pub fn save(&self) -> Vec<u8> {
+        let items =
+            self.state.iter().map(|(key, value)| (Bytes::copy_from_slice(key), value.clone()));
+        let saved: SavedLayer = (items.collect(), self.entries.clone());
+        saved.to_wire()
+    }
+
+    /// Continues from the result of [`Self::save`]. Returns `false` if that is malformed.
+    pub fn load(&mut self, saved: &[u8]) -> bool {
+        let Ok((items, entries)) = SavedLayer::from_wire(saved, saved.len()) else { return false };
+        (self.state, self.entries, self.layered.keys) =
+            (items.into_iter().collect(), entries, None);
+        true
+    }
+
+    /// Returns the map in a result of [`Self::save`].
+    pub fn saved_state(saved: &[u8]) -> Option<State> {
+        Some(SavedLayer::from_wire(saved, saved.len()).ok()?.0.into_iter().collect())
     }
 
     /// Executes the part of an entry that needs no instance. With `follows_silence`, an overdue

@@ -1,11 +1,13 @@
 //! Stores the state of layer 2 in the replicated map.
 
 use crate::{
+    chain::ChainPoint,
     keys::{KeyTable, KeyWindow, SignedKey},
-    layer::LayerState,
+    layer::{LayerState, Upgrade},
+    units::Position,
 };
 use quorate_service::State;
-use quorate_types::{Index, Wire};
+use quorate_types::{Index, Request, Wire};
 
 /// Longer than any key that the built-in services derive from a client's request.
 const PADDING_BYTES: usize = 1025;
@@ -38,8 +40,44 @@ pub(super) fn load_layer(state: &State) -> LayerState {
     LayerState { upgraded: load(state, "upgraded"), ..load(state, "layer").unwrap_or_default() }
 }
 
-fn load<T: Wire>(state: &State, item: &str) -> Option<T> {
+pub(super) fn load<T: Wire>(state: &State, item: &str) -> Option<T> {
     T::from_wire(state.get(name(item))?, BYTES_MAX).ok()
+}
+
+/// Returns the next position of a replicated map.
+pub fn next_position(state: &State) -> Position {
+    Position(load_layer(state).next)
+}
+
+/// Returns the forced requests that wait in a replicated map.
+pub fn waiting_requests(state: &State) -> Vec<(Index, Request)> {
+    let request = |entry: Index| {
+        let bytes = state.get(request_name(entry))?;
+        Some((entry, Request::from_wire(bytes, bytes.len()).ok()?))
+    };
+    load_layer(state).waiting.iter().filter_map(|forced| request(forced.entry)).collect()
+}
+
+/// The parts of a replicated map from which a sequencer continues.
+pub(crate) struct SplitState {
+    pub(crate) point: ChainPoint,
+    pub(crate) upgrade: Option<Upgrade>,
+    pub(crate) keys: KeyTable,
+    /// The map without the layer's items.
+    pub(crate) service: State,
+}
+
+/// Separates the layer's items from the service's.
+pub(crate) fn split(mut state: State, window: KeyWindow) -> SplitState {
+    let layer = load_layer(&state);
+    let keys = load_keys(&state, window, &layer);
+    let prefix = name("");
+    let own = state.iter().filter(|(key, _)| key.starts_with(&prefix));
+    for key in own.map(|(key, _)| key.to_vec()).collect::<Vec<_>>() {
+        state.delete(key);
+    }
+    let point = ChainPoint { next: Position(layer.next), chain: layer.chain, time: layer.time };
+    SplitState { point, upgrade: layer.upgraded.map(|it| it.upgrade), keys, service: state }
 }
 
 /// Returns the first block that is still stored once the positions before `next` are filled.

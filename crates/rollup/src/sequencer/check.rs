@@ -8,6 +8,7 @@
 //! | a new record's deadline is a notice period away | let it pass before the standby posts |
 //! | no forced request is due before that deadline | have the replicas fill its position |
 //! | its time lags by less than a finality window | execute a signed request that has expired |
+//! | the base layer would not skip them because of a switch | get a seal that no batch can use |
 //! | the records since the last seal form one piece | get a seal for records that fit in no batch |
 //!
 //! The standby keeps records that it does not seal, because they may still become final. A leader
@@ -127,7 +128,7 @@ impl Sequencer {
         }
         let is_standby =
             self.may_seal() && self.is_paired() && self.layer.leader == Some(self.settings.peer());
-        if !is_standby || seal.epoch < self.layer.term {
+        if !is_standby || seal.epoch < self.layer.term || self.instance.lacks_version() {
             return Verdict::Ignore;
         }
         let (next, chain) = (Position(self.layer.next), self.layer.chain);
@@ -202,6 +203,9 @@ impl Sequencer {
         // Outcomes yield receipts, so the tail's deadline matters even for checked records.
         if next <= first || from >= next && seal.first() == next {
             return None;
+        }
+        if let Some(defect) = self.switch_defect(first, next) {
+            return Some(defect);
         }
         if clock + NOTICE_MS > self.layer.clock + FORCED_MS {
             return Some("an unknown forced request may be due");

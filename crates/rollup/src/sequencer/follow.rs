@@ -61,11 +61,11 @@ impl Sequencer {
             let next = self.chain.piece_end(from, until, &self.settings.thresholds);
             let Some((piece, _)) = self.sign_piece(from, next) else { break };
             from = next;
-            self.effects.push(Effect::Send(PeerMessage::Piece(piece)));
+            self.effects.push(Effect::Send(piece.message()));
         }
         // Send even the pieces that the standby has, so that it seals them in this term.
         let resent = pending().flat_map(|it| [Some(it.piece.clone()), it.order_only_piece()]);
-        self.effects.extend(resent.flatten().map(|piece| Effect::Send(PeerMessage::Piece(piece))));
+        self.effects.extend(resent.flatten().map(|piece| Effect::Send(piece.message())));
     }
 
     /// Handles the leader's report that its records differ from the standby's.
@@ -87,11 +87,14 @@ impl Sequencer {
         self.request_records();
     }
 
-    /// Whether the tail has records that both sealed. They must be posted, and may be dropped only
-    /// after their deadline.
+    /// Whether the tail has records that both may have sealed. They may be dropped only after their
+    /// deadline. A Byzantine peer can seal this sequencer's pieces in secret, so those count too, for
+    /// as long as the pair's seals are valid.
     pub(super) fn has_sealed_tail(&self) -> bool {
         let mut seals = self.seals.iter().filter(|sealed| sealed.seal.next() > self.settled);
-        !self.is_void() && seals.any(|sealed| sealed.signatures.len() > 1)
+        let has_pair = self.is_paired() || self.layer.clock < self.layer.notice_end;
+        let has_signed = has_pair && self.sealing.checked > self.settled;
+        !self.is_void() && (has_signed || seals.any(|sealed| sealed.signatures.len() > 1))
     }
 
     /// Removes the records at `next` and later, and queues their requests to be ordered again.
@@ -106,6 +109,7 @@ impl Sequencer {
             self.role = Role::Claiming;
         }
         self.answers.rewind(next);
+        self.instance.roll_back(next);
         self.sealing.cancel();
         self.sealing.checked = self.sealing.checked.min(next);
         self.seals.retain(|sealed| sealed.seal.next() <= next);
@@ -131,7 +135,7 @@ impl Sequencer {
     }
 
     /// Checks and executes a piece from the peer.
-    pub(super) fn on_piece(&mut self, piece: Piece) {
+    pub(super) fn on_piece(&mut self, mut piece: Piece) {
         let (seal, tip) = (piece.seal, self.chain.tip());
         let accepts = match self.role {
             Role::Following => seal.epoch >= self.layer.term,
@@ -156,7 +160,7 @@ impl Sequencer {
             return;
         };
         let known = leaves.len();
-        if !self.has_room(&piece, known) || !self.can_verify(&piece, known) {
+        if !self.has_room(&piece, known) || !self.can_verify(&mut piece, known) {
             return;
         }
         self.peer.term = self.peer.term.max(seal.epoch);
@@ -251,7 +255,7 @@ impl Sequencer {
 
     /// Signs the step that makes this sequencer the standby.
     pub(super) fn consent_to_pair(&mut self, term: u64, next: u64, chain: Digest) {
-        if self.role != Role::Following || term < self.layer.term {
+        if self.role != Role::Following || term < self.layer.term || self.instance.lacks_version() {
             return;
         }
         let (step, sequencer) = (Step::Pair(self.settings.me), self.settings.peer());

@@ -84,6 +84,9 @@ impl Sequencer {
             Some(Pair { sequencers: [self.settings.me, self.settings.peer()], since: 0 });
         let layer = LayerState { ended_pair, ..answer.layer.clone() };
         let term = std::mem::replace(&mut self.layer, layer).term;
+        let (waiting, log_size) = (&self.layer.waiting, self.freshness.log_size);
+        self.fetched
+            .retain(|entry, _| entry.0 >= log_size || waiting.iter().any(|it| it.entry == *entry));
         if self.role == Role::Leading && self.layer.leader != Some(self.settings.me) {
             self.log("another sequencer leads now");
             self.step_down();
@@ -112,7 +115,7 @@ impl Sequencer {
 
     /// Requests the size of the base layer's log if a poll is due.
     pub(super) fn poll_log_size(&mut self) {
-        let interval = if self.role == Role::Leading { LEADER_POLL_MS } else { STANDBY_POLL_MS };
+        let interval = if self.role == Role::Following { STANDBY_POLL_MS } else { LEADER_POLL_MS };
         let freshness = &mut self.freshness;
         let known_at = freshness.ceiling.1.max(freshness.polled_at);
         if !freshness.is_polling && self.now - known_at >= interval {

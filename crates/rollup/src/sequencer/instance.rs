@@ -7,21 +7,21 @@
 //!   the instance is never ordered.
 //! - The standby seals the outcomes that its instance confirmed. For other records it seals only
 //!   the order, and their clients wait for the quorum.
-//! - An instance that executed a request which is not in the chain restarts and replays all
-//!   records.
+//! - An instance that executed a request which is not in the chain restarts, and replays the
+//!   records since its last switch.
 
 use super::{Role, Sequencer, not_leading, offers::Expiry, replay::Replay};
 use crate::{
     answers::CachedAnswer,
     chain::ChainPoint,
     execute::Placement,
-    port::{Effect, Ticket},
+    port::{Effect, InstanceEvent, InstanceJob, InstanceProblem, Ticket},
     record::RequestId,
     units::{LocalTime, Position},
 };
 use quorate_types::{Call, Digest, Index, Refusal, Request, Response};
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     ops::Range,
 };
 
@@ -34,6 +34,12 @@ const CONFIRM_TIMEOUT_MS: u64 = 500;
 
 /// The shortest time between two restores for answers that the quorum did not confirm.
 const RESTORE_INTERVAL_MS: u64 = 60_000;
+/// The pause after a failed start doubles from the first value to the second.
+const START_PAUSE_MS: (u64, u64) = (250, 2_000);
+/// The time after which an instance that is not in step counts as down.
+pub(super) const DOWN_MS: u64 = 2_000;
+/// The code of a program whose files this sequencer lacks.
+const DEPLOY_MISSING: &str = "deploy-missing";
 
 /// The origin of a request.
 #[derive(Clone, Copy, Debug)]
@@ -49,11 +55,22 @@ pub(super) enum Source {
 /// The state of the program's instance.
 #[derive(Debug)]
 pub(super) struct Instance {
-    /// The end of the records that it has executed, or `None` if its state is unknown.
-    executed: Option<ChainPoint>,
-    job: Option<Job>,
+    /// The first position that it has not executed, or `None` if its state is unknown.
+    pub(super) executed: Option<Position>,
+    /// The position from which it starts, with the files that it kept.
+    pub(super) kept: Position,
+    version: Option<Digest>,
+    /// The reason why the last start failed. The instance then passes only records without a call.
+    problem: Option<InstanceProblem>,
+    /// The earliest time for another start, and the pause that led to it.
+    start_after: (LocalTime, u64),
+    /// When the instance was last in step. `None` before the first input.
+    in_step_at: Option<LocalTime>,
+    pub(super) job: Option<Job>,
     /// The requests that have no position yet, each with its arrival time.
     waiting: VecDeque<(Source, Request, LocalTime)>,
+    /// The decided deployments that have no position yet, by their log entries.
+    pub(super) deployments: BTreeMap<Index, Request>,
     /// The positions in the tail at which its answer differed from the claim.
     mismatches: BTreeSet<Position>,
     /// The earliest time at which an unconfirmed answer may cause another restore.
@@ -61,10 +78,35 @@ pub(super) struct Instance {
     pub(super) replay: Replay,
 }
 
+/// The status of a sequencer's instance, for operators.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct InstanceStatus {
+    /// Whether it runs, and has executed all final records.
+    pub is_in_step: bool,
+    /// The first position that it has not executed, if its state is known.
+    pub next: Option<u64>,
+    /// The version of the program.
+    pub version: Option<Digest>,
+    /// The reason why the program does not run.
+    pub problem: Option<InstanceProblem>,
+}
+
 impl Instance {
     pub(super) fn new(replay: Replay) -> Self {
-        let (waiting, mismatches, restore_after) = Default::default();
-        Self { executed: None, job: None, waiting, mismatches, restore_after, replay }
+        Self {
+            executed: None,
+            kept: Position(0),
+            version: None,
+            problem: None,
+            start_after: (LocalTime(0), 0),
+            in_step_at: None,
+            job: None,
+            waiting: VecDeque::new(),
+            deployments: BTreeMap::new(),
+            mismatches: BTreeSet::new(),
+            restore_after: LocalTime(0),
+            replay,
+        }
     }
 
     pub(super) fn has_room(&self) -> bool {
@@ -75,15 +117,32 @@ impl Instance {
     pub(super) fn restore(&mut self) {
         self.executed = None;
     }
+
+    /// Forces a restart if the instance got a record at `next` or later.
+    pub(super) fn roll_back(&mut self, next: Position) {
+        let in_flight = u64::from(matches!(self.job, Some(Job::Replay(_))));
+        self.executed = self.executed.filter(|executed| *executed + in_flight <= next);
+    }
+
+    /// Whether the sequencer lacks the files of the version that must run.
+    pub(super) fn lacks_version(&self) -> bool {
+        self.problem.as_ref().is_some_and(|problem| problem.code == DEPLOY_MISSING)
+    }
+
+    /// Whether the instance executes a request that has no position yet.
+    pub(super) fn is_ahead(&self) -> bool {
+        matches!(self.job, Some(Job::Ahead(..)))
+    }
 }
 
 #[derive(Debug)]
-enum Job {
+pub(super) enum Job {
     Restart,
-    /// Executes a record, which ends at this point.
-    Replay(Call, ChainPoint),
-    /// Executes a request before it gets the next position.
-    Ahead(Call, Source),
+    Switch,
+    /// Executes a record.
+    Replay(Call),
+    /// Executes a request before it gets the position after this point.
+    Ahead(Call, Source, ChainPoint),
 }
 
 impl Sequencer {
@@ -116,39 +175,95 @@ impl Sequencer {
             self.refuse(source, request, if leads { busy() } else { not_leading() });
         }
         self.instance.replay.ask_acceptance(now, &mut self.effects);
-        while self.instance.job.is_none() && !self.instance.replay.has_difference() {
-            let Some(executed) = self.instance_point() else {
-                (self.instance.executed, self.instance.job) = (None, Some(Job::Restart));
-                return self.effects.push(Effect::Restart);
-            };
-            if !self.instance.replay.is_ready(now) {
-                return;
-            }
-            if executed.next >= self.settled {
-                self.instance.replay.note_progress(self.settled);
-            }
-            if let Some(after) = self.chain.point(executed.next + 1) {
-                match self.chain.call(executed.next) {
-                    Some(call) => {
-                        self.effects.push(Effect::Call(call.clone()));
-                        self.instance.job = Some(Job::Replay(call, after));
-                    }
-                    None => self.instance.executed = Some(after),
-                }
-            } else if self.instance.mismatches.range(self.settled..).next().is_some() {
-                // The quorum has yet to decide whether the instance or the claim is wrong.
-                return;
-            } else if let Some((source, request, _)) = self.instance.waiting.pop_front() {
-                self.call_ahead(source, request);
-            } else {
-                return;
-            }
+        self.order_deployment();
+        while self.instance.job.is_none()
+            && !self.instance.replay.has_difference()
+            && self.step_instance()
+        {}
+        self.advance_checkpoint();
+        if self.is_in_step() || self.instance.in_step_at.is_none() {
+            self.instance.in_step_at = Some(now);
         }
     }
 
-    /// Returns how far the instance has executed the chain, or `None` if it executed other records.
-    fn instance_point(&self) -> Option<ChainPoint> {
-        self.instance.executed.filter(|executed| self.chain.point(executed.next) == Some(*executed))
+    /// Starts the idle instance's next job, or passes a record. Returns whether to continue.
+    fn step_instance(&mut self) -> bool {
+        let Some(next) = self.instance.executed else { return self.restart_instance() };
+        // The kept files continue the base layer's chain, so this chain must have caught up with it.
+        if self.instance.kept > self.settled || !self.prepare_history(next) {
+            return false;
+        }
+        if next > self.instance.kept && self.instance_chain().switch_after(next - 1) == Some(next) {
+            self.switch_if_final(next);
+            return false;
+        }
+        let (has_record, call) =
+            (next < self.instance_chain().tip().next, self.instance_chain().call(next));
+        if has_record && call.is_none() {
+            self.instance.executed = Some(next + 1);
+            return true;
+        }
+        if self.instance.problem.is_some() {
+            return self.now >= self.instance.start_after.0 && self.restart_instance();
+        }
+        if !self.instance.replay.is_ready(self.now) {
+            return false;
+        }
+        if next >= self.settled {
+            self.instance.replay.note_progress(self.settled);
+        }
+        if let Some(call) = call {
+            self.start_job(Job::Replay(call.clone()), InstanceJob::Call { call, is_ahead: false });
+            return false;
+        }
+        // The quorum has yet to decide whether the instance or the claim is wrong.
+        let is_undecided = self.instance.mismatches.range(self.settled..).next().is_some();
+        if is_undecided {
+            return false;
+        }
+        let Some((source, request, _)) = self.instance.waiting.pop_front() else { return false };
+        self.call_ahead(source, request);
+        true
+    }
+
+    /// Returns `false`, because the instance is busy afterwards.
+    fn restart_instance(&mut self) -> bool {
+        self.instance.executed = None;
+        self.start_job(Job::Restart, InstanceJob::Restart);
+        false
+    }
+
+    pub(super) fn start_job(&mut self, job: Job, effect: InstanceJob) {
+        self.instance.job = Some(job);
+        self.effects.push(Effect::Instance(effect));
+    }
+
+    /// Whether the instance runs, and has executed all final records.
+    pub(super) fn is_in_step(&self) -> bool {
+        let Instance { executed, problem, replay, .. } = &self.instance;
+        problem.is_none()
+            && replay.is_ready(self.now)
+            && executed.is_some_and(|next| next >= self.settled)
+    }
+
+    /// How long the instance has not been in step. A Rust service always is.
+    pub(super) fn down_ms(&self) -> u64 {
+        self.instance.in_step_at.map_or(0, |at| self.now.since(at))
+    }
+
+    /// Whether the sequencer must not lead. One that lacks a version first gets time to yield.
+    pub(super) fn is_stopped(&self) -> bool {
+        self.instance.replay.fatal_difference().is_some()
+            || self.instance.lacks_version() && self.down_ms() > 2 * DOWN_MS
+    }
+
+    pub(super) fn instance_status(&self) -> Option<InstanceStatus> {
+        self.chain.executor.is_program().then(|| InstanceStatus {
+            is_in_step: self.is_in_step(),
+            next: self.instance.executed.map(|next| next.0),
+            version: self.instance.version,
+            problem: self.instance.problem.clone(),
+        })
     }
 
     fn call_ahead(&mut self, source: Source, request: Request) {
@@ -161,38 +276,63 @@ impl Sequencer {
             return self.order(source, request, at.time, None);
         }
         let call = self.chain.executor.call(at, request);
-        self.effects.push(Effect::Call(call.clone()));
-        self.instance.job = Some(Job::Ahead(call, source));
+        let job = Job::Ahead(call.clone(), source, self.chain.tip());
+        self.start_job(job, InstanceJob::Call { call, is_ahead: true });
     }
 
-    pub(super) fn on_restarted(&mut self) {
-        (self.instance.executed, self.instance.job) = (Some(ChainPoint::START), None);
-        self.instance.mismatches.clear();
-        self.instance.replay.begin(self.now);
+    pub(super) fn on_instance(&mut self, event: InstanceEvent) {
+        match event {
+            InstanceEvent::Restarted { next, version, problem } => {
+                self.on_restarted(next, version, problem)
+            }
+            InstanceEvent::Answered(answer) => self.on_call_answered(answer),
+            InstanceEvent::Switched => self.instance.job = None,
+            InstanceEvent::Exited => self.instance.restore(),
+        }
+    }
+
+    fn on_restarted(
+        &mut self,
+        next: Position,
+        version: Option<Digest>,
+        problem: Option<InstanceProblem>,
+    ) {
+        let instance = &mut self.instance;
+        let pause = match problem {
+            Some(_) => (2 * instance.start_after.1).clamp(START_PAUSE_MS.0, START_PAUSE_MS.1),
+            None => 0,
+        };
+        (instance.executed, instance.kept, instance.job) = (Some(next), next, None);
+        (instance.version, instance.start_after) = (version, (self.now + pause, pause));
+        instance.mismatches.clear();
+        if problem.is_none() {
+            instance.replay.begin(self.now);
+        }
+        instance.problem = problem;
     }
 
     /// Handles the instance's answer, or its failure to answer.
-    pub(super) fn on_call_answered(&mut self, answer: Option<Response>) {
+    fn on_call_answered(&mut self, answer: Option<Response>) {
         let executed = self.instance.executed.take();
         match (self.instance.job.take(), answer) {
-            (Some(Job::Replay(call, after)), Some(answer)) => {
-                self.instance.executed = executed.and(Some(after));
-                if self.instance_point().is_some() {
+            (Some(Job::Replay(call)), Some(answer)) => {
+                self.instance.executed = executed.map(|position| position + 1);
+                if executed.is_some() {
                     self.compare(&call, answer);
                 }
             }
-            (Some(Job::Ahead(call, source)), Some(answer)) => {
+            (Some(Job::Ahead(call, source, tip)), Some(answer)) => {
                 let request = Request::clone(&call.request);
                 let is_trusted =
                     self.role == Role::Leading && !self.instance.replay.has_difference();
-                if !is_trusted || executed != Some(self.chain.tip()) {
+                if !is_trusted || executed.is_none() || tip != self.chain.tip() {
                     return self.refuse(source, request, not_leading());
                 }
                 let result = self.chain.executor.finish_call(&request, answer);
                 self.order(source, request, call.time, Some(result));
-                self.instance.executed = Some(self.chain.tip());
+                self.instance.executed = Some(self.chain.tip().next);
             }
-            (Some(Job::Ahead(_, Source::Client(ticket))), None) => {
+            (Some(Job::Ahead(_, Source::Client(ticket), _)), None) => {
                 let detail = "the sequencer's instance gave no answer; nothing was ordered";
                 self.effects
                     .push(Effect::Answer(ticket, Err(Refusal::new(502, "copies-silent", detail))));
@@ -207,7 +347,9 @@ impl Sequencer {
         let at = Placement { position: position.0, time };
         let (response, exchange) = self.chain.executor.finish_call(request, answer);
         let leaf = at.outcome(exchange).leaf();
-        let Some(claimed) = self.chain.record(position).map(|record| record.leaf) else { return };
+        let Some(claimed) = self.instance_chain().record(position).map(|record| record.leaf) else {
+            return;
+        };
         if claimed != leaf {
             // An overdue request that the replicas executed themselves has no claim.
             let has_claim = claimed != at.outcome(Digest::ZERO).leaf();
@@ -227,7 +369,7 @@ impl Sequencer {
     /// Whether the instance has yet to execute a position.
     pub(super) fn is_unexecuted(&self, position: Position) -> bool {
         self.chain.executor.is_program()
-            && self.instance_point().is_none_or(|point| point.next <= position)
+            && self.instance.executed.is_none_or(|next| next <= position)
     }
 
     /// Whether the instance gave the claimed answers. Returns `None` while they are still awaited.
@@ -239,7 +381,8 @@ impl Sequencer {
             return Some(false);
         }
         if self.is_unexecuted(positions.end - 1) {
-            return (self.now.since(since) > CONFIRM_TIMEOUT_MS).then_some(false);
+            let is_late = self.now.since(since) > CONFIRM_TIMEOUT_MS || self.down_ms() > DOWN_MS;
+            return is_late.then_some(false);
         }
         let has_mismatch = self.instance.mismatches.range(positions.clone()).next().is_some();
         let mut settled = positions.start.until(positions.end.min(self.settled));
@@ -251,14 +394,15 @@ impl Sequencer {
         if self.chain.executor.is_program() {
             self.instance.replay.note_batch(positions.start, entry);
         }
-        let Some(executed) = self.instance_point() else { return };
+        let Some(executed) = self.instance.executed else { return };
         let later = self.instance.mismatches.split_off(&positions.end);
         let mismatches = std::mem::replace(&mut self.instance.mismatches, later);
         let confirmed = mismatches
             .range(positions.clone())
             .filter(|position| !self.answers.is_unconfirmed(**position));
         confirmed.for_each(|position| self.instance.replay.note_difference(*position));
-        let mut positions = positions.start.until(positions.end.min(executed.next));
+        let mut positions =
+            positions.start.max(self.instance.kept).until(positions.end.min(executed));
         // The instance matched the claim but the quorum did not. The request may be
         // nondeterministic.
         let differs = |position: &Position| {

@@ -9,7 +9,7 @@ use crate::{
     execute::valid_through_s,
     layer::FINALITY_MS,
     port::{Effect, PeerMessage},
-    thresholds::{BODY_BYTES_MAX, RECORD_BYTES_MAX, Thresholds},
+    thresholds::{RECORD_BYTES_MAX, Thresholds},
     units::{LayerTime, Position},
 };
 use quorate_types::{Request, Wire as _};
@@ -110,8 +110,7 @@ impl Sequencer {
     }
 }
 
-/// Whether a gateway could have admitted a request of this size.
+/// Whether a leader of any build could have put a request of this size into a record.
 fn fits_in_record(request: &Request) -> bool {
-    request.body.len() <= BODY_BYTES_MAX
-        && request.to_wire().len() + OVERHEAD_BYTES <= RECORD_BYTES_MAX
+    request.body.len() <= 4 << 20 && request.to_wire().len() + OVERHEAD_BYTES <= RECORD_BYTES_MAX
 }

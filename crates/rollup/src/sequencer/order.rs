@@ -13,7 +13,7 @@ use crate::{
     layer::{FINALITY_MS, FORCED_MS, NOTICE_MS},
     port::{Effect, PeerMessage, Piece, SoftAnswer, Ticket},
     record::{Record, RecordRequest, RequestId, merkle_root},
-    thresholds::{BODY_BYTES_MAX, Thresholds},
+    thresholds::{BODY_BYTES_MAX, INLINE_BYTES_MAX, Thresholds},
     units::{LayerTime, Position, SealRange as _},
 };
 use quorate_proof::{
@@ -57,9 +57,15 @@ impl Sequencer {
         if !self.admit(source, &request) {
             return;
         }
-        match self.chain.executor.is_program() {
-            true => self.enqueue(source, request),
-            false => self.order(source, request, self.next_time(), None),
+        match source {
+            Source::Client(ticket) if request.body.len() > INLINE_BYTES_MAX => {
+                self.force(ticket, request)
+            }
+            Source::Forced(entry) if self.chain.executor.deployed_version(&request).is_some() => {
+                self.instance.deployments.insert(entry, request);
+            }
+            _ if self.chain.executor.is_program() => self.enqueue(source, request),
+            _ => self.order(source, request, self.next_time(), None),
         }
     }
 
@@ -91,7 +97,7 @@ impl Sequencer {
         false
     }
 
-    fn admits_forced(&mut self, entry: Index) -> bool {
+    pub(super) fn admits_forced(&mut self, entry: Index) -> bool {
         // The previous leader may have ordered it.
         let waits = self.layer.waiting.iter().any(|forced| forced.entry == entry);
         if !waits || self.chain.has_forced(entry) {
@@ -120,6 +126,12 @@ impl Sequencer {
         let (clock, tip) = (self.clock(), self.chain.tip().next);
         if self.is_upgrading() {
             return Some("the sequencer is raising the version of layer 2".to_owned());
+        }
+        if self.handover.is_signed_in(self.layer.term) {
+            return Some("the sequencer is yielding to its standby".to_owned());
+        }
+        if self.answers.is_overfull() {
+            return Some("too many large responses wait for their receipts".to_owned());
         }
         // The replicas would put an overdue forced request before the tail.
         if self.first_due(tip) < clock.saturating_add(AGE_MS_MAX) {
@@ -163,6 +175,11 @@ impl Sequencer {
         time: UnixMillis,
         result: Option<(Response, Digest)>,
     ) {
+        let ticket = match source {
+            Source::Client(ticket) => Some(ticket),
+            Source::Forced(_) => self.large.take_ticket(&request),
+            Source::Offer(_) => None,
+        };
         let (payload, forced) = match source {
             Source::Forced(entry) => (RecordRequest::Forced(entry), Some((entry, request))),
             Source::Client(_) | Source::Offer(_) => (RecordRequest::Inline(request), None),
@@ -177,7 +194,7 @@ impl Sequencer {
         let execution = self.chain.push_decoded(bytes, Some(&(record, claim)), forced);
         self.track(execution, response);
         self.uncut += 1;
-        if let Source::Client(ticket) = source {
+        if let Some(ticket) = ticket {
             self.tickets.entry(position).or_default().push(ticket);
         }
     }
@@ -193,7 +210,7 @@ impl Sequencer {
     }
 
     /// Gives a retry the first answer.
-    fn answer_retry(&mut self, ticket: Ticket, position: Position) {
+    pub(super) fn answer_retry(&mut self, ticket: Ticket, position: Position) {
         let answer = match self.soft_answer(position) {
             _ if self.answers.is_unconfirmed(position) => Err(unconfirmed()),
             Some(answer) => Ok(Box::new(answer)),
@@ -203,8 +220,14 @@ impl Sequencer {
         self.effects.push(Effect::Answer(ticket, answer));
     }
 
-    /// Orders a forced request that was fetched.
-    pub(super) fn order_forced(&mut self, entry: Index, request: Option<Request>) {
+    /// Orders a forced request that was fetched, or keeps it for the peer's records.
+    pub(super) fn on_fetched(&mut self, entry: Index, request: Option<Request>) {
+        if request.as_ref().is_some_and(|it| it.body.len() > INLINE_BYTES_MAX) {
+            self.large.expect_work(self.now);
+        }
+        if self.fetching.remove(&entry) && self.role != Role::Leading {
+            return self.store_fetched(entry, request);
+        }
         match request.filter(|_| self.role == Role::Leading) {
             Some(request) => self.submit(Source::Forced(entry), request),
             None => _ = self.forced.remove(&entry),
@@ -248,7 +271,7 @@ impl Sequencer {
         self.persist_as(&super::WalRecord::Created(Box::new(piece.clone())), true);
         self.sealing.checked = self.sealing.checked.max(next);
         if self.peer.is_following {
-            self.send(PeerMessage::Piece(piece.clone()));
+            self.send(piece.message());
         }
         let signatures = vec![(self.settings.me, piece.signature)];
         let sealed = SealedRecords { seal: piece.seal, leaves, signatures };
@@ -365,7 +388,11 @@ impl Sequencer {
             let (position, tickets) = entry.remove_entry();
             let answer = match self.answers.is_unconfirmed(position) {
                 true => Err(unconfirmed()),
-                false => self.final_answer(position).map(Box::new).ok_or_else(answered_before),
+                false => self
+                    .soft_answer(position)
+                    .or_else(|| self.final_answer(position))
+                    .map(Box::new)
+                    .ok_or_else(answered_before),
             };
             self.effects
                 .extend(tickets.into_iter().map(|ticket| Effect::Answer(ticket, answer.clone())));
@@ -392,6 +419,11 @@ impl Sequencer {
     /// Rebuilds an earlier answer, with this sequencer's promise.
     fn soft_answer(&self, position: Position) -> Option<SoftAnswer> {
         let sealed = self.answers.get(position)?.sealed.clone()?;
+        // A leader seals before it syncs. So its seal in an inherited piece shows no second disk.
+        let is_inherited = sealed.signatures.first().is_some_and(|(it, _)| *it != self.settings.me);
+        if is_inherited && position >= self.settled {
+            return None;
+        }
         let promise = self.sign(&sealed.seal, Word::Promise);
         let path = answers::path(&sealed.leaves, position.since(sealed.seal.first()));
         self.build_answer(position, &sealed, promise, path)

@@ -1,7 +1,7 @@
 //! Posts batches and steps to the base layer, and handles its answers.
 //!
-//! One post is in flight at a time. The driver resends the same bytes until the base layer answers
-//! (rule `base-errors-delay-posts`).
+//! One step, or up to two batches, are in flight at a time. Their bytes are sent again until the
+//! base layer answers (rule `base-errors-delay-posts`), and the answers arrive in order.
 
 use super::{Role, Sequencer, upgrade::UpgradeProgress};
 use crate::{
@@ -56,15 +56,18 @@ enum PostKind {
 impl Sequencer {
     /// Sends the next post, if there is one.
     pub(super) fn post_next(&mut self) {
-        if self.post.is_some() || self.now < self.post_after || self.role == Role::Broken {
+        if self.now < self.post_after || self.role == Role::Broken {
             return;
+        }
+        if !self.posts.is_empty() {
+            return self.post_second_batch();
         }
         // Post what the pair sealed once the leader is late, or the pair has ended. The peer cannot
         // prevent this, either by silence or by making this sequencer read the base layer.
         if self.role != Role::Leading && (!self.is_paired() || self.age_ms() > POST_TIMEOUT_MS) {
             self.post_batch();
         }
-        if self.post.is_some() || self.reading_since.is_some() {
+        if !self.posts.is_empty() || self.reading_since.is_some() {
             return;
         }
         match self.role {
@@ -76,8 +79,46 @@ impl Sequencer {
             }
             Role::Leading => self.post_as_leader(),
             Role::Following => self.post_as_standby(),
-            _ => {}
+            // With no leader, only the log shows that a version has replaced the missing one.
+            Role::Looking(_) if self.instance.lacks_version() => {
+                self.poll_log_size();
+                if self.freshness.is_stale {
+                    self.read_base();
+                }
+            }
+            Role::Looking(_) | Role::Broken => {}
         }
+    }
+
+    /// Posts the records after the batch in flight, if that is slow or a full batch waits. A step
+    /// must wait for all answers, so no batch follows while one may be due.
+    fn post_second_batch(&mut self) {
+        let [Post { since, kind: PostKind::Batch { next, .. }, .. }] = self.posts.make_contiguous()
+        else {
+            return;
+        };
+        let (since, next) = (*since, *next);
+        let needs_step = match self.is_paired() {
+            true => self.is_peer_silent() || self.is_seal_overdue() || self.peer.consent.is_some(),
+            false => self.peer.is_following,
+        };
+        let is_due = self.now.since(since) >= PACE_MS || self.has_full_batch(next);
+        if is_due
+            && !needs_step
+            && self.role == Role::Leading
+            && self.reading_since.is_none()
+            && next >= self.settled.max(Position(self.layer.next))
+        {
+            self.post_batch_from(next);
+        }
+    }
+
+    fn has_full_batch(&self, first: Position) -> bool {
+        self.chain.bytes_from(first) >= self.settings.thresholds.batch_bytes
+    }
+
+    fn is_seal_overdue(&self) -> bool {
+        self.unsealed_since.is_some_and(|since| self.now.since(since) > SEAL_TIMEOUT_MS)
     }
 
     fn post_as_standby(&mut self) {
@@ -101,7 +142,7 @@ impl Sequencer {
         } else if let Some(step) = self.upgrade_step() {
             self.post_step(step, Vec::new());
         }
-        if self.post.is_some() {
+        if !self.posts.is_empty() {
             return;
         }
         // Each slot advances the layer clock only a little, so a waiting leader posts ticks.
@@ -120,18 +161,18 @@ impl Sequencer {
             self.log("the standby is silent: continuing alone");
             return self.post_step(Step::Drop, Vec::new());
         }
-        let waited = self.unsealed_since.map_or(0, |since| self.now.since(since));
-        if self.is_paired() && waited > SEAL_TIMEOUT_MS {
+        if self.is_paired() && self.is_seal_overdue() {
             self.log("the standby does not seal: continuing alone");
             self.peer.pair_asked_at = self.now + PAIR_RETRY_MS;
             return self.post_step(Step::Drop, Vec::new());
         }
         if self.is_paired() {
             self.post_batch();
+            self.yield_if_down();
         }
         let may_pair =
             self.peer.is_following && !self.is_peer_silent() && self.peer.pair_asked_at <= self.now;
-        if self.post.is_none() && may_pair && (self.is_paired() || self.is_tail_fresh()) {
+        if self.posts.is_empty() && may_pair && (self.is_paired() || self.is_tail_fresh()) {
             if let Some((_, signature)) =
                 self.peer.consent.take().filter(|(signed, _)| *signed == term)
             {
@@ -170,10 +211,13 @@ impl Sequencer {
         }
         // The base layer may have more records than this sequencer has read.
         let first = self.settled.max(Position(self.layer.next));
-        let Some(before) = self.chain.point(first) else { return };
-        if first > self.settled && before.chain != self.layer.chain {
-            return;
+        if first == self.settled || self.chain.has(first, &self.layer.chain) {
+            self.post_batch_from(first);
         }
+    }
+
+    fn post_batch_from(&mut self, first: Position) {
+        let Some(before) = self.chain.point(first) else { return };
         let end = |sealed: &&Arc<SealedRecords>| sealed.seal.next();
         let postable =
             || self.seals.iter().filter(|sealed| end(sealed) > first && self.is_postable(sealed));
@@ -211,7 +255,9 @@ impl Sequencer {
     pub(super) fn post_step(&mut self, step: Step, mut signatures: Vec<(u8, Signature)>) {
         let sequencer = self.settings.me;
         let (next, chain) = match (step, self.chain.point(self.settled)) {
-            (Step::Lead | Step::Upgrade(_), Some(point)) => (point.next.0, point.chain),
+            (Step::Lead | Step::Upgrade(_) | Step::Yield(_), Some(point)) => {
+                (point.next.0, point.chain)
+            }
             (Step::Tick, _) => (self.freshness.log_size.saturating_sub(1), Digest::ZERO),
             _ => (0, Digest::ZERO),
         };
@@ -225,13 +271,14 @@ impl Sequencer {
 
     fn post(&mut self, kind: PostKind, path: &'static str, body: Vec<u8>) {
         self.post_count += 1;
-        self.post = Some(Post { number: self.post_count, since: self.now, kind });
+        self.posts.push_back(Post { number: self.post_count, since: self.now, kind });
         self.effects.push(Effect::Post { post: self.post_count, path, body: body.into() });
     }
 
     /// Handles the base layer's answer to a post.
     pub(super) fn on_answer(&mut self, number: u64, answer: &BaseAnswer, proof: BatchProof) {
-        let Some(post) = self.post.take_if(|post| post.number == number) else { return };
+        let index = self.posts.iter().position(|post| post.number == number);
+        let Some(post) = index.and_then(|index| self.posts.remove(index)) else { return };
         self.adopt_state(answer, Some(post.since), Some(proof.facts.index));
         if self.now - post.since > SEAL_TIMEOUT_MS {
             // The standby may have waited for the base layer, too.
@@ -244,7 +291,9 @@ impl Sequencer {
         }
         match (post.kind, answer.skipped) {
             (PostKind::Batch { first, next, .. }, None) => {
-                if next - first >= LARGE_BATCH_RECORDS {
+                if self.has_full_batch(next) {
+                    self.post_after = self.now;
+                } else if next - first >= LARGE_BATCH_RECORDS {
                     self.post_after = post.since + PACE_MS;
                 } else if self.chain.tip().next > next {
                     self.post_after = post.since + SMALL_PACE_MS;
@@ -256,6 +305,7 @@ impl Sequencer {
                 self.on_batch_skipped(term, next, skip);
             }
             (PostKind::Step(Step::Upgrade(_)), Some(skip)) => self.on_upgrade_skipped(skip),
+            (PostKind::Step(Step::Yield(_)), skipped) => self.on_yield_answered(skipped.is_none()),
             (PostKind::Step(Step::Lead), None) => self.begin_leading(),
             (PostKind::Step(Step::Lead), Some(SkipReason::Conflict)) => self.read_base(),
             (PostKind::Step(step), skipped) => {
@@ -314,6 +364,9 @@ impl Sequencer {
         for entry in waiting {
             if self.forced.insert(entry) {
                 self.effects.push(Effect::FetchForced(entry));
+                if self.peer.is_following {
+                    self.send(PeerMessage::Expect(entry));
+                }
             }
         }
     }

@@ -48,7 +48,7 @@ impl Difference {
 /// The attempts to replay the records without a difference.
 #[derive(Debug)]
 pub(super) struct Replay {
-    /// The log entry of each batch, by its first position. It grows with the chain.
+    /// The log entry of each batch, by its first position.
     batches: BTreeMap<Position, Index>,
     /// The first differing position of each entry whose difference is not known to be accepted.
     unaccepted: BTreeMap<Index, Position>,
@@ -82,6 +82,19 @@ impl Replay {
     /// Records the log entry of a final batch.
     pub(super) fn note_batch(&mut self, first: Position, entry: Index) {
         self.batches.insert(first, entry);
+    }
+
+    /// Forgets the batches that end before this position.
+    pub(super) fn forget_before(&mut self, position: Position) {
+        while self.batches.range(..=position).nth(1).is_some() {
+            self.batches.pop_first();
+        }
+    }
+
+    /// Forgets all differences, because the instance continues from a later state.
+    pub(super) fn skip_differences(&mut self) {
+        self.unaccepted.clear();
+        self.retries.reset();
     }
 
     /// Records a difference at a final position that the quorum confirmed.

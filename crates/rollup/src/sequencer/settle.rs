@@ -1,6 +1,6 @@
 //! Marks records as final. The quorum's order overrides the sequencer's own.
 
-use super::{Checkpoint, Role, Sequencer, WalRecord};
+use super::{Role, Sequencer, WalRecord};
 use crate::{
     chain::ExecutedRecord,
     execute::Placement,
@@ -11,7 +11,7 @@ use crate::{
     units::{Position, SealRange as _},
 };
 use quorate_proof::receipt::{BatchAnswer, BatchProof};
-use quorate_types::Digest;
+use quorate_types::{Digest, Index};
 
 impl Sequencer {
     /// Settles an executed batch, or reads the log if the batch does not continue the chain.
@@ -83,37 +83,35 @@ impl Sequencer {
         while self.ordered_at.front().is_some_and(|(position, _)| *position <= settled) {
             self.ordered_at.pop_front();
         }
-        if self.chain.settle(settled, &self.settings.thresholds) {
-            self.effects.push(Effect::Checkpoint(Box::new(self.checkpoint())));
-        }
+        self.advance_checkpoint();
         self.effects.push(Effect::Final(settled));
     }
 
-    /// Returns the checkpoint from which a restart would recover.
-    pub fn checkpoint(&self) -> Checkpoint {
-        let (point, state) = (self.chain.start, self.chain.start_state.clone());
-        let keys = &self.chain.keys;
-        let blocks = keys.first_block()..point.next.0.div_ceil(keys.window.block_size());
-        let keys = (keys.first_block(), blocks.map(|number| keys.block(number)).collect());
-        let (batches, upgrade) = (self.answers.to_save(point.next), self.chain.upgrade);
-        let signed = self.chain.keys.signed.within(0..point.next.0);
-        Checkpoint { point, state, keys, cursor: self.cursor, batches, upgrade, signed }
-    }
-
-    /// Adopts the records that the base layer executed, and rolls back those that are void.
-    pub(super) fn on_base_read(&mut self, derived: Vec<DerivedRecords>, answer: &BaseAnswer) {
-        self.adopt_version(&answer.layer);
-        let asked_at = self.reading_since.take();
+    /// Adopts one page of a read. `next` is the first entry after it.
+    pub(super) fn on_derived(&mut self, derived: Vec<DerivedRecords>, next: Index) {
         let tip = self.chain.tip();
-        for derived in derived {
-            if !self.adopt_entry(derived) {
-                return;
-            }
+        if !self.has_gap && derived.into_iter().all(|derived| self.adopt_entry(derived)) {
+            self.cursor = self.cursor.max(next);
         }
         if self.role == Role::Leading && self.chain.tip() != tip {
             self.discard_pieces();
         }
-        self.adopt_state(answer, asked_at, None);
+    }
+
+    /// Ends a read of the base layer's log, and rolls back the records that are void.
+    pub(super) fn on_base_read(&mut self, derived: Vec<DerivedRecords>, answer: &BaseAnswer) {
+        self.adopt_version(&answer.layer);
+        self.on_derived(derived, self.cursor);
+        let asked_at = self.reading_since.take();
+        if std::mem::take(&mut self.has_gap) {
+            // The records that the cursor stood for are lost, such as with a damaged checkpoint.
+            self.cursor = Index(1);
+            return self.read_base();
+        }
+        if self.role == Role::Broken {
+            return;
+        }
+        self.adopt_state(answer, asked_at, self.cursor.0.checked_sub(1).map(Index));
         // Before this start, it may have sealed records in this term that its disk lost.
         self.closed_term.get_or_insert(self.layer.term);
         let (next, chain) = (Position(answer.layer.next), answer.layer.chain);
@@ -144,14 +142,14 @@ impl Sequencer {
     fn adopt_entry(&mut self, derived: DerivedRecords) -> bool {
         let DerivedRecords { entry, records, first, proof } = derived;
         let count = records.len() as u64;
-        let time = proof.as_ref().map_or(u64::MAX, |proof| proof.facts.time.0);
-        let latest = time.saturating_add(AHEAD_MS_MAX);
+        let latest = latest_time(proof.as_ref());
         for (position, (bytes, forced)) in (first.0..).map(Position).zip(records) {
             if position < self.chain.start.next {
                 continue;
             }
             let Some(before) = self.chain.point(position) else {
                 self.log(format!("the log has a gap before position {position}"));
+                self.has_gap = true;
                 return false;
             };
             if self.chain.has(position + 1, &chain_digest(&before.chain, &bytes)) {
@@ -182,4 +180,9 @@ impl Sequencer {
         }
         self.role != Role::Broken
     }
+}
+
+/// Returns the latest time that a record may have in the batch with this proof.
+pub(super) fn latest_time(proof: Option<&BatchProof>) -> u64 {
+    proof.map_or(u64::MAX, |proof| proof.facts.time.0.saturating_add(AHEAD_MS_MAX))
 }

@@ -11,10 +11,10 @@ use crate::{
     layer::AHEAD_MS_MAX,
     port::{Effect, Piece},
     record::RecordRequest,
+    thresholds::INLINE_BYTES_MAX,
 };
 use quorate_proof::receipt::{Seal, Word};
 use quorate_types::{Index, Request};
-use std::collections::BTreeSet;
 
 /// The most forced requests that are fetched, or kept, for the peer's records.
 const FETCHED_MAX: usize = 256;
@@ -38,11 +38,12 @@ impl Sequencer {
             || self.role != Role::Following && is_valid(self.tail_text(&piece.seal))
     }
 
-    /// Whether the replicas will execute a piece's new records as this sequencer would. If that is
-    /// unknown, it asks the base layer, and then requests the records again.
-    pub(super) fn can_verify(&mut self, piece: &Piece, known: usize) -> bool {
+    /// Whether the replicas will execute a piece's new records as this sequencer would. If so, adds
+    /// their forced requests to the piece. If that is unknown, it asks the base layer, and then
+    /// requests the records again.
+    pub(super) fn can_verify(&mut self, piece: &mut Piece, known: usize) -> bool {
         let latest = self.agreed_time().0.saturating_add(AHEAD_MS_MAX / 2);
-        let (mut referenced, mut is_known) = (BTreeSet::new(), true);
+        let mut referenced = Vec::new();
         for bytes in piece.records.iter().skip(known) {
             let Some((record, _)) = self.chain.executor.decode(bytes) else { continue };
             if record.time.0 > latest {
@@ -50,25 +51,33 @@ impl Sequencer {
                 return false;
             }
             let RecordRequest::Forced(entry) = record.request else { continue };
-            if !referenced.insert(entry) || self.chain.has_forced(entry) {
+            if referenced.len() >= FETCHED_MAX
+                || referenced.contains(&entry)
+                || self.chain.has_forced(entry)
+            {
                 return false;
             }
-            let sent = piece.forced.iter().find(|(source, _)| *source == entry);
-            match self.fetched.get(&entry) {
-                Some(request) if sent.is_some_and(|(_, sent)| sent == request) => {}
-                Some(_) => return false,
-                None => {
-                    is_known = false;
-                    if self.fetching.len() < FETCHED_MAX && self.fetching.insert(entry) {
-                        self.effects.push(Effect::FetchForced(entry));
-                    }
-                }
-            }
+            referenced.push(entry);
         }
-        if is_known {
-            self.fetched.retain(|entry, _| !referenced.contains(entry));
+        referenced.iter().for_each(|entry| self.fetch_for_peer(*entry));
+        let size = |entry| self.fetched.get(entry).map(Request::bytes);
+        let Some(sizes) = referenced.iter().map(size).collect::<Option<Vec<_>>>() else {
+            return false;
+        };
+        // A leader ends a piece there, so that it fits into one record of the write-ahead log.
+        if sizes.iter().rev().skip(1).sum::<usize>() > INLINE_BYTES_MAX {
+            return false;
         }
-        is_known
+        piece.forced = referenced.iter().filter_map(|it| self.fetched.remove_entry(it)).collect();
+        true
+    }
+
+    /// Fetches a forced request that the peer's records refer to, unless it is known.
+    pub(super) fn fetch_for_peer(&mut self, entry: Index) {
+        let is_wanted = !self.fetched.contains_key(&entry) && self.fetching.len() < FETCHED_MAX;
+        if is_wanted && self.fetching.insert(entry) {
+            self.effects.push(Effect::FetchForced(entry));
+        }
     }
 
     /// Stores a forced request that the peer's records refer to. `None` if it is not waiting.

@@ -1,23 +1,25 @@
-//! The records of a sequencer's write-ahead log, its checkpoint, and recovery from both.
+//! The records of a sequencer's write-ahead log, and recovery from them.
 
 use super::{
-    Peer, Role, Sequencer, Settings, check::Sealing, freshness::Freshness, instance::Instance,
-    offers::Offers, replay::Replay, upgrade::UpgradeProgress,
+    Checkpoint, Peer, Role, Sequencer, Settings, check::Sealing, freshness::Freshness,
+    handover::Handover, instance::Instance, large::LargeRequests, offers::Offers, replay::Replay,
+    upgrade::UpgradeProgress,
 };
 use crate::{
-    answers::{AnswerCache, FinalBatch, SealedRecords},
+    answers::{AnswerCache, SealedRecords},
     chain::{Chain, ChainPoint},
     execute::Executor,
-    keys::{KeyTable, KeyWindow, SignedKey},
+    keys::{KeyTable, KeyWindow},
     layer::{LayerState, Upgrade},
     port::{Effect, Piece},
     record::fold_digest,
+    rules::LayerRules,
     units::{LocalTime, Position, SealRange as _},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_proof::receipt::{BatchAnswer, BatchProof, Seal};
-use quorate_service::State;
+
 use quorate_types::{Index, Request, Signature, Wire as _};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -47,34 +49,6 @@ pub enum WalRecord {
     Upgraded(Upgrade),
 }
 
-/// A final state. Recovery applies the write-ahead log to it.
-#[derive(Clone, Debug)]
-pub struct Checkpoint {
-    /// The end of the records that it covers.
-    pub point: ChainPoint,
-    /// The service's state.
-    pub state: State,
-    /// The key table: the number of its first block, and all blocks.
-    pub keys: (u64, Vec<Bytes>),
-    /// The entry at which reading the base layer's log resumes.
-    pub cursor: Index,
-    /// The newest batches before it, for final receipts.
-    pub batches: Vec<FinalBatch>,
-    /// The upgrade of the layer, if one is known.
-    pub upgrade: Option<Upgrade>,
-    /// The keys of signed requests that are still remembered.
-    pub signed: Vec<SignedKey>,
-}
-
-impl Checkpoint {
-    /// Returns the checkpoint of an empty chain.
-    pub fn start() -> Self {
-        let (point, state) = (ChainPoint::START, State::new());
-        let (batches, upgrade, signed) = (Vec::new(), None, Vec::new());
-        Self { point, state, keys: (0, Vec::new()), cursor: Index(1), batches, upgrade, signed }
-    }
-}
-
 impl Sequencer {
     /// Recovers a sequencer from its checkpoint and write-ahead log.
     pub fn new(
@@ -90,7 +64,7 @@ impl Sequencer {
         blocks.iter().for_each(|block| keys.load(block));
         keys.rewind(point.next.0);
         keys.signed.load(signed);
-        let mut chain = Chain::new(executor, point, state, keys);
+        let mut chain = Chain::new(executor, LayerRules::of(&settings.policy), point, state, keys);
         chain.upgrade = upgrade;
         let mut sequencer = Self {
             answers: AnswerCache::new(settings.thresholds, batches),
@@ -109,13 +83,18 @@ impl Sequencer {
             pending: VecDeque::new(),
             reading_since: None,
             has_diverged: false,
+            has_gap: false,
+            installs: 0,
+            history: None,
+            large: LargeRequests::default(),
+            handover: Handover::default(),
             keeps_sealed_tail: false,
             tickets: BTreeMap::new(),
             seals: VecDeque::new(),
             ordered_at: VecDeque::new(),
             written: 0,
             persisted: 0,
-            post: None,
+            posts: VecDeque::new(),
             post_count: 0,
             post_after: LocalTime(0),
             forced: BTreeSet::new(),
@@ -130,9 +109,11 @@ impl Sequencer {
         for record in wal {
             sequencer.recover(record);
             sequencer.effects.clear();
+            sequencer.answers.trim(Position::MAX);
         }
         // Recovery discards its effects, so none of its writes happened.
         sequencer.written = 0;
+
         // Records that were replaced had been offered before the restart.
         sequencer.offers = Offers::default();
         sequencer

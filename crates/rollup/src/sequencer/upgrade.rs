@@ -6,7 +6,7 @@
 
 use super::{Role, Sequencer, WalRecord};
 use crate::{
-    layer::{LayerState, SkipReason, Step, Upgrade, VERSION},
+    layer::{LayerState, SkipReason, Step, Upgrade},
     units::Position,
 };
 
@@ -24,7 +24,7 @@ pub(super) enum UpgradeProgress {
 impl Sequencer {
     /// Whether the sequencer leads and has yet to raise the version.
     pub(super) fn is_upgrading(&self) -> bool {
-        let is_old = self.layer.version() < VERSION;
+        let is_old = self.layer.version() < self.chain.rules.version();
         self.role == Role::Leading && is_old && self.upgrade != UpgradeProgress::Unsupported
     }
 
@@ -33,7 +33,7 @@ impl Sequencer {
         match self.upgrade {
             UpgradeProgress::Early if self.is_paired() => Some(Step::Drop),
             UpgradeProgress::Early if self.layer.clock < self.layer.notice_end => None,
-            _ => Some(Step::Upgrade(VERSION)),
+            _ => Some(Step::Upgrade(self.chain.rules.version())),
         }
     }
 
@@ -42,8 +42,9 @@ impl Sequencer {
             SkipReason::Early => self.upgrade = UpgradeProgress::Early,
             SkipReason::Malformed => {
                 self.upgrade = UpgradeProgress::Unsupported;
+                let version = self.chain.rules.version();
                 self.log(format!(
-                    "the replicas do not know version {VERSION} of layer 2: upgrade them, then \
+                    "the replicas do not know version {version} of layer 2: upgrade them, then \
                      restart this sequencer"
                 ));
             }
@@ -53,7 +54,12 @@ impl Sequencer {
 
     /// Adopts the version in a state of the base layer, if it is new.
     pub(super) fn adopt_version(&mut self, layer: &LayerState) {
-        let Some(upgrade) = layer.upgraded.map(|state| state.upgrade) else { return };
+        if let Some(state) = layer.upgraded {
+            self.adopt_upgrade(state.upgrade);
+        }
+    }
+
+    pub(super) fn adopt_upgrade(&mut self, upgrade: Upgrade) {
         if self.chain.upgrade == Some(upgrade) {
             return;
         }

@@ -1,0 +1,189 @@
+//! A sequencer's checkpoint: a final state, its stored forms, and the installation of a later one.
+//!
+//! A checkpoint is stored as a snapshot of the ledger: a manifest, and the service's map in chunks.
+//! Earlier builds wrote one file instead: a format line, the payload's hash, and the payload. In
+//! format 1 the payload is [`Format1`]. Format 2 appends [`Format2Extra`].
+
+use super::{Role, Sequencer};
+use crate::{
+    answers::FinalBatch,
+    chain::ChainPoint,
+    keys::{KeyWindow, SignedKey},
+    layer::Upgrade,
+    layered,
+    port::Effect,
+};
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use quorate_proof::sha256;
+use quorate_service::{CHUNKS, State};
+use quorate_types::{Index, Wire as _};
+
+const FORMAT_1: &[u8; 24] = b"quorate-layer2-state/1\n\0";
+const FORMAT_2: &[u8; 24] = b"quorate-layer2-state/2\n\0";
+/// The start of a manifest, whose payload is that of format 2 without the service's map.
+const FORMAT_3: &[u8; 24] = b"quorate-layer2-state/3\n\0";
+
+/// A final state. Recovery applies the write-ahead log to it.
+#[derive(Clone, Debug)]
+pub struct Checkpoint {
+    /// The end of the records that it covers.
+    pub point: ChainPoint,
+    /// The service's state.
+    pub state: State,
+    /// The key table: the number of its first block, and all blocks.
+    pub keys: (u64, Vec<Bytes>),
+    /// The entry at which reading the base layer's log resumes.
+    pub cursor: Index,
+    /// The newest batches before it, for final receipts.
+    pub batches: Vec<FinalBatch>,
+    /// The upgrade of the layer, if one is known.
+    pub upgrade: Option<Upgrade>,
+    /// The keys of signed requests that are still remembered.
+    pub signed: Vec<SignedKey>,
+}
+
+#[derive(BorshDeserialize, BorshSerialize)]
+struct Format1 {
+    point: ChainPoint,
+    cursor: Index,
+    first_block: u64,
+    blocks: Vec<Bytes>,
+    state: Vec<(Bytes, Bytes)>,
+}
+
+#[derive(BorshDeserialize, BorshSerialize, Default)]
+struct Format2Extra {
+    batches: Vec<FinalBatch>,
+    upgrade: Option<Upgrade>,
+    signed: Vec<SignedKey>,
+}
+
+impl Checkpoint {
+    /// Returns the checkpoint of an empty chain.
+    pub fn start() -> Self {
+        let (point, state) = (ChainPoint::START, State::new());
+        let (batches, upgrade, signed) = (Vec::new(), None, Vec::new());
+        Self { point, state, keys: (0, Vec::new()), cursor: Index(1), batches, upgrade, signed }
+    }
+
+    /// Encodes everything but the service's state.
+    pub fn manifest(&self) -> Vec<u8> {
+        let Self { point, cursor, keys: (first_block, blocks), batches, upgrade, signed, .. } =
+            self.clone();
+        let first = Format1 { point, cursor, first_block, blocks, state: Vec::new() };
+        [&FORMAT_3[..], &(first, Format2Extra { batches, upgrade, signed }).to_wire()].concat()
+    }
+
+    /// Encodes the service's state, one part at a time.
+    pub fn chunks(&self) -> impl Iterator<Item = Bytes> + '_ {
+        // Appending to a Vec cannot fail.
+        self.state.chunks().map(|items| borsh::to_vec(&items).unwrap_or_default().into())
+    }
+
+    /// Reads what [`Self::manifest`] and [`Self::chunks`] wrote. Returns `None` if it is malformed.
+    pub fn read(manifest: &[u8], chunks: &[impl AsRef<[u8]>]) -> Option<Self> {
+        let stored =
+            manifest.strip_prefix(FORMAT_3).filter(|_| chunks.len() == usize::from(CHUNKS))?;
+        let (first, extra) = <(Format1, Format2Extra)>::from_wire(stored, stored.len()).ok()?;
+        let mut checkpoint = Self::from_formats(first, extra);
+        for chunk in chunks.iter().map(AsRef::as_ref) {
+            checkpoint.state.extend(Vec::<(Bytes, Bytes)>::from_wire(chunk, chunk.len()).ok()?);
+        }
+        Some(checkpoint)
+    }
+
+    /// Reads the checkpoint file of an earlier build. Returns `None` if it is damaged.
+    pub fn read_released(bytes: &[u8]) -> Option<Self> {
+        let (format, rest) = bytes.split_first_chunk()?;
+        let (digest, stored) = rest.split_first_chunk()?;
+        if sha256(stored).0 != *digest {
+            return None;
+        }
+        let (first, extra) = match format {
+            FORMAT_1 => (Format1::from_wire(stored, usize::MAX).ok()?, Format2Extra::default()),
+            FORMAT_2 => <(Format1, Format2Extra)>::from_wire(stored, usize::MAX).ok()?,
+            _ => return None,
+        };
+        Some(Self::from_formats(first, extra))
+    }
+
+    fn from_formats(first: Format1, extra: Format2Extra) -> Self {
+        let Format1 { point, cursor, first_block, blocks, state } = first;
+        let Format2Extra { batches, upgrade, signed } = extra;
+        let (state, keys) = (state.into_iter().collect(), (first_block, blocks));
+        Self { point, state, keys, cursor, batches, upgrade, signed }
+    }
+}
+
+impl Sequencer {
+    /// Returns the checkpoint from which a restart would recover.
+    pub fn checkpoint(&self) -> Checkpoint {
+        let (point, state) = (self.chain.start, self.chain.start_state.clone());
+        let keys = &self.chain.keys;
+        let blocks = keys.first_block()..point.next.0.div_ceil(keys.window.block_size());
+        let keys = (keys.first_block(), blocks.map(|number| keys.block(number)).collect());
+        let (batches, upgrade) = (self.answers.to_save(point.next), self.chain.upgrade);
+        let signed = self.chain.keys.signed.within(0..point.next.0);
+        Checkpoint { point, state, keys, cursor: self.cursor, batches, upgrade, signed }
+    }
+
+    /// Continues from the replicas' map before the entry `cursor`. Records that continue it stay.
+    pub(super) fn install(&mut self, state: State, cursor: Index) {
+        let installed = layered::split(state, KeyWindow::of(&self.settings.policy));
+        let point = installed.point;
+        installed.upgrade.into_iter().for_each(|upgrade| self.adopt_upgrade(upgrade));
+        if self.instance.executed.is_none_or(|next| next < point.next) {
+            // A program's files came with the state.
+            self.instance.restore();
+            self.instance.replay.skip_differences();
+        }
+        (self.installs, self.has_gap) = (self.installs + 1, false);
+        self.cursor = self.cursor.max(cursor);
+        if point.next <= self.settled || self.chain.has(point.next, &point.chain) {
+            return self.settle_through(point.next);
+        }
+        self.log(format!("installed the replicas' state at position {}", point.next));
+        if self.role == Role::Leading {
+            self.step_down();
+        }
+        // The state's keys show which of these requests were executed; the others are ordered again.
+        self.roll_back(self.settled);
+        self.chain.jump_to(point, installed.service, installed.keys);
+        self.instance.restore();
+        self.fetched.clear();
+        self.effects.push(Effect::Installed(Box::new(self.checkpoint())));
+        self.settle_through(point.next);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::units::Position;
+
+    #[test]
+    fn the_released_formats_are_read_and_any_damage_is_detected() {
+        let (point, cursor) = (ChainPoint { next: Position(7), ..ChainPoint::START }, Index(3));
+        let (blocks, state) =
+            (vec![Bytes::from(vec![1; 32])], vec![(Bytes::from("a"), Bytes::new())]);
+        let first = Format1 { point, cursor, first_block: 0, blocks, state }.to_wire();
+        let second = [first.clone(), Format2Extra::default().to_wire()].concat();
+        for (format, stored) in [(FORMAT_1, first), (FORMAT_2, second)] {
+            let bytes = [&format[..], &sha256(&stored).0, &stored].concat();
+            let read = Checkpoint::read_released(&bytes).unwrap();
+            let read =
+                Checkpoint::read(&read.manifest(), &read.chunks().collect::<Vec<_>>()).unwrap();
+            assert_eq!(
+                (read.point, read.cursor, read.state.len(), read.keys.1.len()),
+                (point, cursor, 1, 1)
+            );
+            for index in 0..bytes.len() {
+                let mut changed = bytes.clone();
+                changed[index] ^= 3;
+                assert!(Checkpoint::read_released(&changed).is_none(), "byte {index}");
+                assert!(Checkpoint::read_released(&bytes[..index]).is_none(), "{index} bytes");
+            }
+        }
+    }
+}
