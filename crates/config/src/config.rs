@@ -1,15 +1,17 @@
-//! Defines and checks `quorate.toml`, which describes a replica and its cluster.
+//! Defines and checks `quorate.toml`, which describes a replica or a sequencer, and its cluster.
 //!
 //! [`ConfigFile`] mirrors the text. The doc comments of its fields and tables become
 //! `docs/reference/configuration.md`, so they are written for operators. [`Config`] holds only
 //! valid settings: a committee that can form a quorum, members with distinct names and keys, and
 //! addresses that parse.
 
+mod bounds;
 mod counter;
 mod error;
 mod instance;
 mod layer2;
 mod log;
+mod policy;
 mod public_urls;
 mod replay_table;
 mod service;
@@ -17,33 +19,35 @@ mod service;
 pub use counter::counter_lock_path;
 pub use error::ConfigError;
 pub use instance::{InstancePlan, InstanceTable, PROGRAM_SERVICE, RestoreMode, is_external};
+pub use layer2::{LinkPeer, SequencerTable};
 pub use log::LogTable;
 pub use replay_table::chain_limits;
 pub use service::create_service;
 
 use crate::{
     answers::AnswerRules,
-    init::PORT_STEP,
     member::{Member, MemberFile, parse_members},
+    sequencer::FileKind,
 };
-use quorate_gateway::{GatewayConfig, Limits, TlsFiles, limits::HEADER_LINES_MAX};
+use bounds::{
+    check_bounds, check_cometbft_ports, check_gateway, check_listen, check_name, check_range,
+};
+use policy::build_policy;
+use quorate_gateway::{Limits, TlsFiles};
 use quorate_host::{
     CallRules, ResetMethod, ReviewPlan,
     program::{ProgramPlan, versions::ProgramVersions},
 };
 use quorate_ledger::Owner;
-use quorate_proof::{
-    ChainRules, Origin, Policy, PublicUrl, digest_value, flat_policy,
-    receipt::{LayerMember, layer_lines},
-    sha256,
-};
+use quorate_proof::{ChainRules, Policy, PublicUrl, receipt::LayerMember};
 use quorate_protocol::EngineKind;
-use quorate_types::{Chain, Committee, Digest, ReplicaId, plain_text};
+use quorate_replica::bodies::BODY_BYTES_MAX;
+use quorate_rollup::thresholds::Thresholds;
+use quorate_types::{Chain, Committee, ReplicaId, plain_text};
 use serde::{Deserialize, Serialize};
 use std::{
     fmt,
     net::SocketAddr,
-    ops::RangeInclusive,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -72,8 +76,13 @@ pub struct ConfigFile {
     /// The version of the rules for admitting, executing and logging requests: 1 or 2. Fixed.
     #[serde(default = "default_rules", skip_serializing_if = "is_default_rules")]
     pub rules: u32,
-    /// This replica's `id` in `[[members]]`.
-    pub replica: u16,
+    /// This replica's `id` in `[[members]]`. Required, except in a sequencer's file.
+    pub replica: Option<u16>,
+    /// Only in a sequencer's file, in place of `replica`: its position in `layer2`, 0 or 1.
+    pub sequencer: Option<u8>,
+    /// Only in a sequencer's file: whether responses wait until both sequencers have synced their
+    /// disks. Otherwise a request can be lost if both lose power.
+    pub synced: Option<bool>,
     /// `pbft`, or `dqpbft`, in which every replica proposes. With [trusted
     /// counters](../operate/trusted-counters.md), 2f+1 replicas suffice: `hybster` and `dqhybster`,
     /// or `linear-hybster` and `destiny`, which send votes through a collector. `cometbft` runs
@@ -92,19 +101,22 @@ pub struct ConfigFile {
     /// whether this is the first start, which needs all of them, or a lost disk. Shared.
     #[serde(default, skip_serializing_if = "is_default")]
     pub bootstrap: bool,
-    /// Layer 2's sequencers (2 to 8), each as `NAME KEY` with a hex key. They order all requests,
-    /// including those sent to a replica. Fixed.
+    /// Layer 2's two sequencers, each as `NAME KEY` with its seal key in hex. They order all
+    /// requests, including those sent to a replica. Fixed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub layer2: Vec<String>,
-    /// The sequencers' gateways, as `http://HOST:PORT`, in the same order. Used only to show their
-    /// status.
+    /// The URLs of the sequencers' gateways, in the same order. Used only to show their status.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sequencers: Vec<String>,
+    /// The highest version to which a sequencer may raise layer 2. Without it, any version that the
+    /// build knows is allowed. Fixed.
+    pub layer2_rules: Option<u32>,
     /// Each `HOST[:PORT]` that the gateway accepts besides `name`. Any other gets 421.
     #[serde(default)]
     pub aliases: Vec<String>,
     /// The URLs that clients use, the main one first. The service sees the one used in `Host`,
-    /// `Forwarded` and `X-Forwarded-*`. Empty means `name` and the members' gateways. Shared.
+    /// `Forwarded` and `X-Forwarded-*`. Empty means `name` and the gateways in `[[members]]` and
+    /// `[[layer2_sequencers]]`. Shared.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub public_urls: Vec<String>,
     /// The origins that CORS allows, such as `https://app.example`. With `*`, browsers send no
@@ -150,11 +162,47 @@ pub struct ConfigFile {
     /// The settings of the service instance.
     #[serde(rename = "copy", default, skip_serializing_if = "is_default")]
     pub instance: InstanceTable,
-    /// All replicas, including this one.
+    /// A sequencer's size limits.
+    pub thresholds: Option<Thresholds>,
+    /// All replicas.
     pub members: Vec<MemberFile>,
+    /// The sequencers' addresses and TLS keys.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub layer2_sequencers: Vec<SequencerTable>,
 }
 
-/// The addresses that the replica listens on.
+impl ConfigFile {
+    /// Parses the text, and fills in the limits whose defaults depend on the chain.
+    pub(crate) fn parse(text: &str) -> Result<Self, ConfigError> {
+        let syntax =
+            |error: toml::de::Error| ConfigError::Syntax(error.to_string().trim_end().to_owned());
+        let mut file: Self = toml::from_str(text).map_err(syntax)?;
+        let table: toml::Table = toml::from_str(text).map_err(syntax)?;
+        let is_set = |name: &str| table.get("limits").and_then(|limits| limits.get(name)).is_some();
+        if ChainRules::of_number(file.rules) == Some(ChainRules::V2) {
+            let limits = &mut file.limits;
+            if !is_set("body_bytes_max") {
+                // The limit is shared, so a chain that was created with 8 MiB must keep it.
+                limits.body_bytes_max =
+                    if file.layer2.is_empty() { BODY_BYTES_MAX } else { 8 << 20 };
+            }
+            if !is_set("in_flight_body_bytes_max") {
+                limits.in_flight_body_bytes_max =
+                    16 * limits.body_bytes_max.clamp(4 << 20, 16 << 20);
+            }
+            layer2::raise_body_limits(&mut file);
+        }
+        Ok(file)
+    }
+
+    /// Returns the value of `{i}`: a replica's id, or a sequencer's position after the replicas.
+    pub(crate) fn number(&self) -> u16 {
+        let position = self.members.len() + usize::from(self.sequencer.unwrap_or(0));
+        self.replica.unwrap_or(u16::try_from(position).unwrap_or(u16::MAX))
+    }
+}
+
+/// The addresses that the replica or sequencer listens on.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct ListenTable {
@@ -162,7 +210,7 @@ pub struct ListenTable {
     pub gateway: SocketAddr,
     /// HTTP for operators, such as `/metrics` and `/ui`. Keep it on loopback.
     pub operations: SocketAddr,
-    /// Links from the other replicas.
+    /// Links from replicas and sequencers.
     pub replica: SocketAddr,
 }
 
@@ -289,6 +337,7 @@ pub struct Config {
     members: Vec<Member>,
     policy: Policy,
     layer2: Vec<LayerMember>,
+    sequencer_links: Vec<LinkPeer>,
     counter_identities: Vec<quorate_types::PublicKey>,
     instance: Option<InstancePlan>,
     public_urls: Vec<PublicUrl>,
@@ -300,94 +349,45 @@ pub(crate) fn read_text(path: &Path) -> Result<String, ConfigError> {
     plain_text(&bytes).map_err(|error| unreadable(path, &error))
 }
 
-fn unreadable(path: &Path, reason: &dyn fmt::Display) -> ConfigError {
+/// Returns the absolute path of the folder that holds a file.
+pub(crate) fn folder_of(path: &Path) -> Result<PathBuf, ConfigError> {
+    let path = std::path::absolute(path).map_err(|error| unreadable(path, &error))?;
+    Ok(path.parent().unwrap_or(Path::new("/")).to_owned())
+}
+
+pub(crate) fn unreadable(path: &Path, reason: &dyn fmt::Display) -> ConfigError {
     ConfigError::Unreadable { path: path.to_owned(), reason: reason.to_string() }
 }
 
 impl Config {
-    /// Reads and checks a configuration file.
+    /// Reads and checks a replica's configuration file. It refuses a sequencer's.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let text = read_text(path)?;
-        let path = std::path::absolute(path).map_err(|error| unreadable(path, &error))?;
-        let folder = path.parent().unwrap_or(Path::new("/")).to_owned();
-        let config = Self::parse(&text, folder)?;
+        let config = Self::parse(&text, folder_of(path)?)?;
         config.check_policy()?;
         Ok(config)
     }
 
-    /// Checks that the file named by `policy` equals the policy that this configuration produces.
-    fn check_policy(&self) -> Result<(), ConfigError> {
-        let Some(name) = &self.file.policy else { return Ok(()) };
-        let path = self.folder.join(name);
-        let text = read_text(&path)?;
-        if text == self.policy.text() {
-            return Ok(());
-        }
-        ChainRules::of_policy(&text)
-            .map_err(|error| ConfigError::PolicyRules { path: path.clone(), error })?;
-        let answers = AnswerRules::from_policy(&text)
-            .map_err(|error| ConfigError::PolicyAnswers { path: path.clone(), error })?;
-        let location = path.display().to_string();
-        Err(self.mismatch_error(location, &sha256(text.as_bytes()), Some(&answers)))
-    }
-
-    /// Checks that entry 0 of the log names the policy that this configuration produces.
-    ///
-    /// The entry holds only a digest. So the error can name differing answer rules only if the
-    /// log's policy has none.
-    pub fn check_genesis(&self, expected: &Digest) -> Result<(), ConfigError> {
-        if *expected == self.policy.digest() {
-            return Ok(());
-        }
-        let (text, no_rules) = (self.policy.text(), AnswerRules::default());
-        let plain = text.strip_prefix(&self.file.instance.answers().policy_lines()).unwrap_or(text);
-        let answers = (sha256(plain.as_bytes()) == *expected).then_some(&no_rules);
-        Err(self.mismatch_error("entry 0 of the log".to_owned(), expected, answers))
-    }
-
-    fn mismatch_error(
-        &self,
-        location: String,
-        expected: &Digest,
-        answers: Option<&AnswerRules>,
-    ) -> ConfigError {
-        let configured = self.file.instance.answers();
-        match answers.filter(|answers| **answers != configured) {
-            Some(answers) => ConfigError::AnswersDiffer {
-                policy: answers.to_string(),
-                configured: configured.to_string(),
-            },
-            None => ConfigError::PolicyDiffers {
-                location,
-                expected: digest_value(expected),
-                configured: digest_value(&self.policy.digest()),
-            },
-        }
-    }
-
     /// Parses and checks a configuration whose paths are relative to `folder`.
     pub fn parse(text: &str, folder: PathBuf) -> Result<Self, ConfigError> {
-        let syntax =
-            |error: toml::de::Error| ConfigError::Syntax(error.to_string().trim_end().to_owned());
-        let mut file: ConfigFile = toml::from_str(text).map_err(syntax)?;
-        let table: toml::Table = toml::from_str(text).map_err(syntax)?;
-        let is_set = |name: &str| table.get("limits").and_then(|limits| limits.get(name)).is_some();
-        if ChainRules::of_number(file.rules) == Some(ChainRules::V2) {
-            let (body_max, limits) = (body_bytes_max(&file), &mut file.limits);
-            if !is_set("body_bytes_max") {
-                limits.body_bytes_max = body_max;
-            }
-            if !is_set("in_flight_body_bytes_max") {
-                limits.in_flight_body_bytes_max =
-                    16 * limits.body_bytes_max.clamp(4 << 20, 16 << 20);
-            }
-            layer2::raise_body_limits(&mut file);
+        if FileKind::of(text).is_sequencer() {
+            return Err(ConfigError::IsSequencer);
         }
-        Self::check(file, folder)
+        Self::check(ConfigFile::parse(text)?, folder)
     }
 
     /// Checks a parsed configuration whose paths are relative to `folder`.
     pub fn check(file: ConfigFile, folder: PathBuf) -> Result<Self, ConfigError> {
+        if file.replica.is_none() && file.sequencer.is_some() {
+            return Err(ConfigError::IsSequencer);
+        }
+        Self::check_either(file, folder)
+    }
+
+    /// Checks a replica's or a sequencer's configuration. The result for a sequencer must stay in
+    /// this crate, where it becomes a [`crate::SequencerConfig`].
+    pub(crate) fn check_either(file: ConfigFile, folder: PathBuf) -> Result<Self, ConfigError> {
+        layer2::check_role(&file)?;
         let chain = Chain::parse(&file.chain.to_ascii_lowercase())
             .map_err(|_| invalid("chain", &file.chain, "expected 16 lower-case hex digits"))?;
         let rules = ChainRules::of_number(file.rules).ok_or_else(|| {
@@ -422,8 +422,8 @@ impl Config {
         let committee = Committee::new(n, engine.fault_model()).map_err(ConfigError::Quorum)?;
         let window_max = window_max(n).min(counter::window_max(engine));
         check_range("ordering.window", file.ordering.window, 4..=window_max)?;
-        if !committee.contains(ReplicaId(file.replica)) {
-            return Err(ConfigError::NotAMember(file.replica));
+        if let Some(id) = file.replica.filter(|id| !committee.contains(ReplicaId(*id))) {
+            return Err(ConfigError::NotAMember(id));
         }
         if engine == EngineKind::CometBft {
             check_cometbft_ports(&file)?;
@@ -432,6 +432,7 @@ impl Config {
         let policy = build_policy(&file, chain, rules, committee, &members, &layer2)?;
         Ok(Self {
             counter_identities: counter::parse_identities(&file, engine)?,
+            sequencer_links: layer2::parse_links(&file, &members, &layer2)?,
             file,
             folder,
             chain,
@@ -463,7 +464,7 @@ impl Config {
 
     /// Returns this replica's id.
     pub fn me(&self) -> ReplicaId {
-        ReplicaId(self.file.replica)
+        ReplicaId(self.file.number())
     }
 
     /// Returns the owner of the data folder. Each data file names its chain and replica, and any
@@ -514,7 +515,7 @@ impl Config {
         Some(ProgramPlan { home, ..ProgramVersions::beside(&plan.home).first_plan(plan) })
     }
 
-    fn program(&self) -> Option<&ProgramPlan> {
+    pub(crate) fn program(&self) -> Option<&ProgramPlan> {
         let ResetMethod::Program(plan) = self.instance.as_ref()?.reset.as_ref()? else {
             return None;
         };
@@ -611,133 +612,12 @@ pub(crate) fn without_port(authority: &str) -> &str {
     if port.bytes().all(|byte| byte.is_ascii_digit()) { host } else { authority }
 }
 
-/// Builds a cluster's flat policy, with comment lines for the answer rules, the chain's rules,
-/// layer 2 and the replay table.
-fn build_policy(
-    file: &ConfigFile,
-    chain: Chain,
-    rules: ChainRules,
-    committee: Committee,
-    members: &[Member],
-    layer2: &[LayerMember],
-) -> Result<Policy, ConfigError> {
-    let origin = Origin { name: file.name.clone(), chain, model: committee.model() };
-    let keys =
-        members.iter().map(|Member { name, keys, .. }| (name.clone(), keys.cosign, keys.log));
-    let keys: Vec<_> = keys.collect();
-    let comments =
-        file.instance.answers().policy_lines() + rules.policy_line() + &layer_lines(layer2);
-    let comments = comments + &replay_table::policy_line(file, rules)?;
-    let text = comments + &flat_policy(&origin, &keys, committee.quorum());
-    Policy::parse(&text).map_err(|error| ConfigError::Policy(error.to_string()))
-}
-
 pub(crate) fn invalid(
     field: impl Into<String>,
     value: impl Into<String>,
     reason: &'static str,
 ) -> ConfigError {
     ConfigError::Value { field: field.into(), value: value.into(), reason }
-}
-
-/// Checks that `name` is a lower-case host name with an optional port.
-fn check_name(name: &str) -> Result<(), ConfigError> {
-    let is_allowed = |byte: u8| {
-        byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'.' | b':')
-    };
-    let is_authority = name.parse::<http::uri::Authority>().is_ok();
-    if name.is_empty() || name.len() > 253 || !name.bytes().all(is_allowed) || !is_authority {
-        let reason = "expected a lower-case host name with an optional port, at most 253 bytes";
-        return Err(invalid("name", name, reason));
-    }
-    Ok(())
-}
-
-fn check_listen(listen: &ListenTable) -> Result<(), ConfigError> {
-    let addresses = [listen.gateway, listen.operations, listen.replica];
-    for (i, address) in addresses.iter().enumerate() {
-        if address.port() == 0 {
-            return Err(invalid("listen", address.to_string(), "expected a port above 0"));
-        }
-        if addresses.iter().skip(i + 1).any(|other| other == address) {
-            return Err(ConfigError::DuplicateAddress(address.to_string()));
-        }
-    }
-    Ok(())
-}
-
-/// Runs the gateway's own check, so that the replica cannot fail on it later.
-fn check_gateway(file: &ConfigFile, chain: ChainRules) -> Result<(), ConfigError> {
-    let (aliases, cors_origins) = (file.aliases.clone(), file.cors_origins.clone());
-    let (coverage, limits) = (file.instance.answers().coverage(), file.limits.clone());
-    let defaults = GatewayConfig::new(&file.name);
-    let gateway = GatewayConfig { aliases, cors_origins, chain, coverage, limits, ..defaults };
-    gateway.check().map_err(ConfigError::Gateway)
-}
-
-/// Checks that CometBFT has a port [`PORT_STEP`] above each link port that this replica uses.
-fn check_cometbft_ports(file: &ConfigFile) -> Result<(), ConfigError> {
-    let port_max = u64::from(u16::MAX - PORT_STEP);
-    check_range("the port of listen.replica", file.listen.replica.port().into(), 1..=port_max)?;
-    let peers = file.members.iter().filter(|member| member.id != file.replica);
-    let mut ports = peers.filter_map(|member| member.address.rsplit_once(':')?.1.parse().ok());
-    ports.try_for_each(|port| check_range("the port of a member's address", port, 1..=port_max))
-}
-
-/// Returns the largest body that the cluster can carry.
-fn body_bytes_max(file: &ConfigFile) -> usize {
-    match file.rules {
-        // With `rules = 1`, slots and links have no room for more.
-        1 => 4 << 20,
-        // A sequencer's batch includes the bodies of its requests.
-        _ if !file.layer2.is_empty() => 8 << 20,
-        _ => quorate_replica::bodies::BODY_BYTES_MAX,
-    }
-}
-
-fn check_bounds(file: &ConfigFile) -> Result<(), ConfigError> {
-    let (ordering, limits) = (&file.ordering, &file.limits);
-    let to_u64 = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);
-    let checks = [
-        ("ordering.batch_requests_max", to_u64(ordering.batch_requests_max), 1..=10_000),
-        ("ordering.batch_bytes_max", to_u64(ordering.batch_bytes_max), 64 << 10..=8 << 20),
-        ("ordering.view_timeout_ms", ordering.view_timeout_ms, 50..=600_000),
-        ("ordering.pipeline", to_u64(ordering.pipeline), 1..=1024),
-        ("ordering.waiting_max", to_u64(ordering.waiting_max), 1..=1_000_000),
-        ("snapshots.every_bytes", file.snapshots.every_bytes, 64 << 10..=1 << 40),
-        ("snapshots.install_lag", file.snapshots.install_lag, 1..=1 << 40),
-        ("copy.call_timeout_ms", file.instance.call_timeout_ms, 10..=600_000),
-        ("copy.start_timeout_ms", file.instance.start_timeout_ms, 100..=3_600_000),
-        ("copy.start_wait_ms", file.instance.start_wait_ms.unwrap_or(0), 0..=START_WAIT_MS_MAX),
-        ("copy.checkpoint_entries", file.instance.checkpoint_entries.unwrap_or(10), 10..=1 << 40),
-        ("copy.snapshot_entries", file.instance.snapshot_entries, 1..=1 << 40),
-        ("copy.snapshot_bytes_max", to_u64(file.instance.snapshot_bytes_max), 1..=1 << 30),
-        ("genesis_ms", file.genesis_ms, 1..=1 << 50),
-        ("limits.body_bytes_max", to_u64(limits.body_bytes_max), 0..=to_u64(body_bytes_max(file))),
-        ("limits.head_bytes_max", to_u64(limits.head_bytes_max), 1024..=48 << 10),
-        ("limits.header_lines_max", to_u64(limits.header_lines_max), 8..=to_u64(HEADER_LINES_MAX)),
-        ("limits.header_timeout_ms", limits.header_timeout_ms, 100..=600_000),
-        ("limits.body_timeout_ms", limits.body_timeout_ms, 100..=600_000),
-        ("limits.idle_timeout_ms", limits.idle_timeout_ms, 100..=3_600_000),
-        ("limits.write_timeout_ms", limits.write_timeout_ms, 100..=600_000),
-        ("limits.certify_timeout_ms", limits.certify_timeout_ms, 100..=600_000),
-        ("limits.shutdown_grace_ms", limits.shutdown_grace_ms, 0..=9_000),
-        ("limits.connections_max", to_u64(limits.connections_max), 1..=1_000_000),
-        ("limits.in_flight_max", to_u64(limits.in_flight_max), 1..=1_000_000),
-        ("limits.in_flight_per_client_max", to_u64(limits.in_flight_per_client_max), 1..=1_000_000),
-        ("limits.in_flight_body_bytes_max", to_u64(limits.in_flight_body_bytes_max), 1..=1 << 40),
-        ("limits.streams_max", u64::from(limits.streams_max), 1..=65_536),
-        ("limits.inline_proof_bytes_max", to_u64(limits.inline_proof_bytes_max), 0..=64 << 10),
-    ];
-    checks.into_iter().try_for_each(|(field, value, bounds)| check_range(field, value, bounds))
-}
-
-fn check_range(
-    field: &'static str,
-    value: u64,
-    bounds: RangeInclusive<u64>,
-) -> Result<(), ConfigError> {
-    bounds.contains(&value).then_some(()).ok_or(ConfigError::OutOfBounds { field, value, bounds })
 }
 
 #[cfg(test)]

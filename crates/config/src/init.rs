@@ -29,6 +29,7 @@ use quorate_host::program::{FilesError, Readiness, copy_files};
 use quorate_ledger::{DiskError, WalError};
 use quorate_proof::{ChainRules, sha256};
 use quorate_protocol::EngineKind;
+use quorate_replica::bodies::BODY_BYTES_MAX;
 use quorate_system::{
     clock::wall_clock,
     files::{self, Staging},
@@ -223,25 +224,25 @@ pub fn init_with_layer2(
     let ports = (plan.port + plan.replicas..).take(layer2.len());
     let host = hosts.first().map(|host| bracketed(host)).unwrap_or_default();
     let sequencers: Vec<_> = ports.map(|port| format!("http://{host}:{port}")).collect();
-    for file in &mut files {
-        (file.layer2, file.sequencers) = (layer2.to_vec(), sequencers.clone());
+    for file in files.iter_mut().filter(|_| !layer2.is_empty()) {
+        add_layer2(file, layer2.to_vec(), sequencers.clone());
     }
     let staging = begin_staging(&plan.dir)?;
-    let folder = |i: u16| staging.path().join(ReplicaId(i).to_string());
+    let folder = |file: &ConfigFile| staging.path().join(ReplicaId(file.number()).to_string());
     let configs = files
         .iter()
-        .map(|file| Config::check(file.clone(), folder(file.replica)))
+        .map(|file| Config::check(file.clone(), folder(file)))
         .collect::<Result<Vec<_>, _>>()?;
     // This process generated all shares, so the replicas need not exchange them later.
     let secret = CommonSecret::from_shares(secrets.iter().map(|secrets| &secrets.share));
     for ((config, file), secrets) in configs.iter().zip(&files).zip(&secrets) {
-        make_folder(&folder(file.replica))?;
+        make_folder(&folder(file))?;
         secrets.save(&config.keys())?;
         save_common_secret(&secret, &config.keys())?;
         DataFolder::create(config)?;
-        copy_program(plan, &folder(file.replica))?;
-        write_new(&folder(file.replica).join(POLICY_FILE), config.policy().text())?;
-        write_new(&folder(file.replica).join("quorate.toml"), &config_text(file))?;
+        copy_program(plan, &folder(file))?;
+        write_new(&folder(file).join(POLICY_FILE), config.policy().text())?;
+        write_new(&folder(file).join("quorate.toml"), &config_text(file))?;
     }
     let text = configs.first().map(|config| config.policy().text()).unwrap_or_default();
     write_new(&staging.path().join(POLICY_FILE), text)?;
@@ -250,6 +251,13 @@ pub fn init_with_layer2(
     let path = |config: &Config| plan.dir.join(config.me().to_string()).join("quorate.toml");
     let exposed = configs.iter().filter(|config| config.is_exposed()).map(path).collect();
     Ok(CreatedCluster { policy, configs: configs.iter().map(path).collect(), exposed })
+}
+
+/// Adds layer 2 to the configuration of a new chain: the sequencers' keys, and their gateways.
+pub(crate) fn add_layer2(file: &mut ConfigFile, layer2: Vec<String>, gateways: Vec<String>) {
+    (file.layer2, file.sequencers) = (layer2, gateways);
+    // With layer 2, a file that does not state this limit has a lower one.
+    file.limits.body_bytes_max = BODY_BYTES_MAX;
 }
 
 /// Copies the program's files into a replica's folder, if the plan asks for it.
@@ -339,7 +347,9 @@ pub(crate) fn config_file(
         name: plan.name.clone(),
         genesis_ms: cluster.genesis_ms,
         rules: ChainRules::NEWEST.number(),
-        replica,
+        replica: Some(replica),
+        sequencer: None,
+        synced: None,
         engine: plan.engine.clone(),
         service: match plan.program {
             Some(_) => config::PROGRAM_SERVICE.to_owned(),
@@ -349,6 +359,7 @@ pub(crate) fn config_file(
         bootstrap: cluster.bootstrap,
         layer2: Vec::new(),
         sequencers: Vec::new(),
+        layer2_rules: None,
         aliases: cluster.aliases.clone(),
         cors_origins: config::default_cors_origins(),
         counter_user: None,
@@ -369,7 +380,9 @@ pub(crate) fn config_file(
         log: config::LogTable::default(),
         limits: Limits::default(),
         instance: instance_table(plan),
+        thresholds: None,
         members: cluster.members.clone(),
+        layer2_sequencers: Vec::new(),
     }
 }
 
@@ -471,11 +484,21 @@ pub(crate) fn bracketed(host: &str) -> String {
     host.parse::<Ipv6Addr>().map_or_else(|_| host.to_owned(), |address| format!("[{address}]"))
 }
 
+/// Returns the text of a new configuration.
 pub(crate) fn config_text(file: &ConfigFile) -> String {
-    let header = "# The configuration of one replica. Omitted settings have their defaults.\n\
-                  # docs/reference/configuration.md lists them all.\n\n";
+    let role = if file.sequencer.is_some() { "sequencer" } else { "replica" };
+    // Only this limit is written, so that the others keep the defaults that follow from it.
+    let limits = match file.layer2.is_empty() {
+        true => String::new(),
+        false => format!("\n[limits]\nbody_bytes_max = {}\n", file.limits.body_bytes_max),
+    };
     // Serialising these plain fields cannot fail. A replica would refuse an empty file.
-    format!("{header}{}", toml::to_string(file).unwrap_or_default())
+    let text = toml::to_string(&ConfigFile { limits: Limits::default(), ..file.clone() });
+    format!(
+        "# The configuration of one {role}. Omitted settings have their defaults.\n\
+         # docs/reference/configuration.md lists them all.\n\n{}{limits}",
+        text.unwrap_or_default()
+    )
 }
 
 pub(crate) fn begin_staging(dir: &Path) -> Result<Staging, InitError> {

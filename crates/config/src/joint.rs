@@ -1,14 +1,14 @@
 //! Sets up a cluster among several organisations, so that no private key leaves its owner.
 //!
-//! Each organisation creates its keys and a public member file ([`new_member`]), and sends that
-//! file to the others. Each then runs [`join`] with all files and the same settings, and gets the
-//! same cluster and policy. Members are sorted by name, and the chain begins at the time of the
-//! newest file. The agreed settings form one text. Its hash gives the chain's id, and the
-//! fingerprint that the organisations compare.
+//! Each organisation creates its keys and a public member file ([`new_member`] or
+//! [`new_sequencer`]), and sends that file to the others. Each then runs [`join`] with all files
+//! and the same settings, and gets the same cluster and policy. Replicas and sequencers are each
+//! sorted by name, and the chain begins at the time of the newest file. The agreed settings form
+//! one text. Its hash gives the chain's id, and the fingerprint that the organisations compare.
 //!
 //! ```text
 //! DIR/member.toml        the public member file; it holds no secrets
-//! DIR/keys/              the private keys and share; they never leave the machine
+//! DIR/keys/              the private keys and a replica's share; they never leave the machine
 //! DIR/keys/cluster.txt   the settings of the one cluster that the keys may serve
 //! DIR/policy.txt, DIR/quorate.toml
 //! ```
@@ -17,22 +17,29 @@
 //! must never get an empty one. The replicas decide together whether a start is the first
 //! (`quorate_replica::bootstrap`).
 
+mod contact;
 mod public;
+mod public_sequencer;
+mod roster;
 
 pub use public::PublicMember;
 
 use crate::{
     config::{Config, ConfigFile, VOTED_FILE},
     init::{
-        ClusterPlan, InitError, NewCluster, POLICY_FILE, PORT_STEP, PROGRAM_DIR, begin_staging,
-        check_absent, commit_staging, config_file, config_text, copy_program, write_new,
+        ClusterPlan, InitError, NewCluster, POLICY_FILE, PORT_STEP, PROGRAM_DIR, add_layer2,
+        begin_staging, check_absent, commit_staging, config_file, config_text, copy_program,
+        write_new,
     },
-    secrets::Secrets,
+    secrets::{SEAL_FILE, Secrets, SequencerSecrets},
     settings::{SettingDifference, SharedSettings},
 };
+use public_sequencer::PublicSequencer;
+use quorate_crypto::KeyError;
 use quorate_proof::sha256;
 use quorate_system::clock::since_epoch;
 use quorate_types::{Chain, Digest, ReplicaId};
+use roster::Roster;
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -51,7 +58,7 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
 /// The description of a member to create.
 #[derive(Clone, Debug)]
 pub struct NewMember {
-    /// The name of its cosigner, for example `org-a.example/r0`.
+    /// Its name, for example `org-a.example/r0`. A replica's cosigner has this name.
     pub name: String,
     /// The host at which clients and the other replicas reach it.
     pub host: String,
@@ -93,6 +100,13 @@ pub enum JointSetupError {
         .0.display()
     )]
     NotListed(PathBuf),
+    /// The number of sequencers is neither 0 nor 2.
+    #[error(
+        "layer 2 needs exactly two sequencers, but the member files describe {}: {}",
+        .0.len(),
+        .0.join(", ")
+    )]
+    Sequencers(Vec<String>),
     /// The keys already serve another cluster.
     #[error("the keys in {} serve a cluster in which {difference}; {advice}", path.display())]
     KeysInUse {
@@ -112,9 +126,19 @@ impl JointSetupError {
             Self::File { .. } => "member-file",
             Self::Clock { .. } => "member-clock",
             Self::NotListed(_) => "member-not-listed",
+            Self::Sequencers(_) => "member-sequencers",
             Self::KeysInUse { .. } => "member-used",
         }
     }
+}
+
+/// What a member's folder runs.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum MemberRole {
+    /// The replica with this id.
+    Replica(ReplicaId),
+    /// The sequencer at this position in the policy.
+    Sequencer(u8),
 }
 
 /// One organisation's part of a cluster, as [`join`] created or found it.
@@ -123,10 +147,12 @@ pub struct JoinedCluster {
     /// The fingerprint that all members compare: 166 bits of the agreed settings' hash, as ten
     /// groups of five digits.
     pub fingerprint: String,
-    /// The replica that this organisation runs.
-    pub replica: ReplicaId,
-    /// The members' names, by replica id.
+    /// The replica or sequencer that this folder runs.
+    pub role: MemberRole,
+    /// The replicas' names, by replica id.
     pub members: Vec<String>,
+    /// The sequencers' names in their member files, in the policy's order.
+    pub sequencers: Vec<String>,
     /// The policy file.
     pub policy: PathBuf,
     /// The configuration file.
@@ -135,41 +161,66 @@ pub struct JoinedCluster {
     pub exposed: bool,
 }
 
-/// Creates an organisation's keys and member file, and returns that file's path. It never
-/// overwrites a file.
+/// Creates a replica's keys and member file, and returns that file's path. It never overwrites a
+/// file.
 ///
 /// # Errors
 /// [`InitError`]. A failed call leaves no files behind.
 pub fn new_member(member: &NewMember) -> Result<PathBuf, InitError> {
+    let path = check_new(member)?;
+    let secrets = Secrets::generate()?;
+    let public = PublicMember::new(member, &secrets, since_epoch());
+    public.check(&path)?;
+    write_member(member, &public, |keys| secrets.save(keys))?;
+    Ok(path)
+}
+
+/// Creates a sequencer's keys and member file, and returns that file's path. It never overwrites a
+/// file.
+///
+/// # Errors
+/// [`InitError`]. A failed call leaves no files behind.
+pub fn new_sequencer(member: &NewMember) -> Result<PathBuf, InitError> {
+    let path = check_new(member)?;
+    let secrets = SequencerSecrets::generate()?;
+    let public = PublicSequencer::new(member, &secrets, since_epoch());
+    public.check(&path)?;
+    write_member(member, &public, |keys| secrets.save(keys))?;
+    Ok(path)
+}
+
+/// Checks a new member's port and folder, and returns the path of its member file.
+fn check_new(member: &NewMember) -> Result<PathBuf, InitError> {
     if member.port == 0 || member.port > u16::MAX - 2 * PORT_STEP {
         return Err(InitError::Ports { replicas: 1, port: member.port });
     }
     check_absent(&member.dir, ["keys", MEMBER_FILE, "quorate.toml"])?;
-    let path = member.dir.join(MEMBER_FILE);
-    let secrets = Secrets::generate()?;
-    let public = PublicMember::new(member, &secrets, since_epoch());
-    public.check(&path)?;
+    Ok(member.dir.join(MEMBER_FILE))
+}
+
+fn write_member(
+    member: &NewMember,
+    public: &impl serde::Serialize,
+    save_keys: impl FnOnce(&Path) -> Result<(), KeyError>,
+) -> Result<(), InitError> {
+    let header = "# Send this file to the organisations that set up a cluster with you.\n\
+                  # Nothing here is secret.\n";
+    // Serialising these plain fields cannot fail. Every member would refuse an empty file.
+    let text = format!("{header}{}", toml::to_string(public).unwrap_or_default());
     let staging = begin_staging(&member.dir)?;
-    secrets.save(&staging.path().join("keys"))?;
-    write_new(&staging.path().join(MEMBER_FILE), &public.text())?;
-    commit_staging(staging, &member.dir)?;
-    Ok(path)
+    save_keys(&staging.path().join("keys"))?;
+    write_new(&staging.path().join(MEMBER_FILE), &text)?;
+    commit_staging(staging, &member.dir)
 }
 
 /// Creates an organisation's part of the cluster that the member files and the plan describe. It
 /// ignores the plan's `replicas`, `port` and `hosts`. A repeated call creates only missing files.
 pub fn join(plan: &ClusterPlan, files: &[PathBuf]) -> Result<JoinedCluster, InitError> {
-    let mut members = files
-        .iter()
-        .map(|path| PublicMember::read(path, since_epoch() + CLOCK_SKEW_MAX))
-        .collect::<Result<Vec<_>, _>>()?;
-    members.sort_by(|a, b| (&a.name, &a.vote).cmp(&(&b.name, &b.vote)));
+    let roster = Roster::read(files, since_epoch() + CLOCK_SKEW_MAX)?;
     let keys = plan.dir.join("keys");
-    let secrets = Secrets::read(&keys)?;
-    let own_index = members.iter().position(|member| member.matches_secrets(&secrets));
-    let own_index = own_index.ok_or_else(|| JointSetupError::NotListed(keys.clone()))?;
-    let (file, agreement) = derive_config(plan, &members, own_index);
-    let config = Config::check(file.clone(), plan.dir.clone())?;
+    let role = roster.role_of(&plan.dir)?;
+    let (file, agreement) = derive_config(plan, &roster, role);
+    let config = Config::check_either(file.clone(), plan.dir.clone())?;
     let staging = begin_staging(&plan.dir)?;
     // Existing files come from an earlier run, and the operator may have edited them since.
     let is_missing = |name: &str| plan.dir.join(name).symlink_metadata().is_err();
@@ -188,8 +239,9 @@ pub fn join(plan: &ClusterPlan, files: &[PathBuf]) -> Result<JoinedCluster, Init
     commit_staging(staging, &plan.dir)?;
     Ok(JoinedCluster {
         fingerprint: fingerprint(&sha256(agreement.as_bytes())),
-        replica: config.me(),
-        members: members.iter().map(|member| member.name.clone()).collect(),
+        role,
+        members: roster.replicas.iter().map(|replica| replica.name.clone()).collect(),
+        sequencers: roster.sequencers.iter().map(|sequencer| sequencer.name.clone()).collect(),
         policy: plan.dir.join(POLICY_FILE),
         config: plan.dir.join("quorate.toml"),
         exposed: config.is_exposed(),
@@ -197,28 +249,43 @@ pub fn join(plan: &ClusterPlan, files: &[PathBuf]) -> Result<JoinedCluster, Init
 }
 
 /// Returns this organisation's configuration, and the text of the settings that all members share.
-fn derive_config(
-    plan: &ClusterPlan,
-    members: &[PublicMember],
-    own_index: usize,
-) -> (ConfigFile, String) {
-    let numbered = || (0_u16..).zip(members);
-    let mut cluster = NewCluster {
+fn derive_config(plan: &ClusterPlan, roster: &Roster, role: MemberRole) -> (ConfigFile, String) {
+    let contacts: Vec<_> = roster.contacts().collect();
+    let members = (0_u16..).zip(&roster.replicas).map(|(id, it)| it.to_entry(id, &plan.name));
+    let cluster = NewCluster {
         chain: Chain::of(&Digest::ZERO),
-        genesis_ms: members.iter().map(|member| member.made_ms).max().unwrap_or_default(),
-        aliases: public::aliases(members, &plan.name),
-        members: numbered().map(|(id, member)| member.to_entry(id, &plan.name)).collect(),
+        genesis_ms: contacts.iter().map(|(_, contact)| contact.made_ms).max().unwrap_or_default(),
+        aliases: contact::aliases(contacts.iter().map(|(_, contact)| contact), &plan.name),
+        members: members.collect(),
         bootstrap: true,
     };
-    let me = u16::try_from(own_index).unwrap_or(u16::MAX);
-    let (port, host) = members.get(own_index).map(|own| (own.port, own.host())).unwrap_or_default();
-    let shared = SharedSettings::from_config(&config_file(plan, &cluster, me, port, &host));
+    let own_index = match role {
+        MemberRole::Replica(id) => id.position(),
+        MemberRole::Sequencer(me) => roster.replicas.len() + usize::from(me),
+    };
+    let own = contacts.get(own_index).map(|(_, own)| (own.port, own.host()));
+    let (port, host) = own.unwrap_or_default();
+    let number = u16::try_from(own_index).unwrap_or(u16::MAX);
+    let mut file = config_file(plan, &cluster, number, port, &host);
+    if !roster.sequencers.is_empty() {
+        add_sequencers(&mut file, &roster.sequencers);
+    }
+    if let MemberRole::Sequencer(me) = role {
+        (file.replica, file.sequencer) = (None, Some(me));
+    }
     let run = plan.program.iter().map(|program| ("copy.run".to_owned(), program.run.clone()));
-    let endpoints = numbered().flat_map(|(id, member)| member.setup_fields(id));
-    let settings = shared.with(endpoints.chain(run));
-    let agreement = settings.text();
-    cluster.chain = Chain::of(&sha256(agreement.as_bytes()));
-    (config_file(plan, &cluster, me, port, &host), agreement)
+    let endpoints = contacts.iter().flat_map(|(table, contact)| contact.setup_fields(table));
+    let agreement = SharedSettings::from_config(&file).with(endpoints.chain(run)).text();
+    file.chain = Chain::of(&sha256(agreement.as_bytes())).to_string();
+    (file, agreement)
+}
+
+fn add_sequencers(file: &mut ConfigFile, sequencers: &[PublicSequencer]) {
+    let keys = sequencers.iter().enumerate().map(|(i, it)| format!("s{i} {}", it.seal));
+    let gateways = sequencers.iter().map(|it| it.gateway.trim_end_matches('/').to_owned());
+    add_layer2(file, keys.collect(), gateways.collect());
+    file.layer2_rules = Some(quorate_rollup::layer::VERSION);
+    file.layer2_sequencers = sequencers.iter().map(PublicSequencer::to_table).collect();
 }
 
 /// Records which cluster the keys serve, or checks that they already serve this one.
@@ -255,12 +322,15 @@ fn advice(plan: &ClusterPlan) -> String {
                 cluster, every member must run `quorate member new` in a new folder"
             .to_owned();
     }
-    let names =
-        ["keys/cluster.txt", "keys/common.key", "quorate.toml", POLICY_FILE, PROGRAM_DIR, "data"];
+    let (unused, secret) = match plan.dir.join("keys").join(SEAL_FILE).exists() {
+        true => ("this sequencer has never answered a request", "keys/program.key"),
+        false => ("this replica has never voted", "keys/common.key"),
+    };
+    let names = ["keys/cluster.txt", secret, "quorate.toml", POLICY_FILE, PROGRAM_DIR, "data"];
     let created: Vec<_> = names.into_iter().filter(|name| plan.dir.join(name).exists()).collect();
     format!(
-        "if the earlier command had a mistake and this replica has never voted, on any machine, \
-         stop it, move these out of {} and run this command again: {}. The member files stay valid",
+        "if the earlier command had a mistake and {unused}, on any machine, stop it, move these \
+         out of {} and run this command again: {}. The member files stay valid",
         plan.dir.display(),
         created.join(", ")
     )
@@ -285,4 +355,4 @@ fn fingerprint(digest: &Digest) -> String {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -1,14 +1,18 @@
-//! Reads and checks a replica's `quorate.toml`, and creates the files of a new cluster.
+//! Reads and checks the configuration of a replica or a sequencer, and creates the files of a new
+//! cluster.
 //!
 //! [`ConfigFile`] mirrors the text of the file. [`Config::load`] checks it once and returns a
 //! [`Config`], which holds only valid settings, so no later code checks them again.
+//! [`SequencerConfig::load`] does the same for a sequencer.
 //!
 //! [`init()`] creates the keys, configurations and policy of a whole cluster on one machine.
-//! Several organisations use [`new_member`] and [`join`] instead, so that no key leaves its owner.
+//! Several organisations use [`new_member`], [`new_sequencer`] and [`join`] instead, so that no key
+//! leaves its owner.
 //!
 //! | module | job |
 //! |---|---|
 //! | `config` | defines the tables of `quorate.toml`, checks them, and derives the policy |
+//! | `sequencer` | reads a sequencer's `quorate.toml` or `sequencer.toml` |
 //! | [`member`] | parses one entry of `[[members]]` |
 //! | [`answers`] | defines which parts of requests and responses the proofs cover |
 //! | [`settings`] | lists the settings that must be equal on all replicas, and compares them |
@@ -24,14 +28,19 @@ pub mod init;
 pub mod joint;
 pub mod member;
 pub mod secrets;
+mod sequencer;
 pub mod settings;
 
 pub use answers::{AnswerRules, AnswerRulesError};
 pub use config::{
-    Config, ConfigError, ConfigFile, FRAME_BYTES_MAX, InstancePlan, InstanceTable, ListenTable,
-    LogTable, OrderingTable, PROGRAM_SERVICE, RestoreMode, START_WAIT_MS_MAX, SnapshotsTable,
-    TlsTable, chain_limits, counter_lock_path, create_service, is_development_name, is_external,
+    Config, ConfigError, ConfigFile, FRAME_BYTES_MAX, InstancePlan, InstanceTable, LinkPeer,
+    ListenTable, LogTable, OrderingTable, PROGRAM_SERVICE, RestoreMode, START_WAIT_MS_MAX,
+    SequencerTable, SnapshotsTable, TlsTable, chain_limits, counter_lock_path, create_service,
+    is_development_name, is_external,
 };
 pub use init::{ClusterPlan, CreatedCluster, InitError, init, init_with_layer2};
-pub use joint::{JoinedCluster, JointSetupError, NewMember, join, new_member};
+pub use joint::{
+    JoinedCluster, JointSetupError, MemberRole, NewMember, join, new_member, new_sequencer,
+};
 pub use member::{Member, MemberFile};
+pub use sequencer::{ReplicaSource, SequencerConfig, SequencerFile, SequencerProgram};

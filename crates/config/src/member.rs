@@ -6,7 +6,7 @@ use quorate_types::{Committee, CommitteeError, Digest, PublicKey, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One table per replica, including this one. All but the addresses and URLs are fixed.
+/// One table per replica. All but the addresses and URLs are fixed.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct MemberFile {
@@ -69,7 +69,7 @@ pub(crate) fn parse_members(files: &[MemberFile]) -> Result<Vec<Member>, ConfigE
             return Err(ConfigError::DuplicateAddress(member.address.clone()));
         }
     }
-    check_keys(&members)?;
+    check_distinct_keys(named_keys(&members))?;
     Ok(members)
 }
 
@@ -83,40 +83,66 @@ fn check_ids(members: &[Member]) -> Result<(), ConfigError> {
     }
 }
 
+/// Returns all keys of the members, each with the path of its field.
+pub(crate) fn named_keys(members: &[Member]) -> impl Iterator<Item = (String, PublicKey)> {
+    members.iter().flat_map(|Member { id, keys, .. }| {
+        [("vote", keys.vote), ("cosign", keys.cosign), ("log", keys.log), ("tls", keys.tls)]
+            .map(|(name, key)| (format!("members[{}].{name}", id.0), key))
+    })
+}
+
 /// Checks that no key is used twice, so that one leaked key compromises only one role.
-fn check_keys(members: &[Member]) -> Result<(), ConfigError> {
-    let mut seen: BTreeMap<PublicKey, String> = BTreeMap::new();
-    for member in members {
-        let keys = &member.keys;
-        let uses =
-            [("vote", keys.vote), ("cosign", keys.cosign), ("log", keys.log), ("tls", keys.tls)];
-        for (name, key) in uses {
-            let path = format!("members[{}].{name}", member.id.0);
-            if let Some(first) = seen.insert(key, path.clone()) {
-                return Err(ConfigError::DuplicateKey { first, second: path });
-            }
+pub(crate) fn check_distinct_keys(
+    keys: impl IntoIterator<Item = (String, PublicKey)>,
+) -> Result<(), ConfigError> {
+    let mut seen = BTreeMap::new();
+    for (second, key) in keys {
+        if let Some(first) = seen.insert(key, second.clone()) {
+            return Err(ConfigError::DuplicateKey { first, second });
         }
     }
     Ok(())
 }
 
-fn parse_member(file: &MemberFile) -> Result<Member, ConfigError> {
-    let path = |field: &str| format!("members[{}].{field}", file.id);
-    let key = |field: &str, text: &str| {
-        parse_key(text)
-            .ok_or_else(|| invalid(path(field), text, "expected 64 lower-case hex digits"))
-    };
+/// Checks the name, link address and gateway of a replica or a sequencer. An error's field begins
+/// with `prefix`.
+pub(crate) fn check_contact(
+    prefix: &str,
+    name: &str,
+    address: &str,
+    gateway: &str,
+) -> Result<(), ConfigError> {
     let is_allowed = |byte: u8| byte.is_ascii_graphic() && byte != b'+';
-    if file.name.is_empty() || file.name.len() > 255 || !file.name.bytes().all(is_allowed) {
+    if name.is_empty() || name.len() > 255 || !name.bytes().all(is_allowed) {
         let reason = "expected visible ASCII without plus signs, at most 255 bytes";
-        return Err(invalid(path("name"), &file.name, reason));
+        return Err(invalid(format!("{prefix}name"), name, reason));
     }
-    if !is_host_and_port(&file.address) {
-        return Err(invalid(path("address"), &file.address, "expected HOST:PORT, PORT above 0"));
+    if !is_host_and_port(address) {
+        let reason = "expected HOST:PORT, PORT above 0";
+        return Err(invalid(format!("{prefix}address"), address, reason));
     }
-    let url = |field: &str, text: &str| {
-        parse_url(text).ok_or_else(|| invalid(path(field), text, "expected http://HOST[:PORT]"))
-    };
+    parse_url_field(prefix, "gateway", gateway).map(drop)
+}
+
+pub(crate) fn parse_key_field(
+    prefix: &str,
+    field: &str,
+    text: &str,
+) -> Result<PublicKey, ConfigError> {
+    let reason = "expected 64 lower-case hex digits";
+    parse_key(text).ok_or_else(|| invalid(format!("{prefix}{field}"), text, reason))
+}
+
+fn parse_url_field(prefix: &str, field: &str, text: &str) -> Result<String, ConfigError> {
+    let reason = "expected http://HOST[:PORT]";
+    parse_url(text).ok_or_else(|| invalid(format!("{prefix}{field}"), text, reason))
+}
+
+fn parse_member(file: &MemberFile) -> Result<Member, ConfigError> {
+    let prefix = format!("members[{}].", file.id);
+    check_contact(&prefix, &file.name, &file.address, &file.gateway)?;
+    let key = |field: &str, text: &str| parse_key_field(&prefix, field, text);
+    let url = |field: &str, text: &str| parse_url_field(&prefix, field, text);
     let share = |text| key("share", text).map(|hash| Digest(hash.0));
     Ok(Member {
         id: ReplicaId(file.id),

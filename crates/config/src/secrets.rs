@@ -1,8 +1,11 @@
-//! Writes and reads the private files in a replica's `keys/`.
+//! Writes and reads the private files in the `keys/` of a replica or a sequencer.
 
 use quorate_crypto::{CommonSecret, KeyError, ReplicaKeys, Role, SecretKey, SecretShare};
 use quorate_system::files::{Staging, sync_parent};
-use std::path::Path;
+use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt as _, path::Path};
+
+/// The file in a sequencer's `keys/` with the key that signs its seals.
+pub(crate) const SEAL_FILE: &str = "seal.key";
 
 /// Writes the secret that all replicas share into a replica's `keys` folder.
 pub fn save_common_secret(common: &CommonSecret, keys: &Path) -> Result<(), KeyError> {
@@ -42,5 +45,34 @@ impl Secrets {
         self.share.create(folder)?;
         let synced = sync_parent(&folder.join(Role::Share.file_name()));
         synced.map_err(|source| KeyError::Io { path: folder.to_owned(), source })
+    }
+}
+
+/// A sequencer's keys. The seal key has the format of a client's key.
+#[derive(Clone, Debug)]
+pub(crate) struct SequencerSecrets {
+    pub(crate) seal: SecretKey,
+    pub(crate) tls: SecretKey,
+}
+
+impl SequencerSecrets {
+    pub(crate) fn generate() -> Result<Self, KeyError> {
+        Ok(Self { seal: SecretKey::generate(Role::Client)?, tls: SecretKey::generate(Role::Tls)? })
+    }
+
+    pub(crate) fn read(folder: &Path) -> Result<Self, KeyError> {
+        Ok(Self {
+            seal: SecretKey::read(&folder.join(SEAL_FILE), Role::Client)?,
+            tls: SecretKey::read(&folder.join(Role::Tls.file_name()), Role::Tls)?,
+        })
+    }
+
+    /// Writes the keys into `folder`, which is created if necessary.
+    pub(crate) fn save(&self, folder: &Path) -> Result<(), KeyError> {
+        let io_error = |source| KeyError::Io { path: folder.to_owned(), source };
+        DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(io_error)?;
+        self.seal.create(&folder.join(SEAL_FILE))?;
+        self.tls.create(&folder.join(Role::Tls.file_name()))?;
+        sync_parent(&folder.join(SEAL_FILE)).map_err(io_error)
     }
 }

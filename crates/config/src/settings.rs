@@ -8,7 +8,11 @@
 //! A new setting must get a line only if its value is not the default, so that new builds can still
 //! connect to old ones.
 
-use crate::config::{ConfigFile, is_external};
+use crate::{
+    config::{ConfigFile, is_external},
+    member::parse_key,
+};
+use quorate_types::PublicKey;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -79,9 +83,7 @@ impl SharedSettings {
         add("genesis_ms", number(file.genesis_ms));
         add("rules", number(file.rules.into()));
         add("engine", file.engine.clone().into());
-        // Each replica's instance has its own address, so the address is not shared.
-        let service = if is_external(&file.service) { "http" } else { &file.service };
-        add("service", service.into());
+        add("service", shared_service(&file.service));
         if file.bootstrap {
             add("bootstrap", true.into());
         }
@@ -90,6 +92,10 @@ impl SharedSettings {
         }
         if !file.layer2.is_empty() {
             add("layer2", file.layer2.clone().into());
+        }
+        for (position, sequencer) in file.layer2_sequencers.iter().enumerate() {
+            add(&sequencer_field(position, "name"), sequencer.name.clone().into());
+            add(&sequencer_field(position, "tls"), sequencer.tls.clone().into());
         }
         let ordering = &file.ordering;
         add("ordering.window", number(ordering.window));
@@ -102,6 +108,7 @@ impl SharedSettings {
         add("snapshots.install_lag", number(file.snapshots.install_lag));
         add("limits.body_bytes_max", size(file.limits.body_bytes_max));
         for (field, value) in [
+            ("layer2_rules", file.layer2_rules.map(u64::from)),
             ("ordering.key_window", ordering.key_window),
             ("ordering.replay_table_max", ordering.replay_table_max),
             ("copy.checkpoint_entries", file.instance.checkpoint_entries),
@@ -127,6 +134,16 @@ impl SharedSettings {
             }
         }
         Self(fields)
+    }
+
+    /// Returns the only shared setting that a `sequencer.toml` has.
+    pub(crate) fn from_service(service: &str) -> Self {
+        Self([("service".to_owned(), shared_service(service).to_string())].into())
+    }
+
+    /// Returns the TLS key that all members expect of a sequencer, if it has a table.
+    pub(crate) fn sequencer_tls(&self, position: usize) -> Option<PublicKey> {
+        parse_key(self.0.get(&sequencer_field(position, "tls"))?.trim_matches('"'))
     }
 
     /// Adds settings that members agree on during setup, but may change later.
@@ -163,13 +180,22 @@ impl SharedSettings {
     }
 }
 
+/// Returns the shared part of `service`. Each instance has its own address, so that is omitted.
+fn shared_service(service: &str) -> toml::Value {
+    if is_external(service) { "http" } else { service }.into()
+}
+
+fn sequencer_field(position: usize, field: &str) -> String {
+    format!("layer2_sequencers[{position}].{field}")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::config::Config;
 
     /// The top-level fields that the shared settings omit.
-    const LOCAL_FIELDS: [&str; 14] = [
+    const LOCAL_FIELDS: [&str; 17] = [
         "aliases",
         "cors_origins",
         // Operators set this one replica at a time, and released builds do not send it.
@@ -182,7 +208,10 @@ mod tests {
         "log",
         "policy",
         "replica",
+        "sequencer",
         "sequencers",
+        "synced",
+        "thresholds",
         "tls",
         "chain",
     ];
@@ -207,6 +236,10 @@ mod tests {
         file.counter_identities = vec!["key".to_owned()];
         file.layer2 = vec!["s0 key".to_owned()];
         file.sequencers = vec!["http://127.0.0.1:7404".to_owned()];
+        (file.layer2_rules, file.sequencer, file.synced) = (Some(2), Some(0), Some(false));
+        file.thresholds = Some(Default::default());
+        let [name, address, gateway, tls] = ["s", "a", "g", "t"].map(str::to_owned);
+        file.layer2_sequencers = vec![crate::SequencerTable { name, address, gateway, tls }];
         file.public_urls = vec!["https://shop.example".to_owned()];
         let shared = SharedSettings::from_config(&file);
         let toml::Value::Table(table) = toml::Value::try_from(&file).unwrap() else { panic!() };

@@ -1,4 +1,4 @@
-//! The errors in a `quorate.toml`.
+//! The errors in a `quorate.toml` or a `sequencer.toml`.
 
 use crate::answers::AnswerRulesError;
 use quorate_proof::ChainRulesError;
@@ -129,6 +129,39 @@ pub enum ConfigError {
         /// The digest of the policy that the configuration produces.
         configured: String,
     },
+    /// A setting of layer 2 differs from the one with which the chain was created.
+    #[error(
+        "`{field}` is {configured} here, but {policy} in the chain's policy. With layer 2 it is \
+         fixed when the chain is created: undo the change, or create a new chain"
+    )]
+    LayerRulesDiffer {
+        /// The field's path.
+        field: &'static str,
+        /// The value in the configuration.
+        configured: String,
+        /// The value in the policy.
+        policy: String,
+    },
+    /// The file configures a sequencer, where a replica's is needed.
+    #[error("this file configures a sequencer, but a replica's quorate.toml is needed here")]
+    IsSequencer,
+    /// A sequencer's configuration is invalid.
+    #[error("{0}")]
+    Sequencer(String),
+    /// The data folder that a `sequencer.toml` names is missing.
+    #[error("the folder {} that `data` names does not exist", .0.display())]
+    SequencerData(PathBuf),
+    /// A sequencer's key is not the one that the others expect.
+    #[error("{0}")]
+    SequencerKey(String),
+    /// A key, policy, URL or configuration that a sequencer's file names cannot be used.
+    #[error("{message}")]
+    Referenced {
+        /// The code of the underlying error.
+        code: &'static str,
+        /// The underlying error, which names what cannot be used.
+        message: String,
+    },
 }
 
 fn engine_names() -> String {
@@ -157,7 +190,21 @@ impl ConfigError {
             Self::PolicyAnswers { error, .. } => error.code(),
             Self::PolicyRules { error, .. } => error.code(),
             Self::AnswersDiffer { .. } => "config-answers-differ",
-            Self::PolicyDiffers { .. } => "config-policy-differs",
+            Self::PolicyDiffers { .. } | Self::LayerRulesDiffer { .. } => "config-policy-differs",
+            Self::IsSequencer => "config-is-sequencer",
+            Self::Sequencer(_) | Self::SequencerData(_) => "sequencer-config",
+            Self::SequencerKey(_) => "sequencer-key",
+            Self::Referenced { code, .. } => code,
+        }
+    }
+
+    /// Returns advice on what to do, if the message has none.
+    pub fn hint(&self) -> Option<&'static str> {
+        match self {
+            Self::SequencerData(_) => {
+                Some("correct `data`; if the sequencer has lost its disk, create the folder empty")
+            }
+            _ => None,
         }
     }
 }

@@ -36,7 +36,7 @@ pub const PROGRAM_SERVICE: &str = "program";
 #[serde(deny_unknown_fields, default)]
 pub struct InstanceTable {
     /// The command that starts the program. `{port}` (also `$PORT`) is its port, `{i}` the
-    /// replica's id, and `{dir}` its working folder.
+    /// replica's id, and `{dir}` its working folder. Sequencers are numbered after the replicas.
     pub run: Option<String>,
     /// The folder that is copied into the empty working folder at each start.
     pub files: Option<PathBuf>,
@@ -48,7 +48,8 @@ pub struct InstanceTable {
     /// How long requests wait after each start: up to 1 hour.
     pub start_wait_ms: Option<u64>,
     /// The log entries between checkpoints, at least 10. A checkpoint restarts the program from its
-    /// files, which must hold all its state. Earlier requests can then be pruned. Shared.
+    /// files, which must hold all its state. Earlier requests can then be pruned. Shared. With
+    /// layer 2, it counts positions in layer 2's order, and is fixed.
     pub checkpoint_entries: Option<u64>,
     /// Extra paths that the [sandbox](sandbox.md) lets the program read or connect to. Replicas'
     /// keys and data stay closed.
@@ -268,7 +269,7 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     closed.extend(siblings);
     Ok(ProgramPlan {
         command,
-        number: file.replica,
+        number: file.number(),
         files: table.files.as_ref().map(|files| folder.join(files)),
         inherits: None,
         home: data.join("program"),
@@ -283,8 +284,7 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     })
 }
 
-/// Returns the folders of other replicas and sequencers beside `folder`, as `quorate dev` creates
-/// them.
+/// Returns the folders of other replicas and sequencers beside `folder`.
 fn sibling_folders(folder: &Path) -> Vec<PathBuf> {
     let entries = folder.parent().and_then(|parent| fs::read_dir(parent).ok());
     let paths = entries.into_iter().flatten().flatten().map(|entry| entry.path());
@@ -293,7 +293,7 @@ fn sibling_folders(folder: &Path) -> Vec<PathBuf> {
     paths.filter(|path| path != folder && has_keys(path)).collect()
 }
 
-/// Returns the operations port of the replica in `folder`, if its configuration is readable.
+/// Returns the operations port that the `quorate.toml` in `folder` names, if it is readable.
 fn operations_port(folder: &Path) -> Option<u16> {
     let table: toml::Table = read_text(&folder.join(CONFIG_FILE)).ok()?.parse().ok()?;
     let address = table.get("listen")?.get("operations")?.as_str()?;

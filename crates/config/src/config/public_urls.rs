@@ -3,8 +3,8 @@
 use super::{ConfigError, ConfigFile, invalid, without_port};
 use quorate_proof::PublicUrl;
 
-/// Returns `public_urls`, or a default derived from `name` and the members' gateways. The result
-/// must be equal on all replicas, because their instances' responses depend on it.
+/// Returns `public_urls`, or a default derived from `name` and the gateways. The result must be
+/// equal on all replicas and sequencers, because their instances' responses depend on it.
 pub(super) fn resolve(file: &ConfigFile) -> Result<Vec<PublicUrl>, ConfigError> {
     if file.public_urls.is_empty() {
         return Ok(default_urls(file));
@@ -17,8 +17,10 @@ pub(super) fn resolve(file: &ConfigFile) -> Result<Vec<PublicUrl>, ConfigError> 
 }
 
 fn default_urls(file: &ConfigFile) -> Vec<PublicUrl> {
-    let gateways = file.members.iter().filter_map(|member| PublicUrl::parse(&member.gateway));
-    let gateways: Vec<_> = gateways.collect();
+    // `sequencers` does not count, because it would change what existing chains' programs see.
+    let sequencers = file.layer2_sequencers.iter().map(|sequencer| &sequencer.gateway);
+    let gateways = file.members.iter().map(|member| &member.gateway).chain(sequencers);
+    let gateways: Vec<_> = gateways.filter_map(|url| PublicUrl::parse(url)).collect();
     let uses_tls = gateways.iter().any(|gateway| gateway.is_by_tls);
     let mut urls: Vec<_> = PublicUrl::new(uses_tls, &file.name).into_iter().collect();
     for gateway in gateways {

@@ -1,7 +1,7 @@
 //! Generates `docs/reference/configuration.md` from the doc comments of the configuration's
 //! structs, so that the page always matches the code.
 
-use super::{InstanceTable, Limits, LogTable, OrderingTable, SnapshotsTable};
+use super::{InstanceTable, Limits, LogTable, OrderingTable, SnapshotsTable, Thresholds};
 use std::fmt::Write as _;
 
 /// One table of the configuration, with the source, name and defaults of its struct.
@@ -23,9 +23,9 @@ struct Field {
 /// Returns the text of the page.
 pub(super) fn reference() -> String {
     let mut text = "# Configuration reference\n\n\
-         `quorate init` writes one `quorate.toml` per replica. Unknown keys are errors. To \
-         regenerate this page from the code, run `QUORATE_UPDATE=1 cargo test -p quorate-config \
-         reference`.\n"
+         `quorate init` writes one `quorate.toml` per replica or sequencer. Unknown keys are \
+         errors. To regenerate this page from the code, run `QUORATE_UPDATE=1 cargo test -p \
+         quorate-config reference`.\n"
         .to_owned();
     for section in sections() {
         let _ = write!(text, "\n## {}\n\n", section.table);
@@ -50,10 +50,12 @@ fn sections() -> Vec<Section> {
     const INSTANCE: &str = include_str!("instance.rs");
     const LOG: &str = include_str!("log.rs");
     const MEMBER: &str = include_str!("../member.rs");
+    const LAYER2: &str = include_str!("layer2.rs");
+    const THRESHOLDS: &str = include_str!("../../../rollup/src/thresholds.rs");
     const LIMITS: &str = include_str!("../../../gateway/src/limits.rs");
     let root = "engine = \"pbft\"\nservice = \"kv\"\ndevelopment = false\naliases = []\n\
                 rules = 1\nbootstrap = false\nlayer2 = []\nsequencers = []\npublic_urls = []\n\
-                cors_origins = [\"*\"]\n\
+                cors_origins = [\"*\"]\nsynced = true\n\
                 keys = \"keys\"\ndata = \"data\"\n";
     let none = toml::Table::new;
     let section = |source, name, table, defaults| Section { source, name, table, defaults };
@@ -81,7 +83,14 @@ fn sections() -> Vec<Section> {
             "`[copy]`",
             toml::Table::try_from(InstanceTable::default()).unwrap(),
         ),
+        section(
+            THRESHOLDS,
+            "Thresholds",
+            "`[thresholds]`",
+            toml::Table::try_from(Thresholds::default()).unwrap(),
+        ),
         section(MEMBER, "MemberFile", "`[[members]]`", none()),
+        section(LAYER2, "SequencerTable", "`[[layer2_sequencers]]`", none()),
     ]
 }
 
@@ -122,15 +131,16 @@ fn parse_struct(source: &str, name: &str) -> (String, Vec<Field>) {
 
 /// Returns the name that the page gives a Rust type, or `None` for a table.
 fn type_label(kind: &str) -> Option<&'static str> {
-    Some(match kind {
-        "u16" | "u32" | "u64" | "usize" | "Option<u64>" => "integer",
-        "String" | "Option<String>" | "RestoreMode" => "string",
+    let optional = kind.strip_prefix("Option<").and_then(|kind| kind.strip_suffix('>'));
+    Some(match optional.unwrap_or(kind) {
+        "u8" | "u16" | "u32" | "u64" | "usize" => "integer",
+        "String" | "RestoreMode" => "string",
         "bool" => "boolean",
-        "PathBuf" | "Option<PathBuf>" => "path",
+        "PathBuf" => "path",
         "SocketAddr" => "IP:PORT",
         "Vec<String>" | "Vec<Allowance>" => "strings",
         "Vec<PathBuf>" => "paths",
-        "Limits" | "Vec<MemberFile>" => return None,
+        "Limits" | "Thresholds" | "Vec<MemberFile>" => return None,
         table if table.contains("Table") => return None,
         other => panic!("add a label for the type {other}"),
     })

@@ -1,9 +1,13 @@
+mod layer2;
+
+pub(crate) use layer2::SIX;
+
 use super::*;
 use crate::{AnswerRules, init::ProgramSpec};
 use std::{collections::BTreeSet, os::unix::fs::PermissionsExt as _};
 
 /// Four organisations, each with its own folder.
-struct Organisations {
+pub(crate) struct Organisations {
     folder: tempfile::TempDir,
 }
 
@@ -16,7 +20,7 @@ impl Organisations {
         organisations
     }
 
-    fn dir(&self, name: &str) -> PathBuf {
+    pub(crate) fn dir(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
 
@@ -31,11 +35,11 @@ impl Organisations {
         }
     }
 
-    fn files(&self, names: &[&str]) -> Vec<PathBuf> {
+    pub(crate) fn files(&self, names: &[&str]) -> Vec<PathBuf> {
         names.iter().map(|name| self.dir(name).join(MEMBER_FILE)).collect()
     }
 
-    fn plan(&self, name: &str) -> ClusterPlan {
+    pub(crate) fn plan(&self, name: &str) -> ClusterPlan {
         ClusterPlan {
             replicas: 0,
             dir: self.dir(name),
@@ -49,9 +53,18 @@ impl Organisations {
         }
     }
 
-    fn join(&self, name: &str, files: &[&str]) -> Result<JoinedCluster, InitError> {
+    pub(crate) fn join(&self, name: &str, files: &[&str]) -> Result<JoinedCluster, InitError> {
         join(&self.plan(name), &self.files(files))
     }
+
+    fn roster(&self, names: &[&str]) -> Roster {
+        Roster::read(&self.files(names), since_epoch() + CLOCK_SKEW_MAX).unwrap()
+    }
+}
+
+fn fingerprint_of(plan: &ClusterPlan, roster: &Roster) -> String {
+    let (_, agreement) = derive_config(plan, roster, MemberRole::Replica(ReplicaId(0)));
+    fingerprint(&sha256(agreement.as_bytes()))
 }
 
 #[test]
@@ -69,7 +82,7 @@ fn all_members_get_the_same_cluster_for_any_file_order_and_encoding() {
     std::fs::write(organisations.dir("d").join(MEMBER_FILE), encoded).unwrap();
     let b = organisations.join("b", &["d", "c", "b", "a"]).unwrap();
     assert_eq!(a.fingerprint, b.fingerprint);
-    assert_eq!((a.replica, b.replica), (ReplicaId(0), ReplicaId(1)));
+    assert_eq!([a.role, b.role], [0, 1].map(|id| MemberRole::Replica(ReplicaId(id))));
     let read = |path: &Path| std::fs::read_to_string(path).unwrap();
     assert_eq!(read(&a.policy), read(&b.policy));
     let (a, b) = (Config::load(&a.config).unwrap(), Config::load(&b.config).unwrap());
@@ -78,21 +91,14 @@ fn all_members_get_the_same_cluster_for_any_file_order_and_encoding() {
     assert!(!organisations.dir("a").join("data").exists(), "old keys would get an empty vote log");
 }
 
-fn program(run: &str) -> ProgramSpec {
+pub(crate) fn program(run: &str) -> ProgramSpec {
     ProgramSpec { run: run.to_owned(), ..ProgramSpec::default() }
 }
 
 #[test]
 fn the_fingerprint_covers_every_setting_and_can_be_read_aloud() {
     let organisations = Organisations::new();
-    let members: Vec<_> = organisations
-        .files(&["a", "b", "c", "d"])
-        .iter()
-        .map(|path| PublicMember::read(path, since_epoch() + CLOCK_SKEW_MAX).unwrap())
-        .collect();
-    let fingerprint_of = |plan: &ClusterPlan, members: &[PublicMember]| {
-        fingerprint(&sha256(derive_config(plan, members, 0).1.as_bytes()))
-    };
+    let members = organisations.roster(&["a", "b", "c", "d"]);
     let plan = organisations.plan("a");
     let mut seen = BTreeSet::from([fingerprint_of(&plan, &members)]);
     for other in [
@@ -117,8 +123,8 @@ fn the_fingerprint_covers_every_setting_and_can_be_read_aloud() {
     ];
     for change in changes {
         let mut other = members.clone();
-        change(&mut other[3]);
-        assert!(seen.insert(fingerprint_of(&plan, &other)), "{:?}", other[3]);
+        change(&mut other.replicas[3]);
+        assert!(seen.insert(fingerprint_of(&plan, &other)), "{:?}", other.replicas[3]);
     }
     for fingerprint in seen {
         let groups: Vec<_> = fingerprint.split(' ').collect();
@@ -197,4 +203,24 @@ fn invalid_member_files_are_refused_with_a_specific_error() {
         !organisations.dir("a").join("keys").join(CLUSTER_FILE).exists(),
         "the keys are still unused"
     );
+}
+
+/// Saves a file again as Windows Notepad does: UTF-16 with a BOM, and CRLF.
+pub(crate) fn save_as_utf16(path: &Path) {
+    let text = format!("\u{feff}{}", fs::read_to_string(path).unwrap().replace('\n', "\r\n"));
+    fs::write(path, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
+}
+
+/// An organisation that repeats `init` with a newer release must get the same chain.
+#[test]
+fn the_fingerprint_of_a_cluster_without_sequencers_never_changes() {
+    let replica = |i: u16| {
+        let [vote, cosign, log, tls, share] = [1, 2, 3, 4, 5].map(|n| format!("{i}{n}").repeat(32));
+        let (name, made_ms) = (format!("org-{i}.example/r0"), 1_760_000_000_000 + u64::from(i));
+        let (address, gateway) = (format!("{i}.example:7600"), format!("https://{i}.example:7400"));
+        PublicMember { name, made_ms, port: 7400, address, gateway, vote, cosign, log, tls, share }
+    };
+    let roster = Roster { replicas: (0..4).map(replica).collect(), sequencers: Vec::new() };
+    let fingerprint = fingerprint_of(&ClusterPlan::example(Path::new("/")), &roster);
+    assert_eq!(fingerprint, "84982 26360 21168 05437 12910 71571 81661 90182 73821 30257");
 }

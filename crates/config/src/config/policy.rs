@@ -1,0 +1,109 @@
+//! Derives the policy from a configuration, and explains how it differs from the chain's.
+
+use super::{Config, ConfigError, ConfigFile, layer2, read_text, replay_table};
+use crate::{answers::AnswerRules, member::Member};
+use quorate_proof::{
+    ChainRules, Origin, Policy, digest_value, flat_policy,
+    receipt::{LayerMember, layer_lines},
+    sha256,
+};
+use quorate_rollup::rules::LayerRules;
+use quorate_types::{Chain, Committee, Digest};
+
+impl Config {
+    /// Checks that the file named by `policy` equals the policy that this configuration produces.
+    pub(crate) fn check_policy(&self) -> Result<(), ConfigError> {
+        let Some(name) = &self.file.policy else { return Ok(()) };
+        let path = self.folder.join(name);
+        let text = read_text(&path)?;
+        if text == self.policy.text() {
+            return Ok(());
+        }
+        ChainRules::of_policy(&text)
+            .map_err(|error| ConfigError::PolicyRules { path: path.clone(), error })?;
+        let answers = AnswerRules::from_policy(&text)
+            .map_err(|error| ConfigError::PolicyAnswers { path: path.clone(), error })?;
+        let digest = sha256(text.as_bytes());
+        if let Ok(policy) = Policy::parse(&text) {
+            self.check_layer_rules(LayerRules::of(&policy), &digest)?;
+        }
+        Err(self.mismatch_error(path.display().to_string(), &digest, Some(&answers)))
+    }
+
+    /// Checks that entry 0 of the log names the policy that this configuration produces.
+    ///
+    /// The entry holds only a digest. So the error can name differing answer rules, or
+    /// checkpoints of layer 2, only if the log's policy has none.
+    pub fn check_genesis(&self, expected: &Digest) -> Result<(), ConfigError> {
+        if *expected == self.policy.digest() {
+            return Ok(());
+        }
+        let no_checkpoints = LayerRules { checkpoint_positions: None, ..layer2::rules(&self.file) };
+        self.check_layer_rules(no_checkpoints, expected)?;
+        let (text, no_rules) = (self.policy.text(), AnswerRules::default());
+        let plain = text.strip_prefix(&self.file.instance.answers().policy_lines()).unwrap_or(text);
+        let answers = (sha256(plain.as_bytes()) == *expected).then_some(&no_rules);
+        Err(self.mismatch_error("entry 0 of the log".to_owned(), expected, answers))
+    }
+
+    fn mismatch_error(
+        &self,
+        location: String,
+        expected: &Digest,
+        answers: Option<&AnswerRules>,
+    ) -> ConfigError {
+        let configured = self.file.instance.answers();
+        match answers.filter(|answers| **answers != configured) {
+            Some(answers) => ConfigError::AnswersDiffer {
+                policy: answers.to_string(),
+                configured: configured.to_string(),
+            },
+            None => ConfigError::PolicyDiffers {
+                location,
+                expected: digest_value(expected),
+                configured: digest_value(&self.policy.digest()),
+            },
+        }
+    }
+
+    /// Names the setting of layer 2 that differs, if the policy with this digest is the configured
+    /// one with the rules `stated`.
+    fn check_layer_rules(&self, stated: LayerRules, expected: &Digest) -> Result<(), ConfigError> {
+        let (configured, sequencers) = (layer2::rules(&self.file), layer_lines(&self.layer2));
+        let lines = |rules: LayerRules| format!("{sequencers}{}", rules.lines());
+        let text = self.policy.text().replacen(&lines(configured), &lines(stated), 1);
+        if self.layer2.is_empty() || sha256(text.as_bytes()) != *expected {
+            return Ok(());
+        }
+        let (field, values) = if configured.version_max == stated.version_max {
+            ("copy.checkpoint_entries", [configured, stated].map(|it| it.checkpoint_positions))
+        } else {
+            ("layer2_rules", [configured, stated].map(|it| it.version_max.map(u64::from)))
+        };
+        let [configured, policy] =
+            values.map(|value| value.map_or("not set".to_owned(), |value| value.to_string()));
+        Err(ConfigError::LayerRulesDiffer { field, configured, policy })
+    }
+}
+
+/// Builds a cluster's flat policy, with comment lines for the answer rules, the chain's rules,
+/// layer 2 and the replay table.
+pub(super) fn build_policy(
+    file: &ConfigFile,
+    chain: Chain,
+    rules: ChainRules,
+    committee: Committee,
+    members: &[Member],
+    layer2: &[LayerMember],
+) -> Result<Policy, ConfigError> {
+    let origin = Origin { name: file.name.clone(), chain, model: committee.model() };
+    let keys =
+        members.iter().map(|Member { name, keys, .. }| (name.clone(), keys.cosign, keys.log));
+    let keys: Vec<_> = keys.collect();
+    let comments =
+        file.instance.answers().policy_lines() + rules.policy_line() + &layer_lines(layer2);
+    let comments = comments + &layer2::rules(file).lines();
+    let comments = comments + &replay_table::policy_line(file, rules)?;
+    let text = comments + &flat_policy(&origin, &keys, committee.quorum());
+    Policy::parse(&text).map_err(|error| ConfigError::Policy(error.to_string()))
+}

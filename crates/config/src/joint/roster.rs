@@ -1,0 +1,115 @@
+//! Reads the member files of a cluster, and finds the member that a folder's keys belong to.
+
+use super::{
+    JointSetupError, MEMBER_FILE, MemberRole, PublicMember, contact::Contact,
+    public_sequencer::PublicSequencer,
+};
+use crate::{
+    config::ConfigError,
+    init::InitError,
+    secrets::{SEAL_FILE, Secrets, SequencerSecrets},
+};
+use quorate_types::{ReplicaId, plain_text};
+use serde::de::DeserializeOwned;
+use std::{
+    fs::File,
+    io::Read as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+/// The maximum size of a member file.
+const FILE_BYTES_MAX: u64 = 16 << 10;
+
+/// All members of a new cluster, sorted by name.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Roster {
+    pub(super) replicas: Vec<PublicMember>,
+    /// None, or two.
+    pub(super) sequencers: Vec<PublicSequencer>,
+}
+
+impl Roster {
+    /// Reads and checks member files, even if they were re-encoded in transit. Refuses a file that
+    /// was created after `latest`.
+    pub(super) fn read(files: &[PathBuf], latest: Duration) -> Result<Self, InitError> {
+        let mut roster = Self::default();
+        for path in files {
+            let text = read_bounded(path)?;
+            if is_sequencer(&text) {
+                let sequencer: PublicSequencer = parse(path, &text)?;
+                sequencer.check(path)?;
+                sequencer.contact().check_time(path, latest)?;
+                roster.sequencers.push(sequencer);
+            } else {
+                let replica: PublicMember = parse(path, &text)?;
+                replica.check(path)?;
+                replica.contact().check_time(path, latest)?;
+                roster.replicas.push(replica);
+            }
+        }
+        roster.replicas.sort_by(|a, b| (&a.name, &a.vote).cmp(&(&b.name, &b.vote)));
+        roster.sequencers.sort_by(|a, b| a.name.cmp(&b.name));
+        match &roster.sequencers[..] {
+            [a, b] if a.name == b.name => Err(ConfigError::DuplicateName(a.name.clone()).into()),
+            [] | [_, _] => Ok(roster),
+            all => {
+                let names = all.iter().map(|sequencer| sequencer.name.clone());
+                Err(JointSetupError::Sequencers(names.collect()).into())
+            }
+        }
+    }
+
+    /// Returns the role of the member whose keys are in the folder `dir`.
+    pub(super) fn role_of(&self, dir: &Path) -> Result<MemberRole, InitError> {
+        let keys = dir.join("keys");
+        // The member file counts too, so that the error for a lost seal key names that key.
+        let has_sequencer = keys.join(SEAL_FILE).exists()
+            || read_bounded(&dir.join(MEMBER_FILE)).is_ok_and(|text| is_sequencer(&text));
+        let role = if has_sequencer {
+            let secrets = SequencerSecrets::read(&keys)?;
+            let own = self.sequencers.iter().zip(0..).find(|(it, _)| it.matches_secrets(&secrets));
+            own.map(|(_, position)| MemberRole::Sequencer(position))
+        } else {
+            let secrets = Secrets::read(&keys)?;
+            let own = self.replicas.iter().zip(0..).find(|(it, _)| it.matches_secrets(&secrets));
+            own.map(|(_, id)| MemberRole::Replica(ReplicaId(id)))
+        };
+        role.ok_or_else(|| JointSetupError::NotListed(keys).into())
+    }
+
+    /// Returns the replicas and then the sequencers, each with its table in `quorate.toml`.
+    pub(super) fn contacts(&self) -> impl Iterator<Item = (String, Contact)> {
+        let replicas = self.replicas.iter().enumerate();
+        let sequencers = self.sequencers.iter().enumerate();
+        let replicas = replicas.map(|(id, it)| (format!("members[{id}]"), it.contact()));
+        replicas.chain(sequencers.map(|(i, it)| (format!("layer2_sequencers[{i}]"), it.contact())))
+    }
+}
+
+/// Returns whether a member file is a sequencer's, even if it lacks the seal key.
+fn is_sequencer(text: &str) -> bool {
+    text.parse::<toml::Table>().is_ok_and(|table| {
+        let has = |key: &str| table.contains_key(key);
+        has("seal") || has("tls") && !["vote", "cosign", "log", "share"].into_iter().any(has)
+    })
+}
+
+fn read_bounded(path: &Path) -> Result<String, JointSetupError> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|it| it.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+    read.map_err(|error| invalid(path, &error))?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(invalid(path, &format!("longer than {FILE_BYTES_MAX} bytes")));
+    }
+    plain_text(&bytes).map_err(|error| invalid(path, &error))
+}
+
+fn parse<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, JointSetupError> {
+    toml::from_str(text).map_err(|error| invalid(path, &error))
+}
+
+fn invalid(path: &Path, reason: &impl ToString) -> JointSetupError {
+    let reason = reason.to_string().trim_end().to_owned();
+    JointSetupError::File { path: path.to_owned(), reason }
+}

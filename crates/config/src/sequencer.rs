@@ -1,0 +1,223 @@
+//! Reads and checks a sequencer's configuration.
+//!
+//! `quorate init` writes a `quorate.toml` that has `sequencer` in place of `replica`. `quorate dev`
+//! writes the shorter `sequencer.toml` ([`SequencerFile`]). Both yield a [`SequencerConfig`].
+
+mod file;
+mod kind;
+
+pub use file::SequencerFile;
+pub(crate) use kind::FileKind;
+
+use crate::{
+    config::{Config, ConfigError, ConfigFile, LinkPeer, folder_of, read_text},
+    secrets::SEAL_FILE,
+    settings::SharedSettings,
+};
+use quorate_crypto::{Role, SecretKey};
+use quorate_gateway::{GatewayConfig, TlsFiles};
+use quorate_host::{CallRules, program::ProgramPlan};
+use quorate_proof::{Policy, receipt::LayerMember};
+use quorate_protocol::EngineKind;
+use quorate_rollup::thresholds::Thresholds;
+use quorate_types::Committee;
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
+
+/// The most bytes of records in a batch on CometBFT. A request above 1 MiB travels beside the
+/// block, which costs each replica a fetch and a sync before it votes.
+const COMETBFT_BATCH_BYTES_MAX: u64 = 900 << 10;
+
+/// How a sequencer finds the replicas.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum ReplicaSource {
+    /// Their links, by replica id.
+    Links(Vec<LinkPeer>),
+    /// The URLs of their gateways, which know the links.
+    Gateways(Vec<String>),
+}
+
+/// The program of which a sequencer runs an instance.
+#[derive(Clone, Debug)]
+pub struct SequencerProgram {
+    /// The plan for running the program's first version.
+    pub plan: ProgramPlan,
+    /// The rules for calling the instance.
+    pub rules: CallRules,
+    /// The program home of a replica on this machine. The sequencer copies deployed versions from
+    /// the store beside it.
+    pub versions_of: Option<PathBuf>,
+}
+
+/// A sequencer's validated configuration. All paths are absolute.
+#[derive(Clone, Debug)]
+pub struct SequencerConfig {
+    /// Its position in `sequencers`.
+    pub me: u8,
+    /// The chain's policy.
+    pub policy: Policy,
+    /// The two sequencers, in the policy's order.
+    pub sequencers: Vec<LayerMember>,
+    /// The replicas' committee.
+    pub committee: Committee,
+    /// The replicas' engine, if the configuration names it.
+    pub engine: Option<EngineKind>,
+    /// The file of the key that signs its seals.
+    pub seal_key: PathBuf,
+    /// The file of the key that authenticates its links. For a `sequencer.toml` it is `seal_key`.
+    pub tls_key: PathBuf,
+    /// The folder of its private keys.
+    pub keys: PathBuf,
+    /// The folder of its other data.
+    pub data: PathBuf,
+    /// The service's name, or `program`.
+    pub service: String,
+    /// The listen address for clients.
+    pub gateway: SocketAddr,
+    /// The listen address for operators. A `sequencer.toml` has none.
+    pub operations: Option<SocketAddr>,
+    /// The listen address for the other sequencer.
+    pub link: SocketAddr,
+    /// The other sequencer.
+    pub peer: LinkPeer,
+    /// The replicas.
+    pub replicas: ReplicaSource,
+    /// The gateway's certificate and key.
+    pub tls: Option<TlsFiles>,
+    /// The gateway's settings, except for `coverage`, which depends on the service.
+    pub gateway_config: GatewayConfig,
+    /// Whether responses wait until both sequencers have synced their disks.
+    pub synced: bool,
+    /// Its size limits.
+    pub thresholds: Thresholds,
+    /// The lag, in entries, at which it installs a snapshot.
+    pub install_lag: u64,
+    /// The shared settings. A `sequencer.toml` has only `service`.
+    pub shared: SharedSettings,
+    /// The program, if the service is one.
+    pub program: Option<SequencerProgram>,
+}
+
+impl SequencerConfig {
+    /// Returns whether a file's keys are those of a sequencer's `quorate.toml` or of a
+    /// `sequencer.toml`. The file need not be valid.
+    pub fn is_sequencer_file(path: &Path) -> bool {
+        read_text(path).is_ok_and(|text| FileKind::of(&text).is_sequencer())
+    }
+
+    /// Reads and checks a configuration file of either kind.
+    pub fn load(path: &Path) -> Result<Self, ConfigError> {
+        let text = read_text(path)?;
+        match FileKind::of(&text) {
+            FileKind::SequencerToml | FileKind::Unknown => SequencerFile::load(path)?.check(path),
+            FileKind::Sequencer | FileKind::Replica => {
+                let config = Config::check_either(ConfigFile::parse(&text)?, folder_of(path)?)?;
+                config.check_policy()?;
+                Self::from_config(&config)
+            }
+        }
+    }
+
+    fn from_config(config: &Config) -> Result<Self, ConfigError> {
+        let file = config.file();
+        let (Some(me), [first, second]) = (file.sequencer, config.sequencer_links()) else {
+            let message = "this file configures a replica, not a sequencer";
+            return Err(ConfigError::Sequencer(message.to_owned()));
+        };
+        let (engine, keys) = (Some(config.engine()), config.keys());
+        let program = config.program().cloned().zip(config.instance_rules());
+        Ok(Self {
+            me,
+            policy: config.policy().clone(),
+            sequencers: config.layer2().to_vec(),
+            committee: config.committee(),
+            engine,
+            seal_key: keys.join(SEAL_FILE),
+            tls_key: keys.join(Role::Tls.file_name()),
+            keys,
+            data: config.data(),
+            service: file.service.clone(),
+            gateway: file.listen.gateway,
+            operations: Some(file.listen.operations),
+            link: file.listen.replica,
+            peer: if me == 0 { second } else { first }.clone(),
+            replicas: ReplicaSource::Links(config.replica_links()),
+            tls: config.tls(),
+            gateway_config: GatewayConfig {
+                aliases: file.aliases.clone(),
+                public_urls: config.public_urls().to_vec(),
+                chain: config.rules(),
+                cors_origins: file.cors_origins.clone(),
+                limits: file.limits.clone(),
+                ..GatewayConfig::new(&file.name)
+            },
+            synced: file.synced.unwrap_or(true),
+            thresholds: thresholds_on(engine, file.thresholds.unwrap_or_default())?,
+            install_lag: file.snapshots.install_lag,
+            shared: SharedSettings::from_config(file),
+            program: program.map(|(plan, rules)| SequencerProgram {
+                plan,
+                rules,
+                versions_of: None,
+            }),
+        })
+    }
+
+    /// Reads the seal key and the TLS key, and checks that they are the ones that the others
+    /// expect of this sequencer.
+    pub fn load_keys(&self) -> Result<(SecretKey, SecretKey), ConfigError> {
+        let read = |path: &Path, role| {
+            SecretKey::read(path, role).map_err(|error| referenced(error.code(), &error))
+        };
+        let me = usize::from(self.me);
+        let seal = read(&self.seal_key, Role::Client)?;
+        if self.sequencers.get(me).map(|sequencer| sequencer.key) != Some(seal.public()) {
+            return Err(not_in_policy(&self.seal_key, self.me));
+        }
+        if self.tls_key == self.seal_key {
+            return Ok((seal.clone(), seal));
+        }
+        let tls = read(&self.tls_key, Role::Tls)?;
+        if self.shared.sequencer_tls(me) != Some(tls.public()) {
+            let path = self.tls_key.display();
+            let message = format!("layer2_sequencers[{me}].tls does not name the key {path}");
+            return Err(ConfigError::SequencerKey(message));
+        }
+        Ok((seal, tls))
+    }
+
+    /// Returns whether the gateway serves plain HTTP beyond loopback. It is never true for a
+    /// `sequencer.toml`, which cannot name a certificate.
+    pub fn is_exposed(&self) -> bool {
+        let is_quorate_toml = matches!(self.replicas, ReplicaSource::Links(_));
+        is_quorate_toml && self.tls.is_none() && !self.gateway.ip().is_loopback()
+    }
+}
+
+/// Checks the configured thresholds, and returns those that apply on this engine.
+fn thresholds_on(
+    engine: Option<EngineKind>,
+    mut thresholds: Thresholds,
+) -> Result<Thresholds, ConfigError> {
+    thresholds.check().map_err(|error| ConfigError::Sequencer(error.to_string()))?;
+    if engine == Some(EngineKind::CometBft) {
+        for bytes in [&mut thresholds.batch_bytes, &mut thresholds.piece_bytes] {
+            *bytes = COMETBFT_BATCH_BYTES_MAX.min(*bytes);
+        }
+    }
+    Ok(thresholds)
+}
+
+fn not_in_policy(key: &Path, me: u8) -> ConfigError {
+    let key = key.display();
+    ConfigError::SequencerKey(format!("the policy does not name the key {key} as sequencer {me}"))
+}
+
+fn referenced(code: &'static str, error: &impl ToString) -> ConfigError {
+    ConfigError::Referenced { code, message: error.to_string() }
+}
+
+#[cfg(test)]
+mod tests;
