@@ -58,13 +58,15 @@ impl Failure {
         self
     }
 
-    /// Reports an unusable replica configuration, with exit code 2.
+    /// Reports an unusable configuration, with exit code 2.
     pub(crate) fn config(path: &std::path::Path, error: &quorate_config::ConfigError) -> Self {
-        match error {
-            // This error already names the file.
-            quorate_config::ConfigError::Unreadable { .. } => Self::usage(error.code(), error),
+        use quorate_config::ConfigError::{Referenced, Unreadable};
+        let failure = match error {
+            // These errors already name the file.
+            Unreadable { .. } | Referenced { .. } => Self::usage(error.code(), error),
             _ => Self::usage(error.code(), format_args!("{}: {error}", path.display())),
-        }
+        };
+        Self { hint: error.hint().map(str::to_owned), ..failure }
     }
 
     /// Attributes a failed replay of the log to a changed setting, if there is one.

@@ -13,7 +13,6 @@
 //! | `trust`, `verdict` | choose the policy to trust, and describe a verified exchange |
 //! | `http`, `status`, `operations` | send plain and operator requests, and fetch a status |
 //! | `audit`, `backup` | check a whole log, and a backup's manifest |
-//! | `sequencer_file` | reads `sequencer.toml` |
 //! | `session` | holds what the commands of the session tier share |
 //!
 //! A command is a struct of arguments with `run(self, &Console) -> Result<Exit, Failure>`. One that
@@ -36,7 +35,6 @@ mod log;
 mod operations;
 pub mod program;
 mod runtime;
-mod sequencer_file;
 mod session;
 mod setup;
 mod status;

@@ -24,7 +24,7 @@ pub(crate) struct ProgramArguments {
     #[arg(long, value_name = "DIR", requires = "run")]
     files: Option<PathBuf>,
     /// For a program that keeps all its state in files: restart it from those files after this many
-    /// log entries. The files then replace the earlier requests
+    /// log entries, or requests with layer 2. The files then replace the earlier requests
     #[arg(long, value_name = "ENTRIES", requires = "run")]
     checkpoint_entries: Option<u64>,
     /// For a program that listens before it is ready: the text that it prints once it is ready
@@ -51,10 +51,13 @@ impl ProgramArguments {
         let files = self.files.as_ref().map(|path| path.canonicalize().unwrap_or_default());
         self.run.is_some() && self.run != table.run
             || files.is_some() && files != table.files
-            || self.checkpoint_entries.is_some()
-                && self.checkpoint_entries != table.checkpoint_entries
             || self.ready_output.is_some() && self.ready_output != table.ready_output
             || self.start_wait_ms.is_some() && self.start_wait_ms != table.start_wait_ms
+    }
+
+    /// Returns whether a cluster has other checkpoints than these arguments ask for.
+    pub(crate) fn checkpoints_differ(&self, table: &InstanceTable) -> bool {
+        self.checkpoint_entries.is_some() && self.checkpoint_entries != table.checkpoint_entries
     }
 
     /// Returns the program. With `in_place`, replicas use the files where they are, by default in

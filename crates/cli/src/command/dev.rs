@@ -89,6 +89,8 @@ pub(crate) struct Dev {
     session: session::SessionArguments,
 }
 
+const CHECKPOINTS_OPTION: &str = "--checkpoint-entries";
+
 /// The folder that holds the cluster's state.
 struct StateFolder {
     path: PathBuf,
@@ -260,11 +262,13 @@ impl Dev {
     fn check_resumed(&self, config: &Config, n: u16, dir: &Path) -> Result<(), Failure> {
         let file = config.file();
         let (requested, defaults) = (self.answers.rules(), AnswerRules::default());
+        let (service, program) = (self.service_of(config.me().0), &self.program);
         let differs = [
             ("--replicas", self.replicas.is_some_and(|replicas| replicas != n)),
             ("--engine", self.engine.as_ref().is_some_and(|engine| *engine != file.engine)),
-            ("--service", self.service_of(file.replica).is_some_and(|it| it != file.service)),
-            ("--run", self.program.differs(&file.instance)),
+            ("--service", service.is_some_and(|it| it != file.service)),
+            (CHECKPOINTS_OPTION, program.checkpoints_differ(&file.instance)),
+            ("--run", program.differs(&file.instance)),
             ("--name", self.name.as_ref().is_some_and(|name| *name != file.name)),
             (
                 "option for headers or canonical JSON",
@@ -275,8 +279,11 @@ impl Dev {
         let Some((option, _)) = differs.iter().find(|(_, differs)| *differs) else { return Ok(()) };
         let message =
             format!("the cluster in {} was created with a different {option}", dir.display());
-        Err(Failure::usage("dev-other-settings", message)
-            .hint("omit the option, or choose another --dir"))
+        let hint = match *option == CHECKPOINTS_OPTION && !config.layer2().is_empty() {
+            true => "with layer 2 the policy fixes it; omit the option, or choose another --dir",
+            false => "omit the option, or choose another --dir",
+        };
+        Err(Failure::usage("dev-other-settings", message).hint(hint))
     }
 }
 

@@ -4,7 +4,8 @@ use crate::{
     Console, Exit, Failure, Program,
     setup::{AnswerArguments, ENGINE_HELP, ProgramArguments, failure, service_for},
 };
-use quorate_config::{ClusterPlan, CreatedCluster, JoinedCluster};
+use quorate_config::{ClusterPlan, CreatedCluster, JoinedCluster, MemberRole};
+use quorate_types::ReplicaId;
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -44,7 +45,8 @@ pub(crate) struct Init {
     #[arg(long, default_value = "dev.localhost")]
     name: String,
     /// The public file of each member, including this one. Creates only this organisation's part of
-    /// the cluster: every organisation runs this command with its own folder
+    /// the cluster: every organisation runs this command with its own folder. The files of two
+    /// sequencers add layer 2
     #[arg(long, value_name = "FILE", conflicts_with_all = ["replicas", "host", "port"])]
     member: Vec<PathBuf>,
     #[command(flatten)]
@@ -96,23 +98,39 @@ fn print_created(program: &Program, console: &Console, created: &CreatedCluster)
 }
 
 fn print_joined(program: &Program, console: &Console, joined: &JoinedCluster) {
-    let JoinedCluster { fingerprint, replica, members, policy, config, exposed } = joined;
+    let JoinedCluster { fingerprint, role, members, sequencers, policy, config, exposed } = joined;
     if console.is_json() {
-        console.json(&json!({
-            "fingerprint": fingerprint, "replica": replica.0, "members": members,
+        let mut json = json!({
+            "fingerprint": fingerprint, "members": members,
             "policy": policy, "config": config, "exposed": exposed,
-        }));
+        });
+        match role {
+            MemberRole::Replica(id) => json["replica"] = id.0.into(),
+            MemberRole::Sequencer(position) => json["sequencer"] = (*position).into(),
+        }
+        if !sequencers.is_empty() {
+            json["sequencers"] = json!(sequencers);
+        }
+        console.json(&json);
         return;
     }
-    for (id, name) in members.iter().enumerate() {
-        let marker = if id == replica.position() { "   (this one)" } else { "" };
+    let marker = |other: MemberRole| if other == *role { "   (this one)" } else { "" };
+    for (name, id) in members.iter().zip(0..) {
+        let marker = marker(MemberRole::Replica(ReplicaId(id)));
         console.line(format_args!("replica r{id}  {name}{marker}"));
     }
+    for (name, position) in sequencers.iter().zip(0..) {
+        let marker = marker(MemberRole::Sequencer(position));
+        console.line(format_args!("sequencer s{position}  {name}{marker}"));
+    }
     console.line(format_args!("fingerprint {fingerprint}"));
+    let next = match role {
+        MemberRole::Replica(_) => "all replicas, because the first start needs all of them",
+        MemberRole::Sequencer(_) => "this sequencer. It answers once the replicas are running",
+    };
     console.note(format_args!(
         "compare the fingerprint with the others, by telephone. If it differs, the files or\n\
-         settings differ. Then start all replicas, because the first start needs all of them:\n  \
-         {} start --config {}",
+         settings differ. Then start {next}:\n  {} start --config {}",
         program.name(),
         config.display()
     ));

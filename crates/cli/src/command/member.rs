@@ -1,7 +1,7 @@
 //! `quorate member new`: creates one organisation's keys and public file.
 
 use crate::{Console, Exit, Failure, Program, setup::failure};
-use quorate_config::NewMember;
+use quorate_config::{NewMember, new_member, new_sequencer};
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -14,36 +14,42 @@ pub(crate) enum MemberCommand {
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate member new --name org-a.example/r0 --host a.example --dir replica\n  \
+    quorate member new --sequencer --name org-a.example/s0 --host seq.a.example \\\n    \
+    --dir sequencer\n  \
     quorate init --name shop.example --dir replica --member replica/member.toml \\\n    \
     --member b.toml --member c.toml --member d.toml\n\n\
     The keys stay in DIR/keys. DIR/member.toml contains nothing secret: give it to the other\n\
     organisations. Use it for only one cluster.")]
 pub(crate) struct New {
-    /// The member's name, which appears with its signatures in every proof
+    /// Create a sequencer of layer 2 instead of a replica. A chain has two sequencers, or none
+    #[arg(long)]
+    sequencer: bool,
+    /// The member's name. A replica's name appears with its signatures in every proof
     #[arg(long)]
     name: String,
-    /// The host at which clients and the other replicas reach it
+    /// The host at which clients and the other members reach it
     #[arg(long)]
     host: String,
-    /// The port of its gateway. Operations use this port + 100, and replica links this port + 200
+    /// The port of its gateway. Operations use this port + 100, and links this port + 200
     #[arg(long, default_value_t = 7400)]
     port: u16,
     /// The public URL of its gateway, if a front end gives it a different one
     #[arg(long, value_name = "URL")]
     gateway: Option<String>,
-    /// The address of its replica links, if the other replicas must use a different one
+    /// The address of its links, if the other members must use a different one
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<String>,
-    /// The folder of this organisation's replica
+    /// The folder of this organisation's replica or sequencer
     #[arg(long)]
     dir: PathBuf,
 }
 
 impl MemberCommand {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
-        let Self::New(New { name, host, port, gateway, address, dir }) = self;
+        let Self::New(New { sequencer, name, host, port, gateway, address, dir }) = self;
         let member = NewMember { name, host, port, gateway, address, dir };
-        let file = quorate_config::new_member(&member).map_err(|error| failure(&error))?;
+        let create = if sequencer { new_sequencer } else { new_member };
+        let file = create(&member).map_err(|error| failure(&error))?;
         if console.is_json() {
             console.json(&json!({ "member": file.to_string_lossy() }));
             return Ok(Exit::Done);

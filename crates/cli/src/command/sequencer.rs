@@ -8,12 +8,11 @@ use crate::{
     keys::key_failure,
     log::LogArgument,
     runtime::{end_signal, listen},
-    sequencer_file::SequencerFile,
     trust,
 };
 use front::SequencerFront;
 use quorate_client::Authorities;
-use quorate_config::{Config, create_service};
+use quorate_config::{Config, SequencerFile, create_service};
 use quorate_crypto::{Role, SecretKey};
 use quorate_gateway::{GatewayConfig, Limits, SequencerGateway};
 use quorate_host::serve_sequencer;
@@ -48,7 +47,8 @@ pub(crate) struct Sequencer {
 impl Sequencer {
     /// Runs until a signal stops it.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
-        let file = SequencerFile::load(&self.config)?;
+        let file = SequencerFile::load(&self.config)
+            .map_err(|error| Failure::config(&self.config, &error))?;
         let policy = Arc::new(trust::read_policy(&file.policy)?);
         let settings = settings(&file, &policy)?;
         let _log = self.log.start(console.is_json())?;

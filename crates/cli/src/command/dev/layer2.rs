@@ -5,9 +5,10 @@ use super::{
     probe::fetch_json,
     process::{self, not_started},
 };
-use crate::{Console, Failure, keys::key_failure, sequencer_file::SequencerFile};
+use crate::{Console, Failure, keys::key_failure};
+use quorate_config::SequencerFile;
 use quorate_crypto::{Role, SecretKey};
-use quorate_rollup::thresholds::Thresholds;
+use quorate_protocol::EngineKind;
 use quorate_system::{Child, Restart};
 use serde::Serialize;
 use serde_json::json;
@@ -97,14 +98,13 @@ impl Layer2Arguments {
         let gateways =
             replicas.iter().map(|it| format!("http://{}", it.config.file().listen.gateway));
         let gateways: Vec<_> = gateways.collect();
+        // A sequencer treats all other engines in the same way.
+        let is_cometbft = first.config.engine() == EngineKind::CometBft;
+        let engine = is_cometbft.then(|| first.config.file().engine.clone());
         let sequencer = |(position, name): (u16, &'static str)| {
             let folder = dir.join(name);
             let config = folder.join("sequencer.toml");
-            // Only an operator writes this table, so keep it, and report any mistake in it.
-            let thresholds = match fs::read_to_string(&config) {
-                Ok(text) if text.contains("thresholds") => SequencerFile::load(&config)?.thresholds,
-                _ => Thresholds::default(),
-            };
+            let invalid = |error| Failure::config(&config, &error);
             let file = SequencerFile {
                 number: u8::try_from(position).unwrap_or(0),
                 policy: "../policy.txt".into(),
@@ -113,15 +113,15 @@ impl Layer2Arguments {
                 service: first.config.file().service.clone(),
                 program_of: super::instances::runs_program(first)
                     .then(|| "../r0/quorate.toml".into()),
+                engine: engine.clone(),
                 gateway: offset_port(listen.gateway, position),
                 link: offset_port(listen.replica, position),
                 peer: offset_port(listen.replica, 1 - position),
                 replicas: gateways.clone(),
                 synced: !self.layer2_unsynced,
-                thresholds,
+                thresholds: SequencerFile::kept_thresholds(&config).map_err(invalid)?,
             };
-            let text = toml::to_string(&file)
-                .map_err(|error| Failure::failed("sequencer-config", error))?;
+            let text = file.text().map_err(invalid)?;
             fs::create_dir_all(folder.join("data"))
                 .map_err(|error| Failure::file(&folder, &error))?;
             crate::files::write(&config, text)?;

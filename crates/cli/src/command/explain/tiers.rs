@@ -47,11 +47,18 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "layer2-stopped":
         "The sequencer's main loop has stopped. Its log says why. Restart it.";
     "sequencer-config":
-        "A sequencer.toml is invalid; the message says why. `quorate dev --layer2` writes a valid \
-         one for each sequencer.";
+        "A sequencer's configuration is invalid; the message says why. `quorate init --member` \
+         writes a valid quorate.toml, and `quorate dev --layer2` a valid sequencer.toml.";
+    "config-is-sequencer":
+        "The file configures a sequencer, but it was given where only a replica's quorate.toml \
+         works. Name a replica's file instead. `quorate start --config FILE` runs a sequencer.";
+    "member-sequencers":
+        "A chain has exactly two sequencers, or none. Give `quorate init` the member files of \
+         both, and of no third one. `quorate member new --sequencer` creates such a file.";
     "sequencer-key":
-        "The sequencer's key file does not match its public key in the policy. A chain's \
-         sequencers cannot change, so use the original key file, and check `member`.";
+        "A sequencer's key file does not match its public key in the policy, or in \
+         `[[layer2_sequencers]]`. A chain's sequencers cannot change, so use the original key \
+         files. Check `sequencer` in quorate.toml, or `member` in sequencer.toml.";
     // The session tier.
     "gate-replicas":
         "There are too few instances to tolerate a fault. That takes 2f + 1, so set `--replicas` \
