@@ -143,7 +143,13 @@ fn two_receipts_for_one_position_end_the_lease() {
 /// Builds the leader's message with the first record of a chain, and the matching outcome.
 fn piece_of(term: u64, record: &Record, forced: Option<(Index, Request)>) -> Input {
     let executor = Executor::new(Box::new(Kv), "dev.localhost");
-    let mut chain = Chain::new(executor, ChainPoint::START, State::new(), KeyTable::default());
+    let mut chain = Chain::new(
+        executor,
+        Default::default(),
+        ChainPoint::START,
+        State::new(),
+        KeyTable::default(),
+    );
     let outcomes = chain.push(record.encode(), forced.clone()).outcome.leaf();
     let records = vec![record.encode()];
     let (clock, end) = (record.deadline.0 - FINALITY_MS, record.deadline.0);

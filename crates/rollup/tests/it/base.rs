@@ -1,6 +1,6 @@
 //! An in-memory base layer: one slot per request, with real signatures by three of four replicas.
 
-use crate::programs::Program;
+use crate::programs::{Files, Program};
 use quorate_crypto::{Role, SecretKey};
 use quorate_proof::{
     ChainRules, Coverage, Entry, EntryKind, FieldRules, Frontier, Policy, checkpoint_text,
@@ -20,8 +20,8 @@ use quorate_rollup::{
 };
 use quorate_service::{Context, Kv, Service as _, State, drive};
 use quorate_types::{
-    Call, ClientSignature, Cosignature, Digest, EntryFacts, Epoch, Exchange, Head, Index,
-    ReplicaId, Request, Response, Salt, Signature, UnixMillis, Wire as _,
+    Acceptance, Call, ClientSignature, Cosignature, DEPLOY_PATH, Digest, EntryFacts, Epoch,
+    Exchange, Head, Index, ReplicaId, Request, Response, Salt, Signature, UnixMillis, Wire as _,
 };
 use std::{
     collections::BTreeMap,
@@ -88,6 +88,8 @@ pub(crate) struct TestBase {
     service: Layered,
     /// Layer 2 and the instance behind it, if the service is a program.
     pub(crate) hosted: Option<(ProgramLayer, Program)>,
+    /// The files of the last switch, with the layer and the first entry after it.
+    kept: (Files, Vec<u8>, Index),
     /// Whether the instances agree on no answer to the next batch.
     pub(crate) disputes: bool,
     /// Whether the replicas run a build that cannot decode the step `Upgrade`.
@@ -116,6 +118,40 @@ impl TestBase {
         Self::with_policy(&POLICY, is_program)
     }
 
+    /// Creates a chain whose program takes a checkpoint after this many positions.
+    pub(crate) fn with_checkpoints(positions: u64) -> Self {
+        Self::with_policy(
+            &Arc::new(policy_with(&format!("# quorate-layer2-checkpoints/1 {positions}\n"))),
+            true,
+        )
+    }
+
+    /// Creates a chain whose policy has this line too.
+    pub(crate) fn with_line(line: &str) -> Self {
+        Self::with_policy(&Arc::new(policy_with(line)), false)
+    }
+
+    /// Returns the newest state that a sequencer can install, and the first entry after it.
+    pub(crate) fn snapshot(&self) -> (State, Index, Files) {
+        let (files, saved, next) = self.kept.clone();
+        match self.hosted {
+            Some(_) => (ProgramLayer::saved_state(&saved).unwrap_or_default(), next, files),
+            None => (self.state.clone(), Index(self.size()), files),
+        }
+    }
+
+    /// Orders the acceptance that decides on a version whose digest repeats this byte.
+    pub(crate) fn deploy(&mut self, now: u64, version: u8) {
+        let acceptance = Acceptance {
+            replica: ReplicaId(0),
+            deployment: version.into(),
+            version: Digest([version; 32]),
+            serial: 0,
+            signature: Signature([0; 64]),
+        };
+        self.order(now, acceptance.into_request(Salt([version; 16])));
+    }
+
     fn with_policy(policy: &Arc<Policy>, is_program: bool) -> Self {
         let mut log = Frontier::new();
         log.push(Digest::ZERO);
@@ -127,6 +163,7 @@ impl TestBase {
                     Program::new(2),
                 )
             }),
+            kept: (Files::default(), Vec::new(), Index(1)),
             disputes: false,
             is_old_build: false,
             layer: LayerState::default(),
@@ -149,9 +186,21 @@ impl TestBase {
         let seed = Digest::ZERO;
         let mut cx = Context::new(self.time, index, seed, "dev.localhost", &mut self.state);
         let mut response = match &mut self.hosted {
+            Some((hosted, _)) if request.path == DEPLOY_PATH => {
+                hosted.add_deployment(index, &request);
+                Response::new(200)
+            }
             Some((hosted, program)) => {
                 let call = Call { index, time: self.time, seed, request: request.clone().into() };
-                program.execute(hosted.begin(&call, false))
+                let response = program.execute(hosted.begin(&call, false));
+                if let Some(switch) = hosted.switch().filter(|switch| switch.slot_time == self.time)
+                {
+                    self.kept =
+                        (program.switch(switch.next, switch.version), hosted.save(), index.next());
+                    *program = Program::resume(2, &self.kept.0);
+                    assert!(hosted.load(&self.kept.1));
+                }
+                response
             }
             None => self.service.handle(&mut cx, &request),
         };

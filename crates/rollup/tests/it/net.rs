@@ -2,7 +2,7 @@
 
 use crate::{
     base::{TestBase, key, sequencers},
-    programs::Program,
+    programs::{Files, Program},
 };
 use quorate_crypto::Role;
 use quorate_proof::{Coverage, ReceivedResponse, SentRequest, content_digest};
@@ -14,7 +14,9 @@ use quorate_proof::{
 use quorate_rollup::{
     execute::Executor,
     message::SignedStep,
-    port::{Effect, Input, PeerMessage, SoftAnswer, Ticket},
+    port::{
+        Effect, Input, InstanceEvent, InstanceJob, InstanceProblem, PeerMessage, SoftAnswer, Ticket,
+    },
     sequencer::{Checkpoint, RequestStatus, Role as SequencerRole, Sequencer, Settings, WalRecord},
     thresholds::Thresholds,
     units::Position,
@@ -40,6 +42,8 @@ enum Event {
     Post { from: usize, start: u64, post: u64, path: &'static str, body: Vec<u8> },
     Read { from: usize, start: u64, entry: quorate_types::Index },
     Fetch { from: usize, start: u64, entry: quorate_types::Index },
+    Force { from: usize, start: u64, ticket: Ticket, request: Box<Request> },
+    Install { from: usize, start: u64 },
 }
 
 /// A request and its answer.
@@ -66,6 +70,14 @@ pub(crate) struct Network {
     machines: [Machine; 2],
     /// The sequencers' instances, if the service is a program.
     pub(crate) programs: [Program; 2],
+    /// The files that each instance kept at its last switch.
+    pub(crate) files: [Files; 2],
+    /// The reason why each sequencer's program does not start, given its version.
+    pub(crate) start_problem: fn(usize, Option<Digest>) -> Option<&'static str>,
+    /// The replicas have pruned the entries before this one.
+    pub(crate) pruned: u64,
+    /// The most batches that one sequencer had in flight.
+    pub(crate) batches_in_flight: usize,
     /// How long each instance listens after its start but loses the requests that it gets.
     pub(crate) starting_ms: [u64; 2],
     events: BTreeMap<(u64, u64), Event>,
@@ -114,6 +126,10 @@ impl Network {
             link_up: true,
             machines: [machine(), machine()],
             starting_ms: [0; 2],
+            files: Default::default(),
+            start_problem: |_, _| None,
+            pruned: 0,
+            batches_in_flight: 0,
             events: BTreeMap::new(),
             sequence: 0,
             rng: Rng::new(digest),
@@ -185,6 +201,14 @@ impl Network {
         machine.wal.extend(machine.unsynced.drain(..survives).map(|(_, record)| record));
         machine.unsynced.clear();
         self.connect();
+    }
+
+    /// Kills a sequencer, and removes all its data.
+    pub(crate) fn lose_disk(&mut self, number: usize) {
+        self.kill(number);
+        (self.machines[number].wal, self.machines[number].checkpoint) =
+            (Vec::new(), Checkpoint::start());
+        self.files[number] = Files::default();
     }
 
     /// Reports the link's state to both ends.
@@ -333,6 +357,24 @@ impl Network {
                     self.input(from, self.answer_ms, Input::PostAnswered { post, answer, proof });
                 }
             }
+            Event::Force { from, start, ticket, request } => {
+                assert_eq!(self.base.order(self.now, *request).0.status, 202);
+                if self.machines[from].incarnation == start {
+                    self.input(from, 10, Input::Forced(ticket, Ok(())));
+                }
+            }
+            Event::Install { from, start } if self.machines[from].incarnation == start => {
+                let (state, entry, files) = self.base.snapshot();
+                if files.next > self.files[from].next {
+                    self.files[from] = files;
+                }
+                self.input(from, 5, Input::Install(state, entry));
+                self.schedule(10, Event::Read { from, start, entry });
+            }
+            Event::Install { .. } => {}
+            Event::Read { from, start, entry } if entry.0 < self.pruned => {
+                self.schedule(0, Event::Install { from, start })
+            }
             Event::Read { from, start, entry } => {
                 let tick = SignedStep::anonymous_tick();
                 let (answer, _) = self.base.post(self.now, "step", &tick.to_wire());
@@ -370,49 +412,83 @@ impl Network {
                 Effect::Post { post, path, body } => {
                     let after = 5 + self.rng.below(self.post_ms_max);
                     let body = body.to_vec();
+                    let is_batch = |event: &&Event| matches!(event, Event::Post { from, path: "batch", .. } if *from == number);
+                    let earlier = self.events.values().filter(is_batch).count();
+                    self.batches_in_flight =
+                        self.batches_in_flight.max(earlier + usize::from(path == "batch"));
                     self.schedule(after, Event::Post { from: number, start, post, path, body });
                 }
-                Effect::ReadLogSize => {
-                    let size = self.base_up.then(|| self.base.size());
-                    self.input(number, 10, Input::LogSize(size));
-                }
-                Effect::FetchForced(entry) => {
-                    self.schedule(10, Event::Fetch { from: number, start, entry });
-                }
-                Effect::ReadBase(entry) => {
-                    self.schedule(10, Event::Read { from: number, start, entry });
-                }
+
                 Effect::Convict(evidence) => {
                     let (answer, _) = self.base.post(self.now, "convict", &evidence.to_wire());
                     self.convicted += usize::from(answer.skipped.is_none());
                 }
                 Effect::Log(line) => self.logs.push(format!("{} s{number}: {line}", self.now)),
-                Effect::Checkpoint(checkpoint) => {
+                Effect::Checkpoint(checkpoint) | Effect::Installed(checkpoint) => {
                     let machine = &mut self.machines[number];
                     machine.wal.extend(machine.unsynced.drain(..).map(|(_, record)| record));
                     machine.checkpoint = *checkpoint;
                 }
-                Effect::Restart => {
-                    self.programs[number] = Program::new(number);
-                    self.programs[number].ready_at = self.now + self.starting_ms[number];
-                    let after = self.rng.below(900);
-                    self.input(number, after, Input::Restarted);
-                }
-                Effect::Call(call) => {
-                    let answer = self.programs[number].call_at(self.now, &call);
-                    let after = self.rng.below(5);
-                    self.input(number, after, Input::CallAnswered(answer));
-                }
-                Effect::ReadAcceptance(entry) => {
-                    self.input(
-                        number,
-                        10,
-                        Input::Acceptance(entry, self.accepted.contains(&entry)),
-                    );
-                }
+                Effect::Instance(job) => self.run_instance(number, job),
                 Effect::Final(_) => {}
+                query => self.ask_base(number, query),
             }
         }
+    }
+
+    fn ask_base(&mut self, from: usize, query: Effect) {
+        let start = self.machines[from].incarnation;
+        match query {
+            Effect::ReadLogSize => {
+                let size = self.base_up.then(|| self.base.size());
+                self.input(from, 10, Input::LogSize(size));
+            }
+            Effect::FetchForced(entry) => self.schedule(10, Event::Fetch { from, start, entry }),
+            Effect::ReadBase(entry) => self.schedule(10, Event::Read { from, start, entry }),
+            Effect::ReadState(_) => self.schedule(10, Event::Install { from, start }),
+            Effect::Force(ticket, request) => {
+                self.schedule(10, Event::Force { from, start, ticket, request: Box::new(request) })
+            }
+            Effect::ReadHistory(entry) if entry.0 < self.pruned => {}
+            Effect::ReadHistory(entry) => {
+                let next = quorate_types::Index(self.base.size().min(entry.0 + 5));
+                let mut derived = self.base.read(entry);
+                derived.retain(|records| records.entry < next);
+                self.input(from, 10, Input::History(derived, next));
+            }
+            Effect::ReadAcceptance(entry) => {
+                self.input(from, 10, Input::Acceptance(entry, self.accepted.contains(&entry)))
+            }
+            other => panic!("{other:?} is no query"),
+        }
+    }
+
+    fn run_instance(&mut self, number: usize, job: InstanceJob) {
+        let (after, event) = match job {
+            InstanceJob::Restart => {
+                let Files { next, version, .. } = self.files[number];
+                self.programs[number] = Program::resume(number, &self.files[number]);
+                self.programs[number].ready_at = self.now + self.starting_ms[number];
+                let problem = (self.start_problem)(number, version)
+                    .map(|code| InstanceProblem { code, reason: String::new() });
+                (self.rng.below(900), InstanceEvent::Restarted { next, version, problem })
+            }
+            InstanceJob::Call { call, .. } => (
+                self.rng.below(5),
+                InstanceEvent::Answered(self.programs[number].call_at(self.now, &call)),
+            ),
+            InstanceJob::Switch { next, version, .. } => {
+                assert!(
+                    next.0 <= self.base.layer.next,
+                    "an instance switches only at a final position"
+                );
+                if next > self.files[number].next {
+                    self.files[number] = self.programs[number].switch(next, version);
+                }
+                (self.rng.below(20), InstanceEvent::Switched)
+            }
+        };
+        self.input(number, after, Input::Instance(event));
     }
 
     /// Asserts that no sequencer signs two orders for one position in one term.

@@ -2,7 +2,7 @@
 
 use crate::{accusations::accuse, net::Network};
 use quorate_rollup::{
-    accusation::AccusationError, layered::PendingEntry, sequencer::RequestStatus,
+    accusation::AccusationError, layered::PendingEntry, sequencer::RequestStatus, units::Position,
 };
 use quorate_service::{Context, Kv, Service as _, State, drive};
 use quorate_types::{Call, Digest, Index, Response, Salt, UnixMillis};
@@ -12,11 +12,36 @@ pub(crate) struct Program {
     number: usize,
     state: State,
     pub(crate) ready_at: u64,
+    version: Option<Digest>,
+    /// The position at which it was started. Its answers to `/start` show that, and its version.
+    since: Position,
+}
+
+/// What a program keeps at a switch.
+#[derive(Clone, Default)]
+pub(crate) struct Files {
+    pub(crate) next: Position,
+    pub(crate) version: Option<Digest>,
+    state: State,
 }
 
 impl Program {
     pub(crate) fn new(number: usize) -> Self {
-        Self { number, state: State::new(), ready_at: 0 }
+        Self::resume(number, &Files::default())
+    }
+
+    pub(crate) fn resume(number: usize, files: &Files) -> Self {
+        Self {
+            number,
+            state: files.state.clone(),
+            ready_at: 0,
+            version: files.version,
+            since: files.next,
+        }
+    }
+
+    pub(crate) fn switch(&self, next: Position, version: Option<Digest>) -> Files {
+        Files { next, version: version.or(self.version), state: self.state.clone() }
     }
 
     pub(crate) fn call_at(&mut self, now: u64, call: &Call) -> Option<Response> {
@@ -29,6 +54,10 @@ impl Program {
             "/crash" => {
                 self.state = State::new();
                 None
+            }
+            "/start" => {
+                let text = format!("{} {}", self.since, self.version.map_or(0, |it| it.0[0]));
+                Some(Response::new(200).with_body("text/plain", text))
             }
             "/who" => Some(Response::new(200).with_body("text/plain", self.number.to_string())),
             _ => Some(Kv.handle(&mut cx, &call.request)),

@@ -36,7 +36,13 @@ impl ByzantineLeader {
         let executor = Executor::new(Box::new(Kv), "dev.localhost");
         Self {
             net: pair(40),
-            chain: Chain::new(executor, ChainPoint::START, State::new(), KeyTable::default()),
+            chain: Chain::new(
+                executor,
+                Default::default(),
+                ChainPoint::START,
+                State::new(),
+                KeyTable::default(),
+            ),
         }
     }
 

@@ -67,8 +67,11 @@ fn draw_thresholds(seed: u64) -> Thresholds {
 /// Returns a pair. For some seeds its key table is small, and about to forget the oldest keys.
 fn start(seed: u64) -> Network {
     let (is_program, is_small) = (seed.is_multiple_of(3), seed.is_multiple_of(10));
-    let base =
-        if is_small { TestBase::with_small_window(is_program) } else { TestBase::new(is_program) };
+    let base = match seed % 9 {
+        _ if is_small => TestBase::with_small_window(is_program),
+        6 => TestBase::with_checkpoints(2 + seed % 4),
+        _ => TestBase::new(is_program),
+    };
     let mut net = Network::on(seed, base, draw_thresholds(seed));
     net.post_ms_max = 250;
     net.until("a pair", Network::is_settled);
