@@ -24,8 +24,8 @@ pub struct Limits {
     /// The maximum number of header lines, up to 100. A request with more gets 431.
     pub header_lines_max: usize,
     /// The maximum size of a request body (413) or response body (502). It must be equal on all
-    /// replicas. If the chain's `rules` are 2, the default is the highest allowed value: 33554432,
-    /// or 8388608 with layer 2.
+    /// replicas. If the chain's `rules` are 2, the highest value is 33554432. That is also the
+    /// default, except with layer 2: its default is 8388608, and new chains state 33554432.
     pub body_bytes_max: usize,
     /// The timeout from the first byte of a request head to its last (408). It also limits how long
     /// a new connection may stay silent.
