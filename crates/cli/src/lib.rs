@@ -5,7 +5,7 @@
 //! |---|---|
 //! | [`program`] | turns a program's arguments into an exit code |
 //! | `command` | defines the commands, one file each; no command imports another |
-//! | `arguments`, `setup` | parse the arguments that several commands take |
+//! | `arguments`, `setup`, `wait` | parse the arguments that several commands take |
 //! | `runtime` | runs asynchronous code, and waits for signals |
 //! | `console`, `log` | write results and events, as text or JSON |
 //! | `failure` | defines exit codes, and errors with a code and a hint |
@@ -40,6 +40,7 @@ mod setup;
 mod status;
 mod trust;
 mod verdict;
+mod wait;
 
 use console::Console;
 use failure::{Exit, Failure};

@@ -2,9 +2,10 @@
 
 use crate::Failure;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use quorate_client::Assurance;
 use quorate_proof::{
-    Origin, Policy, ReceivedResponse, SentRequest, Strict, Verdict, digest_value,
-    receipt::{FinalVerdict, SoftVerdict, final_receipt, verify_final, verify_soft},
+    Origin, Policy, ReceivedResponse, SentRequest, Verdict, digest_value,
+    receipt::{FinalVerdict, SoftVerdict},
 };
 use quorate_system::clock::since_epoch;
 use quorate_types::{FaultModel, UnixMillis};
@@ -141,13 +142,18 @@ impl AnyReport {
         response: &ReceivedResponse,
         first_use: bool,
     ) -> Result<Self, Failure> {
-        let origin = policy.origin_text();
-        let report = final_receipt(response).and_then(|receipt| match receipt {
-            Some(receipt) => verify_final(policy, &Strict, (sent, response), &receipt)
-                .map(|verdict| Self::settled(&verdict, origin, first_use)),
-            None => verify_soft(policy, &Strict, sent, response).map(|it| Self::soft(&it, origin)),
-        });
-        report.map_err(|error| Failure::not_verified(error.code(), &error))
+        let assurance = Assurance::of_receipt(policy, sent, response)
+            .map_err(|error| Failure::not_verified(error.code(), &error))?;
+        Ok(Self::new(&assurance, policy.origin_text(), first_use))
+    }
+
+    /// Describes a proof or a receipt.
+    pub(crate) fn new(assurance: &Assurance, origin: &str, first_use: bool) -> Self {
+        match assurance {
+            Assurance::Proof(it) => Self::Proven(VerdictReport::new(it, origin, first_use)),
+            Assurance::Final(it) => Self::settled(it, origin, first_use),
+            Assurance::Soft(it) => Self::soft(it, origin),
+        }
     }
 
     /// Describes a final receipt.

@@ -34,17 +34,26 @@ impl Answer {
     /// for an unverified response, which a [`Client`](crate::Client) never returns.
     #[must_use]
     pub fn proven(&self) -> Option<Proven> {
-        let coverage = match header(&self.response, "quorate-covers") {
-            Some(covers) => Coverage::parse(covers.trim()).ok()?,
-            None => Coverage::default(),
-        };
-        let ReceivedResponse { status, fields, body } = self.response.clone();
-        let response = with_defaults(Response { status, fields, body }, &coverage);
-        let proof = header(&self.response, "quorate-proof")?.trim();
-        let proof = proof.strip_prefix(':')?.strip_suffix(':')?;
-        let proof = String::from_utf8(STANDARD.decode(proof).ok()?).ok()?;
-        Some(Proven { response, facts: self.verdict.facts, proof })
+        proven(&self.response, &self.verdict)
     }
+}
+
+/// Returns the covered parts of a verified response, with its proof.
+pub(crate) fn proven(response: &ReceivedResponse, verdict: &Verdict) -> Option<Proven> {
+    let proof = header(response, "quorate-proof")?.trim();
+    let proof = proof.strip_prefix(':')?.strip_suffix(':')?;
+    let proof = String::from_utf8(STANDARD.decode(proof).ok()?).ok()?;
+    Some(Proven { response: covered(response)?, facts: verdict.facts, proof })
+}
+
+/// Returns the parts of a response that a proof or a receipt covers.
+pub(crate) fn covered(response: &ReceivedResponse) -> Option<Response> {
+    let coverage = match header(response, "quorate-covers") {
+        Some(covers) => Coverage::parse(covers.trim()).ok()?,
+        None => Coverage::default(),
+    };
+    let ReceivedResponse { status, fields, body } = response.clone();
+    Some(with_defaults(Response { status, fields, body }, &coverage))
 }
 
 /// An error response from the gateway itself. It is neither ordered nor proven.

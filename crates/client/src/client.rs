@@ -1,5 +1,7 @@
 //! A client of one service behind any number of gateways.
 
+mod layered;
+
 use crate::{
     answer::{
         Answer, FRONT_END, NO_QUORUM, NotVerified, Reason, SendError, Unsendable, header,
@@ -13,8 +15,8 @@ use crate::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use quorate_proof::{
-    Policy, ReceivedResponse, SentRequest, Strict, content_digest, idempotency, signature_base,
-    signature_params, verify,
+    Policy, ReceivedResponse, SentRequest, Strict, content_digest, idempotency,
+    receipt::layer_members, signature_base, signature_params, verify,
 };
 use quorate_types::{ClientSignature, Request, Salt, Signature};
 use std::{
@@ -83,7 +85,8 @@ impl Call {
 const FAILED_ROUNDS_MAX: u32 = 3;
 
 /// A client that sends requests, retries them with the same idempotency key, and accepts only
-/// responses with a quorum's proof.
+/// responses with a quorum's proof. Only [`Self::send_layered`] and [`Self::ask_layered`] also
+/// accept a sequencer's promise.
 #[derive(Clone, Debug)]
 pub struct Client {
     policy: Arc<Policy>,
@@ -92,6 +95,7 @@ pub struct Client {
     signer: Option<RequestSigner>,
     options: Options,
     per_mebibyte: Duration,
+    has_layer2: bool,
 }
 
 impl Client {
@@ -100,7 +104,9 @@ impl Client {
     pub fn new(policy: Arc<Policy>, endpoints: Vec<Endpoint>, options: Options) -> Self {
         let transport =
             Transport::new(&options.authorities, options.http2, options.answer_bytes_max);
-        Self { policy, endpoints, transport, signer: None, options, per_mebibyte: Duration::ZERO }
+        let has_layer2 = layer_members(policy.text()).is_ok_and(|it| !it.is_empty());
+        let per_mebibyte = Duration::ZERO;
+        Self { policy, endpoints, transport, signer: None, options, per_mebibyte, has_layer2 }
     }
 
     /// Signs every request (RFC 9421), so that no gateway can alter it before it is ordered.
@@ -165,12 +171,9 @@ impl Client {
     /// # Errors
     /// As for [`Self::send`].
     pub async fn send_prepared(&self, sent: SentRequest) -> Result<Answer, SendError> {
-        self.ask(&self.endpoints, sent).await.map_err(|failures| {
-            most_relevant_error(failures).unwrap_or_else(|| match self.endpoints[..] {
-                [] => Unsendable::Nowhere.into(),
-                _ => TransportError::TimedOut(self.options.deadline).into(),
-            })
-        })
+        self.ask(&self.endpoints, sent)
+            .await
+            .map_err(|failures| most_relevant_error(failures).unwrap_or_else(|| self.no_attempt()))
     }
 
     /// Like [`Self::send_prepared`], but tries the given gateways, in order.
@@ -285,7 +288,17 @@ impl Client {
         sent: &SentRequest,
         timeout: ExchangeTimeout,
     ) -> Result<(quorate_proof::Verdict, ReceivedResponse, Option<SentRequest>), SendError> {
-        let mut response = self.transport.exchange(endpoint, sent, timeout).await?;
+        let response = self.transport.exchange(endpoint, sent, timeout).await?;
+        self.check_proof(endpoint, sent, response).await
+    }
+
+    /// Verifies a gateway's response. The result is that of [`Self::attempt`].
+    async fn check_proof(
+        &self,
+        endpoint: &Endpoint,
+        sent: &SentRequest,
+        mut response: ReceivedResponse,
+    ) -> Result<(quorate_proof::Verdict, ReceivedResponse, Option<SentRequest>), SendError> {
         if let Some(refused) = parse_refusal(&response) {
             return Err(SendError::Refused(Box::new(refused)));
         }

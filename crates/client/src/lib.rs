@@ -18,6 +18,7 @@
 //! | [`url`] | gateway addresses, and URLs whose path and query stay unchanged |
 //! | [`client`] | sending, retrying with one idempotency key, signing, fetching linked proofs |
 //! | [`answer`] | the results: [`Answer`], [`Refused`], [`NotVerified`] |
+//! | [`receipt`] | the results on a chain with layer 2, where [`Assurance`] tells a promise from a proof |
 //! | [`transport`] | plain HTTP, without retries or verification |
 //! | [`mod@line`], [`tls`] | connections, and trusted certificate authorities |
 //! | `certificate` | descriptions of TLS certificate errors |
@@ -31,6 +32,7 @@ pub mod client;
 pub mod key;
 pub mod line;
 pub mod pins;
+pub mod receipt;
 pub mod tls;
 pub mod transport;
 pub mod trust;
@@ -41,6 +43,7 @@ pub use client::{Call, Client, Options, plain, plain_with, with_other_key_form};
 pub use key::{RequestSigner, idempotency_key, quoted_key};
 pub use line::{Stream, connect};
 pub use pins::{HeldPin, PinError, Pins, read_policy};
+pub use receipt::{Assurance, LayeredAnswer, LayeredError, RejectedReceipt, Rejection};
 pub use tls::Authorities;
 pub use transport::TransportError;
 pub use trust::{Ground, TrustError, Trusted, served_policy, trusted_policy};

@@ -76,7 +76,7 @@ pub use internal_paths::is_internal_path;
 pub use limits::Limits;
 pub use listener::Listener;
 pub use operations::{Fault, OperationsBackend, serve_operations};
-pub use relay::{Relay, Upstream};
+pub use relay::{Relay, Relayed, Upstream};
 pub use sequenced::{Sequencer, SequencerGateway, SequencerPage, SequencerResponse};
 pub use tls::{Tls, TlsError, TlsFiles};
 pub use well_known::PUBLIC_URLS;

@@ -7,6 +7,7 @@
 //!   additional headers are covered. It forwards no uncovered response header.
 //! - It translates between its own URL and the service's (`proxy_url`).
 //! - Its responses have no link to the proof, and no timing.
+//! - It forwards a sequencer's response with the receipts that [`Upstream`] has verified.
 //! - It refuses web pages from origins that are not configured, because a local relay may give
 //!   access to a service that no page should reach.
 
@@ -19,10 +20,24 @@ use crate::{
     listener::{Call, Forwarded, Handler, Listener},
     proxy_url::ProxyUrl,
     response::{ProofPreference, Reply},
-    well_known,
+    sequenced::SequencerResponse,
+    well_known::{self, PLAIN_TEXT},
 };
+use http::StatusCode;
 use quorate_proof::PublicUrl;
 use quorate_types::{Proven, Refusal, Request};
+
+/// The body for a final receipt that is not ready.
+const PENDING: &str = r#"{"state":"pending"}"#;
+
+/// A response that a relay may forward.
+#[derive(Clone, Debug)]
+pub enum Relayed {
+    /// A gateway's response, with a quorum's proof.
+    Proven(Proven),
+    /// A sequencer's response, with a valid receipt.
+    Sequenced(SequencerResponse),
+}
 
 /// Gets and verifies the responses for a relay. A clone is a handle to the same upstream.
 pub trait Upstream: Clone + Send + Sync + 'static {
@@ -31,7 +46,14 @@ pub trait Upstream: Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// A [`Refusal`] if no verified response arrived.
-    fn send(&self, request: Request) -> impl Future<Output = Result<Proven, Refusal>> + Send;
+    fn send(&self, request: Request) -> impl Future<Output = Result<Relayed, Refusal>> + Send;
+
+    /// Returns the text of the final receipt for a response that [`Self::send`] returned with a soft
+    /// one, or `None` while it is pending.
+    ///
+    /// # Errors
+    /// A [`Refusal`] if the id is unknown, or if no valid receipt for that exchange arrived.
+    fn receipt(&self, id: &str) -> impl Future<Output = Result<Option<String>, Refusal>> + Send;
 
     /// Returns the URL that the service sees as its own in the requests of [`Self::send`].
     fn public_url(&self) -> impl Future<Output = PublicUrl> + Send;
@@ -74,6 +96,17 @@ impl<U: Upstream> Handler for RelayHandler<U> {
     }
 
     async fn page(&self, call: Call<'_>, path: &str) -> Result<Reply, Refusal> {
+        if let Some(id) = path.strip_prefix("receipt/") {
+            well_known::check_method(call.head)?;
+            let (status, content_type, body) = match self.upstream.receipt(id).await? {
+                Some(text) => (StatusCode::OK, PLAIN_TEXT, text),
+                None => (StatusCode::ACCEPTED, "application/json", PENDING.to_owned()),
+            };
+            let page = ResourceBody { content_type, body: body.into() };
+            let (mut response, body) = call.writer.resource(page, false, call.origin);
+            *response.status_mut() = status;
+            return Ok((response, body));
+        }
         let page = self.upstream.page(path)?;
         well_known::check_method(call.head)?;
         Ok(call.writer.resource(page, false, call.origin))
@@ -87,10 +120,18 @@ impl<U: Upstream> Handler for RelayHandler<U> {
         }
         let upstream = self.upstream.clone();
         let sending = async move { upstream.send(request).await };
-        let (mut proven, in_flight) = permits.hold_during(sending).await?;
+        let (mut relayed, in_flight) = permits.hold_during(sending).await?;
         if let Some(url) = &proxy_url {
-            url.translate_response(head, &mut proven.response, self.upstream.public_url()).await;
+            let (Relayed::Proven(Proven { response, .. })
+            | Relayed::Sequenced(SequencerResponse { response, .. })) = &mut relayed;
+            url.translate_response(head, response, self.upstream.public_url()).await;
         }
+        let proven = match relayed {
+            Relayed::Proven(proven) => proven,
+            Relayed::Sequenced(response) => {
+                return Ok((writer.sequenced(response, head.method.as_str(), origin)?, in_flight));
+            }
+        };
         // A relay stores no proofs to link to, and nothing authenticates a gateway's timing.
         let preference = match ProofPreference::from_headers(&head.headers) {
             Some(ProofPreference::Link) => None,

@@ -1,4 +1,4 @@
-//! Serves `/ui`, which shows the replica's status and verifies exchanges in the browser.
+//! Serves `/ui`, which shows a replica's or sequencer's status and verifies exchanges.
 //!
 //! The files use no framework, and are embedded in the binary. The page fetches only `/status`, the
 //! log and the policy, and runs only these scripts.
@@ -13,12 +13,13 @@ type Asset = (&'static str, &'static str, &'static str);
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-const FILES: [Asset; 6] = [
+const FILES: [Asset; 7] = [
     ("style.css", "text/css; charset=utf-8", include_str!("../ui/style.css")),
     ("icon.svg", "image/svg+xml", include_str!("../ui/icon.svg")),
     ("page.mjs", SCRIPT, include_str!("../ui/page.mjs")),
     ("status.mjs", SCRIPT, include_str!("../ui/status.mjs")),
     ("checker.mjs", SCRIPT, include_str!("../ui/checker.mjs")),
+    ("receipt.mjs", SCRIPT, include_str!("../ui/receipt.mjs")),
     ("verify.mjs", SCRIPT, include_str!("../ui/verify.mjs")),
 ];
 

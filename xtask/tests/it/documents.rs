@@ -162,8 +162,11 @@ fn the_programs_on_the_page_about_services_are_those_that_ci_runs() {
 
 #[test]
 fn the_javascript_client_can_be_copied_with_its_verifier() {
-    let (ours, copied) = ("crates/gateway/ui/verify.mjs", "examples/clients/javascript/verify.mjs");
-    assert!(read(ours) == read(copied), "they differ: cp {ours} {copied}");
+    for name in ["verify.mjs", "receipt.mjs"] {
+        let ours = format!("crates/gateway/ui/{name}");
+        let copied = format!("examples/clients/javascript/{name}");
+        assert!(read(&ours) == read(&copied), "they differ: cp {ours} {copied}");
+    }
     let client = read("examples/clients/javascript/client.mjs")
         + &read("examples/clients/javascript/fetch.mjs");
     assert!(!client.contains("\"../"), "the client imports a file outside its directory");

@@ -1,7 +1,5 @@
 //! `quorate curl`: sends a request, and verifies the response before showing any of it.
 
-mod layer2;
-
 use crate::{
     Console, Exit, Failure,
     arguments::{parse_endpoints, parse_url},
@@ -10,18 +8,16 @@ use crate::{
     keys,
     runtime::block_on,
     trust,
-    verdict::{self, AnyReport, check_age, unverified},
+    verdict::{AnyReport, check_age, unverified},
+    wait::Wait,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use layer2::Wait;
 use quorate_client::{
-    Answer, Call, Client, Endpoint, Ground, Options, SendError, TransportError, Trusted, Url,
-    served_policy,
+    Assurance, Call, Client, Endpoint, Ground, LayeredAnswer, LayeredError, Options, SendError,
+    TransportError, Trusted, Url, receipt::NOT_LEADING, served_policy,
 };
-use quorate_proof::{
-    ReceivedResponse, SentRequest, receipt::layer_members, write_request, write_response,
-};
+use quorate_proof::{ReceivedResponse, SentRequest, write_request, write_response};
 use serde::Serialize;
 use std::{
     io::IsTerminal as _,
@@ -78,7 +74,7 @@ pub(crate) struct Curl {
     /// Reject a response whose agreed time is more than this many seconds ago
     #[arg(long, value_name = "SECONDS")]
     max_age: Option<u64>,
-    /// Another gateway of the same service, tried if the first gives no verified response
+    /// Another gateway or sequencer of the service, tried if the first gives no verified response
     #[arg(long, value_name = "URL")]
     also: Vec<String>,
     /// Use HTTP/2
@@ -127,21 +123,12 @@ impl Curl {
         let authorities = self.policy.authorities();
         let options = Options { http2: self.http2, authorities, deadline, ..Options::default() };
         let policy = trusted.policy.clone().into();
-        let mut client = Client::new(policy, endpoints.clone(), options)
-            .allowing_per_mebibyte(TIMEOUT_PER_MEBIBYTE);
+        let mut client =
+            Client::new(policy, endpoints, options).allowing_per_mebibyte(TIMEOUT_PER_MEBIBYTE);
         if let Some(path) = &self.sign {
             client = client.signing_as(keys::request_signer(path)?);
         }
-        let has_layer2 = layer_members(trusted.policy.text()).is_ok_and(|it| !it.is_empty());
-        let answer = if has_layer2 {
-            match self.ask_sequencers(url, &trusted, &client, call, &endpoints, console).await? {
-                Ok(exit) => return Ok(exit),
-                Err(sent) => client.send_prepared(sent).await,
-            }
-        } else {
-            client.send(call).await
-        };
-        match answer {
+        match client.send_layered(call).await {
             Ok(answer) => self.show(url, &trusted, &answer, console),
             Err(error) => Err(self.explain(url, &trusted, error, console).await),
         }
@@ -158,18 +145,22 @@ impl Curl {
         &self,
         url: &Url,
         trusted: &Trusted,
-        answer: &Answer,
+        answer: &LayeredAnswer,
         console: &Console,
     ) -> Result<Exit, Failure> {
-        for (endpoint, error) in &answer.passed_over {
+        // A failover repeats its attempts many times, and to ask the standby first is normal.
+        let is_from_gateway = matches!(answer.assurance, Assurance::Proof(_));
+        let failures = answer.passed_over.iter().filter(|(_, error)| {
+            !error.is_passing() || is_from_gateway && error.code() != NOT_LEADING
+        });
+        for (endpoint, error) in failures {
             console.note(format_args!("note: {endpoint}: {}: {error}", error.code()));
         }
         self.save(&answer.sent, &answer.response, &answer.endpoint)?;
         let first_use = trusted.ground == Ground::FirstUse;
-        let report =
-            verdict::VerdictReport::new(&answer.verdict, trusted.policy.origin_text(), first_use)
-                .with_elapsed(answer.elapsed);
-        self.print(&AnyReport::Proven(report), &answer.endpoint, &answer.response, console)?;
+        let report = AnyReport::new(&answer.assurance, trusted.policy.origin_text(), first_use)
+            .with_elapsed(answer.elapsed);
+        self.print(&report, &answer.endpoint, &answer.response, console)?;
         trust::pin_on_first_use(trusted, &url.endpoint, console)?;
         Ok(Exit::Done)
     }
@@ -217,13 +208,13 @@ impl Curl {
         &self,
         url: &Url,
         trusted: &Trusted,
-        error: SendError,
+        error: LayeredError,
         console: &Console,
     ) -> Failure {
         let code = error.code().to_owned();
         let failure = match error {
-            SendError::Unsendable(_) => return Failure::failed(code, error),
-            SendError::Transport(ref cause) => {
+            LayeredError::Send(SendError::Unsendable(_)) => return Failure::failed(code, error),
+            LayeredError::Send(SendError::Transport(ref cause)) => {
                 let hint = match cause {
                     TransportError::Untrusted(_)
                     | TransportError::Authorities(_)
@@ -236,7 +227,7 @@ impl Curl {
                 };
                 return Failure::failed(code, format!("{}: {error}", url.endpoint)).hint(hint);
             }
-            SendError::Refused(refused) => {
+            LayeredError::Send(SendError::Refused(refused)) => {
                 if console.is_json() {
                     console.json(&serde_json::json!({
                         "verified": false, "refused": true, "status": refused.status,
@@ -247,7 +238,13 @@ impl Curl {
                 let hint = format!("`quorate explain {}` has details", refused.code);
                 return Failure::failed(refused.code, message).hint(hint);
             }
-            SendError::NotVerified(failed) => {
+            LayeredError::Receipt(failed) => {
+                if let Err(failure) = self.save(&failed.sent, &failed.response, &url.endpoint) {
+                    return failure;
+                }
+                Failure::not_verified(code, &failed.reason)
+            }
+            LayeredError::Send(SendError::NotVerified(failed)) => {
                 if let Err(failure) = self.save(&failed.sent, &failed.response, &url.endpoint) {
                     return failure;
                 }
@@ -317,9 +314,6 @@ impl Curl {
         } else if body.is_some() {
             default("content-type", "application/x-www-form-urlencoded");
         }
-        if self.wait == Wait::Final {
-            default("prefer", "proof=final, wait=final");
-        }
         default("user-agent", concat!("quorate/", env!("CARGO_PKG_VERSION")));
         let method = match &self.method {
             Some(method) => method.clone(),
@@ -328,7 +322,8 @@ impl Curl {
             None => "GET".to_owned(),
         };
         let (path, query) = (url.path.clone(), url.query.clone());
-        Ok(Call { method, path, query, fields: headers, body: body.unwrap_or_default() })
+        let body = body.unwrap_or_default();
+        Ok(self.wait.apply(Call { method, path, query, fields: headers, body }))
     }
 
     fn body(&self) -> Result<Option<Bytes>, Failure> {

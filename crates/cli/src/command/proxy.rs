@@ -3,6 +3,7 @@
 //! `quorate_gateway::relay` serves the clients.
 
 mod health;
+mod promises;
 mod public_url;
 mod upstream;
 
@@ -13,6 +14,7 @@ use crate::{
     log::LogArgument,
     runtime::{end_signal, listen, multi_threaded},
     trust,
+    wait::Wait,
 };
 use health::GatewayHealth;
 use public_url::ServiceUrl;
@@ -31,11 +33,13 @@ const POLICY_HELP: &str =
 #[command(after_help = "Examples:\n  \
     quorate proxy --policy policy.txt https://a.example https://b.example\n  \
     quorate proxy --policy policy.txt --listen 127.0.0.1:9000 http://127.0.0.1:740{0,1,2,3}\n  \
+    quorate proxy --policy policy.txt --wait final http://127.0.0.1:740{4,5}\n  \
     curl http://127.0.0.1:8400/kv/greeting\n\n\
     Clients need no change except to use the proxy's URL instead of the service's. They\n\
     receive only verified responses, and only the parts that the proof covers. Gateways are\n\
     tried in the given order. A gateway that is down, slow, busy or Byzantine is skipped, and\n\
     tried again later. At SIGTERM, the proxy finishes the requests in progress.\n\
+    In front of sequencers, a response is only a promise if it has `Quorate-Verdict: soft`.\n\
     docs/guide/verify.md describes how each part of a request is handled.")]
 #[command(mut_arg("policy", |it| it.help(POLICY_HELP)))]
 pub(crate) struct Proxy {
@@ -57,6 +61,9 @@ pub(crate) struct Proxy {
     /// Reject a response whose agreed time is more than this many seconds ago
     #[arg(long, value_name = "SECONDS")]
     max_age: Option<u64>,
+    /// The receipt to wait for, if a sequencer answers
+    #[arg(long, value_enum, default_value_t)]
+    wait: Wait,
     /// Give up after this many seconds, including retries [default: 25, plus 4 per MiB sent]
     #[arg(long, value_name = "SECONDS")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
@@ -75,7 +82,7 @@ pub(crate) struct Proxy {
     body_max: u32,
     #[command(flatten)]
     log: LogArgument,
-    /// The service's gateways, in order of preference
+    /// The service's gateways or sequencers, in order of preference
     #[arg(value_name = "URL", required = true)]
     gateways: Vec<String>,
 }
@@ -121,7 +128,8 @@ impl Proxy {
         // Without `--max-time`, allow enough time for two attempts with a large body.
         let per_mebibyte =
             if self.max_time.is_none() { TIMEOUT_PER_MEBIBYTE * 2 } else { Duration::ZERO };
-        let upstream = VerifyingUpstream::new(client, per_mebibyte, health, url, self.max_age);
+        let upstream =
+            VerifyingUpstream::new(client, per_mebibyte, health, url, self.max_age, self.wait);
         let relay = Relay::new(&self.config(address, &policy), upstream.clone())
             .map_err(|error| Failure::usage("proxy-setting", error))?;
         upstream.set_counters(relay.counters());

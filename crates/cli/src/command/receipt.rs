@@ -54,12 +54,55 @@ impl Receipt {
     async fn fetch(&self, console: &Console) -> Result<Exit, Failure> {
         let from = parse_endpoints(&self.from)?;
         self.save.as_deref().map(crate::files::check_exists).transpose()?;
-        let (endpoint, text) = self.poll(&from).await?;
-        let trusted = self.policy.find(&endpoint).await?;
+        let deadline = Instant::now() + Duration::from_secs(self.max_time);
+        let authorities = self.policy.authorities();
+        let path = format!("/.well-known/quorate/receipt/{}", self.id);
+        let (mut rejected, mut candidates) = (None, from);
+        loop {
+            let (mut pending, mut first_error) = (false, None);
+            for endpoint in candidates.clone() {
+                match http::get(&authorities, &endpoint, &path).await {
+                    Ok(page) if page.status == 200 => {
+                        let text = String::from_utf8_lossy(&page.body);
+                        match self.accept(&endpoint, &text, console).await {
+                            // One Byzantine sequencer must not hide the other's valid receipt.
+                            Err(failure) if failure.exit == Exit::NotVerified => {
+                                rejected = rejected.or(Some(failure));
+                                candidates.retain(|other| *other != endpoint);
+                            }
+                            result => return result,
+                        }
+                    }
+                    Ok(page) if page.status == 202 => pending = true,
+                    Ok(page) => {
+                        first_error = first_error.or(Some(http::unexpected(&endpoint, &page)));
+                    }
+                    Err(failure) => first_error = first_error.or(Some(failure)),
+                }
+            }
+            if !pending || Instant::now() > deadline {
+                let timed_out =
+                    || Failure::failed("layer2-not-final", "the final receipt is not ready");
+                return Err(rejected
+                    .or(first_error.filter(|_| !pending))
+                    .unwrap_or_else(timed_out));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Verifies a receipt's text, then prints or saves it.
+    async fn accept(
+        &self,
+        endpoint: &Endpoint,
+        text: &str,
+        console: &Console,
+    ) -> Result<Exit, Failure> {
+        let trusted = self.policy.find(endpoint).await?;
         let not_verified = |error: quorate_proof::receipt::ReceiptError| {
             Failure::not_verified(error.code(), &error)
         };
-        let receipt = FinalReceipt::parse(&text).map_err(not_verified)?;
+        let receipt = FinalReceipt::parse(text).map_err(not_verified)?;
         let policy = &trusted.policy;
         if let Some(dir) = &self.save {
             let verdict = add_to_saved(dir, &receipt, policy)?;
@@ -78,37 +121,8 @@ impl Receipt {
                 console.bytes(text.as_bytes());
             }
         }
-        trust::pin_on_first_use(&trusted, &endpoint, console)?;
+        trust::pin_on_first_use(&trusted, endpoint, console)?;
         Ok(Exit::Done)
-    }
-
-    /// Polls the sequencers until one returns the receipt.
-    async fn poll(&self, from: &[Endpoint]) -> Result<(Endpoint, String), Failure> {
-        let deadline = Instant::now() + Duration::from_secs(self.max_time);
-        let authorities = self.policy.authorities();
-        let path = format!("/.well-known/quorate/receipt/{}", self.id);
-        loop {
-            let (mut pending, mut first_error) = (false, None);
-            for endpoint in from {
-                match http::get(&authorities, endpoint, &path).await {
-                    Ok(page) if page.status == 200 => {
-                        let text = String::from_utf8_lossy(&page.body).into_owned();
-                        return Ok((endpoint.clone(), text));
-                    }
-                    Ok(page) if page.status == 202 => pending = true,
-                    Ok(page) => {
-                        first_error = first_error.or(Some(http::unexpected(endpoint, &page)))
-                    }
-                    Err(failure) => first_error = first_error.or(Some(failure)),
-                }
-            }
-            if !pending || Instant::now() > deadline {
-                let timed_out =
-                    || Failure::failed("layer2-not-final", "the final receipt is not ready");
-                return Err(first_error.unwrap_or_else(timed_out));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! `quorate dev --layer2` with real processes, including kills at critical moments.
 
+mod clients;
 mod faults;
 mod forced;
 mod mounts;

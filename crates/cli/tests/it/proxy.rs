@@ -53,7 +53,7 @@ impl Proxy {
         Self::start(user, &[&["--policy", &policy], gateways].concat())
     }
 
-    fn request(&self, line: &str, headers: &str, body: &str) -> ReceivedResponse {
+    pub(crate) fn request(&self, line: &str, headers: &str, body: &str) -> ReceivedResponse {
         let length = match body {
             "" => String::new(),
             body => format!("Content-Length: {}\r\n", body.len()),
@@ -73,7 +73,7 @@ impl Proxy {
         read_response(&mut stream, line.split(' ').next().unwrap())
     }
 
-    fn metrics(&self) -> String {
+    pub(crate) fn metrics(&self) -> String {
         let response = self.get("/.well-known/quorate/proxy/metrics");
         assert_eq!(response.status, 200);
         String::from_utf8(response.body.to_vec()).unwrap()
@@ -116,13 +116,13 @@ fn read_response(stream: &mut TcpStream, method: &str) -> ReceivedResponse {
     }
 }
 
-fn header<'a>(response: &'a ReceivedResponse, name: &str) -> Option<&'a str> {
+pub(crate) fn header<'a>(response: &'a ReceivedResponse, name: &str) -> Option<&'a str> {
     let mut headers = response.fields.iter();
     headers.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
 }
 
 #[track_caller]
-fn assert_refused(response: &ReceivedResponse, status: u16, code: &str) {
+pub(crate) fn assert_refused(response: &ReceivedResponse, status: u16, code: &str) {
     let problem: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     assert_eq!((response.status, problem["code"].as_str()), (status, Some(code)), "{response:?}");
     assert_eq!(problem["proven"], false);

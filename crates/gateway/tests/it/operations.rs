@@ -92,6 +92,7 @@ async fn the_web_page_runs_only_its_own_scripts() {
         ("/page.mjs", "text/javascript; charset=utf-8"),
         ("/status.mjs", "text/javascript; charset=utf-8"),
         ("/checker.mjs", "text/javascript; charset=utf-8"),
+        ("/receipt.mjs", "text/javascript; charset=utf-8"),
         ("/verify.mjs", "text/javascript; charset=utf-8"),
     ] {
         let (_, received) = round_trip(address, &request(&format!("GET /ui{path}"), "", "")).await;

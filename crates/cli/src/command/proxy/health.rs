@@ -1,6 +1,6 @@
 //! Tracks the recent results of each gateway, to order the gateways and to export metrics.
 
-use quorate_client::{Endpoint, SendError, TransportError};
+use quorate_client::{Endpoint, LayeredError, SendError, TransportError};
 use quorate_system::{
     locked,
     metrics::{Kind, declare, sample},
@@ -23,6 +23,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 pub(super) enum Outcome {
     /// The response verified.
     Verified,
+    /// The response has a valid soft receipt.
+    Soft,
     /// The response did not verify.
     Unverified,
     /// The gateway refused the request.
@@ -34,11 +36,18 @@ pub(super) enum Outcome {
 }
 
 impl Outcome {
-    const ALL: [Self; 5] =
-        [Self::Verified, Self::Unverified, Self::Refused, Self::Silent, Self::Unreachable];
+    const ALL: [Self; 6] = [
+        Self::Verified,
+        Self::Soft,
+        Self::Unverified,
+        Self::Refused,
+        Self::Silent,
+        Self::Unreachable,
+    ];
 
     /// Classifies an error. Returns `None` if the request, not the gateway, is at fault.
-    pub(super) fn from_error(error: &SendError) -> Option<Self> {
+    pub(super) fn from_error(error: &LayeredError) -> Option<Self> {
+        let LayeredError::Send(error) = error else { return Some(Self::Unverified) };
         match error {
             SendError::Unsendable(_) | SendError::Transport(TransportError::Unwritable(_)) => None,
             SendError::Transport(
@@ -56,6 +65,7 @@ impl Outcome {
     fn name(self) -> &'static str {
         match self {
             Self::Verified => "verified",
+            Self::Soft => "soft",
             Self::Unverified => "unverified",
             Self::Refused => "refused",
             Self::Silent => "silent",
@@ -130,7 +140,7 @@ impl GatewayHealth {
         self.count(endpoint, outcome);
         let Some(gateway) = self.gateway(endpoint) else { return };
         let mut backoff = locked(&gateway.backoff);
-        if outcome == Outcome::Verified {
+        if matches!(outcome, Outcome::Verified | Outcome::Soft) {
             *backoff = Backoff::default();
             return;
         }
@@ -144,6 +154,11 @@ impl GatewayHealth {
         if let Some(gateway) = self.gateway(endpoint) {
             gateway.outcomes[outcome as usize].fetch_add(1, Relaxed);
         }
+    }
+
+    /// Returns all gateways, in the user's order.
+    pub(super) fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
+        self.gateways.iter().map(|gateway| &gateway.endpoint)
     }
 
     fn gateway(&self, endpoint: &Endpoint) -> Option<&Gateway> {

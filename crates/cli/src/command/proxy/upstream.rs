@@ -1,15 +1,22 @@
-//! Sends requests to gateways, and accepts only responses with a valid proof.
+//! Sends requests to gateways, and accepts only responses with a valid proof or receipt.
 
 use super::{
     health::{GatewayHealth, Outcome},
+    promises::{Exchange, Promises},
     public_url::ServiceUrl,
 };
-use crate::verdict::check_age;
+use crate::{verdict::check_age, wait::Wait};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use quorate_client::{Answer, Call, Client, Endpoint, SendError};
-use quorate_gateway::{Counters, ResourceBody, Upstream, codes};
-use quorate_proof::PublicUrl;
-use quorate_types::{Proven, Refusal, Request};
+use quorate_client::{
+    Assurance, Call, Client, Endpoint, LayeredAnswer, LayeredError, SendError,
+    receipt::{NOT_FINAL, NOT_LEADING},
+};
+use quorate_gateway::{Counters, Relayed, ResourceBody, SequencerResponse, Upstream, codes};
+use quorate_proof::{
+    PublicUrl, Strict,
+    receipt::{FinalReceipt, ReceiptError, verify_final, verify_soft},
+};
+use quorate_types::{Refusal, Request};
 use std::{
     sync::{Arc, OnceLock},
     time::{Duration, Instant},
@@ -17,6 +24,10 @@ use std::{
 
 /// The maximum number of idempotency keys for one request, if gateways use them up on others.
 const KEYS_MAX: u32 = 3;
+
+/// The sequencers' error codes, which the gateway's table does not have.
+const SEQUENCER_CODES: [&str; 5] =
+    [NOT_LEADING, NOT_FINAL, "layer2-behind", "layer2-answered-before", "replay-differs"];
 
 /// The relay's client of the gateways. Clones share their state.
 #[derive(Clone)]
@@ -29,6 +40,8 @@ struct Inner {
     url: ServiceUrl,
     health: Arc<GatewayHealth>,
     max_age_s: Option<u64>,
+    wait: Wait,
+    promises: Promises,
     counters: OnceLock<Counters>,
 }
 
@@ -40,9 +53,19 @@ impl VerifyingUpstream {
         health: Arc<GatewayHealth>,
         url: ServiceUrl,
         max_age_s: Option<u64>,
+        wait: Wait,
     ) -> Self {
-        let counters = OnceLock::new();
-        Self(Arc::new(Inner { client, per_mebibyte, url, health, max_age_s, counters }))
+        let (counters, promises) = (OnceLock::new(), Promises::default());
+        Self(Arc::new(Inner {
+            client,
+            per_mebibyte,
+            url,
+            health,
+            max_age_s,
+            wait,
+            promises,
+            counters,
+        }))
     }
 
     /// Adds the relay's counters to the metrics. Only the first call has an effect.
@@ -52,19 +75,32 @@ impl VerifyingUpstream {
 }
 
 impl Upstream for VerifyingUpstream {
-    async fn send(&self, request: Request) -> Result<Proven, Refusal> {
+    async fn send(&self, request: Request) -> Result<Relayed, Refusal> {
         let is_key_generated = request.field("idempotency-key").is_none();
         let mut keys = 0;
         loop {
             keys += 1;
             let answer = self.0.ask(request.clone()).await?;
-            if is_key_generated && keys < KEYS_MAX && is_key_spent(&answer) {
-                let index = answer.verdict.facts.index.0;
+            // A mere promise that the key is spent could make the request take effect twice.
+            if let Some(verdict) = answer.assurance.verdict()
+                && is_key_generated
+                && keys < KEYS_MAX
+                && is_key_spent(&answer)
+            {
+                let index = verdict.facts.index.0;
                 tracing::warn!(index, "a gateway used this request's key for another request");
                 continue;
             }
             return self.0.accept(&answer);
         }
+    }
+
+    async fn receipt(&self, id: &str) -> Result<Option<String>, Refusal> {
+        let exchanges = self.0.promises.find(id);
+        if exchanges.is_empty() {
+            return Err(codes::NOT_FOUND.refusal("this proxy remembers no promise with this id"));
+        }
+        self.0.final_receipt(id, &exchanges).await
     }
 
     async fn public_url(&self) -> PublicUrl {
@@ -82,7 +118,7 @@ impl Upstream for VerifyingUpstream {
             "readyz" => Err(codes::NOT_READY.refusal("the last attempt at every gateway failed")),
             "proxy/metrics" => page("text/plain; version=0.0.4; charset=utf-8", inner.metrics()),
             _ => {
-                let detail = "a proxy serves only policy, readyz and proxy/metrics; ask a gateway";
+                let detail = "a proxy serves only policy, readyz, receipt/ID and proxy/metrics";
                 Err(codes::NOT_FOUND.refusal(detail))
             }
         }
@@ -91,17 +127,20 @@ impl Upstream for VerifyingUpstream {
 
 impl Inner {
     /// Tries the gateways with one idempotency key until a response verifies.
-    async fn ask(&self, request: Request) -> Result<Answer, Refusal> {
-        let sent = self.client.prepare(call(request, &self.client.policy().origin().name));
+    async fn ask(&self, request: Request) -> Result<LayeredAnswer, Refusal> {
+        let call = call(request, &self.client.policy().origin().name);
+        let sent = self.client.prepare(self.wait.apply(call));
         let sent = sent.map_err(|error| codes::RANDOMNESS.refusal(error.to_string()))?;
         let order = self.health.order(Instant::now());
         let mebibytes = u32::try_from(sent.body.len() >> 20).unwrap_or(u32::MAX);
         let extended = (mebibytes > 0)
             .then(|| self.client.clone().allowing_longer(self.per_mebibyte * mebibytes));
-        match extended.as_ref().unwrap_or(&self.client).ask(&order, sent).await {
+        match extended.as_ref().unwrap_or(&self.client).ask_layered(&order, sent).await {
             Ok(answer) => {
                 self.record_failures(&answer.passed_over, true);
-                self.health.record(&answer.endpoint, Outcome::Verified, Instant::now());
+                let outcome =
+                    answer.assurance.verdict().map_or(Outcome::Soft, |_| Outcome::Verified);
+                self.health.record(&answer.endpoint, outcome, Instant::now());
                 self.health.record_latency(answer.elapsed);
                 Ok(answer)
             }
@@ -113,17 +152,84 @@ impl Inner {
     }
 
     /// Accepts a verified response, unless it is too old.
-    fn accept(&self, answer: &Answer) -> Result<Proven, Refusal> {
-        check_age(answer.verdict.facts.time, self.max_age_s)
+    fn accept(&self, answer: &LayeredAnswer) -> Result<Relayed, Refusal> {
+        check_age(answer.assurance.time(), self.max_age_s)
             .map_err(|failure| codes::ANSWER_TOO_OLD.refusal(failure.message))?;
-        answer
-            .proven()
-            .ok_or_else(|| codes::ANSWER_UNVERIFIED.refusal("the verified response is malformed"))
+        let malformed = || codes::ANSWER_UNVERIFIED.refusal("the verified response is malformed");
+        let LayeredAnswer { sent, response, .. } = answer;
+        let receipt_headers = match &answer.assurance {
+            Assurance::Proof(_) => {
+                return answer.proven().map(Relayed::Proven).ok_or_else(malformed);
+            }
+            Assurance::Soft(soft) => {
+                self.promises.remember(&soft.receipt.id, sent, response);
+                vec![("quorate-verdict", "soft".to_owned()), ("quorate-soft", soft.receipt.value())]
+            }
+            Assurance::Final(_) => {
+                let mut received = response.fields.iter();
+                let (_, value) =
+                    received.find(|(name, _)| name == "quorate-final").ok_or_else(malformed)?;
+                let mut headers = vec![
+                    ("quorate-verdict", "verified".to_owned()),
+                    ("quorate-final", value.clone()),
+                ];
+                // The final receipt does not cover the soft one, which older clients look for.
+                let soft = verify_soft(self.client.policy(), &Strict, sent, response);
+                headers.extend(soft.ok().map(|soft| ("quorate-soft", soft.receipt.value())));
+                headers
+            }
+        };
+        let response = answer.covered().ok_or_else(malformed)?;
+        Ok(Relayed::Sequenced(SequencerResponse { response, receipt_headers }))
+    }
+
+    /// Asks each sequencer once for a final receipt. Returns `None` while one has it pending.
+    async fn final_receipt(
+        &self,
+        id: &str,
+        exchanges: &[Arc<Exchange>],
+    ) -> Result<Option<String>, Refusal> {
+        let (mut is_pending, mut rejected) = (false, None);
+        let mut refusal = codes::GATEWAYS_UNREACHABLE.refusal("no sequencer responds");
+        for endpoint in self.health.endpoints() {
+            let Ok(page) = self.client.fetch(endpoint, &format!("receipt/{id}")).await else {
+                continue;
+            };
+            match page.status {
+                200 => match self.check_final(&String::from_utf8_lossy(&page.body), exchanges) {
+                    Ok(text) => return Ok(Some(text)),
+                    Err(error) => {
+                        let (gateway, code) = (endpoint.to_string(), error.code());
+                        tracing::warn!(gateway, code, id, "a final receipt did not verify");
+                        rejected = Some(Refusal::new(502, code, format!("{endpoint}: {error}")));
+                    }
+                },
+                202 => is_pending = true,
+                404 if refusal.code == codes::GATEWAYS_REFUSED.name => {}
+                404 => refusal = codes::NOT_FOUND.refusal("no sequencer knows this receipt"),
+                status => {
+                    let code = crate::http::unexpected(endpoint, &page).code;
+                    let detail = format!("{endpoint}: status {status}, {}", known_code(&code));
+                    refusal = codes::GATEWAYS_REFUSED.refusal(detail);
+                }
+            }
+        }
+        if is_pending { Ok(None) } else { Err(rejected.unwrap_or(refusal)) }
+    }
+
+    /// Checks that a final receipt proves every exchange that was promised under its id.
+    fn check_final(&self, text: &str, exchanges: &[Arc<Exchange>]) -> Result<String, ReceiptError> {
+        let receipt = FinalReceipt::parse(text)?;
+        for exchange in exchanges {
+            let (sent, response) = &**exchange;
+            verify_final(self.client.policy(), &Strict, (sent, response), &receipt)?;
+        }
+        Ok(receipt.text())
     }
 
     /// Records failed attempts. A permanent refusal counts against a gateway only if another one
     /// answered. Otherwise a client could make all gateways appear to fail.
-    fn record_failures(&self, failures: &[(Endpoint, SendError)], answered: bool) {
+    fn record_failures(&self, failures: &[(Endpoint, LayeredError)], answered: bool) {
         let now = Instant::now();
         for (endpoint, error) in failures {
             let Some(outcome) = Outcome::from_error(error) else { continue };
@@ -135,6 +241,8 @@ impl Inner {
             let (gateway, code) = (endpoint.to_string(), error.code());
             if outcome == Outcome::Unverified {
                 tracing::warn!(gateway, code, %error, "a response did not verify");
+            } else if code == NOT_LEADING {
+                tracing::debug!(gateway, "a sequencer does not lead");
             } else {
                 tracing::info!(gateway, code, %error, "a gateway was skipped");
             }
@@ -154,7 +262,7 @@ impl Inner {
 /// Whether the quorum reports that another request already used the key. The proxy never reuses a
 /// key, so a gateway altered this request. The original has not taken effect, and never will under
 /// this key.
-fn is_key_spent(answer: &Answer) -> bool {
+fn is_key_spent(answer: &LayeredAnswer) -> bool {
     let problem = || serde_json::from_slice::<serde_json::Value>(&answer.response.body);
     answer.response.status == codes::KEY_REUSED.status
         && problem().is_ok_and(|problem| problem["code"] == codes::KEY_REUSED.name)
@@ -186,15 +294,23 @@ fn call(request: Request, authority: &str) -> Call {
 
 /// Turns the errors from all gateways into one refusal. It never keeps a gateway's status, because
 /// a client could mistake one Byzantine replica's 404 or 409 for the service's response.
-fn refusal(failures: &[(Endpoint, SendError)]) -> Refusal {
-    let last = |is: &dyn Fn(&SendError) -> bool| failures.iter().rfind(|(_, error)| is(error));
-    let unanswered = |error: &SendError| Outcome::from_error(error) == Some(Outcome::Silent);
-    let refused = |error: &SendError| matches!(error, SendError::Refused(_));
+fn refusal(failures: &[(Endpoint, LayeredError)]) -> Refusal {
+    let last = |is: &dyn Fn(&LayeredError) -> bool| failures.iter().rfind(|(_, error)| is(error));
+    if let Some((endpoint, error)) = last(&|error| error.code() == NOT_FINAL) {
+        return Refusal::new(504, NOT_FINAL, format!("{endpoint}: {}", describe(error)));
+    }
+    let unanswered = |error: &LayeredError| Outcome::from_error(error) == Some(Outcome::Silent);
+    // A standby always refuses, which says nothing about why the leader gave no response.
+    let standby = |error: &LayeredError| error.code() == NOT_LEADING;
+    let refused = |error: &LayeredError| {
+        matches!(error, LayeredError::Send(SendError::Refused(_))) && !standby(error)
+    };
     let by_priority = [
         (&codes::GATEWAYS_BUSY, last(&|error| refused(error) && error.is_passing())),
-        (&codes::ANSWER_UNVERIFIED, last(&|error| matches!(error, SendError::NotVerified(_)))),
+        (&codes::ANSWER_UNVERIFIED, last(&LayeredError::is_unverified)),
         (&codes::GATEWAYS_REFUSED, last(&refused)),
         (&codes::GATEWAYS_SILENT, last(&unanswered)),
+        (&codes::GATEWAYS_BUSY, last(&standby)),
         (&codes::GATEWAYS_UNREACHABLE, failures.last()),
     ];
     let found = by_priority.into_iter().find_map(|(code, failure)| Some((code, failure?)));
@@ -205,14 +321,19 @@ fn refusal(failures: &[(Endpoint, SendError)]) -> Refusal {
 }
 
 /// Describes an error. Omits the text of a refusal, because a gateway can put anything there.
-fn describe(error: &SendError) -> String {
+fn describe(error: &LayeredError) -> String {
     match error {
-        SendError::Refused(refused) => {
-            let known = codes::explain(&refused.code).map_or("unknown code", |code| code.name);
-            format!("status {}, {known}", refused.status)
+        LayeredError::Send(SendError::Refused(refused)) => {
+            format!("status {}, {}", refused.status, known_code(&refused.code))
         }
         error => format!("{}: {error}", error.code()),
     }
+}
+
+/// Returns a server's error code if this build knows it.
+fn known_code(code: &str) -> &'static str {
+    let of_sequencer = SEQUENCER_CODES.into_iter().find(|known| *known == code);
+    codes::explain(code).map(|code| code.name).or(of_sequencer).unwrap_or("unknown code")
 }
 
 #[cfg(test)]
@@ -233,7 +354,8 @@ mod tests {
 
     fn refusal_for(errors: Vec<SendError>) -> Refusal {
         let endpoint = Endpoint::parse("h:1").unwrap();
-        let failures: Vec<_> = errors.into_iter().map(|error| (endpoint.clone(), error)).collect();
+        let failures: Vec<_> =
+            errors.into_iter().map(|error| (endpoint.clone(), error.into())).collect();
         refusal(&failures)
     }
 
@@ -249,6 +371,9 @@ mod tests {
             (vec![refused(413, "body-too-large"), broken()], 502, "gateways-refused"),
             (vec![refused(503, "not-ready"), refused(401, "x")], 503, "gateways-busy"),
             (vec![refused(409, "request-running")], 503, "gateways-busy"),
+            (vec![connect(), refused(503, NOT_LEADING)], 503, "gateways-busy"),
+            (vec![refused(413, "x"), refused(503, NOT_LEADING)], 502, "gateways-refused"),
+            (vec![refused(504, NOT_FINAL), refused(503, NOT_LEADING)], 504, NOT_FINAL),
         ] {
             let refusal = refusal_for(errors);
             assert_eq!((refusal.status, refusal.code), (status, code), "{refusal:?}");

@@ -1,0 +1,182 @@
+//! Sends requests to the sequencers of layer 2, and fails over between them.
+
+use super::{Call, Client, Round, with_other_key_form};
+use crate::{
+    answer::{SendError, Unsendable},
+    receipt::{
+        Assurance, LayeredAnswer, LayeredError, NOT_LEADING, RejectedReceipt, Rejection,
+        has_receipt, waits_for_final,
+    },
+    transport::{ExchangeTimeout, TransportError},
+    url::Endpoint,
+};
+use quorate_proof::{ReceivedResponse, SentRequest};
+use std::time::{Duration, Instant};
+
+/// The pause between two rounds while no sequencer leads. A standby's `Retry-After` has whole
+/// seconds, which would lengthen every failover.
+const FAILOVER_PAUSE: Duration = Duration::from_millis(100);
+
+impl Client {
+    /// Whether the policy names sequencers.
+    #[must_use]
+    pub fn has_layer2(&self) -> bool {
+        self.has_layer2
+    }
+
+    /// Like [`Self::send`], but also accepts a sequencer's receipt. **The result may be only a
+    /// promise**, unless the call is [waiting for the final receipt](Call::waiting_for_final).
+    ///
+    /// # Errors
+    /// The most relevant error of [`Self::ask_layered`]: an unverified response, or else a refusal,
+    /// or else any other error. A standby's refusal comes after the other refusals.
+    pub async fn send_layered(&self, call: Call) -> Result<LayeredAnswer, LayeredError> {
+        if !self.has_layer2 {
+            return Ok(self.send(call).await?.into());
+        }
+        let sent = self.prepare(call).map_err(SendError::from)?;
+        self.ask_layered(&self.endpoints, sent).await.map_err(|failures| {
+            let errors = failures.into_iter().map(|(_, error)| error);
+            errors.max_by_key(relevance).unwrap_or_else(|| self.no_attempt().into())
+        })
+    }
+
+    /// Like [`Self::ask`], but also accepts a sequencer's receipt.
+    ///
+    /// While a sequencer says that it does not lead, or none of several can be reached, the client
+    /// repeats the request with the same `Idempotency-Key` until the deadline. It stops waiting for
+    /// a failover once a server has refused permanently or sent an unacceptable response.
+    ///
+    /// # Errors
+    /// The error of each attempt, in order. It is empty only if there was no endpoint or no time.
+    pub async fn ask_layered(
+        &self,
+        endpoints: &[Endpoint],
+        sent: SentRequest,
+    ) -> Result<LayeredAnswer, Vec<(Endpoint, LayeredError)>> {
+        if !self.has_layer2 {
+            return self.ask(endpoints, sent).await.map(Into::into).map_err(|failures| {
+                failures.into_iter().map(|(endpoint, error)| (endpoint, error.into())).collect()
+            });
+        }
+        let start = Instant::now();
+        let remaining = || self.options.deadline.saturating_sub(start.elapsed());
+        let (mut usable, mut passed_over) = (endpoints.to_vec(), Vec::new());
+        let mut round = Round::default();
+        loop {
+            let mut standbys = Vec::new();
+            for endpoint in usable.clone() {
+                if remaining().is_zero() {
+                    return Err(passed_over);
+                }
+                let timeout = self.attempt_timeout(sent.body.len(), remaining(), usable.len());
+                let error = match self.attempt_layered(&endpoint, &sent, timeout).await {
+                    Ok(answer) => {
+                        return Ok(LayeredAnswer {
+                            elapsed: start.elapsed(),
+                            passed_over,
+                            ..answer
+                        });
+                    }
+                    Err(error) => error,
+                };
+                if !error.is_passing() {
+                    usable.retain(|other| *other != endpoint);
+                } else if error.code() == NOT_LEADING {
+                    standbys.push(endpoint.clone());
+                } else if let LayeredError::Send(error) = &error {
+                    round.record(error);
+                }
+                let is_fatal = matches!(&error, LayeredError::Send(it) if it.is_request_error());
+                passed_over.push((endpoint, error));
+                if is_fatal {
+                    return Err(passed_over);
+                }
+            }
+            let may_fail_over = !standbys.is_empty() || usable.len() > 1 && !round.reached;
+            let pause = if usable.len() < endpoints.len() {
+                // The leader has given its answer, so its standby is not about to take over.
+                usable.retain(|endpoint| !standbys.contains(endpoint));
+                round.pause(usable.len())
+            } else if may_fail_over {
+                round = Round::default();
+                Some(FAILOVER_PAUSE)
+            } else {
+                round.pause(usable.len())
+            };
+            match pause {
+                Some(pause) if pause < remaining() => tokio::time::sleep(pause).await,
+                _ => return Err(passed_over),
+            }
+        }
+    }
+
+    /// Makes one attempt at a sequencer or a replica's gateway.
+    async fn attempt_layered(
+        &self,
+        endpoint: &Endpoint,
+        sent: &SentRequest,
+        timeout: ExchangeTimeout,
+    ) -> Result<LayeredAnswer, LayeredError> {
+        let exchange = self.transport.exchange(endpoint, sent, timeout);
+        let response = exchange.await.map_err(SendError::from)?;
+        let (assurance, response, first_form) = if has_receipt(&response) {
+            match self.check_receipt(sent, &response) {
+                Ok((assurance, first_form)) => (assurance, response, first_form),
+                Err(reason) => {
+                    let rejected = RejectedReceipt { reason, sent: sent.clone(), response };
+                    return Err(LayeredError::Receipt(Box::new(rejected)));
+                }
+            }
+        } else {
+            let (verdict, response, first_form) =
+                self.check_proof(endpoint, sent, response).await?;
+            (Assurance::Proof(verdict), response, first_form)
+        };
+        Ok(LayeredAnswer {
+            assurance,
+            sent: first_form.unwrap_or_else(|| sent.clone()),
+            response,
+            endpoint: endpoint.clone(),
+            elapsed: Duration::ZERO,
+            passed_over: Vec::new(),
+        })
+    }
+
+    /// Verifies a receipt. The second value is the request that it covers, if that is not `sent`.
+    fn check_receipt(
+        &self,
+        sent: &SentRequest,
+        response: &ReceivedResponse,
+    ) -> Result<(Assurance, Option<SentRequest>), Rejection> {
+        let verify = |sent: &SentRequest| Assurance::of_receipt(&self.policy, sent, response);
+        let (assurance, first_form) = match verify(sent) {
+            Ok(assurance) => (assurance, None),
+            Err(error) => with_other_key_form(sent)
+                .and_then(|first| Some((verify(&first).ok()?, Some(first))))
+                .ok_or(error)?,
+        };
+        if assurance.verdict().is_none() && waits_for_final(sent) {
+            return Err(Rejection::OnlySoft);
+        }
+        Ok((assurance, first_form))
+    }
+
+    /// Returns the error for a request that was never attempted.
+    pub(super) fn no_attempt(&self) -> SendError {
+        match self.endpoints[..] {
+            [] => Unsendable::Nowhere.into(),
+            _ => TransportError::TimedOut(self.options.deadline).into(),
+        }
+    }
+}
+
+fn relevance(error: &LayeredError) -> u8 {
+    match error {
+        error if error.is_unverified() => 4,
+        LayeredError::Send(SendError::Refused(_)) if !error.is_passing() => 3,
+        LayeredError::Send(SendError::Refused(refused)) if refused.code != NOT_LEADING => 2,
+        LayeredError::Send(SendError::Refused(_)) => 1,
+        _ => 0,
+    }
+}
