@@ -74,7 +74,8 @@ stage_documentation() {
 
 # The Python and JavaScript sources that have type annotations. Each path is checked separately.
 TYPED_PYTHON="crates/host/agreed/python crates/session/program/python examples/services/git
-    examples/clients/python/quorate_receipt.py examples/session/statements.py"
+    examples/clients/python/quorate_receipt.py examples/clients/python/quorate_fetch.py
+    examples/session/statements.py"
 TYPED_JAVASCRIPT="crates/host/agreed/node crates/session/program/node examples/clients/javascript"
 
 # Lints every script, including tests, and checks the types of the sources above.
@@ -265,10 +266,12 @@ stage_clients() {
     else
         echo "left out: unmodified clients, because curl is not installed"
     fi
-    python3 -m unittest discover "$dir/python" 2>&1 | tee "$LOGS/clients.log"
+    QUORATE=$TARGET/debug/quorate python3 -m unittest discover "$dir/python" 2>&1 |
+        tee "$LOGS/clients.log"
     count=$(sed -n 's/^Ran \([0-9]*\) tests.*/\1/p' "$LOGS/clients.log")
     if node -e 'process.exit(Number(parseInt(process.version.slice(1)) < 20))' 2> /dev/null; then
-        node --test --test-reporter=tap crates/gateway/ui/*.test.mjs | tee "$LOGS/clients.log"
+        QUORATE=$TARGET/debug/quorate node --test --test-reporter=tap \
+            crates/gateway/ui/*.test.mjs "$dir"/javascript/*.test.mjs | tee "$LOGS/clients.log"
         count=$((count + $(sed -n 's/^# pass \([0-9]*\)$/\1/p' "$LOGS/clients.log")))
         readmes+=("$dir/javascript/README.md")
         if node "$dir/browser/check.mjs" --has-browser; then

@@ -48,8 +48,8 @@ pub trait Upstream: Clone + Send + Sync + 'static {
     /// A [`Refusal`] if no verified response arrived.
     fn send(&self, request: Request) -> impl Future<Output = Result<Relayed, Refusal>> + Send;
 
-    /// Returns the text of the final receipt for a response that [`Self::send`] returned with a soft
-    /// one, or `None` while it is pending.
+    /// Returns the text of the final receipt for a response that [`Self::send`] returned with a
+    /// soft one, or `None` while it is pending.
     ///
     /// # Errors
     /// A [`Refusal`] if the id is unknown, or if no valid receipt for that exchange arrived.

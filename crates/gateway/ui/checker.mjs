@@ -1,6 +1,7 @@
 // The form that verifies an exchange from pasted text or from files.
 
-import { NotVerified, sentence, verify } from "./verify.mjs";
+import { hasReceipt, sentence, verifyReceipt } from "./receipt.mjs";
+import { NotVerified, parseRequest, parseResponse, verify } from "./verify.mjs";
 
 /**
  * Restores the bytes of a saved message from pasted text. A text area turns every line ending into
@@ -34,25 +35,46 @@ export function pastedPolicy(text) {
   return lines === "" ? "" : `${lines}\n`;
 }
 
-/** Verifies an exchange, and returns { good, text, details } for `show`. */
+/**
+ * Verifies an exchange, and returns { good, soft, text, details } for `show`. `good` means that a
+ * quorum signed it, and `soft` that only sequencers did.
+ */
 export async function checkExchange({ policy, request, response }) {
   try {
-    const verdict = await verify({ policy, request, response });
-    const { names, time, state, size } = verdict;
-    return {
-      good: true,
-      text: sentence(verdict),
-      details: [
-        ["signed by", names.join(", ")],
-        ["agreed at", moment(time)],
-        ["head", `${size} entries`],
-        ["state", state],
-      ],
-    };
+    const sent = request instanceof Uint8Array ? parseRequest(request) : request;
+    const received =
+      response instanceof Uint8Array ? parseResponse(response, sent.method) : response;
+    const verifier = hasReceipt(received) ? verifyReceipt : verify;
+    const verdict = await verifier({ policy, request: sent, response: received });
+    const details = verdict.verified ? describeProof(verdict, received) : describePromise(verdict);
+    return { good: verdict.verified, soft: !verdict.verified, text: sentence(verdict), details };
   } catch (error) {
     if (!(error instanceof NotVerified)) throw error;
     return { good: false, text: `not verified: ${error.message}`, details: [["code", error.code]] };
   }
+}
+
+function describeProof({ names, time, state, size, place }, { status, fields }) {
+  const [, location = ""] = fields.find(([name]) => name.toLowerCase() === "location") ?? [];
+  const isForced = status === 202 && location.startsWith("/.well-known/quorate-layer2/answer/");
+  return [
+    ["signed by", names.join(", ")],
+    ["agreed at", moment(time)],
+    ["head", `${size} entries`],
+    place === undefined ? ["state", state] : ["final receipt", `position ${place} in layer 2`],
+    ...(isForced ? [["forced request", `only queued; its response will be at ${location}`]] : []),
+  ];
+}
+
+function describePromise({ sequencer, standby, synced, place, time, finalBy, receipt }) {
+  return [
+    ["soft receipt", `a promise for position ${place} in layer 2, not a quorum's proof`],
+    ["signed by", standby === undefined ? `${sequencer} alone` : `${sequencer} and ${standby}`],
+    ["stored", synced ? "synced" : "written, but not synced"],
+    ["promised at", moment(time)],
+    ["final or void by", `${moment(finalBy)}, or later if the replicas are down`],
+    ["get the proof", `quorate receipt --save DIR ${receipt}`],
+  ];
 }
 
 /** Formats Unix milliseconds as a date and time. */
@@ -62,7 +84,7 @@ export function moment(ms) {
 }
 
 /** Shows a verdict. */
-export function show(output, { good, text, details }) {
+export function show(output, { good, soft, text, details }) {
   const { ownerDocument: page } = output;
   const line = page.createElement("strong");
   line.textContent = text;
@@ -73,7 +95,7 @@ export function show(output, { good, text, details }) {
     description.textContent = value;
     list.append(term, description);
   }
-  output.className = good ? "verdict good" : "verdict bad";
+  output.className = `verdict ${good ? "good" : soft ? "warn" : "bad"}`;
   output.replaceChildren(line, list);
 }
 

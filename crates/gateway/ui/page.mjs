@@ -1,8 +1,10 @@
-// The operations page, which fetches and shows this replica's status every two seconds.
+// The operations page, which fetches and shows a replica's or sequencer's status every two seconds.
 
 import { connect, moment } from "./checker.mjs";
+import { sequencerNames } from "./receipt.mjs";
 import {
-  describeEvidence, describeInstance, describeLane, describeLayer2, isByzantine, splitDivergent,
+  describeEvidence, describeInstance, describeLane, describeLayer2, describeSequencer, isByzantine,
+  splitDivergent,
 } from "./status.mjs";
 import { NotVerified, parsePolicy, verifyCheckpoint } from "./verify.mjs";
 
@@ -37,6 +39,15 @@ let policy;
 
 async function refresh(shownSize) {
   const status = await (await fetchOk("/status")).json();
+  const isSequencer = status.sequencer !== undefined;
+  byId("of-replica").hidden = isSequencer;
+  byId("of-sequencer").hidden = !isSequencer;
+  if (isSequencer) {
+    // A sequencer has no log to show.
+    policy ??= await readPolicy();
+    showSequencer(status);
+    return undefined;
+  }
   showStatus(status);
   const size = status.last_head?.size ?? 0;
   if (size !== shownSize) {
@@ -51,6 +62,20 @@ async function readPolicy() {
   const area = byId("checker").elements.namedItem("policy");
   if (area.value === "") area.value = text;
   return parsePolicy(text);
+}
+
+function showSequencer(status) {
+  const { sequencer, origin, layer_version: layerVersion, version } = status;
+  document.title = `${sequencer} \u2013 ${origin.split("/")[0]}`;
+  setText("title", `sequencer ${sequencer}`);
+  const keys = policy.development ? " \u00b7 development keys" : "";
+  setText("subtitle", `${origin} \u00b7 layer version ${layerVersion}${keys}`);
+  setText("version", `Quorate ${version ?? ""}`.trim());
+  const figures = describeSequencer(status, sequencerNames(policy));
+  byId("sequencer-figures").replaceChildren(...figures.map(({ title, figure, note, kind }) =>
+    element("div", [
+      element("h2", title), element("p", figure, `figure ${kind}`), element("p", note),
+    ])));
 }
 
 function showStatus(status) {

@@ -5,9 +5,9 @@
 //   import { verifyReceipt } from "./receipt.mjs";
 //   const verdict = await verifyReceipt({ policy, request, response });
 //
-// `policy` is the policy's text. `request` and `response` are the same as for `verify`. A final
-// receipt (`Quorate-Final`) is a quorum's proof, and `verified` is true. A soft receipt is only the
-// sequencer's promise, and `verified` is false. Every failure throws `NotVerified`.
+// The arguments are the same as for `verify`. A final receipt (`Quorate-Final`) is a quorum's
+// proof, and `verified` is true. A soft receipt is only the sequencer's promise, and `verified` is
+// false. Every failure throws `NotVerified`.
 //
 // In receipts and verdicts, `place` is the request's position. In a soft receipt, `epoch` is the
 // leader's term.
@@ -30,11 +30,11 @@ import { parseRequest, parseResponse, steps } from "./verify.mjs";
 
 const {
   ascii, base64, byteSequence, checkHead, checkLines, contentDigest, fail, isSigned, isSoundPoint,
-  number, parseCoverage, parseNote, parsePolicy, plain, requestLines, required, responseLines,
-  rootOfPath, sha256, single, unbase64, utf8,
+  number, parseCoverage, parseNote, plain, requestLines, required, responseLines, rootOfPath,
+  sha256, single, toPolicy, unbase64, utf8,
 } = /** @type {Steps} */ (steps);
 
-/** @typedef {Awaited<ReturnType<typeof parsePolicy>>} Policy */
+/** @typedef {Awaited<ReturnType<typeof steps.parsePolicy>>} Policy */
 /** @typedef {[name: string, value: string][]} Fields */
 /**
  * @typedef {{
@@ -54,7 +54,8 @@ const {
 /**
  * @typedef {{
  *   verified: false, fresh: boolean, development: boolean, receipt: string, sequencer: string,
- *   standby: string | undefined, place: Count, finalBy: Count,
+ *   standby: string | undefined, place: Count, finalBy: Count, time: Count, epoch: Count,
+ *   synced: boolean,
  * }} Soft
  */
 
@@ -75,14 +76,14 @@ const malformed = (what) => fail("receipt-malformed", `the receipt is malformed:
  * Verifies the response's final receipt if it has one, and otherwise its soft receipt.
  *
  * @param {{
- *   policy: string | Uint8Array, request: Request | Uint8Array, response: Response | Uint8Array,
+ *   policy: string | Uint8Array | Policy, request: Request | Uint8Array,
+ *   response: Response | Uint8Array,
  * }} exchange
  * @returns {Promise<Final | Soft>}
  */
 export async function verifyReceipt({ policy, request, response }) {
-  const text = typeof policy === "string" ? policy : /** @type {string} */ (utf8(policy));
-  const trusted = await parsePolicy(policy);
-  const sequencers = parseSequencers(text);
+  const trusted = await toPolicy(policy);
+  const sequencers = parseSequencers(trusted.text);
   sequencers.size > 0 || fail("receipt-no-layer", "the policy names no sequencer");
   const sent = /** @type {Request} */ (
     request instanceof Uint8Array ? parseRequest(request) : request
@@ -95,6 +96,28 @@ export async function verifyReceipt({ policy, request, response }) {
   const soft = required(received.fields, "quorate-soft");
   return await verifySoft(trusted, sequencers, soft, sent, received);
 }
+
+/**
+ * Returns whether a parsed policy names sequencers.
+ *
+ * @param {Policy} policy
+ */
+export const hasLayer2 = (policy) => sequencerNames(policy).length > 0;
+
+/**
+ * Returns the names of a parsed policy's sequencers, in order.
+ *
+ * @param {Policy} policy
+ */
+export const sequencerNames = (policy) => [...parseSequencers(policy.text).keys()];
+
+/**
+ * Returns whether a response claims to come from a sequencer. It verifies nothing.
+ *
+ * @param {Response} response
+ */
+export const hasReceipt = ({ fields }) =>
+  fields.some(([name]) => /^quorate-(soft|final)$/i.test(name));
 
 /**
  * Formats a verdict as the line that `quorate verify` prints.
@@ -237,7 +260,8 @@ async function verifySoft(policy, sequencers, value, request, response) {
   return {
     verified: false, fresh, development: policy.development, receipt: params.id.slice(1, -1),
     sequencer: params.by, standby: params.with, place: plain(place),
-    finalBy: plain(time + remaining),
+    finalBy: plain(time + remaining), time: plain(time), epoch: plain(epoch),
+    synced: params.stored === "synced",
   };
 }
 

@@ -1,8 +1,9 @@
-// Tests how the JavaScript client checks layer 2 receipts: node --test crates/gateway/ui
+// Tests how layer 2 receipts are checked: node --test crates/gateway/ui
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import test from "node:test";
-import { sentence, verifyReceipt } from "../../../examples/clients/javascript/receipt.mjs";
+import { checkExchange } from "./checker.mjs";
+import { sentence, verifyReceipt } from "./receipt.mjs";
 
 const read = (name) =>
   new Uint8Array(readFileSync(new URL(`../../proof/testdata/layer2/${name}`, import.meta.url)));
@@ -71,4 +72,18 @@ test("a receipt is valid for only one exchange and one chain", async () => {
   assert.equal(await verdictOf({ request: other }), "receipt-other");
   const plain = bytes(latin(policy).replace(/# quorate-layer2\/.*\n/g, ""));
   assert.equal(await verdictOf({ policy: plain }), "receipt-no-layer");
+});
+
+test("the form shows a final receipt as a proof, and a soft one only as a promise", async () => {
+  const check = async (changes) => {
+    const shown = await checkExchange({ policy, request, response, ...changes });
+    return [shown.good, shown.soft ?? false, shown.text.split(":")[0]];
+  };
+  assert.deepEqual(await check(), [true, false, "verified"]);
+  assert.deepEqual(await check({ response: soft }), [false, true, "soft"]);
+  const other = bytes(latin(request).replace("/kv/", "/kv/x"));
+  for (const file of [response, soft]) {
+    const shown = await check({ request: other, response: file });
+    assert.deepEqual(shown, [false, false, "not verified"]);
+  }
 });

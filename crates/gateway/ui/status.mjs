@@ -1,4 +1,4 @@
-// Turns a replica's status into text about replicas, service instances and layer 2.
+// Turns the status of a replica or a sequencer into text.
 
 /** Returns whether a replica signed something wrong. A differing instance does not prove that. */
 export const isByzantine = ({ evidence }) => !evidence?.copy;
@@ -62,4 +62,30 @@ export function describeLayer2({ leader, epoch, paired, soft, final, members, ..
     heights: `soft height ${soft}, final height ${final}${soft > final ? `; ${backlog}` : ""}`,
     kind: leader ? (paired ? "good" : "warn") : "bad",
   };
+}
+
+/**
+ * Describes a sequencer's own status as a list of { title, figure, note, kind }. The
+ * status names the leader by its position among `names`, which are the policy's sequencers.
+ */
+export function describeSequencer(status, names) {
+  const { role, epoch, leader, paired, soft, final, difference } = status;
+  const isBroken = role.startsWith("broken") || difference !== undefined;
+  const [figure, why] = role.split(": ");
+  const isHealthy = paired && ["leading", "standby"].includes(role);
+  const pairing = paired ? "both sequencers sign responses" : "no standby signs responses";
+  const backlog = `${status.unposted_bytes} bytes pending for ${status.oldest_pending_ms} ms`;
+  const leads = leader === null ? "no leader" : `${names[leader] ?? `sequencer ${leader}`} leads`;
+  return [
+    {
+      title: "This sequencer", figure, note: difference?.reason ?? why ?? pairing,
+      kind: isBroken ? "bad" : isHealthy ? "good" : "warn",
+    },
+    { title: "Term", figure: String(epoch), note: leads, kind: leader === null ? "bad" : "" },
+    { title: "Soft height", figure: String(soft), note: "requests that are promised", kind: "" },
+    {
+      title: "Final height", figure: String(final), kind: "",
+      note: soft > final ? backlog : "a quorum has executed every request",
+    },
+  ];
 }

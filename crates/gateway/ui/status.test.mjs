@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import {
-  describeEvidence, describeInstance, describeLane, describeLayer2, isByzantine, splitDivergent,
+  describeEvidence, describeInstance, describeLane, describeLayer2, describeSequencer, isByzantine,
+  splitDivergent,
 } from "./status.mjs";
 
 const charge = { id: 3, evidence: { charge: "wrong-result" } };
@@ -76,4 +77,22 @@ test("a lane is shown beside its owner", () => {
     "its lane is changing view",
   ]);
   assert.deepEqual(describeLane(0, {}), []);
+});
+
+test("a sequencer's status shows its role, the leader and both heights", () => {
+  const own = {
+    role: "standby", epoch: 3, leader: 0, paired: true, soft: 9, final: 7, unposted_bytes: 80,
+    oldest_pending_ms: 12,
+  };
+  const lines = (changes) => describeSequencer({ ...own, ...changes }, ["east", "west"])
+    .map(({ figure, note, kind }) => `${figure}|${note}|${kind}`);
+  assert.deepEqual(lines(), [
+    "standby|both sequencers sign responses|good", "3|east leads|",
+    "9|requests that are promised|", "7|80 bytes pending for 12 ms|",
+  ]);
+  const alone = { role: "leading", paired: false };
+  assert.equal(lines(alone)[0], "leading|no standby signs responses|warn");
+  assert.equal(lines({ role: "broken: it differs" })[0], "broken|it differs|bad");
+  assert.equal(lines({ difference: { reason: "entry 4" } })[0], "standby|entry 4|bad");
+  assert.equal(lines({ leader: null })[1], "3|no leader|bad");
 });

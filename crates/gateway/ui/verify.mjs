@@ -46,7 +46,7 @@ const MAX = {
  * `time` is in Unix milliseconds. Numbers above 2^53 - 1 are BigInts.
  */
 export async function verify({ policy, request, response }) {
-  const trusted = policy instanceof Policy ? policy : await parsePolicy(policy);
+  const trusted = await toPolicy(policy);
   const sent = isBytes(request) ? parseRequest(request) : request;
   const received = isBytes(response) ? parseResponse(response, sent.method) : response;
   const covers = single(received.fields, "quorate-covers");
@@ -80,13 +80,14 @@ export async function verify({ policy, request, response }) {
 
 /** Checks a signed log head. Returns { signers, replicas, names, size, root }, or throws. */
 export async function verifyCheckpoint({ policy, checkpoint }) {
-  const trusted = policy instanceof Policy ? policy : await parsePolicy(policy);
+  const trusted = await toPolicy(policy);
   const head = parseNote(checkpoint);
   return { ...(await checkHead(trusted, head)), size: plain(head.size), root: head.root };
 }
 
 /** Formats a verdict as the line that `quorate verify` prints. */
-export function sentence({ fresh, signers, replicas, index, development }) {
+export function sentence({ verified, fresh, signers, replicas, index, development }) {
+  if (verified === false) throw new TypeError("a soft receipt is not a quorum's proof");
   const words = `verified${fresh ? "" : ", not fresh"}: ${signers} of ${replicas} replicas`;
   return `${words}, entry ${index}${development ? " (development keys)" : ""}`;
 }
@@ -321,6 +322,7 @@ const COSIGNER = 4;
 
 /** A parsed C2SP tlog-policy, which defines whose signatures count. */
 class Policy {
+  text = "";
   origin = undefined;
   keys = new Map(); // maps "NAME ID" to { name, kind, key }
   names = new Map(); // maps a witness to { key }, and a group to { threshold, members, depth }
@@ -346,6 +348,7 @@ export async function parsePolicy(text) {
     fail("policy-malformed", "the policy must be lines of UTF-8 text that end with LF");
   }
   const policy = new Policy();
+  policy.text = source;
   const seen = { keys: new Set(), cosigners: new Set(), members: new Set(), lines: {} };
   for (const [at, line] of source.slice(0, -1).split("\n").entries()) {
     const words = line.split(/[ \t]+/).filter((word) => word !== "");
@@ -355,6 +358,11 @@ export async function parsePolicy(text) {
   policy.origin !== undefined || fail("policy-no-log", "the policy names no log");
   policy.quorum !== undefined || fail("policy-quorum", "the policy names no quorum");
   return policy;
+}
+
+/** Parses a policy, unless it is already parsed. */
+async function toPolicy(policy) {
+  return policy instanceof Policy ? policy : await parsePolicy(policy);
 }
 
 async function policyLine(policy, seen, words, wrong) {
@@ -653,9 +661,9 @@ async function sha256(...parts) {
 
 const contentDigest = async (body) => `sha-256=:${base64(await sha256(body))}:`;
 
-/** The functions that `receipt.mjs` uses to check layer 2 receipts. */
+/** The functions that `receipt.mjs` and `fetch.mjs` build on. */
 export const steps = {
   ascii, base64, byteSequence, checkHead, checkLines, contentDigest, fail, isSigned, isSoundPoint,
   number, parseCoverage, parseNote, parsePolicy, plain, requestLines, required, responseLines,
-  rootOfPath, sha256, single, unbase64, utf8,
+  rootOfPath, sha256, single, toPolicy, unbase64, utf8,
 };

@@ -1,15 +1,17 @@
 // node client.mjs --policy policy.txt [-X METHOD] [-H 'name: value'].. [-d DATA] URL
 //
 // Prints the body of a verified response to stdout, and the verdict to stderr. The exit code is
-// 1 for a refusal or no response, 2 for a usage error, and 3 if verification fails.
+// 1 for a refusal or no response, 2 for a usage error, and 3 if verification fails. The
+// verdict `soft` is only a sequencer's promise; `--wait final` waits for the quorum's proof.
 
 import { readFileSync } from "node:fs";
 import { parseArgs } from "node:util";
-import { NotVerified, parsePolicy, sentence } from "./verify.mjs";
-import { Refused, fetchVerified } from "./fetch.mjs";
+import { NotVerified, parsePolicy } from "./verify.mjs";
+import { Refused, send } from "./fetch.mjs";
+import { sentence } from "./receipt.mjs";
 
 const USAGE = "usage: client.mjs --policy FILE [-X METHOD] [-H 'NAME: VALUE'].. [-d DATA] " +
-  "[--max-age SECONDS] URL";
+  "[--also URL].. [--wait soft|final] [--max-age SECONDS] [--max-time SECONDS] URL";
 
 function parseOptions() {
   const { values, positionals } = parseArgs({
@@ -19,11 +21,16 @@ function parseOptions() {
       "request": { type: "string", short: "X" },
       "header": { type: "string", short: "H", multiple: true, default: [] },
       "data": { type: "string", short: "d" },
+      "also": { type: "string", multiple: true, default: [] },
+      "wait": { type: "string", default: "soft" },
       "max-age": { type: "string" },
+      "max-time": { type: "string" },
     },
   });
-  const maxAge = values["max-age"] === undefined ? undefined : Number(values["max-age"]);
-  if (positionals.length !== 1 || !values.policy || Number.isNaN(maxAge)) throw new Error(USAGE);
+  const seconds = (name) => (values[name] === undefined ? undefined : Number(values[name]));
+  const [maxAge, maxTime] = [seconds("max-age"), seconds("max-time")];
+  const isValid = ![maxAge, maxTime].includes(NaN) && ["soft", "final"].includes(values.wait);
+  if (positionals.length !== 1 || !values.policy || !isValid) throw new Error(USAGE);
   const fields = values.header.map((line) => {
     const [, name, value] = /^([^:]+):(.*)$/.exec(line) ?? [];
     if (name === undefined) throw new Error(`not a header: ${line}`);
@@ -35,7 +42,10 @@ function parseOptions() {
     method: values.request ?? (values.data === undefined ? "GET" : "POST"),
     body: values.data,
     fields,
+    also: values.also.map((url) => new URL(url)),
+    wait: values.wait,
     maxAge,
+    maxTime,
   };
 }
 
@@ -49,7 +59,7 @@ async function main() {
   }
   try {
     const policy = await parsePolicy(options.policy);
-    const { verdict, response } = await fetchVerified(options.url, { ...options, policy });
+    const { verdict, response } = await send(options.url, { ...options, policy });
     process.stdout.write(response.body);
     console.error(sentence(verdict));
     return 0;

@@ -1,74 +1,20 @@
 """python3 client.py --policy policy.txt [-X METHOD] [-H 'name: value'].. [-d DATA] URL
 
 Prints the body of a verified response to stdout, and the verdict to stderr. The exit code is
-1 for a refusal or no response, 2 for a usage error, and 3 if verification fails.
+1 for a refusal or no response, 2 for a usage error, and 3 if verification fails. The
+verdict `soft` is only a sequencer's promise; `--wait final` waits for the quorum's proof.
 """
 
 import argparse
 import http.client
-import json
 import sys
-import time
 import urllib.parse
-import uuid
 
-from quorate_verify import NotVerified, Policy, Request, Response, verify
+from quorate_fetch import Refused, ask, fetch_verified, is_refusal, send
+from quorate_verify import NotVerified, Policy
 
-
-class Refused(Exception):
-    """The gateway refused the request. It was not ordered, and the response has no proof."""
-
-
-def ask(url, request):
-    """Sends the request unchanged, and returns the unverified response."""
-    parts = urllib.parse.urlsplit(url)
-    connection_types = {"http": http.client.HTTPConnection, "https": http.client.HTTPSConnection}
-    connection = connection_types[parts.scheme](parts.netloc, timeout=30)
-    try:
-        target = request.path + (request.query if request.query != b"?" else b"")
-        method = request.method.decode("ascii")
-        connection.putrequest(method, target.decode("ascii"), skip_accept_encoding=True)
-        for name, value in request.fields:
-            connection.putheader(name, value)
-        connection.putheader("Content-Length", str(len(request.body)))
-        connection.endheaders(request.body)
-        received = connection.getresponse()
-        fields = [(n.encode("latin-1"), v.encode("latin-1")) for n, v in received.getheaders()]
-        response = Response(received.status, fields, received.read())
-    finally:
-        connection.close()
-    if is_refusal(response):
-        problem = json.loads(response.body)
-        raise Refused(f"[{problem['code']}]: {response.status}, {problem['detail']}")
-    return response
-
-
-def is_refusal(response):
-    """Returns whether the response is a problem document that is marked as unproven."""
-    names = {name.lower(): value for name, value in response.fields}
-    if names.get(b"content-type") != b"application/problem+json" or b"quorate-index" in names:
-        return False
-    try:
-        return json.loads(response.body).get("proven") is False
-    except (ValueError, AttributeError):
-        return False
-
-
-def fetch_verified(url, policy, method="GET", fields=(), body=b"", max_age=None):
-    """Sends a request that no older response can match. Returns the verdict and the response."""
-    parts = urllib.parse.urlsplit(url)
-    given = {name.lower() for name, _ in fields}
-    defaults = [(b"Idempotency-Key", b'"%s"' % str(uuid.uuid4()).encode())]
-    defaults += [(b"Accept", b"*/*"), (b"Prefer", b"proof=inline")]
-    fields = [*fields, *((name, value) for name, value in defaults if name.lower() not in given)]
-    path, query = (parts.path or "/").encode("ascii"), b"?" + parts.query.encode("ascii")
-    request = Request(method.encode("ascii"), path, query, fields, body)
-    response = ask(url, request)
-    verdict = verify(policy, request, response)
-    if max_age is not None and time.time() - verdict.time / 1000 > max_age:
-        agreed = time.ctime(verdict.time / 1000)
-        raise NotVerified("too-old", f"the response is too old: it is from {agreed}")
-    return verdict, response
+# Programs also import these from here.
+__all__ = ["Refused", "ask", "fetch_verified", "header", "is_refusal", "main"]
 
 
 def header(line):
@@ -85,15 +31,20 @@ def main():
     parser.add_argument("-H", "--header", action="append", default=[], type=header)
     parser.add_argument("-d", "--data", type=str.encode)
     parser.add_argument("--max-age", type=float, metavar="SECONDS")
+    parser.add_argument("--also", action="append", default=[], metavar="URL")
+    parser.add_argument("--wait", choices=["soft", "final"], default="soft")
+    parser.add_argument("--max-time", type=float, metavar="SECONDS")
     parser.add_argument("url")
     options = parser.parse_args()
-    if urllib.parse.urlsplit(options.url).scheme not in ("http", "https"):
-        parser.error(f"not an http or https URL: {options.url}")
+    for url in options.url, *options.also:
+        if urllib.parse.urlsplit(url).scheme not in ("http", "https"):
+            parser.error(f"not an http or https URL: {url}")
     method = options.request or ("GET" if options.data is None else "POST")
     try:
-        verdict, response = fetch_verified(
+        exchange = send(
             options.url, Policy(options.policy.read()), method, options.header,
-            options.data or b"", options.max_age,
+            options.data or b"", options.max_age, also=options.also, wait=options.wait,
+            max_time=options.max_time,
         )
     except NotVerified as error:
         print(f"not verified[{error.code}]: {error}", file=sys.stderr)
@@ -104,8 +55,8 @@ def main():
     except (OSError, ValueError, http.client.HTTPException) as error:
         print(f"no response: {error}", file=sys.stderr)
         return 1
-    sys.stdout.buffer.write(response.body)
-    print(verdict, file=sys.stderr)
+    sys.stdout.buffer.write(exchange.response.body)
+    print(exchange.verdict, file=sys.stderr)
     return 0
 
 

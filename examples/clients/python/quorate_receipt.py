@@ -62,6 +62,11 @@ class Promise:
     final_by: int  # in Unix milliseconds
     fresh: bool
     development: bool
+    time: int = 0  # when the sequencer executed the request, in Unix milliseconds
+    epoch: int = 0  # the leader's term
+    synced: bool = False  # whether the signers' disks were synced
+
+    verified = False  # No quorum has confirmed a promise.
 
     def __str__(self) -> str:
         fresh = "" if self.fresh else ", not fresh"
@@ -75,9 +80,10 @@ class Promise:
         )
 
 
-def verify_receipt(text: bytes, request: Request, response: Response) -> Verdict | Promise:
+def verify_receipt(text: bytes | Policy, request: Request, response: Response) -> Verdict | Promise:
     """Verifies the response's final receipt if it has one, and otherwise its soft receipt."""
-    policy, sequencers = Policy(text), members_of(text)
+    policy = text if isinstance(text, Policy) else Policy(text)
+    sequencers = members_of(policy.text)
     need(sequencers, "receipt-no-layer", "the policy names no sequencer")
     final = single(response.fields, b"quorate-final")
     if final is not None:
@@ -163,7 +169,8 @@ def verify_soft(
         receipt=params["id"][1:-1].decode(), sequencer=params["by"].decode(),
         standby=params["with"].decode() if "with" in params else None, place=position,
         final_by=numbers["time"] + max(0, numbers["end"] - numbers["clock"]),
-        fresh=fresh, development=policy.development,
+        fresh=fresh, development=policy.development, time=numbers["time"], epoch=numbers["epoch"],
+        synced=params["stored"] == b"synced",
     )
 
 
@@ -222,7 +229,7 @@ def verify_final(
     return Verdict(
         signers=len(names), replicas=replicas, names=names, index=index, epoch=epoch,
         time=entry_time, state=state, size=proof.size, root=root, fresh=fresh,
-        development=policy.development,
+        development=policy.development, place=position,
     )
 
 

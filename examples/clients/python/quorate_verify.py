@@ -15,6 +15,7 @@ import functools
 import hashlib
 import re
 from dataclasses import dataclass
+from typing import Optional
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
@@ -81,6 +82,9 @@ class Verdict:
     root: bytes
     fresh: bool  # The request had an idempotency key, so the response is not to an older request.
     development: bool  # The policy's keys protect nothing.
+    place: Optional[int] = None  # the position in layer 2, if the proof is a final receipt
+
+    verified = True  # It is False in a sequencer's Promise.
 
     def __str__(self):
         fresh = "" if self.fresh else ", not fresh"
@@ -333,7 +337,7 @@ class Policy:
         is_text = text.endswith(b"\n") and not re.search(rb"[\x00-\x08\x0b-\x1f\x7f]", text)
         need(is_text, "policy-malformed", "the policy has a control character or no final newline")
         is_utf8(text, "policy-malformed", "the policy is not UTF-8")
-        self.origin, self.quorum = None, None
+        self.text, self.origin, self.quorum = text, None, None
         self.keys = {}  # maps (name, id) to (type, key)
         self.names, self.taken, self.cosigners, self.count = {}, set(), set(), {}
         for line in text[:-1].split(b"\n"):
