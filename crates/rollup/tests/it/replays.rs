@@ -3,6 +3,7 @@
 use crate::{
     net::Network,
     programs::{ask, pair},
+    switches::call,
 };
 
 /// Restarts both sequencers. Their instances lose requests for `starting_ms` after each start.
@@ -20,7 +21,8 @@ fn restart(net: &mut Network, starting_ms: [u64; 2]) {
 fn an_instance_that_listens_early_gets_more_time_and_loses_no_write() {
     let mut net = pair(80);
     restart(&mut net, [1_500; 2]);
-    assert_eq!(ask(&mut net, "GET", "/kv/a"), Ok(200));
+    call(&mut net, "GET", "/kv/a", "");
+    assert_eq!(net.soft().last().unwrap().1.response.status, 200);
 }
 
 #[test]
@@ -28,6 +30,7 @@ fn a_leader_whose_instance_always_differs_steps_down_and_reports_why() {
     let mut net = pair(81);
     restart(&mut net, [3_600_000, 0]);
     net.until("the other one leads", |net| net.leader() == Some(1));
+    net.until("its last attempt", |net| net.sequencer(0).status().difference.is_some());
     let difference = net.sequencer(0).status().difference.expect("it names the difference");
     assert_eq!(difference.position, 0);
     assert!(net.base.exchange(difference.entry).unwrap().request.path.ends_with("/batch"));

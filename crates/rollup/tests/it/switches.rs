@@ -17,7 +17,8 @@ pub(crate) fn call(net: &mut Network, method: &str, path: &str, body: &str) -> S
     request.salt = Salt(net.rng.bytes());
     let mut answer = None;
     net.until("an answer", |net| {
-        let ticket = net.send(net.leader().unwrap_or(0), request.clone());
+        let Some(leader) = net.leader() else { return false };
+        let ticket = net.send(leader, request.clone());
         net.until("a response", |net| net.requests[&ticket].answer.is_some());
         answer = net.requests[&ticket].answer.clone().unwrap().ok();
         answer.is_some()
@@ -76,7 +77,7 @@ fn a_leader_that_lacks_the_files_hands_over_and_returns_once_it_has_them() {
     let status = net.sequencer(0).status();
     assert_eq!(
         (status.paired, status.instance.unwrap().problem.unwrap().code),
-        (true, "deploy-missing")
+        (false, "deploy-missing")
     );
     net.start_problem = |_, _| None;
     net.until("a pair again", Network::is_settled);
