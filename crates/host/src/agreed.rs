@@ -5,10 +5,13 @@
 //! values. These derive from `Quorate-Time`, `Quorate-Seed` and a secret that the instances share,
 //! so no client can predict a token. The modules are in `crates/host/agreed`.
 
+mod secret;
+
+pub use secret::{read_program_secret, save_program_secret};
+
 use crate::program::remove_all;
-use quorate_crypto::{CommonSecret, KeyError};
-use quorate_types::{Digest, Index, UnixMillis};
-use sha2::{Digest as _, Sha256};
+use quorate_replica::checkpoints::ProgramSecret;
+use quorate_types::{Digest, UnixMillis};
 use std::{
     fs::{self, OpenOptions},
     io::{self, Write as _},
@@ -54,7 +57,7 @@ const MODULES: &[(&str, &str)] = embedded! {
 /// The values that all instances of the service have in common.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct AgreedValues {
-    /// The replica's key folder, which holds the secret that all instances share.
+    /// The key folder, which holds the secret that all instances share.
     pub keys_dir: PathBuf,
     /// The seed for random values before the first request. It must differ for each start, unless
     /// every request is replayed after that start. Otherwise a program would give the ids of its
@@ -76,8 +79,11 @@ pub struct PreparedCommand {
 /// The reason why a program cannot get the agreed values.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum AgreedError {
-    /// The replicas are still generating the secret.
-    #[error("the service's program waits for the common secret: start every replica at least once")]
+    /// The replicas are still generating the secret, or a sequencer has not received it yet.
+    #[error(
+        "the service's program waits for the common secret: start every replica at least once \
+         (sequencers get it from running replicas)"
+    )]
     NoSecretYet,
     /// The secret cannot be read.
     #[error("cannot read the common secret of the instances: {0}")]
@@ -110,10 +116,10 @@ impl AgreedValues {
         Self { keys_dir, start_seed: "genesis".to_owned(), start_ms: genesis_ms }
     }
 
-    /// Returns the values for a program that resumes with kept files before entry `next`, and
-    /// executes every request from there on.
-    pub(super) fn resuming_at(self, next: Index, time: UnixMillis) -> Self {
-        Self { start_seed: format!("entry {next}"), start_ms: time.0, ..self }
+    /// Returns the values for a program that resumes with kept files, and executes every request
+    /// from there on. The seed names the entry or the position at which it resumes.
+    pub(super) fn resuming_at(self, start_seed: String, time: UnixMillis) -> Self {
+        Self { start_seed, start_ms: time.0, ..self }
     }
 
     /// Returns the time of the clock before the first request.
@@ -121,11 +127,8 @@ impl AgreedValues {
         UNIX_EPOCH + Duration::from_millis(self.start_ms)
     }
 
-    pub(super) fn secret(&self) -> Result<CommonSecret, AgreedError> {
-        CommonSecret::read(&self.keys_dir).map_err(|error| match error {
-            KeyError::Missing { .. } => AgreedError::NoSecretYet,
-            error => AgreedError::Secret(error.to_string()),
-        })
+    pub(super) fn secret(&self) -> Result<ProgramSecret, AgreedError> {
+        read_program_secret(&self.keys_dir)
     }
 
     /// Writes the modules into a folder that only the program may read. Returns how to start the
@@ -143,7 +146,7 @@ impl AgreedValues {
         let node = format!("--require {}", quote_for_node(&path_text(&folder.join(NODE))));
         let loaders = [("PYTHONPATH", python, ":"), ("NODE_OPTIONS", node, " ")];
         let mut variables = vec![
-            ("PYTHONHASHSEED", hash_seed(&secret).to_string()),
+            ("PYTHONHASHSEED", secret.hash_seed.to_string()),
             ("QUORATE_SECRET_FILE", path_text(&folder.join(SECRET))),
             ("QUORATE_START_SEED", self.start_seed.clone()),
             ("QUORATE_START_TIME", self.start_ms.to_string()),
@@ -157,7 +160,7 @@ impl AgreedValues {
     }
 }
 
-fn write_modules(folder: &Path, secret: &CommonSecret) -> io::Result<()> {
+fn write_modules(folder: &Path, secret: &ProgramSecret) -> io::Result<()> {
     if folder.to_string_lossy().contains(':') {
         // `PYTHONPATH` is separated by colons, and cannot escape one.
         return Err(io::Error::other("Python cannot load modules from a path with a colon"));
@@ -168,23 +171,10 @@ fn write_modules(folder: &Path, secret: &CommonSecret) -> io::Result<()> {
         fs::create_dir_all(path.parent().unwrap_or(folder))?;
         fs::write(path, text)?;
     }
-    let secret = Digest(derive(secret, "programs")).to_string();
+    let secret = Digest(secret.secret).to_string();
     let path = folder.join(SECRET);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     file.write_all(secret.as_bytes())
-}
-
-/// Returns the seed that determines the order of Python's sets. If it were public, a client could
-/// choose keys that make dictionaries slow.
-fn hash_seed(secret: &CommonSecret) -> u32 {
-    let [a, b, c, d, ..] = derive(secret, "order of sets");
-    u32::from_be_bytes([a, b, c, d])
-}
-
-/// Derives a value for one purpose. It reveals neither the secret nor other derived values.
-fn derive(secret: &CommonSecret, purpose: &str) -> [u8; 32] {
-    let hash = Sha256::new_with_prefix("quorate-agreed/1 ").chain_update(secret.bytes());
-    hash.chain_update(purpose).finalize().into()
 }
 
 fn path_text(path: &Path) -> String {
@@ -217,7 +207,7 @@ fn prepend_to_variable(command: &str, name: &str, value: &str, separator: &str) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_crypto::SecretShare;
+    use quorate_crypto::{CommonSecret, SecretShare};
     use std::{os::unix::fs::PermissionsExt as _, process::Command};
 
     /// Creates a key folder with a secret, and values that refer to it.
@@ -277,6 +267,20 @@ mod tests {
         let written = fs::read_to_string(file).unwrap();
         let common = fs::read_to_string(keys_dir.path().join("common.key")).unwrap();
         assert!(written.len() == 64 && !common.contains(&written));
+    }
+
+    #[test]
+    fn a_sequencers_program_gets_the_values_of_a_replicas_program() {
+        let (folder, (_keys, replica)) = (tempfile::tempdir().unwrap(), agreed());
+        let keys_dir = tempfile::tempdir().unwrap();
+        let secret = read_program_secret(&replica.keys_dir).unwrap();
+        save_program_secret(keys_dir.path(), &secret).unwrap();
+        let sequencer = AgreedValues { keys_dir: keys_dir.path().to_owned(), ..replica.clone() };
+        let [one, other] = [replica, sequencer].map(|agreed| {
+            let prepared = agreed.prepare(folder.path(), "run").unwrap();
+            (prepared, fs::read_to_string(folder.path().join(SECRET)).unwrap())
+        });
+        assert_eq!(one, other);
     }
 
     #[test]

@@ -1,26 +1,20 @@
-//! Runs instances on a chain with a layer 2, both for a replica and for a sequencer.
+//! Puts layer 2 in front of a replica's instance of a program.
 
 use super::{
     FIRST_INDEX,
-    instance::{CallRules, NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
-    program::{Program, ProgramPlan},
-    worker::{PAUSE_MAX, PAUSE_MIN},
+    instance::{NoAnswer, ServiceInstance},
+    program::{Program, kept_layer::KeptLayer},
 };
 use quorate_proof::{ChainRules, Coverage, Policy, receipt::layer_members};
-use quorate_replica::was_called;
+use quorate_replica::{deploy, was_called};
 use quorate_rollup::{
     derive::executed_batch,
-    layered::ProgramLayer,
+    layered::{PendingEntry, ProgramLayer, Switch},
     record::{Record, RecordRequest},
-    run::InstanceJob,
+    units::Position,
 };
-use quorate_types::{Call, Exchange, Index, Response};
-use std::time::Duration;
-use tokio::{
-    sync::mpsc::Receiver,
-    time::{Instant, sleep, sleep_until},
-};
-use tracing::warn;
+use quorate_types::{Call, Exchange, Index, Request, Response, UnixMillis};
+use std::sync::Arc;
 
 /// The number of consecutive unanswered entries after which an overdue request is given up.
 const UNANSWERED_MAX: u32 = 3;
@@ -40,6 +34,8 @@ pub struct Unbatcher {
     next: Index,
     /// The number of entries since then that the instances did not answer.
     unanswered: u32,
+    /// The entries of the current slot that decided a deployment.
+    decided: Vec<(Index, Arc<Request>)>,
 }
 
 impl Unbatcher {
@@ -48,13 +44,46 @@ impl Unbatcher {
     pub fn of(policy: &Policy, coverage: &Coverage) -> Option<Self> {
         let sequencers = layer_members(policy.text()).ok().filter(|it| !it.is_empty())?;
         let layer = ProgramLayer::new(coverage.clone(), sequencers, policy.clone().into());
-        Some(Self { layer, next: FIRST_INDEX, unanswered: 0 })
+        Some(Self { layer, next: FIRST_INDEX, unanswered: 0, decided: Vec::new() })
     }
 
     /// Returns to genesis, when the instance does.
     pub(super) fn reset(&mut self) {
         self.layer.reset();
         (self.next, self.unanswered) = (FIRST_INDEX, 0);
+        self.decided.clear();
+    }
+
+    /// Returns the layer as a switch before this position keeps it.
+    pub(super) fn save(&self, position: Position) -> KeptLayer {
+        KeptLayer { position, state: self.layer.save() }
+    }
+
+    /// Returns to a layer that was kept before the entry `next`. Returns `false` if it is damaged.
+    pub(super) fn resume(&mut self, kept: &KeptLayer, next: Index) -> bool {
+        self.reset();
+        self.next = next;
+        self.layer.load(&kept.state)
+    }
+
+    /// Looks for the decision on a deployment. Every entry of the log must pass here once.
+    pub fn scan(&mut self, entry: Index, exchange: &Exchange) {
+        if deploy::decided(ChainRules::NEWEST, exchange).is_some() {
+            self.decided.push((entry, Arc::clone(&exchange.request)));
+        }
+    }
+
+    /// Ends the slot with this agreed time, whose entries were all executed and scanned. Its
+    /// deployments join the forced queue only now, because an instance executes a slot's calls
+    /// before the log shows what else the slot decided. Returns the switch that is due, if any.
+    pub fn end_slot(&mut self, time: UnixMillis) -> Option<Switch> {
+        for (entry, request) in self.decided.drain(..) {
+            self.layer.add_deployment(entry, &request);
+        }
+        let switch = self.layer.switch().filter(|switch| switch.slot_time == time)?;
+        // An instance that resumes from the kept state knows no earlier entry.
+        self.unanswered = 0;
+        Some(switch)
     }
 
     /// Returns the entries between the last call and `before`.
@@ -79,21 +108,34 @@ impl Unbatcher {
         &mut self,
         call: &Call,
         instance: &mut ServiceInstance,
-        mut program: Option<&mut Program>,
+        program: Option<&mut Program>,
         timeout_factor: u32,
     ) -> Result<Response, NoAnswer> {
-        self.next = call.index.next();
-        let mut execution =
-            self.layer.begin(call, std::mem::take(&mut self.unanswered) >= UNANSWERED_MAX);
-        while let Some(call) = execution.next_call() {
-            if let Some(program) = &mut program {
-                program.begin_request(call.time);
-            }
-            let answer = instance.call_for_layer2(call, timeout_factor).await?;
-            execution.add_answer(answer);
-        }
-        Ok(execution.finish())
+        finish_entry(self.begin(call), instance, program, timeout_factor).await
     }
+
+    /// Executes the part of an entry that needs no program.
+    pub(super) fn begin(&mut self, call: &Call) -> PendingEntry<'_> {
+        self.next = call.index.next();
+        self.layer.begin(call, std::mem::take(&mut self.unanswered) >= UNANSWERED_MAX)
+    }
+}
+
+/// Sends an entry's calls to the instance, and returns the entry's answer.
+pub(super) async fn finish_entry(
+    mut entry: PendingEntry<'_>,
+    instance: &mut ServiceInstance,
+    mut program: Option<&mut Program>,
+    timeout_factor: u32,
+) -> Result<Response, NoAnswer> {
+    while let Some(call) = entry.next_call() {
+        if let Some(program) = &mut program {
+            program.begin_request(call.time);
+        }
+        let answer = instance.call_for_layer2(call, timeout_factor).await?;
+        entry.add_answer(answer);
+    }
+    Ok(entry.finish())
 }
 
 /// Lists the clients' requests in an entry's batch, for an operator who judges a difference.
@@ -106,52 +148,4 @@ pub(super) fn describe_batch(exchange: &Exchange) -> String {
     });
     let named = named.collect::<Vec<_>>().join(", ");
     format!("; a batch of {}, which begins with: {named}", batch.records.len())
-}
-
-/// Runs a sequencer's instance of a program, until the sequencer closes `jobs`.
-pub async fn serve_sequencer(plan: ProgramPlan, rules: CallRules, mut jobs: Receiver<InstanceJob>) {
-    /// Limits how often a program that crashes at once is restarted.
-    const START_INTERVAL: Duration = Duration::from_secs(1);
-    let (mut program, mut instance, mut next_start) = (Program::new(plan), None, Instant::now());
-    while let Some(job) = jobs.recv().await {
-        match (job, &mut instance) {
-            (InstanceJob::Restart(done), _) => {
-                sleep_until(next_start).await;
-                next_start = Instant::now() + START_INTERVAL;
-                instance = Some(start(&mut program, &rules).await);
-                let _ = done.send(());
-            }
-            // If the program has exited, another process may own its port by now.
-            (InstanceJob::Call { call, is_ahead, reply }, Some(instance))
-                if program.try_wait().is_none() =>
-            {
-                program.begin_request(call.time);
-                let timeout_factor = if is_ahead { 1 } else { REPLAY_TIMEOUT_FACTOR };
-                match instance.call_for_layer2(&call, timeout_factor).await {
-                    Ok(answer) => _ = reply.send(answer),
-                    Err(reason) => {
-                        warn!(%reason, code = reason.code(), "the instance must be restored")
-                    }
-                }
-            }
-            (InstanceJob::Call { .. }, _) => {
-                warn!(code = "program-ended", "the instance must be restored")
-            }
-        }
-    }
-    program.stop().await;
-}
-
-async fn start(program: &mut Program, rules: &CallRules) -> ServiceInstance {
-    let mut pause = PAUSE_MIN;
-    loop {
-        match program.restart().await {
-            Ok(endpoint) => return ServiceInstance::new(endpoint, rules.clone()),
-            Err(reason) => {
-                warn!(%reason, code = reason.code(), "the service's program did not start")
-            }
-        }
-        sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
-    }
 }

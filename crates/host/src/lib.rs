@@ -11,7 +11,8 @@
 //! - **in step**: it has executed every request up to a position in the log. It executes what it
 //!   missed of the log, and then new calls.
 //! - **restoring**: its state is unknown, and the host resets it or loads a snapshot. Calls wait
-//!   for a while, and then get no answer.
+//!   for a while, and then get no answer. A layer 2 whose program does not start shows this state
+//!   too, but answers the entries that need no program.
 //! - **stopped**: its replay has differed from the log in several attempts. Calls get no answer
 //!   until a quorum of operators accepts the difference, or the replica or the instance restarts.
 //! - **fenced**: its state is unknown, and the host cannot restore it. Calls get no answer.
@@ -27,12 +28,14 @@
 //! | `history`, `reset` | read the log as calls; reset an instance |
 //! | `state_loss` | lists the reasons why an instance's state is unknown |
 //! | `snapshots`, `snapshot_store` | take, store and load snapshots of the instance's state |
+//! | `own_program` | starts and switches the program, if the replica runs it itself |
 //! | `version_schedule` | knows which version of the program executes which entries |
 //! | `crashing_requests` | remembers the requests that crash the instance |
 //! | `holdback` | holds back an instance that returns while too few others answer |
 //! | `review`, `findings` | decide about a replay that differs from the log, and describe it |
 //! | `metrics` | publishes the instance's state for status pages and metrics |
-//! | `layer2` | runs instances on a chain with sequencers |
+//! | `layer2` | puts layer 2 in front of the instance, on a chain with sequencers |
+//! | `sequencer_host` | runs a sequencer's instance; [`SequencerHost`] is its handle |
 //! | `instance`, `in_flight`, `connection` | send one call to the instance over HTTP |
 //! | `coding`, `json`, `git` | normalize compressed bodies, JSON and Git's responses |
 //! | `listener` | detects that another process listens on the instance's port |
@@ -56,10 +59,12 @@ mod json;
 mod layer2;
 mod listener;
 mod metrics;
+mod own_program;
 pub mod program;
 mod reset;
 mod restore;
 mod review;
+mod sequencer_host;
 mod snapshot_store;
 mod snapshots;
 mod state_loss;
@@ -69,10 +74,11 @@ mod worker;
 pub use history::CallHistory;
 pub use instance::{CallRules, NoAnswer, ServiceInstance};
 pub use json::canonical_json;
-pub use layer2::{Unbatcher, serve_sequencer};
+pub use layer2::Unbatcher;
 pub use metrics::{InstanceMetrics, InstanceProblem, InstanceState, write_metrics};
 pub use reset::ResetMethod;
 pub use review::ReviewPlan;
+pub use sequencer_host::{HostEvent, SequencerHost};
 pub use snapshots::{InstanceSnapshotPlan, InstanceSnapshots};
 pub use state_loss::DEPLOY_MISSING;
 pub use worker::{AnswerCallback, Host, HostParts};

@@ -14,7 +14,8 @@
 //! | `environment` | lists the program's environment variables |
 //! | `files` | recreates the program's folder for each start |
 //! | [`versions`] | stores the versions, and the instance's files at each switch and checkpoint |
-//! | [`states`] | stores those files as one packed state, which replicas compare and fetch |
+//! | `kept_layer` | stores what such a state holds of layer 2 |
+//! | [`states`] | stores a kept state as one packed state, which replicas compare and fetch |
 //! | `packed` | defines the format of a packed state |
 //! | `output` | keeps the end of the program's output |
 //! | `guard` | runs the processes between the replica and the program |
@@ -27,6 +28,7 @@ mod environment;
 mod file_times;
 mod files;
 mod guard;
+pub(crate) mod kept_layer;
 mod output;
 mod packed;
 mod port;
@@ -105,7 +107,8 @@ pub struct ProgramPlan {
     /// How to tell that the program is ready.
     pub readiness: Readiness,
     /// The number of log entries between checkpoints, at which the program restarts with the files
-    /// that it wrote. `None` for a program that keeps any state in memory.
+    /// that it wrote. `None` for a program that keeps any state in memory. With a layer 2, the
+    /// layer decides on checkpoints instead.
     pub checkpoint_entries: Option<u64>,
 }
 
@@ -254,6 +257,12 @@ impl Program {
 
     /// Stops the program if it runs, and starts it in a fresh folder. Returns where it listens.
     pub async fn restart(&mut self) -> Result<Endpoint, ProgramError> {
+        let port = self.launch().await?;
+        self.wait_until_started(port).await
+    }
+
+    /// Does the part of a restart that writes files. Returns the port that the program gets.
+    pub(crate) async fn launch(&mut self) -> Result<u16, ProgramError> {
         self.stop().await;
         let plan = self.plan.clone();
         let prepared = tokio::task::spawn_blocking(move || plan.prepare()).await;
@@ -262,8 +271,13 @@ impl Program {
         let number = port.number();
         let running = self.spawn(&prepared, port).map_err(|error| self.start_error(&error))?;
         self.running = Some(running);
+        Ok(number)
+    }
+
+    /// Waits until a launched program is ready. Returns where it listens.
+    pub(crate) async fn wait_until_started(&mut self, port: u16) -> Result<Endpoint, ProgramError> {
         let deadline = Instant::now() + self.plan.start_timeout;
-        let endpoint = self.wait_for_port(number, deadline).await?;
+        let endpoint = self.wait_for_port(port, deadline).await?;
         self.wait_until_ready(deadline).await?;
         info!(at = %endpoint, "the service's program runs");
         Ok(endpoint)

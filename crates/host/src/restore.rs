@@ -7,14 +7,14 @@ use super::{
     history::{CallHistory, is_read_only},
     holdback::Holdback,
     instance::{NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
-    layer2::{LAYER2_TIMEOUT_FACTOR, Unbatcher, describe_batch},
-    metrics::{InstanceMetrics, InstanceProblem, InstanceState},
-    program::{Program, ProgramPlan},
+    layer2::{LAYER2_TIMEOUT_FACTOR, Unbatcher, describe_batch, finish_entry},
+    metrics::{InstanceMetrics, InstanceState},
+    own_program::OwnProgram,
+    program::ProgramPlan,
     reset::ResetMethod,
     review::ReplayReview,
     snapshots::InstanceSnapshots,
     state_loss::StateLoss,
-    version_schedule::VersionSchedule,
     worker::HostParts,
 };
 use quorate_ledger::Disk;
@@ -40,9 +40,7 @@ pub(super) struct Restorer<D> {
     history: CallHistory<D>,
     reset: Option<ResetMethod>,
     /// The program, if this replica runs it itself.
-    program: Option<Program>,
-    /// The versions of that program.
-    schedule: Option<VersionSchedule>,
+    program: Option<OwnProgram>,
     snapshots: Option<InstanceSnapshots<D>>,
     metrics: Arc<InstanceMetrics>,
     /// The instance has executed everything before this position, unless it is lost.
@@ -97,13 +95,13 @@ impl<D: Disk> Restorer<D> {
             Some(ResetMethod::Program(plan)) => Some(ProgramPlan::clone(plan)),
             _ => None,
         };
+        let program = plan.map(|it| OwnProgram::new(it, layer2.is_some(), Arc::clone(&metrics)));
         let mut restorer = Self {
             instance,
             layer2,
             history,
             reset,
-            program: plan.clone().map(Program::new),
-            schedule: plan.map(VersionSchedule::new),
+            program,
             snapshots,
             metrics,
             next: FIRST_INDEX,
@@ -139,14 +137,14 @@ impl<D: Disk> Restorer<D> {
         }
     }
 
-    /// Waits until the program exits, or forever if this replica does not run it. While the
-    /// instance is stopped, waits for the next periodic check instead.
+    /// Waits until the program exits or needs another start, or forever if this replica does not
+    /// run it. While the instance is stopped, waits for the next periodic check instead.
     pub(super) async fn watch(&mut self) {
         if self.review.is_stopped() {
             self.review.tick().await;
-            let schedule = self.schedule.as_ref().zip(self.metrics.blocked_at());
+            let blocked = self.program.as_ref().zip(self.metrics.blocked_at());
             let has_later_state =
-                schedule.is_some_and(|(schedule, entry)| schedule.has_state_after(entry));
+                blocked.is_some_and(|(program, entry)| program.schedule.has_state_after(entry));
             // An operator may have fixed the instance and restarted it.
             if has_later_state || self.is_replaced() {
                 self.review.try_again();
@@ -154,12 +152,18 @@ impl<D: Disk> Restorer<D> {
             }
             return;
         }
-        match &mut self.program {
-            Some(program) => {
-                let exit = program.wait().await;
-                self.mark_lost(&StateLoss::Program(exit));
-            }
-            None => std::future::pending().await,
+        let Some(program) = &mut self.program else { return std::future::pending().await };
+        match program.watch(&mut self.instance).await {
+            Ok(()) => _ = self.publish(),
+            Err(exit) => self.mark_lost(&exit),
+        }
+    }
+
+    /// Tries again to start a program without which layer 2 is running, if that is due.
+    pub(super) async fn retry_program(&mut self) {
+        if let Some(program) = self.program.as_mut().filter(|it| it.problem().is_some()) {
+            program.retry().await;
+            self.publish();
         }
     }
 
@@ -205,14 +209,14 @@ impl<D: Disk> Restorer<D> {
     /// lost its disk fetches such requests from its peers, and its instance gets no call for them.
     pub(super) fn misses_request(&mut self) -> bool {
         // With a version schedule, `scan` skips the entries that are not requests.
-        while self.schedule.is_none() && self.next < self.history.end() {
+        while self.program.is_none() && self.next < self.history.end() {
             let item = self.history.item(self.next);
             match item.and_then(|item| self.history.call_at(self.next, &item)) {
                 Ok(None) => self.next = self.next.next(),
                 _ => return true,
             }
         }
-        self.schedule.is_some()
+        self.program.is_some()
             && self.scan().is_ok_and(|is_switch_due| !is_switch_due)
             && self.next < self.history.end()
     }
@@ -225,13 +229,16 @@ impl<D: Disk> Restorer<D> {
 
     /// Returns whether a lost instance can try a version that the last attempt did not have.
     pub(super) fn has_new_version(&mut self) -> bool {
-        let Some(schedule) = self.schedule.as_mut().filter(|_| self.is_lost) else { return false };
+        let may_scan = self.is_lost && self.layer2.is_none();
+        let Some(OwnProgram { schedule, .. }) = self.program.as_mut().filter(|_| may_scan) else {
+            return false;
+        };
         schedule.scan_ahead(&self.history).is_ok_and(|()| schedule.is_switch_due())
     }
 
     /// Scans the log up to the instance's next request. Returns whether a switch is due.
     fn scan(&mut self) -> Result<bool, StateLoss> {
-        let Some(schedule) = &mut self.schedule else { return Ok(false) };
+        let Some(OwnProgram { schedule, .. }) = &mut self.program else { return Ok(false) };
         while !schedule.is_switch_due() && schedule.scanned() < self.history.end() {
             let item = self.history.item(schedule.scanned())?;
             if schedule.scanned() >= self.next {
@@ -240,7 +247,7 @@ impl<D: Disk> Restorer<D> {
                 }
                 self.next = schedule.scanned().next();
             }
-            schedule.scan_entry(self.history.rules.version, &item);
+            schedule.scan_entry(self.history.rules.version, &item, self.layer2.as_mut());
         }
         Ok(schedule.is_switch_due())
     }
@@ -292,10 +299,13 @@ impl<D: Disk> Restorer<D> {
     pub(super) fn mark_lost(&mut self, loss: &StateLoss) {
         self.is_lost = true;
         self.holdback.restart_wait();
-        self.failed_by_itself = matches!(
-            loss,
-            StateLoss::Differs | StateLoss::DiffersAfterLag(_) | StateLoss::Program(_)
-        );
+        // A layer 2 that runs without its program must not pause after each call that fails.
+        let has_outage = self.program.as_ref().is_some_and(|it| it.problem().is_some());
+        self.failed_by_itself = !has_outage
+            && matches!(
+                loss,
+                StateLoss::Differs | StateLoss::DiffersAfterLag(_) | StateLoss::Program(_)
+            );
         self.served = None;
         self.instance.disconnect();
         let (code, reason) = (loss.code(), loss);
@@ -306,16 +316,16 @@ impl<D: Disk> Restorer<D> {
         if let StateLoss::Pruned(entry) = loss {
             self.metrics.publish_missing(*entry);
         }
-        let problem = InstanceProblem { code, reason: reason.to_string() };
+        let problem = loss.problem();
         let is_repeated = self.metrics.problem().as_ref() == Some(&problem);
         self.metrics.publish_problem(problem, !self.can_restore());
         if self.review.is_stopped() {
             let reason = self.metrics.problem().map(|it| it.reason).unwrap_or_default();
             warn!(reason, code, "the instance of the service is stopped");
+        } else if is_repeated && loss.is_cheap_to_retry() {
+            debug!(%reason, code, "the service's program is still not started");
         } else if loss.is_waiting_for_secret() {
-            if !is_repeated {
-                info!(%reason, code, "the service's program is not started yet");
-            }
+            info!(%reason, code, "the service's program is not started yet");
         } else if self.can_restore() {
             warn!(%reason, code, "restoring the service instance");
         } else if has_changed {
@@ -348,20 +358,18 @@ impl<D: Disk> Restorer<D> {
         }
         loop {
             self.catch_up_in_version().await?;
-            let Some(schedule) = self.schedule.as_mut().filter(|it| it.is_switch_due()) else {
+            let Some(program) = self.program.as_mut().filter(|it| it.schedule.is_switch_due())
+            else {
                 self.review.caught_up();
                 return Ok(());
             };
             self.instance.disconnect();
-            if let Some(program) = &mut self.program {
-                program.stop_after_saving().await;
-            }
             // From here on the folder no longer belongs to the instance, even if the switch fails.
             self.is_lost = true;
             self.metrics.publish_state(InstanceState::Restoring { next: self.next });
-            let before = schedule.version();
-            schedule.switch(self.has_executed).await?;
-            if schedule.version() == before {
+            let before = program.schedule.version();
+            program.switch(self.layer2.as_ref()).await?;
+            if program.schedule.version() == before {
                 info!(next = self.next.0, "restarting the service's program at a checkpoint");
             } else {
                 info!(next = self.next.0, "switching to a new version of the service's program");
@@ -388,7 +396,7 @@ impl<D: Disk> Restorer<D> {
         }
         self.publish();
         let next = self.next.0;
-        if origin == ReplayOrigin::Lagging {
+        if origin == ReplayOrigin::Lagging || self.metrics.problem().is_some() {
             debug!(from, next, "the instance of the service executed the missed requests");
         } else {
             info!(from, next, "the instance of the service was restored");
@@ -410,8 +418,8 @@ impl<D: Disk> Restorer<D> {
                 found = self.replay(&call, &logged, origin).await?.map(|it| (it, logged));
             }
             self.next = self.next.next();
-            if let Some(schedule) = &mut self.schedule {
-                schedule.scan_entry(self.history.rules.version, &item);
+            if let Some(OwnProgram { schedule, .. }) = &mut self.program {
+                schedule.scan_entry(self.history.rules.version, &item, self.layer2.as_mut());
             }
             if found.is_some() {
                 return Ok(found);
@@ -552,17 +560,11 @@ impl<D: Disk> Restorer<D> {
             return Err(StateLoss::Reset("no reset is configured".to_owned()));
         };
         let mut next = FIRST_INDEX;
-        self.layer2.iter_mut().for_each(Unbatcher::reset);
-        if let (Some(program), Some(schedule)) = (&mut self.program, &mut self.schedule) {
-            program.stop().await;
-            let version = schedule.start(&self.history).await;
-            self.metrics.publish_version(schedule.version());
-            *program = version?;
-            let endpoint = program.restart().await?;
-            self.metrics.publish_address(&endpoint);
-            self.instance.set_endpoint(endpoint);
-            next = schedule.scanned();
+        if let Some(program) = &mut self.program {
+            program.start(&self.history, self.layer2.as_mut(), &mut self.instance).await?;
+            next = program.schedule.scanned();
         } else {
+            self.layer2.iter_mut().for_each(Unbatcher::reset);
             reset.run().await?;
         }
         (self.is_lost, self.has_executed, self.next) = (false, false, next);
@@ -607,8 +609,9 @@ impl<D: Disk> Restorer<D> {
             if call.index < self.next {
                 break;
             }
-            if let Some(schedule) = &mut self.schedule {
-                schedule.skip(call.index);
+            // A layer 2 must see the end of every slot.
+            if let Some(program) = self.program.as_mut().filter(|_| self.layer2.is_none()) {
+                program.schedule.skip(call.index);
             }
             if let Some(answer) = acceptance::recorded(&call.request) {
                 served.answers.push((call.index, answer.clone()));
@@ -661,16 +664,16 @@ impl<D: Disk> Restorer<D> {
 
     /// Sends a call to the instance. `factor` multiplies the call timeout.
     async fn execute(&mut self, call: &Call, factor: u32) -> Result<Response, StateLoss> {
-        if let Some(exit) = self.program.as_mut().and_then(Program::try_wait) {
-            return Err(StateLoss::Program(exit));
+        if let Some(program) = self.program.as_mut().filter(|_| self.layer2.is_none()) {
+            if let Some(exit) = program.process.try_wait() {
+                return Err(StateLoss::Program(exit));
+            }
+            program.process.begin_request(call.time);
         }
         if self.is_replaced() {
             return Err(StateLoss::Replaced);
         }
         self.metrics.calls.inc();
-        if let Some(program) = self.program.as_mut().filter(|_| self.layer2.is_none()) {
-            program.begin_request(call.time);
-        }
         let result = match &mut self.layer2 {
             None => self.instance.call_scaled(call, factor).await,
             Some(layer2) => {
@@ -678,12 +681,22 @@ impl<D: Disk> Restorer<D> {
                 for index in layer2.missed(call.index.min(self.history.end())) {
                     self.history.item(index)?.exchange.iter().for_each(|it| layer2.observe(it));
                 }
-                layer2.call(call, &mut self.instance, self.program.as_mut(), factor).await
+                let entry = layer2.begin(call);
+                let mut program = self.program.as_mut().filter(|_| entry.next_call().is_some());
+                if let Some(program) = &mut program {
+                    let prepared = program.prepare_call(&mut self.instance).await;
+                    prepared.inspect_err(|_| _ = self.metrics.failures.inc())?;
+                }
+                let process = program.map(|program| &mut program.process);
+                finish_entry(entry, &mut self.instance, process, factor).await
             }
         };
         match result {
             Ok(answer) => {
                 self.has_executed = true;
+                if let Some(program) = self.program.as_mut().filter(|_| self.layer2.is_none()) {
+                    program.mark_called();
+                }
                 Ok(answer)
             }
             Err(error) => {
@@ -692,7 +705,7 @@ impl<D: Disk> Restorer<D> {
                 // Connections break a moment before the process is gone.
                 if matches!(error, NoAnswer::Broken(_))
                     && let Some(program) = &mut self.program
-                    && let Ok(exit) = timeout(EXIT_TIMEOUT, program.wait()).await
+                    && let Ok(exit) = timeout(EXIT_TIMEOUT, program.process.wait()).await
                 {
                     return Err(StateLoss::Crashed { index, error: exit });
                 }
@@ -710,6 +723,11 @@ impl<D: Disk> Restorer<D> {
     /// Publishes the instance's state. Returns whether the name of the state changed.
     fn publish(&self) -> bool {
         let next = self.next;
+        let outage = self.program.as_ref().and_then(OwnProgram::problem);
+        if let Some(problem) = outage.filter(|_| !self.is_lost) {
+            self.metrics.publish_problem(problem, false);
+            return self.metrics.publish_state(InstanceState::Restoring { next });
+        }
         self.metrics.publish_state(match (self.is_lost, self.can_restore()) {
             (false, _) => InstanceState::InStep { next },
             (true, true) if self.review.is_stopped() => InstanceState::Stopped,

@@ -1,6 +1,8 @@
 //! The reasons why an instance's state is unknown. Such an instance is called *lost*.
 
-use super::{instance::NoAnswer, program::ProgramError};
+use super::{
+    agreed::AgreedError, instance::NoAnswer, metrics::InstanceProblem, program::ProgramError,
+};
 use quorate_replica::difference::Difference;
 use quorate_types::{Digest, Index};
 use thiserror::Error;
@@ -22,7 +24,7 @@ pub(super) enum StateLoss {
     Program(#[from] ProgramError),
     /// The log switches to a version of the program that this replica does not have.
     #[error(
-        "the log switches to version {0} of the service's program, which this replica lacks: run \
+        "the log switches to version {0} of the service's program, which is missing here: run \
          `quorate deploy --config` with its command line and files"
     )]
     MissingVersion(Digest),
@@ -93,6 +95,16 @@ impl StateLoss {
             Self::Pruned(_) => "state-missing",
             Self::Log(_) => "log-unreadable",
         }
+    }
+
+    /// Returns the loss as status pages show it.
+    pub(super) fn problem(&self) -> InstanceProblem {
+        InstanceProblem { code: self.code(), reason: self.to_string() }
+    }
+
+    /// Returns whether another attempt costs next to nothing for as long as the cause lasts.
+    pub(super) fn is_cheap_to_retry(&self) -> bool {
+        matches!(self, Self::MissingVersion(_)) || self.code() == AgreedError::NoSecretYet.code()
     }
 
     /// Returns whether the program waits for the secret, because some replicas have never run.

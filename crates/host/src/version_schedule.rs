@@ -7,19 +7,25 @@
 //!
 //! A program that keeps its state only in files also has checkpoints. After a configured number of
 //! entries, at the end of that slot, it switches to its own version.
+//!
+//! With a layer 2, sequencers have promised answers beyond the end of the log. So the layer decides
+//! on both kinds of switch, by position. A decided version joins its forced queue, and the program
+//! switches at the end of the slot in which the layer reaches a switch.
 
 use super::{
     FIRST_INDEX,
     history::CallHistory,
+    layer2::Unbatcher,
     program::{
-        FilesError, Program, ProgramError, ProgramPlan,
-        versions::{ProgramVersions, StartPoint},
+        FilesError, ProgramError, ProgramPlan,
+        versions::{NextState, ProgramVersions, StartPoint},
     },
     state_loss::StateLoss,
 };
 use quorate_ledger::Disk;
 use quorate_proof::{ChainRules, Entry};
 use quorate_replica::{deploy, was_called};
+use quorate_rollup::units::Position;
 use quorate_types::{Digest, Index, LogItem, UnixMillis};
 use tokio::task::spawn_blocking;
 
@@ -35,8 +41,17 @@ pub(super) struct VersionSchedule {
     scanned: Index,
     /// The version that the slot being scanned has approved.
     decided: Option<Digest>,
-    /// The version that takes over at `scanned`, and the agreed time there.
-    due: Option<(Digest, UnixMillis)>,
+    /// The switch at `scanned`.
+    due: Option<DueSwitch>,
+}
+
+#[derive(Debug)]
+struct DueSwitch {
+    version: Digest,
+    /// The time at which the program resumes.
+    time: UnixMillis,
+    /// The position of the next record, on a chain with a layer 2.
+    position: Option<Position>,
 }
 
 impl VersionSchedule {
@@ -49,6 +64,17 @@ impl VersionSchedule {
     /// Returns the version that the instance runs.
     pub(super) fn version(&self) -> Option<Digest> {
         self.start.as_ref().map(|start| start.version)
+    }
+
+    /// Returns the point from which the instance was started.
+    pub(super) fn start_point(&self) -> Option<&StartPoint> {
+        self.start.as_ref()
+    }
+
+    /// Returns how to start the program from that point.
+    pub(super) fn program_plan(&self) -> Result<ProgramPlan, StateLoss> {
+        let start = self.start.as_ref().ok_or(StateLoss::NotStarted)?;
+        self.versions.plan(start, &self.plan).ok_or(StateLoss::MissingVersion(start.version))
     }
 
     /// Returns the first entry that has not been scanned.
@@ -82,21 +108,36 @@ impl VersionSchedule {
         }
     }
 
-    /// Scans the next entry of the log.
-    pub(super) fn scan_entry(&mut self, chain: ChainRules, item: &LogItem) {
+    /// Scans the next entry of the log. A layer 2 must have executed it, and no later slot.
+    pub(super) fn scan_entry(
+        &mut self,
+        chain: ChainRules,
+        item: &LogItem,
+        layer2: Option<&mut Unbatcher>,
+    ) {
         debug_assert!(self.due.is_none(), "no entry is scanned while a switch is due");
+        let entry = self.scanned;
+        self.scanned = entry.next();
+        let time = || Entry::parse(&item.entry).map(|entry| entry.time).unwrap_or_default();
+        if let Some(layer2) = layer2 {
+            item.exchange.iter().for_each(|exchange| layer2.scan(entry, exchange));
+            self.due = item.opening.and_then(|_| layer2.end_slot(time())).and_then(|switch| {
+                let version = switch.version.or(self.version())?;
+                Some(DueSwitch { version, time: switch.time, position: Some(switch.next) })
+            });
+            return;
+        }
         let decided = item.exchange.as_ref().and_then(|it| deploy::decided(chain, it));
         self.decided = decided.or(self.decided);
-        self.scanned = self.scanned.next();
         if item.opening.is_some() {
-            let time = || Entry::parse(&item.entry).map(|entry| entry.time).unwrap_or_default();
-            let same = || self.version().filter(|_| self.is_checkpoint(self.scanned));
-            self.due = self.decided.or_else(same).map(|version| (version, time()));
-            self.decided = None;
+            let same = self.version().filter(|_| self.is_checkpoint(self.scanned));
+            let version = self.decided.take().or(same);
+            self.due = version.map(|version| DueSwitch { version, time: time(), position: None });
         }
     }
 
-    /// Scans the entries that no instance executes, up to the next request or switch.
+    /// Scans the entries that no instance executes, up to the next request or switch. This is
+    /// not for a layer 2, which reaches a switch only by executing entries.
     pub(super) fn scan_ahead<D: Disk>(
         &mut self,
         history: &CallHistory<D>,
@@ -107,54 +148,79 @@ impl VersionSchedule {
             if item.exchange.as_ref().is_some_and(|it| was_called(chain, it)) {
                 break;
             }
-            self.scan_entry(chain, &item);
+            self.scan_entry(chain, &item, None);
         }
         Ok(())
     }
 
-    /// Returns the program of the newest version that the log reaches. A version that was replaced
-    /// before it executed anything is skipped, so a broken one cannot block the next.
+    /// Moves to the newest kept state, and puts a layer 2 into that state.
+    ///
+    /// Without a layer 2, a version that was replaced before it executed anything is skipped, so a
+    /// broken one cannot block the next.
     pub(super) async fn start<D: Disk>(
         &mut self,
         history: &CallHistory<D>,
-    ) -> Result<Program, StateLoss> {
+        layer2: Option<&mut Unbatcher>,
+    ) -> Result<(), StateLoss> {
         (self.decided, self.due) = (None, None);
         let (versions, plan) = (self.versions.clone(), self.plan.clone());
-        let start = run_blocking(move || versions.start_point(&plan)).await?;
+        let previous = self.start.clone();
+        let start = run_blocking(move || versions.refresh_start_point(previous, &plan)).await?;
         self.scanned = start.next;
         if start.next > history.end() && start.next > FIRST_INDEX {
             // Entries lost in a crash will return, from other replicas or from the vote log.
             let reason = format!("it ends before the kept state at entry {}", start.next);
             return Err(StateLoss::Log(reason));
         }
-        self.start = Some(start);
+        self.start = Some(start.clone());
+        if let Some(layer2) = layer2 {
+            // The program need not start if the replay lacks its first request.
+            (start.next < history.end()).then(|| history.item(start.next)).transpose()?;
+            return resume_layer(layer2, start).await;
+        }
         self.scan_ahead(history)?;
         while self.is_switch_due() {
-            self.switch(false).await?;
+            self.switch(false, None).await?;
             self.scan_ahead(history)?;
         }
-        let start = self.start.as_ref().ok_or(StateLoss::NotStarted)?;
-        let plan = self.versions.plan(start, &self.plan);
-        plan.map(Program::new).ok_or(StateLoss::MissingVersion(start.version))
+        Ok(())
     }
 
     /// Keeps the files of the stopped program for the next version. `has_executed` says whether the
     /// program has executed a request.
-    pub(super) async fn switch(&mut self, has_executed: bool) -> Result<(), StateLoss> {
-        let (Some(start), Some((version, time))) = (self.start.clone(), self.due.take()) else {
-            return Ok(());
-        };
-        let (versions, home, at) = (self.versions.clone(), self.plan.home.clone(), self.scanned);
-        run_blocking(move || versions.switch(&home, &start, has_executed, at, time, version))
-            .await?;
+    pub(super) async fn switch(
+        &mut self,
+        has_executed: bool,
+        layer2: Option<&Unbatcher>,
+    ) -> Result<(), StateLoss> {
+        let (Some(start), Some(due)) = (self.start.clone(), self.due.take()) else { return Ok(()) };
+        let layer = layer2.zip(due.position).map(|(layer2, position)| layer2.save(position));
+        let state = NextState { next: self.scanned, time: due.time, version: due.version, layer };
+        let (versions, home) = (self.versions.clone(), self.plan.home.clone());
+        run_blocking(move || versions.switch(&home, &start, has_executed, &state)).await?;
         let (versions, plan) = (self.versions.clone(), self.plan.clone());
         self.start = Some(run_blocking(move || versions.start_point(&plan)).await?);
         Ok(())
     }
 }
 
+/// Gives a layer 2 the state that it had at a start point.
+async fn resume_layer(layer2: &mut Unbatcher, start: StartPoint) -> Result<(), StateLoss> {
+    let next = start.next;
+    match run_blocking(move || start.read_layer()).await? {
+        Some(kept) if !layer2.resume(&kept, next) => {
+            Err(StateLoss::Load(format!("the layer that was kept before entry {next} is damaged")))
+        }
+        Some(_) => Ok(()),
+        None => {
+            layer2.reset();
+            Ok(())
+        }
+    }
+}
+
 /// Runs file operations on another thread, so that the host's thread can handle waiting calls.
-async fn run_blocking<T: Send + 'static>(
+pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, FilesError> + Send + 'static,
 ) -> Result<T, StateLoss> {
     match spawn_blocking(work).await {

@@ -22,11 +22,11 @@ use tracing::warn;
 const WORK_MAX: usize = 64;
 
 /// The pause after a failed restore. It doubles from the minimum to the maximum.
-pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(250);
-pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(30);
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// The longest pause while a program waits for the secret.
-const SECRET_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The longest pause while a program waits for the secret or for its version.
+const CHEAP_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// An instance that fails by itself within this time after a restore is restored less often.
 const BACKOFF_WINDOW: Duration = Duration::from_secs(60);
@@ -166,6 +166,7 @@ impl<D: Disk> Worker<D> {
     /// Brings the instance in step, and executes the pending calls.
     async fn process(&mut self) -> Result<(), DriverGone> {
         let (mut saved, mut has_restored) = (false, false);
+        self.restorer.retry_program().await;
         loop {
             if self.queue.take_disk_lost() {
                 self.restorer.mark_lost(&StateLoss::ReplicaRestarted);
@@ -229,7 +230,7 @@ impl<D: Disk> Worker<D> {
                 pause = PAUSE_MIN;
             }
             self.pause(pause).await?;
-            let longest = if loss.is_waiting_for_secret() { SECRET_PAUSE_MAX } else { PAUSE_MAX };
+            let longest = if loss.is_cheap_to_retry() { CHEAP_PAUSE_MAX } else { PAUSE_MAX };
             pause = (pause * 2).min(longest);
         }
         if was_lost {

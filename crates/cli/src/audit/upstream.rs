@@ -18,7 +18,7 @@ use quorate_replica::{
     retries::Retries,
     was_called,
 };
-use quorate_types::{Call, Exchange, Index, UnixMillis};
+use quorate_types::{Call, Digest, Exchange, Index, UnixMillis};
 use std::{
     path::{Path, PathBuf},
     time::Duration,
@@ -36,6 +36,10 @@ pub(crate) struct FreshInstance {
     layer2: Option<Unbatcher>,
     /// The entry that decided on a new version of the program, and the time of its slot.
     next_version: Option<(Index, UnixMillis)>,
+    /// With a layer 2, the versions that were decided and have not taken over, by their entries.
+    decided: Vec<(Index, Digest)>,
+    /// The agreed time of the last slot with an exchange.
+    slot_time: Option<UnixMillis>,
     differences: Differences,
     /// The entry that the instance did not answer. It executes nothing after that.
     unanswered: Option<Index>,
@@ -122,6 +126,8 @@ impl FreshInstance {
             rules,
             instance,
             next_version: None,
+            decided: Vec::new(),
+            slot_time: None,
             differences: Differences::new(policy),
             unanswered: None,
             retries: None,
@@ -159,8 +165,8 @@ impl FreshInstance {
     /// instances did not execute with this version of the program.
     pub(super) async fn replay(&mut self, entry: &Entry, exchange: &Exchange) -> AuditResult<()> {
         self.differences.observe(entry.index, exchange);
-        if self.next_version.is_none() && deploy::decided(self.rules.chain, exchange).is_some() {
-            self.next_version = Some((entry.index, entry.time));
+        if self.next_version.is_none() {
+            self.next_version = self.find_next_version(entry, exchange);
         }
         let is_over = self.unanswered.is_some()
             || self.next_version.is_some_and(|(_, time)| entry.time > time);
@@ -179,6 +185,26 @@ impl FreshInstance {
         let Some(difference) = result else { return Ok(()) };
         self.unanswered = (difference.parts == Parts::NO_ANSWER).then_some(entry.index);
         self.differences.add(difference, &exchange.request)
+    }
+
+    /// Follows the deployments. Returns the entry that decided on a new version and the time of the
+    /// old version's last slot, once both are known.
+    fn find_next_version(
+        &mut self,
+        entry: &Entry,
+        exchange: &Exchange,
+    ) -> Option<(Index, UnixMillis)> {
+        let decided = deploy::decided(self.rules.chain, exchange);
+        let Some(layer2) = &mut self.layer2 else {
+            return decided.map(|_| (entry.index, entry.time));
+        };
+        // With a layer 2, the version takes over at its record, which a later slot executes.
+        let ended = self.slot_time.replace(entry.time).filter(|time| *time != entry.time);
+        let version = ended.and_then(|time| layer2.end_slot(time)?.version);
+        layer2.scan(entry.index, exchange);
+        self.decided.extend(decided.map(|version| (entry.index, version)));
+        let (index, _) = self.decided.iter().find(|(_, it)| Some(*it) == version)?;
+        Some((*index, ended?))
     }
 
     /// Restarts the program and gives it more time. Returns `false` if no attempt is left.

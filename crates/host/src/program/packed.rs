@@ -6,10 +6,11 @@
 //!
 //! Paths are sorted. Files that are local to a replica are omitted: caches, PID files, and files
 //! that were shipped with the program and never changed. Times are omitted too: a program that
-//! resumes from a kept state finds all files with one agreed time.
+//! resumes from a kept state finds all files with one agreed time. With a layer 2, the two files
+//! of the layer that the manifest names are packed too.
 
 use super::{
-    FilesError,
+    FilesError, kept_layer,
     versions::{Manifest, PYTHON_CACHE, is_same},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -69,7 +70,7 @@ fn write_all(
 ) -> io::Result<()> {
     out.write_all(MAGIC)?;
     manifest.serialize(out)?;
-    for (path, kind) in list(folder, shipped)? {
+    for (path, kind) in list(folder, manifest, shipped)? {
         let full_path = folder.join(&path);
         path.as_os_str().as_bytes().serialize(out)?;
         kind.serialize(out)?;
@@ -94,7 +95,11 @@ fn write_all(
 }
 
 /// Lists the entries to pack, sorted by path.
-fn list(folder: &Path, shipped: Option<&Path>) -> io::Result<Vec<(PathBuf, EntryKind)>> {
+fn list(
+    folder: &Path,
+    manifest: &Manifest,
+    shipped: Option<&Path>,
+) -> io::Result<Vec<(PathBuf, EntryKind)>> {
     let (mut found, mut folders) = (Vec::new(), Vec::new());
     folders.extend(ROOTS.iter().map(PathBuf::from).filter(|root| folder.join(root).exists()));
     while let Some(parent) = folders.pop() {
@@ -116,6 +121,9 @@ fn list(folder: &Path, shipped: Option<&Path>) -> io::Result<Vec<(PathBuf, Entry
                 found.push((path, kind));
             }
         }
+    }
+    if kept_layer::exists(folder) {
+        found.extend(kept_layer::paths(manifest.next).map(|path| (path, EntryKind::File)));
     }
     found.sort_by(|(one, _), (other, _)| one.as_os_str().cmp(other.as_os_str()));
     Ok(found)
@@ -165,7 +173,9 @@ fn read_all(from: &mut impl Read, folder: &Path) -> io::Result<Manifest> {
         let mut path = vec![0; length];
         from.read_exact(&mut path)?;
         let path = PathBuf::from(OsString::from_vec(path));
-        if !is_below_roots(&path) {
+        if kept_layer::paths(manifest.next).contains(&path) {
+            fs::create_dir_all(folder.join(kept_layer::ROOT))?;
+        } else if !is_below_roots(&path) {
             return Err(malformed("a path leads out of the folder"));
         }
         let (kind, length) = <(EntryKind, u64)>::deserialize_reader(from)?;
@@ -267,13 +277,26 @@ mod tests {
         assert_eq!(digest, quorate_proof::sha256(&fs::read(&file).unwrap()));
         let to = tempfile::tempdir().unwrap();
         assert_eq!(unpack(&file, to.path()).unwrap(), manifest());
-        let found: Vec<_> = list(to.path(), None).unwrap().into_iter().map(|it| it.0).collect();
+        let found: Vec<_> =
+            list(to.path(), &manifest(), None).unwrap().into_iter().map(|it| it.0).collect();
         let expected =
             ["home/.profile", "work/current", "work/refs", "work/refs/tags", "work/shop.db"];
         assert_eq!(found, expected.map(PathBuf::from));
         assert_eq!(fs::read_to_string(to.path().join("work/current")).unwrap(), "tea");
         fs::write(other.path().join("work/shop.db"), "coffee").unwrap();
         assert_ne!(digest, pack_folder(other.path()).1);
+    }
+
+    #[test]
+    fn a_state_without_a_layer_2_has_the_bytes_that_older_replicas_pack() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::create_dir(folder.path().join("work")).unwrap();
+        fs::write(folder.path().join("work/a"), "tea").unwrap();
+        let (header, number) = (b"quorate-instance-state/1", u64::to_le_bytes);
+        let manifest = [&number(9)[..], &number(1), &[7; 32], &[1], &[7; 32]].concat();
+        let file = [&b"\x06\0\0\0work/a\x01"[..], &number(3), b"tea"].concat();
+        let expected = [&header[..], &manifest, &file, &[0; 4]].concat();
+        assert_eq!(fs::read(pack_folder(folder.path()).0).unwrap(), expected);
     }
 
     #[test]

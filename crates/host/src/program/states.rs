@@ -3,12 +3,15 @@
 //! Each replica packs the state that it kept last. If f + 1 replicas name the same hash, at least
 //! one of them is correct, and the state replaces all requests before it. A replica keeps that file
 //! until a later one is confirmed in the same way, and it always keeps the newest.
+//!
+//! A sequencer fetches such files too. It only unpacks them, because nobody trusts its states.
 
 use super::{
     FilesError,
+    kept_layer::{self, KeptLayer},
     packed::{pack, unpack},
     versions::{
-        KEPT_PREFIX, ProgramVersions, UNFINISHED_PREFIX, hash_file, remove, sync_all,
+        KEPT_PREFIX, Manifest, ProgramVersions, UNFINISHED_PREFIX, hash_file, remove, sync_all,
         write_manifest,
     },
 };
@@ -27,6 +30,9 @@ const STATE_PREFIX: &str = "state-";
 
 /// The file that is being fetched.
 const FETCH_FILE: &str = "unfinished-state";
+
+/// The folder into which that file is unpacked.
+const UNPACK_FOLDER: &str = "unfinished-kept";
 
 impl ProgramVersions {
     /// Returns the packed states of this replica, the oldest first.
@@ -54,6 +60,11 @@ impl ProgramVersions {
         let unfinished = self.0.join(format!("{UNFINISHED_PREFIX}pack"));
         let shipped = manifest.shipped.map(|version| self.folder(&version).join("files"));
         let digest = pack(&folder, &manifest, shipped.as_deref(), &unfinished)?;
+        // A switch removes the older state, so the file may lack a part of it.
+        if self.newest().is_none_or(|(newest, _)| newest != manifest) {
+            let replaced = io::Error::other("a newer state replaced it while it was packed");
+            return Err(FilesError::at(&folder)(replaced));
+        }
         self.commit_file(&unfinished, manifest.next, &digest)
     }
 
@@ -95,27 +106,70 @@ impl ProgramVersions {
 
     /// Makes the fetched file the instance's start point. Returns `false` if its hash is wrong.
     pub fn adopt_fetched(&self, state: &PackedState) -> Result<bool, FilesError> {
-        let (file, folder) =
-            (self.0.join(FETCH_FILE), self.0.join(format!("{UNFINISHED_PREFIX}kept")));
-        let to_error = FilesError::at(&file);
-        if hash_file(&file).map_err(&to_error)? != state.digest {
-            return Ok(false);
+        let Some((manifest, folder)) = self.unpack_fetched(state)? else { return Ok(false) };
+        let file = self.0.join(FETCH_FILE);
+        File::open(&file).and_then(|file| file.sync_all()).map_err(FilesError::at(&file))?;
+        self.commit_file(&file, manifest.next, &state.digest)?;
+        self.commit_folder(&folder, &manifest)?;
+        Ok(true)
+    }
+
+    /// Makes the fetched file a sequencer's start point, unless a state at its position or a later
+    /// one is kept. Returns the file's entry and layer, or `None` if its hash is wrong.
+    pub(crate) fn adopt_by_position(
+        &self,
+        state: &PackedState,
+    ) -> Result<Option<(Index, KeptLayer)>, FilesError> {
+        let adopted = self.keep_by_position(state);
+        let file = self.0.join(FETCH_FILE);
+        // The next fetch or the next start removes a leftover.
+        let _ = (fs::remove_file(file), remove(&self.0.join(UNPACK_FOLDER)));
+        adopted
+    }
+
+    fn keep_by_position(
+        &self,
+        state: &PackedState,
+    ) -> Result<Option<(Index, KeptLayer)>, FilesError> {
+        let Some((manifest, folder)) = self.unpack_fetched(state)? else { return Ok(None) };
+        let (entry, to_error) = (manifest.next, FilesError::at(&folder));
+        let layer = KeptLayer::read(&folder, entry).map_err(&to_error)?;
+        if layer.position > self.kept_position() {
+            let next = Index(layer.position.0);
+            KeptLayer::at(layer.position).write(&folder, next).map_err(&to_error)?;
+            kept_layer::remove_others(&folder, next).map_err(&to_error)?;
+            self.commit_folder(&folder, &Manifest { next, ..manifest })?;
+            self.remove_older_states()?;
+        }
+        Ok(Some((entry, layer)))
+    }
+
+    /// Unpacks the fetched file into a folder that does not count yet. Returns `None` if the file's
+    /// hash is wrong.
+    fn unpack_fetched(
+        &self,
+        state: &PackedState,
+    ) -> Result<Option<(Manifest, PathBuf)>, FilesError> {
+        let (file, folder) = (self.0.join(FETCH_FILE), self.0.join(UNPACK_FOLDER));
+        if hash_file(&file).map_err(FilesError::at(&file))? != state.digest {
+            return Ok(None);
         }
         remove(&folder)?;
-        fs::create_dir_all(&folder).map_err(&to_error)?;
-        let manifest = unpack(&file, &folder)?;
+        fs::create_dir_all(&folder).map_err(FilesError::at(&folder))?;
+        Ok(Some((unpack(&file, &folder)?, folder)))
+    }
+
+    /// Turns an unpacked folder into a kept state.
+    fn commit_folder(&self, folder: &Path, manifest: &Manifest) -> Result<(), FilesError> {
         let to = self.0.join(format!("{KEPT_PREFIX}{}", manifest.next));
         remove(&to)?;
-        File::open(&file).and_then(|file| file.sync_all()).map_err(&to_error)?;
-        self.commit_file(&file, manifest.next, &state.digest)?;
-        write_manifest(&folder, &manifest)?;
-        sync_all(&folder).and_then(|()| rename(&folder, &to)).map_err(&to_error)?;
-        Ok(true)
+        write_manifest(folder, manifest)?;
+        sync_all(folder).and_then(|()| rename(folder, &to)).map_err(FilesError::at(&to))
     }
 }
 
 /// Parses a hash in the exact form that file names use.
-fn parse_digest(text: &str) -> Option<Digest> {
+pub(crate) fn parse_digest(text: &str) -> Option<Digest> {
     let byte = |at: usize| u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok();
     let bytes: Option<Vec<u8>> = (0..32).map(byte).collect();
     let digest = Digest(bytes?.try_into().ok()?);

@@ -7,6 +7,7 @@
 //! DATA/versions/first            the version that `quorate.toml` names
 //! DATA/versions/kept-ENTRY/      the instance's state before that entry
 //!     work/, home/               the program's folders; absent if it executed nothing
+//!     layer/                     on a chain with a layer 2: the layer and its position
 //!     note                       the manifest: the next version, and whose files `work/` has
 //! DATA/versions/state-ENTRY-HASH the same state in one file, which other replicas can fetch
 //! ```
@@ -18,11 +19,17 @@
 //! A version starts in the folder that its predecessor left. The predecessor's files that the
 //! program never changed are removed. Then the new version's files are added, but they never
 //! replace a file that the program wrote.
+//!
+//! A sequencer has the same store. Where a replica has an entry, it has a position.
 
-use super::{FilesError, ProgramPlan, Readiness, copy_files, files};
+use super::{
+    FilesError, ProgramPlan, Readiness, copy_files, files,
+    kept_layer::{self, KeptLayer},
+};
 use crate::FIRST_INDEX;
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::sha256;
+use quorate_rollup::units::Position;
 use quorate_system::files::{make_folder, rename, write};
 use quorate_types::{Digest, Index, UnixMillis, Wire};
 use sha2::{Digest as _, Sha256};
@@ -74,6 +81,34 @@ impl StartPoint {
     fn genesis(version: Digest) -> Self {
         Self { next: FIRST_INDEX, version, time: None, kept: None }
     }
+
+    /// Reads the layer 2 at this point. Returns `None` at genesis.
+    pub(crate) fn read_layer(&self) -> Result<Option<KeptLayer>, FilesError> {
+        let read = |folder| KeptLayer::read(folder, self.next).map_err(FilesError::at(folder));
+        self.kept.as_ref().map(|kept| read(&kept.folder)).transpose()
+    }
+
+    /// Returns the seed of a program that resumes here. With a layer 2 it names the position,
+    /// because a sequencer does not know the entry.
+    fn seed(&self) -> String {
+        match self.kept.as_ref().and_then(|kept| kept.position) {
+            Some(position) => format!("position {position}"),
+            None => format!("entry {}", self.next),
+        }
+    }
+}
+
+/// The state that a switch keeps.
+#[derive(Debug)]
+pub(crate) struct NextState {
+    /// Everything before this entry was executed.
+    pub(crate) next: Index,
+    /// The time at which the program resumes.
+    pub(crate) time: UnixMillis,
+    /// The version that executes the following requests.
+    pub(crate) version: Digest,
+    /// The layer, on a chain with a layer 2.
+    pub(crate) layer: Option<KeptLayer>,
 }
 
 /// The instance's files before an entry.
@@ -81,6 +116,8 @@ impl StartPoint {
 struct KeptState {
     folder: PathBuf,
     shipped: Option<Digest>,
+    /// The position of the next record, on a chain with a layer 2.
+    position: Option<Position>,
 }
 
 /// The record that describes and commits a [`KeptState`].
@@ -116,6 +153,17 @@ impl ProgramVersions {
         }
     }
 
+    /// Creates a sequencer's store, or removes what a crash left in it.
+    pub(crate) fn open(&self) -> Result<(), FilesError> {
+        make_folder(&self.0).map_err(FilesError::at(&self.0))?;
+        for name in self.names().filter(|name| name.starts_with(UNFINISHED_PREFIX)) {
+            // This fails for folders, which are removed next.
+            let _ = fs::remove_file(self.0.join(name));
+        }
+        self.remove_unfinished();
+        self.remove_older_states()
+    }
+
     /// Stores a copy of a version. Returns its digest, and whether it is new.
     pub fn add(&self, command: &str, files: Option<&Path>) -> Result<(Digest, bool), FilesError> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
@@ -147,6 +195,24 @@ impl ProgramVersions {
         }
         sync_all(unfinished).and_then(|()| rename(unfinished, &to)).map_err(&to_error)?;
         Ok((version, true))
+    }
+
+    /// Copies a version that this store lacks from another store, if that has it. The readiness
+    /// settings are copied in any case, because an operator may have corrected them there.
+    pub(crate) fn copy_version(&self, source: &Self, version: &Digest) -> Result<(), FilesError> {
+        let folder = source.folder(version);
+        if !self.contains(version) && source.contains(version) {
+            let line = fs::read_to_string(folder.join("line")).map_err(FilesError::at(&folder))?;
+            if self.add(&line, Some(&folder.join("files")))?.0 != *version {
+                let changed = io::Error::other("the version's files changed after its deployment");
+                return Err(FilesError::at(&folder)(changed));
+            }
+        }
+        let (output, wait_ms) = source.stored_readiness(version);
+        if (output.clone(), wait_ms) == self.stored_readiness(version) {
+            return Ok(());
+        }
+        self.set_readiness(version, output, wait_ms)
     }
 
     /// Stores a version's readiness settings, which override the configuration. A setting that is
@@ -193,8 +259,31 @@ impl ProgramVersions {
             // After a lost disk, the configuration may name the missing version.
             self.first_version(plan)?;
         }
-        let kept = Some(KeptState { folder, shipped });
+        let position = kept_layer::read_position(&folder, next).map_err(FilesError::at(&folder))?;
+        let kept = Some(KeptState { folder, shipped, position });
         Ok(StartPoint { next, version, time: Some(time), kept })
+    }
+
+    /// Like [`Self::start_point`], but reuses a kept state that is still the newest. So waiting for
+    /// a missing version does not copy the configured files again and again.
+    pub(crate) fn refresh_start_point(
+        &self,
+        previous: Option<StartPoint>,
+        plan: &ProgramPlan,
+    ) -> Result<StartPoint, FilesError> {
+        let current = previous.filter(|start| start.kept.is_some() && self.is_newest(start));
+        current.map_or_else(|| self.start_point(plan), Ok)
+    }
+
+    /// Returns whether no state was kept or adopted since this point was read.
+    pub(crate) fn is_newest(&self, start: &StartPoint) -> bool {
+        let newest = self.newest().map(|(manifest, folder)| (manifest.next, folder));
+        newest == start.kept.as_ref().map(|kept| (start.next, kept.folder.clone()))
+    }
+
+    /// Returns the position at which a sequencer's kept files end, or 0 if it has none.
+    pub(crate) fn kept_position(&self) -> Position {
+        Position(self.newest().map_or(0, |(manifest, _)| manifest.next.0))
     }
 
     /// Returns the plan to start the program from this point, or `None` if the version is missing.
@@ -206,7 +295,7 @@ impl ProgramVersions {
             shipped: kept.shipped.as_ref().map(files),
         });
         let agreed = plan.agreed.clone().map(|agreed| match start.time {
-            Some(time) => agreed.resuming_at(start.next, time),
+            Some(time) => agreed.resuming_at(start.seed(), time),
             None => agreed,
         });
         let files = Some(files(&start.version));
@@ -222,9 +311,9 @@ impl ProgramVersions {
         first.unwrap_or_else(|| plan.clone())
     }
 
-    /// Switches to `version` before the entry `next`. `has_executed` says whether the instance has
-    /// executed a request since `start`. If so, its folder is moved into the kept state.
-    /// Otherwise it leaves nothing. The program must have exited.
+    /// Keeps a state. `has_executed` says whether the program has executed a request since `start`.
+    /// If so, its folder is moved into the kept state. Otherwise it leaves nothing, and the files
+    /// of `start` carry over. The program must have exited.
     ///
     /// # Errors
     /// [`FilesError`]. Then `start` is still valid.
@@ -233,10 +322,9 @@ impl ProgramVersions {
         home: &Path,
         start: &StartPoint,
         has_executed: bool,
-        next: Index,
-        time: UnixMillis,
-        version: Digest,
+        state: &NextState,
     ) -> Result<(), FilesError> {
+        let NextState { next, time, version, ref layer } = *state;
         let folder = match &start.kept {
             Some(kept) if !has_executed => kept.folder.clone(),
             _ => self.0.join(format!("{KEPT_PREFIX}{next}")),
@@ -254,15 +342,21 @@ impl ProgramVersions {
             }
             Some(kept) => kept.shipped,
             None => {
+                remove(&folder)?;
                 make_folder(&folder).map_err(&to_error)?;
                 None
             }
         };
+        layer.iter().try_for_each(|layer| layer.write(&folder, next)).map_err(&to_error)?;
         write_manifest(&folder, &Manifest { next, time, version, shipped })?;
-        for other in self.all_kept().filter(|other| *other != folder) {
-            remove(&other)?;
-        }
-        Ok(())
+        kept_layer::remove_others(&folder, next).map_err(&to_error)?;
+        self.all_kept().filter(|other| *other != folder).try_for_each(|other| remove(&other))
+    }
+
+    /// Removes every kept state except for the newest, and those that were never committed.
+    pub(super) fn remove_older_states(&self) -> Result<(), FilesError> {
+        let Some((_, newest)) = self.newest() else { return Ok(()) };
+        self.all_kept().filter(|other| *other != newest).try_for_each(|other| remove(&other))
     }
 
     /// Returns the version that the configuration names. Once another version exists, the first one
@@ -293,7 +387,8 @@ impl ProgramVersions {
         fs::write(files::work(home).join("shop.db"), text).unwrap();
         let (version, _) = versions.add("run", None).unwrap();
         let start = StartPoint::genesis(version);
-        versions.switch(home, &start, true, Index(next), UnixMillis(next), version).unwrap();
+        let state = NextState { next: Index(next), time: UnixMillis(next), version, layer: None };
+        versions.switch(home, &start, true, &state).unwrap();
         versions.pack_newest().unwrap();
         versions
     }

@@ -1,5 +1,7 @@
 use super::*;
 
+mod layer2;
+
 const TIME: UnixMillis = UnixMillis(1_763_658_123_456);
 
 /// A replica's data folder, and a program whose files the test changes.
@@ -74,6 +76,10 @@ impl Fixture {
     }
 }
 
+fn at(next: u64, version: Digest) -> NextState {
+    NextState { next: Index(next), time: TIME, version, layer: None }
+}
+
 fn owned(files: &[(&str, &str)]) -> Vec<(String, String)> {
     files.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect()
 }
@@ -113,7 +119,7 @@ fn a_new_version_begins_with_what_the_old_one_wrote() {
     fixture.write(&[("app", "two"), ("data", "new seed"), ("log", "empty"), ("theme", "dark")]);
     fs::remove_file(fixture.folder.path().join("shop/help")).unwrap();
     let new = fixture.add("run two");
-    fixture.versions.switch(&fixture.plan.home, &base, true, Index(9), TIME, new).unwrap();
+    fixture.versions.switch(&fixture.plan.home, &base, true, &at(9, new)).unwrap();
     let both = [("app", "two"), ("data", "full"), ("log", "lines"), ("theme", "dark")];
     for _ in 0..2 {
         let (base, line) = fixture.start();
@@ -129,11 +135,11 @@ fn a_version_that_executed_no_request_leaves_no_state() {
     let (first, home) = (fixture.start().0, &fixture.plan.home);
     fixture.program_writes("data", "1");
     let broken = fixture.add("broken");
-    fixture.versions.switch(home, &first, true, Index(5), TIME, broken).unwrap();
+    fixture.versions.switch(home, &first, true, &at(5, broken)).unwrap();
     let (base, _) = fixture.start();
     fixture.program_writes("data", "spoilt at the start");
     // The operators roll back to the first version.
-    fixture.versions.switch(home, &base, false, Index(7), TIME, first.version).unwrap();
+    fixture.versions.switch(home, &base, false, &at(7, first.version)).unwrap();
     let (base, line) = fixture.start();
     assert_eq!((base.next, &line[..]), (Index(7), "run"));
     assert_eq!(fixture.work(), owned(&[("app", "one"), ("data", "1")]));
@@ -143,7 +149,7 @@ fn a_version_that_executed_no_request_leaves_no_state() {
     fixture.program_writes("data", "1");
     fixture.write(&[("app", "two")]);
     let new = fixture.add("run");
-    fixture.versions.switch(&fixture.plan.home, &first, false, Index(3), TIME, new).unwrap();
+    fixture.versions.switch(&fixture.plan.home, &first, false, &at(3, new)).unwrap();
     assert_eq!((fixture.start().0.next, fixture.work()), (Index(3), owned(&[("app", "two")])));
 }
 
@@ -176,7 +182,7 @@ fn a_crash_between_two_versions_leaves_one_of_them() {
     assert!(!fixture.versions.0.join("unfinished-3").exists());
     assert_eq!(fixture.start().0, base);
     fixture.program_writes("data", "1");
-    fixture.versions.switch(&fixture.plan.home, &base, true, Index(4), TIME, new).unwrap();
+    fixture.versions.switch(&fixture.plan.home, &base, true, &at(4, new)).unwrap();
     assert_eq!(fixture.start().0.next, Index(4));
     assert_eq!(fixture.work(), owned(&[("app", "one"), ("data", "1")]));
 }

@@ -1,0 +1,250 @@
+//! Runs the program of a replica: starts it in the right version, and stops it for each switch.
+//!
+//! With a layer 2, a program that does not start leaves an *outage*, and the instance goes on
+//! without it. The layer still answers the entries that need no call. Otherwise the deployment that
+//! replaces a broken version could never be ordered. The program has had no call since its start
+//! point, so it has the right state whenever it does start.
+
+use super::{
+    history::CallHistory,
+    instance::ServiceInstance,
+    layer2::Unbatcher,
+    metrics::{InstanceMetrics, InstanceProblem},
+    program::{Program, ProgramError, ProgramPlan, versions::StartPoint},
+    state_loss::StateLoss,
+    version_schedule::VersionSchedule,
+};
+use quorate_client::Endpoint;
+use quorate_ledger::Disk;
+use std::{sync::Arc, time::Duration};
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep_until, timeout},
+};
+use tracing::{info, warn};
+
+/// How often an outage is checked for a version or a secret that has arrived.
+const CHECK_PERIOD: Duration = Duration::from_secs(1);
+
+/// How often a program that failed is started again, unless a call needs it earlier.
+const RETRY_PERIOD: Duration = Duration::from_secs(60);
+
+/// How long a call waits for such a start. The start goes on without the call after that.
+const START_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// The program that a replica runs itself.
+pub(super) struct OwnProgram {
+    pub(super) schedule: VersionSchedule,
+    pub(super) process: Program,
+    has_layer2: bool,
+    /// Whether the program got a call since its start. Only then a switch keeps its files.
+    was_called: bool,
+    /// Whether the program has exited before, without a call since the last switch.
+    has_exited_unused: bool,
+    outage: Option<Outage>,
+    metrics: Arc<InstanceMetrics>,
+}
+
+/// A period in which layer 2 runs without its program.
+struct Outage {
+    start: Option<StartPoint>,
+    /// The plan that failed, or `None` if the version was missing.
+    plan: Option<ProgramPlan>,
+    cause: StateLoss,
+    check_at: Instant,
+    retry_at: Instant,
+    /// The start in progress. It has its own task, so that the layer keeps answering.
+    attempt: Option<JoinHandle<Result<(Program, Endpoint), ProgramError>>>,
+}
+
+impl OwnProgram {
+    pub(super) fn new(plan: ProgramPlan, has_layer2: bool, metrics: Arc<InstanceMetrics>) -> Self {
+        Self {
+            schedule: VersionSchedule::new(plan.clone()),
+            process: Program::new(plan),
+            has_layer2,
+            was_called: false,
+            has_exited_unused: false,
+            outage: None,
+            metrics,
+        }
+    }
+
+    /// Returns why layer 2 runs without the program, if it does.
+    pub(super) fn problem(&self) -> Option<InstanceProblem> {
+        self.outage.as_ref().map(|outage| outage.cause.problem())
+    }
+
+    /// Restarts the program and the layer from the newest kept state.
+    pub(super) async fn start<D: Disk>(
+        &mut self,
+        history: &CallHistory<D>,
+        layer2: Option<&mut Unbatcher>,
+        instance: &mut ServiceInstance,
+    ) -> Result<(), StateLoss> {
+        self.process.stop().await;
+        self.was_called = false;
+        let found = self.schedule.start(history, layer2).await;
+        self.metrics.publish_version(self.schedule.version());
+        found?;
+        // Another attempt would hold up the layer, and the outage has its own attempts.
+        if self.outage.as_ref().is_some_and(|it| it.start.as_ref() == self.schedule.start_point()) {
+            return Ok(());
+        }
+        self.stop().await;
+        let plan = self.schedule.program_plan();
+        let started = match plan.clone() {
+            Ok(plan) => {
+                self.process = Program::new(plan);
+                self.process.restart().await.map_err(StateLoss::Program)
+            }
+            Err(missing) => Err(missing),
+        };
+        match started {
+            Ok(endpoint) => self.connect(endpoint, instance),
+            Err(cause) if self.has_layer2 => self.fail(cause, plan.ok(), RETRY_PERIOD),
+            Err(cause) => return Err(cause),
+        }
+        Ok(())
+    }
+
+    /// Stops the program, and any attempt to start it.
+    pub(super) async fn stop(&mut self) {
+        self.end_outage().await;
+        self.process.stop().await;
+    }
+
+    /// Stops the program, and keeps its files and the layer at the switch that is due.
+    pub(super) async fn switch(&mut self, layer2: Option<&Unbatcher>) -> Result<(), StateLoss> {
+        // The layer's last entries may have needed no call, so nothing else shows such an exit.
+        if let Some(exit) = self.process.try_wait().filter(|_| self.has_layer2 && self.was_called) {
+            return Err(StateLoss::Program(exit));
+        }
+        self.end_outage().await;
+        self.process.stop_after_saving().await;
+        self.has_exited_unused = false;
+        self.schedule.switch(self.was_called, layer2).await
+    }
+
+    /// Records that the program has state to keep.
+    pub(super) fn mark_called(&mut self) {
+        (self.was_called, self.has_exited_unused) = (true, false);
+    }
+
+    /// Makes sure that the program runs, because the layer has a call for it.
+    pub(super) async fn prepare_call(
+        &mut self,
+        instance: &mut ServiceInstance,
+    ) -> Result<(), StateLoss> {
+        self.begin_attempt().await;
+        if self.outage.is_some() {
+            // After a timeout the outage is still there.
+            let _ = timeout(START_WAIT_MAX, self.finish_attempt(instance)).await;
+        }
+        if let Some(outage) = &self.outage {
+            return Err(outage.cause.clone());
+        }
+        if let Some(exit) = self.process.try_wait() {
+            return Err(StateLoss::Program(exit));
+        }
+        self.mark_called();
+        Ok(())
+    }
+
+    /// Waits until the program exits, or an outage needs attention. It is safe to cancel this.
+    ///
+    /// # Errors
+    /// [`StateLoss`] if the program has exited, and the instance must be restored.
+    pub(super) async fn watch(&mut self, instance: &mut ServiceInstance) -> Result<(), StateLoss> {
+        match &self.outage {
+            Some(Outage { attempt: Some(_), .. }) => self.finish_attempt(instance).await,
+            Some(outage) => sleep_until(outage.check_at).await,
+            None => {
+                let exit = StateLoss::Program(self.process.wait().await);
+                if !self.has_layer2 || self.was_called {
+                    return Err(exit);
+                }
+                let is_repeated = std::mem::replace(&mut self.has_exited_unused, true);
+                let pause = if is_repeated { RETRY_PERIOD } else { Duration::ZERO };
+                self.fail(exit, self.schedule.program_plan().ok(), pause);
+            }
+        }
+        Ok(())
+    }
+
+    /// Begins to start the program again, if there is an outage and that is due.
+    pub(super) async fn retry(&mut self) {
+        let now = Instant::now();
+        let Some(outage) = self.outage.as_mut().filter(|it| it.check_at <= now) else { return };
+        outage.check_at = now + CHECK_PERIOD;
+        // The plan changes when the version arrives, or an operator corrects its readiness.
+        let has_changed = self.schedule.program_plan().ok() != outage.plan;
+        if has_changed || outage.cause.is_cheap_to_retry() || outage.retry_at <= now {
+            self.begin_attempt().await;
+        }
+    }
+
+    async fn begin_attempt(&mut self) {
+        let Some(outage) = self.outage.as_mut().filter(|it| it.attempt.is_none()) else { return };
+        let plan = match self.schedule.program_plan() {
+            Ok(plan) => plan,
+            Err(missing) => return self.fail(missing, None, RETRY_PERIOD),
+        };
+        outage.plan = Some(plan.clone());
+        let mut program = Program::new(plan.clone());
+        // The task could be aborted while it writes the program's folder, so it only waits.
+        match program.launch().await {
+            Ok(port) => {
+                outage.attempt = Some(tokio::spawn(async move {
+                    let endpoint = program.wait_until_started(port).await?;
+                    Ok((program, endpoint))
+                }));
+            }
+            Err(error) => self.fail(StateLoss::Program(error), Some(plan), RETRY_PERIOD),
+        }
+    }
+
+    /// Waits for the start in progress, if there is one. It is safe to cancel this.
+    async fn finish_attempt(&mut self, instance: &mut ServiceInstance) {
+        let Some(Outage { attempt: Some(attempt), plan, .. }) = &mut self.outage else { return };
+        let cause = match attempt.await {
+            Ok(Ok((program, endpoint))) => {
+                (self.process, self.outage) = (program, None);
+                return self.connect(endpoint, instance);
+            }
+            Ok(Err(error)) => StateLoss::Program(error),
+            Err(error) => StateLoss::Reset(error.to_string()),
+        };
+        let plan = plan.take();
+        self.fail(cause, plan, RETRY_PERIOD);
+    }
+
+    /// Begins or continues an outage. The next attempt is due after `pause`.
+    fn fail(&mut self, cause: StateLoss, plan: Option<ProgramPlan>, pause: Duration) {
+        let problem = cause.problem();
+        if self.problem().as_ref() != Some(&problem) {
+            let InstanceProblem { code, reason } = problem;
+            if cause.is_waiting_for_secret() {
+                info!(reason, code, "the service's program is not started yet");
+            } else {
+                warn!(reason, code, "layer 2 goes on without the service's program");
+            }
+        }
+        let (now, start) = (Instant::now(), self.schedule.start_point().cloned());
+        let (check_at, retry_at) = (now + CHECK_PERIOD.min(pause), now + pause);
+        self.outage = Some(Outage { start, plan, cause, check_at, retry_at, attempt: None });
+    }
+
+    async fn end_outage(&mut self) {
+        if let Some(attempt) = self.outage.take().and_then(|outage| outage.attempt) {
+            attempt.abort();
+            // The task drops its program, which stops it.
+            let _ = attempt.await;
+        }
+    }
+
+    fn connect(&self, endpoint: Endpoint, instance: &mut ServiceInstance) {
+        self.metrics.publish_address(&endpoint);
+        instance.set_endpoint(endpoint);
+    }
+}

@@ -1,0 +1,360 @@
+//! Runs a sequencer's instance of a program, on its own thread.
+//!
+//! The sequencer decides what the instance does, and hands over one [`InstanceJob`] at a time. The
+//! host keeps the program's versions and its files at the last switch, as a replica does. Its kept
+//! states are numbered by position, because a sequencer executes a record before it has an entry.
+
+use super::{
+    instance::{CallRules, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
+    program::{
+        FilesError, Program, ProgramError, ProgramPlan,
+        kept_layer::KeptLayer,
+        states::PackedState,
+        versions::{NextState, ProgramVersions, StartPoint},
+    },
+    state_loss::StateLoss,
+    version_schedule::run_blocking,
+};
+use bytes::Bytes;
+use quorate_rollup::{
+    port::{InstanceEvent, InstanceJob, InstanceProblem},
+    units::Position,
+};
+use quorate_types::{Call, Digest, Index, Response, UnixMillis};
+use std::{io, path::PathBuf, pin::pin, sync::Arc, thread, time::Duration};
+use tokio::{
+    runtime::Builder,
+    sync::{
+        mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
+        watch,
+    },
+    time::{Instant, sleep_until},
+};
+use tracing::{info, warn};
+
+/// Limits how often a program that crashes at once is started.
+const START_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What the host reports to the sequencer's driver.
+#[derive(Debug)]
+pub enum HostEvent {
+    /// A job has ended, or the program has exited between jobs.
+    Instance(InstanceEvent),
+    /// The result of [`SequencerHost::adopt_checkpoint`]: the first entry after the checkpoint, and
+    /// the saved layer. It is `None` if the file has another hash, or cannot be stored.
+    Adopted(Option<(Index, Bytes)>),
+}
+
+/// The driver's handle to a sequencer's program. Dropping the last clone stops the program.
+#[derive(Clone, Debug)]
+pub struct SequencerHost {
+    /// The queue is short: there is one job at a time, and parts are written during a job.
+    work: UnboundedSender<Work>,
+    /// A change asks the thread to end.
+    stop: Arc<watch::Sender<()>>,
+    /// The channel closes when the thread has ended.
+    ended: watch::Receiver<()>,
+    versions: ProgramVersions,
+}
+
+enum Work {
+    Job(InstanceJob),
+    Part { from: u64, bytes: Vec<u8> },
+    Adopt(PackedState),
+}
+
+impl SequencerHost {
+    /// Starts the host's thread. The program starts with the first [`InstanceJob::Restart`].
+    ///
+    /// `versions_of` is the folder of a replica's program on this machine. The sequencer then
+    /// begins with that replica's first version, and copies later ones from it.
+    pub fn start(
+        plan: ProgramPlan,
+        rules: CallRules,
+        versions_of: Option<PathBuf>,
+        on_event: Arc<dyn Fn(HostEvent) + Send + Sync>,
+    ) -> io::Result<Self> {
+        let versions = ProgramVersions::beside(&plan.home);
+        versions.open().map_err(io::Error::other)?;
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let (work, queue) = unbounded_channel();
+        let ((stop, mut stopping), (running, ended)) = (watch::channel(()), watch::channel(()));
+        let mut instance = SequencerInstance {
+            process: Program::new(plan.clone()),
+            plan,
+            rules,
+            versions: versions.clone(),
+            source: versions_of.as_deref().map(ProgramVersions::beside),
+            start: None,
+            client: None,
+            files: Files::Unknown,
+            next_start: Instant::now(),
+        };
+        thread::Builder::new().name("instance".into()).spawn(move || {
+            runtime.block_on(async {
+                tokio::select! {
+                    () = serve(&mut instance, queue, &*on_event) => {}
+                    _ = stopping.changed() => {}
+                }
+                instance.process.stop().await;
+            });
+            // This waits for file operations that are still in progress.
+            drop(runtime);
+            drop(running);
+        })?;
+        Ok(Self { work, stop: Arc::new(stop), ended, versions })
+    }
+
+    /// Queues a job. A [`HostEvent::Instance`] reports its end.
+    pub fn submit(&self, job: InstanceJob) {
+        self.send(Work::Job(job));
+    }
+
+    /// Queues a part of a replica's packed state. The part at offset 0 begins a new file.
+    pub fn write_checkpoint_part(&self, from: u64, bytes: Vec<u8>) {
+        self.send(Work::Part { from, bytes });
+    }
+
+    /// Makes the written parts the point from which the program restarts, unless a state at the
+    /// same or a later position is kept. A [`HostEvent::Adopted`] reports the result.
+    pub fn adopt_checkpoint(&self, state: PackedState) {
+        self.send(Work::Adopt(state));
+    }
+
+    /// Returns the store to which a deployment adds its version.
+    pub fn versions(&self) -> ProgramVersions {
+        self.versions.clone()
+    }
+
+    /// Stops the program, also during a job, and waits until it has exited.
+    pub async fn stop(&self) {
+        self.stop.send_replace(());
+        // Nothing is ever sent, so this returns when the channel closes.
+        let _ = self.ended.clone().changed().await;
+    }
+
+    fn send(&self, work: Work) {
+        // Nobody waits for an event from a host that was stopped.
+        let _ = self.work.send(work);
+    }
+}
+
+/// Does the queued work in order, until all handles are dropped.
+async fn serve(
+    instance: &mut SequencerInstance,
+    mut queue: UnboundedReceiver<Work>,
+    on_event: &(dyn Fn(HostEvent) + Send + Sync),
+) {
+    let (versions, mut held) = (instance.versions.clone(), None);
+    loop {
+        let work = match held.take() {
+            Some(work) => Some(work),
+            None => tokio::select! {
+                biased;
+                work = queue.recv() => work,
+                () = instance.watch() => {
+                    on_event(HostEvent::Instance(InstanceEvent::Exited));
+                    continue;
+                }
+            },
+        };
+        match work {
+            None => return,
+            Some(Work::Part { from, bytes }) => write_part(&versions, from, &bytes),
+            Some(Work::Adopt(state)) => on_event(HostEvent::Adopted(adopt(&versions, state).await)),
+            Some(Work::Job(job)) => {
+                let mut job = pin!(instance.run(job));
+                // A start can take long, and a whole checkpoint must not pile up in memory.
+                let event = loop {
+                    tokio::select! {
+                        biased;
+                        event = &mut job => break event,
+                        Some(work) = queue.recv(), if held.is_none() => match work {
+                            Work::Part { from, bytes } => write_part(&versions, from, &bytes),
+                            other => held = Some(other),
+                        },
+                    }
+                };
+                on_event(HostEvent::Instance(event));
+            }
+        }
+    }
+}
+
+fn write_part(versions: &ProgramVersions, from: u64, bytes: &[u8]) {
+    // The hash shows the gap when the file is adopted.
+    if let Err(error) = versions.write_fetched_part(from, bytes) {
+        warn!(%error, code = "program-files", "a part of a fetched checkpoint was not written");
+    }
+}
+
+async fn adopt(versions: &ProgramVersions, state: PackedState) -> Option<(Index, Bytes)> {
+    let versions = versions.clone();
+    match run_blocking(move || versions.adopt_by_position(&state)).await {
+        Ok(Some((entry, layer))) => {
+            info!(%entry, position = %layer.position, "fetched the instance's state");
+            Some((entry, layer.state.into()))
+        }
+        Ok(None) => {
+            warn!(code = "state-forged", "a fetched checkpoint does not have the announced hash");
+            None
+        }
+        Err(reason) => {
+            warn!(%reason, code = reason.code(), "a fetched checkpoint was not stored");
+            None
+        }
+    }
+}
+
+/// What the program's folder holds.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Files {
+    /// Nothing worth keeping: the program has had no call since its start point.
+    Unused,
+    /// The effects of every call since the start point.
+    Used,
+    /// The effects of an unknown number of calls. Only a restart helps.
+    Unknown,
+}
+
+/// The state of the host's thread.
+struct SequencerInstance {
+    /// The program as it is configured.
+    plan: ProgramPlan,
+    rules: CallRules,
+    versions: ProgramVersions,
+    /// The store of the replica from which versions are copied.
+    source: Option<ProgramVersions>,
+    /// The point from which the program was last started, or failed to start.
+    start: Option<StartPoint>,
+    process: Program,
+    /// The client for the program, while the program can take calls.
+    client: Option<ServiceInstance>,
+    files: Files,
+    next_start: Instant,
+}
+
+impl SequencerInstance {
+    async fn run(&mut self, job: InstanceJob) -> InstanceEvent {
+        match job {
+            InstanceJob::Restart => {
+                let problem = self
+                    .restart()
+                    .await
+                    .err()
+                    .map(|loss| InstanceProblem { code: loss.code(), reason: loss.to_string() });
+                let version = self.start.as_ref().map(|start| start.version);
+                InstanceEvent::Restarted { next: self.versions.kept_position(), version, problem }
+            }
+            InstanceJob::Call { call, is_ahead } => {
+                InstanceEvent::Answered(self.call(&call, is_ahead).await)
+            }
+            InstanceJob::Switch { next, time, version } => {
+                if let Err(reason) = self.switch(next, time, version).await {
+                    warn!(%reason, code = reason.code(), "the program's files were not kept");
+                }
+                InstanceEvent::Switched
+            }
+        }
+    }
+
+    /// Waits until a program that could take calls exits. It is safe to cancel this.
+    async fn watch(&mut self) {
+        if self.client.is_none() {
+            return std::future::pending().await;
+        }
+        let exit = self.process.wait().await;
+        self.on_exit(&exit);
+    }
+
+    fn on_exit(&mut self, reason: &ProgramError) {
+        warn!(%reason, code = reason.code(), "the instance must be restored");
+        self.client = None;
+        if self.files == Files::Used {
+            self.files = Files::Unknown;
+        }
+    }
+
+    /// Notices an exit. Another process may own the program's port by now.
+    fn check_running(&mut self) {
+        if let Some(exit) = self.process.try_wait().filter(|_| self.client.is_some()) {
+            self.on_exit(&exit);
+        }
+    }
+
+    /// Makes one attempt to start the program from the newest kept state.
+    async fn restart(&mut self) -> Result<(), StateLoss> {
+        (self.client, self.files) = (None, Files::Unknown);
+        self.process.stop().await;
+        sleep_until(self.next_start).await;
+        self.next_start = Instant::now() + START_INTERVAL;
+        let (versions, source) = (self.versions.clone(), self.source.clone());
+        let (plan, previous) = (self.plan.clone(), self.start.take());
+        let find = move || find_start(&versions, source.as_ref(), &plan, previous);
+        let start = self.start.insert(run_blocking(find).await?);
+        self.files = Files::Unused;
+        let plan = self.versions.plan(start, &self.plan);
+        self.process = Program::new(plan.ok_or(StateLoss::MissingVersion(start.version))?);
+        let endpoint = self.process.restart().await?;
+        self.client = Some(ServiceInstance::new(endpoint, self.rules.clone()));
+        Ok(())
+    }
+
+    async fn call(&mut self, call: &Call, is_ahead: bool) -> Option<Response> {
+        self.check_running();
+        self.files = Files::Unknown;
+        let client = self.client.as_mut()?;
+        self.process.begin_request(call.time);
+        let timeout_factor = if is_ahead { 1 } else { REPLAY_TIMEOUT_FACTOR };
+        match client.call_for_layer2(call, timeout_factor).await {
+            Ok(answer) => {
+                self.files = Files::Used;
+                Some(answer)
+            }
+            Err(reason) => {
+                warn!(%reason, code = reason.code(), "the instance must be restored");
+                self.client = None;
+                None
+            }
+        }
+    }
+
+    /// Stops the program, and keeps its files as the state before the position `next`.
+    async fn switch(
+        &mut self,
+        next: Position,
+        time: UnixMillis,
+        version: Option<Digest>,
+    ) -> Result<(), StateLoss> {
+        self.check_running();
+        self.client = None;
+        self.process.stop_after_saving().await;
+        let files = std::mem::replace(&mut self.files, Files::Unknown);
+        // An adopted checkpoint may have replaced the state from which the program started.
+        let start = self.start.clone().filter(|start| self.versions.is_newest(start));
+        let is_newer = next > self.versions.kept_position();
+        let Some(start) = start.filter(|_| is_newer && files != Files::Unknown) else {
+            return Ok(());
+        };
+        let (version, layer) = (version.unwrap_or(start.version), Some(KeptLayer::at(next)));
+        let state = NextState { next: Index(next.0), time, version, layer };
+        let (versions, home) = (self.versions.clone(), self.plan.home.clone());
+        run_blocking(move || versions.switch(&home, &start, files == Files::Used, &state)).await?;
+        // The limit is for a program that fails. It would slow down a sequencer that catches up.
+        self.next_start = Instant::now();
+        Ok(())
+    }
+}
+
+/// Returns the point from which the program starts, and copies its version from `source`.
+fn find_start(
+    versions: &ProgramVersions,
+    source: Option<&ProgramVersions>,
+    plan: &ProgramPlan,
+    previous: Option<StartPoint>,
+) -> Result<StartPoint, FilesError> {
+    let Some(source) = source else { return versions.refresh_start_point(previous, plan) };
+    let start = versions.refresh_start_point(previous, &source.first_plan(plan))?;
+    versions.copy_version(source, &start.version)?;
+    Ok(start)
+}

@@ -1,0 +1,154 @@
+//! Runs a real program at replicas and at sequencers of a chain with a layer 2.
+
+mod replica;
+mod sequencer;
+mod site;
+
+use quorate_host::{
+    agreed::{read_program_secret, save_program_secret},
+    program::{GUARD_COMMAND, run_program},
+};
+use quorate_rollup::{
+    port::{InstanceEvent, InstanceJob},
+    units::Position,
+};
+use quorate_types::UnixMillis;
+use replica::Replica;
+use sequencer::Sequencer;
+use site::{Site, command};
+use std::{fs, time::Duration};
+
+/// Long enough for a machine that is also compiling.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+macro_rules! tests {
+    ($($test:ident)*) => {
+        [$((stringify!($test), $test as fn())),*]
+    };
+}
+
+fn main() {
+    let arguments: Vec<_> = std::env::args().skip(1).collect();
+    if let [command, role] = &arguments[..]
+        && command == GUARD_COMMAND
+    {
+        let Err(reason) = run_program(role);
+        panic!("{reason}");
+    }
+    let tests = tests! {
+        replicas_and_sequencers_start_a_program_equally_at_a_checkpoint
+        the_layer_goes_on_until_a_missing_version_arrives
+        a_version_that_does_not_start_can_be_rolled_back
+        the_layer_goes_on_until_the_secret_arrives
+        a_sequencer_copies_a_missing_version_from_a_replica
+        a_sequencer_keeps_no_files_of_a_program_that_exited
+    };
+    let filter = arguments.iter().find(|it| !it.starts_with('-')).map_or("", String::as_str);
+    let runs_none = arguments.iter().any(|it| it == "--ignored" || it == "--list");
+    let selected: Vec<_> = tests.iter().filter(|it| it.0.contains(filter) && !runs_none).collect();
+    for (name, test) in &selected {
+        test();
+        println!("test {name} ... ok");
+    }
+    println!("test result: ok. {} passed; 0 failed", selected.len());
+}
+
+fn replicas_and_sequencers_start_a_program_equally_at_a_checkpoint() {
+    let mut replica = Replica::start(Site::with_common_secret(), Some(2));
+    let answers = [(); 3].map(|()| replica.force());
+    let time = replica.switch_time;
+    assert!(answers[1].starts_with("one #2 from genesis "), "{answers:?}");
+    assert!(answers[2].starts_with(&format!("one #3 from position 2 at {time} ")), "{answers:?}");
+    let packed = replica.packed();
+    let second = replica.replay_at(replica.site.sibling_replica());
+    second.wait_for(None);
+    assert_eq!(second.packed(), packed);
+    let restarted = second.restart();
+    restarted.wait_for(None);
+    assert_eq!(restarted.packed(), packed, "it does not switch again");
+
+    let executing = Sequencer::start(replica.site.sibling_sequencer(), None);
+    assert_eq!(executing.restart(), (0, None));
+    assert_eq!([executing.call("/"), executing.call("/")], answers[..2]);
+    executing.switch(2, time, None);
+    assert_eq!(executing.restart(), (2, None));
+    assert_eq!(executing.call("/"), answers[2]);
+
+    let adopting = Sequencer::start(replica.site.sibling_sequencer(), None);
+    assert_eq!(adopting.adopt(&packed), (packed.0.next, Position(2)));
+    assert_eq!(adopting.restart(), (2, None));
+    assert_eq!(adopting.call("/"), answers[2]);
+}
+
+fn the_layer_goes_on_until_a_missing_version_arrives() {
+    let mut replica = Replica::start(Site::with_common_secret(), None);
+    replica.force();
+    let elsewhere = replica.site.sibling_replica();
+    replica.deploy(elsewhere.add(&command("two")));
+    replica.wait_for(Some("deploy-missing"));
+    assert!(replica.tick().is_some());
+    replica.site.add(&command("two"));
+    replica.wait_for(None);
+    let answer = replica.force();
+    assert!(answer.starts_with("two #2 from position 2 "), "{answer}");
+    let second = replica.replay_at(elsewhere);
+    second.wait_for(None);
+    assert_eq!(second.packed(), replica.packed());
+}
+
+fn a_version_that_does_not_start_can_be_rolled_back() {
+    let mut replica = Replica::start(Site::with_common_secret(), None);
+    replica.force();
+    replica.deploy(replica.site.add("exit 1"));
+    replica.wait_for(Some("program-ended"));
+    let failed = replica.force();
+    assert!(failed.contains("the forced request was given up"), "{failed}");
+    replica.deploy(replica.site.add(&command("one")));
+    replica.wait_for(None);
+    let answer = replica.force();
+    assert!(answer.starts_with("one #2 from position 3 "), "{answer}");
+}
+
+fn the_layer_goes_on_until_the_secret_arrives() {
+    let (site, other) = (Site::new(), Site::with_common_secret());
+    let mut replica = Replica::start(site, None);
+    replica.wait_for(Some("agreed-secret"));
+    assert!(replica.tick().is_some());
+    let sequencer = Sequencer::start(Site::new(), None);
+    assert_eq!(sequencer.restart(), (0, Some("agreed-secret")));
+    fs::copy(other.keys().join("common.key"), replica.site.keys().join("common.key")).unwrap();
+    let secret = read_program_secret(&other.keys()).unwrap();
+    save_program_secret(&sequencer.site.keys(), &secret).unwrap();
+    replica.wait_for(None);
+    assert_eq!(sequencer.restart(), (0, None));
+    assert_eq!(replica.force(), sequencer.call("/"));
+}
+
+fn a_sequencer_copies_a_missing_version_from_a_replica() {
+    let replica = Site::with_common_secret();
+    let sequencer = Sequencer::start(replica.sibling_sequencer(), Some(&replica));
+    assert_eq!(sequencer.restart(), (0, None));
+    sequencer.call("/");
+    sequencer.switch(2, UnixMillis(5_000), Some(Site::new().add("never deployed here")));
+    assert_eq!(sequencer.restart(), (2, Some("deploy-missing")));
+    sequencer.switch(3, UnixMillis(6_000), Some(replica.add(&command("two"))));
+    assert_eq!(sequencer.restart(), (3, None));
+    let answer = sequencer.call("/");
+    assert!(answer.starts_with("two #2 from position 3 at 6000 "), "{answer}");
+    sequencer.switch(3, UnixMillis(7_000), None);
+    assert_eq!(sequencer.restart(), (3, None));
+    assert_eq!(sequencer.call("/"), answer, "a switch at the kept position changes nothing");
+}
+
+fn a_sequencer_keeps_no_files_of_a_program_that_exited() {
+    let sequencer = Sequencer::start(Site::with_common_secret().sibling_sequencer(), None);
+    assert_eq!(sequencer.restart(), (0, None));
+    let first = sequencer.call("/last");
+    assert!(matches!(sequencer.event(), InstanceEvent::Exited));
+    sequencer.switch(1, UnixMillis(5_000), None);
+    assert_eq!(sequencer.restart(), (0, None));
+    assert_eq!(sequencer.call("/"), first);
+    sequencer.host.submit(InstanceJob::Restart);
+    sequencer.stop();
+    assert!(!sequencer.site.is_program_running());
+}
