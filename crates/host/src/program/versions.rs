@@ -368,7 +368,9 @@ impl ProgramVersions {
         }
         let path = self.0.join(FIRST_FILE);
         let (version, _) = self.add(&plan.command, plan.files.as_deref())?;
-        if known != Some(version) {
+        // A kept state needs its version's files, to tell them from those that the program wrote.
+        let is_fixed = known.is_some() && self.newest().is_some();
+        if known != Some(version) && !is_fixed {
             fs::write(&path, version.to_wire()).map_err(FilesError::at(&path))?;
             if let Some(known) = known {
                 remove(&self.folder(&known))?;

@@ -16,7 +16,11 @@ use quorate_types::UnixMillis;
 use replica::Replica;
 use sequencer::Sequencer;
 use site::{Site, command};
-use std::{fs, time::Duration};
+use std::{
+    fs,
+    thread::sleep,
+    time::{Duration, Instant},
+};
 
 /// Long enough for a machine that is also compiling.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -39,13 +43,15 @@ fn main() {
         replicas_and_sequencers_start_a_program_equally_at_a_checkpoint
         the_layer_goes_on_until_a_missing_version_arrives
         a_version_that_does_not_start_can_be_rolled_back
+        the_layer_goes_on_while_a_start_hangs
         the_layer_goes_on_until_the_secret_arrives
         a_sequencer_copies_a_missing_version_from_a_replica
         a_sequencer_keeps_no_files_of_a_program_that_exited
     };
-    let filter = arguments.iter().find(|it| !it.starts_with('-')).map_or("", String::as_str);
+    let filters: Vec<_> = arguments.iter().filter(|it| !it.starts_with('-')).collect();
+    let matches = |name: &str| filters.is_empty() || filters.iter().any(|it| name.contains(*it));
     let runs_none = arguments.iter().any(|it| it == "--ignored" || it == "--list");
-    let selected: Vec<_> = tests.iter().filter(|it| it.0.contains(filter) && !runs_none).collect();
+    let selected: Vec<_> = tests.iter().filter(|it| matches(it.0) && !runs_none).collect();
     for (name, test) in &selected {
         test();
         println!("test {name} ... ok");
@@ -105,6 +111,23 @@ fn a_version_that_does_not_start_can_be_rolled_back() {
     assert!(failed.contains("the forced request was given up"), "{failed}");
     replica.deploy(replica.site.add(&command("one")));
     replica.wait_for(None);
+    let answer = replica.force();
+    assert!(answer.starts_with("one #2 from position 3 "), "{answer}");
+}
+
+fn the_layer_goes_on_while_a_start_hangs() {
+    let mut replica = Replica::start(Site::with_common_secret(), None);
+    replica.force();
+    let hangs = "touch started; sleep 600";
+    replica.deploy(Site::new().add(hangs));
+    replica.site.add(hangs);
+    let deadline = Instant::now() + TIMEOUT;
+    while !replica.site.path("data/program/work/started").exists() {
+        assert!(Instant::now() < deadline, "the version was not started");
+        sleep(Duration::from_millis(5));
+    }
+    replica.deploy(replica.site.add(&command("one")));
+    assert!(Instant::now() < deadline, "the rollback waited for the start to time out");
     let answer = replica.force();
     assert!(answer.starts_with("one #2 from position 3 "), "{answer}");
 }

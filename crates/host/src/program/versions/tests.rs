@@ -186,3 +186,15 @@ fn a_crash_between_two_versions_leaves_one_of_them() {
     assert_eq!(fixture.start().0.next, Index(4));
     assert_eq!(fixture.work(), owned(&[("app", "one"), ("data", "1")]));
 }
+
+#[test]
+fn a_missing_version_that_the_configuration_supplies_replaces_the_old_files() {
+    let fixture = Fixture::new(&[("app", "one")]);
+    let (first, _) = fixture.start();
+    fixture.program_writes("data", "1");
+    let missing = Fixture::new(&[("app", "two")]).add("run");
+    fixture.versions.switch(&fixture.plan.home, &first, true, &at(4, missing)).unwrap();
+    fixture.write(&[("app", "two")]);
+    assert_eq!(fixture.start().0.version, missing);
+    assert_eq!(fixture.work(), owned(&[("app", "two"), ("data", "1")]));
+}
