@@ -1,8 +1,18 @@
 //! What replicas and sequencers exchange about a service's program.
 
+mod fetch;
+
+pub use fetch::{FetchEffect, FetchInput, Fetcher};
+
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, Index};
 use std::fmt;
+
+/// The most bytes of a state in one message.
+pub const PART_BYTES: u64 = 1 << 20;
+
+/// The most states that one replica announces: the newest, and those that are still needed.
+pub const ANNOUNCED_MAX: usize = 8;
 
 /// The description of a program's packed state.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]

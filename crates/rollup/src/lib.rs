@@ -18,11 +18,14 @@
 //! | [`port`] | a sequencer's inputs and effects |
 //! | [`sequencer`] | leader and standby, without I/O |
 //! | [`derive`](mod@derive) | the order of layer 2, derived from the base layer's log |
+//! | [`base`] | both ends of the links between sequencers and replicas |
+//! | [`node`] | a sequencer with its client for the base layer, as drivers run it |
 //!
 //! The named rules that comments cite are in `docs/internals/rules.md`.
 
 pub mod accusation;
 pub mod answers;
+pub mod base;
 pub mod chain;
 pub mod derive;
 pub mod execute;
@@ -30,10 +33,10 @@ pub mod keys;
 pub mod layer;
 pub mod layered;
 pub mod message;
+pub mod node;
 pub mod port;
 pub mod record;
 pub mod rules;
-
 pub mod sequencer;
 pub mod thresholds;
 pub mod ticker;

@@ -1,0 +1,216 @@
+//! Fetches a packed state that f + 1 replicas announce. Replicas and sequencers both use it.
+//!
+//! One holder sends the file in parts. It earns time with each byte, and the next holder continues
+//! when it runs out. Only the hash of the whole file shows whether the parts were right.
+
+use super::{ANNOUNCED_MAX, PART_BYTES, PackedState};
+use quorate_types::{Committee, Index, ReplicaId};
+use std::collections::BTreeMap;
+
+/// How often the time for a part doubles, because the network may be slow.
+const DOUBLINGS_MAX: usize = 3;
+
+/// An event that a [`Fetcher`] handles.
+#[derive(Debug)]
+pub enum FetchInput {
+    /// A replica holds these states, and no others.
+    Announced(ReplicaId, Vec<PackedState>),
+    /// A state is needed. Repeat this as time passes.
+    Need {
+        /// The lowest `next` that is of use.
+        needed: Index,
+        /// The replicas whose links are up.
+        up: Vec<ReplicaId>,
+    },
+    /// No state is needed any more.
+    Cancel,
+    /// A replica sent a part.
+    Part {
+        /// The replica.
+        sender: ReplicaId,
+        /// The state.
+        state: PackedState,
+        /// The part's offset.
+        from: u64,
+        /// The part.
+        bytes: Vec<u8>,
+    },
+    /// The result of [`FetchEffect::Adopt`], or a failed [`FetchEffect::Write`].
+    Finished {
+        /// Whether the file was complete and had the announced hash.
+        is_adopted: bool,
+    },
+}
+
+/// An action for the driver, which performs them in order.
+#[derive(Debug, Eq, PartialEq)]
+pub enum FetchEffect {
+    /// Tell the operator that a fetch has begun.
+    Began(PackedState),
+    /// Ask a replica for a part.
+    Ask {
+        /// The replica.
+        to: ReplicaId,
+        /// The state.
+        state: PackedState,
+        /// The part's offset.
+        from: u64,
+    },
+    /// Write a part. Offset 0 begins a new file.
+    Write {
+        /// The part's offset.
+        from: u64,
+        /// The part.
+        bytes: Vec<u8>,
+    },
+    /// Check the file's hash, keep the state, and report [`FetchInput::Finished`].
+    Adopt {
+        /// The state.
+        state: PackedState,
+        /// The replica that sent the whole file, if one did.
+        sender: Option<ReplicaId>,
+    },
+}
+
+/// The states that replicas have announced, and the fetch in progress.
+#[derive(Debug)]
+pub struct Fetcher {
+    committee: Committee,
+    part_timeout_ms: u64,
+    announced: BTreeMap<ReplicaId, Vec<PackedState>>,
+    fetch: Option<Fetch>,
+    /// The next fetch goes to the first holder from this replica on.
+    next_source: ReplicaId,
+    failures: usize,
+}
+
+#[derive(Debug)]
+struct Fetch {
+    state: PackedState,
+    source: ReplicaId,
+    received: u64,
+    deadline: u64,
+    /// Whether an earlier source sent some of the parts.
+    is_mixed: bool,
+    is_adopting: bool,
+}
+
+impl Fetcher {
+    /// Creates a fetcher that at first allows a replica this long for a part.
+    #[must_use]
+    pub fn new(committee: Committee, part_timeout_ms: u64) -> Self {
+        let (announced, next_source) = (BTreeMap::new(), ReplicaId(0));
+        Self { committee, part_timeout_ms, announced, fetch: None, next_source, failures: 0 }
+    }
+
+    /// Handles one input. `now` is in milliseconds and never decreases.
+    pub fn handle(&mut self, now: u64, input: FetchInput, out: &mut Vec<FetchEffect>) {
+        match input {
+            FetchInput::Announced(replica, mut states) if self.committee.contains(replica) => {
+                states.truncate(ANNOUNCED_MAX);
+                states.shrink_to_fit();
+                self.announced.insert(replica, states);
+            }
+            FetchInput::Announced(..) => {}
+            FetchInput::Need { needed, up } => self.on_need(now, needed, &up, out),
+            FetchInput::Cancel => {
+                self.fetch.take_if(|fetch| !fetch.is_adopting);
+                self.failures = 0;
+            }
+            FetchInput::Part { sender, state, from, bytes } => {
+                let is_next =
+                    |it: &Fetch| (it.source, it.state, it.received) == (sender, state, from);
+                if self.fetch.as_ref().is_some_and(is_next) {
+                    self.on_part(now, bytes, out);
+                }
+            }
+            FetchInput::Finished { is_adopted } => {
+                let Some(fetch) = self.fetch.take() else { return };
+                self.failures = if is_adopted { 0 } else { self.failures + 1 };
+                if fetch.is_mixed {
+                    // Otherwise a Byzantine replica could spoil the beginning of every file.
+                    self.next_source = fetch.source;
+                }
+            }
+        }
+    }
+
+    /// The number of replicas that have announced their states.
+    #[must_use]
+    pub fn announcers(&self) -> usize {
+        self.announced.len()
+    }
+
+    /// The number of replicas that announce a state.
+    #[must_use]
+    pub fn holders(&self, state: &PackedState) -> usize {
+        self.announced.values().filter(|held| held.contains(state)).count()
+    }
+
+    /// The newest state that f + 1 replicas announce, if its `next` is at least `needed`.
+    #[must_use]
+    pub fn newest_vouched(&self, needed: Index) -> Option<PackedState> {
+        let useful = self.announced.values().flatten().filter(|state| state.next >= needed);
+        useful.filter(|state| self.holders(state) >= self.committee.one_correct()).max().copied()
+    }
+
+    /// Whether the driver is checking a complete file.
+    #[must_use]
+    pub fn is_adopting(&self) -> bool {
+        self.fetch.as_ref().is_some_and(|fetch| fetch.is_adopting)
+    }
+
+    /// The number of sources and files that have failed since the last success.
+    #[must_use]
+    pub fn failures(&self) -> usize {
+        self.failures
+    }
+
+    fn timeout_ms(&self) -> u64 {
+        self.part_timeout_ms << DOUBLINGS_MAX.min(self.failures / self.committee.one_correct())
+    }
+
+    fn on_need(&mut self, now: u64, needed: Index, up: &[ReplicaId], out: &mut Vec<FetchEffect>) {
+        let is_running =
+            |it: &Fetch| it.is_adopting || now < it.deadline && up.contains(&it.source);
+        if self.fetch.as_ref().is_some_and(is_running) {
+            return;
+        }
+        let previous = self.fetch.take();
+        self.failures += usize::from(previous.is_some());
+        let Some(state) = self.newest_vouched(needed) else { return };
+        let holds =
+            |peer: &ReplicaId| self.announced.get(peer).is_some_and(|it| it.contains(&state));
+        let sources = up.iter().copied().filter(holds);
+        let Some(source) = sources.min_by_key(|it| (*it < self.next_source, *it)) else { return };
+        let received = previous.filter(|it| it.state == state).map_or(0, |it| it.received);
+        if received == 0 {
+            out.push(FetchEffect::Began(state));
+        }
+        let (deadline, is_mixed) = (now.saturating_add(self.timeout_ms()), received > 0);
+        self.fetch =
+            Some(Fetch { state, source, received, deadline, is_mixed, is_adopting: false });
+        self.next_source = source.next();
+        out.push(FetchEffect::Ask { to: source, state, from: received });
+    }
+
+    fn on_part(&mut self, now: u64, bytes: Vec<u8>, out: &mut Vec<FetchEffect>) {
+        let timeout_ms = self.timeout_ms();
+        let Some(fetch) = &mut self.fetch else { return };
+        let Fetch { state, source, received: from, .. } = *fetch;
+        let length = bytes.len() as u64;
+        if length == 0 || length > PART_BYTES.min(state.bytes - from) {
+            return;
+        }
+        let earned_ms = timeout_ms.saturating_mul(length) / PART_BYTES;
+        fetch.deadline =
+            fetch.deadline.saturating_add(earned_ms).min(now.saturating_add(timeout_ms));
+        fetch.received += length;
+        fetch.is_adopting = fetch.received == state.bytes;
+        out.push(FetchEffect::Write { from, bytes });
+        out.push(match fetch.is_adopting {
+            true => FetchEffect::Adopt { state, sender: (!fetch.is_mixed).then_some(source) },
+            false => FetchEffect::Ask { to: source, state, from: fetch.received },
+        });
+    }
+}
