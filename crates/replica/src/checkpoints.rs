@@ -1,8 +1,15 @@
 //! What replicas and sequencers exchange about a service's program.
+//!
+//! A [`CheckpointSync`] compares a replica's checkpoints with those of its peers. It fetches one
+//! with a [`Fetcher`], as a sequencer does. The driver runs both beside the replica.
 
 mod fetch;
+mod sync;
+#[cfg(test)]
+mod tests;
 
 pub use fetch::{FetchEffect, FetchInput, Fetcher};
+pub use sync::{CheckpointSync, PERIOD_MS, StateMessage, SyncEffect, SyncInput, Vouched};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, Index};

@@ -31,7 +31,8 @@
 //!
 //! Execution uses [`replay`] to run each request at most once, and [`signatures`] to protect the
 //! clients' signatures. [`message`] defines what replicas send each other, and `quota` limits what
-//! a peer may request. [`bodies`] transfers large bodies; the driver runs it beside the replica.
+//! a peer may request. The driver runs three protocols beside the replica: [`bodies`] transfers
+//! large bodies, [`checkpoints`] a program's files, and [`shares`] the common secret's parts.
 //! Rules that comments cite by name are in `docs/internals/rules.md`.
 
 mod assemble;
@@ -45,6 +46,7 @@ pub mod port;
 mod quota;
 mod recovery;
 pub mod replica;
+pub mod shares;
 pub mod status;
 #[cfg(test)]
 mod tests;

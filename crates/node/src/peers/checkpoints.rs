@@ -1,33 +1,20 @@
-//! Compares and fetches the checkpoints of a service's program, which replace old requests.
-//!
-//! At the same entries of the log, all instances restart from the files that they wrote
-//! ([`quorate_host::program::states`]). Replicas then announce the hashes of those states. If f + 1
-//! of them announce a state, a correct replica holds it, so the requests before it may be pruned. A
-//! replica fetches a state from one of its holders if its instance cannot reach that state from the
-//! log: it lacks the requests after a lost disk or a long absence, or its replay differs.
-//!
-//! These messages have their own kind of frame, which the replicas' protocol never sees. Replicas
-//! without the checkpoint setting do not link with replicas that have it.
+//! Drives the comparison of a program's checkpoints ([`quorate_replica::checkpoints`]) with links
+//! and files ([`quorate_host::program::states`]).
 
 use crate::{link::Links, status::NodeStatus};
-use borsh::{BorshDeserialize, BorshSerialize};
-use bytes::Bytes;
 use quorate_config::Config;
-use quorate_host::{
-    InstanceMetrics, ResetMethod,
-    program::{states::PackedState, versions::ProgramVersions},
-};
+use quorate_host::{InstanceMetrics, ResetMethod, program::versions::ProgramVersions};
 use quorate_ledger::{FileDisk, LogReader};
+use quorate_replica::checkpoints::{
+    CheckpointSync, FetchEffect, PART_BYTES, PERIOD_MS, PackedState, StateMessage, SyncEffect,
+    SyncInput, Vouched,
+};
 use quorate_system::locked;
-use quorate_types::{Committee, Index, ReplicaId, Wire};
+use quorate_types::{Committee, Index, ReplicaId};
 use std::{
-    collections::BTreeMap,
     fmt::Display,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
-    },
-    time::Duration,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
 };
 use tokio::{
     sync::mpsc::{Receiver, Sender, channel},
@@ -36,33 +23,8 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-/// The prefix of these frames. No message of a replica begins with it.
-const PREFIX: &[u8] = b"quorate-state/1 ";
-
-/// How often replicas announce their states.
-const PERIOD: Duration = Duration::from_secs(2);
-
-/// The most bytes of a state in one frame.
-const PART_BYTES: u64 = 1 << 20;
-
-/// The most states that one replica announces: the newest, and those that are still needed.
-const ANNOUNCED_MAX: usize = 8;
-
 /// How many frames may wait. Further ones are dropped, and their senders repeat them.
 const WAITING_MAX: usize = 16;
-
-/// How many periods a replica waits for a part before it asks another peer.
-const TIMEOUT_PERIODS: u32 = 3;
-
-#[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
-enum StateMessage {
-    /// The states that the sender holds.
-    Holds(Vec<PackedState>),
-    /// A request for a part of a state.
-    Ask { state: PackedState, from: u64 },
-    /// A part of a state.
-    Part { state: PackedState, from: u64, bytes: Vec<u8> },
-}
 
 /// Tracks which checkpoint a correct replica is known to hold.
 pub(crate) struct Checkpoints {
@@ -70,22 +32,9 @@ pub(crate) struct Checkpoints {
     committee: Committee,
     /// The number of entries between two checkpoints.
     spacing: u64,
-    vouched: AtomicU64,
-    /// Whether `vouched` reflects the announcements of a quorum. It does not just after a start.
-    has_compared: AtomicBool,
+    vouched: Mutex<Vouched>,
     messages: Sender<(ReplicaId, StateMessage)>,
     waiting: Mutex<Option<Receiver<(ReplicaId, StateMessage)>>>,
-}
-
-/// A state that is being fetched.
-#[derive(Debug)]
-struct Fetch {
-    state: PackedState,
-    source: ReplicaId,
-    /// The bytes received so far.
-    received: u64,
-    /// The periods since the last part arrived.
-    silent_periods: u32,
 }
 
 impl Checkpoints {
@@ -99,26 +48,31 @@ impl Checkpoints {
     fn new(versions: ProgramVersions, committee: Committee, spacing: u64) -> Arc<Self> {
         let (messages, waiting) = channel(WAITING_MAX);
         let waiting = Mutex::new(Some(waiting));
-        let (vouched, has_compared) = Default::default();
-        Arc::new(Self { versions, committee, spacing, vouched, has_compared, messages, waiting })
+        Arc::new(Self {
+            versions,
+            committee,
+            spacing,
+            vouched: Mutex::default(),
+            messages,
+            waiting,
+        })
     }
 
     /// Returns the entry before which no request is needed any more.
     pub(crate) fn vouched(&self) -> u64 {
-        self.vouched.load(SeqCst)
+        locked(&self.vouched).next.0
     }
 
     /// Returns the entry from which requests are needed, if a log of this size should have a later
     /// checkpoint. A checkpoint was vouched for at `pruned`, possibly before the last restart.
     pub(crate) fn overdue_since(&self, pruned: u64, size: u64) -> Option<u64> {
-        let since = self.has_compared.load(SeqCst).then(|| self.vouched().max(pruned))?;
-        (size.saturating_sub(since) > self.spacing.saturating_mul(3)).then_some(since)
+        locked(&self.vouched).overdue_since(self.spacing, pruned, size)
     }
 
     /// Handles a frame about checkpoints. Returns `false` for any other frame.
     pub(crate) fn receive(&self, from: ReplicaId, frame: &[u8]) -> bool {
-        let Some(bytes) = frame.strip_prefix(PREFIX) else { return false };
-        match StateMessage::from_wire(bytes, frame.len()) {
+        let Some(decoded) = StateMessage::from_frame(frame) else { return false };
+        match decoded {
             // The sender repeats a message that is dropped.
             Ok(message) => _ = self.messages.try_send((from, message)),
             Err(error) => warn!(%from, %error, code = "state-malformed", "a frame is malformed"),
@@ -135,8 +89,8 @@ impl Checkpoints {
     ) {
         let waiting = locked(&self.waiting).take();
         let Some(mut waiting) = waiting else { return };
-        let mut sync = CheckpointSync::new(self);
-        let mut period = interval(PERIOD);
+        let mut sync = SyncDriver::new(self);
+        let mut period = interval(Duration::from_millis(PERIOD_MS));
         period.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let outgoing = tokio::select! {
@@ -146,132 +100,94 @@ impl Checkpoints {
                     let needed = blocked.map_or(0, |entry| entry.next().0);
                     sync.tick(up, needed.max(log.pruned_below())).await
                 }
-                Some((from, message)) = waiting.recv() => sync.handle(from, message).await,
+                Some((from, message)) = waiting.recv() => sync.handle(SyncInput::Message(from, message)).await,
             };
             for (to, message) in outgoing {
-                links.send(to, frame(&message));
+                links.send(to, message.frame());
             }
         }
     }
 }
 
-fn frame(message: &StateMessage) -> Bytes {
-    [PREFIX, &message.to_wire()].concat().into()
-}
-
-/// The states that peers have announced, and the fetch in progress.
-struct CheckpointSync {
+/// Performs the effects of a [`CheckpointSync`].
+struct SyncDriver {
     checkpoints: Arc<Checkpoints>,
-    announced: BTreeMap<ReplicaId, Vec<PackedState>>,
-    fetch: Option<Fetch>,
-    /// The peer that was asked last. The next request goes to another one, if possible.
-    last_source: Option<ReplicaId>,
+    sync: CheckpointSync,
+    started_at: Instant,
 }
 
 type Outgoing = Vec<(ReplicaId, StateMessage)>;
 
-impl CheckpointSync {
+impl SyncDriver {
     fn new(checkpoints: Arc<Checkpoints>) -> Self {
-        Self { checkpoints, announced: BTreeMap::new(), fetch: None, last_source: None }
+        let sync = CheckpointSync::new(checkpoints.committee);
+        Self { checkpoints, sync, started_at: Instant::now() }
     }
 
-    /// Announces this replica's states to the peers that are up. If it has no state that replaces
-    /// the requests before entry `pruned`, it also requests one.
-    async fn tick(&mut self, up: Vec<ReplicaId>, pruned: u64) -> Outgoing {
+    /// Packs the newest state, and begins a period. `needed` is as in [`SyncInput::Tick`].
+    async fn tick(&mut self, up: Vec<ReplicaId>, needed: u64) -> Outgoing {
         let own = self.in_background(|versions| versions.pack_newest().map(|()| versions.states()));
         let own = own.await.unwrap_or_default();
-        let vouched = own.iter().filter(|state| self.is_vouched(state, true)).map(|it| it.next);
-        if let Some(vouched) = vouched.max() {
-            self.checkpoints.vouched.fetch_max(vouched.0, SeqCst);
-            self.in_background(move |versions| versions.prune_states(vouched)).await;
+        self.handle(SyncInput::Tick { own, up, needed: Index(needed) }).await
+    }
+
+    async fn handle(&mut self, input: SyncInput) -> Outgoing {
+        let (mut next, mut outgoing) = (Some(input), Vec::new());
+        while let Some(input) = next.take() {
+            let now = u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+            let mut effects = Vec::new();
+            self.sync.handle(now, input, &mut effects);
+            *locked(&self.checkpoints.vouched) = self.sync.vouched();
+            for effect in effects {
+                if let Some(is_adopted) = self.apply(effect, &mut outgoing).await {
+                    // The remaining effects belong to the fetch that has ended.
+                    next = Some(SyncInput::Finished { is_adopted });
+                    break;
+                }
+            }
         }
-        let has_quorum = self.announced.len() + 1 >= self.checkpoints.committee.quorum();
-        self.checkpoints.has_compared.store(has_quorum, SeqCst);
-        let newest = own.last().map_or(Index(1), |state| state.next);
-        let mut outgoing: Outgoing = Vec::new();
-        if newest.0 < pruned {
-            outgoing.extend(self.request_part(&up, Index(pruned)));
-        }
-        let announced: Vec<_> = own.into_iter().rev().take(ANNOUNCED_MAX).collect();
-        outgoing.extend(up.into_iter().map(|peer| (peer, StateMessage::Holds(announced.clone()))));
         outgoing
     }
 
-    /// Whether f + 1 replicas announce a state, this one included if it holds it.
-    fn is_vouched(&self, state: &PackedState, own: bool) -> bool {
-        let others = self.announced.values().filter(|held| held.contains(state)).count();
-        others + usize::from(own) >= self.checkpoints.committee.one_correct()
+    /// Performs an effect. If it ends the fetch, returns whether the state was adopted.
+    async fn apply(&self, effect: SyncEffect, outgoing: &mut Outgoing) -> Option<bool> {
+        match effect {
+            SyncEffect::Send(to, message) => outgoing.push((to, message)),
+            SyncEffect::SendPart { to, state, from } => {
+                let part = self.in_background(move |it| it.read_part(&state, from, PART_BYTES));
+                let bytes = part.await?;
+                outgoing.push((to, StateMessage::Part { state, from, bytes }));
+            }
+            SyncEffect::Prune(next) => self.in_background(move |it| it.prune_states(next)).await?,
+            SyncEffect::Fetch(FetchEffect::Began(state)) => {
+                info!(next = state.next.0, bytes = state.bytes, "fetching the instance's state");
+            }
+            SyncEffect::Fetch(FetchEffect::Ask { to, state, from }) => {
+                outgoing.push((to, StateMessage::Ask { state, from }));
+            }
+            SyncEffect::Fetch(FetchEffect::Write { from, bytes }) => {
+                let written = self.in_background(move |it| it.write_fetched_part(from, &bytes));
+                return written.await.is_none().then_some(false);
+            }
+            SyncEffect::Fetch(FetchEffect::Adopt { state, sender }) => {
+                return Some(self.adopt(state, sender).await);
+            }
+        }
+        None
     }
 
-    /// Begins or continues to fetch a state that replaces the requests before entry `pruned`.
-    fn request_part(
-        &mut self,
-        up: &[ReplicaId],
-        pruned: Index,
-    ) -> Option<(ReplicaId, StateMessage)> {
-        if let Some(fetch) = &mut self.fetch {
-            fetch.silent_periods += 1;
-            if fetch.silent_periods < TIMEOUT_PERIODS && up.contains(&fetch.source) {
-                return None;
-            }
+    async fn adopt(&self, state: PackedState, sender: Option<ReplicaId>) -> bool {
+        let is_adopted = self.in_background(move |versions| versions.adopt_fetched(&state)).await;
+        match is_adopted {
+            Some(true) => info!(next = state.next.0, "fetched the instance's state"),
+            Some(false) => warn!(
+                from = sender.map(tracing::field::display),
+                code = "state-forged",
+                "a replica sent a different state than it announced"
+            ),
+            None => {}
         }
-        let previous = self.fetch.take();
-        let announced = self.announced.values().flatten().filter(|state| state.next >= pruned);
-        let state = *announced.filter(|state| self.is_vouched(state, false)).max()?;
-        let has =
-            |peer: &&ReplicaId| self.announced.get(*peer).is_some_and(|it| it.contains(&state));
-        let sources = || up.iter().filter(has).copied();
-        let source = sources().find(|it| Some(*it) > self.last_source).or(sources().next())?;
-        let received =
-            previous.filter(|fetch| fetch.state == state).map_or(0, |fetch| fetch.received);
-        if received == 0 {
-            info!(next = state.next.0, bytes = state.bytes, "fetching the instance's state");
-        }
-        self.fetch = Some(Fetch { state, source, received, silent_periods: 0 });
-        self.last_source = Some(source);
-        Some((source, StateMessage::Ask { state, from: received }))
-    }
-
-    async fn handle(&mut self, from: ReplicaId, message: StateMessage) -> Outgoing {
-        match message {
-            StateMessage::Holds(mut states) => {
-                states.truncate(ANNOUNCED_MAX);
-                self.announced.insert(from, states);
-                Vec::new()
-            }
-            StateMessage::Ask { state, from: at } => {
-                let part = self.in_background(move |it| it.read_part(&state, at, PART_BYTES)).await;
-                let part = part.map(|bytes| (from, StateMessage::Part { state, from: at, bytes }));
-                part.into_iter().collect()
-            }
-            StateMessage::Part { state, from: at, bytes } => {
-                let is_next = |it: &&mut Fetch| {
-                    it.source == from && it.state == state && it.received == at && !bytes.is_empty()
-                };
-                let Some(fetch) = self.fetch.as_mut().filter(is_next) else { return Vec::new() };
-                let length = bytes.len() as u64;
-                (fetch.received, fetch.silent_periods) = (at.saturating_add(length), 0);
-                let received = fetch.received;
-                if self.in_background(move |it| it.write_fetched_part(at, &bytes)).await.is_none() {
-                    self.fetch = None;
-                    return Vec::new();
-                }
-                if received < state.bytes {
-                    return vec![(from, StateMessage::Ask { state, from: received })];
-                }
-                self.fetch = None;
-                match self.in_background(move |versions| versions.adopt_fetched(&state)).await {
-                    Some(true) => info!(next = state.next.0, "fetched the instance's state"),
-                    Some(false) => warn!(
-                        %from,
-                        code = "state-forged",
-                        "a replica sent a different state than it announced"
-                    ),
-                    None => {}
-                }
-                Vec::new()
-            }
-        }
+        is_adopted == Some(true)
     }
 
     /// Runs file operations outside the task that handles frames.
@@ -294,7 +210,7 @@ mod tests {
 
     struct Cluster {
         folders: Vec<tempfile::TempDir>,
-        replicas: Vec<CheckpointSync>,
+        replicas: Vec<SyncDriver>,
     }
 
     impl Cluster {
@@ -309,7 +225,7 @@ mod tests {
                     None => ProgramVersions::beside(&home),
                 };
                 std::fs::create_dir_all(folder.path().join("versions")).unwrap();
-                CheckpointSync::new(Checkpoints::new(versions, committee, 10))
+                SyncDriver::new(Checkpoints::new(versions, committee, 10))
             });
             Self { replicas: replicas.collect(), folders }
         }
@@ -326,7 +242,8 @@ mod tests {
             }
             while let Some((from, to, mut message)) = outgoing.pop() {
                 forge(from.0, &mut message);
-                let answers = self.replicas[to.position()].handle(from, message).await;
+                let answers =
+                    self.replicas[to.position()].handle(SyncInput::Message(from, message)).await;
                 outgoing.extend(answers.into_iter().map(|(next, message)| (to, next, message)));
             }
         }
@@ -385,7 +302,7 @@ mod tests {
         assert!(checkpoints.receive(ReplicaId(1), b"quorate-state/1 ?"));
         let state = PackedState { next: Index(9), digest: sha256(b""), bytes: 7 };
         for message in [StateMessage::Holds(vec![state]), StateMessage::Ask { state, from: 3 }] {
-            assert!(checkpoints.receive(ReplicaId(1), &frame(&message)));
+            assert!(checkpoints.receive(ReplicaId(1), &message.frame()));
         }
     }
 }

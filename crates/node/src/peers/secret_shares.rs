@@ -1,14 +1,12 @@
-//! Derives the secret that all replicas have in common.
-//!
-//! Each replica contributes a share, whose hash is in every member's configuration from the start.
-//! While a replica lacks the secret, it requests the peers' shares over the authenticated links. It
-//! checks them against their hashes, and stores the resulting secret with its keys. If `quorate
-//! init` creates all replicas in one folder, it writes the secret itself.
+//! Drives the exchange of the common secret's shares ([`quorate_replica::shares`]) with links and
+//! key files.
 
 use crate::{link::Links, peers::carrier::Sender};
-use bytes::Bytes;
 use quorate_config::{Config, secrets::save_common_secret};
 use quorate_crypto::{CommonSecret, KeyError, SecretShare};
+use quorate_replica::shares::{
+    RETRY_INTERVAL_MS, ShareEffect, ShareExchange, ShareFrame, ShareInput,
+};
 use quorate_system::locked;
 use quorate_types::{Digest, ReplicaId};
 use std::{
@@ -19,23 +17,10 @@ use std::{
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-/// The prefix of a frame with a share. No message of a replica begins with it.
-const PREFIX: &[u8] = b"quorate-share/1 ";
-
-/// The byte between prefix and share, which says whether the sender wants the receiver's share.
-const REQUEST: u8 = b'?';
-const REPLY: u8 = b'!';
-
-/// How often missing shares are requested.
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-
-/// A replica's own share, and the shares that it has received.
+/// A replica's exchange of shares, and the folder for the secret.
 pub(crate) struct SecretShares {
     keys: PathBuf,
-    own: SecretShare,
-    hashes: Vec<Digest>,
-    /// The shares by replica; `None` once the secret exists.
-    collected: Mutex<Option<Vec<Option<SecretShare>>>>,
+    exchange: Mutex<ShareExchange>,
     send: OnceLock<Sender>,
 }
 
@@ -55,81 +40,60 @@ impl SecretShares {
 
     fn read(keys: PathBuf, me: ReplicaId, hashes: Vec<Digest>) -> Result<Self, KeyError> {
         let own = SecretShare::read(&keys)?;
-        let collected = match CommonSecret::read(&keys) {
-            Err(KeyError::Missing { .. }) => {
-                let share = |i| (i == me.position()).then(|| own.clone());
-                Some((0..hashes.len()).map(share).collect())
-            }
-            // An unreadable secret is not replaced. The program that needs it reports the error.
-            Ok(_) | Err(_) => None,
-        };
-        Ok(Self { keys, own, hashes, collected: Mutex::new(collected), send: OnceLock::new() })
+        // An unreadable secret is not replaced. The program that needs it reports the error.
+        let has_secret = !matches!(CommonSecret::read(&keys), Err(KeyError::Missing { .. }));
+        let exchange = Mutex::new(ShareExchange::new(me, own, hashes, has_secret));
+        Ok(Self { keys, exchange, send: OnceLock::new() })
     }
 
     /// Requests shares until the secret exists, and enables replies to the peers' requests.
     pub(crate) async fn gather(self: Arc<Self>, links: Links) {
         let sender = links.clone();
         let _ = self.send.set(Box::new(move |to, frame| sender.send(to, frame)));
-        loop {
-            let missing = self.missing();
-            if missing.is_empty() {
-                return;
-            }
-            for link in links.states().filter(|link| link.up && missing.contains(&link.peer)) {
-                links.send(link.peer, self.frame(REQUEST));
-            }
-            sleep(RETRY_INTERVAL).await;
+        while !self.missing().is_empty() {
+            let up: Vec<_> = links.states().filter(|link| link.up).map(|link| link.peer).collect();
+            self.handle(ShareInput::Tick(&up));
+            sleep(Duration::from_millis(RETRY_INTERVAL_MS)).await;
         }
     }
 
     /// Handles a frame with a share. Returns `false` for any other frame.
     pub(crate) fn receive(&self, from: ReplicaId, frame: &[u8]) -> bool {
-        let Some([kind, bytes @ ..]) = frame.strip_prefix(PREFIX) else { return false };
-        let hash = self.hashes.get(from.position());
-        let Some(share) = hash.and_then(|hash| SecretShare::from_peer(bytes, hash)) else {
-            let code = "share-differs";
-            warn!(%from, code, "a replica's share does not match its hash");
-            return true;
-        };
-        if *kind == REQUEST
-            && let Some(send) = self.send.get()
-        {
-            send(from, self.frame(REPLY));
-        }
-        self.add(from, share);
+        let Some(frame) = ShareFrame::parse(frame) else { return false };
+        self.handle(ShareInput::Frame(from, frame));
         true
     }
 
-    fn frame(&self, kind: u8) -> Bytes {
-        [PREFIX, &[kind], self.own.bytes()].concat().into()
-    }
-
-    /// Returns the replicas whose shares are missing.
     fn missing(&self) -> Vec<ReplicaId> {
-        let collected = locked(&self.collected);
-        let all = (0..).map(ReplicaId).zip(collected.iter().flatten());
-        all.filter(|(_, share)| share.is_none()).map(|(replica, _)| replica).collect()
+        locked(&self.exchange).missing()
     }
 
-    fn add(&self, from: ReplicaId, share: SecretShare) {
-        let mut collected = locked(&self.collected);
-        let Some(shares) = &mut *collected else { return };
-        if let Some(entry) = shares.get_mut(from.position()) {
-            *entry = Some(share);
-        }
-        if shares.iter().any(Option::is_none) {
-            return;
-        }
-        match save_common_secret(&CommonSecret::from_shares(shares.iter().flatten()), &self.keys) {
-            Ok(()) => {
-                info!("saved the common secret");
-                *collected = None;
+    fn handle(&self, input: ShareInput<'_>) {
+        let (mut effects, mut frames) = (Vec::new(), Vec::new());
+        // The lock is held during a write, so that the secret is not written twice.
+        let mut exchange = locked(&self.exchange);
+        exchange.handle(input, &mut effects);
+        for effect in effects {
+            match effect {
+                ShareEffect::Send(to, frame) => frames.push((to, frame)),
+                ShareEffect::Save(secret) => match save_common_secret(&secret, &self.keys) {
+                    Ok(()) => {
+                        info!("saved the common secret");
+                        exchange.handle(ShareInput::Saved, &mut Vec::new());
+                    }
+                    Err(error) => {
+                        warn!(%error, code = error.code(), "the common secret cannot be written");
+                    }
+                },
+                ShareEffect::Differs(from) => {
+                    let code = "share-differs";
+                    warn!(%from, code, "a replica's share does not match its hash");
+                }
             }
-            Err(error) => {
-                // Requesting this share again triggers the next attempt.
-                shares[from.position()] = None;
-                warn!(%error, code = error.code(), "the common secret cannot be written");
-            }
+        }
+        drop(exchange);
+        if let Some(send) = self.send.get() {
+            frames.into_iter().for_each(|(to, frame)| send(to, frame));
         }
     }
 }
@@ -137,7 +101,18 @@ impl SecretShares {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
     use tempfile::TempDir;
+
+    const PREFIX: &[u8] = b"quorate-share/1 ";
+    const REQUEST: u8 = b'?';
+    const REPLY: u8 = b'!';
+
+    impl SecretShares {
+        fn frame(&self, kind: u8) -> Vec<u8> {
+            [PREFIX, &[kind], SecretShare::read(&self.keys).unwrap().bytes()].concat()
+        }
+    }
 
     /// Creates replicas, each with a folder of keys.
     fn replicas(n: u16) -> Vec<(TempDir, Arc<SecretShares>)> {

@@ -1,0 +1,186 @@
+//! Compares a replica's checkpoints with those of its peers, and fetches one that it lacks.
+//!
+//! At the same entries of the log, all instances restart from the files that they wrote. Replicas
+//! then announce the hashes of those states. If f + 1 of them announce a state, a correct replica
+//! holds it, so the requests before it may be pruned. A replica fetches a state from one of its
+//! holders if its instance cannot reach that state from the log: it lacks the requests after a lost
+//! disk or a long absence, or its replay differs.
+//!
+//! These messages have their own kind of frame, which the replicas' protocol never sees. Replicas
+//! without the checkpoint setting do not link with replicas that have it.
+
+use super::{ANNOUNCED_MAX, FetchEffect, FetchInput, Fetcher, PackedState};
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use quorate_types::{Committee, Index, ReplicaId, Wire as _, WireError};
+
+/// How often [`SyncInput::Tick`] is due.
+pub const PERIOD_MS: u64 = 2_000;
+
+/// How long a replica waits for a part before it asks another peer, at first.
+const PART_TIMEOUT_MS: u64 = 3 * PERIOD_MS;
+
+/// A checkpoint is overdue once the log has grown by this many times their spacing.
+const OVERDUE_SPACINGS: u64 = 3;
+
+/// The prefix of these frames. No message of a replica begins with it.
+const PREFIX: &[u8] = b"quorate-state/1 ";
+
+/// A message between replicas about their checkpoints.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
+pub enum StateMessage {
+    /// The states that the sender holds.
+    Holds(Vec<PackedState>),
+    /// A request for a part of a state.
+    Ask {
+        /// The state.
+        state: PackedState,
+        /// The part's offset.
+        from: u64,
+    },
+    /// A part of a state.
+    Part {
+        /// The state.
+        state: PackedState,
+        /// The part's offset.
+        from: u64,
+        /// The part.
+        bytes: Vec<u8>,
+    },
+}
+
+impl StateMessage {
+    /// Returns the frame that carries the message.
+    #[must_use]
+    pub fn frame(&self) -> Bytes {
+        [PREFIX, &self.to_wire()].concat().into()
+    }
+
+    /// Decodes a frame. Returns `None` if it is of another kind.
+    #[must_use]
+    pub fn from_frame(frame: &[u8]) -> Option<Result<Self, WireError>> {
+        frame.strip_prefix(PREFIX).map(|bytes| Self::from_wire(bytes, bytes.len()))
+    }
+}
+
+/// An event that a [`CheckpointSync`] handles.
+#[derive(Debug)]
+pub enum SyncInput {
+    /// A period has passed.
+    Tick {
+        /// The states that this replica holds, oldest first.
+        own: Vec<PackedState>,
+        /// The peers whose links are up.
+        up: Vec<ReplicaId>,
+        /// The instance needs a state that replaces the requests before this entry.
+        needed: Index,
+    },
+    /// A peer sent a message.
+    Message(ReplicaId, StateMessage),
+    /// As [`FetchInput::Finished`].
+    Finished {
+        /// Whether the file was complete and had the announced hash.
+        is_adopted: bool,
+    },
+}
+
+/// An action for the driver, which performs them in order.
+#[derive(Debug, Eq, PartialEq)]
+pub enum SyncEffect {
+    /// Send a message.
+    Send(ReplicaId, StateMessage),
+    /// Read a part of a state, and send it if the state still exists.
+    SendPart {
+        /// The peer that asked.
+        to: ReplicaId,
+        /// The state.
+        state: PackedState,
+        /// The part's offset.
+        from: u64,
+    },
+    /// Remove the states before this entry.
+    Prune(Index),
+    /// Take a step of a fetch.
+    Fetch(FetchEffect),
+}
+
+/// What a replica knows about the checkpoints that a correct replica holds.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct Vouched {
+    /// No request before this entry is needed any more.
+    pub next: Index,
+    /// Whether that reflects the announcements of a quorum. It does not just after a start.
+    has_compared: bool,
+}
+
+impl Vouched {
+    /// Returns the entry from which requests are needed, if a log of this size should have a later
+    /// checkpoint. A checkpoint was vouched for at `pruned`, possibly before the last restart.
+    #[must_use]
+    pub fn overdue_since(self, spacing: u64, pruned: u64, size: u64) -> Option<u64> {
+        let since = self.has_compared.then_some(self.next.0.max(pruned))?;
+        (size.saturating_sub(since) > spacing.saturating_mul(OVERDUE_SPACINGS)).then_some(since)
+    }
+}
+
+/// One replica's side of the comparison.
+#[derive(Debug)]
+pub struct CheckpointSync {
+    committee: Committee,
+    fetcher: Fetcher,
+    vouched: Vouched,
+}
+
+impl CheckpointSync {
+    /// Creates a replica that has heard of no state yet.
+    #[must_use]
+    pub fn new(committee: Committee) -> Self {
+        let fetcher = Fetcher::new(committee, PART_TIMEOUT_MS);
+        Self { committee, fetcher, vouched: Vouched::default() }
+    }
+
+    /// The result of the last comparison.
+    #[must_use]
+    pub fn vouched(&self) -> Vouched {
+        self.vouched
+    }
+
+    /// Handles one input. `now` is in milliseconds and never decreases.
+    pub fn handle(&mut self, now: u64, input: SyncInput, out: &mut Vec<SyncEffect>) {
+        let input = match input {
+            SyncInput::Tick { own, up, needed } => {
+                self.compare(&own, &up, out);
+                if own.last().map_or(Index(1), |state| state.next) >= needed {
+                    return;
+                }
+                FetchInput::Need { needed, up }
+            }
+            SyncInput::Message(peer, StateMessage::Holds(states)) => {
+                FetchInput::Announced(peer, states)
+            }
+            SyncInput::Message(to, StateMessage::Ask { state, from }) => {
+                return out.push(SyncEffect::SendPart { to, state, from });
+            }
+            SyncInput::Message(sender, StateMessage::Part { state, from, bytes }) => {
+                FetchInput::Part { sender, state, from, bytes }
+            }
+            SyncInput::Finished { is_adopted } => FetchInput::Finished { is_adopted },
+        };
+        let mut effects = Vec::new();
+        self.fetcher.handle(now, input, &mut effects);
+        out.extend(effects.into_iter().map(SyncEffect::Fetch));
+    }
+
+    /// Finds the newest of this replica's states that f + 1 replicas hold, and announces them all.
+    fn compare(&mut self, own: &[PackedState], up: &[ReplicaId], out: &mut Vec<SyncEffect>) {
+        let is_vouched =
+            |state: &&PackedState| self.fetcher.holders(state) + 1 >= self.committee.one_correct();
+        if let Some(next) = own.iter().filter(is_vouched).map(|state| state.next).max() {
+            self.vouched.next = self.vouched.next.max(next);
+            out.push(SyncEffect::Prune(next));
+        }
+        self.vouched.has_compared = self.fetcher.announcers() + 1 >= self.committee.quorum();
+        let holds = StateMessage::Holds(own.iter().rev().take(ANNOUNCED_MAX).copied().collect());
+        out.extend(up.iter().map(|peer| SyncEffect::Send(*peer, holds.clone())));
+    }
+}
