@@ -11,3 +11,6 @@
 pub(crate) mod client;
 pub mod server;
 pub mod wire;
+
+#[cfg(test)]
+mod tests;
