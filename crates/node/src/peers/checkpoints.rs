@@ -100,7 +100,9 @@ impl Checkpoints {
                     let needed = blocked.map_or(0, |entry| entry.next().0);
                     sync.tick(up, needed.max(log.pruned_below())).await
                 }
-                Some((from, message)) = waiting.recv() => sync.handle(SyncInput::Message(from, message)).await,
+                Some((from, message)) = waiting.recv() => {
+                    sync.handle(SyncInput::Message(from, message)).await
+                }
             };
             for (to, message) in outgoing {
                 links.send(to, message.frame());
