@@ -77,6 +77,16 @@ impl Finding {
     }
 }
 
+impl AuditError {
+    /// Returns the failure that a command reports.
+    pub(crate) fn failure(self) -> Failure {
+        match self {
+            Self::Finding(finding) => finding.failure(),
+            Self::Failed(failure) => failure,
+        }
+    }
+}
+
 impl From<Finding> for AuditError {
     fn from(finding: Finding) -> Self {
         Self::Finding(finding)

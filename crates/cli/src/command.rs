@@ -23,7 +23,6 @@ mod proxy;
 mod receipt;
 mod restore;
 mod run_program;
-mod sequencer;
 mod session;
 mod sim;
 mod snapshot;
@@ -44,7 +43,7 @@ pub(crate) enum Command {
     /// Create one organisation's keys, and the public file that the others need
     #[command(subcommand)]
     Member(member::MemberCommand),
-    /// Run one replica in the foreground
+    /// Run one replica or one sequencer in the foreground
     Start(start::Start),
     /// Deploy a new version of the service's program
     Deploy(deploy::Deploy),
@@ -101,7 +100,8 @@ pub(crate) enum Command {
     Man(man::Man),
     /// Run one layer 2 sequencer in the foreground
     #[command(hide = true)]
-    Sequencer(sequencer::Sequencer),
+    #[command(after_help = "Examples:\n  quorate sequencer --config cluster/s0/sequencer.toml")]
+    Sequencer(start::Start),
     /// Run the trusted counter of a replica
     #[command(hide = true)]
     Counter(counter::Counter),
@@ -143,7 +143,7 @@ impl Command {
             Self::Explain(command) => command.run(console),
             Self::Completions(command) => command.run(program, console),
             Self::Man(command) => command.run(program, console),
-            Self::Sequencer(command) => command.run(program, console),
+            Self::Sequencer(command) => command.run_sequencer(program, console),
             Self::Counter(command) => command.run(console),
             Self::RunProgram(command) => command.run(console),
             Self::Version(command) => command.run(program, console),

@@ -67,6 +67,8 @@ pub struct Timing {
 pub enum Resource {
     /// The text of the policy, which is the root of trust.
     Policy,
+    /// The signed list of the replicas' link addresses and TLS keys, for sequencers.
+    Peers,
     /// The C2SP tlog-proof text of an entry, with a head that covers it.
     Proof(Index),
     /// The request, response and salt of an entry, for callers that the operator allows.
@@ -403,8 +405,8 @@ pub struct NewVersion {
     pub start_wait_ms: Option<u64>,
     /// Whether the operator accepts the version. Otherwise the replica only stores it.
     pub accept: bool,
-    /// A signature by the replica's vote key, so that other users of the machine cannot act as the
-    /// operator. Development clusters do not need it.
+    /// A signature by the replica's vote key or the sequencer's seal key, so that other users of
+    /// the machine cannot act as the operator. Development clusters do not need it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signature: Option<String>,
 }

@@ -49,9 +49,7 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
     }
 
     async fn forward(&self, call: Call<'_>, request: Request, permits: Permits) -> Forwarded {
-        // A large body must first reach the other replicas, so allow one more second per MiB.
-        let transfer_allowance = Duration::from_secs((request.body.len() >> 20) as u64);
-        let limit = call.limits.certify_timeout() + transfer_allowance;
+        let limit = call.limits.certify_timeout_for(request.body.len());
         let ordering = order(self.backend.clone(), limit, request);
         let (TimedResponse { mut proven, timing }, in_flight) =
             permits.hold_during(ordering).await?;

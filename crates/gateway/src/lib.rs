@@ -75,7 +75,9 @@ pub use gateway::Gateway;
 pub use internal_paths::is_internal_path;
 pub use limits::Limits;
 pub use listener::Listener;
-pub use operations::{Fault, OperationsBackend, serve_operations};
+pub use operations::{
+    Fault, OperationsBackend, SequencerOperations, serve_operations, serve_sequencer_operations,
+};
 pub use relay::{Relay, Relayed, Upstream};
 pub use sequenced::{Sequencer, SequencerGateway, SequencerPage, SequencerResponse};
 pub use tls::{Tls, TlsError, TlsFiles};

@@ -105,6 +105,12 @@ impl Limits {
         Duration::from_millis(self.certify_timeout_ms)
     }
 
+    /// Returns how long a request with a body of this size may wait for its certificate. A large
+    /// body must first reach the other replicas, so it gets one more second per MiB.
+    pub fn certify_timeout_for(&self, body_bytes: usize) -> Duration {
+        self.certify_timeout() + Duration::from_secs((body_bytes >> 20) as u64)
+    }
+
     /// Returns [`Self::shutdown_grace_ms`] as a duration.
     pub fn shutdown_grace(&self) -> Duration {
         Duration::from_millis(self.shutdown_grace_ms)

@@ -7,6 +7,10 @@
 //! could have requested: those with an `Origin`, or whose `Host` is a domain other than
 //! `localhost`. The second check prevents DNS rebinding.
 
+mod sequencer;
+
+pub use sequencer::{SequencerOperations, serve_sequencer_operations};
+
 use crate::{
     backend::{
         NewAcceptance, NewVersion, RecordedAcceptance, Resource, ResourceBody, StagedVersion,
@@ -118,9 +122,18 @@ pub async fn serve_operations<B: OperationsBackend>(
     backend: B,
     shutdown: impl Future<Output = ()>,
 ) {
+    serve(listener, limits, router(backend), shutdown).await;
+}
+
+async fn serve(
+    listener: TcpListener,
+    limits: Limits,
+    router: Router,
+    shutdown: impl Future<Output = ()>,
+) {
     let quota = Arc::new(Quota::default());
     let server = Server {
-        responder: Operations(router(backend)),
+        responder: Operations(router),
         limits: Arc::new(limits),
         counters: Counters::new(quota.clone()),
         quota,
@@ -131,17 +144,23 @@ pub async fn serve_operations<B: OperationsBackend>(
 
 /// Returns the routes of the operations listener.
 pub fn router<B: OperationsBackend>(backend: B) -> Router {
-    Router::new()
-        .route("/livez", get(async || "live\n"))
+    let routes = Router::new()
         .route("/readyz", get(readyz::<B>))
         .route("/metrics", get(metrics::<B>))
         .route("/status", get(status::<B>))
-        .route("/ui", get(async || ui::page()))
-        .route("/ui/{file}", get(ui_file))
         .route(&format!("{PREFIX}{{*page}}"), get(published::<B>))
         .route("/fault", post(set_fault::<B>).delete(clear_fault::<B>))
         .route("/deploy", post(deploy::<B>))
-        .route("/accept-difference", post(accept::<B>))
+        .route("/accept-difference", post(accept::<B>));
+    with_common_routes(routes, backend)
+}
+
+/// Adds the routes and the checks that replicas and sequencers have in common.
+fn with_common_routes<B: Clone + Send + Sync + 'static>(routes: Router<B>, backend: B) -> Router {
+    routes
+        .route("/livez", get(async || "live\n"))
+        .route("/ui", get(async || ui::page()))
+        .route("/ui/{file}", get(ui_file))
         .fallback(async || not_found())
         .layer(middleware::from_fn(refuse_web_pages))
         .with_state(backend)
@@ -223,13 +242,16 @@ async fn published<B: OperationsBackend>(State(backend): State<B>, path: Path<St
         | Page::Ready => return Ok(not_found()),
         Page::Resource(resource) => resource,
     };
-    let ResourceBody { content_type, body } = backend.published(resource).await?;
+    Ok(uncached(backend.published(resource).await?))
+}
+
+fn uncached(ResourceBody { content_type, body }: ResourceBody) -> Response {
     let headers = [
         (header::CONTENT_TYPE, content_type),
         (header::CACHE_CONTROL, "no-cache"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     ];
-    Ok((headers, body).into_response())
+    (headers, body).into_response()
 }
 
 fn not_found() -> Response {

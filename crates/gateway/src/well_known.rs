@@ -3,6 +3,7 @@
 //! | path | resource |
 //! |---|---|
 //! | `policy` | the root of trust |
+//! | `peers` | the replicas' link addresses and TLS keys, on a chain with layer 2 |
 //! | `proof/N` | the tlog-proof of entry N |
 //! | `exchange/N` | the request, response and salt of entry N, if the operator allows it |
 //! | `engine/N` | the engine's part of the state after entry N, if it has one |
@@ -50,6 +51,7 @@ impl Page {
             ("status", _) => return Ok(Self::Status),
             (READY, _) => return Ok(Self::Ready),
             ("policy", _) => Some(Resource::Policy),
+            ("peers", _) => Some(Resource::Peers),
             ("log/checkpoint", _) => Some(Resource::Checkpoint),
             (_, Some(("proof", index))) => parse_index(index).map(Resource::Proof),
             (_, Some(("engine", index))) => parse_index(index).map(Resource::Engine),
@@ -121,6 +123,7 @@ mod tests {
     fn each_path_parses_to_its_page() {
         for (path, page) in [
             ("policy", Page::Resource(Resource::Policy)),
+            ("peers", Page::Resource(Resource::Peers)),
             ("status", Page::Status),
             ("readyz", Page::Ready),
             ("proof/0", Page::Resource(Resource::Proof(Index(0)))),

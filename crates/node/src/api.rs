@@ -6,11 +6,13 @@
 //! | `published` | reads proofs, exchanges, checkpoints and tiles from the log |
 //! | `deploy` | stores a new version of the service's program, and submits its acceptance |
 //! | `acceptance` | submits an operator's acceptance of a replay difference |
+//! | `base_server` | serves the sequencers of layer 2 over their links |
 //! | `sequencers` | polls the sequencers of layer 2 for their status |
 //! | `ticks` | orders ticks while forced requests of layer 2 wait |
 
 pub(crate) mod acceptance;
 pub(crate) mod backend;
+pub(crate) mod base_server;
 pub(crate) mod deploy;
 pub(crate) mod published;
 pub(crate) mod sequencers;

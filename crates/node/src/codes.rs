@@ -99,8 +99,8 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          share that time, and it never changes. Restore the previous value.";
     "link-settings-differ":
         "A setting that must be equal at all members differs at another member. The message names \
-         it. The two replicas do not link, because they would execute or count differently. \
-         Restore the value that the other members use, and restart that replica.";
+         it. The two do not link, because they would execute or count differently. Restore the \
+         value that the other members use, and restart that replica or sequencer.";
     "link-pace-differs":
         "A setting that only affects speed differs at another member. The two replicas still work \
          together. Make the values equal when you can.";
@@ -141,8 +141,8 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          `quorate dev` and `quorate init`), and only on chains whose policy says `# \
          quorate-rules/2`.";
     "deploy-not-signed":
-        "Only the holder of a replica's keys may give it a new version of the program. Run \
-         `quorate deploy --config quorate.toml` as a user who may read them.";
+        "Only the holder of a replica's or a sequencer's keys may give it a new version of the \
+         program. Run `quorate deploy --config quorate.toml` as a user who may read them.";
     "deploy-config":
         "One command deploys to all replicas only in a development cluster. If each organisation \
          runs its own replica, each accepts the version there with `--config quorate.toml`.";

@@ -1,4 +1,4 @@
-//! Runs one replica as a process: sockets, timers, disk and metrics.
+//! Runs one replica or one sequencer as a process: sockets, timers, disk and metrics.
 //!
 //! The replica itself (`quorate_replica`) does no I/O. One thread feeds it, and never waits for a
 //! disk or a peer. All other threads put inputs into its inbox, or carry out its effects in order.
@@ -13,6 +13,8 @@
 //! | module | job |
 //! |---|---|
 //! | [`mod@run`] | assembles a replica from its configuration, and stops it |
+//! | `sequencer` | runs a sequencer of layer 2: [`run_sequencer`] |
+//! | `process` | starts and stops a process, and opens its listeners |
 //! | `api` | serves the gateway and the operations listener |
 //! | `driver` | runs the replica, and carries out its effects once its records are durable |
 //! | [`cometbft`] | runs CometBFT, if that is the ordering engine |
@@ -22,7 +24,7 @@
 //! | `status` | collects status, readiness, metrics and evidence |
 //! | [`counter`] | runs the trusted counter, if the engine needs one |
 //! | `link` | connects to peers over TLS |
-//! | `error` | reports why a replica did not start or has stopped |
+//! | `error` | reports why a process did not start or has stopped |
 //! | [`codes`] | explains the error codes of this crate, `quorate_config` and `quorate_host` |
 //!
 //! Comments cite rules by name. `docs/internals/rules.md` lists them.
@@ -36,12 +38,19 @@ mod error;
 mod inbox;
 mod link;
 mod peers;
+mod process;
 pub mod run;
+mod sequencer;
 mod status;
 mod storage;
 
-pub use api::{acceptance::sign_acceptance, deploy::sign_version, published::exchange_json};
+pub use api::{
+    acceptance::sign_acceptance,
+    deploy::{sign_version, sign_version_with},
+    published::exchange_json,
+};
 pub use error::RunError;
 pub use run::{RunOptions, run};
+pub use sequencer::run_sequencer;
 pub use status::evidence::{EvidenceFile, evidence_in};
 pub use storage::{backup, notes::changed_settings};

@@ -7,6 +7,7 @@
 //! | `checkpoints` | compares and fetches the checkpoints of a service's program |
 //! | `secret_shares` | collects the shares of the secret that all replicas have in common |
 //! | `pages` | sends pages of the log to peers that lag |
+//! | `sequencers` | queues the events for the server of layer 2's sequencers |
 //! | `faults` | drops, delays or repeats frames when an operator injects a fault |
 
 pub(crate) mod carrier;
@@ -15,3 +16,4 @@ pub(crate) mod dispatch;
 pub(crate) mod faults;
 pub(crate) mod pages;
 pub(crate) mod secret_shares;
+pub(crate) mod sequencers;

@@ -1,10 +1,11 @@
 //! Assembles a replica from its configuration, runs it, and stops it.
 
-mod descriptors;
+pub use crate::process::RunOptions;
 
 use crate::{
     api::{
         backend::{Node, NodeParts},
+        base_server,
         published::PublishedLog,
         sequencers::SequencerPoller,
     },
@@ -13,7 +14,7 @@ use crate::{
     driver::{
         barrier::Barrier,
         fault_filter::FaultFilter,
-        outlet::Outlet,
+        outlet::{Action, Outlet},
         replies::Replies,
         thread::{Driver, DriverParts},
     },
@@ -27,6 +28,11 @@ use crate::{
         faults::Faults,
         pages::PageSender,
         secret_shares::SecretShares,
+        sequencers::{ServerEvent, ServerFeed},
+    },
+    process::{
+        SHUTDOWN_TIMEOUT, Stopping, bind, check_confinement, descriptors, drain, load_certificate,
+        run_until_stopped,
     },
     status::{
         BarrierMetrics, NodeStatus, disk_use::DiskUse, evidence::Evidence,
@@ -40,45 +46,27 @@ use crate::{
         snapshots::SnapshotSaver,
     },
 };
-use quorate_config::{Config, data::DataFolder, is_development_name, settings::SharedSettings};
+use quorate_config::{Config, data::DataFolder, settings::SharedSettings};
 use quorate_crypto::{
     CounterKeys, Domain, KeyLock, Membership, ReplicaKeys, counter::CounterBackend as _,
 };
-use quorate_gateway::{Gateway, GatewayConfig, Limits, Tls, serve_operations};
+use quorate_gateway::{Gateway, GatewayConfig, Limits, serve_operations};
 use quorate_host::{CallHistory, Host, InstanceSnapshots, ResetMethod, ServiceInstance, Unbatcher};
-use quorate_ledger::{FileDisk, LogReader};
+use quorate_ledger::{FileDisk, LogReader, Wal};
 use quorate_proof::{ChainRules, Coverage};
 use quorate_protocol::{Engine, EngineKind, Protocol};
 use quorate_replica::{
     AssembleError, EngineOptions, ExecutionRules, Message, Record, Recovered, Replica, assemble,
 };
 use quorate_service::Service;
-use quorate_system::signals::end_signal;
 use quorate_types::{FaultModel, PublicKey, Signature, UnixMillis};
 use std::{
-    io::Read as _,
-    net::SocketAddr,
-    sync::{Arc, OnceLock},
-    thread::{self, JoinHandle},
+    sync::{Arc, OnceLock, mpsc::Receiver},
+    thread::JoinHandle,
     time::Duration,
 };
-use tokio::{
-    net::TcpListener, runtime::Runtime, sync::watch, task::JoinHandle as Task, time::timeout,
-};
+use tokio::{net::TcpListener, task::JoinHandle as Task, time::timeout};
 use tracing::{info, warn};
-
-/// The time that the gateway gets beyond its grace period, and the driver for its last writes.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(1_500);
-
-/// How often the files of the TLS certificate are checked for changes.
-const CERTIFICATE_PERIOD: Duration = Duration::from_secs(2);
-
-/// The options of [`run`].
-#[derive(Clone, Copy, Debug, Default)]
-pub struct RunOptions {
-    /// End when standard input ends, and when the parent process dies.
-    pub with_parent: bool,
-}
 
 /// Runs one replica until SIGTERM or SIGINT, or until its parent ends if `with_parent` is set. The
 /// caller handles SIGHUP for its log. `service` comes from [`Config::service`].
@@ -91,33 +79,9 @@ pub fn run(
     service: Box<dyn Service>,
     options: &RunOptions,
 ) -> Result<(), RunError> {
-    descriptors::raise_limit();
-    use_small_pages();
-    let runtime = Runtime::new().map_err(|error| RunError::new("runtime", error))?;
-    let (stop, stopped) = watch::channel(false);
-    if options.with_parent {
-        end_with_parent(stop.clone())?;
-    }
     let fatal = Fatal::default();
-    let ended = runtime.block_on(async {
-        let running = Running::start(config, service, &fatal, stopped).await?;
-        let signal = end_signal().map_err(|error| RunError::new("runtime", error))?;
-        tokio::select! {
-            () = signal => {}
-            () = shutdown(stop.subscribe()) => {}
-            () = fatal.halted() => {}
-        }
-        if let Some(reason) = fatal.reason() {
-            Fatal::force_exit_later(1);
-            return Err(reason);
-        }
-        info!("stopping");
-        let _ = stop.send(true);
-        running.stop().await;
-        fatal.reason().map_or(Ok(()), Err)
-    });
-    runtime.shutdown_timeout(Duration::from_millis(200));
-    ended
+    let start = async |stopping| Running::start(config, service, &fatal, stopping).await;
+    run_until_stopped(options, &fatal, start, Running::stop)
 }
 
 /// A running replica.
@@ -137,12 +101,11 @@ impl Running {
         config: Config,
         service: Box<dyn Service>,
         fatal: &Fatal,
-        stopped: watch::Receiver<bool>,
+        stopping: Stopping,
     ) -> Result<Self, RunError> {
         let (keys, lock) = load_keys(&config)?;
         let listen = config.file().listen;
-        let tls = config.tls().map(Tls::load).transpose();
-        let tls = tls.map_err(|error| RunError::new(error.code(), error))?;
+        let tls = config.tls().map(load_certificate).transpose()?;
         let gateway_listener = bind(listen.gateway).await?;
         let operations_listener = bind(listen.operations).await?;
         let replica_listener = bind(listen.replica).await?;
@@ -171,18 +134,15 @@ impl Running {
         tokio::spawn(node.clone().refuse_without_quorum());
         tokio::spawn(node.clone().log_first_start());
         tokio::spawn(crate::api::ticks::order_ticks(node.clone()));
-        if let Some(tls) = &tls {
-            tokio::spawn(tls.clone().watch(CERTIFICATE_PERIOD));
-        }
         let grace = limits.shutdown_grace();
         let limits = Limits { connections_max: allowed.operations, ..limits };
         let operations =
-            serve_operations(operations_listener, limits, node, shutdown(stopped.clone()));
+            serve_operations(operations_listener, limits, node, stopping.clone().wait());
         let serving = [
             tokio::spawn(async move {
                 match tls {
-                    Some(tls) => gateway.serve_tls(gateway_listener, tls, shutdown(stopped)).await,
-                    None => gateway.serve(gateway_listener, shutdown(stopped)).await,
+                    Some(tls) => gateway.serve_tls(gateway_listener, tls, stopping.wait()).await,
+                    None => gateway.serve(gateway_listener, stopping.wait()).await,
                 }
             }),
             tokio::spawn(operations),
@@ -193,14 +153,7 @@ impl Running {
 
     /// Lets open requests finish, stops the replica, and makes the log durable.
     async fn stop(self) {
-        let serving = async {
-            for task in self.serving {
-                let _ = task.await;
-            }
-        };
-        if timeout(self.grace + SHUTDOWN_TIMEOUT, serving).await.is_err() {
-            warn!("connections were cut off");
-        }
+        drain(self.serving, self.grace).await;
         self.inbox.notify(Notice::Stop);
         let last = tokio::task::spawn_blocking(move || {
             let _ = self.driver.join();
@@ -247,8 +200,9 @@ impl Assembled {
         let reachable = Reachability::new(me, committee);
         let status = Arc::new(NodeStatus::new(Arc::clone(&metrics), evidence, instance, reachable));
         status.recovered(recovered.certificate.as_deref());
-        let PeerServices { links, faults, carrier, pages, checkpoints } =
+        let PeerServices { links, faults, carrier, pages, checkpoints, server } =
             start_links(config, &membership, keys, listener, &inbox, &status, &reader)?;
+        let feed = server.as_ref().map(|(feed, _)| feed.clone());
         let log = Arc::new(LogWriter::new(log));
         let (cometbft, health) = start_cometbft(config, keys, &inbox, &carrier, &log)?.unzip();
         let pruner = Pruner::new(config, &log, &reader, recovered.snapshot.as_deref(), checkpoints);
@@ -262,19 +216,17 @@ impl Assembled {
             inbox: Arc::clone(&inbox),
             faults: Arc::clone(&faults),
             replies: Arc::clone(&replies),
-            snapshots: saver.map_err(thread_failed)?,
+            snapshots: saver.map_err(RunError::no_thread)?,
             fatal: fatal.clone(),
             pages,
             host,
             counter: trust.counter.clone(),
             cometbft,
-            metrics: Arc::clone(&metrics),
+            metrics,
             voted_marker: config.voted_marker(),
+            sequencers: feed.clone(),
         };
-        if !recovered.lost {
-            outlet.mark_voted();
-        }
-        let barrier = Barrier::start(wal, Arc::new(outlet), metrics).map_err(thread_failed)?;
+        let barrier = start_barrier(wal, outlet, recovered.lost)?;
         let driver = Driver::new(DriverParts {
             me,
             replica,
@@ -285,8 +237,9 @@ impl Assembled {
             domain: trust.domain,
             status: Arc::clone(&status),
             filter: fault_filter(config, keys, Arc::clone(&faults)),
+            sequencers: feed,
         });
-        let driver = spawn_driver(driver, recovered, fatal)?;
+        let driver = fatal.spawn("replica", move || driver.run(recovered))?;
         let node = Node(Arc::new(NodeParts {
             config: config.clone(),
             inbox,
@@ -303,8 +256,21 @@ impl Assembled {
             counters: OnceLock::new(),
             disk_use: DiskUse::of(config.data()),
         }));
+        server.map(|(feed, events)| base_server::start(&node, feed, events, fatal)).transpose()?;
         Ok(Self { node, log, driver, counter: trust.counter })
     }
+}
+
+fn start_barrier(
+    wal: Wal<FileDisk>,
+    outlet: Outlet,
+    is_disk_lost: bool,
+) -> Result<Barrier<Action, Outlet>, RunError> {
+    if !is_disk_lost {
+        outlet.mark_voted();
+    }
+    let metrics = Arc::clone(&outlet.metrics);
+    Barrier::start(wal, Arc::new(outlet), metrics).map_err(RunError::no_thread)
 }
 
 fn replica(
@@ -341,45 +307,6 @@ fn fault_filter(config: &Config, keys: &ReplicaKeys, faults: Arc<Faults>) -> Fau
     }
 }
 
-fn spawn_driver(
-    driver: Driver,
-    recovered: Recovered<<Engine as Protocol>::Record>,
-    fatal: &Fatal,
-) -> Result<JoinHandle<()>, RunError> {
-    let guard = PanicGuard(fatal.clone());
-    let run = move || {
-        let _guard = guard;
-        driver.run(recovered);
-    };
-    thread::Builder::new().name("replica".into()).spawn(run).map_err(thread_failed)
-}
-
-/// Halts the process if the driver panics, so that it does not keep running without its replica.
-struct PanicGuard(Fatal);
-
-impl Drop for PanicGuard {
-    fn drop(&mut self) {
-        if thread::panicking() {
-            self.0.halt("panic", "the replica's thread broke an invariant; see the log".to_owned());
-        }
-    }
-}
-
-fn thread_failed(error: std::io::Error) -> RunError {
-    RunError::new("runtime", format!("no thread could be started: {error}"))
-}
-
-async fn bind(address: SocketAddr) -> Result<TcpListener, RunError> {
-    TcpListener::bind(address).await.map_err(|error| match error.kind() {
-        std::io::ErrorKind::AddrInUse => {
-            let (port, ip) = (address.port(), address.ip());
-            let remedy = "stop the process that uses it, or change `[listen]`";
-            RunError::new("port-in-use", format!("port {port} on {ip} is in use; {remedy}"))
-        }
-        _ => RunError::new("listen", format!("cannot listen on {address}: {error}")),
-    })
-}
-
 /// Starts CometBFT, if it is the ordering engine.
 fn start_cometbft(
     config: &Config,
@@ -407,7 +334,7 @@ fn start_host(
     let Some(instance) = config.instance() else { return Ok(None) };
     let Some(rules) = config.instance_rules() else { return Ok(None) };
     if matches!(instance.reset, Some(ResetMethod::Program(_))) {
-        check_confinement(config)?;
+        check_confinement(config.sandbox(), &config.file().name, "replica")?;
     }
     let replica_rules = ExecutionRules::from(&replica_config(config, coverage.clone()));
     // With only genesis and no vote, the instance was never called. If a disk turns out to be lost,
@@ -432,23 +359,7 @@ fn start_host(
         is_at_genesis,
         on_answers: Arc::new(move |slot, answers| inbox.notify(Notice::Answered { slot, answers })),
     });
-    host.map(Some).map_err(thread_failed)
-}
-
-/// Refuses to run the service's program if it could read the replica's keys, except in development.
-fn check_confinement(config: &Config) -> Result<(), RunError> {
-    let code = "program-unconfined";
-    let message = "this system has no Landlock or forbids it, so the service's program could read \
-                   the replica's private keys";
-    let sandbox = config.sandbox().map_err(|error| RunError::new("program-start", error))?;
-    if sandbox.is_none_or(|sandbox| sandbox.landlock_abi > 0) {
-        return Ok(());
-    }
-    if !is_development_name(&config.file().name) {
-        return Err(RunError::new(code, message));
-    }
-    warn!(code, "{message}");
-    Ok(())
+    host.map(Some).map_err(RunError::no_thread)
 }
 
 /// How long requests wait for others, before and while a batch is ordered. CometBFT puts all
@@ -543,6 +454,8 @@ struct PeerServices {
     carrier: Arc<BodyCarrier>,
     pages: PageSender,
     checkpoints: Option<Arc<Checkpoints>>,
+    /// The events for the server of sequencers, if the chain has any.
+    server: Option<(ServerFeed, Receiver<ServerEvent>)>,
 }
 
 /// Links this replica with the other replicas of `membership`, under its policy. The configuration
@@ -582,7 +495,10 @@ fn start_links(
         shares: shares.clone(),
         checkpoints: checkpoints.clone(),
     });
-    let links = Links::start(listener, &identity, &peers, receive).map_err(failed)?;
+    let server = (!config.layer2().is_empty()).then(ServerFeed::new);
+    let sequencers = server.iter().flat_map(|(feed, _)| feed.links(&config.sequencer_keys()));
+    let links =
+        Links::start(listener, &identity, &peers, sequencers.collect(), receive).map_err(failed)?;
     if let Some(shares) = shares {
         tokio::spawn(shares.gather(links.clone()));
     }
@@ -593,35 +509,6 @@ fn start_links(
     let sender = Arc::clone(&faults);
     carrier.start(Box::new(move |to, frame| sender.send(to, frame)));
     let pages = PageSender::start(log.clone(), Arc::clone(&carrier), Arc::clone(&faults));
-    Ok(PeerServices { links, faults, carrier, pages: pages.map_err(thread_failed)?, checkpoints })
-}
-
-/// Completes when the replica is to stop.
-async fn shutdown(mut stopped: watch::Receiver<bool>) {
-    // An error means that the sender is gone, so the process is ending.
-    let _ = stopped.wait_for(|stop| *stop).await;
-}
-
-/// Ends this process with its parent. The kernel kills it when the parent's thread dies. It also
-/// stops when the parent's pipe closes, which works where the first method does not.
-fn end_with_parent(stop: watch::Sender<bool>) -> Result<(), RunError> {
-    let signal = rustix::process::Signal::KILL;
-    if let Err(error) = rustix::process::set_parent_process_death_signal(Some(signal)) {
-        warn!(%error, "the kernel will not signal the parent's exit");
-    }
-    let watch = move || {
-        let mut bytes = [0; 64];
-        while matches!(std::io::stdin().lock().read(&mut bytes), Ok(1..)) {}
-        let _ = stop.send(true);
-    };
-    thread::Builder::new().name("parent".into()).spawn(watch).map_err(thread_failed)?;
-    Ok(())
-}
-
-/// Disables huge pages. The allocator touches its memory sparsely, so with pages of 2 MB the kernel
-/// would clear and keep a third more memory than is used.
-fn use_small_pages() {
-    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        warn!(%error, "huge pages stay in use, which takes more memory");
-    }
+    let pages = pages.map_err(RunError::no_thread)?;
+    Ok(PeerServices { links, faults, carrier, pages, checkpoints, server })
 }

@@ -20,7 +20,7 @@ const ALLOWED: [(&str, &[&str]); 20] = [
     ("ledger", &["proof"]),
     ("gateway", &["proof", "system"]),
     ("client", &["proof"]),
-    ("rollup", &["client", "replica", "service", "ledger", "proof", "crypto"]),
+    ("rollup", &["replica", "service", "proof", "crypto"]),
     ("session", &["client", "proof", "system"]),
     ("host", &["system", "client", "gateway", "ledger", "replica", "rollup", "proof", "crypto"]),
     (
@@ -38,7 +38,7 @@ const ALLOWED: [(&str, &[&str]); 20] = [
         ],
     ),
     ("cli", ALL_LIBRARIES),
-    ("sim", &["replica", "protocol", "service", "ledger", "proof", "crypto"]),
+    ("sim", &["rollup", "replica", "protocol", "service", "ledger", "proof", "crypto"]),
     ("quorate", &["cli", "service"]),
     ("xtask", &[]),
     ("fuzz", ALL_LIBRARIES),
@@ -51,8 +51,8 @@ const ALL_LIBRARIES: &[&str] = &[
 ];
 
 /// These crates must not depend on any package in [`IO`], not even indirectly.
-const WITHOUT_IO: [&str; 8] =
-    ["types", "proof", "crypto", "protocol", "service", "replica", "ledger", "sim"];
+const WITHOUT_IO: [&str; 9] =
+    ["types", "proof", "crypto", "protocol", "service", "replica", "ledger", "rollup", "sim"];
 const IO: [&str; 8] =
     ["tokio", "mio", "socket2", "hyper", "axum", "rustls", "async-std", "crossbeam-channel"];
 

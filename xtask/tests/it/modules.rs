@@ -3,9 +3,21 @@
 use crate::tree::{TextFile, assert_none, files};
 
 /// The modules of `node`. Each may use only those after it.
-const NODE_LAYERS: [&str; 12] = [
-    "run", "api", "driver", "cometbft", "storage", "peers", "inbox", "status", "counter", "link",
-    "error", "codes",
+const NODE_LAYERS: [&str; 14] = [
+    "run",
+    "sequencer",
+    "process",
+    "api",
+    "driver",
+    "cometbft",
+    "storage",
+    "peers",
+    "inbox",
+    "status",
+    "counter",
+    "link",
+    "error",
+    "codes",
 ];
 
 /// A source file's module, and the paths in the same crate that it uses. All paths start at the

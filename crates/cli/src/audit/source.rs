@@ -1,6 +1,6 @@
 //! Reads an audited log from a gateway or a folder.
 
-use super::{AuditResult, Finding, folder::DataFolder};
+use super::{AuditError, AuditResult, Finding, folder::DataFolder};
 use crate::{Failure, http::TIMEOUT_PER_MEBIBYTE};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{Authorities, Client, Endpoint, Options};
@@ -115,6 +115,17 @@ impl LogSource {
         match self {
             Self::Gateway(gateway) => gateway.exchanges(indices, wanted).await,
             Self::Folder(folder) => folder.exchanges(indices, wanted),
+        }
+    }
+
+    /// Returns the exchange of one entry, without checking it against the log.
+    ///
+    /// # Errors
+    /// `exchange-restricted` if the gateway does not publish exchanges.
+    pub(crate) async fn exchange(&mut self, index: u64) -> Result<Option<Exchange>, Failure> {
+        match self.exchanges(index..index + 1, &[true]).await.map_err(AuditError::failure)? {
+            Exchanges::Withheld(reason) => Err(Failure::failed("exchange-restricted", reason)),
+            available => Ok(available.get(0)),
         }
     }
 

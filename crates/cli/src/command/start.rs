@@ -1,15 +1,17 @@
-//! `quorate start`: runs one replica.
+//! `quorate start`: runs one replica or one sequencer. `quorate sequencer` runs only the latter.
 
 use crate::{Console, Exit, Failure, Program, files, log::LogArgument};
+use quorate_config::{SequencerConfig, create_service};
 use quorate_node::{RunOptions, changed_settings};
 use std::path::PathBuf;
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate start --config cluster/r0/quorate.toml\n  \
+                        quorate start --config sequencer/quorate.toml\n  \
                         QUORATE_LOG=debug quorate start --config cluster/r0/quorate.toml\n  \
                         quorate start --config r0/quorate.toml --log /var/log/quorate/r0.log")]
 pub(crate) struct Start {
-    /// The replica's quorate.toml
+    /// The quorate.toml of a replica or a sequencer, or a sequencer.toml
     #[arg(long)]
     config: PathBuf,
     /// Serve other machines over plain HTTP: for a gateway behind a front end that terminates TLS,
@@ -24,13 +26,52 @@ pub(crate) struct Start {
 }
 
 impl Start {
-    /// Runs the replica until a signal stops it.
+    /// Runs what the file configures, until a signal stops it.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
+        match SequencerConfig::is_sequencer_file(&self.config) {
+            true => self.run_sequencer(program, console),
+            false => self.run_replica(program, console),
+        }
+    }
+
+    fn run_replica(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let config = files::load_config(&self.config)?;
         let service = config
             .service(program.services())
             .map_err(|error| Failure::config(&self.config, &error))?;
-        if config.is_exposed() && !self.insecure_http {
+        self.run_logged(config.is_exposed(), console, |options| {
+            quorate_node::run(config.clone(), service, options).map_err(|error| {
+                Failure::failed(error.code, error.message).blame_setting(changed_settings(&config))
+            })
+        })
+    }
+
+    /// Runs a sequencer until a signal stops it.
+    pub(crate) fn run_sequencer(
+        self,
+        program: &Program,
+        console: &Console,
+    ) -> Result<Exit, Failure> {
+        let invalid = |error| Failure::config(&self.config, &error);
+        let config = SequencerConfig::load(&self.config).map_err(invalid)?;
+        // A wrong key is a mistake in the configuration, and so has its exit code.
+        config.load_keys().map_err(invalid)?;
+        let built_in = || create_service(&config.service, program.services());
+        let service = config.program.is_none().then(built_in).transpose().map_err(invalid)?;
+        self.run_logged(config.is_exposed(), console, |options| {
+            quorate_node::run_sequencer(config, service, options)
+                .map_err(|error| Failure::failed(error.code, error.message))
+        })
+    }
+
+    /// Calls `run` with the log open, unless the gateway is exposed without the operator's consent.
+    fn run_logged(
+        &self,
+        is_exposed: bool,
+        console: &Console,
+        run: impl FnOnce(&RunOptions) -> Result<(), Failure>,
+    ) -> Result<Exit, Failure> {
+        if is_exposed && !self.insecure_http {
             let message = format!(
                 "the gateway of {} can be reached from other machines without TLS",
                 self.config.display()
@@ -41,10 +82,7 @@ impl Start {
             ));
         }
         let _log = self.log.start(console.is_json())?;
-        let options = RunOptions { with_parent: self.with_parent };
-        let ended = quorate_node::run(config.clone(), service, &options).map_err(|error| {
-            Failure::failed(error.code, error.message).blame_setting(changed_settings(&config))
-        });
+        let ended = run(&RunOptions { with_parent: self.with_parent });
         ended.inspect_err(|failure| self.log.record_failure(failure)).map(|()| Exit::Done)
     }
 }

@@ -9,9 +9,10 @@ use quorate_host::{
     DEPLOY_MISSING, ResetMethod,
     program::{ProgramPlan, versions::ProgramVersions},
 };
+use quorate_proof::{SignatureCheck as _, Strict};
 use quorate_replica::{Deployments, deploy};
 use quorate_system::clock::wall_clock;
-use quorate_types::{Acceptance, Digest, Refusal, Signature};
+use quorate_types::{Acceptance, Digest, PublicKey, Refusal, Signature};
 use std::{path::Path, time::Duration};
 use tokio::time::{sleep, timeout};
 
@@ -24,8 +25,53 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Signs an operator's request to its own replica, with the keys in the folder `keys`.
 pub fn sign_version(version: &mut NewVersion, keys: &Path, origin: &str) -> Result<(), KeyError> {
     let key = SecretKey::read(&keys.join(Role::Vote.file_name()), Role::Vote)?;
-    version.signature = Some(key.sign(&statement(&Domain::new(origin), version)).to_string());
+    sign_version_with(version, &key, origin);
     Ok(())
+}
+
+/// Signs an operator's request with `key`: a replica's vote key, or a sequencer's seal key.
+pub fn sign_version_with(version: &mut NewVersion, key: &SecretKey, origin: &str) {
+    version.signature = Some(key.sign(&statement(&Domain::new(origin), version)).to_string());
+}
+
+/// Whether the holder of `key` signed an operator's request.
+pub(crate) fn is_signed_by(version: &NewVersion, key: &PublicKey, origin: &str) -> bool {
+    let bytes = |text: &String| {
+        let byte = |at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
+        (0..text.len()).step_by(2).map(byte).collect::<Option<Vec<_>>>()?.try_into().ok()
+    };
+    version.signature.as_ref().and_then(bytes).is_some_and(|signature| {
+        Strict.check(key, &statement(&Domain::new(origin), version), &Signature(signature))
+    })
+}
+
+/// Checks that a version could be started.
+pub(crate) fn check_form(new: &NewVersion) -> Result<(), Refusal> {
+    if new.run.trim().is_empty() {
+        let detail = "a version of the program needs a command line";
+        return Err(Refusal::new(400, "deploy-malformed", detail));
+    }
+    if new.start_wait_ms.is_some_and(|ms| ms > START_WAIT_MS_MAX) {
+        return Err(Refusal::new(400, "deploy-malformed", "start_wait_ms is above one hour"));
+    }
+    Ok(())
+}
+
+/// Stores a copy of a version with its readiness. Returns its digest, and whether it is new.
+pub(crate) async fn store(
+    versions: ProgramVersions,
+    new: NewVersion,
+) -> Result<(Digest, bool), Refusal> {
+    let added = blocking(move || {
+        let (version, is_new) = versions.add(&new.run, new.files.as_deref())?;
+        // The command may still be refused, because this version already runs.
+        if !is_new && !new.accept {
+            return Ok((version, is_new));
+        }
+        let saved = versions.set_readiness(&version, new.ready_output, new.start_wait_ms);
+        saved.map(|()| (version, is_new))
+    });
+    added.await?.map_err(|error| Refusal::new(400, error.code(), error.to_string()))
 }
 
 fn statement(domain: &Domain, version: &NewVersion) -> Vec<u8> {
@@ -60,24 +106,14 @@ impl Node {
         let missing = self.status.instance().and_then(|instance| {
             instance.problem().filter(|it| it.code == DEPLOY_MISSING).and(instance.version())
         });
-        let (versions, run, files) = (ProgramVersions::beside(&plan.home), new.run, new.files);
-        let added = blocking(move || {
-            let (version, is_new) = versions.add(&run, files.as_deref())?;
-            // The command may still be refused, because this version already runs.
-            if !is_new && !new.accept {
-                return Ok((version, is_new));
-            }
-            let saved = versions.set_readiness(&version, new.ready_output, new.start_wait_ms);
-            saved.map(|()| (version, is_new))
-        });
-        let (version, is_new) =
-            added.await?.map_err(|error| Refusal::new(400, error.code(), error.to_string()))?;
+        let accepts = new.accept;
+        let (version, is_new) = store(ProgramVersions::beside(&plan.home), new).await?;
         let deployments = self.deployments();
         let running = deployments.version.or_else(|| self.status.instance()?.version());
         let is_running = running == Some(version) || missing == Some(version);
         let previous = deployments.accepted.get(&self.config.me()).copied();
         let is_accepted = previous.is_some_and(|previous| previous.version == version);
-        if new.accept && !is_running && !is_accepted {
+        if accepts && !is_running && !is_accepted {
             let serial = previous.map_or(0, |previous| previous.serial.saturating_add(1));
             let serial = serial.max(wall_clock().0);
             self.order_version(version, deployments.count.saturating_add(1), serial).await?;
@@ -135,9 +171,6 @@ impl Node {
         let Some(ResetMethod::Program(plan)) = reset else {
             return refuse("this replica runs no program: its `service` is not `program`");
         };
-        if !self.config.layer2().is_empty() {
-            return refuse("a chain with a layer 2 keeps the program that it began with");
-        }
         if !deploy::is_possible(self.config.rules()) {
             return refuse("this chain follows version 1 of the rules, which has no deployments");
         }
@@ -146,13 +179,7 @@ impl Node {
             let detail = "deploying a program needs the replica's keys";
             return Err(Refusal::new(403, "deploy-not-signed", detail));
         }
-        if new.run.trim().is_empty() {
-            let detail = "a version of the program needs a command line";
-            return Err(Refusal::new(400, "deploy-malformed", detail));
-        }
-        if new.start_wait_ms.is_some_and(|ms| ms > START_WAIT_MS_MAX) {
-            return Err(Refusal::new(400, "deploy-malformed", "start_wait_ms is above one hour"));
-        }
+        check_form(new)?;
         Ok(plan)
     }
 

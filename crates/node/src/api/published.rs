@@ -1,5 +1,6 @@
 //! Reads proofs, exchanges, checkpoints and tiles from the log for clients.
 
+use crate::link::addresses::SignedPeers;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use quorate_config::Config;
@@ -8,8 +9,12 @@ use quorate_gateway::{Resource, ResourceBody, codes};
 use quorate_ledger::{FileDisk, LogError, LogReader};
 use quorate_proof::{Entry, Policy, checkpoint_text, engine_digest, head_text, proof_text};
 use quorate_replica::{Certified, entries::lacks_exchange};
+use quorate_rollup::base::{
+    server::{read_entries, read_signature},
+    wire::FromReplica,
+};
 use quorate_types::{
-    EntryFacts, Exchange, Index, Proven, Refusal, ReplicaId, Signature, StableCertificate,
+    EntryFacts, Exchange, Index, LogItem, Proven, Refusal, ReplicaId, Signature, StableCertificate,
 };
 use serde_json::{Value, json};
 use tracing::error;
@@ -26,13 +31,19 @@ pub(crate) struct PublishedLog {
     reader: LogReader<FileDisk>,
     /// Whether everybody may read exchanges.
     shows_exchanges: bool,
+    /// The signed list of the replicas' link addresses, if the chain has sequencers.
+    peers: Option<Bytes>,
 }
 
 impl PublishedLog {
     pub(crate) fn new(config: &Config, cosigner: Cosigner, reader: LogReader<FileDisk>) -> Self {
         let (me, policy) = (config.me(), config.policy().clone());
         let shows_exchanges = config.file().development;
-        Self { me, policy, cosigner, reader, shows_exchanges }
+        let peers = (!config.layer2().is_empty()).then(|| {
+            let signed = SignedPeers::sign(&config.replica_links(), me, &cosigner, &policy);
+            json!(signed).to_string().into()
+        });
+        Self { me, policy, cosigner, reader, shows_exchanges, peers }
     }
 
     /// Builds the proven response to a request whose entry was just certified.
@@ -69,6 +80,20 @@ impl PublishedLog {
         self.read_exchange(index).ok().map(|(_, exchange)| exchange)
     }
 
+    /// Reads a page of entries with their exchanges and proofs. Only sequencers may get it.
+    pub(crate) fn proven_entries(&self, from: Index, until: u64) -> Option<FromReplica> {
+        read_entries(from, until, |index| self.item(index), |index| self.proof(index).ok())
+    }
+
+    /// Reads the client's signature of an entry's request, for a sequencer.
+    pub(crate) fn client_signature(&self, index: Index) -> Option<FromReplica> {
+        read_signature(index, self.item(index))
+    }
+
+    fn item(&self, index: Index) -> Option<LogItem> {
+        self.reader.item(index).map_err(unreadable).ok()?
+    }
+
     /// Returns the index of the first entry whose exchange is kept.
     pub(crate) fn pruned(&self) -> u64 {
         self.reader.pruned_below()
@@ -91,6 +116,10 @@ impl PublishedLog {
         let fetched = |content_type, body: Bytes| ResourceBody { content_type, body };
         Ok(match resource {
             Resource::Policy => fetched(TEXT, self.policy.text().to_owned().into()),
+            Resource::Peers => {
+                let peers = self.peers.clone();
+                fetched(JSON, peers.ok_or_else(|| not_found("this chain has no layer 2"))?)
+            }
             Resource::Proof(index) => fetched(TEXT, self.proof(index)?.into()),
             Resource::Exchange(index) => fetched(JSON, self.exchange_json(index)?.into()),
             Resource::Engine(index) => fetched(JSON, self.engine_json(index)?.into()),

@@ -6,7 +6,7 @@ use crate::{
     driver::{barrier, replies::Replies},
     error::fatal::Fatal,
     inbox::{Inbox, Notice},
-    peers::{faults::Faults, pages::PageSender},
+    peers::{faults::Faults, pages::PageSender, sequencers::ServerFeed},
     status::BarrierMetrics,
     storage::{full_disk::retry_while_full, log_writer::LogWriter, snapshots::SnapshotSaver},
 };
@@ -16,6 +16,7 @@ use quorate_host::Host;
 use quorate_ledger::Seal;
 use quorate_protocol::{To, orderer::ToOrderer};
 use quorate_replica::{Reply, Signatures, Snapshot, Ticket, entries::EntriesRequest};
+use quorate_rollup::base::server::ServerInput;
 use quorate_system::files;
 use quorate_types::{Batch, Call, Committee, Index, LogItem, ReplicaId, Slot, StableCertificate};
 use std::{io::ErrorKind, path::PathBuf, sync::Arc};
@@ -74,6 +75,7 @@ pub(crate) struct Outlet {
     pub(crate) metrics: Arc<BarrierMetrics>,
     /// The file that records that the keys have voted, if there is one.
     pub(crate) voted_marker: Option<PathBuf>,
+    pub(crate) sequencers: Option<ServerFeed>,
 }
 
 impl Outlet {
@@ -90,6 +92,24 @@ impl Outlet {
         }
         drop(log);
         self.with_host(Host::on_log_grown);
+    }
+
+    fn certify(&self, certificate: Arc<StableCertificate>) {
+        let stored = self.log.lock().put_certificate(&certificate);
+        if let Err(error) = stored {
+            // The next certificate covers this one's entries too.
+            warn!(%error, code = error.code(), "a certificate was not stored");
+            if error.is_fatal() {
+                self.fatal.halt(error.code(), error.to_string());
+            }
+            return;
+        }
+        if let Some(cometbft) = &self.cometbft {
+            cometbft.certified(&certificate);
+        }
+        if let Some(sequencers) = &self.sequencers {
+            sequencers.send(ServerInput::Certified(certificate));
+        }
     }
 
     /// Only a replica with a service instance has a host.
@@ -154,17 +174,7 @@ impl barrier::Outlet<Action> for Outlet {
                     self.fatal.halt(error.code(), error.to_string());
                 }
             }
-            Action::Certify(certificate) => {
-                if let Err(error) = self.log.lock().put_certificate(&certificate) {
-                    // The next certificate covers this one's entries too.
-                    warn!(%error, code = error.code(), "a certificate was not stored");
-                    if error.is_fatal() {
-                        self.fatal.halt(error.code(), error.to_string());
-                    }
-                } else if let Some(cometbft) = &self.cometbft {
-                    cometbft.certified(&certificate);
-                }
-            }
+            Action::Certify(certificate) => self.certify(certificate),
             Action::Snapshot(snapshot) => self.snapshots.save(snapshot),
             Action::Send { to, bytes } => self.send(&to, &bytes),
             Action::Attest(request) => self.attest(request),

@@ -12,7 +12,7 @@ use crate::{
         outlet::{Action, Outlet},
     },
     inbox::{CometBftNotice, Inbox, Notice, PeerInput, PeerMessage, Round, Submit},
-    peers::carrier::BodyCarrier,
+    peers::{carrier::BodyCarrier, sequencers::ServerFeed},
     status::NodeStatus,
 };
 use quorate_crypto::{Domain, Inbound, Verifier, verify_batch};
@@ -21,6 +21,7 @@ use quorate_protocol::{
     orderer::{Block, FromOrderer},
 };
 use quorate_replica::{Effect, Input, Recovered, Replica, Reply, Submission, Timer};
+use quorate_rollup::base::server::ServerInput;
 use quorate_system::clock::wall_clock;
 use quorate_types::{Refusal, ReplicaId, Request, Time, Wire};
 use std::{
@@ -45,6 +46,7 @@ pub(crate) struct DriverParts {
     pub(crate) domain: Domain,
     pub(crate) status: Arc<NodeStatus>,
     pub(crate) filter: FaultFilter,
+    pub(crate) sequencers: Option<ServerFeed>,
 }
 
 /// Feeds inputs to the replica, and turns its effects into steps for the barrier.
@@ -57,16 +59,22 @@ pub(crate) struct Driver {
     /// Actions that must follow all other effects of an input.
     deferred: Vec<Action>,
     outgoing: Vec<(To, PeerMessage)>,
+    /// Whether a sequencer waits for the certified state.
+    owes_snapshot: bool,
 }
 
 impl Driver {
     pub(crate) fn new(parts: DriverParts) -> Self {
         let (timers, effects, steps, deferred, outgoing) = Default::default();
-        Self { parts, started: Instant::now(), timers, effects, steps, deferred, outgoing }
+        let (started, owes_snapshot) = (Instant::now(), false);
+        Self { parts, started, timers, effects, steps, deferred, outgoing, owes_snapshot }
     }
 
     /// Starts the replica from its recovered state, and runs it until [`Notice::Stop`].
     pub(crate) fn run(mut self, recovered: Recovered<<Engine as Protocol>::Record>) {
+        if let (Some(sequencers), Some(newest)) = (&self.parts.sequencers, &recovered.certificate) {
+            sequencers.send(ServerInput::Certified(Arc::clone(newest)));
+        }
         self.feed(Input::Start(Box::new(recovered)));
         let mut round = Round::default();
         loop {
@@ -79,6 +87,10 @@ impl Driver {
             for notice in round.notices.drain(..) {
                 match notice {
                     Notice::Stop => return,
+                    Notice::TakeSnapshot => {
+                        self.owes_snapshot = true;
+                        self.offer_snapshot();
+                    }
                     Notice::Link { peer, up } => self.feed(Input::Link { peer, up }),
                     Notice::Abandon(ticket) => self.feed(Input::Abandon(ticket)),
                     Notice::Attested { request, answer } => {
@@ -222,6 +234,19 @@ impl Driver {
         self.steps.extend(self.deferred.drain(..).map(Step::Release));
         self.effects = effects;
         self.parts.barrier.pass(&mut self.steps);
+        self.offer_snapshot();
+    }
+
+    /// Gives the sequencers the state that they wait for, if it is certified. Under load that holds
+    /// only between two inputs of a round, so each input is followed by an attempt.
+    fn offer_snapshot(&mut self) {
+        if self.owes_snapshot
+            && let Some(sequencers) = &self.parts.sequencers
+            && let Some(snapshot) = self.parts.replica.certified_state()
+        {
+            self.owes_snapshot = false;
+            sequencers.send(ServerInput::Snapshot(Arc::new(snapshot)));
+        }
     }
 
     fn carry_out(&mut self, now: Time, effect: Effect<Engine>) {

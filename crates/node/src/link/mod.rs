@@ -5,16 +5,22 @@
 //! | `tls` | authenticates peers by TLS 1.3 with the members' raw public keys |
 //! | `settings` | compares the settings that must be equal at both ends |
 //! | `handshakes` | limits the handshakes in progress |
+//! | `accept` | accepts connections at a link port |
 //! | `frame` | delimits messages |
 //! | `queue` | buffers the frames for a peer |
 //! | `takeovers` | detects two processes with one peer's keys |
-//! | this one | dials, accepts, and moves frames |
+//! | `duplex` | links a sequencer with the replicas and with the other sequencer |
+//! | `addresses` | signs and checks the list of the replicas' link addresses |
+//! | this one | moves frames between replicas |
 //!
 //! A replica dials every peer and sends only on that connection. It receives on the connections
 //! that it accepted. The dialler sends an empty frame each second, and the peer answers with one.
 //! So a dead path is noticed within [`SILENCE_MAX`], whereas TCP can take minutes in a partition.
 //! Another transport, such as QUIC, would replace only `tls` and [`dial`].
 
+mod accept;
+pub(crate) mod addresses;
+pub(crate) mod duplex;
 pub(crate) mod frame;
 mod handshakes;
 mod queue;
@@ -22,9 +28,10 @@ mod settings;
 mod takeovers;
 pub(crate) mod tls;
 
+use accept::{Accepted, keep_accepting};
 use bytes::Bytes;
+use duplex::Incoming;
 use frame::{put_frame, read_bytes, read_length};
-use handshakes::Handshakes;
 use queue::SendQueue;
 use quorate_config::FRAME_BYTES_MAX;
 use quorate_gateway::codes::KEY_FORM;
@@ -41,7 +48,7 @@ use std::{
     time::Duration,
 };
 use takeovers::Takeovers;
-use tls::{Acceptor, Connector, Identity, code_of};
+use tls::{Connector, Dialler, Identity, code_of};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, split},
     net::{TcpListener, TcpStream},
@@ -62,9 +69,6 @@ const HEARTBEAT: Duration = Duration::from_secs(1);
 
 /// A link that is silent for this long is closed and dialled again.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
-
-/// The shortest time between two warnings about refused links.
-const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The approximate limit on the bytes in one write.
 const WRITE_BYTES: usize = 256 << 10;
@@ -122,11 +126,13 @@ pub(crate) struct LinkState {
 }
 
 impl Links {
-    /// Starts to dial every peer, and to accept their links from `listener`.
+    /// Starts to dial every peer, and to accept their links from `listener`. That port also accepts
+    /// the links of `sequencers`, which are given by their TLS keys in the policy's order.
     pub(crate) fn start(
         listener: TcpListener,
         identity: &Identity,
         peers: &[Peer],
+        sequencers: Vec<(PublicKey, Incoming)>,
         receive: Arc<impl Receive>,
     ) -> Result<Self, rustls::Error> {
         let size = peers.iter().map(|peer| peer.id.position() + 1).max().unwrap_or(0);
@@ -135,18 +141,19 @@ impl Links {
             let (up, needs_quoted_keys, mismatch) = Default::default();
             let link =
                 Arc::new(Outgoing { queue: SendQueue::new(), up, needs_quoted_keys, mismatch });
-            let connector = identity.connector(peer.id, peer.key)?;
+            let connector = identity.connector(peer.key)?;
             tokio::spawn(keep_dialling(peer.clone(), connector, link.clone(), receive.clone()));
             links[peer.id.position()] = Some(link);
         }
         let members = peers.iter().map(|peer| (peer.id, peer.key)).collect();
-        let incoming = IncomingLinks {
-            acceptor: identity.acceptor(members)?,
-            receive,
-            current: Mutex::new((0..size).map(|_| None).collect()),
-            refusals: Mutex::default(),
-        };
-        tokio::spawn(keep_accepting(listener, Arc::new(incoming)));
+        let (keys, sequencers): (Vec<_>, Vec<_>) = sequencers.into_iter().unzip();
+        let acceptor = identity.acceptor(members, &keys)?;
+        let current = Mutex::new((0..size).map(|_| None).collect());
+        let incoming = IncomingLinks { receive, current };
+        tokio::spawn(keep_accepting(listener, acceptor, move |from, accepted| match from {
+            Dialler::Replica(replica) => incoming.begin(replica, accepted),
+            Dialler::Sequencer(number) => sequencers[usize::from(number)].begin(accepted),
+        }));
         Ok(Self { peers: links.into() })
     }
 
@@ -211,7 +218,7 @@ async fn keep_dialling(
     let mut backoff = BACKOFF.0;
     let mut last_reason = String::new();
     loop {
-        match dial(&peer, &connector).await {
+        match dial(&peer.address, &connector).await {
             Ok(link) => {
                 info!(peer = %peer.id, address = peer.address, "link up");
                 *locked(&outgoing.mismatch) = None;
@@ -239,9 +246,9 @@ async fn keep_dialling(
     }
 }
 
-async fn dial(peer: &Peer, connector: &Connector) -> io::Result<TlsStream<TcpStream>> {
+async fn dial(address: &str, connector: &Connector) -> io::Result<TlsStream<TcpStream>> {
     let connecting = async {
-        let stream = TcpStream::connect(&peer.address).await?;
+        let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         connector.connect(stream).await
     };
@@ -303,11 +310,9 @@ async fn read_heartbeats(reader: &mut (impl AsyncRead + Unpin)) -> io::Error {
 }
 
 struct IncomingLinks<R> {
-    acceptor: Acceptor,
     receive: Arc<R>,
     /// The newest link of each peer. A peer that dials again has lost the one before.
     current: Mutex<Vec<Option<IncomingLink>>>,
-    refusals: Mutex<RefusalLog>,
 }
 
 /// A peer's newest link.
@@ -317,56 +322,11 @@ struct IncomingLink {
     takeovers: Takeovers,
 }
 
-/// Limits the rate of warnings about refused links.
-#[derive(Default)]
-struct RefusalLog {
-    logged_at: Option<Instant>,
-    suppressed: u64,
-}
-
-async fn keep_accepting(listener: TcpListener, incoming: Arc<IncomingLinks<impl Receive>>) {
-    let handshakes = Arc::new(Handshakes::default());
-    loop {
-        let (stream, address) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                // The likely cause is a lack of descriptors, which ends when connections close.
-                warn!(%error, code = "link-accept", "a link could not be accepted");
-                sleep(Duration::from_millis(100)).await;
-                continue;
-            }
-        };
-        let mut permit = handshakes.begin(address.ip());
-        let incoming = Arc::clone(&incoming);
-        tokio::spawn(async move {
-            let _ = stream.set_nodelay(true);
-            let handshake = tokio::select! {
-                result = timeout(HANDSHAKE_TIMEOUT, incoming.acceptor.accept(stream)) => result,
-                () = permit.evicted() => {
-                    let reason = "newer handshakes evicted this one";
-                    return incoming.refuse(address, UNKNOWN_PEER, reason);
-                }
-            };
-            drop(permit);
-            match handshake {
-                Ok(Ok((from, link))) => incoming.begin(from, address, link),
-                Ok(Err(error)) => incoming.refuse(address, code_of(&error, UNKNOWN_PEER), error),
-                Err(_) => incoming.refuse(address, UNKNOWN_PEER, "the handshake timed out"),
-            }
-        });
-    }
-}
-
 impl<R: Receive> IncomingLinks<R> {
-    fn begin(
-        &self,
-        from: ReplicaId,
-        address: SocketAddr,
-        link: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    ) {
+    fn begin(&self, from: ReplicaId, Accepted { address, stream }: Accepted) {
         let receive = Arc::clone(&self.receive);
         let task = tokio::spawn(async move {
-            if let Err(error) = receive_all(from, link, &*receive).await {
+            if let Err(error) = receive_all(from, stream, &*receive).await {
                 warn!(peer = %from, %error, code = "link-broken", "a link was closed");
             }
         });
@@ -383,19 +343,6 @@ impl<R: Receive> IncomingLinks<R> {
             previous.link.abort();
         }
         *newest = Some(IncomingLink { link: task.abort_handle(), from: address, takeovers });
-    }
-
-    /// Logs a refused link. The rate is limited, so that unknown peers cannot fill the log.
-    fn refuse(&self, address: SocketAddr, code: &str, reason: impl std::fmt::Display) {
-        let mut refusals = locked(&self.refusals);
-        if refusals.logged_at.is_some_and(|logged_at| logged_at.elapsed() < REFUSAL_LOG_INTERVAL) {
-            refusals.suppressed += 1;
-            debug!(%address, %reason, code, "a link was refused");
-            return;
-        }
-        let suppressed = std::mem::take(&mut refusals.suppressed);
-        refusals.logged_at = Some(Instant::now());
-        warn!(%address, %reason, untold = suppressed, code, "a link was refused");
     }
 }
 

@@ -1,7 +1,8 @@
 //! Compares the settings that must be equal at all replicas, before a link carries any message.
 //!
 //! The dialler sends its settings in a frame, the acceptor responds with its own, and both compare.
-//! Earlier releases lack this step, so their links check only the digest of the policy.
+//! Earlier releases lack this step, so their links check only the digest of the policy. A sequencer
+//! has only some of the settings, and its links compare only those.
 
 use super::{
     frame::{put_frame, read_bytes, read_length},
@@ -23,10 +24,37 @@ pub(super) const POLICY_FIELD: &str = "policy";
 #[error("{0}; it must be equal at all members")]
 pub(super) struct SettingsDiffer(SettingDifference);
 
+/// The settings that a link compares.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Compared {
+    /// All, between two replicas.
+    All,
+    /// Those that this sequencer states to a replica.
+    Ours,
+    /// Those that a sequencer states to this replica.
+    Theirs,
+    /// Those that both sequencers state.
+    Common,
+}
+
+impl Compared {
+    fn includes(self, difference: &SettingDifference) -> bool {
+        let SettingDifference { field, ours, theirs } = difference;
+        field == POLICY_FIELD
+            || match self {
+                Self::All => true,
+                Self::Ours => ours.is_some(),
+                Self::Theirs => theirs.is_some(),
+                Self::Common => ours.is_some() && theirs.is_some(),
+            }
+    }
+}
+
 /// Exchanges settings with the peer of a new link, and compares them.
 pub(super) async fn compare(
     link: &mut (impl AsyncRead + AsyncWrite + Unpin),
     ours: &SharedSettings,
+    compared: Compared,
     dials: bool,
 ) -> io::Result<()> {
     if dials {
@@ -40,7 +68,8 @@ pub(super) async fn compare(
     }
     let text = std::str::from_utf8(&bytes).map_err(|_| malformed())?;
     let theirs = SharedSettings::parse(text).ok_or_else(malformed)?;
-    let differences = ours.differences(&theirs);
+    let mut differences = ours.differences(&theirs);
+    differences.retain(|difference| compared.includes(difference));
     let is_policy = differences.iter().any(|difference| difference.field == POLICY_FIELD);
     for difference in differences {
         if !difference.is_tuning() && is_policy {

@@ -52,11 +52,21 @@ async fn listener() -> (TcpListener, String) {
     (listener, address)
 }
 
+/// Returns an address at which nobody ever answers a handshake.
+async fn silent_address() -> String {
+    let (listener, address) = listener().await;
+    tokio::spawn(async move {
+        let _listener = listener;
+        std::future::pending::<()>().await;
+    });
+    address
+}
+
 fn node(listener: TcpListener, chain: Chain, key: &SecretKey, peers: &[Peer]) -> Node {
     let (sender, received) = channel(1024);
     let identity = Identity::new(chain, &POLICY, SharedSettings::default(), key).unwrap();
     let receive = Arc::new(Collect(sender));
-    let links = Links::start(listener, &identity, peers, receive).unwrap();
+    let links = Links::start(listener, &identity, peers, Vec::new(), receive).unwrap();
     Node { links, received }
 }
 
@@ -135,8 +145,8 @@ async fn handshake(
     acceptor: &Identity,
 ) -> (Option<io::Error>, Option<io::Error>) {
     let (listener, address) = listener().await;
-    let connector = dialler.connector(ReplicaId(1), key(1).public()).unwrap();
-    let acceptor = acceptor.acceptor(vec![(ReplicaId(0), key(0).public())]).unwrap();
+    let connector = dialler.connector(key(1).public()).unwrap();
+    let acceptor = acceptor.acceptor(vec![(ReplicaId(0), key(0).public())], &[]).unwrap();
     let dialling = async { connector.connect(TcpStream::connect(&address).await.unwrap()).await };
     let accepting = async { acceptor.accept(listener.accept().await.unwrap().0).await };
     // Neither end is dropped before both have ended.
@@ -194,7 +204,7 @@ async fn members_with_another_setting_are_refused_by_its_name_and_released_ones_
 async fn a_members_key_determines_its_id() {
     // Replica 2 dials. Only its key determines its id.
     let (b, at_b) = listener().await;
-    let nowhere = "127.0.0.1:9";
+    let nowhere = &silent_address().await;
     let members = [peer(0, nowhere, &key(0)), peer(2, nowhere, &key(2))];
     let mut b = node(b, ours(), &key(1), &members);
     let (c, _) = listener().await;
@@ -206,9 +216,9 @@ async fn a_members_key_determines_its_id() {
 #[tokio::test]
 async fn a_dialler_that_names_no_protocol_is_refused() {
     let (b, at_b) = listener().await;
-    let mut b = node(b, ours(), &key(1), &[peer(0, "127.0.0.1:9", &key(0))]);
+    let mut b = node(b, ours(), &key(1), &[peer(0, &silent_address().await, &key(0))]);
     let identity = Identity::without_alpn(&key(0));
-    let connector = identity.connector(ReplicaId(1), key(1).public()).unwrap();
+    let connector = identity.connector(key(1).public()).unwrap();
     let stream = TcpStream::connect(&at_b).await.unwrap();
     // The handshake itself may succeed, but no frame is accepted afterwards.
     if let Ok(mut link) = connector.connect_unchecked(stream).await {
@@ -224,7 +234,7 @@ async fn garbage_and_plain_text_end_the_connection_and_nothing_else() {
     let (mut a, b) = pair().await;
     let address = {
         let (c, at_c) = listener().await;
-        let _keep = node(c, ours(), &key(1), &[peer(0, "127.0.0.1:9", &key(0))]);
+        let _keep = node(c, ours(), &key(1), &[peer(0, &silent_address().await, &key(0))]);
         at_c
     };
     for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0; 64], &[0xff; 4096], &[0x16, 3, 1]] {
@@ -242,14 +252,14 @@ async fn garbage_and_plain_text_end_the_connection_and_nothing_else() {
 /// Opens a raw authenticated link to replica 1.
 async fn raw(at: &str) -> impl AsyncRead + AsyncWrite + Unpin {
     let identity = Identity::new(ours(), &POLICY, SharedSettings::default(), &key(0)).unwrap();
-    let connector = identity.connector(ReplicaId(1), key(1).public()).unwrap();
+    let connector = identity.connector(key(1).public()).unwrap();
     connector.connect(TcpStream::connect(at).await.unwrap()).await.unwrap()
 }
 
 #[tokio::test]
 async fn an_oversized_frame_of_a_member_ends_its_link_and_the_next_one_works() {
     let (b, at_b) = listener().await;
-    let mut b = node(b, ours(), &key(1), &[peer(0, "127.0.0.1:9", &key(0))]);
+    let mut b = node(b, ours(), &key(1), &[peer(0, &silent_address().await, &key(0))]);
     let mut link = raw(&at_b).await;
     let length = u32::try_from(FRAME_BYTES_MAX + 1).unwrap();
     link.write_all(&length.to_be_bytes()).await.unwrap();
@@ -266,7 +276,7 @@ async fn an_oversized_frame_of_a_member_ends_its_link_and_the_next_one_works() {
 #[tokio::test]
 async fn a_second_link_of_a_member_replaces_the_first() {
     let (b, at_b) = listener().await;
-    let mut b = node(b, ours(), &key(1), &[peer(0, "127.0.0.1:9", &key(0))]);
+    let mut b = node(b, ours(), &key(1), &[peer(0, &silent_address().await, &key(0))]);
     let (mut first, mut second) = (raw(&at_b).await, raw(&at_b).await);
     let mut frame = Vec::new();
     put_frame(&mut frame, b"second");
@@ -280,7 +290,7 @@ async fn a_second_link_of_a_member_replaces_the_first() {
 #[tokio::test]
 async fn unknown_peers_that_hold_handshakes_open_do_not_keep_a_member_out() {
     let (b, at_b) = listener().await;
-    let mut b = node(b, ours(), &key(1), &[peer(0, "127.0.0.1:9", &key(0))]);
+    let mut b = node(b, ours(), &key(1), &[peer(0, &silent_address().await, &key(0))]);
     let mut held = Vec::new();
     for _ in 0..200 {
         let mut unknown_peer = TcpStream::connect(&at_b).await.unwrap();
@@ -319,7 +329,7 @@ async fn a_key_without_quotes_is_refused_while_a_peer_runs_an_earlier_release() 
         let a = node(a, ours(), &key(0), &[peer(1, &at_b, &key(1))]);
         let (sender, mut received) = channel(1);
         let (peers, receive) = ([peer(0, &at_a, &key(0))], Arc::new(Collect(sender)));
-        Links::start(b, &identity, &peers, receive).unwrap();
+        Links::start(b, &identity, &peers, Vec::new(), receive).unwrap();
         a.links.send(ReplicaId(1), Bytes::from_static(b"x"));
         received.recv().await.unwrap();
         assert_eq!(a.links.check_understood(&request("a")).err().map(|it| it.code), code);

@@ -12,8 +12,11 @@
 //! 3. `/POLICY` is the digest of the policy that entry 0 of the log names, which never changes.
 //!    Members with different policies share no log, and would sign different states.
 //! 4. The name without a suffix only serves to tell such members why they are refused.
+//!
+//! The links of sequencers have the one name `quorate-sequencer/VERSION/CHAIN`, and always compare
+//! settings. A sequencer's key is accepted only with that name, and a replica's key never is.
 
-use super::settings::{self, POLICY_FIELD, SettingsDiffer};
+use super::settings::{self, Compared, POLICY_FIELD, SettingsDiffer};
 use quorate_config::settings::{SettingDifference, SharedSettings};
 use quorate_crypto::SecretKey;
 use quorate_types::{Chain, Digest, PublicKey, ReplicaId};
@@ -45,6 +48,9 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 /// The version of the link protocol, which is part of the ALPN name.
 const LINK_VERSION: u32 = 4;
 
+/// The version of the protocol on the links of sequencers.
+const SEQUENCER_LINK_VERSION: u32 = 1;
+
 /// The suffix of the ALPN names with which both sides compare settings first.
 const SETTINGS: &str = "/settings";
 
@@ -59,7 +65,7 @@ const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0
 #[error(
     "the peer has another policy: {}",
     .0.as_ref().map_or(
-        "`name`, `members` or the response rules in its `[copy]` differ from this replica's"
+        "`name`, `members` or the response rules in its `[copy]` differ from those here"
             .to_owned(),
         ToString::to_string,
     )
@@ -80,6 +86,7 @@ pub(crate) fn code_of(failed: &io::Error, default_code: &'static str) -> &'stati
 struct LinkProtocol {
     offered: Vec<Vec<u8>>,
     settings: Arc<SharedSettings>,
+    compared: Compared,
 }
 
 impl LinkProtocol {
@@ -88,7 +95,7 @@ impl LinkProtocol {
         let suffixes = [BARE_KEYS, SETTINGS, &format!("/{policy}"), ""];
         let offered = suffixes.map(|suffix| format!("{prefix}{suffix}").into_bytes()).into();
         let settings = settings.with([(POLICY_FIELD.to_owned(), policy.to_string())]);
-        Self { offered, settings: Arc::new(settings) }
+        Self { offered, settings: Arc::new(settings), compared: Compared::All }
     }
 
     /// Checks that both sides have the same policy and settings. A peer that names no protocol
@@ -100,18 +107,23 @@ impl LinkProtocol {
         dials: bool,
     ) -> io::Result<()> {
         match self.offered.iter().position(|name| agreed.as_ref() == Some(name)) {
-            Some(position) if self.offered[position].ends_with(SETTINGS.as_bytes()) => {
-                settings::compare(link, &self.settings, dials).await
+            Some(position) if self.compares_settings(&self.offered[position]) => {
+                settings::compare(link, &self.settings, self.compared, dials).await
             }
             Some(position) if position + 1 < self.offered.len() => Ok(()),
             Some(_) => Err(io::Error::other(OtherPolicy(None))),
             None => Err(io::Error::other("the peer uses another chain or link version")),
         }
     }
+
+    fn compares_settings(&self, name: &[u8]) -> bool {
+        !matches!(self.compared, Compared::All) || name.ends_with(SETTINGS.as_bytes())
+    }
 }
 
-/// This replica's side of every handshake.
+/// This process's side of every handshake.
 pub(crate) struct Identity {
+    chain: Chain,
     protocol: LinkProtocol,
     key: Arc<CertifiedKey>,
     provider: Arc<CryptoProvider>,
@@ -130,69 +142,125 @@ impl Identity {
         let signer = ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(&der[..]))?;
         let public = CertificateDer::from(spki(&key.public()));
         Ok(Self {
+            chain,
             protocol: LinkProtocol::new(chain, policy, settings),
             key: Arc::new(CertifiedKey::new(vec![public], signer)),
             provider,
         })
     }
 
-    /// Builds the acceptor for links from `members`, each identified by its key.
-    pub(crate) fn acceptor(&self, members: Vec<(ReplicaId, PublicKey)>) -> Result<Acceptor, Error> {
-        let members: Arc<[_]> = members.into();
-        let verifier =
-            PinnedKeys { members: Arc::clone(&members), provider: self.provider.clone() };
+    /// Builds a replica's acceptor for links from `members` and `sequencers`, each identified by
+    /// its key.
+    pub(crate) fn acceptor(
+        &self,
+        members: Vec<(ReplicaId, PublicKey)>,
+        sequencers: &[PublicKey],
+    ) -> Result<Acceptor, Error> {
+        let replicas = members.into_iter().map(|(id, key)| (Dialler::Replica(id), key));
+        let sequencers = (0..=u8::MAX).map(Dialler::Sequencer).zip(sequencers.iter().copied());
+        self.acceptor_for(replicas.chain(sequencers).collect(), Compared::Theirs)
+    }
+
+    /// Builds a sequencer's acceptor for links from the other sequencer.
+    pub(crate) fn peer_acceptor(&self, number: u8, key: PublicKey) -> Result<Acceptor, Error> {
+        self.acceptor_for(vec![(Dialler::Sequencer(number), key)], Compared::Common)
+    }
+
+    fn acceptor_for(
+        &self,
+        diallers: Vec<(Dialler, PublicKey)>,
+        compared: Compared,
+    ) -> Result<Acceptor, Error> {
+        let keys = diallers.iter().map(|(_, key)| *key).collect();
+        let verifier = PinnedKeys { keys, provider: self.provider.clone() };
         let mut config = ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::new(verifier))
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(self.key.clone())));
-        config.alpn_protocols = self.protocol.offered.clone();
+        let (replicas, sequencers) = (self.protocol.clone(), self.sequencer_protocol(compared));
+        config.alpn_protocols = [&replicas.offered[..], &sequencers.offered].concat();
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        Ok(Acceptor { tls: Arc::new(config).into(), protocol: self.protocol.clone(), members })
+        Ok(Acceptor { tls: Arc::new(config).into(), replicas, sequencers, diallers })
     }
 
-    /// Builds the connector for the replica that holds `key`.
-    pub(crate) fn connector(&self, peer: ReplicaId, key: PublicKey) -> Result<Connector, Error> {
-        let members = Arc::from([(peer, key)]);
-        let verifier = PinnedKeys { members, provider: self.provider.clone() };
+    /// Builds a replica's connector for the replica that holds `key`.
+    pub(crate) fn connector(&self, key: PublicKey) -> Result<Connector, Error> {
+        self.connector_for(key, self.protocol.clone())
+    }
+
+    /// Builds a sequencer's connector for the replica that holds `key`.
+    pub(crate) fn replica_connector(&self, key: PublicKey) -> Result<Connector, Error> {
+        self.connector_for(key, self.sequencer_protocol(Compared::Ours))
+    }
+
+    /// Builds a sequencer's connector for the other sequencer, which holds `key`.
+    pub(crate) fn peer_connector(&self, key: PublicKey) -> Result<Connector, Error> {
+        self.connector_for(key, self.sequencer_protocol(Compared::Common))
+    }
+
+    fn connector_for(&self, key: PublicKey, protocol: LinkProtocol) -> Result<Connector, Error> {
+        let verifier = PinnedKeys { keys: vec![key], provider: self.provider.clone() };
         let resolver = AlwaysResolvesClientRawPublicKeys::new(self.key.clone());
         let mut config = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_client_cert_resolver(Arc::new(resolver));
-        config.alpn_protocols = self.protocol.offered.clone();
+        config.alpn_protocols = protocol.offered.clone();
         config.resumption = Resumption::disabled();
         config.enable_sni = false;
-        Ok(Connector { tls: Arc::new(config).into(), protocol: self.protocol.clone() })
+        Ok(Connector { tls: Arc::new(config).into(), protocol })
     }
+
+    fn sequencer_protocol(&self, compared: Compared) -> LinkProtocol {
+        let name = format!("quorate-sequencer/{SEQUENCER_LINK_VERSION}/{}", self.chain);
+        let settings = Arc::clone(&self.protocol.settings);
+        LinkProtocol { offered: vec![name.into_bytes()], settings, compared }
+    }
+}
+
+/// The peer that has dialled a link.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Dialler {
+    Replica(ReplicaId),
+    /// The sequencer at this position in the policy.
+    Sequencer(u8),
 }
 
 /// Accepts links.
 pub(crate) struct Acceptor {
     tls: TlsAcceptor,
-    protocol: LinkProtocol,
-    members: Arc<[(ReplicaId, PublicKey)]>,
+    replicas: LinkProtocol,
+    sequencers: LinkProtocol,
+    diallers: Vec<(Dialler, PublicKey)>,
 }
 
 impl Acceptor {
-    /// Runs the handshake, and returns the peer's id with the stream.
+    /// Runs the handshake, and returns the peer with the stream. The peer's key determines which
+    /// protocol it must have named.
     pub(crate) async fn accept(
         &self,
         stream: TcpStream,
-    ) -> io::Result<(ReplicaId, server::TlsStream<TcpStream>)> {
+    ) -> io::Result<(Dialler, server::TlsStream<TcpStream>)> {
         let mut stream = self.tls.accept(stream).await?;
-        let agreed = stream.get_ref().1.alpn_protocol().map(<[u8]>::to_vec);
-        self.protocol.check(agreed, &mut stream, false).await?;
         let (_, session) = stream.get_ref();
+        let agreed = session.alpn_protocol().map(<[u8]>::to_vec);
         let presented = session.peer_certificates().and_then(|all| all.first());
-        let peer = presented.and_then(|key| member_of(&self.members, key.as_ref()));
-        let peer = peer.ok_or_else(|| io::Error::other("the peer presented no member's key"))?;
-        Ok((peer, stream))
+        let key = presented.and_then(|key| key_in(key));
+        let dialler = self.diallers.iter().find(|(_, known)| Some(*known) == key);
+        let (peer, _) =
+            dialler.ok_or_else(|| io::Error::other("the peer presented no member's key"))?;
+        let protocol = match peer {
+            Dialler::Replica(_) => &self.replicas,
+            Dialler::Sequencer(_) => &self.sequencers,
+        };
+        protocol.check(agreed, &mut stream, false).await?;
+        Ok((*peer, stream))
     }
 }
 
-/// Dials one replica.
+/// Dials one peer.
 pub(crate) struct Connector {
     tls: TlsConnector,
     protocol: LinkProtocol,
@@ -230,21 +298,20 @@ fn spki(key: &PublicKey) -> Vec<u8> {
     [&SPKI_PREFIX[..], &key.0].concat()
 }
 
-fn member_of(members: &[(ReplicaId, PublicKey)], presented: &[u8]) -> Option<ReplicaId> {
-    let key = presented.strip_prefix(&SPKI_PREFIX)?;
-    members.iter().find(|(_, member)| member.0 == key).map(|(id, _)| *id)
+fn key_in(presented: &[u8]) -> Option<PublicKey> {
+    Some(PublicKey(presented.strip_prefix(&SPKI_PREFIX)?.try_into().ok()?))
 }
 
 /// Trusts only the holders of the pinned keys.
 #[derive(Debug)]
 struct PinnedKeys {
-    members: Arc<[(ReplicaId, PublicKey)]>,
+    keys: Vec<PublicKey>,
     provider: Arc<CryptoProvider>,
 }
 
 impl PinnedKeys {
     fn check(&self, presented: &CertificateDer<'_>) -> Result<(), Error> {
-        if member_of(&self.members, presented.as_ref()).is_some() {
+        if key_in(presented).is_some_and(|key| self.keys.contains(&key)) {
             return Ok(());
         }
         let reason = OtherError(Arc::new(io::Error::other("the peer's key belongs to no member")));

@@ -1,17 +1,17 @@
 //! `quorate evidence accuse`: creates evidence against a sequencer from a saved soft response.
 
+mod replicas;
+
 use crate::{
     Console, Exit, Failure, arguments::parse_endpoints, files::read_saved, http, runtime::block_on,
     trust,
 };
 use quorate_proof::{Policy, receipt::layer_members};
-use quorate_rollup::{
-    accusation::{
-        Accusation, AccusationError, Contradiction, OrderProof, QuorumOutcome, Statement,
-    },
-    run::base::BaseClient,
+use quorate_rollup::accusation::{
+    Accusation, AccusationError, Contradiction, OrderProof, QuorumOutcome, Statement,
 };
 use quorate_types::Wire as _;
+use replicas::Replicas;
 use serde_json::json;
 use std::{
     path::{Path, PathBuf},
@@ -47,6 +47,10 @@ pub(crate) struct Accuse {
     #[arg(long, value_name = "URL,..", value_delimiter = ',')]
     #[arg(default_value = "http://127.0.0.1:7400,http://127.0.0.1:7401")]
     gateways: Vec<String>,
+    /// A replica's data folder or a backup, from which to read the batch. Gateways show batches
+    /// only in development
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
     /// Submit the evidence to the replicas, which then ban the sequencer permanently
     #[arg(long)]
     submit: bool,
@@ -60,9 +64,13 @@ impl Accuse {
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let policy = Arc::new(self.policy.read()?);
         block_on(async {
-            let gateways = parse_endpoints(&self.gateways)?;
-            let base = BaseClient::new(Arc::clone(&policy), gateways, self.cacert.authorities());
-            let mut accusations = self.accusations(&policy, &base).await?;
+            let replicas = Replicas {
+                policy: Arc::clone(&policy),
+                gateways: parse_endpoints(&self.gateways)?,
+                authorities: self.cacert.authorities(),
+                data: self.data.clone(),
+            };
+            let mut accusations = self.accusations(&policy, &replicas).await?;
             let reason = accusations.first().and_then(|it| it.check(&policy).err());
             accusations.retain(|it| it.check(&policy).is_ok());
             if accusations.is_empty() {
@@ -74,7 +82,7 @@ impl Accuse {
                 ));
             }
             for accusation in &accusations {
-                self.save_and_submit(accusation, &policy, &base, console).await?;
+                self.save_and_submit(accusation, &policy, &replicas, console).await?;
             }
             Ok(Exit::Done)
         })?
@@ -84,7 +92,7 @@ impl Accuse {
     async fn accusations(
         &self,
         policy: &Policy,
-        base: &BaseClient,
+        replicas: &Replicas,
     ) -> Result<Vec<Accusation>, Failure> {
         let own = statements(&self.answer, policy)?;
         if let Some(other) = &self.other {
@@ -105,11 +113,7 @@ impl Accuse {
             };
             let mut accusation = accuse_with(OrderProof::Records(Vec::new()));
             if accusation.check(policy) == Err(AccusationError::OrderUnproven) {
-                let batch = base.batch(&outcome.batch).await.ok_or_else(|| {
-                    let entry = outcome.batch.facts.index;
-                    Failure::failed("not-found", format!("no gateway returned entry {entry}"))
-                        .hint("pass the replicas' gateways with --gateways")
-                })?;
+                let batch = replicas.batch(&outcome.batch).await?;
                 accusation =
                     accuse_with(OrderProof::from_batch(&batch, sequencer, &statement, policy));
             }
@@ -149,7 +153,7 @@ impl Accuse {
         &self,
         accusation: &Accusation,
         policy: &Policy,
-        base: &BaseClient,
+        replicas: &Replicas,
         console: &Console,
     ) -> Result<(), Failure> {
         let sequencers = layer_members(policy.text()).unwrap_or_default();
@@ -157,7 +161,7 @@ impl Accuse {
         let file = self.answer.join(format!("evidence-{name}.json"));
         crate::files::write(&file, accusation.to_json())?;
         let (charge, banned) = (accusation.charge(), self.submit);
-        if banned && timeout(self.timeout(), base.accuse(accusation)).await != Ok(true) {
+        if banned && timeout(self.timeout(), replicas.accuse(accusation)).await != Ok(true) {
             let message = format!("the replicas did not accept {}", file.display());
             return Err(Failure::failed("evidence-not-taken", message)
                 .hint("pass the replicas' gateways with --gateways"));

@@ -617,10 +617,12 @@ pub(super) const ALL: &[(&str, &str)] = table! {
          that wrote it, or a newer one.";
     "corrupt-log":
         "The log on this disk is damaged before its end. Quorate never repairs it by guessing. \
-         Start with an empty data folder, and the replica rejoins.";
+         Start with an empty data folder. A replica then rejoins, and a sequencer fetches the \
+         state from the replicas.";
     "corrupt-snapshot":
         "A snapshot on this disk is damaged. A replica uses an older snapshot or gets the state \
-         from the other replicas instead. Check the disk.";
+         from the other replicas instead. A sequencer uses its older snapshot. If that does not \
+         reach its log either, start it with an empty data folder. Check the disk.";
     "item-too-large":
         "An item exceeds the log's size limit, and was not stored. The message gives its size.";
     "record-too-large":

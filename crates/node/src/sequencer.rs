@@ -1,0 +1,249 @@
+//! Assembles a sequencer of layer 2 from its configuration, runs it, and stops it.
+//!
+//! The sequencer itself (`quorate_rollup::node`) does no I/O. One thread feeds it, and never waits
+//! for a disk, a peer or its program. HTTP, TLS and decoding run on the runtime's threads.
+//!
+//! | module | job |
+//! |---|---|
+//! | `front` | serves the gateway and the operations listener |
+//! | `report` | formats the status and the metrics |
+//! | `thread` | runs the sequencer, and carries out its effects |
+//! | `waiters` | holds the clients that wait for a final receipt |
+//! | `links` | connects to the replicas and to the other sequencer |
+//! | `disk` | recovers the data folder, and writes the log and the snapshots |
+//! | `events` | queues events for the thread, within a budget |
+
+mod disk;
+mod events;
+mod front;
+mod links;
+mod report;
+mod thread;
+mod waiters;
+
+use crate::{
+    error::{RunError, fatal::Fatal},
+    process::{
+        RunOptions, SHUTDOWN_TIMEOUT, Stopping, bind, check_confinement, descriptors, drain,
+        load_certificate, run_until_stopped,
+    },
+    status::disk_use::DiskUse,
+};
+use events::Events;
+use front::{Front, FrontParts};
+use quorate_config::{SequencerConfig, SequencerProgram};
+use quorate_crypto::{KeyLock, SecretKey};
+use quorate_gateway::{GatewayConfig, Limits, SequencerGateway, serve_sequencer_operations};
+use quorate_host::{
+    HostEvent, SequencerHost, agreed::read_program_secret, program::KernelFeatures,
+};
+use quorate_ledger::Owner;
+use quorate_rollup::{
+    execute::Executor,
+    node::{NodeInput, NodeSettings, SequencerNode},
+    sequencer::Settings,
+};
+use quorate_service::Service;
+use quorate_types::{Digest, ReplicaId};
+use std::{fs::File, path::PathBuf, sync::Arc, thread::JoinHandle, time::Duration};
+use thread::{Driver, DriverParts};
+use tokio::{task::JoinHandle as Task, time::timeout};
+use tracing::{info, warn};
+
+/// Runs one sequencer until SIGTERM or SIGINT, or until its parent ends if `with_parent` is set.
+/// `service` is `None` if the service is a program.
+///
+/// # Errors
+/// [`RunError`] when it cannot start, and when it has to halt. The process should then end
+/// with exit code 1.
+pub fn run_sequencer(
+    config: SequencerConfig,
+    service: Option<Box<dyn Service>>,
+    options: &RunOptions,
+) -> Result<(), RunError> {
+    let fatal = Fatal::of("sequencer");
+    let start = async |stopping| Running::start(config, service, &fatal, stopping).await;
+    run_until_stopped(options, &fatal, start, Running::stop)
+}
+
+/// A running sequencer.
+struct Running {
+    events: Events,
+    driver: JoinHandle<()>,
+    host: Option<SequencerHost>,
+    serving: Vec<Task<()>>,
+    grace: Duration,
+    _lock: KeyLock,
+}
+
+impl Running {
+    async fn start(
+        config: SequencerConfig,
+        service: Option<Box<dyn Service>>,
+        fatal: &Fatal,
+        stopping: Stopping,
+    ) -> Result<Self, RunError> {
+        let (seal, link_key) = config.load_keys().map_err(|it| RunError::new(it.code(), it))?;
+        let lock = lock_key(&config, &seal)?;
+        let tls = config.tls.clone().map(load_certificate).transpose()?;
+        let (clients, link_port) = (bind(config.gateway).await?, bind(config.link).await?);
+        let operators = match config.operations {
+            Some(address) => Some(bind(address).await?),
+            None => None,
+        };
+        let executor = executor(&config, service)?;
+        let allowed = descriptors::connection_limits(
+            config.committee.n(),
+            config.gateway_config.limits.connections_max,
+        );
+        let limits = config.gateway_config.limits.clone();
+        let gateway_config = GatewayConfig {
+            coverage: executor.coverage().clone(),
+            limits: Limits { connections_max: allowed.gateway, ..limits.clone() },
+            ..config.gateway_config.clone()
+        };
+        gateway_config.check().map_err(|error| RunError::new("config-value", error))?;
+        let (events, driver, host) = start_driver(&config, executor, seal.clone(), fatal)?;
+        links::start(&config, &link_key, link_port, &events)?;
+        let front = Front::new(FrontParts {
+            events: events.clone(),
+            name: config.sequencers[usize::from(config.me)].name.clone(),
+            replicas: config.committee.n(),
+            versions: host.as_ref().map(SequencerHost::versions),
+            disk_use: DiskUse::of(config.data.clone()),
+            policy: config.policy,
+            seal,
+        });
+        let gateway = SequencerGateway::new(&gateway_config, front.clone())
+            .map_err(|error| RunError::new("config-value", error))?;
+        let (grace, stopped) = (limits.shutdown_grace(), stopping.clone().wait());
+        let mut serving = vec![tokio::spawn(async move {
+            match tls {
+                Some(tls) => gateway.serve_tls(clients, tls, stopped).await,
+                None => gateway.serve(clients, stopped).await,
+            }
+        })];
+        serving.extend(operators.map(|listener| {
+            let limits = Limits { connections_max: allowed.operations, ..limits };
+            tokio::spawn(serve_sequencer_operations(listener, limits, front, stopping.wait()))
+        }));
+        info!(sequencer = config.me, gateway = %config.gateway, "running");
+        Ok(Self { events, driver, host, serving, grace, _lock: lock })
+    }
+
+    /// Lets open requests finish, stops the sequencer and its program, and syncs its log.
+    async fn stop(self) {
+        drain(self.serving, self.grace).await;
+        self.events.stop();
+        let last = tokio::task::spawn_blocking(move || self.driver.join());
+        if timeout(SHUTDOWN_TIMEOUT, last).await.is_err() {
+            warn!("the last writes did not finish in time");
+        }
+        if let Some(host) = self.host
+            && timeout(SHUTDOWN_TIMEOUT, host.stop()).await.is_err()
+        {
+            warn!("the service's program did not stop in time");
+        }
+    }
+}
+
+/// Keeps every other process on this host from using the seal key while the lock is held.
+fn lock_key(config: &SequencerConfig, seal: &SecretKey) -> Result<KeyLock, RunError> {
+    let path = &config.seal_key;
+    let file = File::open(path)
+        .map_err(|error| RunError::new("key-unusable", format!("{}: {error}", path.display())))?;
+    KeyLock::acquire(&seal.public(), file, path).map_err(|error| RunError::new(error.code(), error))
+}
+
+fn executor(
+    config: &SequencerConfig,
+    service: Option<Box<dyn Service>>,
+) -> Result<Executor, RunError> {
+    let name = &config.policy.origin().name;
+    match (&config.program, service) {
+        (Some(SequencerProgram { plan, rules, .. }), _) => {
+            let sandbox = KernelFeatures::get()
+                .and_then(|kernel| Ok(Some(kernel.status(&plan.exceptions.with_environment()?))));
+            check_confinement(sandbox, name, "sequencer")?;
+            Ok(Executor::for_program(rules.coverage.clone(), name))
+        }
+        (None, Some(service)) => Ok(Executor::new(service, name)),
+        (None, None) => {
+            let message = format!("this program has no service `{}`", config.service);
+            Err(RunError::new("config-unknown-service", message))
+        }
+    }
+}
+
+/// Recovers the sequencer, and starts its thread, its disk and the host of its program.
+fn start_driver(
+    config: &SequencerConfig,
+    executor: Executor,
+    key: SecretKey,
+    fatal: &Fatal,
+) -> Result<(Events, JoinHandle<()>, Option<SequencerHost>), RunError> {
+    let (events, queue) = Events::new();
+    let owner = Owner { chain: config.policy.origin().chain, replica: ReplicaId(config.me.into()) };
+    let persisted = events.clone();
+    let persisted = move |number| persisted.send(NodeInput::Persisted(number));
+    let (disk, recovered) = disk::open(&config.data, owner, config.synced, persisted, fatal)?;
+    let program = config.program.as_ref();
+    let settings = Settings {
+        me: config.me,
+        sequencers: config.sequencers.clone(),
+        policy: Arc::new(config.policy.clone()),
+        key,
+        synced: config.synced,
+        thresholds: config.thresholds,
+        start_timeout: program.map_or(Duration::ZERO, |program| program.plan.start_timeout),
+    };
+    let mut nonce = Digest::ZERO;
+    getrandom::fill(&mut nonce.0).map_err(|error| RunError::new("key-randomness", error))?;
+    let secret_folder = program.and_then(folder_for_missing_secret);
+    let node = NodeSettings {
+        committee: config.committee,
+        install_lag: config.install_lag,
+        needs_secret: secret_folder.is_some(),
+        nonce,
+    };
+    let node =
+        SequencerNode::new(settings, node, executor, recovered.checkpoint, recovered.records);
+    let host =
+        program.map(|program| start_host(program.clone(), events.clone(), fatal)).transpose()?;
+    let driver = Driver::new(DriverParts {
+        node,
+        disk,
+        host: host.clone(),
+        replicas: config.committee.n(),
+        evidence_file: config.data.join("evidence.json"),
+        secret_folder,
+        fatal: fatal.clone(),
+    });
+    Ok((events, fatal.spawn("sequencer", move || driver.run(&queue))?, host))
+}
+
+/// Returns the folder for the programs' secret, if the sequencer must first get that secret from
+/// the replicas. A program that is borrowed from a local replica uses that replica's folder.
+fn folder_for_missing_secret(program: &SequencerProgram) -> Option<PathBuf> {
+    let folder = &program.plan.agreed.as_ref()?.keys_dir;
+    (program.versions_of.is_none() && read_program_secret(folder).is_err()).then(|| folder.clone())
+}
+
+fn start_host(
+    program: SequencerProgram,
+    events: Events,
+    fatal: &Fatal,
+) -> Result<SequencerHost, RunError> {
+    let SequencerProgram { plan, rules, versions_of } = program;
+    // The host's thread owns the callback, and so drops this guard if it panics.
+    let guard = fatal.guard("instance");
+    let on_event = move |event| {
+        let _guard = &guard;
+        events.send(match event {
+            HostEvent::Instance(event) => NodeInput::Instance(event),
+            HostEvent::Adopted(adopted) => NodeInput::Adopted(adopted),
+        });
+    };
+    SequencerHost::start(plan, rules, versions_of, Arc::new(on_event))
+        .map_err(|error| RunError::new("program-start", error))
+}

@@ -1,0 +1,91 @@
+//! Saves a sequencer's checkpoints as snapshots, on a thread of its own.
+
+use crate::error::{RunError, fatal::Fatal};
+use quorate_ledger::{FileDisk, SnapshotError, Snapshots};
+use quorate_rollup::{sequencer::Checkpoint, units::Position};
+use quorate_system::locked;
+use quorate_types::Slot;
+use std::sync::{
+    Arc, Mutex,
+    mpsc::{SyncSender, sync_channel},
+};
+use tracing::{info, warn};
+
+/// Passes checkpoints to the thread. One waits at most, because a newer one supersedes it.
+pub(super) struct Saver {
+    waiting: Arc<Mutex<Option<Task>>>,
+    wake: SyncSender<()>,
+}
+
+struct Task {
+    checkpoint: Box<Checkpoint>,
+    /// Gets the result, if the caller waits for it.
+    done: Option<SyncSender<Result<(), SnapshotError>>>,
+}
+
+impl Saver {
+    /// Starts the thread. `newest` is the position of the newest intact snapshot. After each save,
+    /// `rotate` gets the position of the older one.
+    pub(super) fn start(
+        mut snapshots: Snapshots<FileDisk>,
+        newest: Position,
+        rotate: impl Fn(Slot) + Send + 'static,
+        fatal: &Fatal,
+    ) -> Result<Self, RunError> {
+        let (wake, wakeups) = sync_channel(1);
+        let saver = Self { waiting: Arc::default(), wake };
+        let (waiting, halt) = (Arc::clone(&saver.waiting), fatal.clone());
+        let (mut older, mut newest) = (Position(0), newest);
+        fatal.spawn("snapshots", move || {
+            for Task { checkpoint, done } in wakeups.iter().filter_map(|()| locked(&waiting).take())
+            {
+                let (position, saved) = (checkpoint.point.next, save(&mut snapshots, &checkpoint));
+                if saved.is_ok() {
+                    info!(%position, "snapshot saved");
+                    if position > newest {
+                        (older, newest) = (newest, position);
+                    }
+                    rotate(Slot(older.0));
+                }
+                match (saved, done) {
+                    (saved, Some(done)) => _ = done.send(saved),
+                    (Ok(()), None) => {}
+                    (Err(error), None) if error.is_fatal() => {
+                        return halt.halt(error.code(), error.to_string());
+                    }
+                    // The previous snapshots are still valid, and the log is kept above them.
+                    (Err(error), None) => {
+                        warn!(%position, %error, code = error.code(), "no snapshot was saved");
+                    }
+                }
+            }
+        })?;
+        Ok(saver)
+    }
+
+    pub(super) fn save_later(&self, checkpoint: Box<Checkpoint>) {
+        self.queue(Task { checkpoint, done: None });
+    }
+
+    /// Returns when the checkpoint is durable.
+    pub(super) fn save_now(&self, checkpoint: Box<Checkpoint>) -> Result<(), RunError> {
+        let (done, result) = sync_channel(1);
+        self.queue(Task { checkpoint, done: Some(done) });
+        let ended = |_| RunError::new("layer2-stopped", "the thread for snapshots has ended");
+        Ok(result.recv().map_err(ended)??)
+    }
+
+    fn queue(&self, task: Task) {
+        let superseded = locked(&self.waiting).replace(task);
+        drop(superseded);
+        // If the channel is full, the pending wake-up finds this task.
+        let _ = self.wake.try_send(());
+    }
+}
+
+pub(super) fn save(
+    snapshots: &mut Snapshots<FileDisk>,
+    checkpoint: &Checkpoint,
+) -> Result<(), SnapshotError> {
+    snapshots.save(Slot(checkpoint.point.next.0), &checkpoint.manifest(), checkpoint.chunks())
+}

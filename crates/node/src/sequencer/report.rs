@@ -1,0 +1,94 @@
+//! Formats a sequencer's status and metrics.
+
+use super::events::NodeStatus;
+use crate::status::disk_use::DiskBytes;
+use quorate_rollup::sequencer::{InstanceStatus, Role, SequencerStatus};
+use quorate_system::metrics::Exposition;
+use serde_json::{Value, json};
+
+pub(super) fn role_name(role: Role) -> &'static str {
+    match role {
+        Role::Looking(_) => "starting",
+        Role::Claiming => "taking over",
+        Role::Leading => "leading",
+        Role::Following => "standby",
+        Role::Broken => "broken: the quorum computed something else",
+    }
+}
+
+/// Returns the body of the page `status`.
+pub(super) fn status(name: &str, origin: &str, replicas: usize, node: &NodeStatus) -> Value {
+    let status = &node.sequencer;
+    let mut body = json!({
+        "sequencer": name,
+        "origin": origin,
+        "role": role_name(status.role),
+        "epoch": status.term,
+        "leader": status.leader,
+        "paired": status.paired,
+        "soft": status.soft,
+        "final": status.settled,
+        "unposted_bytes": status.unposted_bytes,
+        "oldest_pending_ms": status.age_ms,
+        "layer_version": status.version,
+        "replicas_linked": node.replicas_linked,
+        "replicas": replicas,
+        "checkpoint": status.checkpoint,
+        "records_kept": status.records_kept,
+        "installs": status.installs,
+        "version": env!("CARGO_PKG_VERSION"),
+    });
+    if let Some(it) = &status.difference {
+        body["difference"] =
+            json!({ "place": it.position, "entry": it.entry.0, "reason": it.reason() });
+    }
+    if let Some(InstanceStatus { is_in_step, next, version, problem }) = &status.instance {
+        let state = match (is_in_step, &status.difference) {
+            (true, _) => "in-step",
+            (false, None) => "restoring",
+            (false, Some(_)) => "stopped",
+        };
+        body["instance"] = json!({
+            "state": state,
+            "next": next,
+            "version": version.map(|version| version.to_string()),
+            "code": problem.as_ref().map(|problem| problem.code),
+            "reason": problem.as_ref().map(|problem| &problem.reason),
+        });
+    }
+    body
+}
+
+/// Returns the body of the page `metrics`.
+pub(super) fn metrics(replicas: usize, node: &NodeStatus, disk: DiskBytes) -> String {
+    let SequencerStatus { role, term, paired, soft, settled, unposted_bytes, age_ms, .. } =
+        node.sequencer;
+    let SequencerStatus { checkpoint, records_kept, installs, ref instance, .. } = node.sequencer;
+    let is_down = instance.as_ref().is_some_and(|instance| !instance.is_in_step);
+    let next = instance.as_ref().and_then(|instance| instance.next).unwrap_or(0);
+    let gauges = [
+        ("leading", "Whether this sequencer orders requests", u64::from(role == Role::Leading)),
+        ("paired", "Whether a standby also has every answered request", u64::from(paired)),
+        ("epoch", "The leader's term", term),
+        ("soft_height", "Positions that are ordered", soft),
+        ("final_height", "Positions that a quorum has executed", settled),
+        ("unposted_bytes", "Bytes of records that no quorum has executed yet", unposted_bytes),
+        ("oldest_pending_milliseconds", "Age of the oldest position that is not final", age_ms),
+        ("replicas", "Replicas in the cluster", replicas as u64),
+        ("replicas_linked", "Replicas whose links are up", node.replicas_linked as u64),
+        ("checkpoint_height", "Positions that the newest checkpoint covers", checkpoint),
+        ("records_kept", "Records that are kept in memory", records_kept),
+        ("instance_down", "1 while the program's instance is not in step", u64::from(is_down)),
+        ("instance_height", "Positions that the program's instance has executed", next),
+    ];
+    let mut metrics = Exposition::default();
+    for (name, help, value) in gauges {
+        metrics.gauge(&format!("layer2_{name}"), &format!("{help}."), value);
+    }
+    metrics.counter("layer2_installs_total", "Snapshots installed from the replicas.", installs);
+    let version = ("version", env!("CARGO_PKG_VERSION"));
+    metrics.labelled_gauge("layer2_build_info", "The version of the software.", version, 1);
+    metrics.gauge("data_bytes", "Bytes that the data folder takes", disk.used);
+    metrics.gauge("disk_free_bytes", "Free bytes on the data folder's disk", disk.free);
+    metrics.into_text()
+}
