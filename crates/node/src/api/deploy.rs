@@ -187,3 +187,26 @@ impl Node {
         Domain::new(self.config.policy().origin_text())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_signature_covers_the_whole_version_and_its_chain() {
+        let [key, other] = [1, 2].map(|seed| SecretKey::from_seed(Role::Client, &[seed; 32]));
+        let mut new: NewVersion = serde_json::from_str(r#"{"run":"a","accept":true}"#).unwrap();
+        let is_signed = |new: &NewVersion| is_signed_by(new, &key.public(), "chain");
+        assert!(!is_signed(&new));
+        sign_version_with(&mut new, &key, "chain");
+        assert!(is_signed(&new));
+        assert!(!is_signed_by(&new, &other.public(), "chain"));
+        assert!(!is_signed_by(&new, &key.public(), "another chain"));
+        assert!(!is_signed(&NewVersion { run: "b".to_owned(), ..new.clone() }));
+        assert!(!is_signed(&NewVersion { start_wait_ms: Some(1), ..new.clone() }));
+        for malformed in ["", "a", "a\u{e9}a", &"z".repeat(128)] {
+            let signature = Some(malformed.to_owned());
+            assert!(!is_signed(&NewVersion { signature, ..new.clone() }));
+        }
+    }
+}

@@ -209,8 +209,10 @@ async fn read_exactly(reader: &mut (impl AsyncRead + Unpin), length: usize) -> i
         }
         let mut rest = (&mut *reader).take(missing as u64);
         let silent = |_| io::Error::new(io::ErrorKind::TimedOut, "the peer is silent");
-        if timeout(SILENCE_MAX, rest.read_buf(&mut bytes)).await.map_err(silent)?? == 0 {
-            return Err(io::Error::other("the peer closed the link"));
+        match timeout(SILENCE_MAX, rest.read_buf(&mut bytes)).await.map_err(silent)? {
+            Ok(1..) => {}
+            Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
+            _ => return Err(io::Error::other("the peer closed the link")),
         }
     }
     Ok(bytes)
