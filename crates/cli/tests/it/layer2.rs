@@ -171,7 +171,9 @@ fn convict_byzantine_sequencer(user: &User, ready: &Value) {
     let accuse =
         ["evidence", "accuse", "--policy", policy, "--from", &from, "--gateways", &gateway];
     user.run(&[&accuse[..], &["b"]].concat()).fails(1, "evidence-none");
-    for (more, charge) in [("b", "two-answers"), ("--submit", "false-answer")] {
+    let data = format!("--data={}/r0/data", ready["dir"].as_str().unwrap());
+    let ways = [("b", "two-answers"), (&data, "false-answer"), ("--submit", "false-answer")];
+    for (more, charge) in ways {
         user.run(&[&accuse[..], &["forged", more]].concat()).exits(0);
         let file = format!("forged/evidence-{name}.json");
         let output = user.run(&["verify", "--policy", policy, "--evidence", &file]).exits(0).stdout;

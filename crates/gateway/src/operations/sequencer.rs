@@ -21,7 +21,7 @@ use tokio::net::TcpListener;
 /// The sequencer behind an operations listener, which also serves its pages `status`, `metrics` and
 /// `policy`.
 pub trait SequencerOperations: Sequencer {
-    /// Checks whether the sequencer leads, or is the standby of a pair.
+    /// Checks whether the sequencer leads or is the standby of a pair, and its program runs.
     ///
     /// # Errors
     /// A [`Refusal`] (503) with the reason.

@@ -122,7 +122,12 @@ fn check_role(status: &SequencerStatus, or_standby: bool) -> Result<(), Refusal>
 
 impl SequencerOperations for Front {
     async fn in_service(&self) -> Result<(), Refusal> {
-        check_role(&self.status().await?.sequencer, true)
+        let status = self.status().await?.sequencer;
+        check_role(&status, true)?;
+        // An operator who restarts one sequencer after the other must wait for the program too.
+        let Some(down) = status.instance.filter(|it| it.next.is_none()) else { return Ok(()) };
+        let starting = || "the service's program is starting".to_owned();
+        Err(codes::NOT_READY.refusal(down.problem.map_or_else(starting, |it| it.reason)))
     }
 
     async fn deploy(&self, new: NewVersion) -> Result<StagedVersion, Refusal> {
