@@ -491,6 +491,13 @@ stage_deploy() {
     else
         echo "left out: the compose file, because docker compose is not installed"
     fi
+    if command -v promtool > /dev/null; then
+        promtool check config examples/deploy/prometheus/prometheus.yml
+        promtool test rules examples/deploy/prometheus/quorate.rules.test.yaml
+        count=$((count + 2))
+    else
+        echo "left out: the alerts, because promtool is not installed"
+    fi
     [ $count -gt 0 ] || skipped "no validator is installed"
     executed $count "deployment examples validated"
 }

@@ -1,6 +1,6 @@
-# Each alert uses the metrics of a single replica, so an organisation can evaluate it on its own.
-# List this file under `rule_files` in prometheus.yml. docs/reference/metrics.md explains the
-# metrics and how to scrape them. A test checks that the alerts use only metrics from that page.
+# Each alert uses the metrics of a single replica or sequencer, so an organisation can evaluate it
+# on its own. prometheus.yml shows how to load this file. docs/reference/metrics.md explains the
+# metrics. A test checks that the alerts use only metrics from that page.
 groups:
   - name: quorate
     rules:
@@ -140,3 +140,69 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a clock that is behind the agreed time"
           description: "Either this clock is wrong, or most clocks were briefly ahead. The agreed time never goes back, so it waits for the clocks."
+
+  # These use a sequencer's own metrics. QuorateDiskFills also applies to a sequencer.
+  - name: quorate-sequencer
+    rules:
+      - alert: QuorateSequencerDown
+        expr: up{job="quorate-sequencer"} == 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} does not respond: the sequencer is down"
+
+      - alert: QuorateSequencerIsolated
+        expr: quorate_layer2_replicas_linked * 3 < quorate_layer2_replicas
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} reaches so few replicas that all of them may be faulty"
+
+      - alert: QuorateSequencerReplicaMissing
+        expr: quorate_layer2_replicas_linked < quorate_layer2_replicas
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach a replica; its log says why"
+
+      - alert: QuorateSequencerUnpaired
+        expr: quorate_layer2_paired == 0 and quorate_layer2_replicas > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} is in no pair: the leader has no standby, or nobody leads"
+
+      - alert: QuorateSequencerTailOld
+        expr: quorate_layer2_oldest_pending_milliseconds > 4000
+        for: 30s
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} has promises that become final late; check the replicas"
+
+      - alert: QuorateSequencerBroken
+        expr: quorate_layer2_broken == 1
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} has stopped answering: the quorum computed another response"
+
+      - alert: QuorateSequencerInstanceOut
+        expr: quorate_layer2_instance_down == 1 and quorate_layer2_version_missing == 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has an instance that is out of step; `quorate status` says why"
+
+      - alert: QuorateSequencerVersionMissing
+        expr: quorate_layer2_version_missing == 1
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} lacks the program's current version; run `quorate deploy` there"
+
+      # A sequencer exits when its disk is full, and it writes a new snapshot before it removes one.
+      - alert: QuorateSequencerDiskLow
+        expr: quorate_disk_free_bytes < quorate_data_bytes + 2^30 and quorate_layer2_replicas > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} has little space left for its next snapshot"

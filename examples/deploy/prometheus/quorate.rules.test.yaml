@@ -1,0 +1,123 @@
+# Tests the sequencers' alerts: promtool test rules quorate.rules.test.yaml
+# A check without `exp_alerts` expects no alert.
+rule_files:
+  - quorate.rules.yaml
+evaluation_interval: 30s
+tests:
+  - name: a sequencer that is down pages, and a replica does not count as one
+    interval: 1m
+    input_series:
+      - {series: 'up{job="quorate-sequencer",instance="s0"}', values: 1 0x5}
+      - {series: 'up{job="quorate-sequencer",instance="s1"}', values: 1x6}
+      - {series: 'up{job="quorate",instance="r0"}', values: 0x6}
+    alert_rule_test:
+      - alertname: QuorateSequencerDown
+        eval_time: 1m
+      - alertname: QuorateSequencerDown
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {job: quorate-sequencer, instance: s0, severity: page}
+            exp_annotations:
+              summary: "s0 does not respond: the sequencer is down"
+
+  - name: one replica of four is too few, and two are enough
+    interval: 1m
+    input_series:
+      - {series: 'quorate_layer2_replicas{job="quorate-sequencer",instance="s0"}', values: 4x20}
+      - {series: 'quorate_layer2_replicas_linked{job="quorate-sequencer",instance="s0"}', values: 1 1 1 4x17}
+      - {series: 'quorate_layer2_replicas{job="quorate-sequencer",instance="s1"}', values: 4x20}
+      - {series: 'quorate_layer2_replicas_linked{job="quorate-sequencer",instance="s1"}', values: 2x20}
+    alert_rule_test:
+      - alertname: QuorateSequencerIsolated
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {job: quorate-sequencer, instance: s0, severity: page}
+            exp_annotations:
+              summary: "s0 reaches so few replicas that all of them may be faulty"
+      - alertname: QuorateSequencerReplicaMissing
+        eval_time: 14m
+      - alertname: QuorateSequencerReplicaMissing
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {job: quorate-sequencer, instance: s1, severity: ticket}
+            exp_annotations:
+              summary: "s1 cannot reach a replica; its log says why"
+
+  - name: a missing pair is reported by sequencers, and not by a replica without layer 2
+    interval: 1m
+    input_series:
+      - {series: 'quorate_layer2_replicas{job="quorate-sequencer",instance="s0"}', values: 4x9}
+      - {series: 'quorate_layer2_paired{job="quorate-sequencer",instance="s0"}', values: 0x9}
+      - {series: 'quorate_layer2_replicas{job="quorate-sequencer",instance="s1"}', values: 4x9}
+      - {series: 'quorate_layer2_paired{job="quorate-sequencer",instance="s1"}', values: 0 0 1x7}
+      - {series: 'quorate_layer2_paired{job="quorate",instance="r0"}', values: 0x9}
+    alert_rule_test:
+      - alertname: QuorateSequencerUnpaired
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {job: quorate-sequencer, instance: s0, severity: ticket}
+            exp_annotations:
+              summary: "s0 is in no pair: the leader has no standby, or nobody leads"
+
+  - name: an old tail and a broken sequencer page
+    interval: 1m
+    input_series:
+      - {series: 'quorate_layer2_oldest_pending_milliseconds{job="quorate-sequencer",instance="s0"}', values: 200 5000x3}
+      - {series: 'quorate_layer2_broken{job="quorate-sequencer",instance="s0"}', values: 0x4}
+      - {series: 'quorate_layer2_oldest_pending_milliseconds{job="quorate-sequencer",instance="s1"}', values: 3000x4}
+      - {series: 'quorate_layer2_broken{job="quorate-sequencer",instance="s1"}', values: 0 1x3}
+    alert_rule_test:
+      - alertname: QuorateSequencerTailOld
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {job: quorate-sequencer, instance: s0, severity: page}
+            exp_annotations:
+              summary: "s0 has promises that become final late; check the replicas"
+      - alertname: QuorateSequencerBroken
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {job: quorate-sequencer, instance: s1, severity: page}
+            exp_annotations:
+              summary: "s1 has stopped answering: the quorum computed another response"
+
+  - name: a missing version has its own alert
+    interval: 1m
+    input_series:
+      - {series: 'quorate_layer2_instance_down{job="quorate-sequencer",instance="s0"}', values: 1x12}
+      - {series: 'quorate_layer2_version_missing{job="quorate-sequencer",instance="s0"}', values: 1x12}
+      - {series: 'quorate_layer2_instance_down{job="quorate-sequencer",instance="s1"}', values: 1x12}
+      - {series: 'quorate_layer2_version_missing{job="quorate-sequencer",instance="s1"}', values: 0x12}
+    alert_rule_test:
+      - alertname: QuorateSequencerVersionMissing
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {job: quorate-sequencer, instance: s0, severity: page}
+            exp_annotations:
+              summary: "s0 lacks the program's current version; run `quorate deploy` there"
+      - alertname: QuorateSequencerInstanceOut
+        eval_time: 9m
+      - alertname: QuorateSequencerInstanceOut
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {job: quorate-sequencer, instance: s1, severity: ticket}
+            exp_annotations:
+              summary: "s1 has an instance that is out of step; `quorate status` says why"
+
+  - name: a sequencer needs space for another copy of its data
+    interval: 1m
+    input_series:
+      - {series: 'quorate_layer2_replicas{job="quorate-sequencer",instance="s0"}', values: 4x9}
+      - {series: 'quorate_data_bytes{job="quorate-sequencer",instance="s0"}', values: 5e9x9}
+      - {series: 'quorate_disk_free_bytes{job="quorate-sequencer",instance="s0"}', values: 4e9x9}
+      - {series: 'quorate_layer2_replicas{job="quorate-sequencer",instance="s1"}', values: 4x9}
+      - {series: 'quorate_data_bytes{job="quorate-sequencer",instance="s1"}', values: 1e9x9}
+      - {series: 'quorate_disk_free_bytes{job="quorate-sequencer",instance="s1"}', values: 4e9x9}
+      - {series: 'quorate_data_bytes{job="quorate",instance="r0"}', values: 5e9x9}
+      - {series: 'quorate_disk_free_bytes{job="quorate",instance="r0"}', values: 4e9x9}
+    alert_rule_test:
+      - alertname: QuorateSequencerDiskLow
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {job: quorate-sequencer, instance: s0, severity: page}
+            exp_annotations:
+              summary: "s0 has little space left for its next snapshot"
