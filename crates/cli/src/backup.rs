@@ -1,18 +1,21 @@
 //! A backup's manifest.
 //!
-//! The manifest is not signed. It quickly detects, file by file, what was corrupted or lost.
+//! A replica's manifest is not signed. It quickly detects, file by file, what was damaged or lost.
 //! Deliberate changes are detected by the audit of the log and the snapshot.
+
+pub(crate) mod sequencer;
 
 use crate::Failure;
 use quorate_node::backup::BackupError;
-use serde::{Deserialize, Serialize};
+use quorate_proof::Policy;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sha2::{Digest as _, Sha256};
 use std::{
     fmt, fs, io,
     path::{Path, PathBuf},
 };
 
-/// The backup format that this version writes, and the only one that it reads.
+/// The format of a replica's backup.
 pub(crate) const FORMAT: &str = "quorate-backup/1";
 
 pub(crate) const MANIFEST_NAME: &str = "manifest.json";
@@ -20,7 +23,30 @@ pub(crate) const MANIFEST_NAME: &str = "manifest.json";
 /// The size limit of a manifest. A backup has only about twenty files.
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 
-/// The contents of `manifest.json`.
+/// Whose data a backup holds.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum BackupKind {
+    Replica,
+    Sequencer,
+}
+
+impl BackupKind {
+    fn format(self) -> &'static str {
+        match self {
+            Self::Replica => FORMAT,
+            Self::Sequencer => "quorate-sequencer-backup/1",
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Replica => "replica",
+            Self::Sequencer => "sequencer",
+        }
+    }
+}
+
+/// The contents of a replica's `manifest.json`.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Manifest {
@@ -79,85 +105,122 @@ impl Manifest {
 
     /// Writes the manifest durably. It must be the backup's last file.
     pub(crate) fn write(&self, dir: &Path) -> Result<(), Failure> {
-        let path = dir.join(MANIFEST_NAME);
-        let failed = |error: io::Error| Failure::file(&path, &error);
-        let mut text = serde_json::to_string_pretty(self).map_err(|e| failed(e.into()))?;
-        text.push('\n');
-        quorate_system::files::write(&path, text).map_err(failed)
+        write_manifest(dir, self)
     }
 
     /// Reads the manifest, and checks every file of the backup against it.
     pub(crate) fn read_and_check(dir: &Path) -> Result<Self, Failure> {
-        let manifest = Self::read(dir)?;
-        let damaged = |message: String| Failure::not_verified("backup-damaged", message);
-        let found = list_files(dir)?;
-        for listed in &manifest.files {
-            match found.iter().find(|file| file.path == listed.path) {
-                Some(file) if file == listed => {}
-                Some(file) if file.bytes != listed.bytes => {
-                    let (path, actual, expected) = (&file.path, file.bytes, listed.bytes);
-                    return Err(damaged(format!("{path} has {actual} bytes, not {expected}")));
-                }
-                Some(file) => {
-                    let path = &file.path;
-                    return Err(damaged(format!("{path} does not match its hash in the manifest")));
-                }
-                None => return Err(damaged(format!("{} is missing", listed.path))),
-            }
-        }
-        let unlisted =
-            found.iter().find(|file| !manifest.files.iter().any(|l| l.path == file.path));
-        match unlisted {
-            Some(file) => Err(damaged(format!("{} does not belong to the backup", file.path))),
-            None => Ok(manifest),
-        }
-    }
-
-    fn read(dir: &Path) -> Result<Self, Failure> {
-        let path = dir.join(MANIFEST_NAME);
-        let bytes = fs::File::open(&path)
-            .and_then(|file| crate::files::read_limited(file, MANIFEST_BYTES_MAX))
-            .map_err(|error| match error.kind() {
-                io::ErrorKind::NotFound => Failure::usage(
-                    "backup-format",
-                    format_args!("{} is not a backup: it has no {MANIFEST_NAME}", dir.display()),
-                )
-                .hint("`quorate snapshot` creates one"),
-                _ => Failure::file(&path, &error),
-            })?;
-        let value: serde_json::Value = serde_json::from_slice(&bytes).map_err(|error| {
-            Failure::not_verified("backup-damaged", format!("{MANIFEST_NAME} is not JSON: {error}"))
-        })?;
-        let format = value.get("format").and_then(serde_json::Value::as_str);
-        if format != Some(FORMAT) {
-            let format = format.unwrap_or("none");
-            let message = format!("the backup's format is {format}; this version reads {FORMAT}");
-            return Err(Failure::usage("backup-format", message));
-        }
-        serde_json::from_value(value).map_err(|error| {
-            Failure::not_verified("backup-damaged", format!("{MANIFEST_NAME}: {error}"))
-        })
+        let manifest = read_manifest::<Self>(dir, BackupKind::Replica)?;
+        check_files(&manifest.files, &list_files(dir)?).map(|()| manifest)
     }
 }
 
-/// Lists and hashes all files of a backup except the manifest, sorted by path.
+fn write_manifest(dir: &Path, manifest: &impl Serialize) -> Result<(), Failure> {
+    let path = dir.join(MANIFEST_NAME);
+    let failed = |error: io::Error| Failure::file(&path, &error);
+    let mut text = serde_json::to_string_pretty(manifest).map_err(|e| failed(e.into()))?;
+    text.push('\n');
+    quorate_system::files::write(&path, text).map_err(failed)
+}
+
+/// Reads a manifest, which must be of this kind.
+fn read_manifest<T: DeserializeOwned>(dir: &Path, kind: BackupKind) -> Result<T, Failure> {
+    let path = dir.join(MANIFEST_NAME);
+    let bytes = fs::File::open(&path)
+        .and_then(|file| crate::files::read_limited(file, MANIFEST_BYTES_MAX))
+        .map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => Failure::usage(
+                "backup-format",
+                format_args!("{} is not a backup: it has no {MANIFEST_NAME}", dir.display()),
+            )
+            .hint("`quorate snapshot` creates one"),
+            _ => Failure::file(&path, &error),
+        })?;
+    let value: serde_json::Value = serde_json::from_slice(&bytes).map_err(|error| {
+        Failure::not_verified("backup-damaged", format!("{MANIFEST_NAME} is not JSON: {error}"))
+    })?;
+    let format = value.get("format").and_then(serde_json::Value::as_str);
+    let kinds = [BackupKind::Replica, BackupKind::Sequencer];
+    match kinds.into_iter().find(|kind| format == Some(kind.format())) {
+        Some(found) if found == kind => {}
+        Some(found) => {
+            let message = format!("the backup is a {}'s, not a {}'s", found.name(), kind.name());
+            return Err(Failure::usage("backup-other-member", message));
+        }
+        None => {
+            let (format, known) = (format.unwrap_or("none"), kind.format());
+            let message = format!("the backup's format is {format}; this version reads {known}");
+            return Err(Failure::usage("backup-format", message));
+        }
+    }
+    serde_json::from_value(value).map_err(|error| {
+        Failure::not_verified("backup-damaged", format!("{MANIFEST_NAME}: {error}"))
+    })
+}
+
+/// Checks that a backup has exactly the files that its manifest lists.
+fn check_files(all: &[ManifestFile], found: &[ManifestFile]) -> Result<(), Failure> {
+    let damaged = |message: String| Failure::not_verified("backup-damaged", message);
+    for listed in all {
+        match found.iter().find(|file| file.path == listed.path) {
+            Some(file) if file == listed => {}
+            Some(file) if file.bytes != listed.bytes => {
+                let (path, actual, expected) = (&file.path, file.bytes, listed.bytes);
+                return Err(damaged(format!("{path} has {actual} bytes, not {expected}")));
+            }
+            Some(file) => {
+                let path = &file.path;
+                return Err(damaged(format!("{path} does not match its hash in the manifest")));
+            }
+            None => return Err(damaged(format!("{} is missing", listed.path))),
+        }
+    }
+    let unlisted = found.iter().find(|file| !all.iter().any(|l| l.path == file.path));
+    match unlisted {
+        Some(file) => Err(damaged(format!("{} does not belong to the backup", file.path))),
+        None => Ok(()),
+    }
+}
+
+/// Refuses a backup of another chain.
+pub(crate) fn check_origin(saved: &str, policy: &Policy) -> Result<(), Failure> {
+    let origin = policy.origin_text();
+    if saved == origin {
+        return Ok(());
+    }
+    let message = format!("the backup belongs to {saved}, not to {origin}");
+    Err(Failure::usage("backup-other-cluster", message))
+}
+
+/// Lists and hashes all files of a replica's backup except the manifest, sorted by path.
 pub(crate) fn list_files(dir: &Path) -> Result<Vec<ManifestFile>, Failure> {
+    list_entries(dir, BackupKind::Replica)
+}
+
+fn list_entries(dir: &Path, backup: BackupKind) -> Result<Vec<ManifestFile>, Failure> {
     let mut files = Vec::new();
-    collect(dir, "", &mut files)?;
+    collect(dir, backup, "", &mut files)?;
     files.retain(|file| file.path != MANIFEST_NAME);
     files.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(files)
 }
 
-fn collect(dir: &Path, prefix: &str, files: &mut Vec<ManifestFile>) -> Result<(), Failure> {
+fn collect(
+    dir: &Path,
+    backup: BackupKind,
+    prefix: &str,
+    files: &mut Vec<ManifestFile>,
+) -> Result<(), Failure> {
     for entry in fs::read_dir(dir).map_err(|error| Failure::file(dir, &error))? {
         let entry = entry.map_err(|error| Failure::file(dir, &error))?;
         let path = entry.path();
         let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
         let kind = entry.file_type().map_err(|error| Failure::file(&path, &error))?;
-        // A backup has only one level of folders.
-        if kind.is_dir() && prefix.is_empty() {
-            collect(&path, &format!("{name}/"), files)?;
+        if kind.is_dir() && backup == BackupKind::Sequencer && name == sequencer::VERSIONS {
+            files.push(sequencer::hash_tree(&path, name)?);
+        } else if kind.is_dir() && prefix.is_empty() {
+            // The rest of a backup has only one level of folders.
+            collect(&path, backup, &format!("{name}/"), files)?;
         } else if kind.is_file() {
             files.push(hash_file(path, name)?);
         } else {

@@ -2,7 +2,7 @@
 
 use crate::Failure;
 use quorate_client::{Pins, Url};
-use quorate_config::Config;
+use quorate_config::{Config, SequencerConfig};
 use quorate_proof::{ReceivedResponse, SentRequest, parse_request, parse_response};
 use quorate_system::files::{self, Staging};
 use quorate_types::plain_text;
@@ -17,6 +17,10 @@ use std::{
 
 /// How long an exiting program may still write to its folder.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The advice for a command that needs a log, and got a sequencer's files.
+pub(crate) const NO_LOG_HINT: &str =
+    "a sequencer keeps no log; run this at a replica, whose log has every request of layer 2";
 
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     fs::read(path).map_err(|error| Failure::file(path, &error))
@@ -49,6 +53,20 @@ pub(crate) fn read_text(path: &Path) -> Result<String, Failure> {
 /// Loads a replica's `quorate.toml`.
 pub(crate) fn load_config(path: &Path) -> Result<Config, Failure> {
     Config::load(path).map_err(|error| Failure::config(path, &error))
+}
+
+/// Loads a sequencer's configuration. Returns `None` if the file is not a sequencer's.
+pub(crate) fn load_sequencer(path: &Path) -> Result<Option<SequencerConfig>, Failure> {
+    let loaded = SequencerConfig::is_sequencer_file(path).then(|| SequencerConfig::load(path));
+    loaded.transpose().map_err(|error| Failure::config(path, &error))
+}
+
+/// Loads the `quorate.toml` of a replica whose log a command needs.
+pub(crate) fn load_config_for_log(path: &Path) -> Result<Config, Failure> {
+    load_config(path).map_err(|failure| match &*failure.code {
+        "config-is-sequencer" => failure.hint(NO_LOG_HINT),
+        _ => failure,
+    })
 }
 
 /// Returns the canonical form of a path that must be a folder.

@@ -53,4 +53,4 @@ pub use error::RunError;
 pub use run::{RunOptions, run};
 pub use sequencer::run_sequencer;
 pub use status::evidence::{EvidenceFile, evidence_in};
-pub use storage::{backup, notes::changed_settings};
+pub use storage::{backup, notes::changed_settings, sequencer_backup};

@@ -28,6 +28,7 @@ use crate::{
         load_certificate, run_until_stopped,
     },
     status::disk_use::DiskUse,
+    storage::{keys::lock_seal_key, sequencer_backup},
 };
 use events::Events;
 use front::{Front, FrontParts};
@@ -37,15 +38,14 @@ use quorate_gateway::{GatewayConfig, Limits, SequencerGateway, serve_sequencer_o
 use quorate_host::{
     HostEvent, SequencerHost, agreed::read_program_secret, program::KernelFeatures,
 };
-use quorate_ledger::Owner;
 use quorate_rollup::{
     execute::Executor,
     node::{NodeInput, NodeSettings, SequencerNode},
     sequencer::Settings,
 };
 use quorate_service::Service;
-use quorate_types::{Digest, ReplicaId};
-use std::{fs::File, path::PathBuf, sync::Arc, thread::JoinHandle, time::Duration};
+use quorate_types::Digest;
+use std::{path::PathBuf, sync::Arc, thread::JoinHandle, time::Duration};
 use thread::{Driver, DriverParts};
 use tokio::{task::JoinHandle as Task, time::timeout};
 use tracing::{info, warn};
@@ -84,7 +84,7 @@ impl Running {
         stopping: Stopping,
     ) -> Result<Self, RunError> {
         let (seal, link_key) = config.load_keys().map_err(|it| RunError::new(it.code(), it))?;
-        let lock = lock_key(&config, &seal)?;
+        let lock = lock_seal_key(&config, &seal)?;
         let tls = config.tls.clone().map(load_certificate).transpose()?;
         let (clients, link_port) = (bind(config.gateway).await?, bind(config.link).await?);
         let operators = match config.operations {
@@ -147,14 +147,6 @@ impl Running {
     }
 }
 
-/// Keeps every other process on this host from using the seal key while the lock is held.
-fn lock_key(config: &SequencerConfig, seal: &SecretKey) -> Result<KeyLock, RunError> {
-    let path = &config.seal_key;
-    let file = File::open(path)
-        .map_err(|error| RunError::new("key-unusable", format!("{}: {error}", path.display())))?;
-    KeyLock::acquire(&seal.public(), file, path).map_err(|error| RunError::new(error.code(), error))
-}
-
 fn executor(
     config: &SequencerConfig,
     service: Option<Box<dyn Service>>,
@@ -183,7 +175,7 @@ fn start_driver(
     fatal: &Fatal,
 ) -> Result<(Events, JoinHandle<()>, Option<SequencerHost>), RunError> {
     let (events, queue) = Events::new();
-    let owner = Owner { chain: config.policy.origin().chain, replica: ReplicaId(config.me.into()) };
+    let owner = sequencer_backup::owner(config);
     let persisted = events.clone();
     let persisted = move |number| persisted.send(NodeInput::Persisted(number));
     let (disk, recovered) = disk::open(&config.data, owner, config.synced, persisted, fatal)?;

@@ -4,12 +4,13 @@
 //! |---|---|
 //! | `recovery` | reads the data folder at the start |
 //! | `notes` | distinguishes a changed setting from a lost disk |
-//! | `keys` | loads the replica's keys |
+//! | `keys` | loads and locks keys |
 //! | `log_writer` | shares the log between threads |
 //! | `full_disk` | retries a write until the disk accepts it |
 //! | `snapshots` | saves snapshots on a thread of its own |
 //! | `pruning` | drops old exchanges from the log |
 //! | `backup` | copies the certified data out of a data folder, and into a new one |
+//! | `sequencer_backup` | does the same with a sequencer's final data |
 
 pub mod backup;
 pub(crate) mod full_disk;
@@ -18,4 +19,5 @@ pub(crate) mod log_writer;
 pub(crate) mod notes;
 pub(crate) mod pruning;
 pub(crate) mod recovery;
+pub mod sequencer_backup;
 pub(crate) mod snapshots;

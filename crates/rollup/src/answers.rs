@@ -11,7 +11,7 @@ use quorate_proof::{
     Frontier,
     receipt::{BatchProof, FinalReceipt, Seal},
 };
-use quorate_types::{Digest, Response, Salt, Signature, UnixMillis};
+use quorate_types::{Digest, Index, Response, Salt, Signature, UnixMillis};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
@@ -74,6 +74,13 @@ pub struct FinalBatch {
     leaves: Vec<Digest>,
     times_and_salts: Vec<(UnixMillis, Salt)>,
     proof: BatchProof,
+}
+
+impl FinalBatch {
+    /// The log entry that holds the batch.
+    pub(crate) fn entry(&self) -> Index {
+        self.proof.facts.index
+    }
 }
 
 /// The answers for retries, and the batches for final receipts.

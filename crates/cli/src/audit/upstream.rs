@@ -4,7 +4,7 @@ use super::{AuditResult, differences::Differences};
 use crate::{
     Failure,
     arguments::parse_instance_url,
-    files::{create_temp_folder, load_config, remove_folder},
+    files::{create_temp_folder, load_config_for_log, remove_folder},
 };
 use quorate_client::Endpoint;
 use quorate_config::{AnswerRules, Config};
@@ -260,7 +260,7 @@ impl FreshInstance {
 
 /// Loads a replica's configuration, which must belong to the audited cluster.
 fn load_cluster_config(path: &Path, policy: &Policy) -> Result<Config, Failure> {
-    let config = load_config(path)?;
+    let config = load_config_for_log(path)?;
     if config.policy().digest() != policy.digest() {
         let message =
             format!("{} belongs to a different cluster than the trusted policy", path.display());

@@ -53,7 +53,7 @@ struct ArchiveReport<'a> {
 
 impl Archive {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        let config = files::load_config(&self.config)?;
+        let config = files::load_config_for_log(&self.config)?;
         files::check_exists(&config.data())?;
         let to_failure = |error: ArchiveError| failure(&self.out, &error);
         let log = open_log(&config).map_err(to_failure)?;

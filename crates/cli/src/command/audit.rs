@@ -87,6 +87,8 @@ impl Audit {
         console: &Console,
     ) -> AuditResult<report::AuditReport> {
         let services = program.services();
+        // A sequencer's operator must learn where to audit, whatever else the command lacks.
+        self.config.as_deref().map(files::load_config_for_log).transpose()?;
         if let Some(files) =
             archive::ArchiveFiles::find(Path::new(&self.source)).map_err(archive::to_audit_error)?
         {
@@ -126,7 +128,11 @@ impl Audit {
         if path.is_dir() {
             let policy = self.policy_for_files()?;
             let manifest =
-                Manifest::exists_in(path).then(|| Manifest::read_and_check(path)).transpose()?;
+                Manifest::exists_in(path).then(|| Manifest::read_and_check(path)).transpose();
+            let manifest = manifest.map_err(|failure| match &*failure.code {
+                "backup-other-member" => failure.hint(files::NO_LOG_HINT),
+                _ => failure,
+            })?;
             let mut folder = DataFolder::open(PathBuf::from(path), &policy)?;
             if let Some(manifest) = manifest {
                 folder.service = Some(manifest.service);

@@ -2,12 +2,13 @@
 
 use crate::{
     Console, Exit, Failure, Program, audit,
-    backup::{Manifest, failure},
+    backup::{Manifest, check_origin, failure, sequencer::SequencerManifest},
     files,
     runtime::block_on,
 };
+use quorate_config::SequencerConfig;
 use quorate_ledger::Owner;
-use quorate_node::backup;
+use quorate_node::{backup, sequencer_backup};
 use quorate_types::ReplicaId;
 use std::{
     os::unix::fs::MetadataExt as _,
@@ -23,9 +24,10 @@ use std::{
     replica of the cluster.\n\n\
     Backups contain no votes, so a restored replica behaves like one that lost its disk: it\n\
     does not vote until it has rejoined, which needs a quorum of the others. The backup only\n\
-    saves it from fetching the data. Never restore more than f replicas at once.")]
+    saves it from fetching the data. Never restore more than f replicas at once.\n\n\
+    A sequencer restores only its own backups. It too starts as after a lost disk.")]
 pub(crate) struct Restore {
-    /// The replica's quorate.toml
+    /// The quorate.toml of a replica or a sequencer
     #[arg(long)]
     config: PathBuf,
     /// The folder that `quorate snapshot` created
@@ -35,18 +37,16 @@ pub(crate) struct Restore {
 
 impl Restore {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
+        if let Some(config) = files::load_sequencer(&self.config)? {
+            return self.restore_sequencer(&config, console);
+        }
         let config = files::load_config(&self.config)?;
         // Check this first, because the audit may take long.
         let data = config.data();
         backup::check_empty(&data).map_err(|error| failure(&error))?;
-        files::check_exists(&self.backup)
-            .map_err(|failure| Failure::usage("backup-format", failure.message))?;
+        self.check_backup_exists()?;
         let manifest = Manifest::read_and_check(&self.backup)?;
-        let origin = config.policy().origin_text();
-        if manifest.origin != origin {
-            let message = format!("the backup belongs to {}, not to {origin}", manifest.origin);
-            return Err(Failure::usage("backup-other-cluster", message));
-        }
+        check_origin(&manifest.origin, config.policy())?;
         let (services, service) = (program.services(), Some(config.file().service.as_str()));
         let (configured, saved) = (&config.file().service, &manifest.service);
         let changed = (configured != saved).then(|| {
@@ -59,15 +59,7 @@ impl Restore {
             .map_err(backup::BackupError::from)
             .and_then(|from| backup::restore(&config, &from))
             .map_err(|error| failure(&error))?;
-        let owner = |path: &Path| path.metadata().ok().map(|it| it.uid());
-        if let Some(user) = owner(&self.config).filter(|it| *it != 0)
-            && owner(&data.join("log")) == Some(0)
-        {
-            let data = data.display();
-            console.note(format_args!(
-                "root owns the files; before you start the replica, run: chown -R {user} {data}"
-            ));
-        }
+        self.note_owner(&data, &data.join("log"), "replica", console);
         let (size, replica) = (copied.certificate.head.size, config.me());
         if console.is_json() {
             console.json(&serde_json::json!({
@@ -86,5 +78,50 @@ impl Restore {
             ));
         }
         Ok(Exit::Done)
+    }
+
+    fn restore_sequencer(
+        &self,
+        config: &SequencerConfig,
+        console: &Console,
+    ) -> Result<Exit, Failure> {
+        sequencer_backup::check_no_data(config).map_err(|error| failure(&error))?;
+        self.check_backup_exists()?;
+        let manifest = SequencerManifest::read_and_check(&self.backup, config)?;
+        let copied =
+            sequencer_backup::restore(config, &self.backup).map_err(|error| failure(&error))?;
+        let data = &config.data;
+        let mut written = data.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+        let written = written.find(|path| !path.ends_with("lost+found"));
+        self.note_owner(data, written.as_ref().unwrap_or(data), "sequencer", console);
+        let json = serde_json::json!({
+            "restored": true,
+            "sequencer": config.me,
+            "data": data.to_string_lossy(),
+            "snapshot": copied.snapshot.map(|position| position.0),
+            "versions": copied.program.versions,
+            "kept": copied.program.kept.map(|position| position.0),
+        });
+        let next = "Start the sequencer. It fetches newer requests from the replicas.";
+        console.result(&json, format_args!("restored: {manifest}, in {}\n{next}", data.display()));
+        Ok(Exit::Done)
+    }
+
+    fn check_backup_exists(&self) -> Result<(), Failure> {
+        files::check_exists(&self.backup)
+            .map_err(|failure| Failure::usage("backup-format", failure.message))
+    }
+
+    /// Warns if root has written into the data folder of another user's process.
+    fn note_owner(&self, data: &Path, written: &Path, process: &str, console: &Console) {
+        let owner = |path: &Path| path.metadata().ok().map(|it| it.uid());
+        if let Some(user) = owner(&self.config).filter(|it| *it != 0)
+            && owner(written) == Some(0)
+        {
+            let data = data.display();
+            console.note(format_args!(
+                "root owns the files; before you start the {process}, run: chown -R {user} {data}"
+            ));
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! `quorate snapshot`: backs up the data that a quorum has certified.
+//! `quorate snapshot`: backs up a replica's certified data, or a sequencer's final data.
 //!
 //! ```text
 //! BACKUP/log/           the log up to a certified head, and its certificates
@@ -8,18 +8,19 @@
 //! ```
 //!
 //! `log` and `snapshots` have the layout of a data folder, so `quorate audit` can read a backup.
+//! A sequencer's backup has no `log/`, and `versions/` if its service is a program.
 
 use crate::{
     Console, Exit, Failure, Program, audit,
-    backup::{FORMAT, Manifest, failure, list_files},
+    backup::{FORMAT, Manifest, failure, list_files, sequencer::SequencerManifest},
     files,
     runtime::block_on,
 };
-use quorate_config::Config;
+use quorate_config::{Config, SequencerConfig};
 use quorate_ledger::FileDisk;
 use quorate_node::{
     backup::{self, BackupError, Folders},
-    changed_settings,
+    changed_settings, sequencer_backup,
 };
 use serde::Serialize;
 use std::{
@@ -40,9 +41,11 @@ const ATTEMPTS_MAX: u32 = 3;
     quorate restore --config cluster/r3/quorate.toml backup-r3\n\n\
     Copies the log up to its newest certified head, its certificates, the newest snapshot and\n\
     the policy, but no keys or votes. The replica may be running. The backup gets its final\n\
-    name only after it has passed an audit. That audit does not run an HTTP program.")]
+    name only after it has passed an audit. That audit does not run an HTTP program.\n\n\
+    A sequencer's backup holds its newest snapshot, and a program's versions and kept files. It\n\
+    cannot be audited, so the sequencer's key signs it.")]
 pub(crate) struct Snapshot {
-    /// The replica's quorate.toml
+    /// The quorate.toml of a replica or a sequencer
     #[arg(long)]
     config: PathBuf,
     /// Do not execute the requests again; check only the format and the newest head
@@ -55,31 +58,64 @@ pub(crate) struct Snapshot {
 
 /// The command's result.
 #[derive(Serialize)]
-struct BackupReport<'a> {
+struct BackupReport<'a, M> {
     backup: &'a Path,
     #[serde(flatten)]
-    manifest: &'a Manifest,
+    manifest: &'a M,
     audited: bool,
 }
 
 impl Snapshot {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
+        if let Some(config) = files::load_sequencer(&self.config)? {
+            return self.back_up_sequencer(&config, console);
+        }
         let config = files::load_config(&self.config)?;
+        let manifest =
+            self.create(&config.data(), |dir| self.write_backup(&config, dir, program, console))?;
+        let report =
+            BackupReport { backup: &self.backup, manifest: &manifest, audited: !self.no_audit };
+        let audited = if self.no_audit { "not audited" } else { "audited" };
+        console.result(&report, format_args!("backed up: {manifest}; {audited}"));
+        Ok(Exit::Done)
+    }
+
+    fn back_up_sequencer(
+        &self,
+        config: &SequencerConfig,
+        console: &Console,
+    ) -> Result<Exit, Failure> {
+        let (seal, _) =
+            config.load_keys().map_err(|error| Failure::config(&self.config, &error))?;
+        let manifest = self.create(&config.data, |dir| {
+            let copied = sequencer_backup::copy(config, dir).map_err(|error| failure(&error))?;
+            files::write(&dir.join("policy.txt"), config.policy.text())?;
+            SequencerManifest::write(dir, config, &seal, copied)
+        })?;
+        let report = BackupReport { backup: &self.backup, manifest: &manifest, audited: false };
+        console.result(&report, format_args!("backed up: {manifest}"));
+        Ok(Exit::Done)
+    }
+
+    /// Creates the backup of a data folder. It gets its name only if `write_into` succeeds.
+    fn create<T>(
+        &self,
+        data: &Path,
+        write_into: impl FnOnce(&Path) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
         if self.backup.symlink_metadata().is_ok() {
             let message = format!("{} already exists", self.backup.display());
             return Err(
                 Failure::usage("backup-exists", message).hint("a backup is never overwritten")
             );
         }
-        files::check_exists(&config.data())?;
-        let manifest = files::create_one(&self.backup, |dir| {
-            self.write_backup(&config, dir, program, console)
-        })?;
-        let report =
-            BackupReport { backup: &self.backup, manifest: &manifest, audited: !self.no_audit };
-        let audited = if self.no_audit { "not audited" } else { "audited" };
-        console.result(&report, format_args!("backed up: {manifest}; {audited}"));
-        Ok(Exit::Done)
+        files::check_exists(data)?;
+        files::create_one(&self.backup, |dir| {
+            // Requests and responses are private.
+            let created = fs::DirBuilder::new().mode(0o700).create(dir);
+            created.map_err(|error| Failure::file(&self.backup, &error))?;
+            write_into(dir)
+        })
     }
 
     fn write_backup(
@@ -89,9 +125,6 @@ impl Snapshot {
         program: &Program,
         console: &Console,
     ) -> Result<Manifest, Failure> {
-        // Requests and responses are private.
-        let created = fs::DirBuilder::new().mode(0o700).create(dir);
-        created.map_err(|error| Failure::file(&self.backup, &error))?;
         let copied = copy(config, dir)?;
         files::write(&dir.join("policy.txt"), config.policy().text())?;
         let (head, record) = (copied.certificate.head, copied.certificate.record);

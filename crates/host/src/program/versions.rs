@@ -22,6 +22,10 @@
 //!
 //! A sequencer has the same store. Where a replica has an entry, it has a position.
 
+mod backup;
+
+pub use backup::CopiedVersions;
+
 use super::{
     FilesError, ProgramPlan, Readiness, copy_files, files,
     kept_layer::{self, KeptLayer},

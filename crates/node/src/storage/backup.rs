@@ -74,7 +74,7 @@ pub enum BackupError {
     /// The destination is not empty.
     #[error("{0} already exists; restore never overwrites, so move it away first")]
     Exists(String),
-    /// The replica's keys or its `data` setting cannot be used, or the replica runs.
+    /// The keys, the `data` setting or a program's files cannot be used, or the process runs.
     #[error(transparent)]
     Replica(#[from] RunError),
     /// The folder cannot be created.

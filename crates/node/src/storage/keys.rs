@@ -1,9 +1,10 @@
-//! Loads a replica's private keys, and builds the verifier for its peers' signatures.
+//! Loads and locks private keys, and builds the verifier for the signatures of a replica's peers.
 
 use crate::error::RunError;
-use quorate_config::Config;
-use quorate_crypto::{KeyLock, Membership, ReplicaKeys, Verifier, VoteKeys};
+use quorate_config::{Config, SequencerConfig};
+use quorate_crypto::{KeyLock, Membership, ReplicaKeys, SecretKey, Verifier, VoteKeys};
 use quorate_types::Epoch;
+use std::fs::File;
 
 /// Loads the replica's keys. No other process on this host can use them while the lock is held.
 pub(crate) fn load_keys(config: &Config) -> Result<(ReplicaKeys, KeyLock), RunError> {
@@ -19,6 +20,17 @@ pub(crate) fn load_keys(config: &Config) -> Result<(ReplicaKeys, KeyLock), RunEr
         return Err(RunError::new("key-not-listed", message));
     }
     Ok((keys, lock))
+}
+
+/// Keeps every other process on this host from using the seal key while the lock is held.
+pub(crate) fn lock_seal_key(
+    config: &SequencerConfig,
+    seal: &SecretKey,
+) -> Result<KeyLock, RunError> {
+    let path = &config.seal_key;
+    let file = File::open(path)
+        .map_err(|error| RunError::new("key-unusable", format!("{}: {error}", path.display())))?;
+    KeyLock::acquire(&seal.public(), file, path).map_err(|error| RunError::new(error.code(), error))
 }
 
 /// Builds the membership that the configuration lists.

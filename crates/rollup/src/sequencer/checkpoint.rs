@@ -67,6 +67,14 @@ impl Checkpoint {
         Self { point, state, keys: (0, Vec::new()), cursor: Index(1), batches, upgrade, signed }
     }
 
+    /// Returns a checkpoint that needs no write-ahead log. The cursor may be past records that only
+    /// that log has, so it moves back to the last batch that begins before them.
+    #[must_use]
+    pub fn without_log(self) -> Self {
+        let batch = self.batches.last().map_or(Index(1), FinalBatch::entry);
+        Self { cursor: self.cursor.min(batch), ..self }
+    }
+
     /// Encodes everything but the service's state.
     pub fn manifest(&self) -> Vec<u8> {
         let Self { point, cursor, keys: (first_block, blocks), batches, upgrade, signed, .. } =

@@ -155,6 +155,12 @@ impl Network {
         self.machines[number].sequencer.is_some()
     }
 
+    /// Leaves a stopped sequencer only what a backup has.
+    pub(crate) fn restore_backup(&mut self, number: usize) {
+        let machine = &mut self.machines[number];
+        (machine.wal, machine.checkpoint) = (Vec::new(), machine.checkpoint.clone().without_log());
+    }
+
     /// The position of a sequencer's checkpoint.
     pub(crate) fn checkpoint(&self, number: usize) -> u64 {
         self.machines[number].checkpoint.point.next.0

@@ -419,6 +419,9 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "status-malformed":
         "The URL did not return a status document. Pass the URL of a Quorate gateway or \
          operations listener.";
+    "status-is-sequencer":
+        "The URL is a sequencer's, but the command needs a replica's gateway or operations \
+         listener. `quorate status URL` shows a sequencer.";
     "replica-unknown":
         "The cluster has no replica with that number. `quorate status` lists the replicas.";
     "operations-unknown":
@@ -454,6 +457,9 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "backup-format":
         "The folder is not a backup from `quorate snapshot`, or has a format that this version \
          cannot read. Check the path, or use the version that wrote it.";
+    "backup-other-member":
+        "A sequencer restores only its own backups, and a replica only those of replicas. Nothing \
+         was restored. Either also recovers without a backup.";
     "backup-other-cluster":
         "The backup belongs to a different cluster than the configuration, or to an earlier one \
          with the same name. Nothing was restored. Use a backup of this cluster.";

@@ -1,21 +1,22 @@
 //! Reads a sequencer's data folder at the start.
 
 use super::{folder::Folder, saver::save};
-use crate::error::RunError;
+use crate::{
+    error::RunError,
+    storage::sequencer_backup::{RELEASED_CHECKPOINT, SNAPSHOTS},
+};
+use quorate_config::data::RESTORE_LABEL;
 use quorate_ledger::{FileDisk, LoadedSnapshot, Owner, SnapshotWarning, Snapshots, Wal};
 use quorate_rollup::{
     sequencer::{Checkpoint, WalRecord},
     units::Position,
 };
-use quorate_system::files::{ignore_not_found, sync_parent};
+use quorate_system::files::{Staging, ignore_not_found, sync_parent};
 use quorate_types::Wire as _;
 use std::{fs, io, path::Path};
 use tracing::{info, warn};
 
-const SNAPSHOTS: &str = "snapshots";
-
-/// The checkpoint of earlier releases, and its name while they wrote it.
-const RELEASED_CHECKPOINT: &str = "checkpoint";
+/// The name of the checkpoint of earlier releases while they wrote it.
 const RELEASED_UNFINISHED: &str = "checkpoint.new";
 
 /// The stores of a data folder, ready for writes.
@@ -33,6 +34,8 @@ pub(in crate::sequencer) struct Recovered {
 
 pub(super) fn open(folder: &Folder, owner: Owner) -> Result<Opened, RunError> {
     let path = folder.path();
+    // Leftovers of a killed restore only waste space, so failing to remove them is not fatal.
+    let _ = Staging::recover(path, RESTORE_LABEL);
     // The log comes first, because it shows whether the folder is this sequencer's.
     let log = Wal::open(folder.clone(), owner).map_err(|error| match error.code() {
         code @ "corrupt-log" => unusable(code, path, error),

@@ -1,0 +1,172 @@
+//! The manifest of a sequencer's backup.
+//!
+//! No quorum certifies a sequencer's snapshot, so it cannot be audited. A sequencer that restored a
+//! false one would sign false responses, and be banned. So it signs the manifest with its seal key,
+//! and restores only what it has signed.
+
+use super::{BackupKind, ManifestFile, check_files, list_entries, read_manifest, write_manifest};
+use crate::Failure;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use quorate_config::SequencerConfig;
+use quorate_crypto::{Domain, SecretKey};
+use quorate_node::sequencer_backup::Copied;
+use quorate_proof::{SignatureCheck as _, Strict};
+use quorate_types::Signature;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use std::{
+    fmt, fs, io,
+    os::unix::{ffi::OsStrExt as _, fs::PermissionsExt as _},
+    path::{Path, PathBuf},
+};
+
+/// The folder of a program's versions and kept files. The manifest has one hash for all of it.
+pub(super) const VERSIONS: &str = "versions";
+
+/// The contents of `manifest.json`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SequencerManifest {
+    format: String,
+    origin: String,
+    /// The sequencer's position in the policy.
+    sequencer: u8,
+    /// The position of the snapshot, if there is one.
+    snapshot: Option<u64>,
+    /// The number of the program's versions.
+    versions: usize,
+    /// The position at which the program's kept files end, if there are any.
+    kept: Option<u64>,
+    /// The version of Quorate that wrote the backup.
+    version: String,
+    files: Vec<ManifestFile>,
+    /// The seal key's signature over the other members, in base64.
+    signature: String,
+}
+
+impl fmt::Display for SequencerManifest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "sequencer s{} of {}", self.sequencer, self.origin)?;
+        match self.snapshot {
+            Some(position) => write!(f, ", the snapshot at position {position}")?,
+            None => write!(f, ", no snapshot yet")?,
+        }
+        if self.versions > 0 {
+            write!(f, ", program versions: {}", self.versions)?;
+        }
+        if let Some(position) = self.kept {
+            write!(f, ", the program's files at position {position}")?;
+        }
+        write!(f, ", {} bytes", self.files.iter().map(|file| file.bytes).sum::<u64>())
+    }
+}
+
+impl SequencerManifest {
+    /// Lists the files in `dir`, signs the list, and writes it as the backup's last file.
+    pub(crate) fn write(
+        dir: &Path,
+        config: &SequencerConfig,
+        seal: &SecretKey,
+        copied: Copied,
+    ) -> Result<Self, Failure> {
+        let mut manifest = Self {
+            format: BackupKind::Sequencer.format().to_owned(),
+            origin: config.policy.origin_text().to_owned(),
+            sequencer: config.me,
+            snapshot: copied.snapshot.map(|position| position.0),
+            versions: copied.program.versions,
+            kept: copied.program.kept.map(|position| position.0),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            files: list_entries(dir, BackupKind::Sequencer)?,
+            signature: String::new(),
+        };
+        manifest.signature = STANDARD.encode(seal.sign(&manifest.statement()).0);
+        write_manifest(dir, &manifest).map(|()| manifest)
+    }
+
+    /// Reads the manifest, and checks that this sequencer wrote exactly these files.
+    pub(crate) fn read_and_check(dir: &Path, config: &SequencerConfig) -> Result<Self, Failure> {
+        let manifest: Self = read_manifest(dir, BackupKind::Sequencer)?;
+        super::check_origin(&manifest.origin, &config.policy)?;
+        if manifest.sequencer != config.me {
+            let message =
+                format!("the backup belongs to s{}, not to s{}", manifest.sequencer, config.me);
+            return Err(Failure::usage("backup-other-member", message)
+                .hint("without a backup, the sequencer fetches the state from the replicas"));
+        }
+        let key = config.sequencers[usize::from(config.me)].key;
+        let signature = STANDARD.decode(&manifest.signature).ok().and_then(|it| it.try_into().ok());
+        if !signature.is_some_and(|it| Strict.check(&key, &manifest.statement(), &Signature(it))) {
+            let message = "the manifest was changed: it lacks this sequencer's signature";
+            return Err(Failure::not_verified("backup-damaged", message));
+        }
+        check_files(&manifest.files, &list_entries(dir, BackupKind::Sequencer)?)?;
+        Ok(manifest)
+    }
+
+    fn statement(&self) -> Vec<u8> {
+        let files: Vec<_> = self.files.iter().map(|it| (&it.path, it.bytes, &it.sha256)).collect();
+        let counts = (self.snapshot, self.versions as u64, self.kept);
+        let members = (self.sequencer, counts, &self.version, files);
+        Domain::new(&self.origin).statement(&self.format, &members)
+    }
+}
+
+/// Hashes everything below a folder: names, contents, executable bits and the targets of links.
+pub(super) fn hash_tree(root: &Path, path: String) -> Result<ManifestFile, Failure> {
+    let (mut hash, mut bytes, mut waiting) = (Sha256::new(), 0, vec![PathBuf::new()]);
+    while let Some(name) = waiting.pop() {
+        let location = root.join(&name);
+        let failed = |error: io::Error| Failure::file(&location, &error);
+        let metadata = location.symlink_metadata().map_err(failed)?;
+        let (kind, value) = if metadata.is_dir() {
+            let entries = fs::read_dir(&location).map_err(failed)?;
+            let entries = entries.map(|entry| Ok(name.join(entry?.file_name())));
+            let mut entries = entries.collect::<io::Result<Vec<_>>>().map_err(failed)?;
+            entries.sort_unstable();
+            waiting.extend(entries);
+            (b'd', Vec::new())
+        } else if metadata.is_symlink() {
+            (b'l', fs::read_link(&location).map_err(failed)?.as_os_str().as_bytes().to_vec())
+        } else if metadata.is_file() {
+            let file = super::hash_file(location.clone(), String::new())?;
+            bytes += file.bytes;
+            let is_executable = metadata.permissions().mode() & 0o100 != 0;
+            (if is_executable { b'x' } else { b'f' }, file.sha256.into_bytes())
+        } else {
+            (b'?', Vec::new())
+        };
+        // Neither a name nor a value contains a zero byte.
+        hash.update([&[kind], name.as_os_str().as_bytes(), &[0], &value, &[0]].concat());
+    }
+    Ok(ManifestFile { path, bytes, sha256: format!("{:x}", hash.finalize()) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::symlink;
+
+    #[test]
+    fn every_change_below_a_folder_changes_its_hash() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name);
+        let changes: [&dyn Fn() -> io::Result<()>; 7] = [
+            &|| fs::create_dir(path("a")),
+            &|| fs::write(path("a/run"), "tea"),
+            &|| fs::write(path("a/run"), "rum"),
+            &|| fs::set_permissions(path("a/run"), fs::Permissions::from_mode(0o755)),
+            &|| fs::rename(path("a/run"), path("run")),
+            &|| symlink("/missing", path("link")),
+            &|| fs::remove_file(path("link")).and_then(|()| symlink("run", path("link"))),
+        ];
+        let hash = || hash_tree(folder.path(), String::new()).unwrap();
+        let mut seen = vec![hash()];
+        for (number, change) in changes.iter().enumerate() {
+            change().unwrap();
+            assert!(!seen.contains(&hash()), "change {number}");
+            seen.push(hash());
+        }
+        assert_eq!((seen.last(), hash().bytes), (Some(&hash()), 3));
+    }
+}

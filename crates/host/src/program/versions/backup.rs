@@ -1,0 +1,126 @@
+//! Copies a sequencer's store, for a backup or from one. The sequencer may be running.
+//!
+//! A stored version never changes, apart from its readiness. A kept state changes or is removed
+//! only with a newer manifest. So a copy is consistent if the newest manifest stayed the same.
+
+use super::{
+    FIRST_FILE, KEPT_PREFIX, ProgramVersions, READY_FILE, copy_all, copy_entry, remove,
+    version_digest,
+};
+use crate::program::{FilesError, states::parse_digest};
+use quorate_rollup::units::Position;
+use quorate_system::files::{ignore_not_found, make_folder};
+use quorate_types::Digest;
+use std::{fs, io, path::Path};
+
+/// How often the kept state is copied while newer ones replace it.
+const ATTEMPTS_MAX: u32 = 20;
+
+/// The contents of a copied store.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct CopiedVersions {
+    /// The number of versions.
+    pub versions: usize,
+    /// The position at which the kept files end, if there are any.
+    pub kept: Option<Position>,
+}
+
+impl ProgramVersions {
+    /// Returns the store's folder.
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Copies the newest kept state and all versions into a store that does not exist yet.
+    ///
+    /// # Errors
+    /// [`FilesError`], also if a version no longer has its hash.
+    pub fn copy_to(&self, to: &Self) -> Result<CopiedVersions, FilesError> {
+        // Listing treats a folder that cannot be read as an empty one.
+        ignore_not_found(fs::read_dir(&self.0).map(drop)).map_err(FilesError::at(&self.0))?;
+        make_folder(&to.0).map_err(FilesError::at(&to.0))?;
+        // The versions come second, so that they include those that the kept state names.
+        let kept = self.copy_kept(to)?;
+        let first = self.0.join(FIRST_FILE);
+        ignore_not_found(copy_entry(&first, &to.0.join(FIRST_FILE)))
+            .map_err(FilesError::at(&first))?;
+        let versions: Vec<_> = self.names().filter_map(|name| parse_digest(&name)).collect();
+        for version in &versions {
+            let from = self.folder(version);
+            copy_version(&from, &to.folder(version), version).map_err(FilesError::at(&from))?;
+        }
+        Ok(CopiedVersions { versions: versions.len(), kept })
+    }
+
+    fn copy_kept(&self, to: &Self) -> Result<Option<Position>, FilesError> {
+        for _ in 0..ATTEMPTS_MAX {
+            let newest = self.newest();
+            let Some((manifest, folder)) = &newest else { return Ok(None) };
+            let copy = to.0.join(format!("{KEPT_PREFIX}{}", manifest.next));
+            let copied = copy_all(folder, &copy);
+            if self.newest() == newest {
+                return copied
+                    .map(|()| Some(Position(manifest.next.0)))
+                    .map_err(FilesError::at(folder));
+            }
+            remove(&copy)?;
+        }
+        let reason = "checkpoints replace the kept files faster than they can be copied; try again \
+                      under less load";
+        Err(FilesError::at(&self.0)(io::Error::other(reason)))
+    }
+}
+
+fn copy_version(from: &Path, to: &Path, version: &Digest) -> io::Result<()> {
+    copy_all(&from.join("files"), &to.join("files"))?;
+    copy_entry(&from.join("line"), &to.join("line"))?;
+    ignore_not_found(copy_entry(&from.join(READY_FILE), &to.join(READY_FILE)))?;
+    match version_digest(&fs::read_to_string(to.join("line"))?, &to.join("files"))? == *version {
+        true => Ok(()),
+        false => Err(io::Error::other("the version's files changed after its deployment")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::thread;
+
+    fn store(folder: &Path, name: &str) -> ProgramVersions {
+        ProgramVersions::beside(&folder.join(name).join("program"))
+    }
+
+    #[test]
+    fn a_copy_has_one_whole_state_although_newer_ones_are_kept_meanwhile() {
+        let folder = tempfile::tempdir().unwrap();
+        let home = folder.path().join("running/program");
+        let keep = |next: u64| ProgramVersions::kept_for_test(&home, next, &next.to_string());
+        let source = keep(1);
+        thread::scope(|scope| {
+            let running = scope.spawn(|| (2..12).for_each(|next| drop(keep(next))));
+            let mut copies = 0..;
+            while let Some(number) = copies.next().filter(|it| *it == 0 || !running.is_finished()) {
+                let copy = store(folder.path(), &number.to_string());
+                let Some(position) = source.copy_to(&copy).unwrap().kept else { continue };
+                let (manifest, kept) = copy.newest().unwrap();
+                let text = fs::read_to_string(kept.join("work/shop.db")).unwrap();
+                assert_eq!((text, manifest.next.0), (position.to_string(), position.0));
+                assert!(copy.contains(&manifest.version));
+            }
+        });
+        let last = source.copy_to(&store(folder.path(), "last")).unwrap();
+        assert_eq!(last, CopiedVersions { versions: 1, kept: Some(Position(11)) });
+    }
+
+    #[test]
+    fn a_version_keeps_its_readiness_and_is_refused_once_its_files_have_changed() {
+        let folder = tempfile::tempdir().unwrap();
+        let [source, copy, other] = ["a", "b", "c"].map(|name| store(folder.path(), name));
+        let (version, _) = source.add("run", None).unwrap();
+        source.set_readiness(&version, Some("up".to_owned()), None).unwrap();
+        assert_eq!(source.copy_to(&copy), Ok(CopiedVersions { versions: 1, kept: None }));
+        assert_eq!(copy.stored_readiness(&version), (Some("up".to_owned()), None));
+        fs::write(source.folder(&version).join("files/added"), "").unwrap();
+        assert!(source.copy_to(&other).unwrap_err().to_string().contains("changed after"));
+    }
+}
