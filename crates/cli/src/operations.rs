@@ -1,4 +1,4 @@
-//! Sends an operator's requests to the operations listeners of replicas.
+//! Sends an operator's requests to the operations listeners of replicas and sequencers.
 
 use crate::{
     Failure,
@@ -10,6 +10,7 @@ use quorate_client::{Authorities, Endpoint, plain};
 use quorate_types::{Committee, FaultModel};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
+    net::SocketAddr,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -20,11 +21,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// The arguments that select the replicas.
 #[derive(clap::Args)]
 pub(crate) struct TargetArguments {
-    /// The quorate.toml of this organisation's replica, which runs on this machine
+    /// The quorate.toml of this organisation's replica, which runs on this machine. `deploy` also
+    /// takes a sequencer's
     #[arg(long, value_name = "FILE", conflicts_with = "url")]
-    config: Option<PathBuf>,
+    pub(crate) config: Option<PathBuf>,
     #[command(flatten)]
-    cacert: CacertArgument,
+    pub(crate) cacert: CacertArgument,
     /// A gateway of a cluster on this machine
     #[arg(default_value = "http://127.0.0.1:7400")]
     url: String,
@@ -53,11 +55,8 @@ impl TargetReplicas {
     /// Returns the replica of a `quorate.toml`.
     fn from_config(path: &Path) -> Result<Self, Failure> {
         let config = files::load_config(path)?;
-        let operations = config.file().listen.operations.to_string();
-        let endpoint = Endpoint::parse(&operations)
-            .map_err(|error| Failure::usage("config-value", format!("{operations}: {error}")))?;
         Ok(Self {
-            operations: vec![endpoint],
+            operations: vec![listener(config.file().listen.operations)?],
             keys: Some((config.keys(), config.policy().origin_text().to_owned())),
             needed: 1,
         })
@@ -86,7 +85,13 @@ impl TargetReplicas {
     }
 }
 
-/// Posts a request to a replica's operations listener, and returns the parsed response.
+/// Returns the endpoint of a configured operations listener.
+pub(crate) fn listener(address: SocketAddr) -> Result<Endpoint, Failure> {
+    Endpoint::parse(&address.to_string())
+        .map_err(|error| Failure::usage("config-value", format!("{address}: {error}")))
+}
+
+/// Posts a request to an operations listener, and returns the parsed response.
 pub(crate) async fn post<T: DeserializeOwned>(
     endpoint: &Endpoint,
     path: &str,

@@ -1,21 +1,83 @@
-//! Fetches a replica's status, and describes the parts of it that several commands print.
+//! Fetches the status of a replica or a sequencer, and describes what several commands print of it.
 
 use crate::{Failure, http};
 use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::{DeploymentStatus, LaneSummary, Layer2Status, SequencerStatus, Status};
+use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 use std::fmt::Write as _;
 
-/// Fetches the status from a gateway or an operations listener.
+/// A sequencer's status. Earlier releases lack the members that have defaults.
+#[derive(Debug, Deserialize)]
+pub(crate) struct SequencerReport {
+    pub(crate) sequencer: String,
+    pub(crate) origin: String,
+    pub(crate) role: String,
+    pub(crate) paired: bool,
+    pub(crate) soft: u64,
+    #[serde(rename = "final")]
+    pub(crate) settled: u64,
+    #[serde(default)]
+    pub(crate) unposted_bytes: u64,
+    #[serde(default)]
+    pub(crate) oldest_pending_ms: u64,
+    pub(crate) replicas_linked: Option<u64>,
+    pub(crate) replicas: Option<u64>,
+    pub(crate) instance: Option<SequencerInstance>,
+    pub(crate) difference: Option<SequencerDifference>,
+    pub(crate) version: Option<String>,
+}
+
+/// The status of a sequencer's program.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct SequencerInstance {
+    pub(crate) state: String,
+    pub(crate) next: Option<u64>,
+    pub(crate) version: Option<String>,
+    pub(crate) code: Option<String>,
+    pub(crate) reason: Option<String>,
+    /// Whether the replicas have decided on a version that has not begun here.
+    pub(crate) deployment_pending: bool,
+}
+
+/// The difference between a sequencer's replay and the log.
+#[derive(Debug, Deserialize)]
+pub(crate) struct SequencerDifference {
+    pub(crate) reason: String,
+}
+
+/// Fetches a replica's status from its gateway or its operations listener.
 pub(crate) async fn fetch(
     authorities: &Authorities,
     endpoint: &Endpoint,
 ) -> Result<Status, Failure> {
+    let document = fetch_document(authorities, endpoint).await?;
+    if is_sequencer(&document) {
+        let message = format!("{endpoint} is a sequencer, but this command needs a replica");
+        return Err(Failure::usage("status-is-sequencer", message)
+            .hint("name a replica's gateway or operations listener"));
+    }
+    parse(document, endpoint)
+}
+
+/// Fetches a sequencer's status from its gateway or its operations listener.
+pub(crate) async fn fetch_sequencer(
+    authorities: &Authorities,
+    endpoint: &Endpoint,
+) -> Result<SequencerReport, Failure> {
     parse(fetch_document(authorities, endpoint).await?, endpoint)
 }
 
+pub(crate) fn is_sequencer(document: &Value) -> bool {
+    document.get("sequencer").is_some()
+}
+
 /// Parses a status document that came from `endpoint`.
-pub(crate) fn parse(document: Value, endpoint: &Endpoint) -> Result<Status, Failure> {
+pub(crate) fn parse<T: DeserializeOwned>(
+    document: Value,
+    endpoint: &Endpoint,
+) -> Result<T, Failure> {
     serde_json::from_value(document)
         .map_err(|error| Failure::failed("status-malformed", format!("{endpoint}: {error}")))
 }
@@ -130,6 +192,7 @@ mod tests {
             name: name.to_owned(),
             url: String::new(),
             role: role.map(str::to_owned),
+            error: None,
         };
         let mut layer2 = Layer2Status {
             leader: Some("s0".to_owned()),

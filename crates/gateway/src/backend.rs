@@ -221,6 +221,9 @@ pub struct SequencerStatus {
     pub url: String,
     /// `leading`, `standby` or a transitional role. It is absent if the sequencer does not respond.
     pub role: Option<String>,
+    /// The reason why the sequencer's status could not be read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// The exchanges that a replica's log retains.

@@ -113,15 +113,16 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          Take a new backup, from another replica if necessary.";
     "restore-exists":
         "`quorate restore` never overwrites. If the data folder is damaged, move it away first. A \
-         replica with an intact data folder needs no backup.";
+         replica or sequencer with an intact data folder needs no backup.";
     "init-one-copy":
         "Each replica needs its own instance of an external service, but all replicas were given \
          the same one. Write {i} for the replica's number, for example `--service \
          'http://127.0.0.1:900{i}'`.";
     "deploy-missing":
-        "The replicas agreed on a new version of the service's program, but this replica lacks it, \
-         so its instance answers nothing. Run `quorate deploy --config quorate.toml` with the same \
-         command line and files as the others. The instance continues within half a minute.";
+        "The replicas agreed on a new version of the service's program, but this replica or \
+         sequencer lacks it, so its instance answers nothing. Run `quorate deploy --config \
+         quorate.toml` with the same command line and files as the others. The instance continues \
+         within half a minute.";
     "deploy-same-version":
         "The service already runs this version: the command line and the files are the same. A \
          version covers each file's name, contents and executable bit. It excludes node_modules, \
@@ -145,7 +146,8 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          program. Run `quorate deploy --config quorate.toml` as a user who may read them.";
     "deploy-config":
         "One command deploys to all replicas only in a development cluster. If each organisation \
-         runs its own replica, each accepts the version there with `--config quorate.toml`.";
+         runs its own replica or sequencer, each deploys there with `--config quorate.toml`. A \
+         sequencer with a sequencer.toml gets its versions from the replica in `program_of`.";
     "cometbft-missing":
         "The engine `cometbft` needs the program of that name beside each replica. If Go is \
          installed, run `go install github.com/cometbft/cometbft/cmd/cometbft@v0.38.27`. Otherwise \

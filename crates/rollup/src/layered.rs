@@ -13,6 +13,7 @@ pub use hosted::{PendingEntry, ProgramLayer};
 pub(crate) use stored::split;
 pub use stored::{next_position, waiting_requests};
 pub use switch::Switch;
+pub(crate) use switch::is_deployment;
 
 use crate::{
     accusation::Accusation,

@@ -1,7 +1,7 @@
 //! Checks that the deployment examples are well formed, and match what `quorate init` creates.
 //!
-//! These tests need only the files. `.ci/run --stage deploy` also runs the validators of systemd
-//! and Docker, if they are installed.
+//! These tests need only the files. `.ci/run --stage deploy` also runs the validators of systemd,
+//! Docker and Prometheus, if they are installed.
 
 use crate::tree::read;
 use serde_json::{Map, Value};

@@ -1,15 +1,17 @@
 //! `quorate deploy`: deploys a new version of the program that the replicas run.
 
+mod sequencer;
+
 use crate::{
     Console, Exit, Failure,
-    files::canonical_folder,
+    files::{canonical_folder, load_sequencer},
     operations::{TargetArguments, TargetReplicas, post},
     runtime::block_on,
     status::{self, acceptances_text},
 };
 use quorate_client::{Authorities, Endpoint};
 use quorate_config::START_WAIT_MS_MAX;
-use quorate_gateway::{DeploymentStatus, NewVersion, StagedVersion, Status};
+use quorate_gateway::{DeploymentStatus, NewVersion, SequencerStatus, StagedVersion, Status};
 use quorate_node::sign_version;
 use serde_json::json;
 use std::{
@@ -18,7 +20,8 @@ use std::{
 };
 use tokio::time::sleep;
 
-/// How long the command waits for the new version to run.
+/// How long the command waits for the new version to run. With layer 2, the version begins only at
+/// its record, which takes 12 s if no sequencer leads.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// How often the replicas are polled.
@@ -35,7 +38,9 @@ const NOT_READY: &str = "program-not-ready";
     A local cluster (`quorate dev`) switches to the version at once. With several\n\
     organisations, each runs the command with --config, and with the same command line and\n\
     files. Once a quorum has done so, all instances switch at the same request. Files that the\n\
-    program wrote to its folder are kept; state that it held only in memory is lost.")]
+    program wrote to its folder are kept; state that it held only in memory is lost.\n\n\
+    With layer 2, the sequencers' operators run the command too, each with its own --config.\n\
+    That only stores the version: the replicas decide when it runs.")]
 pub(crate) struct Deploy {
     /// The command line that starts the new version, with `{port}`, `{i}` and `{dir}` as in `dev`
     #[arg(long, value_name = "COMMAND")]
@@ -69,29 +74,59 @@ impl Deploy {
     /// Proposes the version, or accepts it.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         block_on(async {
+            if let Some(path) = &self.target.config
+                && let Some(config) = load_sequencer(path)?
+            {
+                sequencer::deploy(path, &config, self.request(None)?, console).await?;
+                return Ok(Exit::Done);
+            }
             let target = self.target.replicas().await?;
-            let default_files = target.keys.is_none().then_some(Path::new("."));
-            let request = NewVersion {
-                run: self.run.clone(),
-                files: self.files.as_deref().or(default_files).map(canonical_folder).transpose()?,
-                ready_output: self.ready_output.clone(),
-                start_wait_ms: self.start_wait_ms,
-                accept: false,
-                signature: None,
-            };
+            let request = self.request(target.keys.is_none().then_some(Path::new(".")))?;
             let (StagedVersion { version, is_running, .. }, reached) =
                 propose(&target, request, console).await?;
             if !console.is_json() {
                 console.line(format_args!("version   {version}"));
             }
             let progress = wait_for_rollout(&reached, &version, is_running).await?;
+            let sequencers = sequencers_of(&reached).await;
+            let is_local = target.keys.is_none();
+            if is_local && matches!(progress, Progress::Running(_)) {
+                let authorities = self.target.cacert.authorities();
+                sequencer::wait_for_all(&sequencers, &authorities, &version, is_running, console)
+                    .await?;
+            }
             print_progress(console, &version, &progress);
+            if !(is_local || is_running || sequencers.is_empty() || console.is_json()) {
+                console
+                    .note("the sequencers need the version too: their operators run this command");
+            }
             if is_running && !console.is_json() && matches!(progress, Progress::Running(_)) {
                 console.note("this version was already deployed: a quorum had accepted it");
             }
             Ok(Exit::Done)
         })?
     }
+
+    fn request(&self, default_files: Option<&Path>) -> Result<NewVersion, Failure> {
+        Ok(NewVersion {
+            run: self.run.clone(),
+            files: self.files.as_deref().or(default_files).map(canonical_folder).transpose()?,
+            ready_output: self.ready_output.clone(),
+            start_wait_ms: self.start_wait_ms,
+            accept: false,
+            signature: None,
+        })
+    }
+}
+
+/// Returns the sequencers of layer 2, as the first replica that answers knows them.
+async fn sequencers_of(replicas: &[Endpoint]) -> Vec<SequencerStatus> {
+    for replica in replicas {
+        if let Ok(status) = status::fetch(&Authorities::of_system(), replica).await {
+            return status.layer2.map(|layer2| layer2.sequencers).unwrap_or_default();
+        }
+    }
+    Vec::new()
 }
 
 /// Stages the version at all replicas before any accepts it, so that all have it at the switch.
@@ -219,13 +254,7 @@ async fn wait_for_rollout(
                 sleep(POLL_PERIOD).await
             }
             Some((code, reason)) if timed_out || code.starts_with("program-") => {
-                let message =
-                    format!("the new version does not run at r{}: {reason}", status.replica);
-                let hint = match code.as_str() {
-                    NOT_READY => "repeat this command with --ready-output and the new text",
-                    _ => "to roll back, deploy the old command line and files again",
-                };
-                return Err(Failure::failed(code, message).hint(hint));
+                return Err(start_failure(&format!("r{}", status.replica), code, &reason));
             }
             _ if timed_out => {
                 let message = format!("r{} does not run the new version yet", status.replica);
@@ -235,6 +264,15 @@ async fn wait_for_rollout(
             _ => sleep(POLL_PERIOD).await,
         }
     }
+}
+
+/// Reports a version that does not start at a replica or a sequencer.
+fn start_failure(member: &str, code: String, reason: &str) -> Failure {
+    let hint = match code.as_str() {
+        NOT_READY => "repeat this command with --ready-output and the new text",
+        _ => "to roll back, deploy the old command line and files again",
+    };
+    Failure::failed(code, format!("the new version does not run at {member}: {reason}")).hint(hint)
 }
 
 fn runs_version(status: &Status, version: &str) -> bool {

@@ -17,7 +17,7 @@ mod report;
 
 use crate::{
     Console, Exit, Failure,
-    files::load_config,
+    files::{load_config, load_sequencer},
     runtime::{block_on, stop_signal},
     setup::ProgramArguments,
 };
@@ -69,7 +69,7 @@ pub(crate) struct Determinism {
     /// The requests to send, one JSON object per line [default: a few probes]
     #[arg(long, value_name = "FILE")]
     replay: Option<PathBuf>,
-    /// A replica's quorate.toml; its `[copy]` settings are applied to requests and responses
+    /// The quorate.toml of a replica or sequencer, whose `[copy]` applies to requests and responses
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// How long to wait for a program to start listening
@@ -88,6 +88,13 @@ impl Doctor {
         let Self::Determinism(determinism) = self;
         determinism.run(console)
     }
+}
+
+fn configured_rules(path: &Path) -> Result<Option<CallRules>, Failure> {
+    Ok(match load_sequencer(path)? {
+        Some(config) => config.program.map(|program| program.rules),
+        None => load_config(path)?.instance_rules(),
+    })
 }
 
 impl Determinism {
@@ -129,7 +136,7 @@ impl Determinism {
     fn rules(&self) -> Result<CallRules, Failure> {
         let mut rules = match &self.config {
             None => instances::default_rules(self.service.is_none()),
-            Some(path) => load_config(path)?.instance_rules().ok_or_else(|| {
+            Some(path) => configured_rules(path)?.ok_or_else(|| {
                 let message = format!("{} configures no service instance", path.display());
                 Failure::usage("doctor-config", message)
                     .hint("use the configuration of a replica whose `service` is a URL")

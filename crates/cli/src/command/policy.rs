@@ -11,7 +11,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{Ground, Pins};
 use quorate_config::AnswerRules;
 use quorate_gateway::AnswerStatus;
-use quorate_proof::{Policy, digest_value};
+use quorate_proof::{Policy, digest_value, receipt::layer_members};
 use serde::Serialize;
 use std::path::PathBuf;
 
@@ -70,6 +70,9 @@ struct PolicyReport<'a> {
     /// The parts of a response that proofs cover or omit, where they differ from the default.
     answers: AnswerStatus,
     replicas: Vec<Replica<'a>>,
+    /// The names of layer 2's sequencers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    sequencers: Vec<String>,
     text: &'a str,
 }
 
@@ -172,6 +175,11 @@ impl<'a> PolicyReport<'a> {
                     cosigner_key: STANDARD.encode(key.key.0),
                     in_quorum,
                 })
+                .collect(),
+            sequencers: layer_members(policy.text())
+                .into_iter()
+                .flatten()
+                .map(|it| it.name)
                 .collect(),
             text: policy.text(),
         }

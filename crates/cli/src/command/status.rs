@@ -1,23 +1,23 @@
 //! `quorate status URL`: shows the status of a replica or a sequencer.
 
 mod sandbox;
+mod sequencer;
 
 use crate::{
     Console, Exit, Failure,
     arguments::parse_url,
     runtime::block_on,
     status::{
-        acceptances_text, evidence_text, fetch_document, heights_text, is_silent, lanes_text,
-        leader_text, parse,
+        acceptances_text, evidence_text, fetch_document, heights_text, is_sequencer, is_silent,
+        lanes_text, leader_text, parse,
     },
     trust::CacertArgument,
 };
 use quorate_config::AnswerRules;
 use quorate_gateway::{
-    DeploymentStatus, DivergentReplica, InstanceStatus, LogStatus, PeerStatus, Status,
+    DeploymentStatus, DivergentReplica, InstanceStatus, Layer2Status, LogStatus, PeerStatus, Status,
 };
 use quorate_types::FaultModel;
-use serde_json::Value;
 use std::fmt::Write as _;
 
 /// The status mentions the agreed time only if it is further ahead of the clock than this.
@@ -43,8 +43,8 @@ impl StatusCommand {
         let document = block_on(fetch_document(&authorities, &endpoint))??;
         if console.is_json() {
             console.json(&document);
-        } else if document.get("sequencer").is_some() {
-            console.line(sequencer_text(&document).trim_end());
+        } else if is_sequencer(&document) {
+            console.line(sequencer::text(&parse(document, &endpoint)?).trim_end());
         } else {
             console.line(text(&parse(document, &endpoint)?).trim_end());
         }
@@ -102,8 +102,7 @@ fn text(status: &Status) -> String {
         }
     }
     sandbox::lines(status).into_iter().for_each(|(name, value)| line(name, value));
-    let layer2 = |it| [("layer 2", leader_text(it)), ("", heights_text(it))];
-    let layer2 = status.layer2.iter().flat_map(layer2);
+    let layer2 = status.layer2.iter().flat_map(layer2_lines);
     for (name, value) in status.deployment.iter().flat_map(deployment_lines).chain(layer2) {
         line(name, value);
     }
@@ -141,23 +140,18 @@ fn divergent_lines(all: &[DivergentReplica], peers: &[PeerStatus]) -> Vec<(&'sta
     lines
 }
 
-/// Formats a sequencer's status.
-fn sequencer_text(status: &Value) -> String {
-    let line = |(name, pointer): (&str, &str)| {
-        let value = status.pointer(pointer)?;
-        let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        Some(format!("{name:<14}{value}\n"))
-    };
-    let lines = [
-        ("sequencer:", "/sequencer"),
-        ("origin:", "/origin"),
-        ("role:", "/role"),
-        ("paired:", "/paired"),
-        ("soft height:", "/soft"),
-        ("final height:", "/final"),
-        ("stopped:", "/difference/reason"),
-    ];
-    lines.into_iter().filter_map(line).collect()
+/// Returns the lines about layer 2, with the reason for each sequencer that is silent.
+fn layer2_lines(layer2: &Layer2Status) -> Vec<(&'static str, String)> {
+    let silent = layer2.sequencers.iter().filter_map(|sequencer| {
+        Some((
+            "",
+            format!("{} at {}: {}", sequencer.name, sequencer.url, sequencer.error.as_ref()?),
+        ))
+    });
+    [("layer 2", leader_text(layer2)), ("", heights_text(layer2))]
+        .into_iter()
+        .chain(silent)
+        .collect()
 }
 
 fn ready_text(status: &Status) -> String {

@@ -4,6 +4,7 @@ mod clients;
 mod faults;
 mod forced;
 mod mounts;
+mod operations;
 mod program;
 
 use crate::{

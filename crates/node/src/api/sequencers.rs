@@ -12,7 +12,10 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-/// How often the sequencers are polled, and how long each may take to respond.
+/// How long a sequencer may take to respond, including a TLS handshake from far away.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often the sequencers are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval while no leader has a standby, which changes quickly at a start or a takeover.
 const UNPAIRED_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -43,7 +46,7 @@ impl SequencerPoller {
         let urls = config.file().sequencers.iter();
         let sequencers: Vec<_> = names
             .zip(urls)
-            .map(|(name, url)| SequencerStatus { name, url: url.clone(), role: None })
+            .map(|(name, url)| SequencerStatus { name, url: url.clone(), role: None, error: None })
             .collect();
         if sequencers.is_empty() {
             return None;
@@ -52,7 +55,7 @@ impl SequencerPoller {
         let poller = Arc::new(Self(Mutex::new(status)));
         let options = Options {
             authorities: Authorities::of_system(),
-            deadline: POLL_INTERVAL,
+            deadline: FETCH_TIMEOUT,
             ..Options::default()
         };
         let client = Client::new(Arc::new(config.policy().clone()), Vec::new(), options);
@@ -77,22 +80,25 @@ impl SequencerPoller {
     }
 }
 
-async fn fetch_page(client: &Client, url: &str) -> Option<SequencerPage> {
-    let endpoint = Url::parse(url).ok()?.endpoint;
-    let answer = timeout(POLL_INTERVAL, client.fetch(&endpoint, "status")).await.ok()?.ok()?;
-    serde_json::from_slice(&answer.body).ok()
+/// Returns the page, or the reason why there is none, such as a certificate that is not trusted.
+async fn fetch_page(client: &Client, url: &str) -> Result<SequencerPage, String> {
+    let endpoint = Url::parse(url).map_err(|error| error.to_string())?.endpoint;
+    let fetched = timeout(FETCH_TIMEOUT, client.fetch(&endpoint, "status")).await;
+    let answer = fetched.map_err(|_| "no answer in time")?.map_err(|error| error.to_string())?;
+    serde_json::from_slice(&answer.body)
+        .map_err(|_| format!("the answer ({}) is not a sequencer's status", answer.status))
 }
 
 /// Takes the figures from the leader's page. Without a leader, the previous figures stay.
-fn merge_pages(previous: &Layer2Status, pages: &[Option<SequencerPage>]) -> Layer2Status {
+fn merge_pages(previous: &Layer2Status, pages: &[Result<SequencerPage, String>]) -> Layer2Status {
     let sequencers = previous.sequencers.iter().zip(pages);
     let sequencers = sequencers.map(|(sequencer, page)| {
-        let role = page.as_ref().map(|page| page.role.clone());
-        SequencerStatus { role, ..sequencer.clone() }
+        let role = page.as_ref().ok().map(|page| page.role.clone());
+        SequencerStatus { role, error: page.as_ref().err().cloned(), ..sequencer.clone() }
     });
     let sequencers: Vec<_> = sequencers.collect();
     let leading = sequencers.iter().zip(pages).filter_map(|(sequencer, page)| {
-        let page = page.as_ref().filter(|page| page.role == "leading")?;
+        let page = page.as_ref().ok().filter(|page| page.role == "leading")?;
         Some((sequencer.name.clone(), page))
     });
     // Two sequencers may claim to lead for a moment. The one with the later term is right.
@@ -131,17 +137,17 @@ pub(crate) fn write_metrics(sequencers: Option<&Arc<SequencerPoller>>, metrics: 
 mod tests {
     use super::*;
 
-    fn page(role: &str, term: u64, soft: u64) -> Option<SequencerPage> {
+    fn page(role: &str, term: u64, soft: u64) -> Result<SequencerPage, String> {
         let (paired, settled, unposted_bytes, oldest_pending_ms) = (true, soft - 1, 512, 40);
         let role = role.to_owned();
-        Some(SequencerPage { role, term, paired, soft, settled, unposted_bytes, oldest_pending_ms })
+        Ok(SequencerPage { role, term, paired, soft, settled, unposted_bytes, oldest_pending_ms })
     }
 
     #[test]
     fn the_leader_of_the_latest_term_is_trusted_and_the_heights_stay_without_a_leader() {
         let sequencer = |name: &str| {
             let url = format!("http://{name}.example:7404");
-            SequencerStatus { name: name.to_owned(), url, role: None }
+            SequencerStatus { name: name.to_owned(), url, role: None, error: None }
         };
         let none = Layer2Status {
             sequencers: vec![sequencer("s0"), sequencer("s1")],
@@ -152,11 +158,12 @@ mod tests {
         assert_eq!(first.sequencers[1].role.as_deref(), Some("standby"));
         let both = merge_pages(&first, &[page("leading", 2, 12), page("leading", 3, 11)]);
         assert_eq!((both.leader.as_deref(), both.soft), (Some("s1"), 11));
-        let silent = merge_pages(&both, &[None, page("taking over", 3, 11)]);
+        let silent = merge_pages(&both, &[Err("refused".to_owned()), page("taking over", 3, 11)]);
         assert_eq!(
             (silent.leader, silent.soft, silent.sequencers[0].role.clone()),
             (None, 11, None)
         );
         assert!(!silent.paired);
+        assert_eq!(silent.sequencers[0].error.as_deref(), Some("refused"));
     }
 }

@@ -2,6 +2,7 @@
 
 use super::events::NodeStatus;
 use crate::status::disk_use::DiskBytes;
+use quorate_host::DEPLOY_MISSING;
 use quorate_rollup::sequencer::{InstanceStatus, Role, SequencerStatus};
 use quorate_system::metrics::Exposition;
 use serde_json::{Value, json};
@@ -42,7 +43,9 @@ pub(super) fn status(name: &str, origin: &str, replicas: usize, node: &NodeStatu
         body["difference"] =
             json!({ "place": it.position, "entry": it.entry.0, "reason": it.reason() });
     }
-    if let Some(InstanceStatus { is_in_step, next, version, problem }) = &status.instance {
+    if let Some(InstanceStatus { is_in_step, next, version, problem, is_deployment_pending }) =
+        &status.instance
+    {
         let state = match (is_in_step, &status.difference) {
             (true, _) => "in-step",
             (false, None) => "restoring",
@@ -54,6 +57,7 @@ pub(super) fn status(name: &str, origin: &str, replicas: usize, node: &NodeStatu
             "version": version.map(|version| version.to_string()),
             "code": problem.as_ref().map(|problem| problem.code),
             "reason": problem.as_ref().map(|problem| &problem.reason),
+            "deployment_pending": is_deployment_pending,
         });
     }
     body
@@ -66,9 +70,12 @@ pub(super) fn metrics(replicas: usize, node: &NodeStatus, disk: DiskBytes) -> St
     let SequencerStatus { checkpoint, records_kept, installs, ref instance, .. } = node.sequencer;
     let is_down = instance.as_ref().is_some_and(|instance| !instance.is_in_step);
     let next = instance.as_ref().and_then(|instance| instance.next).unwrap_or(0);
+    let problem = instance.as_ref().and_then(|instance| instance.problem.as_ref());
+    let is_missing = problem.is_some_and(|problem| problem.code == DEPLOY_MISSING);
     let gauges = [
         ("leading", "Whether this sequencer orders requests", u64::from(role == Role::Leading)),
         ("paired", "Whether a standby also has every answered request", u64::from(paired)),
+        ("broken", "1 once the quorum has computed another answer", (role == Role::Broken).into()),
         ("epoch", "The leader's term", term),
         ("soft_height", "Positions that are ordered", soft),
         ("final_height", "Positions that a quorum has executed", settled),
@@ -80,6 +87,7 @@ pub(super) fn metrics(replicas: usize, node: &NodeStatus, disk: DiskBytes) -> St
         ("records_kept", "Records that are kept in memory", records_kept),
         ("instance_down", "1 while the program's instance is not in step", u64::from(is_down)),
         ("instance_height", "Positions that the program's instance has executed", next),
+        ("version_missing", "1 while it lacks the version that must run", is_missing.into()),
     ];
     let mut metrics = Exposition::default();
     for (name, help, value) in gauges {

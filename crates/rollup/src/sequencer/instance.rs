@@ -15,6 +15,7 @@ use crate::{
     answers::CachedAnswer,
     chain::ChainPoint,
     execute::Placement,
+    layered::is_deployment,
     port::{Effect, InstanceEvent, InstanceJob, InstanceProblem, Ticket},
     record::RequestId,
     units::{LocalTime, Position},
@@ -89,6 +90,8 @@ pub struct InstanceStatus {
     pub version: Option<Digest>,
     /// The reason why the program does not run.
     pub problem: Option<InstanceProblem>,
+    /// Whether the replicas have decided on a version that has not begun here.
+    pub is_deployment_pending: bool,
 }
 
 impl Instance {
@@ -263,6 +266,8 @@ impl Sequencer {
             next: self.instance.executed.map(|next| next.0),
             version: self.instance.version,
             problem: self.instance.problem.clone(),
+            is_deployment_pending: self.layer.waiting.iter().any(is_deployment)
+                || self.chain.deployments.keys().any(|next| *next > self.instance.kept),
         })
     }
 

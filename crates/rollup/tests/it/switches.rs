@@ -67,6 +67,18 @@ fn a_new_version_begins_at_one_record_everywhere() {
 }
 
 #[test]
+fn a_deployment_is_pending_in_the_status_from_its_decision_until_the_version_runs() {
+    let mut net = pair_on(3, TestBase::new(true), Thresholds::MAX);
+    let instance = |net: &Network| net.sequencer(1).status().instance.unwrap();
+    let before = instance(&net);
+    assert!(!before.is_deployment_pending);
+    net.base.deploy(net.now, 1);
+    net.until("the decision", |net| instance(net).is_deployment_pending);
+    net.until("the switch", |net| !instance(net).is_deployment_pending);
+    assert_ne!(instance(&net).version, before.version);
+}
+
+#[test]
 fn a_leader_that_lacks_the_files_hands_over_and_returns_once_it_has_them() {
     let mut net = pair_on(4, TestBase::new(true), Thresholds::MAX);
     net.start_problem =
