@@ -10,6 +10,7 @@ use crate::{
     layer::Upgrade,
     record::{ClaimedRecord, Record, RecordRequest, RequestId, chain_digest},
     rules::LayerRules,
+    taken::TakenRequests,
     thresholds::{INLINE_BYTES_MAX, Thresholds},
     units::{LayerTime, Position},
 };
@@ -104,7 +105,9 @@ pub struct Chain {
     records: VecDeque<ExecutedRecord>,
     /// The position of each forced request in `records`, by its log entry.
     forced: BTreeMap<Index, Position>,
-    /// The total size of those requests.
+    /// The forced requests before the checkpoint.
+    pub(crate) taken: TakenRequests,
+    /// The total size of the forced requests in `records`.
     forced_bytes: u64,
     /// The versions of the program, by the first position that each executes.
     pub(crate) deployments: BTreeMap<Position, Digest>,
@@ -133,6 +136,7 @@ impl Chain {
             keys,
             records: VecDeque::new(),
             forced: BTreeMap::new(),
+            taken: TakenRequests::default(),
             forced_bytes: 0,
             deployments: BTreeMap::new(),
             rules,
@@ -257,12 +261,12 @@ impl Chain {
 
     /// Whether a record refers to this forced request.
     pub fn has_forced(&self, entry: Index) -> bool {
-        self.forced.contains_key(&entry)
+        self.forced.contains_key(&entry) || self.taken.contains(entry)
     }
 
     /// Whether a record before `position` refers to this forced request.
     pub fn has_forced_before(&self, entry: Index, position: Position) -> bool {
-        self.forced.get(&entry).is_some_and(|taken| *taken < position)
+        self.forced.get(&entry).is_some_and(|taken| *taken < position) || self.taken.contains(entry)
     }
 
     /// Appends a record that the replicas skipped because its time was too far ahead.
@@ -416,6 +420,8 @@ impl Chain {
         self.start = point;
         self.keys.allow_rewind_to(point.next.0);
         self.keys.signed.forget_expired(point.time);
+        let dropped = self.forced.iter().filter(|(_, position)| **position < point.next);
+        dropped.for_each(|(entry, _)| self.taken.add(*entry));
         self.forced.retain(|_, position| *position >= point.next);
         self.deployments.retain(|position, _| *position >= point.next);
     }

@@ -13,6 +13,7 @@
 //! | [`ticker`] | when a replica advances the clock for a forced request |
 //! | [`thresholds`] | a sequencer's size limits |
 //! | [`chain`] | a sequencer's records, and the resulting state |
+//! | [`taken`] | the forced requests before a checkpoint |
 //! | [`answers`] | the cache for retries and final receipts |
 //! | [`accusation`] | evidence that a client builds from its soft receipt |
 //! | [`port`] | a sequencer's inputs and effects |
@@ -38,6 +39,7 @@ pub mod port;
 pub mod record;
 pub mod rules;
 pub mod sequencer;
+pub mod taken;
 pub mod thresholds;
 pub mod ticker;
 pub mod units;

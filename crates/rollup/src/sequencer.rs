@@ -179,6 +179,8 @@ pub struct Sequencer {
     has_diverged: bool,
     /// Whether the current read does not continue the chain.
     has_gap: bool,
+    /// Whether the last read did not reach the base layer's position.
+    has_missed: bool,
     /// Old records, while the instance is behind the checkpoint.
     history: Option<history::History>,
     /// How many states of the base layer were installed since the start.

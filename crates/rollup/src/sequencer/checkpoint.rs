@@ -12,6 +12,7 @@ use crate::{
     layer::Upgrade,
     layered,
     port::Effect,
+    taken::TakenRequests,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -21,7 +22,8 @@ use quorate_types::{Index, Wire as _};
 
 const FORMAT_1: &[u8; 24] = b"quorate-layer2-state/1\n\0";
 const FORMAT_2: &[u8; 24] = b"quorate-layer2-state/2\n\0";
-/// The start of a manifest, whose payload is that of format 2 without the service's map.
+/// The start of a manifest, whose payload is that of format 2 without the service's map, and the
+/// [`TakenRequests`].
 const FORMAT_3: &[u8; 24] = b"quorate-layer2-state/3\n\0";
 
 /// A final state. Recovery applies the write-ahead log to it.
@@ -41,6 +43,8 @@ pub struct Checkpoint {
     pub upgrade: Option<Upgrade>,
     /// The keys of signed requests that are still remembered.
     pub signed: Vec<SignedKey>,
+    /// The forced requests that were executed.
+    pub taken: TakenRequests,
 }
 
 #[derive(BorshDeserialize, BorshSerialize)]
@@ -64,7 +68,16 @@ impl Checkpoint {
     pub fn start() -> Self {
         let (point, state) = (ChainPoint::START, State::new());
         let (batches, upgrade, signed) = (Vec::new(), None, Vec::new());
-        Self { point, state, keys: (0, Vec::new()), cursor: Index(1), batches, upgrade, signed }
+        Self {
+            point,
+            state,
+            keys: (0, Vec::new()),
+            cursor: Index(1),
+            batches,
+            upgrade,
+            signed,
+            taken: TakenRequests::default(),
+        }
     }
 
     /// Returns a checkpoint that needs no write-ahead log. The cursor may be past records that only
@@ -77,10 +90,19 @@ impl Checkpoint {
 
     /// Encodes everything but the service's state.
     pub fn manifest(&self) -> Vec<u8> {
-        let Self { point, cursor, keys: (first_block, blocks), batches, upgrade, signed, .. } =
-            self.clone();
+        let Self {
+            point,
+            cursor,
+            keys: (first_block, blocks),
+            batches,
+            upgrade,
+            signed,
+            taken,
+            ..
+        } = self.clone();
         let first = Format1 { point, cursor, first_block, blocks, state: Vec::new() };
-        [&FORMAT_3[..], &(first, Format2Extra { batches, upgrade, signed }).to_wire()].concat()
+        [&FORMAT_3[..], &(first, Format2Extra { batches, upgrade, signed }, taken).to_wire()]
+            .concat()
     }
 
     /// Encodes the service's state, one part at a time.
@@ -93,8 +115,9 @@ impl Checkpoint {
     pub fn read(manifest: &[u8], chunks: &[impl AsRef<[u8]>]) -> Option<Self> {
         let stored =
             manifest.strip_prefix(FORMAT_3).filter(|_| chunks.len() == usize::from(CHUNKS))?;
-        let (first, extra) = <(Format1, Format2Extra)>::from_wire(stored, stored.len()).ok()?;
-        let mut checkpoint = Self::from_formats(first, extra);
+        let (first, extra, taken) =
+            <(Format1, Format2Extra, TakenRequests)>::from_wire(stored, stored.len()).ok()?;
+        let mut checkpoint = Self { taken, ..Self::from_formats(first, extra) };
         for chunk in chunks.iter().map(AsRef::as_ref) {
             checkpoint.state.extend(Vec::<(Bytes, Bytes)>::from_wire(chunk, chunk.len()).ok()?);
         }
@@ -120,7 +143,16 @@ impl Checkpoint {
         let Format1 { point, cursor, first_block, blocks, state } = first;
         let Format2Extra { batches, upgrade, signed } = extra;
         let (state, keys) = (state.into_iter().collect(), (first_block, blocks));
-        Self { point, state, keys, cursor, batches, upgrade, signed }
+        Self {
+            point,
+            state,
+            keys,
+            cursor,
+            batches,
+            upgrade,
+            signed,
+            taken: TakenRequests::default(),
+        }
     }
 }
 
@@ -133,11 +165,13 @@ impl Sequencer {
         let keys = (keys.first_block(), blocks.map(|number| keys.block(number)).collect());
         let (batches, upgrade) = (self.answers.to_save(point.next), self.chain.upgrade);
         let signed = self.chain.keys.signed.within(0..point.next.0);
-        Checkpoint { point, state, keys, cursor: self.cursor, batches, upgrade, signed }
+        let taken = self.chain.taken.clone();
+        Checkpoint { point, state, keys, cursor: self.cursor, batches, upgrade, signed, taken }
     }
 
     /// Continues from the replicas' map before the entry `cursor`. Records that continue it stay.
     pub(super) fn install(&mut self, state: State, cursor: Index) {
+        let waiting = layered::waiting_requests(&state).into_iter().map(|(entry, _)| entry);
         let installed = layered::split(state, KeyWindow::of(&self.settings.policy));
         let point = installed.point;
         installed.upgrade.into_iter().for_each(|upgrade| self.adopt_upgrade(upgrade));
@@ -145,6 +179,8 @@ impl Sequencer {
             // A program's files came with the state.
             self.instance.restore();
             self.instance.replay.skip_differences();
+            // If the checkpoint has passed even this state, the next replay asks for a later one.
+            self.history = None;
         }
         (self.installs, self.has_gap) = (self.installs + 1, false);
         self.cursor = self.cursor.max(cursor);
@@ -159,6 +195,7 @@ impl Sequencer {
         self.roll_back(self.settled);
         self.chain.jump_to(point, installed.service, installed.keys);
         self.instance.restore();
+        self.chain.taken = TakenRequests::before(cursor, waiting);
         self.fetched.clear();
         self.effects.push(Effect::Installed(Box::new(self.checkpoint())));
         self.settle_through(point.next);

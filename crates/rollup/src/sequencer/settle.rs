@@ -118,9 +118,15 @@ impl Sequencer {
         match self.chain.point(next) {
             Some(point) if point.chain == chain => self.settle_through(next),
             _ if next <= self.settled => {}
-            // The base layer has advanced since the read.
-            _ => return self.read_base(),
+            _ => {
+                // If a second read ends there too, the missing records are before the cursor.
+                if std::mem::replace(&mut self.has_missed, true) {
+                    self.cursor = Index(1);
+                }
+                return self.read_base();
+            }
         }
+        self.has_missed = false;
         if self.is_void() {
             self.roll_back(self.settled);
         }

@@ -57,15 +57,23 @@ impl Sequencer {
         checkpoint: Checkpoint,
         wal: impl IntoIterator<Item = WalRecord>,
     ) -> Self {
-        let Checkpoint { point, state, keys: (first, blocks), cursor, batches, upgrade, signed } =
-            checkpoint;
+        let Checkpoint {
+            point,
+            state,
+            keys: (first, blocks),
+            cursor,
+            batches,
+            upgrade,
+            signed,
+            taken,
+        } = checkpoint;
         let mut keys = KeyTable::starting_at(KeyWindow::of(&settings.policy), first);
         keys.allow_rewind_to(point.next.0);
         blocks.iter().for_each(|block| keys.load(block));
         keys.rewind(point.next.0);
         keys.signed.load(signed);
         let mut chain = Chain::new(executor, LayerRules::of(&settings.policy), point, state, keys);
-        chain.upgrade = upgrade;
+        (chain.upgrade, chain.taken) = (upgrade, taken);
         let mut sequencer = Self {
             answers: AnswerCache::new(settings.thresholds, batches),
             instance: Instance::new(Replay::new(settings.start_timeout)),
@@ -84,6 +92,7 @@ impl Sequencer {
             reading_since: None,
             has_diverged: false,
             has_gap: false,
+            has_missed: false,
             installs: 0,
             history: None,
             large: LargeRequests::default(),

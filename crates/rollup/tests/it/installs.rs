@@ -72,3 +72,20 @@ fn a_sequencer_keeps_a_tail_that_continues_the_installed_state() {
     net.until("all final", Network::is_settled);
     assert_eq!(net.check_promises(), 2);
 }
+
+#[test]
+fn a_sequencer_whose_write_ahead_log_is_gone_reads_the_records_before_its_cursor() {
+    let mut net =
+        pair_on(4, TestBase::new(false), Thresholds { checkpoint_records: 3, ..Thresholds::MAX });
+    while net.checkpoint(1) == 0 {
+        call(&mut net, "PUT", "/kv/a", "");
+    }
+    net.until("all final", Network::is_settled);
+    for number in [0, 1] {
+        net.kill(number);
+        net.disk(number).clear();
+        net.boot(number);
+    }
+    call(&mut net, "PUT", "/kv/b", "");
+    net.until("a pair", Network::is_settled);
+}

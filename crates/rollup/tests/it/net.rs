@@ -25,6 +25,9 @@ use quorate_service::{Kv, Rng, drive};
 use quorate_types::{Digest, Refusal, Request, Salt, Wire as _};
 use std::collections::{BTreeMap, VecDeque};
 
+/// Returns the error code of a sequencer's program that does not start, given its version.
+pub(crate) type StartProblem = fn(usize, Option<Digest>) -> Option<&'static str>;
+
 /// A sequencer's machine.
 struct Machine {
     sequencer: Option<Sequencer>,
@@ -73,7 +76,7 @@ pub(crate) struct Network {
     /// The files that each instance kept at its last switch.
     pub(crate) files: [Files; 2],
     /// The reason why each sequencer's program does not start, given its version.
-    pub(crate) start_problem: fn(usize, Option<Digest>) -> Option<&'static str>,
+    pub(crate) start_problem: StartProblem,
     /// The replicas have pruned the entries before this one.
     pub(crate) pruned: u64,
     /// The most batches that one sequencer had in flight.

@@ -1,6 +1,9 @@
 //! Tests checkpoints and new versions of a program.
 
-use crate::{base::TestBase, net::Network};
+use crate::{
+    base::TestBase,
+    net::{Network, StartProblem},
+};
 use quorate_rollup::{sequencer::Role, thresholds::Thresholds};
 use quorate_service::drive;
 use quorate_types::{Digest, Salt};
@@ -99,7 +102,7 @@ fn a_leader_that_lacks_the_files_hands_over_and_returns_once_it_has_them() {
 
 #[test]
 fn a_version_that_runs_nowhere_can_be_replaced() {
-    let problems: [fn(usize, Option<Digest>) -> Option<&'static str>; 2] = [
+    let problems: [StartProblem; 2] = [
         |_, version| (version == Some(Digest([1; 32]))).then_some("program-ended"),
         |_, version| (version == Some(Digest([1; 32]))).then_some("deploy-missing"),
     ];
