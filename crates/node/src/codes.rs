@@ -122,7 +122,7 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "The replicas agreed on a new version of the service's program, but this replica or \
          sequencer lacks it, so its instance answers nothing. Run `quorate deploy --config \
          quorate.toml` with the same command line and files as the others. The instance continues \
-         within half a minute.";
+         within seconds.";
     "deploy-same-version":
         "The service already runs this version: the command line and the files are the same. A \
          version covers each file's name, contents and executable bit. It excludes node_modules, \
@@ -238,7 +238,8 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "The service instances derive equal random values from a secret that all replicas share: \
          `common.key` in the folder of the keys. If organisations set up a cluster together, the \
          secret is created once all replicas run at the same time, and the program starts then. A \
-         lost file is rebuilt from the other replicas' shares.";
+         lost file is rebuilt from the other replicas' shares. A sequencer gets only the \
+         derived `program.key`, from f + 1 replicas.";
     "agreed-files":
         "The files that give the service's program agreed time and randomness cannot be written \
          into its folder. The message names the file and the reason.";

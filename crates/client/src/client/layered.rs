@@ -59,7 +59,20 @@ impl Client {
                 failures.into_iter().map(|(endpoint, error)| (endpoint, error.into())).collect()
             });
         }
-        let start = Instant::now();
+        let mut forced = None;
+        let result = self.ask_in_turn(endpoints, sent, &mut forced).await;
+        result.or_else(|failures| forced.ok_or(failures))
+    }
+
+    /// A gateway's 202 for a forced request goes into `forced` while a sequencer among the other
+    /// endpoints may still give the response itself.
+    async fn ask_in_turn(
+        &self,
+        endpoints: &[Endpoint],
+        sent: SentRequest,
+        forced: &mut Option<LayeredAnswer>,
+    ) -> Result<LayeredAnswer, Vec<(Endpoint, LayeredError)>> {
+        let (start, mut gateways) = (Instant::now(), 0);
         let remaining = || self.options.deadline.saturating_sub(start.elapsed());
         let (mut usable, mut passed_over) = (endpoints.to_vec(), Vec::new());
         let mut round = Round::default();
@@ -71,6 +84,13 @@ impl Client {
                 }
                 let timeout = self.attempt_timeout(sent.body.len(), remaining(), usable.len());
                 let error = match self.attempt_layered(&endpoint, &sent, timeout).await {
+                    Ok(answer) if usable.len() > 1 && is_forced(&answer) => {
+                        usable.retain(|other| *other != endpoint);
+                        gateways += 1;
+                        let (elapsed, passed_over) = (start.elapsed(), Vec::new());
+                        forced.get_or_insert(LayeredAnswer { elapsed, passed_over, ..answer });
+                        continue;
+                    }
                     Ok(answer) => {
                         return Ok(LayeredAnswer {
                             elapsed: start.elapsed(),
@@ -93,8 +113,11 @@ impl Client {
                     return Err(passed_over);
                 }
             }
+            if forced.is_some() && standbys.is_empty() {
+                return Err(passed_over);
+            }
             let may_fail_over = !standbys.is_empty() || usable.len() > 1 && !round.reached;
-            let pause = if usable.len() < endpoints.len() {
+            let pause = if usable.len() + gateways < endpoints.len() {
                 // The leader has given its answer, so its standby is not about to take over.
                 usable.retain(|endpoint| !standbys.contains(endpoint));
                 round.pause(usable.len())
@@ -169,6 +192,14 @@ impl Client {
             _ => TransportError::TimedOut(self.options.deadline).into(),
         }
     }
+}
+
+/// Whether a gateway has only queued the request.
+fn is_forced(answer: &LayeredAnswer) -> bool {
+    let mut headers = answer.response.fields.iter();
+    matches!(answer.assurance, Assurance::Proof(_))
+        && answer.response.status == 202
+        && headers.any(|(name, _)| name.eq_ignore_ascii_case("location"))
 }
 
 fn relevance(error: &LayeredError) -> u8 {
