@@ -168,7 +168,8 @@ fn forged_swapped_and_withheld_receipts_are_rejected() {
             id.as_str().unwrap(),
         ])
     };
-    receipt(&swapping.url).fails(3, "receipt-other");
+    // The other receipt has another salt, so the saved request's bound headers fail first.
+    receipt(&swapping.url).fails(3, "field-unbound");
     let run = receipt(&format!("{},{leader}", swapping.url)).exits(0);
     assert!(run.stdout.starts_with("verified: "), "{run:?}");
 }
