@@ -3,11 +3,12 @@
 use crate::{
     keys::{KeyEntry, KeyTable},
     record::{ClaimedRecord, Record, RequestId},
+    signatures::ClientSignatures,
     thresholds::BODY_BYTES_MAX,
 };
 use quorate_proof::{
-    ChainRules, Coverage, FieldRules, SignatureCheck as _, Strict, client_signature::expires_s,
-    created_s, exchange_digest, passing::FIRST_ANSWER, receipt::Outcome, sha256, signature_base,
+    ChainRules, Coverage, FieldRules, client_signature::expires_s, created_s, exchange_digest,
+    passing::FIRST_ANSWER, receipt::Outcome, sha256,
 };
 use quorate_service::{Context, Service, State};
 use quorate_types::{Acceptance, Call, Digest, Index, Request, Response, UnixMillis};
@@ -31,6 +32,7 @@ pub struct Executor {
     service: Option<Box<dyn Service>>,
     authority: String,
     coverage: Coverage,
+    signatures: ClientSignatures,
 }
 
 /// The position and time at which a record is executed.
@@ -54,13 +56,14 @@ impl Executor {
     pub fn new(service: Box<dyn Service>, authority: &str) -> Self {
         let (request, response) = service.coverage();
         let coverage = Coverage { request, response };
-        Self { service: Some(service), authority: authority.to_owned(), coverage }
+        Self { service: Some(service), ..Self::for_program(coverage, authority) }
     }
 
     /// Creates an executor for a program. It decides what to execute; its caller calls the
     /// instance.
     pub fn for_program(coverage: Coverage, authority: &str) -> Self {
-        Self { service: None, authority: authority.to_owned(), coverage }
+        let signatures = ClientSignatures::new(authority);
+        Self { service: None, authority: authority.to_owned(), coverage, signatures }
     }
 
     /// Whether the service is a program, which runs in another process.
@@ -86,6 +89,11 @@ impl Executor {
     /// The additional headers that the service's proofs cover.
     pub fn coverage(&self) -> &Coverage {
         &self.coverage
+    }
+
+    /// The verifier of clients' signatures. What a clone has verified is not verified again here.
+    pub fn signatures(&self) -> &ClientSignatures {
+        &self.signatures
     }
 
     fn header_rules(&self) -> FieldRules<'_> {
@@ -183,7 +191,7 @@ impl Executor {
     /// Returns the refusal for a client signature that is wrong or outside its time window.
     fn signature_refusal(&self, time: UnixMillis, request: &Request) -> Option<Response> {
         let signature = request.signature.as_ref()?;
-        if !is_signature_valid(request, &self.authority) {
+        if !self.signatures.verify(request) {
             let detail = "the signature is not that client's over this request";
             return Some(Response::problem(401, "signature-wrong", detail));
         }
@@ -249,14 +257,6 @@ fn sanitize(mut response: Response) -> Response {
         response.body.clear();
     }
     response
-}
-
-/// Whether a request is unsigned or has a valid signature.
-pub(crate) fn is_signature_valid(request: &Request, authority: &str) -> bool {
-    request.signature.as_ref().is_none_or(|signature| {
-        let base = signature_base(request, authority, signature);
-        base.is_ok_and(|base| Strict.check(&signature.key, base.as_bytes(), &signature.signature))
-    })
 }
 
 impl std::fmt::Debug for Executor {

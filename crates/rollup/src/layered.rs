@@ -17,7 +17,7 @@ pub(crate) use switch::is_deployment;
 
 use crate::{
     accusation::Accusation,
-    execute::{Executor, Placement, is_signature_valid},
+    execute::{Executor, Placement},
     keys::{KeyTable, KeyWindow},
     layer::{AHEAD_MS_MAX, LayerState, SkipReason, Step},
     message::{
@@ -122,7 +122,7 @@ impl Layered {
         let key = request.signature.as_ref().map(|signature| signature.key);
         let mut sequencers = (0..).zip(&self.sequencers);
         sequencers.any(|(id, known)| Some(known.key) == key && !tx.layer.banned.contains(&id))
-            && is_signature_valid(request, &self.policy.origin().name)
+            && self.executor.signatures().verify(request)
     }
 
     /// Checks a batch and decodes its records. The first failed check determines the reason.

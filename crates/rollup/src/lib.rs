@@ -5,6 +5,7 @@
 //! | [`units`] | positions, and times on the two clocks |
 //! | [`record`] | an ordered request, with its time and deadline |
 //! | [`keys`] | idempotency keys, for at-most-once execution |
+//! | [`signatures`] | verdicts on signatures, which other threads can prepare |
 //! | [`execute`] | the execution of one record, which is the same everywhere |
 //! | [`layer`] | who may lead, and which batches are accepted |
 //! | [`rules`] | the settings that the policy fixes |
@@ -39,6 +40,7 @@ pub mod port;
 pub mod record;
 pub mod rules;
 pub mod sequencer;
+pub mod signatures;
 pub mod taken;
 pub mod thresholds;
 pub mod ticker;

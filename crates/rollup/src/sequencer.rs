@@ -53,7 +53,6 @@ use crate::{
     answers::{AnswerCache, SealedRecords},
     chain::Chain,
     layer::{LayerState, Step},
-    message::has_signed,
     port::{Effect, Input, PeerMessage, Ticket},
     record::RequestId,
     thresholds::Thresholds,
@@ -64,7 +63,7 @@ use order::PendingPiece;
 use post::Post;
 use quorate_crypto::SecretKey;
 use quorate_proof::{
-    Policy,
+    Policy, SignatureCheck as _,
     receipt::{FinalReceipt, LayerMember, Seal, Word},
 };
 use quorate_types::{Digest, Index, Refusal, Request, Signature};
@@ -108,10 +107,6 @@ impl Settings {
     /// The peer's index in the policy.
     pub(crate) fn peer(&self) -> u8 {
         u8::from(self.me == 0)
-    }
-
-    pub(crate) fn is_signed_by_peer(&self, text: impl AsRef<[u8]>, signature: &Signature) -> bool {
-        has_signed(&self.sequencers, self.peer(), text, signature)
     }
 }
 
@@ -380,6 +375,12 @@ impl Sequencer {
 
     fn sign(&self, seal: &Seal, kind: Word) -> Signature {
         self.settings.key.sign(seal.text(kind, self.origin()).as_bytes())
+    }
+
+    fn is_signed_by_peer(&self, text: &str, signature: &Signature) -> bool {
+        let cache = &self.chain.executor.signatures().cache;
+        let peer = self.settings.sequencers.get(usize::from(self.settings.peer()));
+        peer.is_some_and(|peer| cache.check(&peer.key, text.as_bytes(), signature))
     }
 
     fn on_message(&mut self, message: PeerMessage) {

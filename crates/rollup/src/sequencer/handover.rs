@@ -49,7 +49,7 @@ impl Sequencer {
         }
         let standby = self.settings.peer();
         let text = self.yield_text(self.settings.me, standby);
-        if let Some(signature) = consent.filter(|it| self.settings.is_signed_by_peer(&text, it)) {
+        if let Some(signature) = consent.filter(|it| self.is_signed_by_peer(&text, it)) {
             self.log("the instance is down: yielding to the standby");
             self.handover.signed_in = Some(self.layer.term);
             self.post_step(Step::Yield(standby), vec![(standby, signature)]);

@@ -314,7 +314,7 @@ impl Sequencer {
 
     /// Adds the standby's signature to its piece.
     pub(super) fn on_ack(&mut self, seal: &Seal, signature: Signature) {
-        if !self.settings.is_signed_by_peer(seal.text(Word::Seal, self.origin()), &signature) {
+        if !self.is_signed_by_peer(&seal.text(Word::Seal, self.origin()), &signature) {
             return;
         }
         if let Some(pending) = self.pending.iter_mut().find(|it| it.sealed.seal == *seal)

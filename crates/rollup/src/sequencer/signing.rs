@@ -33,7 +33,7 @@ impl Sequencer {
 
     /// Whether a piece has the kind of peer signature that this sequencer's role requires.
     pub(super) fn is_signed(&self, piece: &Piece) -> bool {
-        let is_valid = |text: String| self.settings.is_signed_by_peer(text, &piece.signature);
+        let is_valid = |text: String| self.is_signed_by_peer(&text, &piece.signature);
         is_valid(piece.seal.text(Word::Seal, self.origin()))
             || self.role != Role::Following && is_valid(self.tail_text(&piece.seal))
     }
