@@ -2,15 +2,12 @@
 
 use crate::{
     accusation::QuorumOutcome,
-    record::RequestId,
+    record::{RequestId, merkle_root},
     thresholds::Thresholds,
     units::{Position, SealRange as _},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
-use quorate_proof::{
-    Frontier,
-    receipt::{BatchProof, FinalReceipt, Seal},
-};
+use quorate_proof::receipt::{BatchProof, FinalReceipt, Seal};
 use quorate_types::{Digest, Index, Response, Salt, Signature, UnixMillis};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -40,9 +37,16 @@ pub struct SealedRecords {
 
 /// Returns the Merkle path from the leaf at `index` to the root.
 pub(crate) fn path(leaves: &[Digest], index: u64) -> Vec<Digest> {
-    let mut paths = Frontier::new().append(leaves);
-    let index = usize::try_from(index).unwrap_or(usize::MAX);
-    if index < paths.len() { paths.swap_remove(index) } else { Vec::new() }
+    if leaves.len() < 2 || index >= leaves.len() as u64 {
+        return Vec::new();
+    }
+    let (left, right) = leaves.split_at(leaves.len().next_power_of_two() / 2);
+    let (mut path, sibling) = match index.checked_sub(left.len() as u64) {
+        None => (path(left, index), right),
+        Some(index) => (path(right, index), left),
+    };
+    path.push(merkle_root(sibling));
+    path
 }
 
 /// An answer that a client has received, or will receive.
@@ -202,5 +206,21 @@ impl AnswerCache {
         let (time, salt) = *batch.times_and_salts.get(index)?;
         let path = path(&batch.leaves, index as u64);
         Some(FinalReceipt { place: position.0, time, salt, path, batch: batch.proof.clone() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proof::Frontier;
+
+    #[test]
+    fn a_single_path_equals_the_one_from_all_paths() {
+        for count in 0..=33 {
+            let leaves: Vec<_> = (0..count).map(|number| Digest([number; 32])).collect();
+            let paths: Vec<_> = (0..count).map(|index| path(&leaves, index.into())).collect();
+            assert_eq!(paths, Frontier::new().append(&leaves));
+            assert!(path(&leaves, count.into()).is_empty());
+        }
     }
 }

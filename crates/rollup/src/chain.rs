@@ -6,7 +6,7 @@
 
 use crate::{
     execute::{Executor, Placement},
-    keys::KeyTable,
+    keys::{KeyEntry, KeyTable},
     layer::Upgrade,
     record::{ClaimedRecord, Record, RecordRequest, RequestId, chain_digest},
     rules::LayerRules,
@@ -320,7 +320,9 @@ impl Chain {
             Some(request) => self.executor.execute(at, version, request, claim, state, keys),
             None => (Executor::skip(at, keys), None),
         };
-        let id = request.map(RequestId::of).unwrap_or_default();
+        // The key table has the id already, unless the request was refused.
+        let known = self.keys.get(position.0).filter(|entry| **entry != KeyEntry::default());
+        let id = known.map(|entry| entry.id).or_else(|| request.map(RequestId::of));
         let needs_call = request.is_some() && response.is_none();
         let salt = request.map_or(Salt([0; 16]), |request| request.salt);
         let after =
@@ -342,7 +344,7 @@ impl Chain {
         };
         self.forced_bytes += record.forced_bytes();
         self.records.push_back(record);
-        Execution { outcome, id, salt, response }
+        Execution { outcome, id: id.unwrap_or_default(), salt, response }
     }
 
     /// Removes the records at `next` and later, and returns their requests and deadlines. Returns

@@ -36,15 +36,16 @@ pub struct Record {
 impl Record {
     /// Returns the bytes that batches hold and that the chain digest covers.
     pub fn encode(&self) -> Bytes {
-        self.to_wire().into()
+        self.encode_with(None)
     }
 
     /// Like [`Self::encode`], followed by the *claim* if the service is a program. The claim is the
     /// digest of the exchange with the sequencer's instance.
     pub fn encode_with(&self, claim: Option<Digest>) -> Bytes {
-        let mut bytes = self.to_wire();
-        bytes.extend(claim.iter().flat_map(|claim| claim.0));
-        bytes.into()
+        match claim {
+            Some(claim) => encode_exactly(&(self, claim.0)),
+            None => encode_exactly(self),
+        }
     }
 
     /// Decodes a record, with its claim if it has one.
@@ -67,6 +68,15 @@ impl Record {
 
 /// A record and its claim.
 pub type ClaimedRecord = (Record, Option<Digest>);
+
+/// Returns the bytes of `to_wire`, in one allocation of their size. A buffer that grows is copied
+/// several times, and ends up to twice as large.
+pub(crate) fn encode_exactly(value: &impl BorshSerialize) -> Bytes {
+    let mut bytes = Vec::with_capacity(borsh::object_length(value).unwrap_or(0));
+    // Appending to a Vec cannot fail.
+    let _ = value.serialize(&mut bytes);
+    bytes.into()
+}
 
 /// Extends the chain digest `before` by one record.
 pub fn chain_digest(before: &Digest, record: &[u8]) -> Digest {

@@ -190,7 +190,9 @@ impl Sequencer {
         let is_before = |record: &ExecutedRecord| {
             start > Position(0) && (self.layer.clock..record.deadline).contains(&hold)
         };
-        let positions = earliest.until(first + 1).rev();
+        // Both tails usually begin at the same record, which saves the search.
+        let usual = Some(self.settled).filter(|settled| (earliest..=first).contains(settled));
+        let positions = usual.into_iter().chain(earliest.until(first + 1).rev());
         let mut records = positions.filter_map(|position| self.chain.record(position));
         records.any(|record| record.deadline == hold)
             || self.chain.record(start).is_some_and(is_before)

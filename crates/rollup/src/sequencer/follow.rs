@@ -6,7 +6,7 @@ use crate::{
     layer::Step,
     message::{BaseAnswer, Evidence, SignedStep},
     port::{Effect, PeerMessage, Piece},
-    record::{RecordRequest, chain_digest, merkle_root},
+    record::{ClaimedRecord, RecordRequest, chain_digest, merkle_root},
     thresholds::{RECORD_BYTES_MAX, Thresholds},
     units::{Position, SealRange as _},
 };
@@ -160,11 +160,15 @@ impl Sequencer {
             return;
         };
         let known = leaves.len();
-        if !self.has_room(&piece, known) || !self.can_verify(&mut piece, known) {
+        if !self.has_room(&piece, known) {
+            return;
+        }
+        let new = self.decode_piece(&piece, known);
+        if !self.can_verify(&mut piece, &new) {
             return;
         }
         self.peer.term = self.peer.term.max(seal.epoch);
-        leaves.extend(self.execute_piece(&piece, known));
+        leaves.extend(self.execute_piece(&piece, new));
         if !self.chain.has(seal.next(), &seal.chain) || merkle_root(&leaves) != seal.outcomes {
             self.log("the peer's outcomes differ from those computed here: not sealing them");
             self.roll_back(tip.next);
@@ -234,11 +238,19 @@ impl Sequencer {
         Some(leaves)
     }
 
-    /// Executes a piece, except for its first `known` records. Returns the new outcomes.
-    pub(super) fn execute_piece(&mut self, piece: &Piece, known: usize) -> Vec<Digest> {
-        let mut leaves = Vec::with_capacity(piece.records.len());
-        for bytes in piece.records.iter().skip(known) {
-            let record = self.chain.executor.decode(bytes);
+    /// Decodes a piece, except for its first `known` records.
+    pub(super) fn decode_piece(&self, piece: &Piece, known: usize) -> Vec<Option<ClaimedRecord>> {
+        piece.records.iter().skip(known).map(|bytes| self.chain.executor.decode(bytes)).collect()
+    }
+
+    /// Executes the last records of a piece, from [`Self::decode_piece`]. Returns their outcomes.
+    pub(super) fn execute_piece(
+        &mut self,
+        piece: &Piece,
+        new: Vec<Option<ClaimedRecord>>,
+    ) -> Vec<Digest> {
+        let (first, known) = (self.chain.tip().next, piece.records.len() - new.len());
+        for (bytes, record) in piece.records.iter().skip(known).zip(new) {
             let forced = match record.as_ref().map(|(record, _)| &record.request) {
                 Some(RecordRequest::Forced(named)) => {
                     piece.forced.iter().find(|(entry, _)| entry == named)
@@ -247,10 +259,9 @@ impl Sequencer {
             };
             let execution =
                 self.chain.push_decoded(bytes.clone(), record.as_ref(), forced.cloned());
-            leaves.push(execution.outcome.leaf());
             self.track(execution, None);
         }
-        leaves
+        self.chain.records_from(first).map(|record| record.leaf).collect()
     }
 
     /// Signs the step that makes this sequencer the standby.

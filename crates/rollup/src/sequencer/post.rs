@@ -9,11 +9,13 @@ use crate::{
     layer::{AHEAD_MS_MAX, FINALITY_MS, LEASE_MS, NOTICE_MS, SLOT_MS_MAX, SkipReason, Step},
     message::{BATCH_RECORDS_MAX, BaseAnswer, Batch, SignedStep},
     port::{Effect, PeerMessage},
+    record::encode_exactly,
     thresholds::RECORD_BYTES_MAX,
     units::{LocalTime, Position, SealRange as _},
 };
+use bytes::Bytes;
 use quorate_proof::receipt::BatchProof;
-use quorate_types::{Digest, Signature, Wire as _};
+use quorate_types::{Digest, Signature};
 use std::sync::Arc;
 
 /// The longest time without a post, during which the leader's clock drifts from the agreed time.
@@ -201,8 +203,12 @@ impl Sequencer {
 
     /// Whether the base layer would accept a batch with this seal now.
     pub(super) fn is_postable(&self, sealed: &SealedRecords) -> bool {
-        let signers: Vec<_> = sealed.signatures.iter().map(|(sequencer, _)| *sequencer).collect();
-        self.layer.check_seal(&sealed.seal, &signers).is_ok()
+        let check = |signers: &[u8]| self.layer.check_seal(&sealed.seal, signers).is_ok();
+        match sealed.signatures[..] {
+            [(one, _)] => check(&[one]),
+            [(one, _), (other, _)] => check(&[one, other]),
+            _ => false,
+        }
     }
 
     fn post_batch(&mut self) {
@@ -221,10 +227,12 @@ impl Sequencer {
         let end = |sealed: &&Arc<SealedRecords>| sealed.seal.next();
         let postable =
             || self.seals.iter().filter(|sealed| end(sealed) > first && self.is_postable(sealed));
+        // During a notice period no seal is postable, and every input comes this far.
+        let Some(shortest) = postable().min_by_key(end) else { return };
         let batch_end = self.batch_end(first);
         // Take the longest batch within the limits, or else the shortest one.
         let longest = postable().filter(|sealed| end(sealed) <= batch_end).rev().max_by_key(end);
-        let Some(sealed) = longest.or_else(|| postable().min_by_key(end)) else { return };
+        let sealed = longest.unwrap_or(shortest);
         let (seal, signatures) = (sealed.seal, sealed.signatures.clone());
         let count = usize::try_from(seal.next() - first).unwrap_or(usize::MAX);
         let bytes = self.chain.bytes_between(first, seal.next());
@@ -241,7 +249,7 @@ impl Sequencer {
         let records = records.map(|record| record.bytes.clone()).collect();
         let batch = Batch { first: first.0, before: before.chain, seal, signatures, records };
         let kind = PostKind::Batch { first, next: seal.next(), term: seal.epoch };
-        self.post(kind, "batch", batch.to_wire());
+        self.post(kind, "batch", encode_exactly(&batch));
     }
 
     /// Returns the end of the longest batch from `first` that is within the limits.
@@ -266,13 +274,13 @@ impl Sequencer {
         let text = signed.text(self.origin());
         signatures.push((sequencer, self.settings.key.sign(text.as_bytes())));
         signed.signatures = signatures;
-        self.post(PostKind::Step(step), "step", signed.to_wire());
+        self.post(PostKind::Step(step), "step", encode_exactly(&signed));
     }
 
-    fn post(&mut self, kind: PostKind, path: &'static str, body: Vec<u8>) {
+    fn post(&mut self, kind: PostKind, path: &'static str, body: Bytes) {
         self.post_count += 1;
         self.posts.push_back(Post { number: self.post_count, since: self.now, kind });
-        self.effects.push(Effect::Post { post: self.post_count, path, body: body.into() });
+        self.effects.push(Effect::Post { post: self.post_count, path, body });
     }
 
     /// Handles the base layer's answer to a post.

@@ -10,7 +10,7 @@ use super::{Role, Sequencer};
 use crate::{
     layer::AHEAD_MS_MAX,
     port::{Effect, Piece},
-    record::RecordRequest,
+    record::{ClaimedRecord, RecordRequest},
     thresholds::INLINE_BYTES_MAX,
 };
 use quorate_proof::receipt::{Seal, Word};
@@ -41,11 +41,10 @@ impl Sequencer {
     /// Whether the replicas will execute a piece's new records as this sequencer would. If so, adds
     /// their forced requests to the piece. If that is unknown, it asks the base layer, and then
     /// requests the records again.
-    pub(super) fn can_verify(&mut self, piece: &mut Piece, known: usize) -> bool {
+    pub(super) fn can_verify(&mut self, piece: &mut Piece, new: &[Option<ClaimedRecord>]) -> bool {
         let latest = self.agreed_time().0.saturating_add(AHEAD_MS_MAX / 2);
         let mut referenced = Vec::new();
-        for bytes in piece.records.iter().skip(known) {
-            let Some((record, _)) = self.chain.executor.decode(bytes) else { continue };
+        for (record, _) in new.iter().flatten() {
             if record.time.0 > latest {
                 self.read_base();
                 return false;

@@ -12,7 +12,7 @@ use crate::{
     keys::{KeyTable, KeyWindow},
     layer::{LayerState, Upgrade},
     port::{Effect, Piece},
-    record::fold_digest,
+    record::{encode_exactly, fold_digest},
     rules::LayerRules,
     units::{LocalTime, Position, SealRange as _},
 };
@@ -20,7 +20,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_proof::receipt::{BatchAnswer, BatchProof, Seal};
 
-use quorate_types::{Index, Request, Signature, Wire as _};
+use quorate_types::{Index, Request, Signature};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
@@ -172,12 +172,12 @@ impl Sequencer {
         let Some(piece) = self.after_checkpoint(piece) else { return };
         // A piece that was sealed again does not undo later records.
         if let Some(known) = self.known_outcomes(&piece) {
-            self.execute_piece(&piece, known.len());
+            self.execute_piece(&piece, self.decode_piece(&piece, known.len()));
             return;
         }
         self.roll_back(piece.first);
         if self.chain.tip().chain == piece.before {
-            self.execute_piece(&piece, 0);
+            self.execute_piece(&piece, self.decode_piece(&piece, 0));
         }
     }
 
@@ -235,7 +235,7 @@ impl Sequencer {
             number,
             position,
             urgent,
-            bytes: record.to_wire().into(),
+            bytes: encode_exactly(record),
         });
     }
 }
