@@ -1,5 +1,6 @@
 //! `quorate bench`: generates load, and reports throughput and latency percentiles.
 
+mod audit;
 mod connection;
 mod load;
 mod saved;
@@ -12,9 +13,10 @@ use crate::{
     runtime::block_on,
     trust,
 };
+use audit::Audit;
 use connection::{Connection, SOFT_RECEIPT, Schedule, SuccessRule};
 use load::Load;
-use quorate_client::Endpoint;
+use quorate_client::{Client, Endpoint, Options};
 use quorate_crypto::{Role, SecretKey};
 use std::{
     path::PathBuf,
@@ -30,11 +32,15 @@ use tally::{Settings, Tally};
     quorate bench --rate 2000 --duration 30s --output json\n  \
     quorate bench --method GET --path /kv/greeting --connections 1\n  \
     quorate bench --unproven --target http://127.0.0.1:8080 --path /any/server\n  \
+    quorate bench --soft --target http://127.0.0.1:7404,http://127.0.0.1:7405\n  \
     quorate bench --sign --save-requests requests --requests 50000\n\n\
     Without --rate, the loop is closed: each connection sends its next request when it gets a\n\
     response. With --rate, requests are due at fixed times, and latency counts from the due\n\
     time, not from the time of sending. So a stalled service cannot hide its stall\n\
     (coordinated omission). Every request has its own Idempotency-Key and number.\n\n\
+    With --soft, a request that gets no response or a 503 goes to the next sequencer, with the\n\
+    same key. The run fails unless every soft response becomes final as promised. Those that\n\
+    the leader signed alone may become void, and are counted separately.\n\n\
     --save-requests sends nothing. It writes requests for another load generator, for each\n\
     target in turn: a line with the length in bytes, then the HTTP/1.1 message. A signed\n\
     request is valid for 300 s and is executed once; a repeat gets the first response.")]
@@ -63,6 +69,9 @@ pub(crate) struct Bench {
     /// The path; n in braces stands for a number that is different in each request
     #[arg(long, value_name = "T", default_value = "/kv/bench-{n}")]
     path: String,
+    /// Use only this many values of n, in turn
+    #[arg(long, value_name = "K", value_parser = clap::value_parser!(u64).range(1..))]
+    keys: Option<u64>,
     /// Send this body instead of filler bytes; n in braces stands for the same number as in --path
     #[arg(long, value_name = "TEXT", conflicts_with = "payload")]
     body: Option<String>,
@@ -81,6 +90,9 @@ pub(crate) struct Bench {
     /// Verify every proof
     #[arg(long)]
     verify: bool,
+    /// The targets are sequencers: verify every soft receipt, and check that it becomes final
+    #[arg(long, conflicts_with_all = ["unproven", "verify", "save_requests"])]
+    soft: bool,
     /// Send this many requests per second across all connections (open loop)
     #[arg(long, value_name = "R")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
@@ -118,10 +130,17 @@ impl Bench {
             Rc::new(Schedule::new(self.rate, Instant::now(), start, start + self.duration));
         let local = tokio::task::LocalSet::new();
         let (authorities, mut tasks) = (self.policy.authorities(), Vec::new());
+        let audit = load.policy.clone().filter(|_| self.soft).map(|policy| {
+            let options = Options { authorities: authorities.clone(), ..Options::default() };
+            Rc::new(Audit::new(Client::new(policy.into(), Vec::new(), options), targets.clone()))
+        });
+        let auditing =
+            audit.clone().map(|audit| local.spawn_local(async move { audit.run().await }));
         for index in (0..targets.len()).cycle().take(self.connections as usize) {
-            let success_rule = match self.unproven {
-                true => SuccessRule::Unproven { telltale: self.telltale.clone() },
-                false => SuccessRule::Proven,
+            let success_rule = match &audit {
+                Some(audit) => SuccessRule::Soft(Rc::clone(audit)),
+                None if self.unproven => SuccessRule::Unproven { telltale: self.telltale.clone() },
+                None => SuccessRule::Proven,
             };
             let connection = Connection {
                 endpoint: targets[index].clone(),
@@ -140,6 +159,20 @@ impl Bench {
                 tally.add(index, &measurements);
             }
         }
+        if let Some((audit, auditing)) = audit.zip(auditing) {
+            audit.end_load();
+            let finality = local.run_until(auditing).await;
+            tally.soft = Some(finality.map_err(|it| Failure::failed("bench-not-verified", it))?);
+        }
+        self.report(&targets, &tally, console)
+    }
+
+    fn report(
+        &self,
+        targets: &[Endpoint],
+        tally: &Tally,
+        console: &Console,
+    ) -> Result<Exit, Failure> {
         let settings = Settings {
             targets: targets.iter().map(ToString::to_string).collect(),
             connections: self.connections,
@@ -151,15 +184,16 @@ impl Bench {
         };
         let report = tally.report(&settings);
         console.result(&report, report.text().trim_end());
-        match (report.unverified, report.requests) {
+        let unverified = report.unverified + tally.soft.map_or(0, |soft| soft.failures());
+        match (unverified, report.requests) {
             (1.., _) => Err(Failure::not_verified(
                 "bench-not-verified",
-                format!("{} responses did not verify", report.unverified),
+                format!("{unverified} responses did not verify"),
             )),
             (0, 0) if report.errors.contains_key(SOFT_RECEIPT) => {
                 let message = "the target is a sequencer, whose responses have no proof yet";
                 Err(Failure::failed("bench-no-answers", message)
-                    .hint("measure a sequencer with --unproven"))
+                    .hint("measure a sequencer with --unproven, or with --soft"))
             }
             (0, 0) => Err(Failure::failed("bench-no-answers", "no request was answered")
                 .hint("check that the cluster is running: `quorate status URL`")),
@@ -168,7 +202,7 @@ impl Bench {
     }
 
     async fn load(&self, targets: &[Endpoint], console: &Console) -> Result<Load, Failure> {
-        let policy = match (self.verify || self.sign, targets.first()) {
+        let policy = match (self.verify || self.sign || self.soft, targets.first()) {
             (true, Some(first)) => {
                 let trusted = self.policy.find(first).await?;
                 trust::pin_on_first_use(&trusted, first, console)?;
@@ -186,8 +220,9 @@ impl Bench {
         };
         let mut seed = [0; 16];
         getrandom::fill(&mut seed).map_err(|error| Failure::failed("no-randomness", error))?;
-        let template = load::Template { method: &self.method, path: &self.path, body };
-        Load::new(&template, policy, signer, self.verify, u128::from_be_bytes(seed))
+        let template =
+            load::Template { method: &self.method, path: &self.path, body, keys: self.keys };
+        Load::new(&template, policy, signer, self.verify || self.soft, u128::from_be_bytes(seed))
     }
 }
 

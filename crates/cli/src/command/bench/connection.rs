@@ -1,7 +1,8 @@
 //! Sends requests over one keep-alive connection.
 
 use super::{
-    load::Load,
+    audit::Audit,
+    load::{self, Load, Prepared},
     tally::{Measurements, Outcome},
 };
 use bytes::Bytes;
@@ -19,6 +20,11 @@ use std::{
 
 /// The error code for a sequencer's response, which has a soft receipt but no proof.
 pub(super) const SOFT_RECEIPT: &str = "soft-receipt";
+
+/// The pause after a node that is down or that takes no requests.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+type Message = http::Request<Full<Bytes>>;
 
 /// The times at which requests are due. All connections share one schedule.
 pub(super) struct Schedule {
@@ -91,6 +97,8 @@ pub(super) struct Connection {
 pub(super) enum SuccessRule {
     /// A response that has an index in the log.
     Proven,
+    /// A response that has a soft receipt, which the audit then follows.
+    Soft(Rc<Audit>),
     /// A response from any server, with a status below 400 and without the telltale in its body.
     Unproven {
         /// The text that marks a failure. It is ignored if empty.
@@ -108,6 +116,9 @@ impl SuccessRule {
             }
             Self::Proven => {
                 (!head.headers.contains_key("quorate-index")).then(|| refusal_code(status, body))
+            }
+            Self::Soft(_) => {
+                (!head.headers.contains_key("quorate-soft")).then(|| refusal_code(status, body))
             }
             Self::Unproven { .. } if status >= 400 => Some(refusal_code(status, body)),
             Self::Unproven { telltale } => {
@@ -139,51 +150,73 @@ impl Connection {
                 measurements.record(outcome, due.elapsed());
             }
             if refused {
-                tokio::time::sleep(Duration::from_millis(50)).await;
+                tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
         measurements
     }
 
     async fn request(&mut self) -> Outcome {
-        let mut sender = match self.sender.take() {
-            Some(sender) if !sender.is_closed() => sender,
-            _ => match self.connect().await {
-                Ok(sender) => sender,
-                Err(code) => return Outcome::Failed(code.to_owned()),
-            },
-        };
-        if sender.ready().await.is_err() {
-            return Outcome::Failed("connection-broken".to_owned());
-        }
-        let Some(prepared) = self.load.next(&self.host) else {
+        let Some(Prepared { message, sent }) = self.load.next(&self.host) else {
             return Outcome::Failed("request-unwritable".to_owned());
         };
-        let Ok(response) = sender.send_request(prepared.message).await else {
-            return Outcome::Failed("connection-broken".to_owned());
+        let response = match &self.success_rule {
+            SuccessRule::Soft(audit) => Ok(self.fail_over(&Rc::clone(audit), message).await),
+            _ => self.send(message).await,
         };
-        let (head, body) = response.into_parts();
-        let Ok(body) = body.collect().await else {
-            return Outcome::Failed("connection-broken".to_owned());
+        let (head, body) = match response {
+            Ok(response) => response.into_parts(),
+            Err(code) => return Outcome::Failed(code.to_owned()),
         };
-        self.sender = Some(sender);
-        let (status, body) = (head.status.as_u16(), body.to_bytes());
         if let Some(code) = self.success_rule.failure_code(&head, &body) {
             return Outcome::Failed(code);
         }
-        if self.load.verify
-            && let Some(sent) = prepared.sent
-        {
-            let text =
-                |value: &HeaderValue| value.as_bytes().iter().copied().map(char::from).collect();
-            let headers = head.headers.iter();
-            let headers = headers.map(|(name, value)| (name.as_str().to_owned(), text(value)));
-            let response = ReceivedResponse { status, fields: headers.collect(), body };
-            if let Err(code) = self.load.check_proof(&sent, &response) {
-                return Outcome::Unverified(code);
+        let status = head.status.as_u16();
+        let Some(sent) = sent.filter(|_| self.load.verify) else {
+            return Outcome::Answered(status);
+        };
+        let text = |value: &HeaderValue| value.as_bytes().iter().copied().map(char::from).collect();
+        let headers = head.headers.iter();
+        let headers = headers.map(|(name, value)| (name.as_str().to_owned(), text(value)));
+        let response = ReceivedResponse { status, fields: headers.collect(), body };
+        let checked = match &self.success_rule {
+            SuccessRule::Soft(audit) => audit.add(sent, response),
+            _ => self.load.check_proof(&sent, &response),
+        };
+        checked.map_or_else(Outcome::Unverified, |()| Outcome::Answered(status))
+    }
+
+    /// Sends a request to the sequencers in turn, until one takes it. The caller has the timeout.
+    async fn fail_over(&mut self, audit: &Audit, mut message: Message) -> http::Response<Bytes> {
+        loop {
+            let response = self.send(message.clone()).await.ok();
+            let is_taken = |it: &http::Response<Bytes>| {
+                it.status() != 503 || it.headers().contains_key("quorate-soft")
+            };
+            if let Some(response) = response.filter(is_taken) {
+                return response;
             }
+            let sequencers = &audit.sequencers;
+            let next = sequencers.iter().position(|it| *it == self.endpoint).map_or(0, |it| it + 1);
+            self.endpoint = sequencers[next % sequencers.len()].clone();
+            (self.host, self.sender) = (load::host(&self.endpoint), None);
+            message.headers_mut().insert(http::header::HOST, self.host.clone());
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
-        Outcome::Answered(status)
+    }
+
+    /// Sends a request once. The error is a code.
+    async fn send(&mut self, message: Message) -> Result<http::Response<Bytes>, &'static str> {
+        let mut sender = match self.sender.take() {
+            Some(sender) if !sender.is_closed() => sender,
+            _ => self.connect().await?,
+        };
+        let broken = |_| "connection-broken";
+        sender.ready().await.map_err(broken)?;
+        let (head, body) = sender.send_request(message).await.map_err(broken)?.into_parts();
+        let body = body.collect().await.map_err(broken)?.to_bytes();
+        self.sender = Some(sender);
+        Ok(http::Response::from_parts(head, body))
     }
 
     async fn connect(&self) -> Result<SendRequest<Full<Bytes>>, &'static str> {

@@ -13,6 +13,8 @@ pub(super) struct Template<'a> {
     pub(super) method: &'a str,
     pub(super) path: &'a str,
     pub(super) body: BodyTemplate<'a>,
+    /// How many values `{n}` takes, if they repeat.
+    pub(super) keys: Option<u64>,
 }
 
 /// The body of the requests.
@@ -31,12 +33,13 @@ pub(super) struct Load {
     path: Vec<String>,
     body: Body,
     media_type: HeaderValue,
-    policy: Option<Policy>,
+    pub(super) policy: Option<Policy>,
     signing: Option<Client>,
     /// Whether responses must be verified.
     pub(super) verify: bool,
     key: Cell<u128>,
     number: Cell<u64>,
+    keys: Option<u64>,
 }
 
 /// A request that is ready to send, and the copy that is needed to verify its response.
@@ -100,6 +103,7 @@ impl Load {
             verify,
             key: Cell::new(seed),
             number: Cell::new(NUMBER_MIN + (seed >> 88) as u64),
+            keys: template.keys,
         })
     }
 
@@ -108,7 +112,7 @@ impl Load {
         let (target, key, body) = self.next_parts();
         let mut headers = HeaderMap::with_capacity(4);
         headers.insert(header::HOST, host.clone());
-        // Only `--sign` and `--verify` pay for a copy of the request.
+        // Only requests that are signed or verified pay for a copy of the request.
         if self.signing.is_some() || self.verify {
             let sent = self.sent(&target, key, body.clone())?;
             for (name, value) in &sent.fields {
@@ -137,7 +141,7 @@ impl Load {
         self.number.set(number.wrapping_add(1));
         let key = self.key.get();
         self.key.set(key.wrapping_add(1));
-        let number = number.to_string();
+        let number = self.keys.map_or(number, |keys| NUMBER_MIN + number % keys).to_string();
         (self.path.join(&number), quoted_key(key), self.body.with_number(&number))
     }
 
@@ -212,7 +216,8 @@ mod tests {
     #[test]
     fn every_request_has_its_own_key_and_number() {
         let body_template = BodyTemplate::Text { text: "<{n}>", media_type: "text/plain" };
-        let template = Template { method: "PUT", path: "/kv/a-{n}-{n}?x", body: body_template };
+        let template =
+            Template { method: "PUT", path: "/kv/a-{n}-{n}?x", body: body_template, keys: None };
         let load = Load::new(&template, None, None, false, 7 << 88).unwrap();
         let host = HeaderValue::from_static("h");
         let (one, two) = (load.next(&host).unwrap(), load.next(&host).unwrap());
@@ -226,9 +231,18 @@ mod tests {
     }
 
     #[test]
+    fn with_few_keys_the_paths_repeat_but_the_idempotency_keys_do_not() {
+        let body = BodyTemplate::Bytes(0);
+        let template = Template { method: "PUT", path: "/{n}", body, keys: Some(2) };
+        let load = Load::new(&template, None, None, false, 0).unwrap();
+        let [one, two, three] = [(); 3].map(|()| load.next_parts());
+        assert!(one.0 != two.0 && one.0 == three.0 && one.1 != three.1);
+    }
+
+    #[test]
     fn a_request_that_cannot_be_sent_is_refused_at_once() {
         let code = |method, path| {
-            let template = Template { method, path, body: BodyTemplate::Bytes(0) };
+            let template = Template { method, path, body: BodyTemplate::Bytes(0), keys: None };
             Load::new(&template, None, None, false, 0).err().map(|failure| failure.code)
         };
         assert_eq!(code("P UT", "/").as_deref(), Some("request-method"));

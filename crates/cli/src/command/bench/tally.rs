@@ -1,5 +1,6 @@
 //! Collects the measurements and builds the report.
 
+use super::audit::Finality;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
@@ -77,6 +78,7 @@ fn histogram() -> Histogram<u64> {
 pub(super) struct Tally {
     all: Measurements,
     targets: Vec<Measurements>,
+    pub(super) soft: Option<Finality>,
 }
 
 /// The settings of the run, as the report shows them.
@@ -111,6 +113,8 @@ pub(super) struct Report<'a> {
     /// The number of responses whose proof was checked and is invalid.
     pub(super) unverified: u64,
     per_target: Vec<Target>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    soft: Option<Finality>,
 }
 
 #[derive(Serialize)]
@@ -150,7 +154,7 @@ impl Latency {
 impl Tally {
     /// Creates an empty tally for this number of targets.
     pub(super) fn new(targets: usize) -> Self {
-        Self { all: Measurements::new(), targets: vec![Measurements::new(); targets] }
+        Self { all: Measurements::new(), targets: vec![Measurements::new(); targets], soft: None }
     }
 
     /// Adds the measurements of one connection to this target.
@@ -182,6 +186,7 @@ impl Tally {
             failed: self.all.failed(),
             unverified: self.all.unverified,
             per_target: settings.targets.iter().zip(&self.targets).map(target).collect(),
+            soft: self.soft,
         }
     }
 }
@@ -210,6 +215,9 @@ impl Report<'_> {
         );
         let statuses = self.statuses.iter().map(|(status, count)| format!("{status}: {count}"));
         let _ = writeln!(out, "statuses   {}", Vec::from_iter(statuses).join(", "));
+        if let Some(soft) = self.soft {
+            let _ = writeln!(out, "{soft}");
+        }
         if !self.errors.is_empty() {
             let errors = self.errors.iter().map(|(code, count)| format!("{code}: {count}"));
             let _ = writeln!(out, "errors     {}", Vec::from_iter(errors).join(", "));

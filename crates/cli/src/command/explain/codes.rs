@@ -495,10 +495,11 @@ pub(super) const ALL: &[(&str, &str)] = table! {
          its log.";
     "bench-not-verified":
         "Some responses under load had an invalid proof, or none. The listed errors say what was \
-         wrong. Use `quorate curl` to examine a single response.";
+         wrong. With --soft, it also means that soft responses did not become final as promised. \
+         Use `quorate curl` to examine a single response.";
     "bench-no-answers":
         "No request was answered with a proof during the measurement. Check the cluster with \
-         `quorate status`. To measure a sequencer, pass --unproven.";
+         `quorate status`. To measure a sequencer, pass --unproven or --soft.";
     // The simulator.
     "scenario-unknown":
         "The simulator has no scenario with that name, or none for this engine. `quorate sim run \
